@@ -97,6 +97,15 @@ fn shard_command(command: &shard::Command) -> String {
         }
         Command::Freeze { epoch, slots } => format!("move {epoch}: freeze slots {slots}"),
         Command::Release(epoch) => format!("move {epoch}: give up the slots"),
+        Command::Enqueue { txn, is_ticket: true, .. } => format!("queue a ticket for {txn:?}"),
+        Command::Enqueue { txn, part, .. } => {
+            format!("queue {txn:?}: {} conditions, {} operations", part.compares.len(), part.ops.len())
+        }
+        Command::Renew(txn) => format!("renew the lock of {txn:?}"),
+        Command::Suspend { epoch, slots, .. } => format!("move {epoch}: suspend slots {slots}, or commit"),
+        Command::Resume(epoch) => format!("move {epoch}: resume the slots unless it has committed"),
+        Command::Cancel { epoch, .. } => format!("move {epoch}: keep the slots unless it has committed"),
+        Command::Discard(epoch) => format!("move {epoch}: discard the copy"),
         Command::Purge => "delete keys of other slots".to_owned(),
         Command::Compact(revision) => format!("compact at revision {}", revision.0),
     }
@@ -117,6 +126,9 @@ fn map_change(change: &Change) -> String {
         Change::Settle { group, version } => {
             format!("group {group} has the replicas of map version {version}")
         }
+        Change::Cancel { epoch, .. } => format!("move {epoch}: cancel its change"),
+        Change::Revert(epoch) => format!("move {epoch}: end without effect"),
+        Change::Lead(leaders) => format!("choose the leaders of {} groups", leaders.len()),
         Change::Retire(group) => format!("remove group {group}"),
         Change::Start { group, member } => {
             format!("member {member:x} has started its replica of group {group}")

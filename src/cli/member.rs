@@ -3,6 +3,7 @@
 //! A member is identified by its name or, as in `etcdctl`, by its hexadecimal id.
 
 use std::collections::BTreeSet;
+use std::io::{self, Write};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -16,10 +17,12 @@ use crate::client::{ClientError, Endpoints, submit};
 use crate::embed::initial_cluster::{self, InitialClusterError};
 use crate::node::{Address, Liveness};
 use crate::proto::dkv::Problems;
+use crate::proto::sentences::STILL_LEAVING;
 use crate::proto::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberRequest,
     MemberUpdateRequest, MoveLeaderRequest, MoveLeaderResponse, StatusRequest, StatusResponse, method,
 };
+use crate::tools::shards;
 use crate::tools::{escape, json};
 
 /// How long `member list` waits for the members to answer.
@@ -376,7 +379,16 @@ async fn promote(One { member, cluster }: &One) -> Result<Vec<u8>, MemberCommand
 async fn remove(One { member, cluster }: &One) -> Result<Vec<u8>, MemberCommandError> {
     let found = cluster.find(member).await?;
     let request = MemberRequest { id: found.id };
-    let _: MemberListResponse = submit(&cluster.endpoints, method::cluster::MEMBER_REMOVE, request).await?;
+    while let Err(error) =
+        submit::<_, MemberListResponse>(&cluster.endpoints, method::cluster::MEMBER_REMOVE, request).await
+    {
+        if !matches!(&error, ClientError::Rejected(status) if status.message().contains(STILL_LEAVING)) {
+            return Err(error.into());
+        }
+        let changes =
+            shards::list(&cluster.endpoints).await?.map(|report| report.changes()).unwrap_or_default();
+        drop(writeln!(io::stderr(), "{} is giving up its replicas\n{}", name(&found), changes.join("\n")));
+    }
     Ok(cluster.output(
         &OutputJson::Remove { removed: hex_id(&found) },
         &format!("{} was removed from the cluster", name(&found)),

@@ -53,7 +53,7 @@ enum Command {
     },
     /// Move slots to another group, or a replica of a group to another member
     Move(Move),
-    /// Spread the slots evenly over the groups, and the replicas evenly over the members
+    /// Spread the slots evenly over the groups, and the replicas and leaders over the members
     Rebalance {
         /// Move all replicas away from these members, given by name or id
         #[arg(long, value_name = "MEMBER,…", value_delimiter = ',')]
@@ -61,6 +61,8 @@ enum Command {
         #[command(flatten)]
         options: ChangeOptions,
     },
+    /// Undo the moves of slots and replicas that have not committed
+    Cancel(ChangeOptions),
     /// Wait until all changes are complete
     Wait(RequestOptions),
 }
@@ -109,6 +111,9 @@ struct ChangeJson {
     /// The new group.
     #[serde(skip_serializing_if = "Option::is_none")]
     group: Option<u32>,
+    /// After `cancel`: whether there was something to undo.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cancelled: Option<bool>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -123,6 +128,7 @@ pub(super) fn shard(Arguments { command }: &Arguments) -> ExitCode {
     let (action, options) = match command {
         Command::List { wanted, options } => return run(list(wanted.as_deref(), options)),
         Command::Wait(options) => return block_on(change(None, options, true)),
+        Command::Cancel(options) => (Action::Cancel(()), options),
         Command::Add(options) => (Action::Add(()), options),
         Command::Remove { group, options } => (Action::Remove(*group), options),
         Command::Rebalance { without, options } => (Action::RebalanceWithout(without.join(",")), options),
@@ -158,22 +164,33 @@ async fn list(key: Option<&str>, options: &RequestOptions) -> Result<Vec<u8>, Li
 /// Submits `action`, if there is one, and then waits.
 async fn change(action: Option<Action>, options: &RequestOptions, waits: bool) -> ExitCode {
     let (members, is_new) = (&options.endpoints, action.is_some());
+    let is_cancel = action == Some(Action::Cancel(()));
+    let moves_slots = !is_cancel && !matches!(action, Some(Action::MoveReplica(_)));
     let accepted = match action {
         Some(_) => submit(members, method::shards::CHANGE, ChangeRequest { action }).await,
         None => Ok(ChangeResponse::default()),
     };
-    let ChangeResponse { mut version, group } = match accepted {
+    let ChangeResponse { mut version, group, mut is_unchanged } = match accepted {
         Ok(accepted) => accepted,
         Err(error) => return fail(FAILED, &error),
     };
-    if waits {
+    if waits && !is_unchanged {
         let mut interrupts = match signal(SignalKind::interrupt()) {
             Ok(interrupts) => interrupts,
             Err(error) => return fail(FAILED, &error),
         };
         tokio::select! {
             reached = wait(members, version, is_new) => match reached {
-                Ok(reached) => version = reached,
+                Ok([first, last]) => {
+                    let began = if is_new { version } else { first.version };
+                    let was_pending = |at: u64| at > began || !first.moves.is_empty();
+                    if let Some(it) = last.cancellation.as_ref().filter(|it| moves_slots && was_pending(it.version) && (is_new || it.is_automatic)) {
+                        return fail(FAILED, &format_args!("the change was not completed: {}", it.reason));
+                    }
+                    last.notes().iter().filter(|_| !is_new).for_each(|note| warn(note));
+                    is_unchanged = !first.moves.is_empty() && last.cancellation.is_none();
+                    version = last.version;
+                }
                 Err(error) => return fail(FAILED, &error),
             },
             _ = interrupts.recv() => {
@@ -184,6 +201,10 @@ async fn change(action: Option<Action>, options: &RequestOptions, waits: bool) -
     }
     let group = (group != 0).then_some(group);
     let text = match (group, waits) {
+        _ if is_cancel && is_unchanged => {
+            "Nothing was cancelled: no change is under way, or it has committed.\n".to_owned()
+        }
+        (_, true) if is_cancel => "The change is cancelled. Moves that had committed stay.\n".to_owned(),
         (Some(group), true) => format!("Added group {group}.\n"),
         (Some(group), false) => {
             format!("The cluster is adding group {group}. `dkv shard wait` follows it.\n")
@@ -192,26 +213,35 @@ async fn change(action: Option<Action>, options: &RequestOptions, waits: bool) -
         (None, true) => "All changes are complete.\n".to_owned(),
         (None, false) => "The cluster has accepted the change. `dkv shard wait` follows it.\n".to_owned(),
     };
-    let output = options.output(&ChangeJson { version, complete: waits, group }, text);
+    let output = options.output(
+        &ChangeJson { version, complete: waits, group, cancelled: is_cancel.then_some(!is_unchanged) },
+        text,
+    );
     print(&output).err().unwrap_or(ExitCode::SUCCESS)
 }
 
-/// Prints the progress until a map of `version` or later has no change under way. Returns that map's version. If a member
-/// `has_answered` before, this outlasts an outage of all members.
-async fn wait(members: &Endpoints, mut version: u64, has_answered: bool) -> Result<u64, ClientError> {
+/// Prints the progress until a map of `version` or later has no change under way. Returns the first report and
+/// the last. If a member `has_answered` before, this outlasts an outage of all members.
+async fn wait(
+    members: &Endpoints,
+    mut version: u64,
+    has_answered: bool,
+) -> Result<[ClusterReport; 2], ClientError> {
     let mut failover = Failover::new(members);
     if has_answered {
         failover.succeeded();
     }
     let mut printed: Option<(Vec<String>, Instant)> = None;
+    let mut first: Option<ClusterReport> = None;
     loop {
         match failover.call::<_, ClusterReport>(method::shards::LIST, ()).await {
             // This member lags.
             Ok(report) if report.version < version => failover.rotate(),
             Ok(report) => {
                 let changes = report.changes();
+                let first = first.get_or_insert_with(|| report.clone());
                 if changes.is_empty() {
-                    return Ok(report.version);
+                    return Ok([first.clone(), report]);
                 }
                 version = report.version;
                 let is_due = |(last, at): &(Vec<String>, Instant)| {

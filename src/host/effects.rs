@@ -134,6 +134,8 @@ pub enum Input {
     Hints(BTreeSet<NodeId>),
     /// These members of a [sharded](super::Config::is_sharded) cluster hold no replica of a data group.
     Released(BTreeSet<NodeId>),
+    /// The limits on history have changed, because a replica's part of its member's quota has.
+    Retention(super::Retention),
     /// The disk became full, or has space again.
     DiskFull(bool),
     /// A sample of the [threads](Thread::ALL): which have had work and made no progress since the previous sample.
@@ -178,6 +180,8 @@ pub enum Effect {
     Stalled(Thread, bool),
     /// This leader now takes exactly these members for dead. A sharded cluster moves their replicas away.
     Dead(BTreeSet<NodeId>),
+    /// These spares would now get the votes of the dead. A sharded cluster moves replicas to no other spare.
+    Successors(BTreeSet<NodeId>),
     /// Tell the operator that this repair is committed.
     Repaired(Repair),
     /// Tell the operator that leadership is being transferred to this voter, which is in the preferred region.

@@ -33,10 +33,15 @@ impl Levels {
 }
 
 impl<R: replica::Rules, H: Rules> Host<R, H> {
+    /// The raise to the highest level that all members agree to.
     pub(super) fn due_raise(&self) -> Option<Command> {
-        let (node, level) = (self.node(), self.config.max_level);
-        let configuration = node.configuration();
-        if level <= self.levels.current || *configuration != self.roster.configuration {
+        let above = self.levels.current.number() + 1..=self.config.max_level.number();
+        above.rev().find_map(|number| self.raise_to(Level(number)))
+    }
+
+    fn raise_to(&self, level: Level) -> Option<Command> {
+        let (node, configuration) = (self.node(), self.node().configuration());
+        if *configuration != self.roster.configuration {
             return None;
         }
         let is_connected = |id: NodeId| {
@@ -61,7 +66,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     /// Whether clients' writes should wait for the level to rise, so that a new cluster's history is complete. They wait
     /// for at most one election timeout under the first leader, and not at all beside an older member.
     pub(super) fn awaits_first_raise(&mut self) -> bool {
-        let (levels, wanted) = (&mut self.levels, self.config.max_level);
+        let (levels, wanted) = (&mut self.levels, self.config.max_level.min(Level::HISTORY));
         levels.is_new = levels.is_new
             && levels.current < wanted
             && levels.of_peers.values().all(|named| *named >= wanted)

@@ -389,6 +389,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             Input::PeerLevel(peer, level) => _ = self.levels.of_peers.insert(peer, level),
             Input::Reconnected(peer) => self.repeat_forwards(peer, out),
             Input::Hints(dead) => self.steward.hinted = dead,
+            Input::Retention(retention) => Arc::make_mut(&mut self.config).retention = retention,
             Input::Released(members) => self.steward.released = members,
             Input::DiskFull(is_full) => self.full_disk.is_full = is_full,
             Input::Stuck(threads) => self.watch_threads(threads, out),

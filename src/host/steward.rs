@@ -43,6 +43,7 @@ pub(super) struct Steward {
     observed_under: (Term, BTreeSet<NodeId>),
     /// The suspects whose wait is over.
     dead: BTreeSet<NodeId>,
+    successors: BTreeSet<NodeId>,
 }
 
 impl Steward {
@@ -92,9 +93,17 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         }
         let is_over = |since: Duration| now - since >= steward.settings.dead_after;
         let dead = steward.suspects.iter().filter(|(_, (since, _))| is_over(*since)).map(|(id, _)| *id);
-        if !dead.clone().eq(steward.dead.iter().copied()) {
-            steward.dead = dead.collect();
-            out.effects.push(Effect::Dead(steward.dead.clone()));
+        let dead: BTreeSet<NodeId> = dead.collect();
+        let replaced =
+            dead.iter().filter(|id| self.config.is_sharded && self.node().configuration().is_voter(**id));
+        let successors: BTreeSet<NodeId> = replaced.filter_map(|id| self.spare_for(*id)).collect();
+        if successors != self.steward.successors {
+            self.steward.successors.clone_from(&successors);
+            out.effects.push(Effect::Successors(successors));
+        }
+        if dead != self.steward.dead {
+            self.steward.dead.clone_from(&dead);
+            out.effects.push(Effect::Dead(dead));
         }
     }
 
@@ -123,7 +132,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     }
 
     /// A spare that works, keeps the placement, and has the entries that were committed when `dead` became a suspect.
-    /// One in the region of `dead` comes first.
+    /// One in the region of `dead` comes first, and then one that holds replicas of data groups.
     fn spare_for(&self, dead: NodeId) -> Option<NodeId> {
         let (&(_, goal), progress) = (self.steward.suspects.get(&dead)?, self.node().progress()?);
         let spares = self.roster.configuration.learners.iter().copied().filter(|id| {
@@ -136,6 +145,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
                 && self.replica.objection(&changes, |peer| self.is_reachable(peer)).is_none()
                 && (keeps_placement(&self.roster, dead, *id) || !H::replacement_keeps_placement())
         });
-        spares.min_by_key(|id| self.roster.region(*id) != self.roster.region(dead))
+        let is_far = |id: NodeId| self.roster.region(id) != self.roster.region(dead);
+        spares.min_by_key(|id| (is_far(*id), self.steward.released.contains(id)))
     }
 }

@@ -136,7 +136,7 @@ impl<'a, V: Tables, R: Rules> Evaluation<'a, V, R> {
             &Command::Raise { level, digest } => {
                 if level > meta.level && R::raise_is_current(digest, members_digest(base.members())) {
                     // A store that never changed has lost no history.
-                    let is_new = latest == Revision::FIRST;
+                    let is_new = latest == Revision::FIRST && meta.level == Level::FIRST;
                     let complete = Meta { compacted: None, first_event: Revision::FIRST, ..meta };
                     self.set_meta(Meta { level, ..if is_new { complete } else { meta } });
                 }

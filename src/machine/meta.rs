@@ -16,8 +16,10 @@ impl Level {
     pub const FIRST: Level = Level(1);
     /// History, watches and leases.
     pub const HISTORY: Level = Level(2);
+    /// Queues for the locks of shards, and moves of slots that can be cancelled.
+    pub const QUEUES: Level = Level(3);
     /// The highest level that this build can read.
-    pub const LATEST: Level = Level::HISTORY;
+    pub const LATEST: Level = Level::QUEUES;
 
     /// The level with this number, if this build knows it.
     #[must_use]

@@ -33,6 +33,7 @@ use crate::host::metadata::Roster;
 use crate::machine::Level as FeatureLevel;
 use crate::raft::{Bytes, Node, NodeId, Payload, Raft};
 use crate::replica::Rules;
+use crate::shard::served_slots;
 
 /// How often the positions that peers have acknowledged are saved.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
@@ -264,12 +265,16 @@ async fn handle_events(
     ServerError::WorkerEnded
 }
 
-/// Marks the data directory when the cluster rises above level 1, and logs it. A sharded cluster begins there.
+/// Marks the data directory whenever the level rises, and logs it. A sharded cluster begins at level 2, and its data
+/// groups follow the meta group.
 async fn follow_level<N>(client: &Client, admission: &Sender<Command>, log: &impl Fn(Level, &str)) -> N {
-    let at_start = client.level();
-    if let Some(level) = client.reached_level(FeatureLevel::HISTORY).await {
+    let (at_start, mut awaited) = (client.level(), Some(FeatureLevel::HISTORY));
+    while let Some(next) = awaited
+        && let Some(level) = client.reached_level(next).await
+    {
+        awaited = FeatureLevel::new(level.number() + 1);
         drop(admission.push(Command::Raise(level)));
-        if level > client.config.max_level {
+        if level > client.config.max_level && served_slots(&client.view()) == Ok(None) {
             log(
                 Level::WARN,
                 &format!("--max-level has no effect: the cluster is already at feature level {level}"),

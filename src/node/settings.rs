@@ -128,7 +128,7 @@ impl Extras {
     }
 
     pub(super) fn quota(&self, limit_bytes: u64) -> Quota {
-        Quota { limit_bytes, compacts_history: self.compacts_by_size }
+        Quota { limit_bytes: limit_bytes.into(), compacts_history: self.compacts_by_size }
     }
 
     pub(super) fn retention(&self, quota_bytes: u64) -> Retention {

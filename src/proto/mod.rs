@@ -11,6 +11,7 @@
 
 #[allow(dead_code, missing_docs, unreachable_pub, reason = "the generator treats all definitions alike")]
 mod generated;
+mod groups;
 pub(crate) mod metadata;
 pub(crate) mod sentences;
 

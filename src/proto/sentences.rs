@@ -11,6 +11,9 @@ const REFUSED: &str = " may not take part: ";
 /// The end of the status error for a full disk or store, as in etcd.
 pub(crate) const NO_SPACE: &str = "alarm:NOSPACE";
 
+/// Part of the error for the removal of a member that has begun to give up its replicas. A later request succeeds.
+pub(crate) const STILL_LEAVING: &str = "is still leaving";
+
 impl Problems {
     /// The sentences for the status response of member `own_id`.
     pub(crate) fn status_errors(&self, own_id: u64) -> impl Iterator<Item = String> {

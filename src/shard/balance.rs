@@ -1,9 +1,9 @@
-//! Chooses where slots and replicas should be. It counts them, and knows nothing of their size or their load.
+//! Chooses where slots, replicas and leaders should be. It counts them, and knows nothing of their size or their load.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
-use super::map::{GroupId, Placement, REPLICAS};
+use super::map::{GroupId, Placement, REPLICAS, vacated_by};
 use super::slots::{SLOTS, Slots};
 use crate::raft::NodeId;
 
@@ -82,4 +82,44 @@ pub(super) fn replicas(groups: &Groups, members: &[NodeId]) -> BTreeMap<GroupId,
         loads.extend([(from, most - 1), (to, least + 1)]);
     }
     placed
+}
+
+/// A leader for each group among its replicas, as evenly as they allow. A `current` leader stays if that is as even.
+pub(super) fn leaders(
+    groups: &Groups,
+    current: impl Fn(GroupId) -> Option<NodeId>,
+) -> BTreeMap<GroupId, NodeId> {
+    let first = |(group, Placement { replicas, .. }): (&GroupId, &Placement)| {
+        (*group, current(*group).filter(|member| replicas.contains(member)).unwrap_or(replicas[0]))
+    };
+    let mut leaders: BTreeMap<GroupId, NodeId> = groups.iter().map(first).collect();
+    let members: Vec<NodeId> = loads(groups).into_keys().collect();
+    while let Some(transfers) = members.iter().find_map(|from| relief(groups, &leaders, *from)) {
+        leaders.extend(transfers);
+    }
+    leaders
+}
+
+/// The shortest chain of transfers from a member to one that leads at least two groups fewer.
+fn relief(
+    groups: &Groups,
+    leaders: &BTreeMap<GroupId, NodeId>,
+    from: NodeId,
+) -> Option<Vec<(GroupId, NodeId)>> {
+    let led_by = |member: NodeId| {
+        leaders.iter().filter(move |(_, leader)| **leader == member).map(|(group, _)| *group)
+    };
+    let (mut chains, mut seen) = (VecDeque::from([(from, Vec::new())]), BTreeSet::from([from]));
+    let most = led_by(from).count().checked_sub(2)?;
+    while let Some((member, chain)) = chains.pop_front() {
+        if led_by(member).count() <= most {
+            return Some(chain);
+        }
+        for group in led_by(member) {
+            let next =
+                groups[&group].replicas.iter().filter(|to| vacated_by(**to).is_none() && seen.insert(**to));
+            chains.extend(next.map(|to| (*to, [&chain[..], &[(group, *to)]].concat())));
+        }
+    }
+    None
 }

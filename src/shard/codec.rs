@@ -4,13 +4,13 @@
 
 use alloc::vec::Vec;
 
-use super::locks::{Footprint, Lock};
-use super::map::{Change, ChangeError, GroupId, Map, Move, Placement};
+use super::locks::{Footprint, Lock, Queued};
+use super::map::{Cancellation, Cause, Change, ChangeError, GroupId, Leader, Map, Move, Pending, Placement};
 use super::message::{Command, Cursor, Page, Part, Query, Reply, Request, Scope, Summary, TxnId, Vote};
 use super::state::{Arrival, Incoming, Outgoing, Ownership};
 use crate::codec::kv::{wire_fields, wire_variants};
 use crate::codec::{DecodeError, Reader, Wire, Writer};
-use crate::machine::Event;
+use crate::machine::{Event, Level};
 
 const VERSION: u8 = 3;
 
@@ -52,6 +52,38 @@ impl Wire for GroupId {
     }
 }
 
+/// Appends what level 3 has added to a row. The default takes no bytes, so a row of level 2 keeps its encoding.
+fn put_extension<T: Wire + Default + PartialEq>(extension: &T, out: &mut Vec<u8>) {
+    if *extension != T::default() {
+        extension.encode(out);
+    }
+}
+
+fn extension<T: Wire + Default>(reader: &mut Reader<'_>) -> Result<T, DecodeError> {
+    if reader.remaining() == 0 { Ok(T::default()) } else { T::decode(reader) }
+}
+
+/// As `wire_fields`, for a whole row whose last field is an extension.
+macro_rules! extended_rows {
+    ($($type:ident { $($field:ident),* } + $last:ident;)*) => {$(
+        impl Wire for $type {
+            fn encode(&self, out: &mut Vec<u8>) {
+                $(self.$field.encode(out);)*
+                put_extension(&self.$last, out);
+            }
+
+            fn decode(reader: &mut Reader<'_>) -> Result<$type, DecodeError> {
+                Ok($type { $($field: Wire::decode(reader)?,)* $last: extension(reader)? })
+            }
+        }
+    )*};
+}
+
+extended_rows! {
+    Lock { prepared, slots, footprint } + queued;
+    Ownership { slots, epoch, arrivals, incoming, outgoing, purge } + is_revocable;
+}
+
 impl Wire for Map {
     fn encode(&self, out: &mut Vec<u8>) {
         out.put_u64(self.version);
@@ -64,6 +96,7 @@ impl Wire for Map {
         out.put_u16(self.initial_groups);
         out.put_u16(self.last_group);
         out.put_u64(self.last_epoch);
+        put_extension(&self.pending, out);
     }
 
     fn decode(reader: &mut Reader<'_>) -> Result<Map, DecodeError> {
@@ -72,7 +105,8 @@ impl Wire for Map {
             .map(|_| Ok((GroupId::decode(reader)?, Placement::decode(reader)?)))
             .collect::<Result<_, DecodeError>>()?;
         let (moves, initial_groups, last_group) = (Wire::decode(reader)?, reader.u16()?, reader.u16()?);
-        Ok(Map { version, groups, moves, initial_groups, last_group, last_epoch: reader.u64()? })
+        let (last_epoch, pending, level) = (reader.u64()?, extension(reader)?, Level::HISTORY);
+        Ok(Map { version, level, groups, moves, initial_groups, last_group, last_epoch, pending })
     }
 }
 
@@ -87,11 +121,13 @@ wire_fields! {
     Page<>, 20, { from, to, puts, deletes, revision, is_caught_up, is_last };
     Summary<>, 36, { revision, slots, locks, records, received_keys };
     Event<>, 14, { key, revision, record, previous };
-    Lock<>, 20, { prepared, slots, footprint };
+    Queued<>, 9, { is_ticket, renewed };
     Arrival<>, 12, { slots, revision };
     Incoming<>, 21, { epoch, slots, cursor, received_keys };
     Outgoing<>, 13, { epoch, slots, frozen_at };
-    Ownership<>, 19, { slots, epoch, arrivals, incoming, outgoing, purge };
+    Leader<>, 10, { group, member };
+    Cancellation<>, 17, { epoch, version, cause };
+    Pending<>, 6, { cancellation, added, leaders };
 }
 
 wire_variants! {
@@ -108,6 +144,14 @@ wire_variants! {
         9 => Retire { 0: group };
         10 => Start { group: group, member: member };
         11 => Lose { group: group, replica: replica };
+        12 => Cancel { epoch: epoch, cause: cause };
+        13 => Revert { 0: epoch };
+        14 => Lead { 0: leaders };
+    }
+    Cause, 1, {
+        0 => Operator {};
+        1 => NoRoom { 0: group };
+        2 => TooSlow { 0: group };
     }
     ChangeError, 1, {
         0 => NotFounded {};
@@ -139,6 +183,12 @@ wire_variants! {
         11 => Release { 0: epoch };
         12 => Purge {};
         13 => Compact { 0: revision };
+        14 => Enqueue { txn: txn, part: part, is_ticket: is_ticket };
+        15 => Renew { 0: txn };
+        16 => Suspend { epoch: epoch, slots: slots, cursor: cursor };
+        17 => Resume { 0: epoch };
+        18 => Cancel { epoch: epoch, slots: slots };
+        19 => Discard { 0: epoch };
     }
     Query, 1, {
         0 => Run { scope: scope, txn: txn };
@@ -147,6 +197,8 @@ wire_variants! {
         3 => Export { epoch: epoch, slots: slots, cursor: cursor };
         4 => Changes { keys: keys, slot: slot, from: from, prev_kv: prev_kv };
         5 => Describe {};
+        6 => Turn { txn: txn, index: index, part: part };
+        7 => Measure { slots: slots, from: from };
     }
     Request, 2, {
         0 => Propose { 0: command };
@@ -174,5 +226,6 @@ wire_variants! {
         16 => Unchanged { 0: error };
         17 => Removed {};
         18 => Failed { 0: failure };
+        19 => Measured { bytes: bytes, next: next };
     }
 }

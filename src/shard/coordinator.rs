@@ -4,22 +4,30 @@
 //! |---|---|
 //! | within one group | `Run` |
 //! | a read over several groups | `Probe`, `Confirm` |
-//! | a read that has met several conflicts | `Prepare` until no lock is queued, `Finish` |
 //! | a write over several groups | `Prepare` at the home group, `Prepare` at the others, `Decide`, `Finish` |
+//!
+//! A write that has met a conflict, or a read that has met several, [queues](super::locks):
+//!
+//! | request | rounds |
+//! |---|---|
+//! | within one group | `Enqueue` a ticket, `Turn` until it is granted, `Run` |
+//! | over several groups | `Enqueue` and `Turn` in one group after another, `Decide` for a write, `Finish` |
+//!
+//! Level 2 has no such queues. A write tries again after a pause, and a read repeats `Prepare` until it has its locks.
 
 use alloc::vec::Vec;
 use core::marker::PhantomData;
 use core::mem::take;
 
 use super::map::{GroupId, Map};
-use super::message::{Command, Query, Reply, Request, TxnId, Verdict, Vote};
+use super::message::{Command, Part, Query, Reply, Request, Scope, TxnId, Verdict, Vote};
 use super::plan::{Choice, Plan, groups_of};
 use super::procedure::{Call, Next, Pause, Procedure, Step, propose};
 use super::recovery::has_finished;
 use super::rules::{Rules, Shipped};
 use crate::kv::check::TXN_OPS_CEILING;
 use crate::kv::{self, LeaseId, Revision};
-use crate::machine::{KeyUse, Op, Refusal, Txn, TxnOutcome, for_each_op};
+use crate::machine::{KeyUse, Level, Op, Refusal, Txn, TxnOutcome, for_each_op};
 use crate::raft::{self, Index};
 use crate::replica::Failure;
 
@@ -70,7 +78,7 @@ enum Phase {
     /// The second pass of a read, or its `Finish`.
     Reading(Choice),
     Preparing,
-    /// A reader pauses before it asks again for its queued locks.
+    /// The pause before it asks again for its queued locks.
     Queued,
     Deciding(Choice),
     /// The outcome of `Decide` is unknown, so the home group is asked.
@@ -92,6 +100,8 @@ pub struct Coordinator<R = Shipped> {
     nonce: u64,
     attempt: u32,
     conflicts: u32,
+    /// Whether this attempt takes its locks with `Enqueue`.
+    is_queueing: bool,
     /// What ended the last attempt.
     obstacle: TxnError,
     phase: Phase,
@@ -117,6 +127,7 @@ impl<R: Rules> Coordinator<R> {
             nonce,
             attempt: 0,
             conflicts: 0,
+            is_queueing: false,
             obstacle: TxnError::Contended,
             phase: Phase::Idle,
             plan: Plan::default(),
@@ -135,6 +146,18 @@ impl<R: Rules> Coordinator<R> {
     #[must_use]
     pub fn may_be_stale(self, may_be_stale: bool) -> Coordinator<R> {
         Coordinator { may_be_stale, ..self }
+    }
+
+    /// Starts as a request that has met so many conflicts. Models reach the queues sooner with it.
+    #[must_use]
+    pub fn after_conflicts(self, conflicts: u32) -> Coordinator<R> {
+        Coordinator { conflicts, ..self }
+    }
+
+    /// Whether no branch of the request writes.
+    #[must_use]
+    pub fn is_read_only(&self) -> bool {
+        self.is_read_only
     }
 
     fn id(&self) -> TxnId {
@@ -163,22 +186,23 @@ impl<R: Rules> Coordinator<R> {
         if let Err(error) = self.check() {
             return Next::Done(Err(error)).into();
         }
-        let mut scopes = groups_of(&self.txn, map, self.pinned);
+        // The target of a move serves its slots before the map says so, and the meta group may have no quorum.
+        let has_queues = map.level >= Level::QUEUES;
+        let tries_target =
+            has_queues && self.pinned.is_none() && self.obstacle == TxnError::Moving && self.attempt % 2 == 1;
+        let switched = tries_target.then(|| map.switched());
+        let mut scopes = groups_of(&self.txn, switched.as_ref().unwrap_or(map), self.pinned);
         if let Some(other) = scopes.keys().find(|group| self.pinned.is_some_and(|pinned| pinned != **group)) {
             return Next::Done(Err(TxnError::OtherGroup(*other))).into();
         }
-        let needs_locks = self.is_read_only && self.conflicts >= R::reads_before_locking();
+        let is_contended = self.conflicts >= if self.is_read_only { R::reads_before_locking() } else { 1 };
+        let needs_locks = is_contended && (self.is_read_only || has_queues);
+        self.is_queueing = is_contended && has_queues;
         if scopes.len() == 1
             && !needs_locks
             && let Some((group, scope)) = scopes.pop_first()
         {
-            let txn = self.txn.clone();
-            let request = match (self.is_read_only, self.may_be_stale && self.attempt == 0) {
-                (false, _) => Request::Propose(Command::Run { scope, txn }),
-                (true, false) => Request::Read(Query::Run { scope, txn }),
-                (true, true) => Request::StaleRead(Query::Run { scope, txn }),
-            };
-            return self.round(Phase::Running(group), alloc::vec![(group, request)]);
+            return self.run(group, scope);
         }
         self.plan = Plan::new(&self.txn, scopes);
         if self.is_read_only && !needs_locks {
@@ -190,21 +214,53 @@ impl<R: Rules> Coordinator<R> {
         self.prepare()
     }
 
-    /// Whether the next round of `Prepare` includes each group.
-    fn unprepared(&self) -> Vec<bool> {
-        let is_home_first = !self.is_read_only && self.locks[0].is_none() && !R::prepares_beside_home();
-        let lacks = |(at, lock): (usize, &Option<Held>)| {
-            !matches!(lock, Some((_, Some(_)))) && (at == 0 || !is_home_first)
+    fn run(&mut self, group: GroupId, scope: Scope) -> Step<Output> {
+        let txn = self.txn.clone();
+        let request = match (self.is_read_only, self.may_be_stale && self.attempt == 0) {
+            (false, _) => Request::Propose(Command::Run { scope, txn }),
+            (true, false) => Request::Read(Query::Run { scope, txn }),
+            (true, true) => Request::StaleRead(Query::Run { scope, txn }),
         };
-        self.locks.iter().enumerate().map(lacks).collect()
+        self.round(Phase::Running(group), alloc::vec![(group, request)])
+    }
+
+    fn has_ticket(&self) -> bool {
+        self.is_queueing && self.plan.scopes.len() == 1
+    }
+
+    /// Whether the next round asks each group for its lock.
+    fn unprepared(&self) -> Vec<bool> {
+        let is_one_by_one = if self.is_queueing {
+            R::queues_in_order() || !self.is_read_only
+        } else {
+            !self.is_read_only && self.locks[0].is_none() && !R::prepares_beside_home()
+        };
+        let lacks = |lock: &Option<Held>| !matches!(lock, Some((_, Some(_))));
+        let first = self.locks.iter().position(lacks);
+        self.locks
+            .iter()
+            .enumerate()
+            .map(|(at, lock)| lacks(lock) && (Some(at) == first || !is_one_by_one))
+            .collect()
+    }
+
+    fn ask_for_lock(&self, mut part: Part, held: Option<&Held>) -> Request {
+        let (txn, is_read_only, is_ticket) = (self.id(), self.is_read_only, self.has_ticket());
+        if is_ticket {
+            (part.compares, part.ops) = (Vec::new(), Vec::new());
+        }
+        match held {
+            _ if !self.is_queueing => Request::Propose(Command::Prepare { txn, part, is_read_only }),
+            None => Request::Propose(Command::Enqueue { txn, part, is_ticket }),
+            Some(&(index, _)) => Request::StaleRead(Query::Turn { txn, index, part }),
+        }
     }
 
     fn prepare(&mut self) -> Step<Output> {
-        let (txn, is_read_only) = (self.id(), self.is_read_only);
-        let parts = self.plan.parts::<R>(&self.txn).zip(self.unprepared()).filter(|(_, is_due)| *is_due);
+        let parts = self.plan.parts::<R>(&self.txn).zip(&self.locks).zip(self.unprepared());
+        let due = parts.filter(|(_, is_due)| *is_due);
         let calls =
-            parts.map(|((group, part), _)| propose(group, Command::Prepare { txn, part, is_read_only }));
-        let calls = calls.collect();
+            due.map(|(((group, part), held), _)| (group, self.ask_for_lock(part, held.as_ref()))).collect();
         self.round(Phase::Preparing, calls)
     }
 
@@ -224,11 +280,14 @@ impl<R: Rules> Coordinator<R> {
         }
         if !R::may_commit(count - refusals.len(), count) || self.locks[0].is_none() {
             return self.fail(refusals.first());
+        } else if refusals.is_empty() && self.locks.iter().flatten().any(|(_, verdicts)| verdicts.is_none()) {
+            (self.phase, self.obstacle) = (Phase::Queued, TxnError::Contended);
+            return Next::Pause(if self.is_queueing { Pause::Turn } else { Pause::Conflict }).into();
         } else if refusals.is_empty() && self.locks.iter().any(Option::is_none) {
             return self.prepare();
-        } else if refusals.is_empty() && self.unprepared().contains(&true) {
-            (self.phase, self.obstacle) = (Phase::Queued, TxnError::Contended);
-            return Next::Pause(Pause::Conflict).into();
+        } else if self.has_ticket() {
+            let (group, scope) = self.plan.scopes[0].clone();
+            return self.run(group, scope);
         }
         let verdicts = self.locks.iter().map(|lock| lock.as_ref().and_then(|(_, found)| found.as_deref()));
         let Some(choice) = self.plan.choose(&self.txn, verdicts.map(Option::unwrap_or_default)) else {
@@ -294,9 +353,7 @@ impl<R: Rules> Coordinator<R> {
             Reply::Failed(_) if may_ask => self.fail(Some(&reply)),
             Reply::Done | Reply::Removed if R::missing_record_means_aborted() => self.fail(None),
             // Either another member has aborted the transaction, or it has finished it and deleted the record.
-            Reply::Done | Reply::Removed => {
-                Step { background: self.aborts(), next: Next::Done(Err(TxnError::Unknown)) }
-            }
+            Reply::Done | Reply::Removed => self.end(Err(TxnError::Unknown)),
             _ => Next::Done(Err(TxnError::Unknown)).into(),
         }
     }
@@ -320,9 +377,15 @@ impl<R: Rules> Coordinator<R> {
         Some(Answer { outcome: self.plan.join(&self.txn, choice, outcomes.into_iter())?, revisions })
     }
 
-    fn aborts(&self) -> Vec<Call> {
+    /// A command for each group that may hold a lock of this attempt.
+    fn to_holders(&self, command: fn(TxnId) -> Command) -> Vec<Call> {
         let held = self.plan.scopes.iter().zip(&self.locks).filter(|(_, lock)| lock.is_some());
-        held.map(|((group, _), _)| propose(*group, Command::Abort(self.id()))).collect()
+        held.map(|((group, _), _)| propose(*group, command(self.id()))).collect()
+    }
+
+    /// Ends the request, and releases its locks.
+    fn end(&self, output: Output) -> Step<Output> {
+        Step { background: self.releases(), next: Next::Done(output) }
     }
 
     /// Ends an attempt that can never commit, and tries again if that may help.
@@ -340,7 +403,7 @@ impl<R: Rules> Coordinator<R> {
             Some(Reply::Failed(failure)) => (TxnError::Unavailable(*failure), Some(Pause::Unavailable)),
             _ => (TxnError::Contended, Some(Pause::Conflict)),
         };
-        let background = self.aborts();
+        let background = self.releases();
         (self.plan, self.locks, self.obstacle) = (Plan::default(), Vec::new(), obstacle);
         self.attempt += 1;
         self.conflicts += u32::from(obstacle == TxnError::Contended);
@@ -357,11 +420,9 @@ impl<R: Rules> Procedure for Coordinator<R> {
             Phase::Idle => self.begin(map),
             Phase::Running(group) => match only() {
                 Reply::Ran { revision, outcome } => {
-                    Next::Done(Ok(Answer { outcome, revisions: alloc::vec![(group, Some(revision))] })).into()
+                    self.end(Ok(Answer { outcome, revisions: alloc::vec![(group, Some(revision))] }))
                 }
-                Reply::Failed(Failure::Unknown) if !self.is_read_only => {
-                    Next::Done(Err(TxnError::Unknown)).into()
-                }
+                Reply::Failed(Failure::Unknown) if !self.is_read_only => self.end(Err(TxnError::Unknown)),
                 refusal => self.fail(Some(&refusal)),
             },
             Phase::Probing => self.probed(&replies),
@@ -374,8 +435,15 @@ impl<R: Rules> Procedure for Coordinator<R> {
         }
     }
 
-    /// A reader that gives up while it is queued leaves its locks to recovery.
     fn give_up(&self) -> Output {
         Err(self.obstacle)
+    }
+
+    fn releases(&self) -> Vec<Call> {
+        self.to_holders(Command::Abort)
+    }
+
+    fn renewals(&self) -> Vec<Call> {
+        if self.is_queueing { self.to_holders(Command::Renew) } else { Vec::new() }
     }
 }

@@ -6,7 +6,7 @@ use super::rules::Rules;
 use super::scope::Stop;
 use super::slots::Slots;
 use super::state::{self, MAP, Ownership, read_map};
-use super::{participant, transfer};
+use super::{handover, participant, transfer};
 use crate::kv::{EngineError, Revision};
 use crate::machine::{self, Effects, Evaluation, Level, Meta, RowChange, Shipped, Tables};
 use crate::raft::EntryId;
@@ -20,10 +20,19 @@ pub(crate) fn evaluate<R: Rules>(
     id: EntryId,
     command: &Command,
 ) -> Result<(Reply, Effects), EngineError> {
-    execute::<R>(view, id, command).or_else(|stop| match stop {
+    let (reply, mut effects) = execute::<R>(view, id, command).or_else(|stop| match stop {
         Stop::Reply(reply) => Ok((*reply, Effects::of_rows(view, []))),
         Stop::Engine(error) => Err(error),
-    })
+    })?;
+    // All members have agreed to the meta group's level. A data group takes it with the first command that needs it.
+    let level = command.level();
+    if level > Level::HISTORY {
+        let meta = Meta::of(view)?;
+        effects.rows.extend(
+            (Level::HISTORY..level).contains(&meta.level).then(|| Meta { level, ..meta }.to_change()),
+        );
+    }
+    Ok((reply, effects))
 }
 
 fn execute<R: Rules>(view: &impl Tables, id: EntryId, command: &Command) -> Applied {
@@ -34,14 +43,22 @@ fn execute<R: Rules>(view: &impl Tables, id: EntryId, command: &Command) -> Appl
         Command::Prepare { txn, part, is_read_only } => {
             participant::prepare::<R>(view, id.index, *txn, part, *is_read_only)
         }
+        Command::Enqueue { txn, part, is_ticket } => {
+            participant::enqueue::<R>(view, id.index, *txn, part, *is_ticket)
+        }
+        Command::Renew(txn) => participant::renew(view, id.index, *txn),
         Command::Decide { txn, record } => participant::decide::<R>(view, *txn, record),
         Command::Finish { txn, vote } => participant::finish::<R>(view, *txn, vote),
         Command::Abort(txn) => participant::abort(view, *txn),
         Command::Forget(txn) => Ok(participant::forget(view, *txn)),
         Command::Receive { epoch, slots } => transfer::receive::<R>(view, *epoch, slots),
         Command::Import { epoch, page } => transfer::import::<R>(view, *epoch, page),
-        Command::Freeze { epoch, slots } => transfer::freeze::<R>(view, *epoch, slots),
-        Command::Release(epoch) => transfer::release(view, *epoch),
+        Command::Freeze { epoch, slots } => handover::freeze::<R>(view, *epoch, slots),
+        Command::Suspend { epoch, slots, cursor } => handover::suspend::<R>(view, *epoch, slots, cursor),
+        Command::Resume(epoch) => handover::resume::<R>(view, *epoch),
+        Command::Cancel { epoch, slots } => handover::cancel::<R>(view, *epoch, slots),
+        Command::Discard(epoch) => transfer::discard(view, *epoch),
+        Command::Release(epoch) => handover::release(view, *epoch),
         Command::Purge => transfer::purge(view),
         Command::Compact(revision) => {
             let mut evaluation = Evaluation::<_, Shipped>::new(view, Meta::of(view)?);

@@ -1,4 +1,10 @@
-//! Locks on keys and ranges. A writer never waits for a lock while it holds one, so there are no deadlocks.
+//! Locks on keys and ranges.
+//!
+//! A lock is granted when no earlier one conflicts with it, so nobody is overtaken. A transaction waits in one group at a
+//! time, in the order of the groups, so there are no deadlocks.
+//!
+//! A request within one group is one step, and needs no lock. It waits with a ticket, which holds back later locks but no
+//! other such request. Otherwise plain puts of a hot key would keep each other in the queue for ever.
 
 use alloc::vec::Vec;
 use core::ops::Bound;
@@ -27,6 +33,15 @@ pub(super) struct Lock {
     pub(super) prepared: Index,
     pub(super) slots: Slots,
     pub(super) footprint: Footprint,
+    pub(super) queued: Option<Queued>,
+}
+
+/// What a lock from [`Enqueue`](super::Command::Enqueue) has in addition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Queued {
+    pub(super) is_ticket: bool,
+    /// The latest entry that showed its coordinator to be alive.
+    pub(super) renewed: Index,
 }
 
 /// The keys that an operation names. A nested transaction names none itself.
@@ -107,20 +122,58 @@ impl Footprint {
     }
 }
 
-/// Whether a transaction other than `own` holds a conflicting lock. The footprint is computed only if any lock exists.
-pub(super) fn is_locked(
+impl Lock {
+    pub(super) fn is_ticket(&self) -> bool {
+        self.queued.is_some_and(|queued| queued.is_ticket)
+    }
+}
+
+/// The locks of a group, oldest first.
+pub(super) struct Locks(pub(super) Vec<(TxnId, Lock)>);
+
+impl Locks {
+    pub(super) fn of(view: &impl Tables) -> Result<Locks, EngineError> {
+        let mut locks: Vec<(TxnId, Lock)> = state::locks(view).collect::<Result<_, _>>()?;
+        locks.sort_unstable_by_key(|(_, lock)| lock.prepared);
+        Ok(Locks(locks))
+    }
+
+    pub(super) fn get(&self, txn: TxnId) -> Option<&Lock> {
+        self.0.iter().find(|(holder, _)| *holder == txn).map(|(_, lock)| lock)
+    }
+
+    /// The transactions that a lock waits for, the latest first. A lock that waits for none is granted, and stays so.
+    pub(super) fn blockers(&self, lock: &Lock) -> impl Iterator<Item = TxnId> {
+        let earlier = &self.0[..self.0.partition_point(|(_, other)| other.prepared < lock.prepared)];
+        let blocks = |other: &Lock| {
+            !(other.is_ticket() && lock.is_ticket()) && other.footprint.conflicts_with(&lock.footprint)
+        };
+        earlier.iter().rev().filter(move |(_, other)| blocks(other)).map(|(txn, _)| *txn)
+    }
+
+    /// Whether a transaction may rely on the keys of its lock staying as they are.
+    pub(super) fn is_binding<R: Rules>(&self, lock: &Lock) -> bool {
+        lock.queued.is_none()
+            || !lock.is_ticket() && R::queued_lock_binds(self.blockers(lock).next().is_none())
+    }
+}
+
+/// Whether a lock keeps a request without locks from running. The footprint is computed only if any lock exists.
+pub(super) fn is_locked<R: Rules>(
     view: &impl Tables,
-    own: Option<TxnId>,
     footprint: impl FnOnce() -> Footprint,
 ) -> Result<bool, EngineError> {
-    let footprint = core::cell::LazyCell::new(footprint);
-    for found in state::locks(view) {
-        let (txn, lock) = found?;
-        if Some(txn) != own && lock.footprint.conflicts_with(&footprint) {
-            return Ok(true);
-        }
-    }
-    Ok(false)
+    let (locks, footprint) = (Locks::of(view)?, core::cell::LazyCell::new(footprint));
+    Ok(locks
+        .0
+        .iter()
+        .any(|(_, lock)| lock.footprint.conflicts_with(&footprint) && locks.is_binding::<R>(lock)))
+}
+
+/// The transactions that the lock of `txn` waits for in a group, the latest first.
+pub fn blockers(view: &impl Tables, txn: TxnId) -> Result<Vec<TxnId>, EngineError> {
+    let locks = Locks::of(view)?;
+    Ok(locks.get(txn).map_or_else(Vec::new, |lock| locks.blockers(lock).collect()))
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use core::fmt;
 
 use super::balance;
 use super::slots::{SLOTS, Slots};
+use crate::machine::Level;
 use crate::raft::NodeId;
 
 /// How many data groups a cluster can have.
@@ -38,13 +39,27 @@ impl fmt::Debug for GroupId {
     }
 }
 
+/// No member's id has this bit.
+const VACANT: u64 = 1 << 63;
+
+/// The entry of [`Placement::replicas`] for a place that a member has left without a successor. It is an id of no
+/// member, so that a cluster whose lost member keeps it at level 2 can record it with `MoveReplica`.
+pub(super) fn vacancy(member: NodeId) -> NodeId {
+    NodeId(member.0 | VACANT)
+}
+
+/// The member that has left a place, if the place is vacant.
+pub(super) fn vacated_by(place: NodeId) -> Option<NodeId> {
+    (place.0 & VACANT != 0).then_some(NodeId(place.0 & !VACANT))
+}
+
 /// What the map knows of one data group. Members are named by their ids in the meta group.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub struct Placement {
     /// The slots that it serves.
     pub slots: Slots,
-    /// The members that should hold a replica.
+    /// The members that should hold a replica, and the [vacancies](Placement::vacancies).
     pub replicas: Vec<NodeId>,
     /// The members that must keep their replica until the group has removed it.
     pub leaving: Vec<NodeId>,
@@ -64,12 +79,19 @@ pub struct Placement {
 impl Placement {
     /// The members that hold a replica, or are about to.
     pub fn holders(&self) -> impl Iterator<Item = NodeId> {
-        self.replicas.iter().chain(&self.leaving).copied()
+        self.replicas.iter().chain(&self.leaving).copied().filter(|place| vacated_by(*place).is_none())
+    }
+
+    /// How many replicas the group lacks a member for.
+    #[must_use]
+    pub fn vacancies(&self) -> usize {
+        self.replicas.iter().filter_map(|place| vacated_by(*place)).count()
     }
 
     fn set_replicas(&mut self, replicas: Vec<NodeId>, version: u64) {
         if replicas != self.replicas {
-            self.leaving = self.holders().filter(|member| !replicas.contains(member)).collect();
+            let places = self.replicas.iter().chain(&self.leaving).copied();
+            self.leaving = places.filter(|member| !replicas.contains(member)).collect();
             self.unstarted.retain(|member| replicas.contains(member));
             (self.replicas, self.unsettled) = (replicas, Some(version));
         }
@@ -90,12 +112,58 @@ pub struct Move {
     pub to: GroupId,
 }
 
+/// Why a change of slots was cancelled.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub enum Cause {
+    /// An operator asked for it.
+    Operator,
+    /// This target had no space.
+    NoRoom(GroupId),
+    /// This source had to resume its slots too often.
+    TooSlow(GroupId),
+}
+
+/// The early end of a change of slots.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub struct Cancellation {
+    /// The move that was under way. It is undone, unless it has committed. The later ones were dropped.
+    pub epoch: u64,
+    /// The map's version at that time.
+    pub version: u64,
+    /// The reason.
+    pub cause: Cause,
+}
+
+/// The member that should lead a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub struct Leader {
+    /// The group.
+    pub group: GroupId,
+    /// The member.
+    pub member: NodeId,
+}
+
+/// What a map of level 3 knows of the latest changes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) struct Pending {
+    pub(super) cancellation: Option<Cancellation>,
+    /// The new group, until it has got its first slots.
+    pub(super) added: Option<GroupId>,
+    /// Each stays until its group has settled.
+    pub(super) leaders: Vec<Leader>,
+}
+
 /// Which group serves each slot, and which members hold each group.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub struct Map {
     /// Grows with every change.
     pub version: u64,
+    /// The feature level of the meta group, which says what may be sent to any group. It is stored apart from the map.
+    pub level: Level,
     /// The data groups.
     pub groups: BTreeMap<GroupId, Placement>,
     /// The moves that are not complete. The first one is under way.
@@ -103,6 +171,7 @@ pub struct Map {
     pub(super) initial_groups: u16,
     pub(super) last_group: u16,
     pub(super) last_epoch: u64,
+    pub(super) pending: Pending,
 }
 
 /// A change of the map. `members` lists the members that may get replicas.
@@ -133,6 +202,12 @@ pub enum Change {
     Start { group: GroupId, member: NodeId },
     /// The directory of the replica with this id in the data group is lost.
     Lose { group: GroupId, replica: NodeId },
+    /// Cancels the change to which the move with this epoch belongs. This and the following need [`Level::QUEUES`].
+    Cancel { epoch: u64, cause: Cause },
+    /// The source of the cancelled move with this epoch keeps its slots.
+    Revert(u64),
+    /// Transfers the leadership of groups, once their replicas have moved.
+    Lead(Vec<Leader>),
 }
 
 /// Why the map was not changed.
@@ -189,8 +264,16 @@ impl Map {
             return Err(ChangeError::LastGroup);
         }
         let (moves, initial_groups) = (Vec::new(), groups);
-        let mut map =
-            Map { version: 1, groups: BTreeMap::new(), moves, initial_groups, last_group: 0, last_epoch: 0 };
+        let mut map = Map {
+            version: 1,
+            groups: BTreeMap::new(),
+            moves,
+            initial_groups,
+            last_group: 0,
+            last_epoch: 0,
+            level: Level::HISTORY,
+            pending: Pending::default(),
+        };
         (0..groups).try_for_each(|_| map.add_group(members))?;
         map.check_load()
     }
@@ -232,14 +315,53 @@ impl Map {
     /// The next move of a replica away from a member that `is_dead`, to the least loaded of `targets`.
     #[must_use]
     pub fn next_evacuation(&self, is_dead: impl Fn(NodeId) -> bool, targets: &[NodeId]) -> Option<Change> {
-        let loads = balance::loads(&self.groups);
-        let load = |member: &NodeId| loads.get(member).copied().unwrap_or(0);
         self.groups.iter().find_map(|(&group, placement)| {
             let from = placement.replicas.iter().copied().find(|member| is_dead(*member))?;
-            let free = targets.iter().copied().filter(|to| !is_dead(*to) && !placement.replicas.contains(to));
-            let to = free.filter(|to| load(to) < GROUPS_PER_MEMBER_MAX).min_by_key(load)?;
+            let to = self.successor(group, targets.iter().copied().filter(|to| !is_dead(*to)))?;
             Some(Change::MoveReplica { group, from, to })
         })
+    }
+
+    /// The least loaded of `targets` that can take a replica of a group.
+    pub(crate) fn successor(&self, group: GroupId, targets: impl Iterator<Item = NodeId>) -> Option<NodeId> {
+        let loads = balance::loads(&self.groups);
+        let load = |member: &NodeId| loads.get(member).copied().unwrap_or(0);
+        let free = targets.filter(|to| !self.groups[&group].replicas.contains(to));
+        free.filter(|to| load(to) < GROUPS_PER_MEMBER_MAX).min_by_key(load)
+    }
+
+    /// How the latest change of slots has ended early, or is ending.
+    #[must_use]
+    pub fn cancellation(&self) -> Option<Cancellation> {
+        self.pending.cancellation
+    }
+
+    /// Whether the move with this epoch is to be undone.
+    #[must_use]
+    pub fn is_cancelled(&self, epoch: u64) -> bool {
+        self.cancellation().is_some_and(|cancellation| cancellation.epoch == epoch)
+    }
+
+    /// Whether the move with this epoch is complete or undone. This never changes back, so a stale map may answer it.
+    #[must_use]
+    pub fn has_ended(&self, epoch: u64) -> bool {
+        epoch <= self.last_epoch && self.moves.iter().all(|intent| intent.epoch != epoch)
+    }
+
+    /// The member that is about to get the leadership of a group.
+    #[must_use]
+    pub fn next_leader(&self, group: GroupId) -> Option<NodeId> {
+        self.pending.leaders.iter().find(|leader| leader.group == group).map(|leader| leader.member)
+    }
+
+    /// The map after the switch of the current move.
+    pub(super) fn switched(&self) -> Map {
+        self.moves.first().map_or_else(|| self.clone(), |intent| self.assuming(&Change::Switch(intent.epoch)))
+    }
+
+    /// The map after a change, or this map if it refuses the change.
+    pub(super) fn assuming(&self, change: &Change) -> Map {
+        Map::changed(Some(self.clone()), change).unwrap_or_else(|_| self.clone())
     }
 
     /// Whether slots are moving or a group is being removed.
@@ -272,6 +394,7 @@ impl Map {
                     return Err(ChangeError::Busy);
                 }
                 self.add_group(members)?;
+                self.pending.added = (self.level >= Level::QUEUES).then_some(*group);
                 self.spread_slots();
             }
             Change::RemoveGroup(group) => {
@@ -300,15 +423,20 @@ impl Map {
                 placement.set_replicas(replicas.collect(), version);
             }
             Change::Rebalance { members } => {
-                if self.groups.values().any(|placement| placement.replicas.len() > members.len()) {
+                let vacant = |it: &Placement| if self.level >= Level::QUEUES { it.vacancies() } else { 0 };
+                if self.groups.values().any(|it| it.replicas.len() - vacant(it) > members.len()) {
                     return Err(ChangeError::TooFewMembers);
                 }
                 // A move of slots may be waiting for these very replicas.
                 if !self.is_busy() {
                     self.spread_slots();
                 }
-                for (group, replicas) in balance::replicas(&self.groups, members) {
-                    self.placement(group)?.set_replicas(replicas, version);
+                for (group, mut replicas) in balance::replicas(&self.groups, members) {
+                    // A vacancy that these members cannot fill is kept for the next one.
+                    let placement = self.placement(group)?;
+                    let vacancies = placement.replicas.iter().filter(|place| vacated_by(**place).is_some());
+                    replicas.extend(vacancies.take(placement.replicas.len().saturating_sub(replicas.len())));
+                    placement.set_replicas(replicas, version);
                 }
             }
             Change::Switch(epoch) => {
@@ -321,13 +449,38 @@ impl Map {
             }
             Change::EndMove(epoch) => {
                 if self.current_move(*epoch).is_some() {
-                    self.moves.remove(0);
+                    // The last move had committed, so the cancellation has undone nothing.
+                    self.pending.cancellation.take_if(|_| *epoch == self.last_epoch);
+                    self.end_move();
                 }
+            }
+            &Change::Cancel { epoch, cause } => {
+                if self.moves.iter().any(|intent| intent.epoch == epoch) {
+                    self.moves.truncate(1);
+                    self.pending.cancellation.get_or_insert(Cancellation {
+                        epoch: self.moves[0].epoch,
+                        version,
+                        cause,
+                    });
+                }
+            }
+            Change::Revert(epoch) => {
+                if self.current_move(*epoch).is_some() {
+                    self.pending.added.into_iter().for_each(|group| self.remove_group(group));
+                    self.end_move();
+                }
+            }
+            Change::Lead(leaders) => {
+                for leader in leaders {
+                    self.placement(leader.group)?.unsettled = Some(version);
+                }
+                self.pending.leaders.clone_from(leaders);
             }
             Change::Settle { group, version } => {
                 let placement = self.placement(*group)?;
                 if placement.unsettled == Some(*version) {
                     (placement.unsettled, placement.leaving, placement.lost) = (None, Vec::new(), Vec::new());
+                    self.pending.leaders.retain(|leader| leader.group != *group);
                 }
             }
             Change::Start { group, member } => {
@@ -342,11 +495,26 @@ impl Map {
             }
             Change::Retire(group) => {
                 if self.moves.is_empty() && self.groups.get(group).is_some_and(|found| found.is_retiring) {
-                    self.groups.remove(group);
+                    self.remove_group(*group);
                 }
             }
         }
         Ok(())
+    }
+
+    fn end_move(&mut self) {
+        self.moves.remove(0);
+        self.pending.added = None;
+        if self.pending.cancellation.is_some() {
+            self.groups
+                .values_mut()
+                .for_each(|placement| placement.is_retiring &= placement.slots.is_empty());
+        }
+    }
+
+    fn remove_group(&mut self, group: GroupId) {
+        self.groups.remove(&group);
+        self.pending.leaders.retain(|leader| leader.group != group);
     }
 
     fn placement(&mut self, group: GroupId) -> Result<&mut Placement, ChangeError> {
@@ -389,7 +557,7 @@ impl Map {
 
     fn enqueue(&mut self, moves: Vec<(Slots, GroupId, GroupId)>) {
         for (slots, from, to) in moves.into_iter().filter(|(slots, ..)| !slots.is_empty()) {
-            self.last_epoch += 1;
+            (self.last_epoch, self.pending.cancellation) = (self.last_epoch + 1, None);
             self.moves.push(Move { epoch: self.last_epoch, slots, from, to });
         }
     }

@@ -9,7 +9,7 @@ use super::locks::Footprint;
 use super::map::{Change, ChangeError, GroupId};
 use super::slots::Slots;
 use crate::kv::{Compare, Key, KeyRange, KeyValue, Revision};
-use crate::machine::{Event, Op, OpOutcome, Refusal, Txn, TxnOutcome};
+use crate::machine::{Event, Level, Op, OpOutcome, Refusal, Txn, TxnOutcome, Usage};
 use crate::raft::{Bytes, Index};
 use crate::replica::Failure;
 
@@ -82,6 +82,13 @@ pub enum Cursor {
     Follow { revision: Revision, sequence: u32 },
 }
 
+impl Cursor {
+    /// Whether the target has all keys, and all changes up to this revision.
+    pub(super) fn is_past(&self, last: Revision) -> bool {
+        matches!(self, Cursor::Follow { revision, .. } if *revision > last)
+    }
+}
+
 /// One step of a copy.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
@@ -135,19 +142,68 @@ pub enum Command {
     Purge,
     /// Discards the group's history before a revision.
     Compact(Revision),
+    /// Takes a lock, which is granted when no earlier one conflicts with it. A ticket only keeps a place in that queue,
+    /// for a request within one group. This command and the following ones need [`Level::QUEUES`].
+    Enqueue { txn: TxnId, part: Part, is_ticket: bool },
+    /// Shows that the coordinator of a lock from `Enqueue` is alive.
+    Renew(TxnId),
+    /// As `Freeze`, but it can be undone. It commits the move once the target's `cursor` is past the last change.
+    Suspend { epoch: u64, slots: Slots, cursor: Cursor },
+    /// The source serves its slots again, unless the move has committed. The move goes on.
+    Resume(u64),
+    /// The source keeps its slots for good. It answers `NotOwner` if the move has committed.
+    Cancel { epoch: u64, slots: Slots },
+    /// The target of a cancelled move gives up its copy. The map must no longer have the move.
+    Discard(u64),
 }
 
 impl Command {
+    /// The feature level that the meta group must have before the command is proposed to any group.
+    #[must_use]
+    pub fn level(&self) -> Level {
+        use Command::*;
+        match self {
+            Enqueue { .. } | Renew(_) | Suspend { .. } | Resume(_) | Cancel { .. } | Discard(_) => {
+                Level::QUEUES
+            }
+            Map(Change::Cancel { .. } | Change::Revert(_) | Change::Lead(_)) => Level::QUEUES,
+            _ => Level::HISTORY,
+        }
+    }
+
+    /// Whether the command is a page of a move that would leave its target too little space for its own writes.
+    #[must_use]
+    pub fn overfills(&self, used_bytes: u64, quota_bytes: u64) -> bool {
+        let Command::Import { page, .. } = self else { return false };
+        self.may_grow() && used_bytes + page.puts.iter().map(quota_cost).sum::<u64>() > capacity(quota_bytes)
+    }
+
     /// Whether the quota applies. It never keeps a commit or a move from completing.
     #[must_use]
     pub fn may_grow(&self) -> bool {
         match self {
             Command::Run { txn, .. } => txn.may_grow(),
-            Command::Prepare { part, .. } => part.ops.iter().any(Op::may_grow),
-            Command::Import { page, .. } => !matches!(page.from, Cursor::Follow { .. }),
+            Command::Prepare { part, .. } | Command::Enqueue { part, .. } => {
+                part.ops.iter().any(Op::may_grow)
+            }
+            Command::Import { page, .. } => {
+                !matches!(page.from, Cursor::Follow { .. }) && !page.puts.is_empty()
+            }
             _ => false,
         }
     }
+}
+
+/// The bytes with which a key counts against the quota.
+pub(super) fn quota_cost(kv: &KeyValue) -> u64 {
+    let mut usage = Usage::default();
+    usage.replace_key(kv.key.len(), None, Some(kv.record.value.len()));
+    usage.live_bytes
+}
+
+/// How much of a replica's quota a move may fill.
+pub(super) fn capacity(quota_bytes: u64) -> u64 {
+    quota_bytes - quota_bytes / 10
 }
 
 /// A request that changes nothing.
@@ -167,6 +223,11 @@ pub enum Query {
     Changes { keys: KeyRange, slot: Option<u16>, from: Option<Revision>, prev_kv: bool },
     /// Describes the group.
     Describe,
+    /// Evaluates the compares of the lock that entry `index` has queued, if it is granted. Any replica may answer,
+    /// because the keys of a granted lock do not change.
+    Turn { txn: TxnId, index: Index, part: Part },
+    /// Adds up the sizes of some keys of these slots, from a key on.
+    Measure { slots: Slots, from: Key },
 }
 
 /// What is asked of a group.
@@ -179,7 +240,7 @@ pub enum Request {
     Read(Query),
     /// A read of one replica's state, which may be stale.
     StaleRead(Query),
-    /// An encoded command of another module for its log. No procedure sends one.
+    /// An encoded command of any module for its log. The quota does not apply to it.
     Entry(Bytes),
 }
 
@@ -241,4 +302,6 @@ pub enum Reply {
     Removed,
     /// The request did not reach the group's log, or its outcome is unknown.
     Failed(Failure),
+    /// The result of `Measure`, as the quota counts, and the key at which to go on.
+    Measured { bytes: u64, next: Option<Key> },
 }

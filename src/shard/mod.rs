@@ -10,10 +10,11 @@
 //! | `slots`, `map`, `balance` | slots; the state of the meta group; where slots and replicas should be |
 //! | `message`, `codec` | the requests that a group answers, and their encoding |
 //! | `evaluate`, `state`, `scope`, `locks` | what a group stores, and how it evaluates a command |
-//! | `participant`, `transfer`, `reads` | a group's part in transactions, in moves and in reads |
+//! | `participant`, `transfer`, `handover`, `reads` | a group's part in transactions, in moves and in reads |
 //! | `procedure` | the interface of work that takes several rounds of requests |
 //! | `plan`, `coordinator` | splits a transaction by group; runs it |
 //! | `recovery`, `mover`, `replicas` | ends abandoned transactions; moves slots; moves replicas |
+//! | `control`, `admin` | what each member does by itself; what an operator may ask for |
 //! | `rules` | the decisions that a checker overrides one at a time |
 //!
 //! # Two-phase commit
@@ -37,11 +38,14 @@
 //! * Requests are strictly serializable.
 //! * The `mod_revision` of a key only grows, across moves too.
 
+pub(crate) mod admin;
 mod balance;
 mod codec;
 mod compat;
+pub(crate) mod control;
 mod coordinator;
 mod evaluate;
+mod handover;
 mod locks;
 mod map;
 mod message;
@@ -62,11 +66,13 @@ mod transfer;
 
 pub use self::codec::is_command;
 pub use self::compat::{apply, apply_entry};
+pub use self::control::Job;
 pub use self::coordinator::{Answer, Coordinator, TxnError};
 pub(crate) use self::evaluate::evaluate;
-pub use self::locks::{Footprint, LOCKS_MAX};
+pub use self::locks::{Footprint, LOCKS_MAX, blockers};
 pub use self::map::{
-    Change, ChangeError, GROUPS_MAX, GROUPS_PER_MEMBER_MAX, GroupId, Map, Move, Placement, REPLICAS,
+    Cancellation, Cause, Change, ChangeError, GROUPS_MAX, GROUPS_PER_MEMBER_MAX, GroupId, Leader, Map, Move,
+    Placement, REPLICAS,
 };
 pub use self::message::{
     Command, Cursor, Page, Part, Query, Reply, Request, Scope, Summary, TxnId, Verdict, Vote,
@@ -80,4 +86,4 @@ pub use self::replicas::{Replica, ReplicaChange, next_replica_change};
 pub use self::rules::{Rules, Shipped};
 pub use self::slots::{InvalidSlots, SLOTS, Slots, slot_of, slot_of_range};
 pub(crate) use self::state::oldest_lock;
-pub use self::state::{is_lock_row, open_transactions, read_map, served_slots};
+pub use self::state::{has_lock, is_lock_row, open_transactions, read_map, served_slots};

@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 
 use super::evaluate::Applied;
-use super::locks::{Footprint, Lock, is_locked};
+use super::locks::{Footprint, Lock, Locks, Queued, is_locked};
 use super::message::{Part, Reply, Scope, TxnId, Verdict, Vote};
 use super::rules::Rules;
 use super::scope::{Scoped, Stop};
@@ -24,7 +24,7 @@ pub(super) fn evaluate<R: Rules>(
     checks_locks: bool,
 ) -> Applied {
     let view = Scoped::admit::<R>(view, &scope.slots)?;
-    if checks_locks && is_locked(&view, None, || Footprint::of::<R>(txn))? {
+    if checks_locks && is_locked::<R>(&view, || Footprint::of::<R>(txn))? {
         return Err(Reply::Conflict.into());
     }
     view.check_txn(scope, txn)?;
@@ -56,35 +56,83 @@ pub(super) fn prepare<R: Rules>(
     part: &Part,
     is_read_only: bool,
 ) -> Applied {
-    let slots = &part.scope.slots;
-    let view = Scoped::admit::<R>(view, slots)?;
-    let held = state::read::<Lock>(&view, &key_of(LOCK, txn))?;
-    let is_blocked = is_locked(&view, Some(txn), || part.footprint.clone())?;
-    if held.is_none() {
-        if view.ownership.outgoing.as_ref().is_some_and(|outgoing| outgoing.slots.intersects(slots)) {
-            return Err(Reply::NotOwner.into());
-        } else if is_blocked && !is_read_only || state::rows_of(&view, LOCK).count() >= view.sizes().locks_max
-        {
-            return Err(Reply::Conflict.into());
-        }
-    }
-    // Only a reader can be queued. What conflicts with a writer's lock is a reader that is queued behind it.
-    let verdicts = if is_blocked && is_read_only {
-        None
-    } else {
-        view.check_part(part)?;
-        Some(verdicts(&view, &part.compares)?)
-    };
-    if let Some(held) = held {
-        return Err(Reply::Prepared { index: held.prepared, verdicts }.into());
-    }
-    let mut lock = Lock { prepared: index, slots: slots.clone(), footprint: part.footprint.clone() };
-    lock.footprint.reads.retain(|_| R::locks_reads());
-    let rows = [state::set(&key_of(LOCK, txn), &lock), state::set(&key_of(OPS, txn), &part.ops)];
-    Ok((Reply::Prepared { index, verdicts }, Effects::of_rows(&view, rows)))
+    // Only a reader may wait. It can be queued in several groups at once, because no writer from `Prepare` waits for it.
+    let waiting_max = if is_read_only { usize::MAX } else { 0 };
+    acquire::<R>(view, txn, part, new_lock(index, part, None), waiting_max)
 }
 
-fn unlock(txn: TxnId) -> [RowChange; 2] {
+/// A quarter of a group's locks is kept for transactions that need not wait.
+pub(super) fn enqueue<R: Rules>(
+    view: &impl Tables,
+    index: Index,
+    txn: TxnId,
+    part: &Part,
+    is_ticket: bool,
+) -> Applied {
+    let (queued, locks_max) = (Queued { is_ticket, renewed: index }, view.sizes().locks_max);
+    acquire::<R>(view, txn, part, new_lock(index, part, Some(queued)), locks_max - locks_max / 4)
+}
+
+fn new_lock(prepared: Index, part: &Part, queued: Option<Queued>) -> Lock {
+    Lock { prepared, slots: part.scope.slots.clone(), footprint: part.footprint.clone(), queued }
+}
+
+/// Takes a lock, unless the transaction has one. It may wait only while the group has fewer than `waiting_max` locks.
+fn acquire<R: Rules>(
+    view: &impl Tables,
+    txn: TxnId,
+    part: &Part,
+    mut lock: Lock,
+    waiting_max: usize,
+) -> Applied {
+    let view = Scoped::admit::<R>(view, &part.scope.slots)?;
+    let locks = Locks::of(&view)?;
+    if let Some(held) = locks.get(txn) {
+        return Err(progress(&view, &locks, held, part)?.into());
+    } else if view.ownership.outgoing.as_ref().is_some_and(|outgoing| outgoing.slots.intersects(&lock.slots))
+    {
+        return Err(Reply::NotOwner.into());
+    }
+    let count = locks.0.len();
+    if count >= view.sizes().locks_max || count >= waiting_max && locks.blockers(&lock).next().is_some() {
+        return Err(Reply::Conflict.into());
+    }
+    let reply = progress(&view, &locks, &lock, part)?;
+    lock.footprint.reads.retain(|_| R::locks_reads());
+    let rows = [state::set(&key_of(LOCK, txn), &lock), state::set(&key_of(OPS, txn), &part.ops)];
+    Ok((reply, Effects::of_rows(&view, rows)))
+}
+
+/// Evaluates the compares of a part if its lock is granted.
+fn progress(view: &Scoped<'_, impl Tables>, locks: &Locks, lock: &Lock, part: &Part) -> Result<Reply, Stop> {
+    if locks.blockers(lock).next().is_some() {
+        return Ok(Reply::Prepared { index: lock.prepared, verdicts: None });
+    }
+    view.check_part(part)?;
+    Ok(Reply::Prepared { index: lock.prepared, verdicts: Some(verdicts(view, &part.compares)?) })
+}
+
+pub(super) fn turn<R: Rules>(
+    view: &impl Tables,
+    txn: TxnId,
+    index: Index,
+    part: &Part,
+) -> Result<Reply, Stop> {
+    if view.position().applied.index < index {
+        return Ok(Reply::Prepared { index, verdicts: None });
+    }
+    let (locks, view) = (Locks::of(view)?, Scoped::admit::<R>(view, &part.scope.slots)?);
+    let lock = locks.get(txn).filter(|lock| lock.prepared == index).ok_or(Reply::Conflict)?;
+    progress(&view, &locks, lock, part)
+}
+
+pub(super) fn renew(view: &impl Tables, index: Index, txn: TxnId) -> Applied {
+    let mut lock = state::read::<Lock>(view, &key_of(LOCK, txn))?.ok_or(Reply::Done)?;
+    lock.queued.as_mut().ok_or(Reply::Done)?.renewed = index;
+    Ok((Reply::Done, Effects::of_rows(view, [state::set(&key_of(LOCK, txn), &lock)])))
+}
+
+pub(super) fn unlock(txn: TxnId) -> [RowChange; 2] {
     [LOCK, OPS].map(|prefix| state::remove(&key_of(prefix, txn)))
 }
 

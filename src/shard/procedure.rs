@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::map::{GroupId, Map};
+use super::map::{Change, GroupId, Map};
 use super::message::{Command, Reply, Request};
 
 /// A request, and the group that it is for.
@@ -11,6 +11,10 @@ pub type Call = (GroupId, Request);
 
 pub(super) fn propose(group: GroupId, command: Command) -> Call {
     (group, Request::Propose(command))
+}
+
+pub(super) fn change_map(change: Change) -> Call {
+    propose(GroupId::META, Command::Map(change))
 }
 
 /// A state machine whose driver sends its requests and keeps its time.
@@ -24,6 +28,16 @@ pub trait Procedure {
 
     /// The result if the driver stops at a pause.
     fn give_up(&self) -> Self::Output;
+
+    /// The requests that release what it holds, if the driver stops at a pause. They may be lost.
+    fn releases(&self) -> Vec<Call> {
+        Vec::new()
+    }
+
+    /// The requests that keep its locks from counting as abandoned. The driver sends them from time to time.
+    fn renewals(&self) -> Vec<Call> {
+        Vec::new()
+    }
 }
 
 /// What a driver must do.
@@ -48,6 +62,17 @@ pub enum Next<T> {
     Done(T),
 }
 
+impl<T> Step<T> {
+    pub(crate) fn map<U>(self, output: impl FnOnce(T) -> U) -> Step<U> {
+        let next = match self.next {
+            Next::Round(calls) => Next::Round(calls),
+            Next::Pause(pause) => Next::Pause(pause),
+            Next::Done(done) => Next::Done(output(done)),
+        };
+        Step { background: self.background, next }
+    }
+}
+
 impl<T> From<Next<T>> for Step<T> {
     fn from(next: Next<T>) -> Step<T> {
         Step { background: Vec::new(), next }
@@ -66,6 +91,10 @@ pub enum Pause {
     Unavailable,
     /// Watchers get time to read the last events of moved slots.
     Grace,
+    /// A lock is queued. The replica holds the next request until it is granted, so the driver only checks its deadline.
+    Turn,
+    /// The target of a move has no space.
+    NoRoom,
 }
 
 impl Pause {
@@ -77,6 +106,8 @@ impl Pause {
             Pause::Moved => 2_000 << earlier.min(3),
             Pause::Unavailable => 10_000 << earlier.min(4),
             Pause::Grace => return Duration::from_millis(500),
+            Pause::Turn => return Duration::ZERO,
+            Pause::NoRoom => return Duration::from_secs(1),
         };
         Duration::from_micros(random % most_micros)
     }

@@ -23,6 +23,8 @@ pub fn answer<R: Rules>(view: &impl Tables, query: &Query) -> Result<Reply, Engi
         Query::Export { epoch, slots, cursor } => transfer::export::<R>(view, *epoch, slots, cursor),
         Query::Changes { keys, slot, from, prev_kv } => events::<R>(view, (keys, *slot), *from, *prev_kv),
         Query::Describe => describe(view),
+        Query::Turn { txn, index, part } => participant::turn::<R>(view, *txn, *index, part),
+        Query::Measure { slots, from } => transfer::measure(view, slots, from),
     };
     match answered {
         Ok(reply) => Ok(reply),
@@ -49,7 +51,7 @@ fn confirm<R: Rules>(
     since: Revision,
 ) -> Result<Reply, Stop> {
     let view = Scoped::admit::<R>(view, &part.scope.slots)?;
-    if R::read_checks_locks() && is_locked(&view, None, || part.footprint.clone())?
+    if R::read_checks_locks() && is_locked::<R>(&view, || part.footprint.clone())?
         || R::confirms_reads() && may_have_changed(&view, part, since)?
     {
         return Err(Reply::Conflict.into());

@@ -41,14 +41,14 @@ pub fn next_replica_change(wanted: &[NodeId], actual: &[Replica], leader: NodeId
     let is_wanted = |replica: &&Replica| replica.member.is_some_and(|member| wanted.contains(&member));
     let unwanted = || actual.iter().filter(|replica| !is_wanted(replica));
     let is_missing = |member: &&NodeId| actual.iter().all(|replica| replica.member != Some(**member));
-    let lost = || actual.iter().filter(|replica| replica.is_lost);
-    if let Some(learner) = lost().chain(unwanted()).find(|replica| !replica.is_voter) {
-        ReplicaChange::Remove(learner.id)
+    let lost = actual.iter().filter(|replica| replica.is_lost);
+    if let Some(useless) = unwanted().filter(|replica| !replica.is_voter).chain(lost).next() {
+        ReplicaChange::Remove(useless.id)
     } else if let Some(member) = wanted.iter().find(is_missing) {
         ReplicaChange::Add(*member)
     } else if actual.iter().any(|replica| !replica.is_voter) {
         ReplicaChange::Wait
-    } else if let Some(voter) = lost().chain(unwanted().filter(|replica| replica.id != leader)).next() {
+    } else if let Some(voter) = unwanted().find(|replica| replica.id != leader) {
         ReplicaChange::Remove(voter.id)
     } else if unwanted().next().is_some() {
         // The newest replica has just caught up, so it is running.

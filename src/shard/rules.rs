@@ -5,7 +5,7 @@ use core::hash::Hash;
 
 use crate::raft::Index;
 
-/// The rules of transactions and moves. Implementations have zero size.
+/// The rules of transactions, moves and replicas. Implementations have zero size.
 pub trait Rules: Clone + Copy + Debug + Default + Eq + Ord + Hash {
     /// Whether enough groups have prepared a transaction.
     fn may_commit(prepared: usize, asked: usize) -> bool {
@@ -100,6 +100,52 @@ pub trait Rules: Clone + Copy + Debug + Default + Eq + Ord + Hash {
 
     /// Whether a target raises its revision to that of the source.
     fn raises_revision() -> bool {
+        true
+    }
+
+    /// Whether a transaction waits in one group at a time.
+    fn queues_in_order() -> bool {
+        true
+    }
+
+    /// Whether a lock that has gone through the queue keeps other requests and moves out.
+    fn queued_lock_binds(is_granted: bool) -> bool {
+        is_granted
+    }
+
+    /// Whether a source may serve its frozen slots again.
+    fn may_revoke(has_committed: bool) -> bool {
+        !has_committed
+    }
+
+    /// Whether a source refuses the later steps of a move that it has cancelled.
+    fn cancel_ends_epoch() -> bool {
+        true
+    }
+
+    /// Whether a source resumes slots that have been suspended for long.
+    fn resumes_slots() -> bool {
+        true
+    }
+
+    /// Whether a replica may be taken from a member. A founder loses its right to bootstrap with it, and a group
+    /// without a quorum may need that founder.
+    fn may_displace(has_quorum: bool) -> bool {
+        has_quorum
+    }
+
+    /// Whether a member may bootstrap a group, by a map that lists it as an unstarted founder.
+    fn may_bootstrap(is_map_current: bool) -> bool {
+        is_map_current
+    }
+
+    /// Whether a member may delete a replica, by a map that does not list it.
+    fn may_delete(is_map_current: bool) -> bool {
+        is_map_current
+    }
+
+    /// Whether a founder gives up its right to bootstrap before it votes.
+    fn records_start() -> bool {
         true
     }
 

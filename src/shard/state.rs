@@ -16,7 +16,7 @@ use super::message::{Cursor, TxnId};
 use super::slots::Slots;
 use crate::codec::{Wire, from_bytes, to_bytes};
 use crate::kv::{EngineError, Key, Revision};
-use crate::machine::{Row, RowChange, Table, Tables};
+use crate::machine::{Meta, Row, RowChange, Table, Tables};
 use crate::raft::Index;
 
 pub(super) const MAP: &[u8] = b"state/map";
@@ -30,13 +30,15 @@ pub(super) const RECORD: &[u8] = b"state/record/";
 pub(super) struct Ownership {
     /// The slots whose keys count, including frozen ones.
     pub(super) slots: Slots,
-    /// The last move that this group has completed.
+    /// The last move that this group has completed or cancelled.
     pub(super) epoch: u64,
     pub(super) arrivals: Vec<Arrival>,
     pub(super) incoming: Option<Incoming>,
     pub(super) outgoing: Option<Outgoing>,
     /// The keys of other slots are still to be deleted, from this key on.
     pub(super) purge: Option<Key>,
+    /// Whether the frozen slots of `outgoing` may be served again, because the move has not committed.
+    pub(super) is_revocable: bool,
 }
 
 /// Slots that came by a move. History does not move, so theirs begins at this revision.
@@ -71,6 +73,16 @@ impl Ownership {
 
     pub(super) fn to_change(&self) -> RowChange {
         set(OWNERSHIP, self)
+    }
+
+    /// The revision since which the slots of this move are frozen.
+    pub(super) fn frozen_at(&self, epoch: u64) -> Option<Revision> {
+        self.outgoing.as_ref().filter(|outgoing| outgoing.epoch == epoch)?.frozen_at
+    }
+
+    /// Whether the source has promised its frozen slots to the target of this move.
+    pub(super) fn has_committed(&self, epoch: u64) -> bool {
+        self.frozen_at(epoch).is_some() && !self.is_revocable
     }
 
     /// The slots for which the group answers requests.
@@ -126,7 +138,8 @@ pub(super) fn locks(view: &impl Tables) -> impl Iterator<Item = Result<(TxnId, L
 
 /// The map, if this is the meta group of a sharded cluster.
 pub fn read_map(view: &impl Tables) -> Result<Option<Map>, EngineError> {
-    read(view, MAP)
+    let level = Meta::of(view)?.level;
+    Ok(read(view, MAP)?.map(|map| Map { level, ..map }))
 }
 
 /// The slots for which a data group answers requests. `None` means that it has not got its initial slots yet.
@@ -137,6 +150,11 @@ pub fn served_slots(view: &impl Tables) -> Result<Option<Slots>, EngineError> {
 /// The transactions that have a lock or a record in a group.
 pub fn open_transactions(view: &impl Tables) -> Result<Vec<TxnId>, EngineError> {
     rows_of(view, LOCK).chain(rows_of(view, RECORD)).map(|found| found.map(|(txn, _)| txn)).collect()
+}
+
+/// Whether a transaction has a lock in a group, granted or not.
+pub fn has_lock(view: &impl Tables, txn: TxnId) -> Result<bool, EngineError> {
+    Ok(view.row(Table::Meta, &key_of(LOCK, txn))?.is_some())
 }
 
 /// The entry that took the oldest lock of a group.

@@ -1,4 +1,4 @@
-//! A group's part in a move of slots.
+//! Copies the keys of a move of slots, and deletes a copy that is not needed.
 //!
 //! The target pulls pages from the source: first the keys in order, then the current record of each key that has changed
 //! since the first page. Its cursor is replicated, so any member can resume the move. Pages and purges bypass the history.
@@ -7,19 +7,19 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use super::evaluate::Applied;
-use super::message::{Cursor, Page, Reply};
+use super::message::{Cursor, Page, Reply, quota_cost};
 use super::rules::Rules;
 use super::scope::Stop;
 use super::slots::{Slots, slot_of};
-use super::state::{self, Arrival, Incoming, Outgoing, Ownership};
+use super::state::{Arrival, Incoming, Ownership};
 use crate::kv::{EngineError, Key, KeyRange, KeyValue, Revision};
-use crate::machine::{ChangeId, Effects, Meta, Sizes, Tables, changes};
+use crate::machine::{ChangeId, Effects, Level, Meta, Sizes, Tables, changes};
 
-fn ownership(view: &impl Tables) -> Result<Ownership, Stop> {
+pub(super) fn ownership(view: &impl Tables) -> Result<Ownership, Stop> {
     Ok(Ownership::of(view)?.ok_or(Reply::NotOwner)?)
 }
 
-fn store(view: &impl Tables, reply: Reply, ownership: &Ownership) -> (Reply, Effects) {
+pub(super) fn store(view: &impl Tables, reply: Reply, ownership: &Ownership) -> (Reply, Effects) {
     (reply, Effects::of_rows(view, [ownership.to_change()]))
 }
 
@@ -43,9 +43,11 @@ fn need(ownership: &Ownership) -> Reply {
 
 pub(super) fn receive<R: Rules>(view: &impl Tables, epoch: u64, slots: &Slots) -> Applied {
     let mut ownership = ownership(view)?;
-    if !R::is_new_epoch(epoch, ownership.epoch) {
+    let has_later = ownership.incoming.as_ref().is_some_and(|incoming| incoming.epoch > epoch);
+    if !R::is_new_epoch(epoch, ownership.epoch) || has_later {
         return Err(Reply::Done.into());
     }
+    drop_copy(&mut ownership, epoch.saturating_sub(1));
     let fresh = Incoming { epoch, slots: slots.clone(), cursor: Cursor::Start, received_keys: 0 };
     ownership.incoming.get_or_insert(fresh);
     Ok(store(view, need(&ownership), &ownership))
@@ -70,16 +72,18 @@ pub(super) fn export<R: Rules>(
         is_caught_up: false,
         is_last: false,
     };
+    // Later changes are those of other slots. Neither they nor their compaction may keep frozen slots waiting.
+    let meta = Meta::of(view)?;
+    let last = ownership.frozen_at(epoch).filter(|_| meta.level >= Level::QUEUES).unwrap_or(revision);
     match *from {
         Cursor::Start => scan(view, slots, (&Key::from(""), revision), &mut page)?,
         Cursor::Scan { ref next, since } => scan(view, slots, (next, since), &mut page)?,
-        Cursor::Follow { revision, .. } if revision < Meta::of(view)?.first_event => {}
+        Cursor::Follow { revision, .. } if revision < meta.first_event && revision <= last => {}
         Cursor::Follow { revision, sequence } => {
-            follow(view, slots, ChangeId { revision, sequence }, &mut page)?
+            follow(view, slots, (ChangeId { revision, sequence }, last), &mut page)?
         }
     }
-    let is_frozen = ownership.outgoing.is_some_and(|out| out.epoch == epoch && out.frozen_at.is_some());
-    page.is_last = R::is_last_page(is_frozen, page.is_caught_up);
+    page.is_last = R::is_last_page(ownership.has_committed(epoch), page.is_caught_up);
     Ok(Reply::Page(page))
 }
 
@@ -106,11 +110,18 @@ fn scan(
     Ok(())
 }
 
-fn follow(view: &impl Tables, slots: &Slots, from: ChangeId, page: &mut Page) -> Result<(), EngineError> {
+fn follow(
+    view: &impl Tables,
+    slots: &Slots,
+    (from, last): (ChangeId, Revision),
+    page: &mut Page,
+) -> Result<(), EngineError> {
     let (mut records, mut bytes, mut rest) = (BTreeMap::new(), 0, None);
     for (visited, change) in changes(view, from).enumerate() {
         let change = change?;
-        if is_full(view, visited, bytes) {
+        if change.id.revision > last {
+            break;
+        } else if is_full(view, visited, bytes) {
             rest = Some(change.id);
             break;
         }
@@ -168,36 +179,31 @@ pub(super) fn import<R: Rules>(view: &impl Tables, epoch: u64, page: &Page) -> A
     Ok((reply, effects))
 }
 
-pub(super) fn freeze<R: Rules>(view: &impl Tables, epoch: u64, slots: &Slots) -> Applied {
-    let mut ownership = ownership(view)?;
-    let is_frozen = ownership.outgoing.as_ref().is_some_and(|outgoing| outgoing.frozen_at.is_some());
-    if is_frozen || !R::is_new_epoch(epoch, ownership.epoch) {
-        return Err(Reply::Done.into());
+/// Gives up the copy of this move or an earlier one, which was cancelled.
+fn drop_copy(ownership: &mut Ownership, epoch: u64) {
+    if let Some(incoming) = ownership.incoming.take_if(|incoming| incoming.epoch <= epoch) {
+        (ownership.epoch, ownership.purge) = (ownership.epoch.max(incoming.epoch), Some(Key::from("")));
     }
-    let mut is_locked = false;
-    for found in state::locks(view) {
-        is_locked |= found?.1.slots.intersects(slots) && !R::freezes_with_locks();
-    }
-    let frozen_at = (!is_locked).then(|| view.position().revision);
-    ownership.outgoing = Some(Outgoing { epoch, slots: slots.clone(), frozen_at });
-    Ok(store(view, if is_locked { Reply::Conflict } else { Reply::Done }, &ownership))
 }
 
-pub(super) fn release(view: &impl Tables, epoch: u64) -> Applied {
+pub(super) fn discard(view: &impl Tables, epoch: u64) -> Applied {
     let mut ownership = ownership(view)?;
-    let outgoing = ownership.outgoing.take().filter(|outgoing| outgoing.epoch == epoch);
-    let Some(Outgoing { slots, frozen_at: Some(frozen_at), .. }) = outgoing else {
-        return Err(Reply::Done.into());
-    };
-    (ownership.slots, ownership.epoch) = (ownership.slots.without(&slots), epoch);
-    ownership.arrivals.iter_mut().for_each(|arrival| arrival.slots = arrival.slots.without(&slots));
-    ownership.arrivals.retain(|arrival| !arrival.slots.is_empty());
-    ownership.purge = Some(Key::from(""));
-    // An event takes its value from the live key, so the events of the purged keys must go first.
-    let mut meta = Meta::of(view)?;
-    (meta.compacted, meta.first_event) =
-        (meta.compacted.max(Some(frozen_at)), meta.first_event.max(frozen_at.next()));
-    Ok((Reply::Done, Effects::of_rows(view, [meta.to_change(), ownership.to_change()])))
+    drop_copy(&mut ownership, epoch);
+    Ok(store(view, if ownership.purge.is_some() { Reply::Purging } else { Reply::Done }, &ownership))
+}
+
+/// A step sends no keys, so it visits as many as eight pages.
+pub(super) fn measure(view: &impl Tables, slots: &Slots, from: &Key) -> Result<Reply, Stop> {
+    let (keys, mut visited_bytes, mut bytes) = (keys_from(from), 0, 0);
+    for (visited, kv) in view.range(&keys).enumerate() {
+        let kv = kv?;
+        if is_full(view, visited / 8, visited_bytes / 8) {
+            return Ok(Reply::Measured { bytes, next: Some(kv.key) });
+        }
+        visited_bytes += kv.record.value.len();
+        bytes += if slots.contains(slot_of(&kv.key)) { quota_cost(&kv) } else { 0 };
+    }
+    Ok(Reply::Measured { bytes, next: None })
 }
 
 pub(super) fn purge(view: &impl Tables) -> Applied {

@@ -36,6 +36,8 @@ mod absence;
 pub mod action;
 mod agenda;
 mod client;
+#[doc(hidden)]
+pub mod control;
 pub mod coverage;
 pub mod history;
 #[doc(hidden)]

@@ -118,12 +118,12 @@ impl Permissions {
 
     /// Decides a client's query of a data group.
     pub fn decide_query(&self, view: &impl Tables, caller: &Caller, query: &shard::Query) -> Decision {
-        use shard::Query::{Changes, Confirm, Describe, Export, Probe, Run};
+        use shard::Query::{Changes, Confirm, Describe, Export, Measure, Probe, Run, Turn};
         let requirements = match query {
             Run { txn, .. } => of_txn(txn, of_op),
-            Probe(part) | Confirm { part, .. } => of_ops(&part.compares, &part.ops),
+            Probe(part) | Confirm { part, .. } | Turn { part, .. } => of_ops(&part.compares, &part.ops),
             Changes { keys, .. } => vec![read(keys)],
-            Export { .. } | Describe => vec![Requirement::Root],
+            Export { .. } | Measure { .. } | Describe => vec![Requirement::Root],
         };
         self.meets(view, caller, &requirements)
     }
@@ -296,9 +296,10 @@ fn of_shard_command(command: &shard::Command) -> Option<Requirements> {
     use shard::Command::*;
     match command {
         Run { txn, .. } => Some(of_txn(txn, of_op)),
-        Prepare { part, .. } => Some(of_ops(&part.compares, &part.ops)),
+        Prepare { part, .. } | Enqueue { part, .. } => Some(of_ops(&part.compares, &part.ops)),
         Map(_) | Found(_) | Decide { .. } | Finish { .. } | Abort(_) | Forget(_) | Compact(_) => None,
         Receive { .. } | Import { .. } | Freeze { .. } | Release(_) | Purge => None,
+        Renew(_) | Suspend { .. } | Resume(_) | Cancel { .. } | Discard(_) => None,
     }
 }
 

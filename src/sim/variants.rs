@@ -48,7 +48,9 @@ variants! {
     machine::Command: Store Raise Put Txn Compact Grant Revoke Renew Expire Tick Configure ReadLease ReleaseReadLease;
     machine::Op: Range Put Delete Txn;
     machine::Setting: AutoReplace DeadAfterMillis OpenJoin LeaderRegion ReadLeaseMillis;
-    shard::Change: Found AddGroup RemoveGroup MoveSlots MoveReplica Rebalance Switch EndMove Settle Retire Start Lose;
-    shard::Command: Map Found Run Prepare Decide Finish Abort Forget Receive Import Freeze Release Purge Compact;
-    shard::Query: Run Probe Confirm Export Changes Describe;
+    shard::Change: Found AddGroup RemoveGroup MoveSlots MoveReplica Rebalance Switch EndMove Settle Retire Start Lose
+        Cancel Revert Lead;
+    shard::Command: Map Found Run Prepare Decide Finish Abort Forget Receive Import Freeze Release Purge Compact
+        Enqueue Renew Suspend Resume Cancel Discard;
+    shard::Query: Run Probe Confirm Export Changes Describe Turn Measure;
 }

@@ -38,7 +38,9 @@ fn need_of<'a>(command: &'a Command<'_>) -> Option<Need<'a>> {
         Command::Machine(Decoded::Put { put, .. }) => Some(Need::of_put(put)),
         Command::Machine(Decoded::Other(command)) => need_of_machine(command),
         Command::Shard(shard::Command::Run { txn, .. }) => Some(Need::Txn(txn)),
-        Command::Shard(shard::Command::Prepare { part, .. }) => Some(Need::Ops(&part.compares, &part.ops)),
+        Command::Shard(shard::Command::Prepare { part, .. } | shard::Command::Enqueue { part, .. }) => {
+            Some(Need::Ops(&part.compares, &part.ops))
+        }
         // A change of the accounts contains its caller, and `auth` checks that caller when it evaluates the change.
         Command::Shard(_) | Command::Geo(_) | Command::Auth(_) => None,
     }
@@ -70,8 +72,10 @@ fn need_of_machine(command: &machine::Command) -> Option<Need<'_>> {
 pub fn need_of_query(query: &Query) -> Need<'_> {
     match query {
         Query::Run { txn, .. } => Need::Txn(txn),
-        Query::Probe(part) | Query::Confirm { part, .. } => Need::Ops(&part.compares, &part.ops),
+        Query::Probe(part) | Query::Confirm { part, .. } | Query::Turn { part, .. } => {
+            Need::Ops(&part.compares, &part.ops)
+        }
         Query::Changes { keys, .. } => Need::Read(keys),
-        Query::Export { .. } | Query::Describe => Need::Root,
+        Query::Export { .. } | Query::Measure { .. } | Query::Describe => Need::Root,
     }
 }

@@ -73,8 +73,8 @@ impl Proposal for shard::Command {
 
     /// Only the first step of a transaction names its caller. A revocation must not keep the others from ending it.
     fn entry(&self, _: &impl Tables, caller: &Caller, _: impl FnOnce() -> u64) -> Encoded {
-        let names_caller =
-            matches!(self, Self::Run { .. } | Self::Prepare { .. }) && *caller != Caller::Anonymous;
+        let names_caller = matches!(self, Self::Run { .. } | Self::Prepare { .. } | Self::Enqueue { .. })
+            && *caller != Caller::Anonymous;
         Ok(if names_caller { caller.wrap(&self.to_entry()) } else { self.to_entry() })
     }
 

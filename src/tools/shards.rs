@@ -35,35 +35,53 @@ pub(crate) fn pinned<T>(mut request: Request<T>, group: Option<u32>) -> Request<
     request
 }
 
+/// What a change waits for, or else what it does.
+fn step(waits_for: &str, progress: &str) -> String {
+    if waits_for.is_empty() { progress.to_owned() } else { format!("waiting for {waits_for}") }
+}
+
 impl ClusterReport {
-    pub(crate) fn group(&self, number: u32) -> Option<&GroupReport> {
-        self.groups.iter().find(|group| group.group == number)
-    }
-
-    /// The state of a group's leader.
-    pub(crate) fn state_of(&self, number: u32) -> Option<&ReplicaState> {
-        self.group(number)?.leader().map(|(_, state)| state)
-    }
-
     /// One sentence for each part of a change that is under way. Empty if all changes are complete.
     pub(crate) fn changes(&self) -> Vec<String> {
         let mut changes = Vec::from_iter(self.moves.first().map(|current| self.describe_move(current)));
         for group in &self.groups {
+            let (number, has_copy) = (group.group, group.leader().is_some_and(|(_, state)| state.has_copy));
             if group.is_moving_replicas {
-                changes.push(group.describe_replica_move());
+                let step = step(&group.waits_for, "changing its voters or its leader");
+                changes.push(format!("moving replicas of group {number}: {step}"));
             }
             if group.is_retiring && self.moves.is_empty() {
-                changes.push(format!("removing group {}", group.group));
+                changes.push(format!(
+                    "removing group {number}: {}",
+                    step(&group.waits_for, "ending its transactions")
+                ));
+            } else if has_copy && self.moves.is_empty() {
+                changes.push(format!("deleting the copy of a cancelled move in group {number}"));
             }
         }
         changes
     }
 
-    fn describe_move(&self, &MoveReport { slot_count, from, to, is_switched, .. }: &MoveReport) -> String {
-        let step = match [from, to].into_iter().find(|group| self.state_of(*group).is_none()) {
-            Some(group) => format!("group {group} has no leader"),
-            None if is_switched => "deleting the old copy".to_owned(),
-            None => format!("{} keys copied", self.state_of(to).map_or(0, |state| state.received_keys)),
+    /// One sentence for each thing that is amiss without being part of a change.
+    pub(crate) fn notes(&self) -> Vec<String> {
+        let waiting =
+            self.groups.iter().filter(|group| !group.is_moving_replicas && !group.waits_for.is_empty());
+        let waiting = waiting.map(|group| format!("group {} waits for {}", group.group, group.waits_for));
+        let cancelled = self.cancellation.iter().filter(|_| self.moves.is_empty());
+        waiting
+            .chain(cancelled.map(|it| format!("the last change of slots was not completed: {}", it.reason)))
+            .collect()
+    }
+
+    fn describe_move(
+        &self,
+        &MoveReport { slot_count, from, to, is_switched, ref waits_for, .. }: &MoveReport,
+    ) -> String {
+        let copied = format!("{} keys copied", self.state_of(to).map_or(0, |state| state.received_keys));
+        let step = match self.cancellation {
+            _ if is_switched => step(waits_for, "deleting the old copy"),
+            Some(_) => format!("cancelled; {}", step(waits_for, "undoing it, unless it has committed")),
+            None => step(waits_for, &copied),
         };
         let queue = match self.moves.len() - 1 {
             0 => String::new(),
@@ -75,45 +93,7 @@ impl ClusterReport {
     }
 }
 
-impl GroupReport {
-    /// The replicas that answer, with their states.
-    pub(crate) fn running(&self) -> impl Iterator<Item = (&ReplicaReport, &ReplicaState)> {
-        self.replicas.iter().filter_map(|replica| Some((replica, replica.state.as_ref()?)))
-    }
-
-    /// The leader of the latest term that has one.
-    pub(crate) fn leader(&self) -> Option<(&ReplicaReport, &ReplicaState)> {
-        self.running().filter(|(_, state)| state.is_leader).max_by_key(|(_, state)| state.term)
-    }
-
-    fn describe_replica_move(&self) -> String {
-        let leader = self.leader().map(|(_, state)| state.applied);
-        let step = |replica: &ReplicaReport| match (&replica.state, leader) {
-            _ if replica.is_leaving => None,
-            (None, _) => Some(format!("{} does not run its replica", replica.label())),
-            (Some(state), Some(last)) if !state.is_voter => {
-                Some(format!("{} has applied {} of {last} entries", replica.label(), state.applied))
-            }
-            _ => None,
-        };
-        let step = match (leader, self.replicas.iter().find_map(step)) {
-            (None, _) => "the group has no leader".to_owned(),
-            (_, step) => step.unwrap_or_else(|| "changing its voters".to_owned()),
-        };
-        format!("moving replicas of group {}: {step}", self.group)
-    }
-}
-
 impl ReplicaReport {
-    /// The member's name, or its id if it has never started.
-    pub(crate) fn label(&self) -> String {
-        if self.name.is_empty() {
-            format!("{:x}", self.member_id)
-        } else {
-            self.name.escape_debug().to_string()
-        }
-    }
-
     fn remark(&self) -> &'static str {
         match &self.state {
             _ if self.is_leaving => " (leaving)",
@@ -137,7 +117,7 @@ impl fmt::Display for ClusterReport {
             cells.iter().zip(widths).try_for_each(|(cell, width)| write!(f, "{cell:<width$}  "))?;
             writeln!(f, "{slots}")?;
         }
-        self.changes().iter().try_for_each(|change| writeln!(f, "{change}"))
+        self.changes().iter().chain(&self.notes()).try_for_each(|line| writeln!(f, "{line}"))
     }
 }
 

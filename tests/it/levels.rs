@@ -54,7 +54,7 @@ fn assert_held(dkv: &Program, members: &[Member]) {
 }
 
 fn wait_for_raise(members: &[Member]) {
-    eventually("the level rises", || members.iter().all(|member| level(member) == 2).then_some(()));
+    eventually("the level rises", || members.iter().all(|member| level(member) == 3).then_some(()));
 }
 
 /// Kills the first member, and starts it again as the last.
@@ -229,11 +229,29 @@ fn formats_change_and_history_begins_at_the_raise() {
     assert_history_begins_after(&dkv, &raised[0], revision, "key");
     let [raised] = raised;
     let (new, _) = formats_after_snapshot(raised);
-    assert!(matches!(new, Formats { member: 3, snapshot: 3, later_commands: 1.., .. }), "{new:?}");
+    assert!(matches!(new, Formats { member: 4, snapshot: 3, later_commands: 1.., .. }), "{new:?}");
 
     // The flag does not lower a level that the cluster has reached.
     let again = dkv.serve("a", &format!("{flags} {HELD}"), &[]);
     dkv.retry(&again, "lease grant 60");
+}
+
+#[test]
+fn one_member_holds_all_groups_at_level_2() {
+    let (dkv, cluster) = (Program::current("levels-second"), three_members() + " --shards 2");
+    let serve =
+        |name| dkv.serve(name, &format!("{cluster} --max-level {}", if name == "a" { 2 } else { 3 }), &[]);
+    let mut members = Vec::from(NAMES.map(serve));
+    let is_raised = |directory: &str| {
+        let file = fs::read(dkv.path(directory).join("member")).expect("the member file exists");
+        file.windows(8).any(|magic| magic == b"DKVMEMB4")
+    };
+    dkv.retry(&members[1], "shard move --slots 0 --to 2");
+    assert!(level(&members[1]) == 2 && !["b", "b/groups/1", "b/groups/2"].into_iter().any(is_raised));
+    restart_first(&dkv, &mut members, "a", &cluster);
+    wait_for_raise(&members);
+    dkv.retry(&members[0], "shard move --slots 1 --to 2");
+    eventually("the source follows", || ["b", "b/groups/1"].into_iter().all(is_raised).then_some(()));
 }
 
 #[test]
@@ -247,7 +265,7 @@ fn the_directories_of_release_0_1_0_rise() {
     eventually("every member file has changed", || {
         let is_raised = |name: &&str| {
             let file = fs::read(dkv.path(name).join("member")).expect("the member file exists");
-            file.windows(8).any(|magic| magic == b"DKVMEMB3")
+            file.windows(8).any(|magic| magic == b"DKVMEMB4")
         };
         NAMES.iter().all(is_raised).then_some(())
     });

@@ -58,6 +58,7 @@ mod repair_commands;
 mod replica;
 mod scenarios;
 mod server;
+mod shard_changes;
 mod shard_commands;
 mod shards;
 mod sim_command;

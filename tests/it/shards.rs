@@ -148,12 +148,11 @@ fn a_cluster_grows_to_six_members_and_shrinks_again_under_load() {
         change("shard rebalance");
         eventually("one replica each", || peers.iter().all(|(name, _)| replicas(name) == 1).then_some(()));
         change("shard add");
-        let refused = dkv.run(&format!("member remove a --endpoints {}", router.endpoint()));
-        assert!(String::from_utf8_lossy(&refused.stderr).contains("dkv shard rebalance --without"));
-        change("shard rebalance --without a,b,c");
+        change("member remove a");
+        change("shard rebalance --without b,c");
         change("shard remove 1");
-        eventually("empty members", || ["a", "b", "c"].iter().all(|name| replicas(name) == 0).then_some(()));
-        ["a", "b", "c"].iter().for_each(|name| change(&format!("member remove {name}")));
+        eventually("empty members", || ["b", "c"].iter().all(|name| replicas(name) == 0).then_some(()));
+        ["b", "c"].iter().for_each(|name| change(&format!("member remove {name}")));
         stop.store(true, Ordering::Relaxed);
         load.join().expect("the load does not fail")
     });

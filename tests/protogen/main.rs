@@ -31,7 +31,8 @@ const COPY: [&str; 10] = [
 ];
 
 /// The messages that commands print as JSON.
-const SERIALIZED: [&str; 9] = [
+const SERIALIZED: [&str; 10] = [
+    "CancellationReport",
     "ClusterReport",
     "GeoChangeResponse",
     "GeoStatus",
@@ -106,6 +107,7 @@ fn messages(file: &FileDescriptorProto, all: &[FileDescriptorProto]) -> Result<S
         config.message_attribute(name, "#[derive(serde::Serialize)]");
     }
     config.message_attribute("LinkStatus", "#[derive(serde::Deserialize)]");
+    config.field_attribute("ReplicaState.voters", "#[serde(skip)]");
     config.field_attribute(
         "ReplicaReport.member_id",
         r#"#[serde(serialize_with = "crate::proto::hexadecimal")]"#,

@@ -4,7 +4,7 @@ use dkv::auth::{self, Access, Accounts, Caller, Need, ROOT, permits};
 use dkv::codec::{from_bytes, to_bytes};
 use dkv::kv::{self, Delete, KeyRange, LeaseId, View};
 use dkv::machine::{self, Halt, Op, ReferenceEngine, Refusal, Txn};
-use dkv::raft::{Bytes, Entry, NodeId, Payload};
+use dkv::raft::{Bytes, Entry, Index, NodeId, Payload};
 use dkv::shard::{
     self, Coordinator, Cursor, Map, Next, Part, Procedure, Query, Reply, Request, SLOTS, Slots, TxnId,
 };
@@ -141,6 +141,9 @@ impl Requests {
             let lock = shard::Command::Prepare { txn: id, part: part.clone(), is_read_only: false };
             self.entries.push((format!("run {text}"), run.to_entry()));
             self.entries.push((format!("prepare {text}"), lock.to_entry()));
+            let queued = shard::Command::Enqueue { txn: id, part: part.clone(), is_ticket: false };
+            self.entries.push((format!("enqueue {text}"), queued.to_entry()));
+            self.queries.push(Query::Turn { txn: id, index: Index(1), part: part.clone() });
             self.queries.push(Query::Run { scope: part.scope.clone(), txn });
             self.queries.push(Query::Probe(part.clone()));
             self.queries.push(Query::Confirm { part, chosen: Vec::new(), since: kv::Revision(1) });
@@ -189,6 +192,8 @@ impl Requests {
                 Finish { txn: id, vote },
                 Abort(id),
                 Forget(id),
+                Enqueue { txn: id, part: part.clone(), is_ticket: true },
+                Renew(id),
             ];
             let of_moves =
                 [Receive { epoch: 1, slots: slots.clone() }, Import { epoch: 1, page }, Release(1), Purge];
@@ -196,7 +201,11 @@ impl Requests {
                 run,
                 found,
                 Map(shard::Change::Switch(1)),
-                Freeze { epoch: 1, slots },
+                Freeze { epoch: 1, slots: slots.clone() },
+                Suspend { epoch: 1, slots: slots.clone(), cursor: Cursor::Start },
+                Resume(1),
+                Cancel { epoch: 1, slots: slots.clone() },
+                Discard(1),
                 Compact(kv::Revision(1)),
             ];
             [&of_transactions[..], &of_moves, &others].concat()
@@ -206,6 +215,8 @@ impl Requests {
         self.queries = vec![
             Query::Run { scope: part.scope.clone(), txn },
             Query::Probe(part.clone()),
+            Query::Turn { txn: id, index: Index(1), part: part.clone() },
+            Query::Measure { slots, from: "".into() },
             Query::Confirm { part, chosen: Vec::new(), since: kv::Revision(1) },
             Query::Changes { keys: script::keys("a"), slot: None, from: None, prev_kv: true },
             Query::Describe,

@@ -75,6 +75,33 @@ bugs! {
     RecordNeverDeleted "record-never-deleted"
         "No record is ever deleted."
         in "commit-faults", breaks fair_run_ends_clean;
+    QueueOutOfOrder "queue-out-of-order"
+        "A read queues in all its groups at once."
+        in "queue-order", breaks no_deadlock;
+    GrantedLockIgnored "granted-lock-ignored"
+        "A request within one group ignores a lock that has gone through the queue."
+        in "queue-ticket", breaks strictly_serializable | all_or_nothing | no_acknowledged_write_lost;
+    ResumeAfterCommit "resume-after-commit"
+        "A source serves its slots again after their move has committed."
+        in "move-resume", breaks one_owner;
+    CancelLeavesEpoch "cancel-leaves-epoch"
+        "A source takes the late steps of a move that it has cancelled."
+        in "move-cancel", breaks fair_run_ends_clean | no_acknowledged_write_lost | all_or_nothing;
+    SlotsNeverResumed "slots-never-resumed"
+        "Suspended slots wait for their target for as long as it takes."
+        in "busy-move", breaks suspension_is_bounded;
+    LateFoundersDisplaced "late-founders-displaced"
+        "The replicas of founders that have not started are moved away from a group without a quorum, as in 0.1.1."
+        in "late-founders", breaks every_group_has_a_leader;
+    BootstrapByStaleMap "bootstrap-by-stale-map"
+        "A founder bootstraps its group without a linearizable read of the map."
+        in "wiped-founder", breaks bootstrapped_once;
+    DeleteByStaleMap "delete-by-stale-map"
+        "A member deletes a replica without a linearizable read of the map."
+        in "replica-move", breaks needed_replica_kept;
+    StartNotRecorded "start-not-recorded"
+        "A founder keeps its right to bootstrap after it has voted."
+        in "wiped-founder", breaks bootstrapped_once | every_change_ends;
 }
 
 active_bug!(ShardBug);
@@ -173,6 +200,42 @@ impl Rules for Injected {
 
     fn raises_revision() -> bool {
         !is(ShardBug::RevisionNotRaised) && Shipped::raises_revision()
+    }
+
+    fn queues_in_order() -> bool {
+        !is(ShardBug::QueueOutOfOrder) && Shipped::queues_in_order()
+    }
+
+    fn queued_lock_binds(is_granted: bool) -> bool {
+        !is(ShardBug::GrantedLockIgnored) && Shipped::queued_lock_binds(is_granted)
+    }
+
+    fn may_revoke(has_committed: bool) -> bool {
+        is(ShardBug::ResumeAfterCommit) || Shipped::may_revoke(has_committed)
+    }
+
+    fn cancel_ends_epoch() -> bool {
+        !is(ShardBug::CancelLeavesEpoch) && Shipped::cancel_ends_epoch()
+    }
+
+    fn resumes_slots() -> bool {
+        !is(ShardBug::SlotsNeverResumed) && Shipped::resumes_slots()
+    }
+
+    fn may_displace(has_quorum: bool) -> bool {
+        is(ShardBug::LateFoundersDisplaced) || Shipped::may_displace(has_quorum)
+    }
+
+    fn may_bootstrap(is_map_current: bool) -> bool {
+        is(ShardBug::BootstrapByStaleMap) || Shipped::may_bootstrap(is_map_current)
+    }
+
+    fn may_delete(is_map_current: bool) -> bool {
+        is(ShardBug::DeleteByStaleMap) || Shipped::may_delete(is_map_current)
+    }
+
+    fn records_start() -> bool {
+        !is(ShardBug::StartNotRecorded) && Shipped::records_start()
     }
 
     fn reads_before_locking() -> u32 {

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use dkv::codec::to_bytes;
 use dkv::kv::{Key, KeyRange, KeyValue, Revision, View};
-use dkv::machine::{ReferenceEngine, Sizes, Snapshot, Table, Tables, Txn};
+use dkv::machine::{self, Level, ReferenceEngine, Sizes, Snapshot, Table, Tables, Txn, members_digest};
 use dkv::raft::{Entry, EntryId, Index, NodeId, Payload, Term};
 use dkv::shard::{
     self, Call, Change, Command, Coordinator, GroupId, Map, Mover, Next, Procedure, Recovery, Reply, Request,
@@ -14,6 +15,7 @@ use dkv::{auth, geo};
 
 use super::bugs::Injected;
 use super::history::{IN_MEMORY, clear_revisions};
+use crate::machine::script;
 use crate::properties::Broken;
 use crate::support::cache::Remembered;
 use crate::support::hashed::Hashed;
@@ -86,7 +88,7 @@ impl Group {
         let response = next.machine.apply(&entry).expect(IN_MEMORY);
         let reply = response.and_then(Command::reply).expect("a group replies to its commands");
         match (command, &reply) {
-            (Command::Prepare { txn, .. }, Reply::Prepared { index, .. }) => {
+            (Command::Prepare { txn, .. } | Command::Enqueue { txn, .. }, Reply::Prepared { index, .. }) => {
                 next.locks.insert(*txn, *index);
             }
             (Command::Abort(txn), Reply::Done) => next.aborted.extend(next.locks.remove(txn)),
@@ -169,10 +171,10 @@ impl Cluster {
         let (reply, next) = steps.calls.of(&(&*group, call), || {
             let (reply, next) = match &call.1 {
                 Request::Propose(command) => group.applied(command),
-                Request::Read(query) => {
+                Request::Read(query) | Request::StaleRead(query) => {
                     (shard::answer::<Injected>(group.machine.engine(), query).expect(IN_MEMORY), None)
                 }
-                request => unreachable!("no client asks for a stale read, as in {request:?}"),
+                request => unreachable!("no target is full, so nobody sends {request:?}"),
             };
             (reply.into(), next.map(Hashed::from))
         });
@@ -189,6 +191,21 @@ impl Cluster {
 
     pub(super) fn propose(&mut self, group: GroupId, command: Command, steps: &Steps) {
         self.call(&(group, Request::Propose(command)).into(), steps);
+    }
+
+    /// Raises the meta group to level 3. With `is_known`, no member has a map from before.
+    pub(super) fn raise(&mut self, is_known: bool) {
+        self.groups[0] = self.groups[0].changed(|meta| {
+            let raise = machine::Command::Raise {
+                level: Level::QUEUES,
+                digest: members_digest(meta.engine().members()),
+            };
+            meta.machine
+                .apply(&script::entry_after(meta.machine.applied(), &to_bytes(&raise)))
+                .expect(IN_MEMORY);
+            meta.maps.retain(|_| !is_known);
+            meta.observe();
+        });
     }
 
     /// Replaces a group's store with what its snapshot holds.
@@ -221,6 +238,14 @@ impl Cluster {
             }
             if let Some(intent) = self.map().moves.first() {
                 self.run(&mut Mover::new(intent.clone()), steps);
+            }
+        }
+        let cancelled =
+            self.maps().iter().flat_map(|map| map.moves.first().filter(|it| map.is_cancelled(it.epoch)));
+        for (to, epoch) in BTreeSet::from_iter(cancelled.map(|intent| (intent.to, intent.epoch))) {
+            let mut command = Command::Discard(epoch);
+            while *self.call(&(to, Request::Propose(command)).into(), steps) == Reply::Purging {
+                command = Command::Purge;
             }
         }
         self
@@ -270,6 +295,24 @@ impl Cluster {
                 Err(Broken { property: "locks_are_limited", detail: format!("{id:?} has too many locks") })
             }
             None => Ok(()),
+        }
+    }
+
+    /// No transactions wait for each other in a circle.
+    pub(super) fn check_deadlocks(&self) -> Result<(), Broken> {
+        let mut waits: Vec<(TxnId, TxnId)> = Vec::new();
+        for (txn, group) in self.open_transactions() {
+            let blockers = shard::blockers(self.group(group).engine(), txn).expect(IN_MEMORY);
+            waits.extend(blockers.into_iter().map(|blocker| (txn, blocker)));
+        }
+        while let Some(at) = waits.iter().position(|(_, blocker)| waits.iter().all(|(txn, _)| txn != blocker))
+        {
+            waits.swap_remove(at);
+        }
+        if waits.is_empty() {
+            Ok(())
+        } else {
+            Err(Broken { property: "no_deadlock", detail: format!("{waits:?} wait") })
         }
     }
 

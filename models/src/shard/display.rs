@@ -20,6 +20,7 @@ fn call((group, request): &Call) -> String {
     let text = match request {
         Request::Propose(
             command @ (Command::Prepare { txn, .. }
+            | Command::Enqueue { txn, .. }
             | Command::Decide { txn, .. }
             | Command::Finish { txn, .. }
             | Command::Abort(txn)
@@ -32,7 +33,7 @@ fn call((group, request): &Call) -> String {
         }
         Request::Propose(Command::Map(change)) => variant(change),
         Request::Propose(command) => variant(command),
-        Request::Read(query) => variant(query),
+        Request::Read(query) | Request::StaleRead(query) => variant(query),
         request => variant(request),
     };
     format!("{text} to {group:?}")
@@ -66,6 +67,9 @@ impl fmt::Debug for Action {
             Event::Recover(txn, group) => write!(f, "{} starts", Role::Recovery(*txn, *group)),
             Event::BeginMove(keys, to) => write!(f, "a move of {} to {to:?} begins", keys.join(", ")),
             Event::StartMover(map) => write!(f, "a further {} starts", Role::Mover(map.moves[0].epoch)),
+            Event::Cancel(epoch) => write!(f, "the move of epoch {epoch} is cancelled"),
+            Event::ResumeSlots(group, epoch) => write!(f, "{group:?} resumes the slots of epoch {epoch}"),
+            Event::Raise => f.write_str("the cluster reaches level 3"),
             Event::Compact(group) => write!(f, "{group:?} compacts its history"),
             Event::Restart(group) => write!(f, "{group:?} restarts from its snapshot"),
         }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dkv::raft::NodeId;
 use dkv::shard::{
-    Change, ChangeError, Command, GROUPS_MAX, GroupId, Map, Placement, Reply, SLOTS, Slots, read_map,
+    Cause, Change, ChangeError, Command, GROUPS_MAX, GroupId, Map, Placement, Reply, SLOTS, Slots, read_map,
 };
 use dkv::sim::isolation::Anomaly;
 use dkv::sim::variants::assert_all;
@@ -338,7 +338,13 @@ impl State {
         (0..groups.len())
             .try_for_each(|at| check_new_group(&groups[..at], groups[at], &members(1..=setup.members)))?;
         ensure!(map_is_balanced, is_even(groups.iter().map(|it| it.slots.len())), "the first map is {map:?}");
-        assert_all(&[changes_of_slots(&map), changes_of_replicas(&map)].concat());
+        // The model of the control plane checks these by their effects.
+        let of_level_3 = vec![
+            Change::Cancel { epoch: 1, cause: Cause::Operator },
+            Change::Revert(1),
+            Change::Lead(Vec::new()),
+        ];
+        assert_all(&[changes_of_slots(&map), changes_of_replicas(&map), of_level_3].concat());
         self.audit(None, &map)
     }
 }

@@ -11,11 +11,14 @@
 //! | `history` | what the clients ask and learn, and the comparison with one store |
 //! | `requests` | a model without races, which has many more kinds of request |
 //! | `map`, `slots` | a model of the changes of the map; the checks of slots |
+//! | `control`, `control_scenarios` | a model of the members that create, move and delete replicas; its bounds |
 //! | `display` | states and actions as text |
 //! | [`bugs`] | the injected bugs |
 
 pub mod bugs;
 mod cluster;
+mod control;
+mod control_scenarios;
 mod display;
 mod history;
 mod map;
@@ -26,6 +29,7 @@ mod slots;
 mod task;
 
 use self::bugs::ShardBug;
+use self::control::ControlModel;
 use self::map::MapModel;
 use self::model::ShardModel;
 use self::requests::RequestsModel;
@@ -57,6 +61,7 @@ impl Scenario {
             Bounds::Requests(setup) => {
                 watched(name, expected, None, watch, &|| RequestsModel::new(setup, bug))
             }
+            Bounds::Control(setup) => watched(name, expected, None, watch, &|| ControlModel::new(setup, bug)),
             Bounds::Map(setup) => {
                 watched(name, expected, None, watch, &|| MapModel { setup, counters: Counters::default() })
             }
@@ -69,7 +74,8 @@ impl ShardBug {
     /// Looks for the bug in its scenario. Only a property that it is meant to break counts.
     #[must_use]
     pub fn find(self, watch: &Watch) -> Option<Finding> {
-        let report = Scenario::named(self.scenario())?.check(Some(self), watch);
+        let report =
+            SCENARIOS.iter().find(|scenario| scenario.name == self.scenario())?.check(Some(self), watch);
         Finding::of(report).filter(|found| self.breaks().contains(&found.property))
     }
 }

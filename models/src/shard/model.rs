@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use dkv::machine::{Sizes, Txn};
+use dkv::machine::{Level, Sizes, Txn};
 use dkv::replica::Failure;
 use dkv::shard::{
-    Call, Change, Command, Cursor, GroupId, Map, Page, Reply, Request, Slots, TxnError, TxnId, slot_of,
+    Call, Cause, Change, Command, Cursor, GroupId, Map, Page, Reply, Request, Slots, TxnError, TxnId, slot_of,
 };
 use stateright::{Model, Property};
 
@@ -35,11 +35,20 @@ pub(super) struct Budget {
     /// A further mover starts, even for a move that is complete.
     pub(super) movers: u8,
     pub(super) compactions: u8,
+    /// An operator cancels a move, and a further mover starts.
+    pub(super) cancels: u8,
+    /// A source thinks that its slots have been suspended for too long.
+    pub(super) resumptions: u8,
+    /// The cluster goes from level 2 to level 3.
+    pub(super) raises: u8,
 }
 
 /// The bounds of a scenario.
 #[derive(Debug)]
 pub(super) struct Setup {
+    pub(super) level: Level,
+    /// So many of the clients start as if they had met a conflict.
+    pub(super) contended: usize,
     /// The requests that have run at the start. Each lies within one group.
     pub(super) prefix: &'static [&'static str],
     /// One request for each client.
@@ -93,6 +102,9 @@ pub(super) enum Event {
     StartMover(Hashed<Map>),
     Compact(GroupId),
     Restart(GroupId),
+    Cancel(u64),
+    ResumeSlots(GroupId, u64),
+    Raise,
 }
 
 #[derive(Clone, PartialEq)]
@@ -229,8 +241,12 @@ impl ShardModel {
             match task.role {
                 Role::Client(client) if task.round.is_empty() => {
                     let may_run = history[client] == Status::Unsent || budget.retries > 0;
-                    // A coordinator reads only the groups' slots.
-                    for maps in cluster.maps().chunk_by(|a, b| a.groups == b.groups).filter(|_| may_run) {
+                    // A coordinator reads only the level, the groups' slots, and at level 3 the moves.
+                    let is_alike = |a: &Hashed<Map>, b: &Hashed<Map>| {
+                        (a.level, &a.groups) == (b.level, &b.groups)
+                            && (a.level < Level::QUEUES || a.moves == b.moves)
+                    };
+                    for maps in cluster.maps().chunk_by(is_alike).filter(|_| may_run) {
                         add(Event::Resume(task.clone(), maps[0].clone()));
                     }
                 }
@@ -249,6 +265,15 @@ impl ShardModel {
         if budget.movers > 0 {
             let maps = cluster.maps().chunk_by(|a, b| a.moves == b.moves).map(|maps| &maps[0]);
             maps.filter(|map| map.is_busy()).for_each(|map| add(Event::StartMover(map.clone())));
+        }
+        if budget.raises > 0 {
+            add(Event::Raise);
+        } else if let Some(intent) = cluster.map().moves.first() {
+            let events = [
+                (budget.cancels, Event::Cancel(intent.epoch)),
+                (budget.resumptions, Event::ResumeSlots(intent.from, intent.epoch)),
+            ];
+            events.into_iter().filter(|(left, _)| *left > 0).for_each(|(_, event)| add(event));
         }
         for group in DATA_GROUPS {
             let events = [
@@ -337,6 +362,21 @@ impl ShardModel {
                 state.budget.compactions -= 1;
                 state.cluster.propose(group, Command::Compact(state.cluster.group(group).revision()), steps);
             }
+            Event::Cancel(epoch) => {
+                state.budget.cancels -= 1;
+                let cancel = Change::Cancel { epoch, cause: Cause::Operator };
+                state.cluster.propose(GroupId::META, Command::Map(cancel), steps);
+                let map = state.cluster.map().clone();
+                self.advance(state, &Task::mover(&map.moves[0]).into(), &map, None);
+            }
+            Event::ResumeSlots(group, epoch) => {
+                state.budget.resumptions -= 1;
+                state.cluster.propose(group, Command::Resume(epoch), steps);
+            }
+            Event::Raise => {
+                state.budget.raises -= 1;
+                state.cluster.raise(false);
+            }
             Event::Restart(group) => state.cluster.restart(group, steps),
         }
     }
@@ -347,6 +387,10 @@ impl ShardModel {
             cluster.check_owners()?;
             cluster.check_decisions()?;
             cluster.check_locks()?;
+            // A late copy of `Enqueue` may close a circle. Its coordinator has moved on, so recovery removes it.
+            if self.setup.budget.faults == 0 {
+                cluster.check_deadlocks()?;
+            }
             let settled = self.fair_runs.of(cluster, || cluster.clone().settled(&self.steps));
             settled.check_owners()?;
             self.reference.check(history, &settled.content())?;
@@ -379,13 +423,18 @@ impl Model for ShardModel {
             cluster: with_bug(self.bug, || {
                 Cluster::new(&self.setup.prefix(), sizes(self.setup.sizes), &self.steps)
             }),
-            tasks: requests.map(|(client, txn)| Task::coordinator(client, txn).into()).collect(),
+            tasks: requests
+                .map(|(client, txn)| Task::coordinator(client, txn, client < self.setup.contended).into())
+                .collect(),
             strays: Vec::new(),
             history: vec![Status::Unsent; self.setup.requests.len()].into(),
             moves_begun: 0,
             budget: self.setup.budget,
             violation: None,
         };
+        if self.setup.level >= Level::QUEUES {
+            state.cluster.raise(true);
+        }
         state.violation = with_bug(self.bug, || self.violation(&state));
         vec![state]
     }
@@ -446,6 +495,16 @@ impl Model for ShardModel {
                     matches!(progress, Progress::Replied(reply) if matches!(**reply, Reply::Prepared { verdicts: None, .. }))
                 })
             }),
+            Property::sometimes("lock_waits_its_turn", |_, state: &State| {
+                state
+                    .tasks
+                    .iter()
+                    .flat_map(|task| task.pending())
+                    .any(|(_, call, _)| matches!(call.1, Request::StaleRead(_)))
+            }),
+            Property::sometimes("move_is_undone", |_, state: &State| {
+                state.cluster.map().cancellation().is_some() && !state.cluster.map().is_busy()
+            }),
             Property::sometimes("map_is_stale", |_, state: &State| {
                 let mut calls = state.tasks.iter().flat_map(|task| task.pending());
                 let is_outdated = |(group, request): &Call| {
@@ -477,7 +536,7 @@ impl Model for ShardModel {
         ];
         let invariants = invariants! {
             strictly_serializable all_or_nothing no_acknowledged_write_lost errors_have_no_effect one_decision
-            one_owner revisions_grow fair_run_ends_clean locks_are_limited no_panic
+            one_owner revisions_grow fair_run_ends_clean locks_are_limited no_deadlock no_panic
         };
         invariants.into_iter().chain(witnesses(all, self.setup.witnesses)).collect()
     }

@@ -1,16 +1,19 @@
 //! The bounds of the shard model, with their pinned counts. Group 1 starts with the slots of `a` and `b`, and group 2 with
 //! that of `x`.
 
+use dkv::machine::Level;
 use dkv::shard::GroupId;
 
+use super::control_scenarios::*;
 use super::model::{Budget, Setup};
-use super::{map, requests};
+use super::{control, map, requests};
 
 #[derive(Debug)]
 pub(super) enum Bounds {
     Races(Setup),
     Requests(requests::Setup),
     Map(map::Setup),
+    Control(control::Setup),
 }
 
 /// The model with its bounds.
@@ -25,11 +28,22 @@ pub struct Scenario {
     pub(super) bounds: Bounds,
 }
 
-const NOTHING: Budget =
-    Budget { retries: 0, faults: 0, recoveries: 0, crashes: 0, movers: 0, compactions: 0 };
+const NOTHING: Budget = Budget {
+    retries: 0,
+    faults: 0,
+    recoveries: 0,
+    crashes: 0,
+    movers: 0,
+    compactions: 0,
+    cancels: 0,
+    resumptions: 0,
+    raises: 0,
+};
 
 /// One transaction meets faults and recoveries at every step.
 const COMMIT_FAULTS: Setup = Setup {
+    level: Level::HISTORY,
+    contended: 0,
     prefix: &["put a", "put x"],
     requests: &["put a, put x"],
     moves: &[],
@@ -86,6 +100,8 @@ const WIDE_READ: Setup = Setup {
 
 /// Plain requests change the keys on both sides of the cursor. The source's revision is ahead of the target's.
 const MOVE_WRITES: Setup = Setup {
+    level: Level::HISTORY,
+    contended: 0,
     prefix: &["put b", "put b", "put b", "put a"],
     requests: &["put a", "delete b", "get a"],
     moves: &[(&["a", "b"], GroupId(2))],
@@ -191,6 +207,66 @@ const NESTED_SKEW: Setup = Setup {
 /// Two transactions write the same keys without reading them.
 const BLIND_WRITES: Setup = Setup { requests: &["put x, put a", "put a, delete x.."], ..LONG_CONFIRM };
 
+/// A write and a read queue in both groups, and a third transaction meets their locks.
+const QUEUE_ORDER: Setup = Setup {
+    level: Level::QUEUES,
+    contended: 2,
+    requests: &["if a=0 then put a, put x", "get *", "if x=0 then put a"],
+    budget: Budget { retries: 3, ..NOTHING },
+    witnesses: &["everything_completes", "lock_waits_its_turn"],
+    ..COMMIT_FAULTS
+};
+
+/// Queued transactions meet faults and recoveries.
+const QUEUE_FAULTS: Setup = Setup { requests: WRITE_SKEW.requests, budget: WRITE_SKEW.budget, ..QUEUE_ORDER };
+
+/// One plain request waits with a ticket, and another passes the locks that wait.
+const QUEUE_TICKET: Setup = Setup {
+    requests: &["if x=0 then put a, put x", "get x", "put x"],
+    budget: Budget { retries: 2, recoveries: 1, ..NOTHING },
+    ..QUEUE_ORDER
+};
+
+/// A move waits for a granted lock, and removes one that waits.
+const QUEUE_MOVE: Setup = Setup {
+    requests: &["put a, put x", "put b, put x"],
+    moves: &[(&["x"], GroupId(1))],
+    budget: Budget { retries: 1, ..NOTHING },
+    ..QUEUE_ORDER
+};
+
+/// The source resumes its slots at any step, and compacts. Requests try the target before the map names it.
+const MOVE_RESUME: Setup = Setup {
+    level: Level::QUEUES,
+    requests: &["put a", "delete a"],
+    budget: Budget { retries: 1, resumptions: 1, compactions: 1, ..NOTHING },
+    witnesses: &["everything_completes", "request_meets_move", "copy_starts_again"],
+    ..MOVE_FAULTS
+};
+
+/// A move is cancelled at any step, while its first mover goes on.
+const MOVE_CANCEL: Setup = Setup {
+    level: Level::QUEUES,
+    budget: Budget { faults: 1, cancels: 1, ..NOTHING },
+    witnesses: &["everything_completes", "move_is_undone", "mover_outlives_its_move"],
+    ..MOVE_FAULTS
+};
+
+/// Another move reaches the target before it has deleted the copy of a cancelled one.
+const MOVE_AGAIN: Setup = Setup {
+    requests: &["delete a"],
+    moves: &[(&["a"], GroupId(2)), (&["a", "b"], GroupId(2))],
+    budget: Budget { cancels: 1, ..NOTHING },
+    ..MOVE_CANCEL
+};
+
+/// The level rises during a move, so a `Freeze` meets the commands of level 3.
+const MOVE_RAISE: Setup = Setup {
+    level: Level::HISTORY,
+    budget: Budget { raises: 1, resumptions: 1, cancels: 1, ..NOTHING },
+    ..MOVE_CANCEL
+};
+
 /// Many kinds of transaction meet each step of a move. The key `{a}1` has the slot of `a`, and `{x}1` that of `x`.
 const ALL_REQUESTS: requests::Setup = requests::Setup {
     prefix: &["put a, put b, put x", "put {a}1, put {x}1, put x"],
@@ -290,6 +366,27 @@ pub static SCENARIOS: &[Scenario] = &[
     quick("full-locks", (264, 370), FULL_LOCKS),
     quick("nested-skew", (320, 471), NESTED_SKEW),
     quick("blind-writes", (264, 370), BLIND_WRITES),
+    quick("queue-order", (21_336, 40_744), QUEUE_ORDER),
+    quick("queue-faults", (204_519, 520_585), QUEUE_FAULTS),
+    quick("queue-ticket", (19_068, 45_626), QUEUE_TICKET),
+    quick("queue-move", (110_486, 253_001), QUEUE_MOVE),
+    quick("move-resume", (12_931, 37_328), MOVE_RESUME),
+    quick("move-cancel", (10_120, 33_499), MOVE_CANCEL),
+    quick("move-again", (4_581, 12_365), MOVE_AGAIN),
+    quick("move-raise", (4_236, 11_806), MOVE_RAISE),
+    alone("late-founders", (7_000, 15_702), Bounds::Control(LATE_FOUNDERS)),
+    alone("late-rebalance", (753, 1_748), Bounds::Control(LATE_REBALANCE)),
+    alone("wiped-founder", (13_913, 35_660), Bounds::Control(WIPED_FOUNDER)),
+    alone("old-directory", (230, 471), Bounds::Control(OLD_DIRECTORY)),
+    alone("replica-move", (1_035, 2_452), Bounds::Control(REPLICA_MOVE)),
+    alone("wiped-successor", (2_445, 7_243), Bounds::Control(WIPED_SUCCESSOR)),
+    alone("replace-member", (5_603, 16_404), Bounds::Control(REPLACE_MEMBER)),
+    alone("shrink", (36_139, 87_946), Bounds::Control(SHRINK)),
+    alone("dead-member", (443, 1_021), Bounds::Control(DEAD_MEMBER)),
+    alone("full-target", (1_117, 2_000), Bounds::Control(FULL_TARGET)),
+    alone("busy-move", (866, 1_853), Bounds::Control(BUSY_MOVE)),
+    alone("compacted-move", (1_608, 3_127), Bounds::Control(COMPACTED_MOVE)),
+    alone("group-changes", (1_074, 1_739), Bounds::Control(GROUP_CHANGES)),
     alone("all-requests", (15, 14), Bounds::Requests(ALL_REQUESTS)),
     alone("full-pages", (2_410, 3_034), Bounds::Requests(FULL_PAGES)),
     alone("past-reads", (766, 831), Bounds::Requests(PAST)),

@@ -51,8 +51,10 @@ pub(super) struct Stepped {
 }
 
 impl Task {
-    pub(super) fn coordinator(client: usize, txn: Txn) -> Task {
-        let work = Work::Coordinator(Box::new(Coordinator::new(txn, client as u64 + 1)));
+    pub(super) fn coordinator(client: usize, txn: Txn, is_contended: bool) -> Task {
+        let work = Work::Coordinator(Box::new(
+            Coordinator::new(txn, client as u64 + 1).after_conflicts(is_contended.into()),
+        ));
         Task { role: Role::Client(client), work, round: Vec::new() }
     }
 

@@ -15,7 +15,7 @@
 //! # Invariants
 //!
 //! * Permissions are checked against the state that an operation reads or changes.
-//! * A write that has taken effect is never refused for want of memory for its reply.
+//! * A write that has taken effect never gets an error that says it had none.
 
 mod local;
 mod routing;
@@ -164,11 +164,11 @@ impl Backend {
         }
     }
 
-    /// Refuses to remove a member that still holds replicas of data groups.
-    pub(crate) async fn check_removable(&self, member: NodeId) -> Result<(), Status> {
+    /// Takes a member out of the data groups, before it is removed.
+    pub(crate) async fn prepare_removal(&self, member: NodeId) -> Result<(), Status> {
         match self {
             Backend::Local(_) => Ok(()),
-            Backend::Sharded(sharded) => sharded.check_holds_no_replica(member).await,
+            Backend::Sharded(sharded) => sharded.take_out(member).await,
         }
     }
 

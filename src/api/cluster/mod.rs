@@ -79,7 +79,7 @@ impl ClusterService {
     }
 
     pub(crate) async fn member_remove(&self, request: MemberRequest) -> Result<MemberListResponse, Status> {
-        self.backend.check_removable(NodeId(request.id)).await?;
+        self.backend.prepare_removal(NodeId(request.id)).await?;
         self.member.client.remove_member(NodeId(request.id)).await.map_err(errors::denied)?;
         Ok(self.list())
     }

@@ -5,8 +5,13 @@ use std::fmt::Display;
 use tonic::Status;
 
 use super::failed;
+use crate::node::metadata::Listed;
+use crate::node::shards::AdminError;
 use crate::proto::metadata::SHARD;
+use crate::proto::sentences::STILL_LEAVING;
+use crate::raft::NodeId;
 use crate::replica::Failure;
+use crate::shard::admin::Objection;
 use crate::shard::{GroupId, REQUEST_BYTES_MAX, TxnError};
 
 pub(crate) const WATCH_SPANS_GROUPS: &str = "a sharded cluster has no order of revisions across groups, so a \
@@ -49,11 +54,41 @@ pub(crate) fn unconfirmed_change() -> Status {
     )
 }
 
-pub(crate) fn holds_replicas(member: &str, count: usize) -> Status {
-    Status::failed_precondition(format!(
-        "member {member} still holds replicas of {count} of the groups: move them away first, with \
-         `dkv shard rebalance --without {member}`"
-    ))
+/// The error for an operator's request. `members` has the names.
+pub(crate) fn refused(error: AdminError, members: &[Listed]) -> Status {
+    let name =
+        |id: NodeId| match members.iter().find(|member| member.id == id && !member.note.name.is_empty()) {
+            Some(member) => member.note.name.escape_debug().to_string(),
+            None => format!("{id:x}"),
+        };
+    Status::failed_precondition(match error {
+        AdminError::Failed(failure) => return failed(failure),
+        AdminError::Unchanged(error) => error.to_string(),
+        AdminError::Leaving(member, count) => format!(
+            "member {} {STILL_LEAVING} {count} of the data groups: `dkv shard list` shows the progress. Remove it \
+             again when it has left them",
+            name(member)
+        ),
+        AdminError::Objection(Objection::NeedsFounder(group, member)) => format!(
+            "group {group} has no leader, and needs the replica that member {} has not started yet: start that member first",
+            name(member)
+        ),
+        AdminError::Objection(Objection::NeedsVoter(group, member)) => format!(
+            "group {group} has no quorum without member {}: start the members with its replicas first. `dkv shard list` \
+             shows them",
+            name(member)
+        ),
+        AdminError::Objection(Objection::NoRoom { group, member, size_bytes, capacity_bytes }) => format!(
+            "the change does not fit: group {group} would hold {size_bytes} bytes, and a change may fill its replica on \
+             member {} up to {capacity_bytes}. Delete keys, choose another target, or raise --quota-backend-bytes",
+            name(member)
+        ),
+        AdminError::Objection(Objection::LevelTooLow) => {
+            "a move of slots can be cancelled only at feature level 3: `dkv doctor` names the members that hold the \
+             level back"
+                .to_owned()
+        }
+    })
 }
 
 pub(crate) fn no_leases() -> Status {
@@ -95,7 +130,7 @@ impl From<TxnError> for Status {
                 REQUEST_BYTES_MAX >> 20
             )),
             TxnError::Contended => Status::aborted(
-                "the request kept meeting the locks of other transactions, and had no effect: try again, or give keys \
+                "the request waited too long for the locks of other transactions, and had no effect: try again, or give keys \
                  that change together the same {tag}",
             ),
             TxnError::Moving => Status::unavailable(

@@ -60,9 +60,11 @@ impl MaintenanceService {
         let mut answers = queries.collect::<JoinSet<_>>().join_all().await;
         answers.sort();
         if let Some(shards) = self.backend.shards() {
-            for (member, states) in shards.states_of_members().await {
+            for (member, found) in shards.states_of_members().await {
                 let answer = answers.iter_mut().find(|(id, ..)| *id == member.0);
-                if let Some((.., answer)) = answer.filter(|_| states.iter().any(|state| state.lacks_space)) {
+                if let Some((.., answer)) =
+                    answer.filter(|_| found.states.iter().any(|state| state.lacks_space))
+                {
                     *answer = Ok(answer.iter().flatten().copied().chain([AlarmType::Nospace]).collect());
                 }
             }

@@ -10,7 +10,7 @@ const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 #[derive(clap::Args, Debug, Clone)]
 pub(crate) struct HistoryFlags {
     /// Keep the cluster from rising above this feature level; 1 keeps a rollback to 0.1.0 possible, without
-    /// history, watches and leases [default: the latest level]
+    /// history, watches and leases, and 2 one to 0.1.1 [default: the latest level]
     #[arg(long, value_name = "LEVEL", value_parser = clap::value_parser!(u8).range(1..))]
     max_level: Option<u8>,
     /// Compact the history when it takes a quarter of the quota (size), or never for its size (off)

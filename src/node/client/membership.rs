@@ -134,9 +134,10 @@ impl Client {
         configuration.members().map(|id| (id, of(id))).collect()
     }
 
-    /// The members that this leader is about to replace or evict.
-    pub(crate) fn dead_members(&self) -> BTreeSet<NodeId> {
-        self.published.verdicts.lock().of_steward.clone()
+    /// The members that this leader is about to replace or evict, and the spares that would replace them.
+    pub(crate) fn dead_members(&self) -> (BTreeSet<NodeId>, BTreeSet<NodeId>) {
+        let verdicts = self.published.verdicts.lock();
+        (verdicts.of_steward.clone(), verdicts.successors.clone())
     }
 
     pub(crate) fn is_spare(&self, id: NodeId) -> bool {

@@ -12,6 +12,7 @@ pub(super) mod published;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime};
 
 use self::calls::{Call, Waiter};
@@ -32,7 +33,7 @@ use crate::handoff::{Refused, Responder, Sender, answer};
 use crate::host::admission::PEERS_MAX;
 use crate::host::metadata::Metadata;
 pub(crate) use crate::host::renewals;
-use crate::host::{Input, Outcome, Reply, Request, Timeouts};
+use crate::host::{Input, Outcome, Reply, Request, Retention, Timeouts};
 use crate::kv::LeaseId;
 use crate::machine::{Level, Meta};
 use crate::raft::{NodeId, Refusal};
@@ -55,7 +56,7 @@ pub struct Client {
     pub(super) metrics: Arc<Metrics>,
 }
 
-/// The settings of a group that its clients need. They do not change while it runs.
+/// The settings of a group that its clients need. Only the quota changes while it runs.
 pub(super) struct Config {
     /// The metadata of the initial members, used until they have announced themselves.
     pub(super) initial_members: BTreeMap<NodeId, Metadata>,
@@ -144,19 +145,33 @@ impl Client {
         self.await_sweep().await?;
         self.request(Request::Defragment).await?;
         if self.config.engine.is_on_disk() {
-            let (responder, had_space) = answer();
-            drop(self.store.defragment.push(responder));
-            had_space
-                .await
-                .map_err(|_| Failure::Unknown)?
-                .then_some(())
-                .ok_or(Failure::Refused(Refusal::NoRoom))?;
+            self.rewrite().await?;
         }
         self.metrics.defragments.add(begun.elapsed());
         Ok(())
     }
 
-    /// The settings of this member's engine.
+    async fn rewrite(&self) -> Result<(), Failure> {
+        let (responder, had_space) = answer();
+        drop(self.store.defragment.push(responder));
+        had_space.await.map_err(|_| Failure::Unknown)?.then_some(()).ok_or(Failure::Refused(Refusal::NoRoom))
+    }
+
+    /// The size of the cache of a store on disk.
+    pub(super) fn cache_bytes(&self) -> u64 {
+        self.store.monitor.cache_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Neither engine can resize the cache of an open store, so this rewrites the store while it serves.
+    pub(super) async fn resize_cache(&self, cache_bytes: u64) -> Result<(), Failure> {
+        let setting = &self.store.monitor.cache_bytes;
+        match setting.swap(cache_bytes, Ordering::Relaxed) {
+            before if before == cache_bytes => Ok(()),
+            before => self.rewrite().await.inspect_err(|_| setting.store(before, Ordering::Relaxed)),
+        }
+    }
+
+    /// The settings with which this member's engine has started.
     pub(crate) fn engine(&self) -> Options {
         self.config.engine
     }
@@ -205,7 +220,13 @@ impl Client {
     /// The quota for this member's keys and values, in bytes.
     #[must_use]
     pub fn quota_bytes(&self) -> u64 {
-        self.config.quota.limit_bytes
+        self.config.quota.limit_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Changes the quota and the limits on history. Returns false if the server is stopping or overloaded.
+    pub(super) fn set_quota(&self, limit_bytes: u64, retention: Retention) -> bool {
+        self.config.quota.limit_bytes.store(limit_bytes, Ordering::Relaxed);
+        self.notify(Input::Retention(retention))
     }
 
     /// Returns the detailed Raft status. Returns `None` if the server is stopping or overloaded.

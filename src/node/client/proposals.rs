@@ -82,12 +82,11 @@ impl Client {
 
     /// Whether the quota admits a put. If history fills the quota and the leader is about to compact it, this waits.
     async fn await_quota(&self, usage: Usage) -> bool {
-        if usage.total_bytes() < self.config.quota.limit_bytes || self.quota_usage() == QuotaUsage::Full {
-            return usage.total_bytes() < self.config.quota.limit_bytes;
+        if usage.total_bytes() < self.quota_bytes() || self.quota_usage() == QuotaUsage::Full {
+            return usage.total_bytes() < self.quota_bytes();
         }
         let has_room = |view: SharedEngine| {
-            view.size_bytes() < self.config.quota.limit_bytes
-                || meta(&view).compacted == Some(view.position().revision)
+            view.size_bytes() < self.quota_bytes() || meta(&view).compacted == Some(view.position().revision)
         };
         // A sweep frees memory without applying an entry, so it would not wake `view_where`.
         let freed = async {

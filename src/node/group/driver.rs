@@ -354,6 +354,7 @@ impl<R: Rules> Driver<R> {
                     *version += 1;
                     self.channels.stalls.publish(*version, stalls.clone());
                 }
+                Effect::Successors(spares) => self.channels.verdicts.lock().successors = spares,
                 Effect::Dead(dead) => {
                     for id in self.channels.verdicts.set_dead(dead) {
                         let line =

@@ -35,6 +35,8 @@ pub(crate) struct Verdicts {
     pub(crate) hinted: BTreeSet<NodeId>,
     /// See [`Effect::Dead`](crate::host::Effect::Dead).
     pub(crate) of_steward: BTreeSet<NodeId>,
+    /// See [`Effect::Successors`](crate::host::Effect::Successors).
+    pub(crate) successors: BTreeSet<NodeId>,
 }
 
 /// The latest verdicts. Clones share them.

@@ -9,7 +9,7 @@
 mod memory;
 
 use std::fs;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::machine::Tables;
 use crate::node::storage::engine::{Monitor, SharedEngine};
@@ -49,21 +49,22 @@ impl QuotaUsage {
 }
 
 /// The quota of one replica.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(crate) struct Quota {
-    pub(crate) limit_bytes: u64,
+    /// In a sharded cluster this follows the number of the member's replicas.
+    pub(crate) limit_bytes: AtomicU64,
     /// Whether the leader compacts the history by size. The history then gives way to live keys, so it does not count.
     pub(crate) compacts_history: bool,
 }
 
 impl Quota {
     /// The bytes of a view that count against the limit.
-    pub(crate) fn used_bytes(self, view: &SharedEngine) -> u64 {
+    pub(crate) fn used_bytes(&self, view: &SharedEngine) -> u64 {
         if self.compacts_history { view.usage().live_bytes } else { view.usage().total_bytes() }
     }
 
-    pub(crate) fn usage(self, view: &SharedEngine) -> QuotaUsage {
-        QuotaUsage::of(self.used_bytes(view), self.limit_bytes)
+    pub(crate) fn usage(&self, view: &SharedEngine) -> QuotaUsage {
+        QuotaUsage::of(self.used_bytes(view), self.limit_bytes.load(Ordering::Relaxed))
     }
 }
 

@@ -3,16 +3,19 @@
 use std::time::Duration;
 
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::auth::{self, Caller, permits};
+use crate::host::address::Address;
+use crate::host::metadata::Listed;
 use crate::kv::{KeyRange, View};
 use crate::machine::{Halt, Op};
 use crate::node::SharedEngine;
 use crate::node::client::Client;
-use crate::raft::Refusal;
+use crate::raft::{Index, Refusal};
 use crate::replica::Failure;
-use crate::shard::{self, Command, Query, Reply, Request, Shipped};
+use crate::shard::control::Member;
+use crate::shard::{self, Command, Query, Reply, Request, Shipped, TxnId};
 use crate::state_machine::need_of_query;
 
 /// The request was not passed to the group.
@@ -21,11 +24,23 @@ pub(super) const NO_LEADER: Reply = Reply::Failed(Failure::Refused(Refusal::NotL
 /// How long a read waits here for a lock to go, before its coordinator counts a conflict.
 const LOCK_WAIT: Duration = Duration::from_millis(20);
 
+/// How long a queued lock waits here for its turn, before its coordinator renews it.
+const TURN_WAIT: Duration = Duration::from_millis(200);
+
 /// How long a watcher waits here for an event.
 const EVENT_WAIT: Duration = Duration::from_secs(1);
 
 pub(super) fn leads(client: &Client) -> bool {
     client.role().is_leader
+}
+
+/// The members of a group, as far as this replica has applied them.
+pub(super) fn members(client: &Client) -> Vec<Member> {
+    let member = |Listed { id, note, is_learner }: Listed| {
+        let addresses = note.peer_urls.iter().map(|url| Address::of(url).to_string()).collect();
+        Member { id, name: note.name, addresses, is_voter: !is_learner }
+    };
+    client.members().into_iter().map(member).collect()
 }
 
 /// Whether a replica should get a request. One that is cut off or still catching up would only delay it.
@@ -39,6 +54,11 @@ pub(super) fn can_answer(client: &Client, request: &Request) -> bool {
 /// A request without a caller is a member's own.
 pub(super) async fn answer(client: &Client, request: &Request, caller: Option<&Caller>) -> Reply {
     let answered = match request {
+        Request::Propose(page @ Command::Import { .. })
+            if page.overfills(client.used_bytes(&client.latest()), client.quota_bytes()) =>
+        {
+            Err(Failure::Refused(Refusal::NoRoom))
+        }
         Request::Propose(command) => client.submit(command, caller.unwrap_or(&Caller::Anonymous)).await,
         Request::Entry(entry) => {
             client.propose_entry::<Command>(entry.clone(), None).await.map(|(_, reply)| reply)
@@ -47,9 +67,26 @@ pub(super) async fn answer(client: &Client, request: &Request, caller: Option<&C
             Ok(view) => read(client, view, query, caller).await,
             Err(failure) => Err(failure),
         },
-        Request::StaleRead(query) => read(client, client.view(), query, caller).await,
+        Request::StaleRead(query) => {
+            if let Query::Turn { txn, index, .. } = query {
+                drop(timeout(TURN_WAIT, await_turn(client, *txn, *index)).await);
+            }
+            read(client, client.view(), query, caller).await
+        }
     };
     answered.unwrap_or_else(Reply::Failed)
+}
+
+/// Waits until a lock is granted or gone. It watches one lock ahead at a time, so that a long queue costs little.
+async fn await_turn(client: &Client, txn: TxnId, index: Index) -> Option<()> {
+    let blockers =
+        shard::blockers(&client.view_where(|view| view.position().applied.index >= index).await?, txn);
+    for blocker in blockers.ok()? {
+        client
+            .view_where(|view| [blocker, txn].into_iter().any(|it| shard::has_lock(view, it) != Ok(true)))
+            .await?;
+    }
+    Some(())
 }
 
 /// Answers a query from `view`, or from a later one if it has to wait for a lock or an event.
@@ -109,10 +146,12 @@ fn is_short(query: &Query) -> bool {
     let (compares, ops) = match query {
         Query::Run { txn, .. } => (&txn.compares, [&txn.then[..], &txn.otherwise]),
         Query::Probe(part) if part.compares.is_empty() => return true,
-        Query::Probe(part) | Query::Confirm { part, .. } => (&part.compares, [&part.ops[..], &[]]),
+        Query::Probe(part) | Query::Confirm { part, .. } | Query::Turn { part, .. } => {
+            (&part.compares, [&part.ops[..], &[]])
+        }
         Query::Changes { slot, .. } => return slot.is_some(),
         Query::Describe => return true,
-        Query::Export { .. } => return false,
+        Query::Export { .. } | Query::Measure { .. } => return false,
     };
     compares.iter().all(|compare| is_single(&compare.keys)) && ops.into_iter().flatten().all(reads_one)
 }

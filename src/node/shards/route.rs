@@ -21,7 +21,6 @@ use crate::auth;
 use crate::codec::{Reader, Wire, from_bytes, to_bytes};
 use crate::host::address::Address;
 use crate::node::transport::calls::{self, Caller};
-use crate::proto::dkv::ReplicaStates;
 use crate::raft::NodeId;
 use crate::replica::Failure;
 use crate::shard::{GroupId, Reply, Request};
@@ -132,8 +131,7 @@ impl Shards {
 
     async fn answer_call(self: Arc<Self>, request: Vec<u8>) -> Vec<u8> {
         if request.is_empty() {
-            let (member, states) = (self.meta.raft_status().id.0, self.local_states());
-            return ReplicaStates { member, states }.encode_to_vec();
+            return self.own_states().encode_to_vec();
         }
         let mut reader = Reader::new(&request);
         let client = GroupId::decode(&mut reader).ok().and_then(|group| self.replica(group));

@@ -1,64 +1,68 @@
-//! Looks at the map and at this member's replicas, and starts the work that is due.
-//!
-//! All work is fenced in the state machines, so a member that only believes that it leads does no harm. Work that fails
-//! is simply found to be due again.
+//! Runs the [control plane](crate::shard::control): shows it this member, and does the work that it asks for.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::mpsc;
-use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::task::{AbortHandle, JoinError, JoinSet};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::Level;
 
-use super::holder::{GroupError, Holder, Launcher};
+use super::holder::{GroupError, Held, Launcher, exit_of};
 use super::{Shards, local};
-use crate::host::address::Address;
-use crate::host::metadata::Listed;
 use crate::kv::View;
 use crate::node::Liveness;
 use crate::node::client::Client;
+use crate::node::error::ServerError;
+use crate::node::server::Server;
+use crate::node::transport::rpc::Introduction;
 use crate::raft::NodeId;
-use crate::shard::{
-    Change, Command, GroupId, Map, Move, Mover, Query, Recovery, Replica, ReplicaChange, Reply, Request,
-    Summary, TxnId, next_replica_change, open_transactions, served_slots,
+use crate::shard::control::{
+    Config, Control, Effect, Input, Observation, Outcome, ReplicaStatus, Share, StoreStatus, Task, Work,
 };
+use crate::shard::{Change, Command, GroupId, Job, Move, Request, Shipped};
 use crate::tls::Stream;
 
-/// The time between two looks.
+/// The longest time between two ticks, and the time until the next one after the map has changed or work has succeeded.
 const INTERVAL: Duration = Duration::from_millis(200);
+const SHORT_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A leader compares its members with the map at every this many looks, even if the map reports no change.
-const LOOKS_PER_COMPARISON: u64 = 25;
+/// The pause after a store could not be rewritten with its new cache.
+const REWRITE_PAUSE: Duration = Duration::from_secs(600);
 
 /// How long a stopping member waits for its replicas.
 const STOP_WAIT: Duration = Duration::from_secs(2);
 
-/// A kind of work. Each runs at most once at a time.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Job {
-    Hold(GroupId),
-    Found(GroupId),
-    Place(GroupId),
-    CopyAccounts(GroupId),
-    Recover(GroupId, TxnId),
-    Move,
-    Retire,
-    Evacuate,
+/// The result of work. The steward keeps what the control plane has no use for.
+enum Finished {
+    With(Outcome),
+    Identified(GroupId, Introduction),
+    Opened(GroupId, NodeId, Result<Box<Server>, ServerError>),
+    CacheResized(GroupId, u64),
+    Failed(GroupError),
 }
+
+/// `None` means [`Outcome::Unfinished`]. The box lets all jobs share one instantiation of the task.
+type Running = Pin<Box<dyn Future<Output = Option<Finished>> + Send>>;
+
+const DONE: Finished = Finished::With(Outcome::Done);
 
 struct Steward {
     shards: Arc<Shards>,
     launcher: Arc<Launcher>,
-    jobs: JoinSet<(Job, Result<(), GroupError>)>,
-    running: HashSet<Job>,
-    /// When each open transaction was first seen.
-    seen: HashMap<(GroupId, TxnId), Instant>,
-    /// The dead members without replicas that the meta group's host knows of.
+    control: Control,
+    work: JoinSet<Option<Finished>>,
+    jobs: HashMap<Job, AbortHandle>,
+    held: BTreeMap<GroupId, Held>,
+    servers: JoinSet<(GroupId, Result<(), ServerError>)>,
     released: BTreeSet<NodeId>,
-    looks: u64,
+}
+
+/// The result of a task, unless it was aborted.
+fn joined<T>(result: Result<T, JoinError>) -> Option<T> {
+    result.map_err(|error| error.try_into_panic().map(std::panic::resume_unwind)).ok()
 }
 
 impl Shards {
@@ -74,232 +78,253 @@ impl Shards {
         let (stored, launcher) = (launcher.stored_groups().await?, Arc::new(launcher));
         let mut tasks = JoinSet::new();
         tasks.spawn(Arc::clone(&self).serve_calls(calls));
-        tasks.spawn(Arc::clone(&self).follow_map());
-        let (jobs, running, seen) = (JoinSet::new(), HashSet::new(), HashMap::new());
-        let (shards, released) = (self, BTreeSet::new());
-        let mut steward =
-            Steward { shards, launcher: Arc::clone(&launcher), jobs, running, seen, released, looks: 0 };
-        stored.into_iter().for_each(|group| steward.hold(group));
+        let members: Vec<NodeId> = launcher.settings.members.keys().copied().collect();
+        let config = Config {
+            own: launcher.settings.identity.member,
+            founding: launcher.initial_groups.map(|groups| Change::Found { groups, members }),
+            abandoned_after: self.abandoned_after(),
+            suspension_max: self.abandoned_after(),
+        };
+        let mut steward = Steward {
+            shards: self,
+            launcher: Arc::clone(&launcher),
+            control: Control::new(config, stored),
+            work: JoinSet::new(),
+            jobs: HashMap::new(),
+            held: BTreeMap::new(),
+            servers: JoinSet::new(),
+            released: BTreeSet::new(),
+        };
         tokio::select! {
-            error = steward.run() => return Err(error),
+            ended = steward.run() => ended?,
             () = launcher.stopped() => {}
         }
-        let holds = async {
-            while steward.running.iter().any(|job| matches!(job, Job::Hold(_)))
-                && let Some(Ok((job, _))) = steward.jobs.join_next().await
-            {
-                steward.running.remove(&job);
-            }
+        steward.held.clear();
+        // A directory that is being opened stays locked until that ends.
+        steward.jobs.retain(|job, _| !matches!(job, Job::Hold(_)));
+        steward.jobs.values().for_each(AbortHandle::abort);
+        let stopped = async {
+            while steward.servers.join_next().await.is_some() || steward.work.join_next().await.is_some() {}
         };
-        drop(timeout(STOP_WAIT, holds).await);
+        drop(timeout(STOP_WAIT, stopped).await);
         Ok(())
-    }
-
-    async fn follow_map(self: Arc<Self>) {
-        let mut seen = None;
-        while let Some(view) = self.meta.view_where(|view| Some(view.position().applied) != seen).await {
-            seen = Some(view.position().applied);
-            self.reload_map();
-        }
-    }
-
-    /// Moves slots for as long as this member leads the meta group.
-    async fn carry_out(self: &Arc<Self>, intent: Move, log: fn(Level, &str)) {
-        let Move { slots, from, to, .. } = &intent;
-        let (name, begun) =
-            (format!("{} slots from group {from} to group {to}", slots.len()), Instant::now());
-        log(Level::INFO, &format!("moving {name}"));
-        let deposed = async {
-            while local::leads(&self.meta) {
-                sleep(INTERVAL).await;
-            }
-        };
-        let moving = async {
-            self.copy_accounts(intent.to).await;
-            self.drive(Mover::new(intent), None).await
-        };
-        tokio::select! {
-            _ = moving => {
-                log(Level::INFO, &format!("moved {name} in {:.1} s", begun.elapsed().as_secs_f64()));
-            }
-            () = deposed => {}
-        }
-        self.reload_map();
-    }
-
-    /// Removes a group that has given up its slots, once no other group can need its records.
-    async fn retire(&self, group: GroupId) {
-        if let Reply::Summary(Summary { slots, locks: 0, records: 0, .. }) =
-            self.call(group, &Request::Read(Query::Describe)).await
-            && slots.is_empty()
-        {
-            self.change_map(Change::Retire(group)).await;
-        }
-    }
-
-    /// The next step towards the replicas of `map`, by what the group's replica `client` has applied.
-    fn next_change(&self, map: &Map, group: GroupId, client: &Client) -> Option<ReplicaChange> {
-        let (members, placement) = (self.meta.members(), map.groups.get(&group)?);
-        let replica = |Listed { id, note, is_learner }: Listed| {
-            let has_url =
-                |url: &String| note.peer_urls.iter().any(|own| Address::of(own) == Address::of(url));
-            // A replica that has not started has no name yet.
-            let is_holder = |member: &&Listed| match note.name.as_str() {
-                "" => member.note.peer_urls.iter().any(has_url),
-                name => member.note.name == name,
-            };
-            // A founder has the id of its member. After a restore, that member has no name until it starts.
-            let member = if placement.founders.contains(&id) {
-                Some(id)
-            } else {
-                members.iter().find(is_holder).map(|member| member.id)
-            };
-            Replica { id, member, is_voter: !is_learner, is_lost: placement.lost.contains(&id) }
-        };
-        let actual: Vec<Replica> = client.members().into_iter().map(replica).collect();
-        Some(next_replica_change(&placement.replicas, &actual, client.raft_status().id))
-    }
-
-    /// Takes one step towards the replicas in the map.
-    async fn place(&self, group: GroupId, client: &Client) -> Option<()> {
-        let map = self.current_map().await.ok()??;
-        client.read().await.ok()?;
-        match self.next_change(&map, group, client)? {
-            ReplicaChange::Add(member) => {
-                let listed = self.meta.members().into_iter().find(|listed| listed.id == member)?;
-                let urls = Some(listed.note.peer_urls).filter(|urls| !urls.is_empty())?;
-                client.add_member(urls, false).await.ok().map(drop)
-            }
-            ReplicaChange::Remove(id) => client.remove_member(id).await.ok(),
-            ReplicaChange::Transfer(id) => client.move_leader(id).await.ok(),
-            ReplicaChange::Wait => None,
-            ReplicaChange::Settled => {
-                let version = map.groups[&group].unsettled?;
-                (self.change_map(Change::Settle { group, version }).await == Reply::Done).then_some(())
-            }
-        }
     }
 }
 
 impl Steward {
-    async fn run(&mut self) -> GroupError {
+    async fn run(&mut self) -> Result<(), GroupError> {
+        let (meta, mut applied) = (Arc::clone(&self.shards.meta), None);
+        let [mut ticked_at, mut tick_at] = [Instant::now(); 2];
         loop {
-            while let Some(ended) = self.jobs.try_join_next() {
-                let (job, outcome) =
-                    ended.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
-                self.running.remove(&job);
-                if let Err(error) = outcome {
-                    return error;
+            let has_news = tokio::select! {
+                biased;
+                Some(ended) = self.servers.join_next() => {
+                    if let Some((group, Err(error))) = joined(ended) {
+                        self.step(Input::Exited(group, exit_of(&self.launcher, group, error)?));
+                    }
+                    true
                 }
-            }
-            match self.shards.map() {
-                Some(map) => self.look(&map),
-                None => self.found_cluster(),
-            }
-            self.looks += 1;
-            sleep(INTERVAL).await;
-        }
-    }
-
-    fn start<F: Future + Send + 'static>(&mut self, job: Job, work: impl FnOnce(Arc<Shards>) -> F) {
-        if self.running.insert(job) {
-            let work = work(Arc::clone(&self.shards));
-            // The box lets all jobs share one instantiation of the task.
-            self.jobs.spawn::<Pin<Box<dyn Future<Output = _> + Send>>>(Box::pin(async move {
-                drop(work.await);
-                (job, Ok(()))
-            }));
-        }
-    }
-
-    fn found_cluster(&mut self) {
-        let Some(groups) = self.launcher.initial_groups else { return };
-        let members: Vec<NodeId> = self.launcher.settings.members.keys().copied().collect();
-        self.start(Job::Found(GroupId::META), |shards| async move {
-            shards.change_map(Change::Found { groups, members }).await
-        });
-    }
-
-    fn hold(&mut self, group: GroupId) {
-        if self.running.insert(Job::Hold(group)) {
-            let holder =
-                Holder { shards: Arc::clone(&self.shards), launcher: Arc::clone(&self.launcher), group };
-            self.jobs.spawn(async move { (Job::Hold(group), holder.run().await) });
-        }
-    }
-
-    fn look(&mut self, map: &Map) {
-        map.groups_at(self.launcher.settings.identity.member).for_each(|group| self.hold(group));
-        let mut earlier = std::mem::take(&mut self.seen);
-        for (group, client) in self.shards.replicas() {
-            let (view, leads) = (client.view(), local::leads(&client));
-            for txn in open_transactions(&view).unwrap_or_default() {
-                let since = earlier.remove(&(group, txn)).unwrap_or_else(Instant::now);
-                self.seen.insert((group, txn), since);
-                if leads && since.elapsed() >= self.shards.abandoned_after() {
-                    self.start(Job::Recover(group, txn), |shards| async move {
-                        shards.counters.recoveries.add(1);
-                        shards.drive(<Recovery>::new(txn, group), None).await;
-                    });
+                () = sleep_until(tick_at) => {
+                    let elapsed = std::mem::replace(&mut ticked_at, Instant::now()).elapsed();
+                    tick_at = ticked_at + INTERVAL;
+                    self.step(Input::Tick(elapsed));
+                    false
                 }
-            }
-            if leads {
-                self.lead(map, group, client, served_slots(&view) != Ok(None));
+                Some(ended) = self.work.join_next_with_id() => {
+                    let Some((task, finished)) = joined(ended) else { continue };
+                    let Some((job, _)) = self.jobs.extract_if(|_, handle| handle.id() == task).next() else { continue };
+                    let outcome = finished.map_or(Ok(Outcome::Unfinished), |finished| self.keep(finished))?;
+                    self.step(Input::Ended(job, outcome));
+                    outcome == Outcome::Done
+                }
+                Some(view) = meta.view_where(move |view| Some(view.position().applied) != applied) => {
+                    applied = Some(view.position().applied);
+                    self.shards.reload_map().is_some()
+                }
+            };
+            if has_news {
+                tick_at = tick_at.min(Instant::now() + SHORT_INTERVAL);
             }
         }
-        if local::leads(&self.shards.meta) {
-            self.lead_meta(map);
-        }
-        self.evacuate(map);
     }
 
-    /// Moves the replicas of dead members away, and then lets the meta group remove those members.
-    fn evacuate(&mut self, map: &Map) {
-        let meta = Arc::clone(&self.shards.meta);
-        let dead = meta.dead_members();
-        let released: BTreeSet<NodeId> =
-            dead.iter().copied().filter(|id| map.groups_at(*id).next().is_none()).collect();
-        if released != self.released && meta.release(released.clone()) {
-            self.released = released;
-        }
-        if dead.is_empty() {
-            return;
-        }
+    fn observe(&self) -> Observation {
+        let (map, meta) = (self.shards.map(), &self.shards.meta);
+        let (accounts, (dead, successors)) = (meta.accounts().version, meta.dead_members());
+        let status = |(group, client): (GroupId, Arc<Client>)| {
+            let (held, is_leader) = (self.held.get(&group)?, local::leads(&client));
+            let status = ReplicaStatus {
+                id: client.raft_status().id,
+                is_leader,
+                members: if is_leader { local::members(&client) } else { Vec::new() },
+                has_old_accounts: client.accounts().version < accounts,
+                share: held.share?,
+                cache_share: held.cache_share,
+                store: StoreStatus::of(&*client.latest()).ok()?,
+            };
+            Some((group, status))
+        };
         let alive = meta.liveness().into_iter().filter(|(_, state)| *state == Liveness::Alive);
-        let (spares, mut targets): (Vec<_>, Vec<_>) =
-            alive.map(|(id, _)| id).partition(|id| meta.is_spare(*id));
-        // A learner stays out of the data groups, unless the operator has given it replicas.
-        let voters = meta.raft_status().configuration.voters.clone();
-        targets.retain(|id| voters.contains(id) || map.groups_at(*id).next().is_some());
-        // The first spares are the ones that take the votes.
-        targets.extend(spares.into_iter().take(dead.len()));
-        if let Some(change) = map.next_evacuation(|id| dead.contains(&id), &targets) {
-            self.start(Job::Evacuate, |shards| async move { shards.change_map(change).await });
+        Observation {
+            map,
+            members: local::members(meta),
+            leads_meta: local::leads(meta),
+            alive: alive.map(|(id, _)| id).collect(),
+            dead,
+            successors,
+            released: self.released.clone(),
+            replicas: self.shards.replicas().into_iter().filter_map(status).collect(),
         }
     }
 
-    fn lead(&mut self, map: &Map, group: GroupId, client: Arc<Client>, is_founded: bool) {
-        let Some(placement) = map.groups.get(&group) else { return };
-        if is_founded && client.accounts().version < self.shards.meta.accounts().version {
-            self.start(Job::CopyAccounts(group), |shards| async move { shards.copy_accounts(group).await });
-        }
-        if !is_founded {
-            let found = Request::Propose(Command::Found(map.initial_slots(group)));
-            self.start(Job::Found(group), |shards| async move { shards.call(group, &found).await });
-        } else if placement.unsettled.is_some()
-            || self.looks.is_multiple_of(LOOKS_PER_COMPARISON)
-                && self.shards.next_change(map, group, &client) != Some(ReplicaChange::Settled)
-        {
-            self.start(Job::Place(group), |shards| async move { shards.place(group, &client).await });
+    fn step(&mut self, input: Input) {
+        for effect in self.control.step(input, &self.observe()) {
+            match effect {
+                Effect::Stop(job) => self.jobs.remove(&job).iter().for_each(AbortHandle::abort),
+                Effect::Start(job, work) => {
+                    self.report(job, &work);
+                    let running = self.begin(work).unwrap_or_else(|| Box::pin(async { None }));
+                    self.jobs.insert(job, self.work.spawn(running));
+                }
+            }
         }
     }
 
-    fn lead_meta(&mut self, map: &Map) {
-        let log = self.launcher.log;
-        if let Some(intent) = map.moves.first().cloned() {
-            self.start(Job::Move, |shards| async move { shards.carry_out(intent, log).await });
-        } else if let Some((&group, _)) = map.groups.iter().find(|(_, placement)| placement.is_retiring) {
-            self.start(Job::Retire, |shards| async move { shards.retire(group).await });
+    fn report(&self, job: Job, work: &Work<Shipped>) {
+        let Work::Run(task) = work else { return };
+        let current = || self.shards.map()?.moves.first().cloned();
+        match (job, task) {
+            (Job::Recover(..), _) => self.shards.counters.recoveries.add(1),
+            (Job::Resume(group), _) => {
+                self.launcher.log(
+                    group,
+                    Level::WARN,
+                    "serving suspended slots again: their move did not commit in time",
+                );
+            }
+            (Job::Hold(group), Task::Call((_, Request::Propose(Command::Map(Change::Lose { .. }))))) => {
+                self.launcher.log(
+                    group,
+                    Level::WARN,
+                    "the directory of this replica is lost: asking the group to replace it",
+                );
+            }
+            (Job::Move { is_cancelled, .. }, _) => {
+                current().into_iter().for_each(|Move { slots, from, to, .. }| {
+                    let (level, verb) = if is_cancelled {
+                        (Level::WARN, "cancelling the move of")
+                    } else {
+                        (Level::INFO, "moving")
+                    };
+                    self.launcher.log(from, level, &format!("{verb} {} slots to group {to}", slots.len()));
+                })
+            }
+            _ => {}
         }
+    }
+
+    /// Returns `None` if the work cannot begin, for example because its replica has stopped.
+    fn begin(&mut self, work: Work<Shipped>) -> Option<Running> {
+        let (shards, launcher) = (Arc::clone(&self.shards), Arc::clone(&self.launcher));
+        let ready = |outcome: Outcome| -> Running { Box::pin(async move { Some(Finished::With(outcome)) }) };
+        Some(match work {
+            Work::Run(task) => Box::pin(async move { Some(Finished::With(shards.run_task(task).await)) }),
+            Work::Sync(group) => Box::pin(async move {
+                let version = shards.current_map().await.ok()??.version;
+                if let Some(group) = group {
+                    shards.replica(group)?.catch_up().await.ok()?;
+                }
+                Some(Finished::With(Outcome::Synced(version)))
+            }),
+            Work::Identify(group) => {
+                Box::pin(async move { Some(Finished::Identified(group, shards.identify(group).await?)) })
+            }
+            Work::Open { group, id, founders, share } => {
+                let held = self.held.entry(group).or_default();
+                (held.share, held.cache_share) =
+                    (Some(share), launcher.extras.engine.is_on_disk().then_some(share.replicas));
+                let settings = launcher.settings(&shards, (group, id), &founders, held);
+                Box::pin(async move {
+                    Some(Finished::Opened(group, id, launcher.open(settings).await.map(Box::new)))
+                })
+            }
+            Work::Serve(group) => {
+                self.servers.spawn(self.held.get_mut(&group)?.serve(shards, launcher, group)?);
+                ready(Outcome::Serving)
+            }
+            Work::Delete(group) => {
+                let deleted = self.held.remove(&group).unwrap_or_default().delete(launcher, group);
+                Box::pin(async {
+                    Some(deleted.await.map_or_else(Finished::Failed, |()| Finished::With(Outcome::Deleted)))
+                })
+            }
+            Work::SetShare(group, share) => {
+                launcher.set_share(&*shards.replica(group)?, share).then_some(())?;
+                self.held.get_mut(&group)?.share = Some(share);
+                ready(Outcome::Done)
+            }
+            Work::ResizeCache(group) => {
+                let (client, Share { replicas, .. }) =
+                    (shards.replica(group)?, self.held.get(&group)?.share?);
+                Box::pin(async move {
+                    if client
+                        .resize_cache(launcher.extras.engine.shared_among(replicas).cache_bytes)
+                        .await
+                        .is_ok()
+                    {
+                        return Some(Finished::CacheResized(group, replicas));
+                    }
+                    tokio::select! {
+                        () = sleep(REWRITE_PAUSE) => None,
+                        () = client.stopped() => None,
+                    }
+                })
+            }
+            Work::CopyAccounts(group) => Box::pin(async move {
+                shards.copy_accounts(group).await;
+                Some(Finished::With(Outcome::AccountsCopied))
+            }),
+            Work::AddReplica(group, member) => {
+                let listed = shards.meta.members().into_iter().find(|listed| listed.id == member)?;
+                let urls = Some(listed.note.peer_urls).filter(|urls| !urls.is_empty())?;
+                Box::pin(
+                    async move { shards.replica(group)?.add_member(urls, false).await.ok().map(|_| DONE) },
+                )
+            }
+            Work::RemoveReplica(group, id) => {
+                Box::pin(async move { shards.replica(group)?.remove_member(id).await.ok().map(|()| DONE) })
+            }
+            Work::Transfer(group, id) => {
+                Box::pin(async move { shards.replica(group)?.move_leader(id).await.ok().map(|()| DONE) })
+            }
+            Work::Release(members) => {
+                self.released = Some(members).filter(|members| shards.meta.release(members.clone()))?;
+                ready(Outcome::Done)
+            }
+        })
+    }
+
+    fn keep(&mut self, finished: Finished) -> Result<Outcome, GroupError> {
+        Ok(match finished {
+            Finished::With(outcome) => outcome,
+            Finished::Failed(error) => return Err(error),
+            Finished::Identified(group, Introduction { identity, members }) => {
+                let is_new =
+                    members.get(&identity.member).is_some_and(|own| own.name.is_empty() && own.is_to_vote);
+                self.held.entry(group).or_default().peers = members;
+                Outcome::Identified { id: identity.member, has_run: !is_new }
+            }
+            Finished::Opened(group, id, Ok(server)) => {
+                self.held.entry(group).or_default().opened = Some(server);
+                Outcome::Opened(id, Ok(()))
+            }
+            Finished::Opened(group, id, Err(error)) => {
+                Outcome::Opened(id, Err(exit_of(&self.launcher, group, error)?))
+            }
+            Finished::CacheResized(group, replicas) => {
+                self.held.entry(group).and_modify(|held| held.cache_share = Some(replicas));
+                Outcome::Done
+            }
+        })
     }
 }

@@ -1,7 +1,7 @@
 //! The file `member`: which member of which cluster a directory belongs to, and the incarnations that it knows.
 //!
 //! It keeps a member from starting with another member's log. [`host::admission`](crate::host::admission) explains
-//! the incarnations. Above feature level 1 its magic number changes, so that older releases refuse the directory.
+//! the incarnations. Its magic number changes with the feature level, so that older releases refuse the directory.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,8 +16,8 @@ use crate::raft::NodeId;
 use crate::shard::GroupId;
 
 const FILE: &str = "member";
-const MAGIC: &[u8; 8] = b"DKVMEMB2";
-const LEVEL_2_MAGIC: &[u8; 8] = b"DKVMEMB3";
+/// The magic number at each feature level.
+const MAGICS: [&[u8; 8]; Level::LATEST.0 as usize] = [b"DKVMEMB2", b"DKVMEMB3", b"DKVMEMB4"];
 
 /// An open `member` file.
 pub(crate) struct Found<F> {
@@ -34,7 +34,7 @@ pub const GONE: &str =
 impl Record {
     pub(crate) fn to_bytes(&self, level: Level) -> Vec<u8> {
         let Record { identity: Identity { cluster, member }, start, others } = self;
-        let mut bytes = if level == Level::FIRST { MAGIC } else { LEVEL_2_MAGIC }.to_vec();
+        let mut bytes = MAGICS[usize::from(level.number()) - 1].to_vec();
         bytes.put_u64(*cluster);
         let own = [(member, start)];
         let starts = own.into_iter().chain(others);
@@ -46,7 +46,7 @@ impl Record {
 
     fn of(bytes: &[u8]) -> Result<Record, DecodeError> {
         let mut reader = Reader::new(bytes);
-        if ![&MAGIC[..], LEVEL_2_MAGIC].contains(&reader.take(MAGIC.len())?) {
+        if level_of(reader.take(MAGICS[0].len())?).is_none() {
             return Err(DecodeError::new(0, "not a member file: wrong magic number"));
         }
         let cluster = reader.u64()?;
@@ -82,6 +82,10 @@ impl Record {
     }
 }
 
+fn level_of(content: &[u8]) -> Option<Level> {
+    (1..).zip(MAGICS).find(|(_, magic)| content.starts_with(*magic)).map(|(number, _)| Level(number))
+}
+
 fn start(reader: &mut Reader<'_>) -> Result<(NodeId, Incarnation), DecodeError> {
     let member = NodeId(reader.u64()?);
     Ok((member, Incarnation { directory: reader.u64()?, generation: reader.u64()?, token: reader.u64()? }))
@@ -102,8 +106,8 @@ pub(crate) fn open<D: Disk>(disk: &D) -> io::Result<Option<Found<D::File>>> {
         io::Error::from(Corruption { kind, file: FILE.to_owned(), offset_bytes, reason, remedy })
     };
     let Some((file, content)) = TwoSlotFile::open(disk, FILE)? else { return Ok(None) };
-    let level = if content.starts_with(LEVEL_2_MAGIC) { Level::HISTORY } else { Level::FIRST };
-    if let Some(version) = other_version(&content, MAGIC).filter(|_| level == Level::FIRST) {
+    let level = level_of(&content).unwrap_or(Level::FIRST);
+    if let Some(version) = other_version(&content, MAGICS[0]).filter(|_| level == Level::FIRST) {
         return Err(damage(
             Kind::OtherVersion,
             0,

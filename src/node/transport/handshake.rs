@@ -24,13 +24,13 @@ use crate::node::membership::admission::OTHER_CLUSTER;
 use crate::raft::{Index, NodeId, Term};
 
 /// The versions of the peer protocol that this build speaks.
-const VERSIONS: RangeInclusive<u16> = 2..=5;
+const VERSIONS: RangeInclusive<u16> = 2..=6;
 
 /// From this version on, a leader sends its durable position.
 pub(super) const POSITION_FRAMES_SINCE: u16 = 3;
 
-/// From this version on, a member can read the entries of feature level 2.
-const LEVEL_2_SINCE: u16 = 4;
+/// For each feature level, the version from which a member can read its entries.
+const LEVELS_SINCE: [u16; Level::LATEST.0 as usize] = [0, 4, 6];
 
 /// From this version on, a member has the gossip lane.
 pub(super) const GOSSIP_SINCE: u16 = 5;
@@ -156,7 +156,7 @@ pub(super) fn common_version(theirs: &RangeInclusive<u16>) -> Result<u16, Versio
 
 /// Refuses a protocol version whose members cannot read the log of a cluster at `level`.
 pub(super) fn check_level(version: u16, level: Level) -> Result<u16, Verdict> {
-    if level == Level::FIRST || version >= LEVEL_2_SINCE {
+    if version >= LEVELS_SINCE[usize::from(level.number()) - 1] {
         return Ok(version);
     }
     Err(Verdict::Unavailable(format!(
@@ -229,10 +229,10 @@ mod tests {
     #[test]
     fn two_builds_speak_the_highest_common_version() {
         assert_eq!(common_version(&(1..=2)), Ok(2));
-        assert_eq!(common_version(&(1..=9)), Ok(5));
-        assert_eq!(common_version(&(6..=9)), Err(VersionMismatch(6..=9)));
+        assert_eq!(common_version(&(1..=9)), Ok(6));
+        assert_eq!(common_version(&(7..=9)), Err(VersionMismatch(7..=9)));
         assert_eq!((check_level(3, Level::FIRST), check_level(4, Level::HISTORY)), (Ok(3), Ok(4)));
-        assert!(check_level(3, Level::HISTORY).is_err());
+        assert!(check_level(3, Level::HISTORY).is_err() && check_level(5, Level::QUEUES).is_err());
     }
 
     #[test]

@@ -133,7 +133,7 @@ impl<E: Flushable, M: Rules, A: Audit> Executor<Engine<E>> for Applier<'_, E, M,
             .require(!self.needs_flush, || format!("{} applies {} without a flush", self.id, entry.id))?;
         let flushes = if engine.is_flushing() { BACKLOG_FLUSHES } else { 1 };
         self.needs_flush = engine.backlog_bytes().is_some_and(|bytes| bytes >= flushes * self.flush_bytes);
-        if self.release != Release::Latest && needs_level_2(entry) {
+        if matches!(self.release, Release::Old | Release::Held) && needs_level_2(entry) {
             self.meet_level_2()?;
         }
         Ok(self.audit.apply(self.id, (entry, configuration), response)?)

@@ -188,13 +188,18 @@ impl<M: Rules> Checker<M> {
             (Some(shard::Command::Import { page, .. }), _) => {
                 check_page(&page, &self.reference.engine().sizes())?
             }
-            (Some(shard::Command::Freeze { slots, .. }), shard::Reply::Conflict) => {
-                self.draining = Some(slots)
-            }
-            (Some(shard::Command::Release(_)), _) => self.draining = None,
-            (Some(shard::Command::Prepare { part, .. }), shard::Reply::Prepared { index, .. })
-                if *index == entry.id.index =>
-            {
+            (
+                Some(shard::Command::Freeze { slots, .. } | shard::Command::Suspend { slots, .. }),
+                shard::Reply::Conflict,
+            ) => self.draining = Some(slots),
+            (
+                Some(shard::Command::Release(_) | shard::Command::Resume(_) | shard::Command::Cancel { .. }),
+                _,
+            ) => self.draining = None,
+            (
+                Some(shard::Command::Prepare { part, .. } | shard::Command::Enqueue { part, .. }),
+                shard::Reply::Prepared { index, .. },
+            ) if *index == entry.id.index => {
                 let is_draining =
                     self.draining.as_ref().is_some_and(|slots| slots.intersects(&part.scope.slots));
                 Property::Progress

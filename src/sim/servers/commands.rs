@@ -116,4 +116,10 @@ kinds! {
     "release_slots" Any::Shard(shard::Command::Release(_)),
     "purge" Any::Shard(shard::Command::Purge),
     "compact_group" Any::Shard(shard::Command::Compact(_)),
+    "enqueue" Any::Shard(shard::Command::Enqueue { .. }),
+    "renew_lock" Any::Shard(shard::Command::Renew(_)),
+    "suspend_slots" Any::Shard(shard::Command::Suspend { .. }),
+    "resume_slots" Any::Shard(shard::Command::Resume(_)),
+    "cancel_move" Any::Shard(shard::Command::Cancel { .. }),
+    "discard_copy" Any::Shard(shard::Command::Discard(_)),
 }

@@ -85,6 +85,8 @@ pub enum Property {
     ApiProtocol,
     /// Requests across groups are strictly serializable and atomic.
     Serializable,
+    /// A [walk](crate::sim::control::walk) of the control plane keeps its properties.
+    ControlPlane,
     /// Linked clusters lose no winning write, revive no value, and converge.
     LinksAgree,
     /// A host reports the end of a stall or of a failing snapshot only after it has reported its start. It
@@ -141,6 +143,7 @@ impl Property {
             Property::MutualExclusion => "mutual_exclusion",
             Property::ApiProtocol => "api_protocol",
             Property::Serializable => "serializable",
+            Property::ControlPlane => "control_plane",
             Property::LinksAgree => "links_agree",
             Property::AlertsMatch => "alerts_match",
             Property::SpaceReclaimed => "space_reclaimed",

@@ -17,8 +17,9 @@ pub(super) struct Observer {
     /// For each member that gossip reports as dead: since when nothing has contradicted that, and the commit index then.
     hinted: BTreeMap<NodeId, (Duration, Index)>,
     pub(super) released: BTreeSet<NodeId>,
-    /// The members that the host has reported as dead.
+    /// The members that the host has reported as dead, and as the spares that replace them.
     pub(super) dead: BTreeSet<NodeId>,
+    pub(super) successors: BTreeSet<NodeId>,
     replaced_at: Option<Duration>,
     /// The commit index from when this process began to lead with a preferred region.
     prefers_since: Option<Index>,

@@ -59,9 +59,11 @@ pub(super) fn check_quota(command: Command<'_>, [before, after]: [&BTreeMap<Key,
     let sets_key = after.iter().any(|(key, record)| before.get(key) != Some(record));
     let is_right = match &command {
         Command::Machine(Decoded::Other(command)) => command.needs_quota() || !sets_key,
-        Command::Shard(command @ (shard::Command::Run { .. } | shard::Command::Prepare { .. })) => {
-            command.needs_quota() || !sets_key
-        }
+        Command::Shard(
+            command @ (shard::Command::Run { .. }
+            | shard::Command::Prepare { .. }
+            | shard::Command::Enqueue { .. }),
+        ) => command.needs_quota() || !sets_key,
         Command::Shard(command) => !command.needs_quota(),
         Command::Geo(command) => !command.needs_quota(),
         Command::Machine(Decoded::Put { .. }) | Command::Auth(_) => true,

@@ -17,13 +17,19 @@ pub enum Release {
     Old,
     /// This release with `--max-level 1`.
     Held,
+    /// A release that agrees to level 2.
+    Second,
     /// This release.
     Latest,
 }
 
 impl Release {
     pub(super) fn max_level(self) -> Level {
-        if self == Release::Latest { Level::LATEST } else { Level::FIRST }
+        match self {
+            Release::Old | Release::Held => Level::FIRST,
+            Release::Second => Level::HISTORY,
+            Release::Latest => Level::LATEST,
+        }
     }
 }
 
@@ -102,6 +108,11 @@ impl Settings {
             thresholds: Thresholds::default(),
             peer_urls: BTreeMap::new(),
         }
+    }
+
+    /// The level that a member's host agrees to. A data group takes level 3 from the meta group.
+    pub(super) fn max_level(&self, release: Release) -> Level {
+        release.max_level().min(if self.is_data_group { Level::HISTORY } else { Level::LATEST })
     }
 
     /// The ids of the initial members.

@@ -137,7 +137,7 @@ impl<E: Flushable> Start<'_, E> {
             initial_members: initial_members.map(|id| (id, metadata(id, None))).collect(),
             ids_per_generation: settings.ids_per_generation,
             forwards_max: settings.forwards_max,
-            max_level: release.max_level(),
+            max_level: settings.max_level(release),
             retention: settings.retention,
             is_on_disk: self.is_on_disk(),
             is_spare: settings.is_spare(id) && release != Release::Old,

@@ -107,8 +107,8 @@ fn check_replica(
         &replica.state
     else {
         if !replica.is_leaving {
-            let remedy = "Start the member, or read its log. If the member is lost, move its replicas with \
-                          `dkv shard rebalance --without MEMBER`";
+            let remedy = "Start the member, or read its log. If the member is lost, replace it with \
+                          `dkv member remove` and `dkv member add`";
             find(
                 Problem::SilentReplica,
                 "the member does not answer, or does not run the replica".into(),
@@ -165,7 +165,12 @@ fn stuck_transactions(group: &GroupReport, before: &ReplicaState) -> Option<Find
 }
 
 fn stuck_move(first: &ClusterReport, now: &ClusterReport) -> Option<Finding> {
-    let current = now.moves.first().filter(|current| first.moves.first() == Some(current))?;
+    let current = now.moves.first().filter(|current| {
+        first
+            .moves
+            .first()
+            .is_some_and(|it| (it.epoch, it.is_switched) == (current.epoch, current.is_switched))
+    })?;
     let is_blocked = |group| now.state_of(group).is_none_or(|state| state.lacks_space);
     // Each step is an entry in the source or the target, but the writes of clients are too.
     let progress = |report: &ClusterReport| {
@@ -177,7 +182,7 @@ fn stuck_move(first: &ClusterReport, now: &ClusterReport) -> Option<Finding> {
     (progress(first) == progress(now)).then(|| {
         let reason = format!("no progress for {} seconds in {}", SETTLE_TIMEOUT.as_secs(), now.changes()[0]);
         let remedy = "A move needs leaders in the meta group, the source and the target, and space in the target. \
-                      It resumes by itself once it has them";
+                      It resumes by itself once it has them, and `dkv shard cancel` undoes it";
         Finding::new("the cluster", Problem::StuckMove, reason, remedy)
     })
 }

@@ -35,7 +35,10 @@ impl LevelReport {
             let (highest, obstacle) = match answers.iter().find(|(id, _)| *id == member.id) {
                 Some(&(_, Some(&Levels { highest, .. }))) => (
                     Some(highest),
-                    (highest <= cluster).then(|| format!("it runs with --max-level {highest}")),
+                    (highest <= cluster).then(|| match highest {
+                        2 => "it runs release 0.1.1, or with --max-level 2".to_owned(),
+                        _ => format!("it runs with --max-level {highest}"),
+                    }),
                 ),
                 Some((_, None)) => (Some(first), Some("it runs release 0.1.0".to_owned())),
                 None if member.name.is_empty() => (None, Some("it has never started".to_owned())),
@@ -93,8 +96,8 @@ mod tests {
         ];
         assert_eq!((report.cluster, found), (1, expected.into()));
 
-        let report = LevelReport::of(&members, &[(1, Some(&levels(2, 2))), (2, Some(&limited))]);
-        assert_eq!(report.cluster, 2, "a member that lags does not lower the level");
+        let report = LevelReport::of(&members, &[(1, Some(&levels(3, 3))), (2, Some(&limited))]);
+        assert_eq!(report.cluster, 3, "a member that lags does not lower the level");
         assert!(report.members.iter().all(|member| member.obstacle.is_none()));
     }
 }

@@ -18,12 +18,11 @@ const NAMES: [&str; 3] = ["s1", "s2", "s3"];
 const LARGE_KEY: &str = "key/30-large";
 const LARGE_BYTES: usize = 512 << 10;
 
-/// Starts the killed members. With `is_stuck` they have their old quota, under which the move cannot go on.
-fn start(dkv: &Program, is_stuck: bool) -> [Member; 3] {
+/// Starts the killed members. Their old quota was [`LARGE_BYTES`], under which the move cannot go on.
+fn start(dkv: &Program, quota: usize, level: u8) -> [Member; 3] {
     V0_1_1.unpack("shards", dkv);
     let cluster = initial_cluster(&NAMES.map(|name| (name, free_port())));
-    let quota = if is_stuck { LARGE_BYTES } else { 0 };
-    let flags = format!("{cluster} --quota-backend-bytes {quota}");
+    let flags = format!("{cluster} --quota-backend-bytes {quota} --max-level {level}");
     NAMES.map(|name| dkv.serve(name, &format!("{flags} {}", V0_1_1.engine_flag(name)), &[]))
 }
 
@@ -44,7 +43,7 @@ fn assert_has_the_keys(dkv: &Program, member: &Member, kvs: &Value) {
 #[test]
 fn the_replicas_remember_how_far_the_move_came() {
     assert_covers("move", |dkv, facts| {
-        let (members, expected) = (start(dkv, true), V0_1_1.expected()["shards"].take());
+        let (members, expected) = (start(dkv, LARGE_BYTES, 2), V0_1_1.expected()["shards"].take());
         let report = wait_for(&members[0], "the partial copy", |report| {
             let target =
                 items(&report["groups"]).iter().find(|group| group["group"] == expected["move"]["to"]);
@@ -62,7 +61,7 @@ fn the_replicas_remember_how_far_the_move_came() {
 #[test]
 fn the_move_finishes_with_all_keys() {
     let (dkv, expected) = (Program::current("move-finishes"), V0_1_1.expected()["shards"].take());
-    let members = start(&dkv, false);
+    let members = start(&dkv, 0, 3);
     let mut kvs = items(&expected["kvs"]).to_vec();
     kvs.retain(|kv| kv["key"] != expected["deleted"]);
     wait_for(&members[0], "the end of the move, with each key on three replicas", |report| {
@@ -77,6 +76,18 @@ fn the_move_finishes_with_all_keys() {
     assert_eq!(location["group"], expected["move"]["to"]);
     dkv.retry(&members[1], &format!("put {LARGE_KEY} moved"));
     assert!(dkv.retry(&members[2], &format!("get {LARGE_KEY}")).ends_with(b"\nmoved\n"));
+}
+
+#[test]
+fn the_move_is_undone_if_it_still_does_not_fit() {
+    let (dkv, expected) = (Program::current("move-undone"), V0_1_1.expected()["shards"].take());
+    let members = start(&dkv, LARGE_BYTES, 3);
+    wait_for(&members[0], "the end of the move", |report| {
+        items(&report["moves"]).is_empty() && report["cancellation"]["is_automatic"] == true
+    });
+    assert_answers_and_disable_auth(&members, &expected);
+    let kept = items(&expected["kvs"]).iter().filter(|kv| kv["key"] != expected["deleted"]);
+    assert_has_the_keys(&dkv, &members[0], &kept.cloned().collect());
 }
 
 #[test]

@@ -48,7 +48,7 @@ impl Source {
         at: Option<(GroupId, Revision)>,
     ) -> Result<(RangeOutcome, Answer), TxnError> {
         let txn = to_txn(Op::Range(range, at.map(|(_, revision)| revision)));
-        let mut answer = self.runtime.block_on(self.shards.execute(
+        let (mut answer, _) = self.runtime.block_on(self.shards.execute(
             (txn, Arc::clone(&self.caller)),
             at.map(|(group, _)| group),
             false,

@@ -15,11 +15,11 @@ use super::{Routing, compaction_revision};
 use crate::api::errors::{failed, shards as errors};
 use crate::api::grpc::budget::Share;
 use crate::api::grpc::reply::Reply;
-use crate::api::limits::SHORT_BYTES;
+use crate::api::limits::{CONNECTION_RESERVED_BYTES, SHORT_BYTES};
 use crate::api::member::{Member, caller};
 use crate::auth::Need;
 use crate::kv::Revision;
-use crate::machine::{Txn, TxnOutcome, txn_bytes};
+use crate::machine::{Op, Txn, TxnOutcome, for_each_op, txn_bytes};
 use crate::node::SharedEngine;
 use crate::node::shards::Shards;
 use crate::proto::{CompactionRequest, ResponseHeader, method};
@@ -62,15 +62,18 @@ impl Sharded {
         let pinned = self.pinned(routing).await?;
         // A minimum revision means nothing without its group, so such a read is linearizable.
         let may_be_stale = routing.is_serializable && matches!(routing.min_revision(), Ok(None));
-        let Answer { outcome, revisions } =
+        let mut writes = false;
+        for_each_op(&txn, &mut |op| writes |= matches!(op, Op::Put(_) | Op::Delete(_)));
+        let (Answer { outcome, revisions }, _admission) =
             self.shards.execute((txn, caller::current()), pinned, may_be_stale).await?;
         let revision = if let [(_, Some(revision))] = revisions[..] { revision } else { Revision(0) };
         let (header, size_bytes) = (self.member.header(revision), txn_bytes(&outcome));
         if size_bytes <= SHORT_BYTES {
             return Ok(encode(outcome, header));
         }
-        // A write has taken effect by now, so its reply must not be refused.
-        let reservation = share.reserve(size_bytes as usize).await.unwrap_or_default();
+        // A write has taken effect by now, so its error must not promise the opposite.
+        let reserved = share.reserve(CONNECTION_RESERVED_BYTES.min(size_bytes as usize)).await;
+        let reservation = reserved.map_err(|error| if writes { TxnError::Unknown.into() } else { error })?;
         share.compute(false, move || Ok(encode(outcome, header).with_reservation(reservation))).await
     }
 
@@ -101,15 +104,10 @@ impl Sharded {
         Ok(self.shards.replica(group).ok_or_else(|| errors::not_held(group))?.view())
     }
 
-    pub(super) async fn check_holds_no_replica(&self, member: NodeId) -> Result<(), Status> {
-        let map = self.shards.current_map().await.map_err(failed)?;
-        match map.map_or(0, |map| map.groups_at(member).count()) {
-            0 => Ok(()),
-            count => {
-                let listed = self.member.client.members().into_iter().find(|listed| listed.id == member);
-                let name = listed.map(|listed| listed.note.name).filter(|name| !name.is_empty());
-                Err(errors::holds_replicas(&name.unwrap_or_else(|| format!("{member:x}")), count))
-            }
-        }
+    pub(super) async fn take_out(&self, member: NodeId) -> Result<(), Status> {
+        self.shards
+            .take_out(member)
+            .await
+            .map_err(|error| errors::refused(error, &self.member.client.members()))
     }
 }

@@ -54,9 +54,10 @@ function row(group) {
 
 function describeMoves({ groups, moves }) {
   if (moves.length === 0) return '';
-  const [{ slots, from, to, is_switched: isSwitched }] = moves;
+  const [{ slots, from, to, is_switched: isSwitched, waits_for: waitsFor }] = moves;
   const copied = leaderOf(groups.find(({ group }) => group === to))?.state.received_keys ?? 0;
-  const step = isSwitched ? 'deleting the old copy' : `${copied.toLocaleString('en')} keys copied`;
+  const progress = isSwitched ? 'deleting the old copy' : `${copied.toLocaleString('en')} keys copied`;
+  const step = waitsFor ? `waiting for ${waitsFor}` : progress;
   const queue = moves.length > 1 ? ` Moves that follow: ${moves.length - 1}.` : '';
   return `Moving slots ${slots} from group ${from} to group ${to}: ${step}.${queue}`;
 }

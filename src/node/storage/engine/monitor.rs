@@ -20,6 +20,8 @@ pub(crate) struct Monitor {
     pub(crate) disk_bytes: AtomicU64,
     /// Its disk space after its last rewrite, in percent of its content.
     pub(crate) packed_percent: AtomicU64,
+    /// The size of the cache of the next store that is opened.
+    pub(crate) cache_bytes: AtomicU64,
     /// The hits and misses of the live store's cache.
     pub(crate) cache_reads: [AtomicU64; 2],
     pub(crate) flushes: Histogram,
@@ -38,6 +40,7 @@ impl Default for Monitor {
             is_stopping: false.into(),
             disk_bytes: 0.into(),
             packed_percent: 0.into(),
+            cache_bytes: 0.into(),
             cache_reads: Default::default(),
             flushes: Histogram::new(Duration::from_millis(1), 14),
             waits: Counter::default(),

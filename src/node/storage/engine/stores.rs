@@ -32,7 +32,9 @@ impl Stores {
         let last_number =
             disk.names()?.iter().filter_map(|name| store_of(name)).map(|(number, _)| number).max();
         let last_number = AtomicU64::new(last_number.unwrap_or(0));
-        Ok(Stores { disk, options, monitor: Arc::default(), log, is_read_only: false, last_number })
+        let monitor = Arc::<Monitor>::default();
+        monitor.cache_bytes.store(options.cache_bytes, Ordering::Relaxed);
+        Ok(Stores { disk, options, monitor, log, is_read_only: false, last_number })
     }
 
     pub(super) fn read_only(self) -> Stores {
@@ -58,6 +60,7 @@ impl Stores {
 
     pub(super) fn open(&self, name: &str, kind: EngineKind) -> io::Result<Arc<Store>> {
         let monitor = Arc::clone(&self.monitor);
+        let cache_bytes = monitor.cache_bytes.load(Ordering::Relaxed);
         let role = Arc::new(Role {
             name: name.to_owned(),
             monitor,
@@ -66,13 +69,17 @@ impl Stores {
             failure: OnceLock::new(),
         });
         let tree: Box<dyn Tree> = if kind == EngineKind::Fjall {
-            Box::new(Lsm::open(self.path_of(name)?, Arc::clone(&role), self.options)?)
+            Box::new(Lsm::open(
+                self.path_of(name)?,
+                Arc::clone(&role),
+                Options { cache_bytes, ..self.options },
+            )?)
         } else {
             let open =
                 || if self.options.direct_io { self.disk.open_direct(name) } else { self.disk.open(name) };
             let readers: [_; READERS] = [open()?, open()?, open()?, open()?];
             let writer = (!self.is_read_only).then(open).transpose()?;
-            Box::new(BTree::open(Blocks::new(Arc::clone(&role), readers, writer)?, self.options.cache_bytes)?)
+            Box::new(BTree::open(Blocks::new(Arc::clone(&role), readers, writer)?, cache_bytes)?)
         };
         Ok(Arc::new(Store { tree, role }))
     }

@@ -465,6 +465,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
                 Effect::SnapshotFailed(SnapshotFault::Receive, _) => {
                     self.checker.seen.push(Situation::TransferFailed)
                 }
+                Effect::Successors(spares) => process.observer.successors = spares,
                 Effect::Dead(members) => {
                     for dead in &members {
                         process.observer.check_dead(process.clock, *dead)?;
@@ -495,14 +496,14 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
     }
 
     /// Says what keeps the cluster from being quiescent: one leader, no request under way, and every running member of
-    /// the configuration up to date, swept, and promoted if it is meant to vote. If all are upgraded, the level has risen.
+    /// the configuration up to date, swept, and promoted if it is meant to vote. The level is the highest that all agree to.
     pub(super) fn unrest(&self) -> Option<String> {
         let Some(leader) = self.leader().and_then(|id| self.host(id)).map(|host| host.replica().node())
         else {
             return Some("there is no leader".into());
         };
-        let is_upgraded =
-            leader.configuration().members().all(|id| self.release_at(id) == Some(Release::Latest));
+        let max_level = |id: NodeId| self.release_at(id).map(|release| self.settings.max_level(release));
+        let agreed = leader.configuration().members().map(max_level).min().flatten();
         self.configured().find_map(|id| {
             let (host, store) = (self.host(id)?, self.view(id)?);
             let (node, applied) = (host.replica().node(), store.position().applied.index);
@@ -510,8 +511,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
                 return Some(format!("{id} is behind: {node}; the leader is {leader}"));
             }
             let level = meta(store).level;
-            if is_upgraded && level < Level::LATEST {
-                return Some(format!("all members are upgraded, but {id} is at level {level}"));
+            if Some(level) < agreed {
+                return Some(format!("all members agree to {agreed:?}, but {id} is at level {level}"));
             } else if level > Level::FIRST && awaits_sweep::<_, M>(store, meta(store).compacted) {
                 return Some(format!("{id} has not swept its compacted history"));
             }

@@ -56,7 +56,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
                 .get(*id)
                 .is_some_and(|note| advertised_level(note) >= Level::HISTORY);
             let is_connected_at_level_1 =
-                self.release_at(*id).is_some_and(|release| release != Release::Latest)
+                self.release_at(*id).is_some_and(|release| release.max_level() == Level::FIRST)
                     && process.connections.contains(&(*id, self.servers[id].directory.runs));
             !has_advertised || is_connected_at_level_1
         };

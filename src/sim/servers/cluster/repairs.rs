@@ -72,6 +72,10 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
             .require(!self.settings.is_sharded || observer.released.contains(&dead), || {
                 format!("{leader} removes {dead}, which still holds replicas")
             })?;
+        let is_announced = spare.is_none_or(|spare| observer.successors.contains(&spare));
+        Property::ReplicasMovedFirst.require(!self.settings.is_sharded || is_announced, || {
+            format!("{leader} promotes {spare:?}, but the replicas go to {:?}", observer.successors)
+        })?;
         if self.process(dead).is_some() {
             self.checker.seen.push(Situation::RunningMemberRemoved);
         }

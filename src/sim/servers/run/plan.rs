@@ -326,6 +326,10 @@ impl Plan {
         let releases = (release(), (0..members).map(|_| release()).collect());
         if random.chance(700) && self.has(Feature::Upgrades) {
             (settings.release, settings.initial_releases) = releases;
+            // No member is rolled back to level 2, so only an initial member can hold the cluster there.
+            if let Some(first @ Release::Latest) = settings.initial_releases.first_mut() {
+                *first = Release::Second;
+            }
         }
         let permille = *random.pick(&[500, 1000]);
         let on_disk = (1..=2 * members + 8).map(NodeId).filter(|_| random.chance(permille));

@@ -1,10 +1,10 @@
 //! What happens between the groups of a sharded cluster.
 //!
-//! The shipped coordinator, recovery and mover run as tasks with stale maps, and may be killed before any step. Clients run
-//! the [`Workload`]. An operator moves slots, compacts, and adds and removes groups. After each recovery no lock, record
-//! or move is left, the history is strictly serializable, and the bank has its total.
+//! The shipped coordinator and the work of the control plane run as tasks with stale maps, and may be killed before any
+//! step. Clients run the [`Workload`]. An operator moves slots, cancels moves, compacts, and adds and removes groups.
+//! After each recovery no lock, record or move is left, the history is strictly serializable, and the bank has its total.
 //!
-//! Not simulated: the members of different groups are independent, so no replica moves between members.
+//! The members of different groups are independent here. Replicas move in a [walk] without Raft, which ends each round.
 
 mod operator;
 mod routing;
@@ -15,6 +15,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
+use core::time::Duration;
 
 use self::routing::Routed;
 use self::tasks::{Event, Task, Waiter, Work};
@@ -27,9 +28,11 @@ use crate::host;
 use crate::kv::{KeyRange, View};
 use crate::raft::NodeId;
 use crate::random::Random;
+use crate::shard::control::{Config, Control, Input};
 use crate::shard::{
-    Call, Coordinator, GroupId, Map, Rules, TxnId, open_transactions, read_map, served_slots, slot_of,
+    Call, Change, Coordinator, Job, Map, Rules, open_transactions, read_map, served_slots, slot_of,
 };
+use crate::sim::control::walk;
 use crate::sim::isolation::Transaction;
 use crate::sim::isolation::workload::{Counts, Observation, Operation, Workload};
 use crate::sim::servers::accounts::root;
@@ -48,6 +51,9 @@ const MAINTENANCE_MS: u64 = 20;
 
 /// The members that the map lists for each group.
 const MEMBERS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
+
+/// The member whose control plane runs.
+const CONTROLLER: NodeId = NodeId(4);
 
 /// The probabilities of faults between groups, in permille.
 #[derive(Clone, Copy, Debug, Default)]
@@ -80,15 +86,25 @@ pub(super) struct Shards<R> {
     counted: Counts,
     /// The map and the last read of each client that has no request in progress.
     idle_clients: Vec<(Map, Option<Observation>)>,
-    /// When each open transaction counts as abandoned, and how long that takes.
-    recover_at_ms: BTreeMap<(GroupId, TxnId), u64>,
-    lock_age_ms: u64,
+    config: Config,
+    control: Control<R>,
+    /// The job of each task that the control plane waits for, and the outcomes that it has yet to get.
+    jobs: BTreeMap<u64, Job>,
+    ended: Vec<Input>,
+    /// The quota of each group for the pages of moves, during the faults.
+    quota_bytes: u64,
 }
 
 impl<R: Rules> Shards<R> {
     pub(super) fn new(plan: &Plan, journal: Journal) -> Shards<R> {
         let mut random = Random::new(plan.stream(Stream::Layer, 0));
         let map = Map::new(random.between(2, 3) as u16, &MEMBERS).expect("the map is valid");
+        let config = Config {
+            own: CONTROLLER,
+            founding: Some(Change::Found { groups: map.groups.len() as u16, members: MEMBERS.to_vec() }),
+            abandoned_after: Duration::from_millis(*random.pick(&[MAINTENANCE_MS, 60, 60, 150])),
+            suspension_max: Duration::from_millis(*random.pick(&[60, 200, 1000])),
+        };
         Shards {
             journal,
             rates: Rates::default(),
@@ -103,8 +119,11 @@ impl<R: Rules> Shards<R> {
             counted: Counts::default(),
             idle_clients: (0..random.between(3, 8)).map(|_| (map.clone(), None)).collect(),
             map,
-            recover_at_ms: BTreeMap::new(),
-            lock_age_ms: *random.pick(&[MAINTENANCE_MS, 60, 60, 150]),
+            control: Control::new(config.clone(), BTreeMap::new()),
+            config,
+            jobs: BTreeMap::new(),
+            ended: Vec::new(),
+            quota_bytes: *random.pick(&[1000, u64::MAX, u64::MAX]),
             random,
         }
     }
@@ -178,6 +197,13 @@ impl<R: Rules> Shards<R> {
             .count(Situation::CommitAcrossGroups, now.cross_group_commits - before.cross_group_commits);
         self.journal.count(Situation::Audit, now.audits - before.audits);
         self.journal.count(Situation::UnknownOutcome, now.unknown - before.unknown);
+        let walked = walk::<R>(seed, |action| {
+            self.count(Situation::ControlStep);
+            self.trace(format_args!("walk: {action:?}"));
+        });
+        if let Err((property, detail)) = walked {
+            self.journal.fail(Property::ControlPlane, format!("{property}: {detail}"));
+        }
     }
 
     fn reseed(&mut self, seed: u64) {
@@ -200,7 +226,7 @@ impl<R: Rules> Shards<R> {
     fn start(&mut self, operation: Operation, caller: Caller, map: Map) {
         let coordinator = Coordinator::new(operation.txn.clone(), operation.invoked);
         let map = if self.random.chance(100) { self.map.clone() } else { map };
-        self.spawn(Work::Client(operation.into(), coordinator.into()), Some(caller), map);
+        self.spawn(Work::Client(operation.into(), coordinator.into()), None, Some(caller), map);
     }
 
     fn tick<E: Flushable, H: host::Rules, M: state_machine::Rules<Shard = R>>(
@@ -210,8 +236,7 @@ impl<R: Rules> Shards<R> {
     ) {
         self.now_ms += elapsed_ms;
         if self.now_ms % MAINTENANCE_MS < elapsed_ms {
-            self.follow_map(groups);
-            self.maintain_groups(groups);
+            self.maintain(groups);
         }
         self.collect_replies(groups);
         while let Some(next) = self.events.first_entry().filter(|next| next.key().0 <= self.now_ms) {

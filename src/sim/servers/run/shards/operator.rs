@@ -1,17 +1,21 @@
-//! The operator of a sharded cluster, and the upkeep that its members do by themselves.
+//! The operator of a sharded cluster, and the control plane that carries out its changes.
 
+use alloc::collections::BTreeMap;
+use alloc::string::String;
 use alloc::vec::Vec;
+use core::time::Duration;
 
 use super::tasks::{Work, change};
-use super::{MEMBERS, Shards};
+use super::{CONTROLLER, MAINTENANCE_MS, MEMBERS, Shards};
 use crate::apply::Flushable;
 use crate::auth::{self, Accounts, Summary};
 use crate::host;
 use crate::kv::View;
-use crate::shard::{
-    Call, Change, Command, GroupId, Mover, Recovery, Request, Rules, SLOTS, Slots, open_transactions,
-    read_map, served_slots,
+use crate::shard::admin::Survey;
+use crate::shard::control::{
+    self, Control, Effect, Input, Member, Observation, ReplicaStatus, Share, StoreStatus,
 };
+use crate::shard::{Call, Change, Command, GroupId, Job, Map, Move, Request, Rules, SLOTS, Slots, read_map};
 use crate::sim::servers::Situation;
 use crate::sim::servers::engine::IN_MEMORY;
 use crate::sim::servers::run::groups::Groups;
@@ -19,9 +23,6 @@ use crate::state_machine;
 
 /// The most data groups that the operator wants.
 const GROUPS_MAX: usize = 4;
-
-/// The time between two recoveries of one transaction.
-const RECOVERY_PAUSE_MS: u64 = 80;
 
 /// The request that gives a group the meta group's accounts, if it has older ones.
 pub(super) fn accounts_to_copy<E: Flushable, H: host::Rules, M: state_machine::Rules>(
@@ -35,7 +36,7 @@ pub(super) fn accounts_to_copy<E: Flushable, H: host::Rules, M: state_machine::R
 }
 
 impl<R: Rules> Shards<R> {
-    /// Now and then asks for a change of the map, or compacts a group.
+    /// Now and then asks for a change of the map, cancels one, or compacts a group.
     pub(super) fn operate<E: Flushable, H: host::Rules, M: state_machine::Rules>(
         &mut self,
         groups: &Groups<E, H, M>,
@@ -45,7 +46,7 @@ impl<R: Rules> Shards<R> {
         }
         let ids: Vec<GroupId> = self.map.groups.keys().copied().collect();
         let (group, first) = (*self.random.pick(&ids), self.random.below(SLOTS.into()) as u16);
-        let call = match self.random.below(6) {
+        let call = match self.random.below(7) {
             0 if ids.len() < GROUPS_MAX => {
                 change(Change::AddGroup { group: self.map.next_group(), members: MEMBERS.to_vec() })
             }
@@ -54,6 +55,10 @@ impl<R: Rules> Shards<R> {
                 let Some(running) = groups.all.get(&group.0) else { return };
                 (group, Request::Propose(Command::Compact(running.cluster.reference().position().revision)))
             }
+            4 => match Survey::default().cancellation(&self.map).unwrap_or_default().pop() {
+                Some(cancel) => change(cancel),
+                None => return,
+            },
             _ => change(Change::MoveSlots {
                 slots: Slots::range(first..SLOTS.min(first + SLOTS / 3)),
                 to: group,
@@ -62,23 +67,19 @@ impl<R: Rules> Shards<R> {
         self.send(call);
     }
 
-    /// Starts and stops groups as the map of any replica says, and runs its first move.
-    pub(super) fn follow_map<E: Flushable, H: host::Rules, M: state_machine::Rules>(
+    /// Starts and stops groups as the map of any replica says. Returns that map.
+    fn follow_map<E: Flushable, H: host::Rules, M: state_machine::Rules>(
         &mut self,
         groups: &mut Groups<E, H, M>,
-    ) {
+    ) -> Option<Map> {
         let meta = &groups.all[&0];
-        let view = meta.cluster.view(meta.pick_member(&mut self.random));
-        let Some(map) = view.and_then(|view| read_map(view).expect(IN_MEMORY)) else {
-            // The first map lists the initial groups, and a repeated `Found` changes nothing.
-            let count = (1..).take_while(|group| !self.map.initial_slots(GroupId(*group)).is_empty()).count();
-            return self.send(change(Change::Found { groups: count as u16, members: MEMBERS.to_vec() }));
-        };
-        if map.version > self.map.version {
+        let map = read_map(meta.cluster.view(meta.pick_member(&mut self.random))?).expect(IN_MEMORY)?;
+        if (map.version, map.level) > (self.map.version, self.map.level) {
             let before = core::mem::replace(&mut self.map, map.clone());
             self.trace(format_args!("the map is now {map:?}"));
-            let moved = before.moves.iter().filter(|old| !map.moves.contains(old));
-            self.journal.count(Situation::SlotsMoved, moved.count() as u64);
+            let is_moved = |it: &&Move| map.has_ended(it.epoch) && map.cancellation().is_none();
+            self.journal.count(Situation::SlotsMoved, before.moves.iter().filter(is_moved).count() as u64);
+            self.journal.count(Situation::MoveCancelled, (map.cancellation() > before.cancellation()).into());
             self.journal.count(Situation::GroupAdded, (map.next_group().0 - before.next_group().0).into());
             for removed in before.groups.keys().filter(|group| map.is_removed(**group)) {
                 groups.all.remove(&removed.0);
@@ -91,50 +92,66 @@ impl<R: Rules> Shards<R> {
                 self.round.into_iter().for_each(|seed| group.begin_round(seed));
             }
         }
-        let is_moving = |work: &Work<R>| {
-            matches!(work, Work::Mover(_) | Work::Retirement(_) | Work::CopyAccounts(_, Some(_)))
-        };
-        // A deposed leader of the meta group may still run its mover.
-        if self.tasks.values().any(|task| is_moving(&task.work))
-            && !self.random.chance(self.rates.duplication / 4)
-        {
-            return;
-        }
-        let retiring =
-            map.groups.iter().find(|(_, placement)| placement.is_retiring).map(|(group, _)| *group);
-        let mover = map.moves.first().map(|intent| match accounts_to_copy(groups, intent.to) {
-            Some(copy) => Work::CopyAccounts(copy, Some(Mover::new(intent.clone()))),
-            None => Work::Mover(Mover::new(intent.clone())),
-        });
-        if let Some(work) = mover.or(retiring.map(Work::Retirement)) {
-            self.spawn(work, None, map);
-        }
+        Some(map)
     }
 
-    /// Gives new groups their slots and all groups the accounts, and recovers the transactions that have been open for long.
-    pub(super) fn maintain_groups<E: Flushable, H: host::Rules, M: state_machine::Rules>(
-        &mut self,
+    /// What a member sees that takes itself for the leader of every group, and holds none of the map's replicas.
+    fn observe<E: Flushable, H: host::Rules, M: state_machine::Rules>(
         groups: &Groups<E, H, M>,
+        map: Option<Map>,
+    ) -> Observation {
+        let members =
+            MEMBERS.map(|id| Member { id, name: String::new(), addresses: Vec::new(), is_voter: true });
+        let status = |id: GroupId| {
+            Some(ReplicaStatus {
+                id: MEMBERS[0],
+                is_leader: true,
+                members: members.to_vec(),
+                has_old_accounts: accounts_to_copy(groups, id).is_some(),
+                share: Share::of(CONTROLLER, id, map.as_ref()?),
+                cache_share: None,
+                store: StoreStatus::of(groups.all[&id.0].cluster.reference()).expect(IN_MEMORY),
+            })
+        };
+        let replicas =
+            groups.all.keys().skip(1).filter_map(|id| Some((GroupId(*id), status(GroupId(*id))?))).collect();
+        let (map, members) = (map.map(Into::into), members.to_vec());
+        Observation { map, members, leads_meta: true, replicas, ..Observation::default() }
+    }
+
+    /// Steps the control plane with the outcomes of its work and the time, and starts what it asks for.
+    pub(super) fn maintain<E: Flushable, H: host::Rules, M: state_machine::Rules>(
+        &mut self,
+        groups: &mut Groups<E, H, M>,
     ) {
-        let before = core::mem::take(&mut self.recover_at_ms);
-        for id in self.map.groups.keys().copied().collect::<Vec<_>>() {
-            let Some(view) = groups.all.get(&id.0).map(|group| group.cluster.reference()) else { continue };
-            let is_copying = |work: &Work<R>| matches!(work, Work::CopyAccounts((to, _), _) if *to == id);
-            if served_slots(view).expect(IN_MEMORY).is_none() {
-                self.send((id, Request::Propose(Command::Found(self.map.initial_slots(id)))));
-            } else if !self.tasks.values().any(|task| is_copying(&task.work))
-                && let Some(copy) = accounts_to_copy(groups, id)
-            {
-                self.spawn(Work::CopyAccounts(copy, None), None, self.map.clone());
-            }
-            for txn in open_transactions(view).expect(IN_MEMORY) {
-                let mut due_ms = before.get(&(id, txn)).copied().unwrap_or(self.now_ms + self.lock_age_ms);
-                if due_ms <= self.now_ms {
-                    self.count(Situation::Recovery);
-                    self.spawn(Work::Recovery(Recovery::new(txn, id)), None, self.map.clone());
-                    due_ms = self.now_ms + RECOVERY_PAUSE_MS;
-                }
-                self.recover_at_ms.insert((id, txn), due_ms);
+        // Another member takes over, and the work of the deposed one goes on.
+        if self.random.chance(self.rates.duplication / 4) {
+            self.control = Control::new(self.config.clone(), BTreeMap::new());
+            (self.jobs, self.ended) = (BTreeMap::new(), Vec::new());
+        }
+        let map = self.follow_map(groups);
+        let seen = Self::observe(groups, map.clone());
+        let (map, tick) = (map.unwrap_or_else(|| self.map.clone()), Duration::from_millis(MAINTENANCE_MS));
+        let mut inputs = Vec::from([Input::Tick(tick)]);
+        while let Some(input) = self.ended.pop().or_else(|| inputs.pop()) {
+            for effect in self.control.step(input, &seen) {
+                let (job, work) = match effect {
+                    Effect::Stop(stopped) => {
+                        self.jobs
+                            .extract_if(.., |_, job| *job == stopped)
+                            .for_each(|(id, _)| drop(self.tasks.remove(&id)));
+                        continue;
+                    }
+                    Effect::Start(job, control::Work::Run(task)) => (job, Work::Control(task)),
+                    Effect::Start(job, control::Work::CopyAccounts(id)) => {
+                        (job, Work::CopyAccounts(accounts_to_copy(groups, id)))
+                    }
+                    Effect::Start(_, work) => {
+                        unreachable!("no replica moves, but the control plane asks for {work:?}")
+                    }
+                };
+                self.journal.count(Situation::Recovery, matches!(job, Job::Recover(..)).into());
+                self.spawn(work, Some(job), None, map.clone());
             }
         }
     }

@@ -7,7 +7,7 @@ use super::tasks::Waiter;
 use crate::apply::Flushable;
 use crate::auth::{Caller, permits};
 use crate::host::{self, Ticket};
-use crate::machine::Halt;
+use crate::machine::{Halt, Tables};
 use crate::raft::Refusal;
 use crate::replica::Failure;
 use crate::shard::{self, Command, Query, Reply, Request, Rules};
@@ -49,13 +49,24 @@ impl<R: Rules> Shards<R> {
                 continue;
             };
             self.trace(format_args!("group {id} gets from {waiter:?}: {request:?}"));
+            let used_bytes = group.cluster.reference().usage().live_bytes;
+            if matches!(&request, Request::Propose(command) if command.overfills(used_bytes, self.quota_bytes))
+                && self.round.is_some()
+            {
+                self.count(Situation::TargetFull);
+                self.reply(waiter, Reply::Failed(Failure::Refused(Refusal::NoRoom)));
+                continue;
+            }
             let at = group.pick_member(&mut self.random);
             let (ticket, query) = match request {
                 Request::Propose(command) => (group.submit(at, &command, &caller.unwrap_or_default()), None),
                 Request::Entry(entry) => {
-                    let copy =
-                        crate::auth::Command::of_entry(&entry).expect("only accounts travel as an entry");
-                    (group.submit(at, &copy, &Caller::Anonymous), None)
+                    match (Command::of_entry(&entry), crate::auth::Command::of_entry(&entry)) {
+                        (Ok(page), _) => (group.submit(at, &page, &Caller::Anonymous), None),
+                        (_, copy) => {
+                            (group.submit(at, &copy.expect("it has accounts"), &Caller::Anonymous), None)
+                        }
+                    }
                 }
                 Request::Read(query) => (group.read(at), Some((query, caller))),
                 Request::StaleRead(query) => (group.read_stale(at), Some((query, caller))),

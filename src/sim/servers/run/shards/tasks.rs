@@ -11,8 +11,8 @@ use crate::auth::Caller;
 use crate::machine::OpOutcome;
 use crate::replica::Failure;
 use crate::shard::{
-    Answer, Call, Change, Command, Coordinator, GroupId, Map, Mover, Next, Pause, Procedure, Query, Recovery,
-    Reply, Request, Rules, Step, TxnError,
+    Answer, Call, Change, Command, Coordinator, GroupId, Job, Map, Next, Pause, Procedure, Reply, Request,
+    Rules, Step, TxnError, control,
 };
 use crate::sim::isolation::workload::{Operation, Outcome};
 use crate::sim::servers::Situation;
@@ -27,16 +27,13 @@ const PAUSES_MAX: u32 = 12;
 pub(super) enum Work<R> {
     /// Runs a request of a client.
     Client(Box<Operation>, Box<Coordinator<R>>),
-    Recovery(Recovery<R>),
-    Mover(Mover),
-    /// Removes a retiring group from the map if it is empty.
-    Retirement(GroupId),
-    /// Copies the accounts to a group, and then moves slots to it if a mover follows.
-    CopyAccounts(Call, Option<Mover>),
+    Control(control::Task<R>),
+    /// Copies the accounts to a group, if it has older ones.
+    CopyAccounts(Option<Call>),
 }
 
 pub(super) struct Task<R> {
-    pub(super) work: Work<R>,
+    work: Work<R>,
     caller: Option<Caller>,
     /// It may be stale.
     map: Map,
@@ -67,55 +64,46 @@ pub(super) enum Event {
     },
 }
 
-/// The result of a task. Only a client's has content.
-type Output = Option<Result<Answer, TxnError>>;
-
-fn map_output<T>(Step { background, next }: Step<T>, output: fn(T) -> Output) -> (Vec<Call>, Next<Output>) {
-    let next = match next {
-        Next::Round(calls) => Next::Round(calls),
-        Next::Pause(pause) => Next::Pause(pause),
-        Next::Done(done) => Next::Done(output(done)),
-    };
-    (background, next)
+/// The result of a task.
+#[derive(Debug)]
+enum Output {
+    Client(Result<Answer, TxnError>),
+    Control(control::Outcome),
 }
+
+/// What a task without a result leaves.
+const UNFINISHED: Output = Output::Control(control::Outcome::Unfinished);
 
 pub(super) fn change(change: Change) -> Call {
     (GroupId::META, Request::Propose(Command::Map(change)))
 }
 
 impl<R: Rules> Work<R> {
-    fn step(&mut self, map: &Map, replies: Vec<Reply>) -> (Vec<Call>, Next<Output>) {
-        match self {
-            Work::Client(_, coordinator) => map_output(coordinator.step(map, replies), Some),
-            Work::Recovery(recovery) => map_output(recovery.step(map, replies), |()| None),
-            Work::Mover(mover) => map_output(mover.step(map, replies), |_| None),
-            Work::CopyAccounts(call, mover) => match (&replies[..], mover.clone()) {
-                ([], _) => (Vec::new(), Next::Round(vec![call.clone()])),
-                ([Reply::Done | Reply::Removed], None) => (Vec::new(), Next::Done(None)),
-                ([Reply::Done | Reply::Removed], Some(mover)) => {
-                    *self = Work::Mover(mover);
-                    self.step(map, Vec::new())
-                }
-                _ => (Vec::new(), Next::Pause(Pause::Unavailable)),
-            },
-            Work::Retirement(group) => match &replies[..] {
-                [] => (Vec::new(), Next::Round(vec![(*group, Request::Read(Query::Describe))])),
-                [Reply::Summary(found)] if found.slots.is_empty() && found.locks + found.records == 0 => {
-                    (vec![change(Change::Retire(*group))], Next::Done(None))
-                }
-                _ => (Vec::new(), Next::Done(None)),
-            },
+    fn step(&mut self, map: &Map, replies: Vec<Reply>) -> Step<Output> {
+        match (self, &replies[..]) {
+            (Work::Client(_, coordinator), _) => coordinator.step(map, replies).map(Output::Client),
+            (Work::Control(task), _) => task.step(map, replies).map(Output::Control),
+            (Work::CopyAccounts(Some(call)), []) => Next::Round(vec![call.clone()]).into(),
+            (Work::CopyAccounts(_), [] | [Reply::Done | Reply::Removed]) => {
+                Next::Done(Output::Control(control::Outcome::AccountsCopied)).into()
+            }
+            (Work::CopyAccounts(_), _) => Next::Pause(Pause::Unavailable).into(),
         }
     }
 
-    fn give_up(&self) -> Output {
-        if let Work::Client(_, coordinator) = self { Some(coordinator.give_up()) } else { None }
+    /// The requests that release what it holds, and its result.
+    fn give_up(&self) -> (Vec<Call>, Output) {
+        match self {
+            Work::Client(_, coordinator) => (coordinator.releases(), Output::Client(coordinator.give_up())),
+            Work::Control(task) => (task.releases(), Output::Control(task.give_up())),
+            Work::CopyAccounts(_) => (Vec::new(), UNFINISHED),
+        }
     }
 }
 
 fn outcome(output: Output) -> Outcome {
     match output {
-        Some(Ok(Answer { outcome, revisions })) => {
+        Output::Client(Ok(Answer { outcome, revisions })) => {
             let rows = outcome.outcomes.into_iter().flat_map(|outcome| match outcome {
                 OpOutcome::Range(range) => range.kvs,
                 _ => Vec::new(),
@@ -126,8 +114,8 @@ fn outcome(output: Output) -> Outcome {
                 spans_groups: revisions.len() > 1,
             }
         }
-        Some(Err(TxnError::Unknown)) | None => Outcome::Unknown,
-        Some(Err(_)) => Outcome::Refused,
+        Output::Client(Err(TxnError::Unknown)) | Output::Control(_) => Outcome::Unknown,
+        Output::Client(Err(_)) => Outcome::Refused,
     }
 }
 
@@ -202,8 +190,9 @@ impl<R: Rules> Shards<R> {
         });
     }
 
-    pub(super) fn spawn(&mut self, work: Work<R>, caller: Option<Caller>, map: Map) {
+    pub(super) fn spawn(&mut self, work: Work<R>, job: Option<Job>, caller: Option<Caller>, map: Map) {
         let id = self.next_number();
+        self.jobs.extend(job.map(|job| (id, job)));
         if let Work::Client(operation, _) = &work {
             self.trace(format_args!("task {id} runs T{}", operation.invoked));
         }
@@ -221,18 +210,19 @@ impl<R: Rules> Shards<R> {
             } else {
                 Situation::ProcedureKilled
             });
-            return self.end(task, None);
+            return self.end(id, task, UNFINISHED);
         }
         let replies = task.replies.drain(..).map(|reply| reply.unwrap_or(Reply::Failed(Failure::Unknown)));
-        let (background, next) = task.work.step(&task.map, replies.collect());
+        let Step { background, next } = task.work.step(&task.map, replies.collect());
         background.into_iter().for_each(|call| self.send_as(call, task.caller.clone(), None));
         task.round += 1;
         let round = task.round;
         let wait_ms = match next {
-            Next::Done(output) => return self.end(task, output),
+            Next::Done(output) => return self.end(id, task, output),
             Next::Pause(_) if task.pauses == PAUSES_MAX => {
-                let output = task.work.give_up();
-                return self.end(task, output);
+                let (releases, output) = task.work.give_up();
+                releases.into_iter().for_each(|call| self.send(call));
+                return self.end(id, task, output);
             }
             Next::Pause(pause) => {
                 if pause == Pause::Moved {
@@ -241,7 +231,16 @@ impl<R: Rules> Shards<R> {
                 task.pauses += 1;
                 let pause_ms = pause.duration(task.pauses - 1, self.random.next_u64()).as_millis() as u64;
                 // No pause is needed for safety.
-                if pause == Pause::Grace { self.random.below(pause_ms / 8) } else { pause_ms }
+                match (pause, &task.work) {
+                    (Pause::Grace | Pause::NoRoom, _) => self.random.below(pause_ms / 8),
+                    // The replicas here answer at once, so the task does their waiting.
+                    (Pause::Turn, Work::Client(_, coordinator)) => {
+                        let renewals = coordinator.renewals().into_iter();
+                        renewals.filter(|_| task.pauses % 3 == 0).for_each(|call| self.send(call));
+                        TICK_MS * u64::from(task.pauses)
+                    }
+                    _ => pause_ms,
+                }
             }
             Next::Round(calls) => {
                 task.replies = vec![None; calls.len()];
@@ -259,7 +258,10 @@ impl<R: Rules> Shards<R> {
         self.tasks.insert(id, task);
     }
 
-    fn end(&mut self, Task { work, map, .. }: Task<R>, output: Output) {
+    fn end(&mut self, id: u64, Task { work, map, .. }: Task<R>, output: Output) {
+        if let (Some(job), Output::Control(outcome)) = (self.jobs.remove(&id), &output) {
+            self.ended.push(control::Input::Ended(job, *outcome));
+        }
         let Work::Client(operation, _) = work else { return };
         self.trace(format_args!("T{} ends: {output:?}", operation.invoked));
         let seen = self.workload.complete(*operation, outcome(output));

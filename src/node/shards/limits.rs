@@ -1,0 +1,149 @@
+//! How many client requests a member coordinates at once, and how long they wait. Each line is served in order.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::Instant;
+
+use crate::kv::{Compare, KeyRange, Target};
+use crate::machine::{Op, Txn, for_each_op};
+use crate::shard::GroupId;
+
+/// The size of all requests, and the least that one counts for.
+const REQUESTS_BYTES_MAX: usize = 256 << 20;
+const REQUEST_BYTES_MIN: usize = 32 << 10;
+
+/// How many requests with a range of keys run at once. Each may hold many megabytes.
+const RANGE_REQUESTS_MAX: usize = 32;
+
+/// So many single values count as one range. A request for a few of them does not count.
+const VALUES_PER_RANGE: usize = 64;
+const UNCOUNTED_VALUES_MAX: usize = 4;
+
+/// How many of this member's writes queue for the locks of one group, and how many reads. The others wait here, where they
+/// need no log entries. So a read waits for only a few writes of each member.
+const QUEUED_MAX: usize = 8;
+
+/// The longest wait in a queue that moves.
+const QUEUE_WAIT_MAX: Duration = Duration::from_secs(30);
+
+pub(super) struct Limits {
+    request_bytes: Arc<Semaphore>,
+    values: Arc<Semaphore>,
+    lines: Mutex<HashMap<GroupId, Arc<Line>>>,
+}
+
+/// A request's part of the limits. It is kept until the request has ended and its reply has memory of its own.
+pub(crate) struct Admission {
+    _permits: [Option<OwnedSemaphorePermit>; 2],
+}
+
+/// The requests that have met a conflict in one group.
+pub(super) struct Line {
+    /// For writes, and for reads.
+    places: [Arc<Semaphore>; 2],
+    /// When one of them last succeeded.
+    moved_at: Mutex<Instant>,
+}
+
+fn range_bytes(keys: &KeyRange) -> usize {
+    match keys {
+        KeyRange::One(key) | KeyRange::From(key) => key.len(),
+        KeyRange::Between(from, until) => from.len() + until.len(),
+    }
+}
+
+fn compares_bytes(txn: &Txn) -> usize {
+    let value_bytes = |target: &Target| if let Target::Value(value) = target { value.len() } else { 0 };
+    txn.compares.iter().map(|Compare { keys, target, .. }| range_bytes(keys) + value_bytes(target)).sum()
+}
+
+/// The size of a request, and how many values it may fetch.
+fn weigh(txn: &Txn) -> (usize, usize) {
+    let (mut bytes, mut values) = (compares_bytes(txn), 0);
+    let of_range = |keys: &KeyRange, returns: bool| {
+        (range_bytes(keys), if matches!(keys, KeyRange::One(_)) { returns.into() } else { VALUES_PER_RANGE })
+    };
+    for_each_op(txn, &mut |op| {
+        let (more_bytes, more_values) = match op {
+            Op::Range(range, _) => of_range(&range.keys, true),
+            Op::Delete(delete) => of_range(&delete.keys, delete.prev_kv),
+            Op::Put(put) => (put.key.len() + put.value.len(), put.prev_kv.into()),
+            Op::Txn(nested) => (compares_bytes(nested), 0),
+        };
+        (bytes, values) = (bytes + more_bytes, values + more_values);
+    });
+    (bytes.clamp(REQUEST_BYTES_MIN, REQUESTS_BYTES_MAX), values.min(VALUES_PER_RANGE))
+}
+
+async fn acquire(semaphore: &Arc<Semaphore>, permits: usize) -> Option<OwnedSemaphorePermit> {
+    Arc::clone(semaphore).acquire_many_owned(permits as u32).await.ok()
+}
+
+impl Limits {
+    pub(super) fn new() -> Limits {
+        Limits {
+            request_bytes: Semaphore::new(REQUESTS_BYTES_MAX).into(),
+            values: Semaphore::new(RANGE_REQUESTS_MAX * VALUES_PER_RANGE).into(),
+            lines: Mutex::default(),
+        }
+    }
+
+    pub(super) async fn admit(&self, txn: &Txn) -> Admission {
+        let (bytes, values) = weigh(txn);
+        let values = if values > UNCOUNTED_VALUES_MAX { acquire(&self.values, values).await } else { None };
+        Admission { _permits: [values, acquire(&self.request_bytes, bytes).await] }
+    }
+
+    pub(super) fn line(&self, group: GroupId) -> Arc<Line> {
+        let new = || {
+            Arc::new(Line {
+                places: [(); 2].map(|()| Semaphore::new(QUEUED_MAX).into()),
+                moved_at: Instant::now().into(),
+            })
+        };
+        Arc::clone(self.lines.lock().expect("no holder panics").entry(group).or_insert_with(new))
+    }
+}
+
+impl Line {
+    pub(super) async fn enter(&self, is_read: bool) -> Option<OwnedSemaphorePermit> {
+        acquire(&self.places[usize::from(is_read)], 1).await
+    }
+
+    pub(super) fn note_success(&self) {
+        *self.moved_at.lock().expect("no holder panics") = Instant::now();
+    }
+
+    /// A request gives up when the line has stood still for the retry time.
+    pub(super) fn deadline(&self, begun: Instant, retry_time: Duration) -> Instant {
+        let moved_at = *self.moved_at.lock().expect("no holder panics");
+        (moved_at + retry_time).min(begun + QUEUE_WAIT_MAX).max(begun + retry_time)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::{Context, Poll, Waker};
+
+    use super::*;
+    use crate::kv::{Put, Range};
+
+    /// How many such requests a member takes at once.
+    fn admitted(then: Vec<Op>) -> usize {
+        let (limits, txn) = (Limits::new(), Txn { compares: Vec::new(), then, otherwise: Vec::new() });
+        let admit = || std::pin::pin!(limits.admit(&txn)).poll(&mut Context::from_waker(Waker::noop()));
+        std::iter::repeat_with(admit).take_while(Poll::is_ready).collect::<Vec<_>>().len()
+    }
+
+    #[test]
+    fn requests_are_limited_by_number_size_and_what_they_return() {
+        let get = |keys| Op::Range(Range::new(keys), None);
+        assert_eq!(admitted(vec![get(KeyRange::One("k".into()))]), 8192);
+        assert_eq!(admitted(vec![get(KeyRange::all())]), 32);
+        assert_eq!(admitted(vec![get(KeyRange::One("k".into())); 128]), 32);
+        assert_eq!(admitted(vec![Op::Put(Put::new("k", vec![0; (1 << 20) - 1]))]), 256);
+    }
+}

@@ -1,0 +1,155 @@
+//! Decides an operator's requests from the map and a survey of the members. A change that could not end is refused.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+use super::balance;
+use super::map::{Cause, Change, GroupId, Leader, Map, Move, vacancy};
+use super::message::capacity;
+use super::rules::Rules;
+use crate::machine::Level;
+use crate::raft::NodeId;
+
+/// What the members that answer say of themselves.
+#[derive(Debug, Default)]
+pub(crate) struct Survey {
+    /// The quota of each member, for all its replicas together.
+    pub(crate) quotas: BTreeMap<NodeId, u64>,
+    /// The groups that have a leader.
+    pub(crate) groups: BTreeMap<GroupId, GroupSurvey>,
+}
+
+/// What the leader of a group says. All ids are those of the meta group.
+#[derive(Debug)]
+pub(crate) struct GroupSurvey {
+    pub(crate) leader: NodeId,
+    pub(crate) voters: Vec<NodeId>,
+    pub(crate) size_bytes: u64,
+}
+
+/// The bytes that a move is taken to add to its target, and to free at its source.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct MoveSize {
+    pub(crate) added: u64,
+    pub(crate) freed: u64,
+}
+
+/// Why an operator's request is refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Objection {
+    /// A group without a leader may need this founder, which has not started its replica.
+    NeedsFounder(GroupId, NodeId),
+    /// A group has no quorum, or would have none without this member.
+    NeedsVoter(GroupId, NodeId),
+    NoRoom {
+        group: GroupId,
+        member: NodeId,
+        size_bytes: u64,
+        capacity_bytes: u64,
+    },
+    LevelTooLow,
+}
+
+impl Survey {
+    pub(crate) fn size_bytes(&self, group: GroupId) -> u64 {
+        self.groups.get(&group).map_or(0, |group| group.size_bytes)
+    }
+
+    /// Checks the change that leads from one map to the next. `size` is asked for each new move of slots.
+    pub(crate) fn check<R: Rules>(
+        &self,
+        [before, after]: [&Map; 2],
+        size: impl Fn(&Move) -> MoveSize,
+    ) -> Result<(), Objection> {
+        let moves: Vec<_> = after.moves.iter().skip(before.moves.len()).map(|it| (it, size(it))).collect();
+        let [old_loads, loads] = [before, after].map(|map| balance::loads(&map.groups));
+        for (&group, placement) in &after.groups {
+            let old = before.groups.get(&group).unwrap_or(placement);
+            let displaced = old.unstarted.iter().find(|founder| !placement.unstarted.contains(founder));
+            if let Some(&founder) = displaced.filter(|_| !R::may_displace(self.groups.contains_key(&group))) {
+                return Err(Objection::NeedsFounder(group, founder));
+            }
+            let added: u64 = moves.iter().filter(|(it, _)| it.to == group).map(|(_, size)| size.added).sum();
+            let freed: u64 =
+                moves.iter().filter(|(it, _)| it.from == group).map(|(_, size)| size.freed).sum();
+            let size_bytes = (self.size_bytes(group) + added).saturating_sub(freed);
+            for &member in &placement.replicas {
+                let capacity_bytes =
+                    capacity(self.quotas.get(&member).unwrap_or(&u64::MAX) / loads[&member] as u64);
+                let is_tighter = added > 0
+                    || !old.replicas.contains(&member)
+                    || loads.get(&member) > old_loads.get(&member);
+                if is_tighter && size_bytes > capacity_bytes {
+                    return Err(Objection::NoRoom { group, member, size_bytes, capacity_bytes });
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The changes that take a member out of all its groups, so that it can be removed.
+    ///
+    /// A running member hands each replica to one of `targets`, and no group loses a copy. Otherwise its place becomes a
+    /// vacancy, which the control plane fills when it finds a member.
+    pub(crate) fn removal<R: Rules>(
+        &self,
+        map: &Map,
+        member: NodeId,
+        targets: &[NodeId],
+    ) -> Result<Vec<Change>, Objection> {
+        let is_running = |id: &NodeId| self.quotas.contains_key(id);
+        let (mut planned, mut changes) = (map.clone(), Vec::new());
+        for (&group, placement) in map.groups.iter().filter(|(_, it)| it.replicas.contains(&member)) {
+            let voters = &self.groups.get(&group).ok_or(Objection::NeedsVoter(group, member))?.voters;
+            let predecessor =
+                placement.leaving.iter().copied().find(|id| voters.contains(id) && is_running(id));
+            let successor = planned.successor(group, targets.iter().copied()).filter(|_| is_running(&member));
+            let others = || placement.holders().filter(|id| *id != member && placement.replicas.contains(id));
+            let vacancy =
+                (2 * others().filter(is_running).count() > others().count()).then(|| vacancy(member));
+            let to =
+                predecessor.filter(|_| !voters.contains(&member)).or(successor).or(vacancy).or(predecessor);
+            let change = Change::MoveReplica {
+                group,
+                from: member,
+                to: to.ok_or(Objection::NeedsVoter(group, member))?,
+            };
+            planned = planned.assuming(&change);
+            changes.push(change);
+        }
+        // A member that is down hands nothing over, so no lack of space may keep it in the cluster.
+        if is_running(&member) {
+            self.check::<R>([map, &planned], |_| MoveSize { added: 0, freed: 0 })?;
+        }
+        Ok(changes)
+    }
+
+    /// The changes that undo what has not committed. A move of a replica has committed when the new replica votes.
+    pub(crate) fn cancellation(&self, map: &Map) -> Result<Vec<Change>, Objection> {
+        let mut changes = Vec::new();
+        if let Some(last) =
+            map.moves.last().filter(|last| !map.groups[&last.to].slots.intersects(&last.slots))
+        {
+            if map.level < Level::QUEUES {
+                return Err(Objection::LevelTooLow);
+            }
+            changes.push(Change::Cancel { epoch: last.epoch, cause: Cause::Operator });
+        }
+        for (&group, placement) in &map.groups {
+            let Some(GroupSurvey { voters, .. }) = self.groups.get(&group) else { continue };
+            let new = placement.replicas.iter().filter(|member| !voters.contains(member));
+            let old = placement.leaving.iter().filter(|member| voters.contains(member));
+            changes.extend(new.zip(old).map(|(&from, &to)| Change::MoveReplica { group, from, to }));
+        }
+        Ok(changes)
+    }
+
+    /// The change that spreads the leaders over the replicas of a rebalanced map, if one is needed.
+    pub(crate) fn leaders(&self, map: &Map) -> Option<Change> {
+        let current = |group: GroupId| self.groups.get(&group).map(|group| group.leader);
+        let leaders = balance::leaders(&map.groups, current).into_iter();
+        let others = leaders.filter(|(group, member)| current(*group) != Some(*member));
+        let others: Vec<Leader> = others.map(|(group, member)| Leader { group, member }).collect();
+        (map.level >= Level::QUEUES && !others.is_empty()).then_some(Change::Lead(others))
+    }
+}

@@ -1,0 +1,200 @@
+//! The work that the control plane asks of its member, and what the member reports.
+
+use alloc::collections::BTreeSet;
+use alloc::vec;
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use crate::raft::NodeId;
+use crate::shard::map::{Change, GroupId, Map, Move};
+use crate::shard::message::{Command, Query, Reply, Request, TxnId};
+use crate::shard::mover::Mover;
+use crate::shard::procedure::{Call, Next, Procedure, Step, change_map, propose};
+use crate::shard::recovery::Recovery;
+use crate::shard::rules::Rules;
+
+/// A purpose of the control plane. Each has at most one piece of work under way.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub enum Job {
+    /// Creates, starts or deletes this member's replica.
+    Hold(GroupId),
+    /// Gives a replica its part of the quota.
+    Share(GroupId),
+    /// Gives one replica at a time its part of the cache.
+    ResizeCache,
+    /// Creates the map, or gives a data group its initial slots.
+    Found(GroupId),
+    /// Brings a group's users and roles up to date.
+    CopyAccounts(GroupId),
+    /// Brings a group's members in line with the map.
+    Place(GroupId),
+    /// Ends an abandoned transaction.
+    Recover(GroupId, TxnId),
+    /// Carries out a move of slots, or undoes it.
+    Move { epoch: u64, is_cancelled: bool },
+    /// Serves slots again that have been suspended for too long.
+    Resume(GroupId),
+    /// Cancels a move whose slots had to be resumed too often.
+    GiveUp,
+    /// Deletes the copy of a cancelled move.
+    Discard(GroupId),
+    /// Removes a group that has given up its slots.
+    Retire,
+    /// Gives a replica of a group to another member.
+    Relocate(GroupId),
+    /// Tells the meta group's host which members hold no replica.
+    Release,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Input {
+    /// So much time has passed since the last tick.
+    Tick(Duration),
+    Ended(Job, Outcome),
+    /// A replica that served has stopped by itself.
+    Exited(GroupId, Exit),
+}
+
+/// Why the peers of a replica turn it away.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Exit {
+    Removed,
+    /// They know its id with another directory, or with a later state of this one.
+    Refused,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    Done,
+    /// The work may not have taken effect. An immediate repetition would hardly help.
+    Unfinished,
+    /// The version that the map had when it was read.
+    Synced(u64),
+    /// The id that a group has for this member's address, and whether a replica has run under it.
+    Identified {
+        id: NodeId,
+        has_run: bool,
+    },
+    Opened(NodeId, Result<(), Exit>),
+    Serving,
+    Deleted,
+    AccountsCopied,
+}
+
+#[derive(Debug)]
+pub(crate) enum Effect<R> {
+    Start(Job, Work<R>),
+    /// Drop a job's work, and report no outcome.
+    Stop(Job),
+}
+
+/// A replica's part of its member's resources.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Share {
+    /// The number of replicas that get equal parts.
+    pub(crate) replicas: u64,
+    /// Whether a move reads its history, which is then not compacted by age.
+    pub(crate) keeps_history: bool,
+}
+
+impl Share {
+    pub(crate) fn of(member: NodeId, group: GroupId, map: &Map) -> Share {
+        let keeps_history = map.moves.first().is_some_and(|intent| intent.from == group);
+        Share { replicas: map.groups_at(member).count().max(1) as u64, keeps_history }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Work<R> {
+    Run(Task<R>),
+    /// Read the meta group linearizably, and then this member's replica of a group, if one is given.
+    Sync(Option<GroupId>),
+    /// Ask a group for the id that it has given this member.
+    Identify(GroupId),
+    /// Open or create a replica's directory, and have it admitted. It does not vote yet. Only a founder has `founders`.
+    Open {
+        group: GroupId,
+        id: NodeId,
+        founders: Vec<NodeId>,
+        share: Share,
+    },
+    Serve(GroupId),
+    /// Stop a replica, and delete its directory.
+    Delete(GroupId),
+    SetShare(GroupId, Share),
+    ResizeCache(GroupId),
+    /// Return once a group enforces this member's users and roles.
+    CopyAccounts(GroupId),
+    /// Add a replica for this member of the meta group.
+    AddReplica(GroupId, NodeId),
+    RemoveReplica(GroupId, NodeId),
+    Transfer(GroupId, NodeId),
+    Release(BTreeSet<NodeId>),
+}
+
+impl<R> Work<R> {
+    pub(super) fn change(change: Change) -> Work<R> {
+        Work::Run(Task::Call(change_map(change)))
+    }
+
+    pub(super) fn propose(group: GroupId, command: Command) -> Work<R> {
+        Work::Run(Task::Call(propose(group, command)))
+    }
+
+    pub(super) fn carry_out(intent: &Move) -> Work<R> {
+        Work::Run(Task::Move(Mover::new(intent.clone())))
+    }
+
+    /// The beginning of a move. A new group gets the accounts before its first slots.
+    pub(super) fn begin_move(intent: &Move, map: &Map) -> (Job, Work<R>) {
+        let (epoch, is_cancelled) = (intent.epoch, map.is_cancelled(intent.epoch));
+        let work = if is_cancelled { Work::carry_out(intent) } else { Work::CopyAccounts(intent.to) };
+        (Job::Move { epoch, is_cancelled }, work)
+    }
+}
+
+/// Work that consists of requests to groups.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Task<R> {
+    /// One request, and the purge that it may begin.
+    Call(Call),
+    Recover(Recovery<R>),
+    Move(Mover),
+    /// Removes a group once no other can need its records.
+    Retire(GroupId),
+    /// Moves a replica if its group has a quorum.
+    Relocate(GroupId, Change),
+}
+
+impl<R: Rules> Procedure for Task<R> {
+    type Output = Outcome;
+
+    fn step(&mut self, map: &Map, replies: Vec<Reply>) -> Step<Outcome> {
+        let call = match (&mut *self, &replies[..]) {
+            (Task::Recover(recovery), _) => return recovery.step(map, replies).map(|()| Outcome::Unfinished),
+            (Task::Move(mover), _) => return mover.step(map, replies).map(|_| Outcome::Done),
+            (Task::Retire(group) | Task::Relocate(group, _), []) => {
+                return Next::Round(vec![(*group, Request::Read(Query::Describe))]).into();
+            }
+            (Task::Retire(group), [Reply::Summary(it)])
+                if it.slots.is_empty() && it.locks + it.records == 0 =>
+            {
+                change_map(Change::Retire(*group))
+            }
+            (Task::Relocate(_, change), [reply]) if R::may_displace(matches!(reply, Reply::Summary(_))) => {
+                change_map(change.clone())
+            }
+            (Task::Call(call), []) => call.clone(),
+            (Task::Call((group, _)), [Reply::Purging]) => propose(*group, Command::Purge),
+            (Task::Call(_), [Reply::Done]) => return Next::Done(Outcome::Done).into(),
+            _ => return Next::Done(Outcome::Unfinished).into(),
+        };
+        *self = Task::Call(call.clone());
+        Next::Round(vec![call]).into()
+    }
+
+    fn give_up(&self) -> Outcome {
+        Outcome::Unfinished
+    }
+}

@@ -1,0 +1,109 @@
+//! How the source of a move gives up its slots, or keeps them.
+//!
+//! ```text
+//! serving ─Suspend─► draining ─Suspend─► frozen ─Suspend─► committed ─Release─► purging
+//!    ▲                  │ no new locks      │ no requests
+//!    └─Resume, Cancel───┴───────────────────┘
+//! ```
+//!
+//! The source's log alone decides whether a move commits, so it can take its slots back while the target or the meta
+//! group is down. It exports the last page only after the commit. `Freeze`, of level 2, commits as it freezes.
+
+use alloc::vec::Vec;
+
+use super::evaluate::Applied;
+use super::locks::Locks;
+use super::message::{Cursor, Reply};
+use super::participant::unlock;
+use super::rules::Rules;
+use super::slots::Slots;
+use super::state::{Outgoing, Ownership};
+use super::transfer::{ownership, store};
+use crate::kv::{EngineError, Key};
+use crate::machine::{Effects, Meta, RowChange, Tables};
+
+/// Freezes the slots unless a lock binds them. Returns the changes that remove the locks which only wait for them.
+fn drain<R: Rules>(
+    view: &impl Tables,
+    ownership: &mut Ownership,
+    epoch: u64,
+    slots: &Slots,
+) -> Result<Vec<RowChange>, EngineError> {
+    let locks = Locks::of(view)?;
+    let on_slots = locks.0.iter().filter(|(_, lock)| lock.slots.intersects(slots));
+    let (binding, waiting): (Vec<_>, Vec<_>) = on_slots.partition(|(_, lock)| locks.is_binding::<R>(lock));
+    let frozen_at = (binding.is_empty() || R::freezes_with_locks()).then(|| view.position().revision);
+    ownership.outgoing = Some(Outgoing { epoch, slots: slots.clone(), frozen_at });
+    Ok(waiting.into_iter().flat_map(|(txn, _)| unlock(*txn)).collect())
+}
+
+fn drained(view: &impl Tables, ownership: &Ownership, epoch: u64, evicted: Vec<RowChange>) -> Applied {
+    let reply = if ownership.frozen_at(epoch).is_some() { Reply::Done } else { Reply::Conflict };
+    Ok((reply, Effects::of_rows(view, evicted.into_iter().chain([ownership.to_change()]))))
+}
+
+pub(super) fn freeze<R: Rules>(view: &impl Tables, epoch: u64, slots: &Slots) -> Applied {
+    let mut ownership = ownership(view)?;
+    if ownership.frozen_at(epoch).is_some() || !R::is_new_epoch(epoch, ownership.epoch) {
+        return Err(Reply::Done.into());
+    }
+    let evicted = drain::<R>(view, &mut ownership, epoch, slots)?;
+    drained(view, &ownership, epoch, evicted)
+}
+
+pub(super) fn suspend<R: Rules>(view: &impl Tables, epoch: u64, slots: &Slots, cursor: &Cursor) -> Applied {
+    let mut ownership = ownership(view)?;
+    if !R::is_new_epoch(epoch, ownership.epoch) {
+        return Err(Reply::NotOwner.into());
+    } else if ownership.has_committed(epoch) {
+        return Err(Reply::Done.into());
+    }
+    let evicted = match ownership.frozen_at(epoch) {
+        Some(_) => Vec::new(),
+        None => drain::<R>(view, &mut ownership, epoch, slots)?,
+    };
+    ownership.is_revocable = ownership.frozen_at(epoch).is_some_and(|last| !cursor.is_past(last));
+    drained(view, &ownership, epoch, evicted)
+}
+
+/// Serves the slots of a move again, unless it has committed.
+fn revoke<R: Rules>(ownership: &mut Ownership, epoch: u64) {
+    let may_revoke = R::may_revoke(ownership.has_committed(epoch));
+    if ownership.outgoing.take_if(|outgoing| outgoing.epoch == epoch && may_revoke).is_some() {
+        ownership.is_revocable = false;
+    }
+}
+
+pub(super) fn resume<R: Rules>(view: &impl Tables, epoch: u64) -> Applied {
+    let mut ownership = ownership(view)?;
+    revoke::<R>(&mut ownership, epoch);
+    Ok(store(view, Reply::Done, &ownership))
+}
+
+pub(super) fn cancel<R: Rules>(view: &impl Tables, epoch: u64, slots: &Slots) -> Applied {
+    let mut ownership = ownership(view)?;
+    revoke::<R>(&mut ownership, epoch);
+    if !slots.without(&ownership.served()).is_empty() {
+        return Err(Reply::NotOwner.into());
+    } else if R::cancel_ends_epoch() {
+        ownership.epoch = ownership.epoch.max(epoch);
+    }
+    Ok(store(view, Reply::Done, &ownership))
+}
+
+pub(super) fn release(view: &impl Tables, epoch: u64) -> Applied {
+    let mut ownership = ownership(view)?;
+    let outgoing = ownership.outgoing.take().filter(|outgoing| outgoing.epoch == epoch);
+    let Some(Outgoing { slots, frozen_at: Some(frozen_at), .. }) = outgoing else {
+        return Err(Reply::Done.into());
+    };
+    (ownership.slots, ownership.epoch) = (ownership.slots.without(&slots), epoch);
+    ownership.arrivals.iter_mut().for_each(|arrival| arrival.slots = arrival.slots.without(&slots));
+    ownership.arrivals.retain(|arrival| !arrival.slots.is_empty());
+    ownership.purge = Some(Key::from(""));
+    // An event takes its value from the live key, so the events of the purged keys must go first.
+    let mut meta = Meta::of(view)?;
+    (meta.compacted, meta.first_event) =
+        (meta.compacted.max(Some(frozen_at)), meta.first_event.max(frozen_at.next()));
+    Ok((Reply::Done, Effects::of_rows(view, [meta.to_change(), ownership.to_change()])))
+}

@@ -1,0 +1,172 @@
+//! The properties of the control plane. Progress is checked by a fair run, in which the clients keep writing.
+
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use super::actions::Action;
+use super::state::{Cluster, IN_MEMORY, TIMEOUT};
+use crate::kv::{KeyRange, View};
+use crate::machine::Level;
+use crate::shard::{Cause, GroupId, Job, Placement, Rules, Slots, served_slots, slot_of};
+
+/// A fair run has at most so many rounds. In each, every job takes one step.
+const ROUNDS_MAX: u32 = 3000;
+
+/// So many rounds take one timeout.
+const ROUNDS_PER_TIMEOUT: u32 = 60;
+
+impl<R: Rules> Cluster<R> {
+    /// The property that has been violated, and how.
+    #[must_use]
+    pub fn violation(&self) -> Option<&(&'static str, String)> {
+        self.violation.as_ref()
+    }
+
+    fn served(&self, group: GroupId) -> Option<Slots> {
+        served_slots(self.groups[&group].store.engine()).expect(IN_MEMORY)
+    }
+
+    pub(super) fn check_owners(&mut self) {
+        let served: Vec<Slots> = self.groups.keys().filter_map(|group| self.served(*group)).collect();
+        let all = served.iter().fold(Slots::default(), |all, slots| all.union(slots));
+        if all.len() != served.iter().map(Slots::len).sum::<usize>() {
+            self.fail("one_owner", format!("the groups serve {served:?}"));
+        }
+    }
+
+    /// A source with a leader serves its suspended slots again after one timeout, whatever the other groups do.
+    pub fn check_suspensions(&mut self) {
+        for id in Vec::from_iter(self.map.groups.keys().copied()) {
+            let group = &self.groups[&id];
+            let at = group.status().suspended().and(group.leader).map(|leader| group.peers[&leader].address);
+            let Some(at) = at.filter(|at| self.map_at(*at).level >= Level::QUEUES) else { continue };
+            let mut later = self.clone();
+            // The first step may be left over from an earlier move.
+            for action in
+                [Action::Work(at, Job::Resume(id)), Action::Elapse, Action::Work(at, Job::Resume(id))]
+            {
+                later.perform(action);
+            }
+            if later.groups[&id].status().suspended().is_some() && later.map_at(at).groups.contains_key(&id) {
+                self.fail("suspension_is_bounded", format!("{id:?} keeps its slots suspended"));
+            }
+        }
+    }
+
+    /// Ends all faults. The members that are down start, and see the latest map.
+    fn heal(&mut self) {
+        for at in Vec::from_iter(self.members.keys().copied()) {
+            self.member(at).stale_map = None;
+            self.act(Action::Start(at));
+        }
+    }
+
+    /// Heals the cluster, and runs it until nothing is left to do, or until it reaches a state that `is_known` to get
+    /// there. An operator replaces each destroyed member at its address.
+    pub fn settle(&mut self, mut is_known: impl FnMut(&Self) -> bool) {
+        self.heal();
+        let mut is_idle = false;
+        for _ in 0..ROUNDS_MAX {
+            self.tick(if is_idle { TIMEOUT } else { TIMEOUT / ROUNDS_PER_TIMEOUT });
+            let steps = self.steps();
+            is_idle = steps.is_empty();
+            if self.violation.is_some() || is_known(self) {
+                return;
+            } else if is_idle && self.unrest().is_none() {
+                return self.check_keys();
+            }
+            steps.into_iter().for_each(|step| _ = self.act(step));
+            for at in Vec::from_iter(self.members.iter().filter(|(_, it)| it.is_destroyed).map(|(at, _)| *at))
+            {
+                self.act(Action::RemoveMember(at)).and_then(|()| self.act(Action::AddMember(at)));
+            }
+            self.keep_writing();
+        }
+        let leaderless = self.map.groups.keys().find(|group| self.groups[group].leader.is_none());
+        match (leaderless, self.unrest()) {
+            (Some(group), _) => {
+                self.fail("every_group_has_a_leader", format!("{group:?} never gets a leader"))
+            }
+            (None, unrest) => self.fail("every_change_ends", format!("{unrest:?} with {:?}", self.steps())),
+        }
+    }
+
+    /// Only a move of slots depends on the writes. They are more than it copies, which only level 3 can cope with.
+    fn keep_writing(&mut self) {
+        let Some(source) = self.map.moves.first().map(|intent| intent.from) else { return };
+        if self.map.level < Level::QUEUES {
+            self.act(Action::Raise);
+        }
+        Vec::from_iter(self.versions.keys().copied()).into_iter().for_each(|key| _ = self.put(key));
+        if self.setup.compacts {
+            self.act(Action::Compact(source));
+        }
+    }
+
+    /// Whether the latest change was cancelled because its copy could not keep up.
+    #[must_use]
+    pub fn was_outpaced(&self) -> bool {
+        self.map.cancellation().is_some_and(|it| matches!(it.cause, Cause::TooSlow(_)))
+    }
+
+    /// What is not as the map says.
+    fn unrest(&self) -> Option<String> {
+        if self.map.is_busy() {
+            return Some(format!("the moves are {:?}", self.map.moves));
+        }
+        for (at, member) in &self.members {
+            let count = member.directories.len() as u64;
+            let replicas = member.process.iter().flat_map(|process| process.replicas.values());
+            let is_shared = replicas.clone().all(|it| it.share.replicas == count && it.cache_share == count);
+            if member.is_destroyed || !self.map.groups_at(member.id).eq(member.directories.keys().copied()) {
+                return Some(format!("member {at} has the directories {:?}", member.directories));
+            } else if !is_shared || replicas.clone().any(|replica| replica.share.keeps_history) {
+                return Some(format!(
+                    "member {at} has the shares {:?} in {:?}",
+                    Vec::from_iter(replicas),
+                    self.map
+                ));
+            }
+        }
+        let restless = self.map.groups.iter().find(|(id, placement)| !self.is_placed(**id, placement));
+        restless.map(|(id, placement)| format!("{id:?} has {:?} for {placement:?}", self.groups[id].peers))
+    }
+
+    /// Whether a group has its slots, and as many voters as it can have, on the members that the map names.
+    fn is_placed(&self, id: GroupId, placement: &Placement) -> bool {
+        let (group, is_wanted) = (&self.groups[&id], |member| placement.replicas.contains(&member));
+        let voters = group.voters().filter(|voter| self.serving(id, *voter).is_some());
+        let placed = voters.filter_map(|voter| self.holder(id, voter)).filter(|it| is_wanted(it.id)).count();
+        let usable = self.members.values().filter(|member| !member.is_spare || is_wanted(member.id)).count();
+        [group.peers.len(), placement.replicas.len().min(usable)] == [placed; 2]
+            && placement.unsettled.is_none()
+            && self.served(id).as_ref() == Some(&placement.slots)
+            && !group.status().has_copy()
+    }
+
+    /// Each key is in its own group only, and has had every acknowledged put.
+    fn check_keys(&mut self) {
+        let (all, mut found) = (KeyRange::all(), Vec::new());
+        for id in self.map.groups.keys() {
+            let kvs = self.groups[id].store.engine().range(&all).flatten();
+            found.extend(kvs.map(|kv| (kv.key, kv.record.version, *id)));
+        }
+        found.sort();
+        let owner = |key: &str| self.map.owner(slot_of(key.as_bytes()));
+        let expected =
+            Vec::from_iter(self.versions.iter().map(|(key, puts)| ((*key).into(), *puts, owner(key))));
+        if found != expected {
+            self.fail("no_acknowledged_write_lost", format!("the groups have {found:?}, not {expected:?}"));
+        }
+    }
+
+    /// After a rebalance of a settled cluster, no leader could hand over to a member that leads two groups fewer.
+    pub(super) fn check_leaders(&mut self) {
+        let survey = self.survey();
+        let load = |member| survey.groups.values().filter(|group| group.leader == member).count();
+        if survey.groups.values().any(|it| it.voters.iter().any(|voter| load(*voter) + 1 < load(it.leader))) {
+            self.fail("leaders_are_spread", format!("{survey:?}"));
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! Every change of a sharded cluster ends: it finishes, is refused or is undone. Contended requests end too.
+
+use std::{fs, thread};
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use serde_json::{Value, json};
+
+use crate::leases::Cluster;
+use crate::release::program::{Member, Program, eventually, http, initial_cluster};
+use crate::server::free_port;
+
+/// Of two groups, group 1 has the slot of the tag `a`, and group 2 that of `x`.
+const MOVE_A: &str = "shard move --slots 816 --to 2";
+
+fn text(dkv: &Program, member: &Member, line: &str) -> String {
+    String::from_utf8(dkv.retry(member, line)).expect("the output is text")
+}
+
+fn await_line(dkv: &Program, member: &Member, wanted: &str) {
+    eventually(wanted, || text(dkv, member, "shard list").contains(wanted).then_some(()));
+}
+
+fn error(dkv: &Program, member: &Member, line: &str) -> String {
+    let output = dkv.run(&format!("{line} --endpoints {}", member.endpoint()));
+    assert_eq!(output.status.code(), Some(1), "{line}: {output:?}");
+    String::from_utf8_lossy(&output.stderr).into_owned()
+}
+
+/// The reports of all replicas that run.
+fn replicas(dkv: &Program, member: &Member) -> Vec<Value> {
+    let list: Value = serde_json::from_slice(&dkv.retry(member, "shard list --json")).expect("it is JSON");
+    let groups = list["groups"].as_array().into_iter().flatten();
+    let all = groups.flat_map(|group| group["replicas"].as_array().expect("it is a list"));
+    all.filter(|replica| replica["state"].is_object()).cloned().collect()
+}
+
+fn await_level_3(member: &Member) {
+    let metrics = || http(member.port, "GET /metrics", "", "").body;
+    eventually("level 3", || metrics().find(|line| line == "dkv_feature_level 3"));
+}
+
+/// Puts so many values of 100 KB under a tag.
+fn fill(dkv: &Program, member: &Member, tag: &str, count: usize) {
+    (0..count).for_each(|number| {
+        drop(dkv.retry(member, &format!("put {{{tag}}}{number} {}", "v".repeat(100_000))))
+    });
+}
+
+/// With five members and two groups, `d` and `e` are the majority of group 2.
+fn five_members(more: &str) -> String {
+    format!(
+        "{} --shards 2 {more}",
+        initial_cluster(&["a", "b", "c", "d", "e"].map(|name| (name, free_port())))
+    )
+}
+
+#[test]
+fn a_group_waits_for_its_late_founders() {
+    let (dkv, flags) = (Program::current("shards-late"), five_members(""));
+    let early = ["a", "b", "c"].map(|name| dkv.serve(name, &flags, &[]));
+    await_line(&dkv, &early[0], "group 2 waits for a quorum: no replica runs on d, e");
+    eventually("the refusal", || {
+        error(&dkv, &early[0], "shard rebalance --without d,e")
+            .contains("start that member first")
+            .then_some(())
+    });
+    assert!(error(&dkv, &early[0], "member remove d").contains("has no quorum without member d"));
+    let _late = ["d", "e"].map(|name| dkv.serve(name, &flags, &[]));
+    dkv.retry(&early[0], "put x 1");
+}
+
+#[test]
+fn a_move_is_refused_cancelled_and_undone() {
+    let (dkv, flags) = (Program::current("shards-cancel"), five_members("--quota-backend-bytes 2000000"));
+    let [a, _b, _c, d, e] = ["a", "b", "c", "d", "e"].map(|name| dkv.serve(name, &flags, &[]));
+    await_level_3(&a);
+    fill(&dkv, &a, "a", 6);
+    fill(&dkv, &a, "x", 5);
+    assert!(error(&dkv, &a, MOVE_A).contains("the change does not fit: group 2"));
+    assert!(text(&dkv, &a, "shard cancel").starts_with("Nothing was cancelled"));
+
+    // Nobody knows the size of a group without a leader, so the move is accepted now.
+    drop((d, e));
+    await_line(&dkv, &a, "group 2 waits for a quorum");
+    dkv.retry(&a, &format!("{MOVE_A} --no-wait"));
+    await_line(&dkv, &a, "waiting for a leader in group 2");
+    assert!(text(&dkv, &a, "shard cancel").starts_with("The change is cancelled"));
+    await_line(&dkv, &a, "not completed: an operator cancelled it");
+
+    thread::scope(|scope| {
+        let moving = scope.spawn(|| error(&dkv, &a, MOVE_A));
+        await_line(&dkv, &a, "waiting for a leader in group 2");
+        let flags = flags.replace("2000000", "1000000");
+        let _back = ["d", "e"].map(|name| dkv.serve(name, &flags, &[]));
+        assert!(moving.join().expect("it ends").contains("group 2 had no space"));
+        dkv.retry(&a, "put x 1");
+        eventually("six keys in each replica", || {
+            replicas(&dkv, &a).iter().all(|it| it["state"]["keys"] == 6).then_some(())
+        });
+    });
+}
+
+#[test]
+fn one_of_three_members_is_replaced_at_its_address() {
+    let (dkv, peers) = (Program::current("shards-replace"), ["a", "b", "c"].map(|name| (name, free_port())));
+    let serve = |name, flags: &str| dkv.serve(name, &format!("{} {flags}", initial_cluster(&peers)), &[]);
+    let [a, b, mut c] = ["a", "b", "c"].map(|name| serve(name, "--shards 2"));
+    ["put a 1", "put x 1"].iter().for_each(|line| drop(dkv.retry(&a, line)));
+    // The second time, the replicas of `c` are no founders.
+    for _ in 0..2 {
+        drop(c);
+        fs::remove_dir_all(dkv.path("c")).expect("it is writable");
+        dkv.retry(&a, "member remove c");
+        await_line(&dkv, &a, "waits for another running member");
+        dkv.retry(&a, &format!("member add c 127.0.0.1:{}", peers[2].1));
+        c = serve("c", "--initial-cluster-state existing");
+        let is_whole = |it: &&Value| it["state"]["is_voter"] == true && it["state"]["keys"] == 1;
+        eventually("six voters", || (replicas(&dkv, &b).iter().filter(is_whole).count() == 6).then_some(()));
+        dkv.retry(&b, "shard wait");
+    }
+    drop(a);
+    assert_eq!(text(&dkv, &c, "get x") + &text(&dkv, &c, "get a"), "x\n1\na\n1\n");
+}
+
+#[test]
+fn leaders_quota_and_cache_follow_the_replicas() {
+    let flags = "--shards 2 --engine redb --quota-backend-bytes 60000000 --cache-bytes 12000000";
+    let cluster = Cluster::start("shards-balance", 3, flags);
+    let (dkv, member) = (&cluster.dkv, cluster.member(0));
+    await_level_3(member);
+    dkv.retry(member, "shard add");
+    let has_a_third =
+        |it: &&Value| it["state"]["quota_bytes"] == 20_000_000 && it["state"]["cache_bytes"] == 4_000_000;
+    eventually("equal shares", || {
+        (replicas(dkv, member).iter().filter(has_a_third).count() == 9).then_some(())
+    });
+    eventually("one leader on each member", || {
+        dkv.retry(member, "shard rebalance");
+        let leaders =
+            Vec::from_iter(replicas(dkv, member).into_iter().filter(|it| it["state"]["is_leader"] == true));
+        ["a", "b", "c"].iter().all(|name| leaders.iter().any(|it| it["name"] == *name)).then_some(())
+    });
+}
+
+#[test]
+fn transactions_on_a_hot_key_take_turns() {
+    const CLIENTS: usize = 48;
+    const ROUNDS: usize = 3;
+    // A sole member needs no election, and the long timeout keeps a slow machine from looking like a dead coordinator.
+    let cluster = Cluster::start("shards-hot-key", 1, "--shards 4 --election-timeout 10000");
+    await_level_3(cluster.member(0));
+    cluster.json(0, "get hot --prefix");
+    let before = cluster.metric(0, "dkv_shard_retries_total");
+    let (port, put) =
+        (cluster.member(0).port, |key: &str| json!({"request_put": {"key": BASE64_STANDARD.encode(key)}}));
+    thread::scope(|scope| {
+        for client in 0..CLIENTS {
+            let txn = json!({"success": [put("hot"), put(&format!("hot/{client}"))]}).to_string();
+            scope.spawn(move || {
+                (0..ROUNDS).for_each(|_| assert_eq!(http(port, "POST /v3/kv/txn", "", &txn).status, "200"))
+            });
+        }
+    });
+    // A request pauses once, before it queues.
+    let pauses = (cluster.metric(0, "dkv_shard_retries_total") - before) as usize;
+    assert!(pauses <= CLIENTS * ROUNDS, "{pauses} pauses");
+    assert_eq!(cluster.json(0, "get hot")["kvs"][0]["version"], CLIENTS * ROUNDS);
+}
