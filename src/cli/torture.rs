@@ -39,6 +39,9 @@ pub(super) struct Arguments {
     #[arg(long, value_name = "GROUPS", value_parser = clap::value_parser!(u16).range(1..=16),
         conflicts_with_all = ["record", "upgrade_from"])]
     shards: Option<u16>,
+    /// The quota of each member, with --shards; the run then fills the targets of some moves
+    #[arg(long, value_name = "BYTES", requires = "shards", value_parser = clap::value_parser!(u64).range(1 << 20..))]
+    quota_backend_bytes: Option<u64>,
     /// Spread the cluster over regions with this many voters each, such as 2+2+1; it must survive the loss of any one
     #[arg(long, value_name = "LAYOUT", conflicts_with_all = ["nodes", "shards", "spares", "upgrade_from"])]
     regions: Option<Layout>,
@@ -126,6 +129,8 @@ impl Arguments {
         let (is_quic, has_spares) = (self.peer_transport == PeerTransport::Quic, self.spares.is_some());
         if let Some(kind) = self.faults.iter().find(|kind| self.shards.is_some() && kind.needs_one_group()) {
             Some(format!("the fault {kind} cannot be used with --shards"))
+        } else if self.faults.contains(&Kind::Wipe) && (self.shards.is_none() || self.nodes < 3) {
+            Some("the fault wipe needs --shards and at least three members".to_owned())
         } else if let Some(kind) = self.faults.iter().find(|kind| !kind.suits(has_spares)) {
             Some(format!(
                 "the fault {kind} {} --spares",
@@ -169,6 +174,7 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
         links: arguments.links.iter().map(Region::to_string).collect(),
         read_lease: arguments.read_lease,
         shards: arguments.shards,
+        quota_bytes: arguments.quota_backend_bytes,
         spares: arguments.spares.map(|count| Spares {
             count: count.into(),
             dead_after: Duration::from_secs(arguments.dead_after),

@@ -1,4 +1,4 @@
-//! The `replace-member` fault: a new member joins with an empty directory, and another one is removed for good.
+//! The faults `replace-member` and `wipe`: a new member joins with an empty directory, and another one is removed for good.
 //!
 //! Requests go to random members, and the leader may change meanwhile. A request's outcome may be unknown, so the nemesis
 //! repeats it until the member list shows the change. It sometimes kills a member between the steps.
@@ -10,13 +10,15 @@ use tokio::time::{Instant, sleep};
 use tonic::Status;
 
 use super::error::{ClusterError, Error};
-use super::members::Entrance;
+use super::members::{Entrance, remove_replicas};
 use super::nemesis::Nemesis;
 use super::requests::{endpoint, within};
 use crate::client::call;
+use crate::proto::dkv::{ClusterReport, GroupReport};
 use crate::proto::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberRequest, method,
 };
+use crate::shard::REPLICAS;
 
 /// How long one member may take to answer before another one is tried.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
@@ -121,23 +123,10 @@ impl Nemesis<'_> {
         Ok(())
     }
 
-    /// Adds a new member and removes one of the others.
-    pub(super) async fn replace_member(&mut self) -> Result<String, Error> {
-        let occupied = self.members.occupied();
-        let free = (0..self.members.slots.len()).find(|slot| !occupied.contains(slot));
-        // The first member stays if it has the small disk or holds the feature level.
-        let first_stays = self.disk.is_some() || self.upgrade_at.is_some();
-        let removable: Vec<_> = occupied.iter().copied().filter(|slot| !first_stays || *slot > 0).collect();
-        let (Some(joining), false) = (free, removable.is_empty()) else { return Ok(String::new()) };
-        let leaving = *self.random.pick(&removable);
-        let mut cluster = vec![self.members.name_next(joining)];
-        cluster.extend(occupied.iter().map(|slot| self.members.slots[*slot].cluster_entry()));
-        let what =
-            self.announce(format!("{} joins, and {} is removed", self.name(joining), self.name(leaving)));
-
-        if self.members.any_on_disk() {
-            self.wait_for_purge(0).await?;
-        }
+    /// Adds the member that was named for a free slot, starts it, and waits until it votes.
+    async fn join(&mut self, joining: usize) -> Result<(), Error> {
+        let slots = [joining].into_iter().chain(self.members.occupied());
+        let cluster: Vec<String> = slots.map(|slot| self.members.slots[slot].cluster_entry()).collect();
         let peer_url = &self.members.peer_url(joining);
         let id = self.change(joining, Change::Add { peer_url }).await?;
         self.members.occupy(joining, Entrance::Listed { cluster: cluster.join(","), state: "existing" });
@@ -149,6 +138,73 @@ impl Nemesis<'_> {
         self.members.wait_until_serving(joining).await?;
         self.change(joining, Change::Promote { id }).await?;
 
+        Ok(())
+    }
+
+    /// Waits until each data group has at least three voters, which all run. Returns false if the run ends first.
+    async fn await_replicas(&mut self, slot: usize) -> Result<bool, Error> {
+        let is_whole = |group: &GroupReport| {
+            let votes =
+                |id: &u64| group.running().any(|(replica, state)| replica.member_id == *id && state.is_voter);
+            group.leader().is_some_and(|(_, it)| it.voters.len() >= REPLICAS && it.voters.iter().all(votes))
+        };
+        let deadline = Instant::now() + CHANGE_TIMEOUT;
+        while !self.is_stopped() {
+            let last = match self.request::<_, ClusterReport>(method::shards::LIST, ()).await {
+                Ok(report) if report.groups.iter().all(is_whole) => return Ok(true),
+                answer => {
+                    answer.map_or_else(|status| status, |report| Status::unavailable(report.to_string()))
+                }
+            };
+            if Instant::now() > deadline {
+                let (name, change, last) =
+                    (self.name(slot), "in groups with three voters", Some(last.into()));
+                return Err(ClusterError::Membership { name, change, timeout: CHANGE_TIMEOUT, last }.into());
+            }
+            self.wait(RETRY_PAUSE).await?;
+        }
+        Ok(false)
+    }
+
+    /// Deletes the replicas of a member, or all its data. The next faults strike while the groups repair themselves.
+    pub(super) async fn wipe(&mut self) -> Result<String, Error> {
+        let (slot, is_whole_disk) = (self.random_member(), self.random.chance(500));
+        if !self.await_replicas(slot).await? {
+            return Ok(String::new());
+        }
+        let loss = if is_whole_disk { "its disk, and is replaced at its address" } else { "its replicas" };
+        let what = self.announce(format!("{} loses {loss}", self.name(slot)));
+        self.members.process(slot).kill().await;
+        remove_replicas(&self.members.data_dir(slot));
+        if is_whole_disk {
+            self.members.remove_data(slot);
+            let id = self.members.vacate(slot);
+            self.change(slot, Change::Remove { id }).await?;
+            if self.random.chance(500) {
+                self.members.name_next(slot);
+            }
+            self.join(slot).await?;
+        }
+        Ok(what)
+    }
+
+    /// Adds a new member and removes one of the others.
+    pub(super) async fn replace_member(&mut self) -> Result<String, Error> {
+        let occupied = self.members.occupied();
+        let free = (0..self.members.slots.len()).find(|slot| !occupied.contains(slot));
+        // The first member stays if it has the small disk or holds the feature level.
+        let first_stays = self.disk.is_some() || self.upgrade_at.is_some();
+        let removable: Vec<_> = occupied.iter().copied().filter(|slot| !first_stays || *slot > 0).collect();
+        let (Some(joining), false) = (free, removable.is_empty()) else { return Ok(String::new()) };
+        let leaving = *self.random.pick(&removable);
+        self.members.name_next(joining);
+        let what =
+            self.announce(format!("{} joins, and {} is removed", self.name(joining), self.name(leaving)));
+
+        if self.members.any_on_disk() {
+            self.wait_for_purge(0).await?;
+        }
+        self.join(joining).await?;
         let id = self.members.vacate(leaving);
         self.change(leaving, Change::Remove { id }).await?;
         self.members.wait_for_removal(leaving).await?;

@@ -53,6 +53,8 @@ pub(crate) enum Kind {
     CutRegion,
     /// Cut the link between two clusters; needs --links
     CutPair,
+    /// Delete a member's replicas, or its whole disk and replace it at its address; needs --shards and three members
+    Wipe,
     /// Upgrade a member or roll it back. `--upgrade-from` selects this.
     #[value(skip)]
     SwitchRelease,
@@ -121,6 +123,7 @@ impl Kind {
             Kind::Transfer => "transfer",
             Kind::CutRegion => "cut-region",
             Kind::CutPair => "cut-pair",
+            Kind::Wipe => "wipe",
             Kind::SwitchRelease => "switch-release",
         }
     }

@@ -113,6 +113,7 @@ pub(super) struct Settings {
     pub(super) quic_loss: Option<u64>,
     /// The initial number of data groups, if the cluster is sharded.
     pub(super) shards: Option<u16>,
+    pub(super) quota_bytes: Option<u64>,
     pub(super) engines: Engines,
     pub(super) snapshot_count: u64,
     pub(super) kept_entries: u64,
@@ -181,14 +182,18 @@ pub(super) fn clear_recordings(out: &Path) {
     remove_files(&out.join(RECORDINGS), |name, path| name.contains(".rec") && is_recording(path));
 }
 
-fn remove_data(directory: &Path) {
-    let groups = directory.join(GROUPS);
-    for group in fs::read_dir(&groups).into_iter().flatten().flatten() {
+/// Removes the replicas in a member's data directory.
+pub(super) fn remove_replicas(directory: &Path) {
+    for group in fs::read_dir(directory.join(GROUPS)).into_iter().flatten().flatten() {
         if group.file_type().is_ok_and(|kind| kind.is_dir()) {
             remove_data(&group.path());
         }
     }
-    drop(fs::remove_dir(groups));
+}
+
+fn remove_data(directory: &Path) {
+    remove_replicas(directory);
+    drop(fs::remove_dir(directory.join(GROUPS)));
     remove_files(directory, |name, _| name == LOCK || is_member_file(name));
 }
 
@@ -393,6 +398,7 @@ impl Members {
         command.args(["--snapshot-count", &settings.snapshot_count.to_string()]);
         command.args(settings.cluster.as_ref().map(|cluster| format!("--initial-cluster-token={cluster}")));
         command.args(settings.regions.get(slot.number).map(|region| format!("--region={region}")));
+        command.args(settings.quota_bytes.map(|bytes| format!("--quota-backend-bytes={bytes}")));
         if let Some(groups) = settings.shards {
             command.args(["--shards", &groups.to_string()]);
         }

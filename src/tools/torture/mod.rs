@@ -108,6 +108,7 @@ pub(crate) struct Options {
     pub(crate) read_lease: Option<Duration>,
     /// The initial number of data groups, if the cluster is sharded.
     pub(crate) shards: Option<u16>,
+    pub(crate) quota_bytes: Option<u64>,
     /// `None` if the cluster does not replace dead members.
     pub(crate) spares: Option<Spares>,
     /// If the members use QUIC: the datagrams that are always lost, in permille.
@@ -149,6 +150,7 @@ impl Options {
                 *kind != Kind::Transfer || has_regions || has_links || self.read_lease.is_some()
             });
             kinds.retain(|kind| self.shards.is_none() || !kind.needs_one_group());
+            kinds.retain(|kind| *kind != Kind::Wipe || self.shards.is_some() && self.nodes >= 3);
             kinds.retain(|kind| kind.suits(self.spares.is_some()));
             kinds.retain(|kind| kind.region_conflict(has_regions, has_links).is_none());
         }
@@ -174,6 +176,7 @@ impl Options {
             regions: self.regions.as_ref().map(Layout::regions).unwrap_or_default(),
             quic_loss,
             shards,
+            quota_bytes: self.quota_bytes,
             engines: self.engines.clone(),
             snapshot_count,
             kept_entries,

@@ -238,6 +238,7 @@ impl Nemesis<'_> {
             Kind::HuntLeaders => self.attack_leaders().await,
             Kind::RestlessVotes => self.restart_voters().await,
             Kind::ReplaceMember => self.replace_member().await,
+            Kind::Wipe => self.wipe().await,
             Kind::SwitchRelease => self.switch_release().await,
             Kind::Stall => self.stall().await,
             Kind::DamageSnapshot => self.damage_snapshots().await,

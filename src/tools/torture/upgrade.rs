@@ -15,7 +15,6 @@ use tokio::time::{Instant, sleep, timeout};
 use super::error::{ClusterError, Error, HarnessError};
 use super::kind::Kind;
 use super::nemesis::Nemesis;
-use crate::machine::Level;
 
 /// How long the level may take to rise without any fault.
 const RAISE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -85,7 +84,6 @@ impl Nemesis<'_> {
     pub(super) fn random_release(&mut self, slot: usize, except: Option<Release>) -> Release {
         let Some(old) = self.upgrade_at.and(self.members.old_release()) else { return Release::New };
         let mut releases = match (old.level(), slot) {
-            (level, _) if level == Level::LATEST.number() => vec![Release::Old, Release::New],
             (level, 0) => vec![Release::Old, Release::Held(level)],
             (level, _) => vec![Release::Old, Release::Held(level), Release::New],
         };

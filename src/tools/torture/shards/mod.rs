@@ -3,6 +3,7 @@
 //! [`clients`] send the [`Workload`] of list-append transactions and bank transfers. The [`operator`] keeps moving slots
 //! and replicas. After the last fault the cluster must become [quiescent](quiescence), and a client reads all keys.
 
+mod ballast;
 mod clients;
 mod lines;
 mod operator;

@@ -1,4 +1,5 @@
-//! Changes the map during the faults: moves slots and replicas, and adds and removes groups. It also compacts groups.
+//! Changes the map during the faults: moves slots and replicas, adds and removes groups, and cancels changes. It also
+//! compacts groups, and fills those with a small quota.
 //!
 //! Any call may fail, so the operator counts only the changes that a later list of the groups shows as complete.
 
@@ -11,6 +12,7 @@ use serde::Serialize;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+use super::ballast::Ballast;
 use super::{Load, call_at, lock};
 use crate::cluster::random::Random;
 use crate::proto::dkv::{
@@ -26,6 +28,9 @@ const INTERVAL: Duration = Duration::from_millis(200);
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub(super) struct Changes {
     pub(super) slot_moves: u64,
+    cancelled_moves: u64,
+    /// The cancelled moves whose target had no space.
+    full_targets: u64,
     replica_moves: u64,
     added_groups: u64,
     removed_groups: u64,
@@ -33,8 +38,16 @@ pub(super) struct Changes {
 
 impl fmt::Display for Changes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Changes { slot_moves, replica_moves, added_groups, removed_groups } = self;
+        let Changes {
+            slot_moves,
+            cancelled_moves,
+            full_targets,
+            replica_moves,
+            added_groups,
+            removed_groups,
+        } = self;
         write!(f, "{slot_moves} moves of slots, {replica_moves} of replicas; ")?;
+        write!(f, "{cancelled_moves} cancelled, {full_targets} of them for lack of space; ")?;
         write!(f, "{added_groups} groups added, {removed_groups} removed")
     }
 }
@@ -43,9 +56,11 @@ pub(super) struct Operator {
     load: Arc<Load>,
     random: Random,
     initial_groups: u16,
-    /// The latest version of the map, and the latest epoch of a move, that a list has shown.
+    /// The latest version of the map, switched move and cancellation that a list has shown.
     version: u64,
     epoch: u64,
+    cancelled: u64,
+    ballast: Option<Ballast>,
     /// The members of each group when its replicas last stood still.
     holders: BTreeMap<u32, BTreeSet<u64>>,
 }
@@ -58,6 +73,8 @@ impl Operator {
             initial_groups,
             version: 0,
             epoch: 0,
+            cancelled: 0,
+            ballast: None,
             holders: BTreeMap::new(),
         }
     }
@@ -76,12 +93,22 @@ impl Operator {
             let listed =
                 call_at::<_, MemberListResponse>(&address, method, None, list).await.unwrap_or_default();
             let names = listed.members.into_iter().map(|member| member.name).collect();
+            let cancel = self
+                .random
+                .chance(if report.moves.is_empty() { 150 } else { 20 })
+                .then_some(Action::Cancel(()));
             for action in
-                [self.change_slots(&report), self.move_replica(&report, names)].into_iter().flatten()
+                [self.change_slots(&report), self.move_replica(&report, names), cancel].into_iter().flatten()
             {
                 let request = ChangeRequest { action: Some(action) };
                 call_at::<_, ChangeResponse>(&address, method::shards::CHANGE, None, request).await.ok();
             }
+            self.ballast =
+                match (self.ballast.take(), report.moves.get(1).and_then(|next| report.group(next.to))) {
+                    (Some(ballast), _) => ballast.expire(&address).await,
+                    (None, Some(target)) if self.random.chance(100) => Ballast::add(&address, target).await,
+                    (None, _) => None,
+                };
             let group = self.random.pick(&report.groups);
             let state = group.replicas.iter().find_map(|replica| replica.state.as_ref());
             if let Some(state) = state.filter(|_| self.random.chance(200)) {
@@ -97,9 +124,15 @@ impl Operator {
     fn count(&mut self, report: &ClusterReport) {
         let mut changes = lock(&self.load.changes);
         self.version = report.version;
-        // Epochs count from 1, and moves complete in their order.
-        self.epoch = report.moves.last().map_or(self.epoch, |last| last.epoch);
-        changes.slot_moves = report.moves.first().map_or(self.epoch, |first| first.epoch - 1);
+        if let Some(current) = report.moves.first().filter(|it| it.is_switched && it.epoch > self.epoch) {
+            (self.epoch, changes.slot_moves) = (current.epoch, changes.slot_moves + 1);
+        }
+        if let Some(it) =
+            report.cancellation.as_ref().filter(|it| report.moves.is_empty() && it.version > self.cancelled)
+        {
+            (self.cancelled, changes.cancelled_moves) = (it.version, changes.cancelled_moves + 1);
+            changes.full_targets += u64::from(it.reason.contains("no space"));
+        }
         for group in report.groups.iter().filter(|group| !group.is_moving_replicas) {
             let holders: BTreeSet<u64> = group.replicas.iter().map(|replica| replica.member_id).collect();
             let moved = self.holders.get(&group.group).map_or(0, |before| holders.difference(before).count());

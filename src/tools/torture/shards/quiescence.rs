@@ -59,6 +59,8 @@ async fn compare(members: &BTreeMap<u64, String>) -> Result<(), Pending> {
         ensure(states.iter().all(|state| state.is_voter), "has a replica that does not vote")?;
         ensure(states.iter().all(|state| state.locks == 0), "still has a lock")?;
         ensure(states.iter().all(|state| state.records == 0), "still has a record")?;
+        ensure(states.iter().all(|state| !state.has_copy), "still has the copy of a move")?;
+        ensure(group.vacancies == 0, "lacks a replica")?;
         let is_on_members = group.replicas.iter().all(|replica| members.contains_key(&replica.member_id));
         ensure(is_on_members, "has a replica on a removed member")?;
         let mut contents = Vec::new();
