@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::LocalArguments;
-use crate::tools::bench::shards::{self, Costs, GROUPS, IDLE_GROUPS, Size};
+use crate::tools::bench::shards::{self, Costs, GROUPS, HOT_CLIENTS, IDLE_GROUPS, Size};
 use crate::tools::bench::{Error, MEMBERS};
 use crate::tools::json;
 
@@ -28,12 +28,15 @@ pub(super) async fn run(Arguments { seconds, local }: &Arguments) -> Result<Stri
         "{MEMBERS} members with {GROUPS} groups on this machine, engine {}\n\
          puts from 64 clients: {sharded:.0} per second, {:.2} times the unsharded {unsharded:.0}\n\
          transaction over two groups: {two:.2} ms, {:.1} times a put's {one:.2} ms (medians)\n\
+         {HOT_CLIENTS} clients on the same two keys: {:.0} transactions per second, the slowest in {:.0} ms\n\
          slowest put while a group is added: {:.0} ms, and {:.0} ms without a move\n\
          idle member with {IDLE_GROUPS} groups: {:.1} % of a core\n\n\
          members and groups  puts per second  CPU per put: all members  busiest member\n",
         local.engine,
         sharded / unsharded,
         two / one,
+        costs.hot_keys.per_second,
+        costs.hot_keys.max_ms,
         during_move.max_ms,
         before_move.max_ms,
         costs.idle_cpu_percent,

@@ -1,4 +1,4 @@
-//! Measures what sharding costs: for puts, for a transaction over two groups, during a move, at rest, and as members are
+//! Measures what sharding costs: for puts, for transactions over two groups, during a move, at rest, and as members are
 //! added. All members share this machine, so only the CPU time per request says anything about scaling.
 
 use std::path::Path;
@@ -21,6 +21,9 @@ const FIRST_PORT: u16 = 27_600;
 pub(crate) const GROUPS: u16 = 4;
 pub(crate) const IDLE_GROUPS: u16 = 64;
 
+/// How many clients write the same two keys.
+pub(crate) const HOT_CLIENTS: u16 = 96;
+
 /// The sizes of the clusters that have one group per member, and so three replicas on each.
 const SIZES: [u16; 3] = [3, 6, 12];
 
@@ -36,6 +39,8 @@ pub(crate) struct Costs {
     /// Requests from one client.
     pub(crate) single_put: Measurement,
     pub(crate) two_groups: Measurement,
+    /// Transactions over two groups that all write the same two keys.
+    pub(crate) hot_keys: Measurement,
     /// Puts from four clients, without a move and while a group is added.
     pub(crate) before_move: Measurement,
     pub(crate) during_move: Measurement,
@@ -121,6 +126,8 @@ pub(crate) async fn run(setup: Setup<'_>, duration: Duration) -> Result<Costs, E
     let sharded_puts = timed(&cluster, Operation::Put, 64).await?;
     let single_put = timed(&cluster, Operation::Put, 1).await?;
     let two_groups = timed(&cluster, Operation::TwoGroups, 1).await?;
+    let hot = Load { keys: 1, ..load(Operation::TwoGroups, HOT_CLIENTS) };
+    let hot_keys = checked(measure(hot, &cluster.endpoints(), duration).await?)?;
     let before_move = timed(&cluster, Operation::Put, 4).await?;
     let clients = Clients::start(load(Operation::Put, 4), &cluster.endpoints(), Duration::ZERO).await?;
     let add = ChangeRequest { action: Some(Action::Add(())) };
@@ -145,6 +152,7 @@ pub(crate) async fn run(setup: Setup<'_>, duration: Duration) -> Result<Costs, E
         sharded_puts,
         single_put,
         two_groups,
+        hot_keys,
         before_move,
         during_move,
         idle_cpu_percent,
