@@ -227,5 +227,6 @@ wire_variants! {
         17 => Removed {};
         18 => Failed { 0: failure };
         19 => Measured { bytes: bytes, next: next };
+        20 => Waiting { 0: index };
     }
 }

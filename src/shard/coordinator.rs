@@ -270,6 +270,7 @@ impl<R: Rules> Coordinator<R> {
         for ((at, _), reply) in asked.zip(replies) {
             self.locks[at] = match reply {
                 Reply::Prepared { index, verdicts } => Some((index, verdicts)),
+                Reply::Waiting(_) => continue,
                 refusal => {
                     // The group may hold a lock all the same, and then it must be told of the abort.
                     let may_hold = self.locks[at].is_some() || refusal == Reply::Failed(Failure::Unknown);

@@ -304,4 +304,7 @@ pub enum Reply {
     Failed(Failure),
     /// The result of `Measure`, as the quota counts, and the key at which to go on.
     Measured { bytes: u64, next: Option<Key> },
+    /// The lock of a `Turn` is not granted. This entry last took or renewed the first lock that it waits for. It stays the
+    /// same only while the queue stands still.
+    Waiting(Index),
 }

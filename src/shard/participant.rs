@@ -123,7 +123,10 @@ pub(super) fn turn<R: Rules>(
     }
     let (locks, view) = (Locks::of(view)?, Scoped::admit::<R>(view, &part.scope.slots)?);
     let lock = locks.get(txn).filter(|lock| lock.prepared == index).ok_or(Reply::Conflict)?;
-    progress(&view, &locks, lock, part)
+    match locks.blockers(lock).last().and_then(|first| locks.get(first)) {
+        Some(first) => Ok(Reply::Waiting(first.queued.map_or(first.prepared, |queued| queued.renewed))),
+        None => progress(&view, &locks, lock, part),
+    }
 }
 
 pub(super) fn renew(view: &impl Tables, index: Index, txn: TxnId) -> Applied {

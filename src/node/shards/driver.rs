@@ -11,10 +11,10 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::Shards;
-use super::limits::{Admission, Line};
+use super::limits::{Admission, Limits, Line};
 use crate::auth::Caller;
 use crate::machine::Txn;
-use crate::raft::Refusal;
+use crate::raft::{Index, Refusal};
 use crate::replica::Failure;
 use crate::shard::control::{Outcome, Task};
 use crate::shard::{
@@ -59,12 +59,28 @@ struct Waiter {
     /// The line of the group in which it first met a conflict, and its place there.
     line: Option<Arc<Line>>,
     place: Option<OwnedSemaphorePermit>,
+    /// The latest [`Reply::Waiting`].
+    ahead: Option<Index>,
 }
 
 impl Waiter {
     fn has_given_up(&self) -> bool {
         let in_line = self.line.as_ref().map(|line| line.deadline(self.begun, self.retry_time));
         self.presence.is_closed() || Instant::now() >= in_line.unwrap_or(self.begun + self.retry_time)
+    }
+
+    /// Joins a line at the first conflict. Tells the line if its queue has advanced.
+    fn observe(&mut self, limits: &Limits, group: GroupId, reply: &Reply) {
+        match *reply {
+            Reply::Conflict => _ = self.line.get_or_insert_with(|| limits.line(group)),
+            Reply::Waiting(ahead) => {
+                let line = self.line.get_or_insert_with(|| limits.line(group));
+                if self.ahead.replace(ahead).is_some_and(|before| before != ahead) {
+                    line.note_progress();
+                }
+            }
+            _ => {}
+        }
     }
 
     /// Waits for a place in its line. Returns false if it has given up.
@@ -104,11 +120,12 @@ impl Shards {
             retry_time,
             line: None,
             place: None,
+            ahead: None,
         };
         // The admission goes with the future, so a client gains nothing by cancelling its calls.
         let run = async move {
             let answer = shards.drive(coordinator, Some(&mut waiter)).await?;
-            waiter.line.iter().for_each(|line| line.note_success());
+            waiter.line.iter().for_each(|line| line.note_progress());
             Ok((answer, admission))
         };
         let result = Detaching(Some(Box::pin(run))).run().await;
@@ -164,10 +181,9 @@ impl Shards {
                     }
                     let groups: Vec<GroupId> = calls.iter().map(|(group, _)| *group).collect();
                     replies = self.round(calls, waiter.as_ref().map(|waiter| &waiter.caller)).await;
-                    if let (Some(waiter), Some(at)) =
-                        (&mut waiter, replies.iter().position(|it| *it == Reply::Conflict))
-                    {
-                        waiter.line.get_or_insert_with(|| self.limits.line(groups[at]));
+                    if let Some(waiter) = &mut waiter {
+                        let replies = groups.into_iter().zip(&replies);
+                        replies.for_each(|(group, reply)| waiter.observe(&self.limits, group, reply));
                     }
                 }
                 Next::Pause(_) if waiter.as_ref().is_some_and(|waiter| waiter.has_given_up()) => break,

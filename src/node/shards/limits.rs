@@ -44,7 +44,7 @@ pub(crate) struct Admission {
 pub(super) struct Line {
     /// For writes, and for reads.
     places: [Arc<Semaphore>; 2],
-    /// When one of them last succeeded.
+    /// When one of them last succeeded, or saw its queue advance.
     moved_at: Mutex<Instant>,
 }
 
@@ -113,7 +113,7 @@ impl Line {
         acquire(&self.places[usize::from(is_read)], 1).await
     }
 
-    pub(super) fn note_success(&self) {
+    pub(super) fn note_progress(&self) {
         *self.moved_at.lock().expect("no holder panics") = Instant::now();
     }
 
