@@ -36,8 +36,9 @@ fn three_members() -> String {
 
 fn level(member: &Member) -> u8 {
     let mut metrics = http(member.port, "GET /metrics", "", "").body;
+    let names = ["dkv_feature_level ", "dkv_feature_level{group=\"0\"} "];
     metrics
-        .find_map(|line| line.strip_prefix("dkv_feature_level ")?.parse().ok())
+        .find_map(|line| names.iter().find_map(|name| line.strip_prefix(name))?.parse().ok())
         .expect("the level is a metric")
 }
 

@@ -208,7 +208,7 @@ fn a_few_seeds_reach_every_fault_and_situation() {
     reports.iter().for_each(|report| assert_eq!(report.violations, []));
     let expected = "appends transfers audits cross_group_commits unknown_outcomes conflicts queued_readers \
         killed_coordinators killed_movers_and_recoveries recoveries commits_found_by_asking moves added_groups \
-        removed_groups requests_at_the_wrong_group crashes_of_groups crashes_of_replicas partitions \
+        removed_groups cancelled_moves requests_at_the_wrong_group crashes_of_groups crashes_of_replicas partitions \
         one_way_partitions lost_messages duplicated_requests";
     for name in expected.split(' ') {
         assert!(reports.iter().any(|report| report.counts.get(name) > Some(&0)), "no seed has {name}");

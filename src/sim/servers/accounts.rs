@@ -79,9 +79,15 @@ impl Accounts {
         let decision = current.decide_entry(view, entry);
         let of_client = match (self.callers.get(entry), shard::Command::of_entry(&body)) {
             (None, _) => decision,
-            (Some(caller), Err(_) | Ok(shard::Command::Run { .. } | shard::Command::Prepare { .. })) => {
-                current.decide_entry(view, &caller.wrap(&body))
-            }
+            (
+                Some(caller),
+                Err(_)
+                | Ok(
+                    shard::Command::Run { .. }
+                    | shard::Command::Prepare { .. }
+                    | shard::Command::Enqueue { .. },
+                ),
+            ) => current.decide_entry(view, &caller.wrap(&body)),
             // A revocation must not keep a transaction from ending.
             (Some(_), Ok(_)) => Ok(()),
         };

@@ -166,7 +166,7 @@ impl Running {
     }
 
     pub(super) fn await_level_2(&self) {
-        eventually("the level rises", || Meta::of(&self.read()).expect(WORKS).level == Level::HISTORY);
+        eventually("the level rises", || Meta::of(&self.read()).expect(WORKS).level >= Level::HISTORY);
     }
 
     /// The last entry of the latest snapshot or checkpoint.
