@@ -17,7 +17,7 @@ use crate::client::{ClientError, Endpoints, submit};
 use crate::embed::initial_cluster::{self, InitialClusterError};
 use crate::node::{Address, Liveness};
 use crate::proto::dkv::Problems;
-use crate::proto::sentences::STILL_LEAVING;
+use crate::proto::sentences::{STILL_LEAVING, removal_cancelled};
 use crate::proto::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberRequest,
     MemberUpdateRequest, MoveLeaderRequest, MoveLeaderResponse, StatusRequest, StatusResponse, method,
@@ -122,6 +122,8 @@ enum MemberCommandError {
     IncompleteResponse,
     #[error("cannot find a leader at any endpoint or advertised client address: check `dkv status`")]
     LeaderUnreachable,
+    #[error("{}", removal_cancelled(.0))]
+    Cancelled(String),
 }
 
 /// The `--json` output of each command. Ids are hexadecimal.
@@ -385,9 +387,13 @@ async fn remove(One { member, cluster }: &One) -> Result<Vec<u8>, MemberCommandE
         if !matches!(&error, ClientError::Rejected(status) if status.message().contains(STILL_LEAVING)) {
             return Err(error.into());
         }
-        let changes =
-            shards::list(&cluster.endpoints).await?.map(|report| report.changes()).unwrap_or_default();
-        drop(writeln!(io::stderr(), "{} is giving up its replicas\n{}", name(&found), changes.join("\n")));
+        let report = shards::list(&cluster.endpoints).await?.unwrap_or_default();
+        // The next request would begin a cancelled removal again.
+        if report.groups.iter().any(|group| group.kept_by(found.id).is_some()) {
+            return Err(MemberCommandError::Cancelled(name(&found)));
+        }
+        let changes = report.changes().join("\n");
+        drop(writeln!(io::stderr(), "{} is giving up its replicas\n{changes}", name(&found)));
     }
     Ok(cluster.output(
         &OutputJson::Remove { removed: hex_id(&found) },

@@ -15,7 +15,9 @@ use tokio::time::sleep;
 use super::request::{RequestOptions, block_on, run};
 use super::{FAILED, fail, print, warn};
 use crate::client::{ClientError, Endpoints, Failover, submit};
-use crate::proto::dkv::{Action, ChangeRequest, ChangeResponse, ClusterReport, MoveReplica, MoveSlots};
+use crate::proto::dkv::{
+    Action, ChangeRequest, ChangeResponse, ClusterReport, Departure, MoveReplica, MoveSlots,
+};
 use crate::proto::method;
 use crate::shard::{Slots, slot_of};
 use crate::tools::campaign::interrupt;
@@ -170,10 +172,11 @@ async fn change(action: Option<Action>, options: &RequestOptions, waits: bool) -
         Some(_) => submit(members, method::shards::CHANGE, ChangeRequest { action }).await,
         None => Ok(ChangeResponse::default()),
     };
-    let ChangeResponse { mut version, group, mut is_unchanged } = match accepted {
+    let accepted = match accepted {
         Ok(accepted) => accepted,
         Err(error) => return fail(FAILED, &error),
     };
+    let ChangeResponse { mut version, group, mut is_unchanged, .. } = accepted;
     if waits && !is_unchanged {
         let mut interrupts = match signal(SignalKind::interrupt()) {
             Ok(interrupts) => interrupts,
@@ -182,12 +185,11 @@ async fn change(action: Option<Action>, options: &RequestOptions, waits: bool) -
         tokio::select! {
             reached = wait(members, version, is_new) => match reached {
                 Ok([first, last]) => {
-                    let began = if is_new { version } else { first.version };
-                    let was_pending = |at: u64| at > began || !first.moves.is_empty();
-                    if let Some(it) = last.cancellation.as_ref().filter(|it| moves_slots && was_pending(it.version) && (is_new || it.is_automatic)) {
-                        return fail(FAILED, &format_args!("the change was not completed: {}", it.reason));
+                    let of_slots = cancelled_slots(is_new.then_some(version), &first, &last).filter(|_| moves_slots);
+                    if let Some(reason) = of_slots.or_else(|| cancelled_replica(&accepted.departures, &last)) {
+                        return fail(FAILED, &format_args!("the change was not completed: {reason}"));
                     }
-                    last.notes().iter().filter(|_| !is_new).for_each(|note| warn(note));
+                    last.notes().iter().for_each(|note| warn(note));
                     is_unchanged = !first.moves.is_empty() && last.cancellation.is_none();
                     version = last.version;
                 }
@@ -220,15 +222,32 @@ async fn change(action: Option<Action>, options: &RequestOptions, waits: bool) -
     print(&output).err().unwrap_or(ExitCode::SUCCESS)
 }
 
-/// Prints the progress until a map of `version` or later has no change under way. Returns the first report and
-/// the last. If a member `has_answered` before, this outlasts an outage of all members.
+/// Why the slots did not move, between the reports `first` and `last`. `accepted` is the map's version with the command's
+/// own change. A command that only waits does not fail for an operator's cancellation.
+fn cancelled_slots(accepted: Option<u64>, first: &ClusterReport, last: &ClusterReport) -> Option<String> {
+    let found = last.cancellation.as_ref().filter(|it| accepted.is_some() || it.is_automatic)?;
+    let is_recent = found.version > accepted.unwrap_or(first.version) || !first.moves.is_empty();
+    is_recent.then(|| found.reason.clone())
+}
+
+/// Names a replica that should have left its member, and has not.
+fn cancelled_replica(departures: &[Departure], last: &ClusterReport) -> Option<String> {
+    departures.iter().find_map(|&Departure { group, member_id }| {
+        let member = last.group(group)?.kept_by(member_id)?.label();
+        Some(format!("the move of a replica was cancelled, and group {group} stays on {member}"))
+    })
+}
+
+/// Prints the progress until a map of `version` or later has no change under way. Returns the first report and the last.
+/// After the command's own change, this outlasts an outage of all members. Without one, it also waits for a new member
+/// that is to fill a vacancy.
 async fn wait(
     members: &Endpoints,
     mut version: u64,
-    has_answered: bool,
+    has_changed: bool,
 ) -> Result<[ClusterReport; 2], ClientError> {
     let mut failover = Failover::new(members);
-    if has_answered {
+    if has_changed {
         failover.succeeded();
     }
     let mut printed: Option<(Vec<String>, Instant)> = None;
@@ -238,7 +257,10 @@ async fn wait(
             // This member lags.
             Ok(report) if report.version < version => failover.rotate(),
             Ok(report) => {
-                let changes = report.changes();
+                let mut changes = report.changes();
+                if !has_changed && report.groups.iter().any(|group| group.expects_member) {
+                    changes.extend(report.notes());
+                }
                 let first = first.get_or_insert_with(|| report.clone());
                 if changes.is_empty() {
                     return Ok([first.clone(), report]);

@@ -14,6 +14,11 @@ impl ClusterReport {
 }
 
 impl GroupReport {
+    /// The replica that a member holds and is to keep.
+    pub(crate) fn kept_by(&self, member_id: u64) -> Option<&ReplicaReport> {
+        self.replicas.iter().find(|replica| replica.member_id == member_id && !replica.is_leaving)
+    }
+
     /// The replicas that answer, with their states.
     pub(crate) fn running(&self) -> impl Iterator<Item = (&ReplicaReport, &ReplicaState)> {
         self.replicas.iter().filter_map(|replica| Some((replica, replica.state.as_ref()?)))

@@ -14,6 +14,11 @@ pub(crate) const NO_SPACE: &str = "alarm:NOSPACE";
 /// Part of the error for the removal of a member that has begun to give up its replicas. A later request succeeds.
 pub(crate) const STILL_LEAVING: &str = "is still leaving";
 
+/// The error for the removal of a member that has got its replicas back meanwhile.
+pub(crate) fn removal_cancelled(member: &str) -> String {
+    format!("member {member} was not removed: the move of its replicas was cancelled")
+}
+
 impl Problems {
     /// The sentences for the status response of member `own_id`.
     pub(crate) fn status_errors(&self, own_id: u64) -> impl Iterator<Item = String> {

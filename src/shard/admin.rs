@@ -1,10 +1,13 @@
-//! Decides an operator's requests from the map and a survey of the members. A change that could not end is refused.
+//! Decides changes of the map from a survey of the members. A change that could not end is refused.
+//!
+//! A change may fill a replica up to its [capacity]. Beyond that, a replica may still get a quota as large as the smallest
+//! in its group. Otherwise a member of a full cluster could not be replaced.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use super::balance;
-use super::map::{Cause, Change, GroupId, Leader, Map, Move, vacancy};
+use super::map::{Cause, Change, GroupId, Leader, Map, Move, Placement, vacancy};
 use super::message::capacity;
 use super::rules::Rules;
 use crate::machine::Level;
@@ -47,12 +50,48 @@ pub(crate) enum Objection {
         size_bytes: u64,
         capacity_bytes: u64,
     },
+    /// A move of slots cannot be cancelled below level 3.
     LevelTooLow,
+    /// Only the leader of a group knows whether the move of a replica has committed.
+    NoLeader(GroupId),
 }
+
+/// The number of replicas of each member.
+type Loads = BTreeMap<NodeId, usize>;
 
 impl Survey {
     pub(crate) fn size_bytes(&self, group: GroupId) -> u64 {
         self.groups.get(&group).map_or(0, |group| group.size_bytes)
+    }
+
+    /// The quota of each replica on a member that holds so many. It is unlimited if the member does not answer.
+    fn share(&self, member: NodeId, replicas: usize) -> u64 {
+        self.quotas.get(&member).unwrap_or(&u64::MAX) / replicas as u64
+    }
+
+    /// The smallest quota of a group's replicas.
+    fn least_share(&self, placement: &Placement, loads: &Loads) -> u64 {
+        let shares = placement.replicas.iter().map(|member| self.share(*member, loads[member]));
+        shares.min().unwrap_or(u64::MAX)
+    }
+
+    /// The least loaded of `targets` that has space for a replica of a group, beside those that it holds.
+    pub(crate) fn successor<R: Rules>(
+        &self,
+        map: &Map,
+        group: GroupId,
+        targets: &[NodeId],
+    ) -> Option<NodeId> {
+        let loads = balance::loads(&map.groups);
+        let has_room = |member: &NodeId| {
+            let share = self.share(*member, loads.get(member).unwrap_or(&0) + 1);
+            let mut held = map.groups.iter().filter(|(id, it)| **id == group || it.replicas.contains(member));
+            R::takes_replica(held.all(|(id, it)| {
+                self.size_bytes(*id) <= capacity(share) || share >= self.least_share(it, &loads)
+            }))
+        };
+        let running = targets.iter().copied().filter(|member| self.quotas.contains_key(member));
+        map.successor(group, running.filter(has_room))
     }
 
     /// Checks the change that leads from one map to the next. `size` is asked for each new move of slots.
@@ -73,13 +112,11 @@ impl Survey {
             let freed: u64 =
                 moves.iter().filter(|(it, _)| it.from == group).map(|(_, size)| size.freed).sum();
             let size_bytes = (self.size_bytes(group) + added).saturating_sub(freed);
+            let least_share = before.groups.get(&group).map(|old| self.least_share(old, &old_loads));
             for &member in &placement.replicas {
-                let capacity_bytes =
-                    capacity(self.quotas.get(&member).unwrap_or(&u64::MAX) / loads[&member] as u64);
-                let is_tighter = added > 0
-                    || !old.replicas.contains(&member)
-                    || loads.get(&member) > old_loads.get(&member);
-                if is_tighter && size_bytes > capacity_bytes {
+                let share = self.share(member, loads[&member]);
+                let capacity_bytes = capacity(share);
+                if size_bytes > capacity_bytes && (added > 0 || Some(share) < least_share) {
                     return Err(Objection::NoRoom { group, member, size_bytes, capacity_bytes });
                 }
             }
@@ -89,8 +126,8 @@ impl Survey {
 
     /// The changes that take a member out of all its groups, so that it can be removed.
     ///
-    /// A running member hands each replica to one of `targets`, and no group loses a copy. Otherwise its place becomes a
-    /// vacancy, which the control plane fills when it finds a member.
+    /// A running member hands each replica to one of `targets` that has space. Otherwise its place becomes a vacancy,
+    /// which the control plane fills when it finds a member.
     pub(crate) fn removal<R: Rules>(
         &self,
         map: &Map,
@@ -103,7 +140,7 @@ impl Survey {
             let voters = &self.groups.get(&group).ok_or(Objection::NeedsVoter(group, member))?.voters;
             let predecessor =
                 placement.leaving.iter().copied().find(|id| voters.contains(id) && is_running(id));
-            let successor = planned.successor(group, targets.iter().copied()).filter(|_| is_running(&member));
+            let successor = self.successor::<R>(&planned, group, targets).filter(|_| is_running(&member));
             let others = || placement.holders().filter(|id| *id != member && placement.replicas.contains(id));
             let vacancy =
                 (2 * others().filter(is_running).count() > others().count()).then(|| vacancy(member));
@@ -117,31 +154,28 @@ impl Survey {
             planned = planned.assuming(&change);
             changes.push(change);
         }
-        // A member that is down hands nothing over, so no lack of space may keep it in the cluster.
-        if is_running(&member) {
-            self.check::<R>([map, &planned], |_| MoveSize { added: 0, freed: 0 })?;
-        }
         Ok(changes)
     }
 
-    /// The changes that undo what has not committed. A move of a replica has committed when the new replica votes.
-    pub(crate) fn cancellation(&self, map: &Map) -> Result<Vec<Change>, Objection> {
-        let mut changes = Vec::new();
-        if let Some(last) =
-            map.moves.last().filter(|last| !map.groups[&last.to].slots.intersects(&last.slots))
-        {
-            if map.level < Level::QUEUES {
-                return Err(Objection::LevelTooLow);
-            }
-            changes.push(Change::Cancel { epoch: last.epoch, cause: Cause::Operator });
+    /// The changes that undo what has not committed, and why something else cannot be undone now. A move of a replica has
+    /// committed when the new replica votes.
+    pub(crate) fn cancellation(&self, map: &Map) -> (Vec<Change>, Option<Objection>) {
+        let (mut changes, mut objection) = (Vec::new(), None);
+        match map.moves.last().filter(|last| !map.groups[&last.to].slots.intersects(&last.slots)) {
+            Some(_) if map.level < Level::QUEUES => objection = Some(Objection::LevelTooLow),
+            Some(last) => changes.push(Change::Cancel { epoch: last.epoch, cause: Cause::Operator }),
+            None => {}
         }
-        for (&group, placement) in &map.groups {
-            let Some(GroupSurvey { voters, .. }) = self.groups.get(&group) else { continue };
+        for (&group, placement) in map.groups.iter().filter(|(_, it)| !it.leaving.is_empty()) {
+            let Some(GroupSurvey { voters, .. }) = self.groups.get(&group) else {
+                objection.get_or_insert(Objection::NoLeader(group));
+                continue;
+            };
             let new = placement.replicas.iter().filter(|member| !voters.contains(member));
             let old = placement.leaving.iter().filter(|member| voters.contains(member));
             changes.extend(new.zip(old).map(|(&from, &to)| Change::MoveReplica { group, from, to }));
         }
-        Ok(changes)
+        (changes, objection)
     }
 
     /// The change that spreads the leaders over the replicas of a rebalanced map, if one is needed.

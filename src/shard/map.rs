@@ -1,6 +1,6 @@
 //! The state of the meta group: the slots and the replicas of each data group, and the queue of moves.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::fmt;
 
@@ -535,13 +535,17 @@ impl Map {
         } else if members.is_empty() {
             return Err(ChangeError::TooFewMembers);
         }
-        let (group, replicas) = (self.next_group(), balance::least_loaded(&self.groups, members));
+        let (group, founders) = (self.next_group(), balance::least_loaded(&self.groups, members));
+        // While a member is being replaced, the new group keeps a place for its successor too.
+        let places = self.groups.values().flat_map(|placement| placement.replicas.iter().copied());
+        let vacancies: BTreeSet<NodeId> =
+            places.filter(|place| vacated_by(*place).is_some() && self.level >= Level::QUEUES).collect();
         let placement = Placement {
             slots: self.initial_slots(group),
-            founders: replicas.clone(),
-            unstarted: replicas.clone(),
+            replicas: founders.iter().copied().chain(vacancies).take(REPLICAS).collect(),
+            unstarted: founders.clone(),
+            founders,
             lost: Vec::new(),
-            replicas,
             leaving: Vec::new(),
             unsettled: None,
             is_retiring: false,

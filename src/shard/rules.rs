@@ -134,6 +134,11 @@ pub trait Rules: Clone + Copy + Debug + Default + Eq + Ord + Hash {
         has_quorum
     }
 
+    /// Whether a member may get the replica of one that is dead or being removed.
+    fn takes_replica(has_room: bool) -> bool {
+        has_room
+    }
+
     /// Whether a member may bootstrap a group, by a map that lists it as an unstarted founder.
     fn may_bootstrap(is_map_current: bool) -> bool {
         is_map_current

@@ -8,7 +8,9 @@ use alloc::vec::Vec;
 use super::*;
 use crate::codec::{from_bytes, to_bytes};
 use crate::kv::{Compare, Delete, KeyRange, Put, Range, Relation, Revision, Target, View};
-use crate::machine::{self, Machine, Op, OpOutcome, ReferenceEngine, Sizes, Snapshot, Txn, TxnOutcome};
+use crate::machine::{
+    self, Level, Machine, Op, OpOutcome, ReferenceEngine, Sizes, Snapshot, Txn, TxnOutcome,
+};
 use crate::raft::{EntryId, NodeId, Term};
 use crate::random::Random;
 
@@ -238,6 +240,28 @@ fn a_queued_reader_keeps_new_writers_out() {
 }
 
 #[test]
+fn a_waiting_lock_sees_whether_its_queue_advances() {
+    let mut groups = Groups::new(1);
+    let scope = Scope { slots: groups.map().initial_slots(GroupId(1)), bytes_max: u64::MAX };
+    let footprint = Footprint::of::<Shipped>(&put_all("1"));
+    let part = Part { scope, footprint, compares: Vec::new(), ops: Vec::new() };
+    let id = |nonce| TxnId { home: GroupId(1), nonce, attempt: 0 };
+    let enqueue = |nonce| Command::Enqueue { txn: id(nonce), part: part.clone(), is_ticket: false };
+    let last = [1, 2, 3, 4].map(|nonce| groups.call((GroupId(1), Request::Propose(enqueue(nonce)))));
+    let [.., Reply::Prepared { index, verdicts: None }] = last else { panic!("{last:?}") };
+    let mut after = |command| {
+        groups.call((GroupId(1), Request::Propose(command)));
+        groups.call((GroupId(1), Request::StaleRead(Query::Turn { txn: id(4), index, part: part.clone() })))
+    };
+    let standing = after(Command::Renew(id(2)));
+    assert_eq!(after(Command::Abort(id(3))), standing, "only the first lock counts");
+    let seen = [standing, after(Command::Renew(id(1))), after(Command::Abort(id(1)))];
+    assert!(seen.iter().all(|reply| matches!(reply, Reply::Waiting(_))), "{seen:?}");
+    assert!(seen[0] != seen[1] && seen[1] != seen[2], "{seen:?}");
+    assert_eq!(after(Command::Abort(id(2))), Reply::Prepared { index, verdicts: Some(Vec::new()) });
+}
+
+#[test]
 fn a_request_that_covers_too_much_has_no_effect() {
     let mut groups = Groups::new(16);
     let value = crate::raft::Bytes::from(vec![0; 1 << 20]);
@@ -289,4 +313,17 @@ fn replicas_spread_over_new_members_and_leave_old_ones() {
     assert_eq!(loads(&map), [4; 3]);
     assert_eq!(map.groups_at(NodeId(1)).count(), 4, "it keeps its replicas until the groups have settled");
     assert_eq!(Map::new(65, &members(3)), Err(ChangeError::TooManyGroups));
+}
+
+#[test]
+fn a_new_group_keeps_a_place_for_the_successor_of_a_removed_member() {
+    let vacate = Change::MoveReplica { group: GroupId(1), from: NodeId(3), to: map::vacancy(NodeId(3)) };
+    let map = after(Map::new(1, &members(3)).expect("it is valid"), &vacate).expect("it has that replica");
+    let added = |level, count| {
+        let add = Change::AddGroup { group: GroupId(2), members: members(count) };
+        let placement = &after(Map { level, ..map.clone() }, &add).expect("it is idle").groups[&GroupId(2)];
+        (placement.founders.len(), placement.vacancies())
+    };
+    assert_eq!([added(Level::QUEUES, 2), added(Level::QUEUES, 4)], [(2, 1), (3, 0)]);
+    assert_eq!(added(Level::HISTORY, 2), (2, 0), "the result of release 0.1.1");
 }

@@ -62,15 +62,11 @@ impl ClusterReport {
         changes
     }
 
-    /// One sentence for each thing that is amiss without being part of a change.
+    /// One sentence for each group that waits for something without being part of a change.
     pub(crate) fn notes(&self) -> Vec<String> {
         let waiting =
             self.groups.iter().filter(|group| !group.is_moving_replicas && !group.waits_for.is_empty());
-        let waiting = waiting.map(|group| format!("group {} waits for {}", group.group, group.waits_for));
-        let cancelled = self.cancellation.iter().filter(|_| self.moves.is_empty());
-        waiting
-            .chain(cancelled.map(|it| format!("the last change of slots was not completed: {}", it.reason)))
-            .collect()
+        waiting.map(|group| format!("group {} waits for {}", group.group, group.waits_for)).collect()
     }
 
     fn describe_move(
@@ -117,7 +113,9 @@ impl fmt::Display for ClusterReport {
             cells.iter().zip(widths).try_for_each(|(cell, width)| write!(f, "{cell:<width$}  "))?;
             writeln!(f, "{slots}")?;
         }
-        self.changes().iter().chain(&self.notes()).try_for_each(|line| writeln!(f, "{line}"))
+        self.changes().iter().chain(&self.notes()).try_for_each(|line| writeln!(f, "{line}"))?;
+        let mut cancelled = self.cancellation.iter().filter(|_| self.moves.is_empty());
+        cancelled.try_for_each(|it| writeln!(f, "the latest move of slots was not completed: {}", it.reason))
     }
 }
 

@@ -1,11 +1,15 @@
 //! Every change of a sharded cluster ends: it finishes, is refused or is undone. Contended requests end too.
 
+use std::io::{BufRead, BufReader};
+use std::process::Stdio;
 use std::{fs, thread};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
 
+use crate::browser::Guest;
 use crate::leases::Cluster;
+use crate::release::items;
 use crate::release::program::{Member, Program, eventually, http, initial_cluster};
 use crate::server::free_port;
 
@@ -34,9 +38,25 @@ fn replicas(dkv: &Program, member: &Member) -> Vec<Value> {
     all.filter(|replica| replica["state"].is_object()).cloned().collect()
 }
 
+fn voters_on(dkv: &Program, member: &Member, name: &str) -> usize {
+    // A busy member may miss the time limit of one report.
+    let own = eventually("the member's report", || {
+        let list: Value =
+            serde_json::from_slice(&dkv.retry(member, "shard list --json")).expect("it is JSON");
+        let all = items(&list["groups"]).iter().flat_map(|group| items(&group["replicas"]));
+        let own = Vec::from_iter(all.filter(|replica| replica["name"] == name).cloned());
+        (own.is_empty() || own.iter().any(|replica| replica["state"].is_object())).then_some(own)
+    });
+    own.iter().filter(|replica| replica["state"]["is_voter"] == true).count()
+}
+
+fn await_ready(member: &Member) {
+    eventually("readiness", || (http(member.port, "GET /readyz", "", "").status == "200").then_some(()));
+}
+
 fn await_level_3(member: &Member) {
     let metrics = || http(member.port, "GET /metrics", "", "").body;
-    eventually("level 3", || metrics().find(|line| line == "dkv_feature_level 3"));
+    eventually("level 3", || metrics().find(|line| line == r#"dkv_feature_level{group="0"} 3"#));
 }
 
 /// Puts so many values of 100 KB under a tag.
@@ -111,15 +131,72 @@ fn one_of_three_members_is_replaced_at_its_address() {
         drop(c);
         fs::remove_dir_all(dkv.path("c")).expect("it is writable");
         dkv.retry(&a, "member remove c");
-        await_line(&dkv, &a, "waits for another running member");
+        await_line(&dkv, &a, "waits for another running voter");
         dkv.retry(&a, &format!("member add c 127.0.0.1:{}", peers[2].1));
-        c = serve("c", "--initial-cluster-state existing");
-        let is_whole = |it: &&Value| it["state"]["is_voter"] == true && it["state"]["keys"] == 1;
-        eventually("six voters", || (replicas(&dkv, &b).iter().filter(is_whole).count() == 6).then_some(()));
-        dkv.retry(&b, "shard wait");
+        await_line(&dkv, &a, "waits for the new member to start");
+        // Both signals mean that the next member may go down.
+        c = thread::scope(|scope| {
+            let waiting = scope.spawn(|| (dkv.retry(&b, "shard wait"), voters_on(&dkv, &b, "c")).1);
+            let c = serve("c", "--initial-cluster-state existing");
+            await_ready(&c);
+            assert_eq!([voters_on(&dkv, &c, "c"), waiting.join().expect("it ends")], [2, 2]);
+            c
+        });
     }
     drop(a);
     assert_eq!(text(&dkv, &c, "get x") + &text(&dkv, &c, "get a"), "x\n1\na\n1\n");
+}
+
+#[test]
+fn a_vacancy_waits_for_a_member_with_space() {
+    let (dkv, peers) =
+        (Program::current("shards-crowded"), ["a", "b", "c", "d"].map(|name| (name, free_port())));
+    let flags = format!("{} --quota-backend-bytes 1350000", initial_cluster(&peers));
+    let [a, _b, _c, d] =
+        ["a", "b", "c", "d"].map(|name| dkv.serve(name, &format!("{flags} --shards 4"), &[]));
+    await_level_3(&a);
+    // Each group gets 95% of a third of the quota. With a fourth replica, a member would refuse puts.
+    for group in 1..=4 {
+        let is_in_group =
+            |key: &char| text(&dkv, &a, &format!("shard list {key}")).contains(&format!("group {group},"));
+        let tag = ('a'..='z').find(is_in_group).expect("each group has a letter").to_string();
+        fill(&dkv, &a, &tag, 4);
+        dkv.retry(&a, &format!("put {tag} {}", "v".repeat(25_000)));
+    }
+    drop(d);
+    fs::remove_dir_all(dkv.path("d")).expect("it is writable");
+    dkv.retry(&a, "member remove d");
+    await_line(&dkv, &a, "waits for another running voter with space");
+    dkv.retry(&a, &format!("member add d 127.0.0.1:{}", peers[3].1));
+    let _d = dkv.serve("d", &format!("{flags} --initial-cluster-state existing"), &[]);
+    eventually("three voters on each member", || {
+        peers.iter().all(|(name, _)| voters_on(&dkv, &a, name) == 3).then_some(())
+    });
+}
+
+#[test]
+fn a_command_fails_if_its_move_of_a_replica_is_cancelled() {
+    let (dkv, flags) = (Program::current("shards-cancel-replica"), five_members(""));
+    let [a, _b, _c, d, e] = ["a", "b", "c", "d", "e"].map(|name| dkv.serve(name, &flags, &[]));
+    await_level_3(&a);
+    ["put a 1", "put x 1"].iter().for_each(|line| drop(dkv.retry(&a, line)));
+    drop(e);
+    thread::scope(|scope| {
+        let moving = scope.spawn(|| error(&dkv, &a, "shard move --group 1 --from b --to e"));
+        await_line(&dkv, &a, "waiting for the replica on e to start");
+        let mut command = dkv.command(&format!("member remove b --endpoints {}", a.endpoint()));
+        let mut removal = Guest(command.stderr(Stdio::piped()).spawn().expect("the binary starts"));
+        let mut lines =
+            BufReader::new(removal.0.stderr.take().expect("it is piped")).lines().map_while(Result::ok);
+        assert_eq!(lines.next().as_deref(), Some("b is giving up its replicas"));
+        dkv.retry(&a, "shard cancel");
+        assert!(moving.join().expect("it ends").contains("was cancelled, and group 1 stays on b"));
+        assert!(lines.any(|line| line.contains("member b was not removed")));
+    });
+    drop(d);
+    await_line(&dkv, &a, "group 2 waits for a quorum");
+    dkv.retry(&a, "shard move --group 2 --from d --to b --no-wait");
+    assert!(error(&dkv, &a, "shard cancel").contains("group 2 has no leader"));
 }
 
 #[test]

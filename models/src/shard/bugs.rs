@@ -93,6 +93,9 @@ bugs! {
     LateFoundersDisplaced "late-founders-displaced"
         "The replicas of founders that have not started are moved away from a group without a quorum, as in 0.1.1."
         in "late-founders", breaks every_group_has_a_leader;
+    RepairIgnoresQuota "repair-ignores-quota"
+        "A vacancy goes to the least loaded member, whatever that does to the quota of its replicas."
+        in "crowded-members", breaks repair_fits;
     BootstrapByStaleMap "bootstrap-by-stale-map"
         "A founder bootstraps its group without a linearizable read of the map."
         in "wiped-founder", breaks bootstrapped_once;
@@ -224,6 +227,10 @@ impl Rules for Injected {
 
     fn may_displace(has_quorum: bool) -> bool {
         is(ShardBug::LateFoundersDisplaced) || Shipped::may_displace(has_quorum)
+    }
+
+    fn takes_replica(has_room: bool) -> bool {
+        is(ShardBug::RepairIgnoresQuota) || Shipped::takes_replica(has_room)
     }
 
     fn may_bootstrap(is_map_current: bool) -> bool {

@@ -126,7 +126,7 @@ impl Model for ControlModel {
                 state.cluster.map().groups.values().any(|placement| placement.vacancies() > 0)
             }),
             Property::sometimes("replica_is_relocated", |_, state: &State| {
-                state.has_job(|job| matches!(job, Job::Relocate(_)))
+                state.cluster.map().groups.values().any(|placement| !placement.leaving.is_empty())
             }),
             Property::sometimes("slots_are_resumed", |_, state: &State| {
                 state.has_job(|job| matches!(job, Job::Resume(_)))
@@ -140,7 +140,7 @@ impl Model for ControlModel {
         ];
         let invariants = invariants! {
             bootstrapped_once needed_replica_kept one_owner no_acknowledged_write_lost every_group_has_a_leader
-            every_change_ends suspension_is_bounded no_panic
+            every_change_ends suspension_is_bounded repair_fits no_panic
         };
         invariants.into_iter().chain(witnesses(all, self.setup.witnesses)).collect()
     }

@@ -70,6 +70,14 @@ pub(super) const REPLACE_MEMBER: Setup = Setup {
     witnesses: &["everything_completes", "place_is_vacant"],
 };
 
+/// One of six members is replaced. Each holds one replica, and has no space for a second one.
+pub(super) const CROWDED_MEMBERS: Setup = Setup {
+    cluster: Cluster::new(6, 2).with_quota(800),
+    prefix: &[Put("a"), Put("b"), Put("x"), Put("{x}1"), Destroy(1)],
+    sequences: &[&[RemoveMember(1), RemoveMember(1), AddMember(1)]],
+    ..REPLACE_MEMBER
+};
+
 /// Two running members of three are removed at once. The operator may stop at any point.
 pub(super) const SHRINK: Setup = Setup {
     cluster: Cluster::new(3, 1),

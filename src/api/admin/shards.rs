@@ -10,7 +10,9 @@ use crate::api::backend::Backend;
 use crate::api::errors::shards as errors;
 use crate::api::member::Member;
 use crate::node::shards::Shards;
-use crate::proto::dkv::{Action, ChangeRequest, ChangeResponse, ClusterReport, MoveReplica, MoveSlots};
+use crate::proto::dkv::{
+    Action, ChangeRequest, ChangeResponse, ClusterReport, Departure, MoveReplica, MoveSlots,
+};
 use crate::raft::NodeId;
 use crate::shard::{Change, GroupId, REPLICAS};
 
@@ -82,8 +84,9 @@ impl ShardsService {
             }
         };
         let group = if let Change::AddGroup { group, .. } = change { group.0.into() } else { 0 };
-        shards.submit(change, &map, &survey).await.map_err(refused)?;
-        Ok(ChangeResponse { group, ..confirm(shards).await? })
+        let departures = shards.submit(change, &map, &survey).await.map_err(refused)?.into_iter();
+        let departures = departures.map(|(group, at)| Departure { group: group.0.into(), member_id: at.0 });
+        Ok(ChangeResponse { group, departures: departures.collect(), ..confirm(shards).await? })
     }
 }
 

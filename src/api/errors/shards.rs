@@ -8,7 +8,7 @@ use super::failed;
 use crate::node::metadata::Listed;
 use crate::node::shards::AdminError;
 use crate::proto::metadata::SHARD;
-use crate::proto::sentences::STILL_LEAVING;
+use crate::proto::sentences::{STILL_LEAVING, removal_cancelled};
 use crate::raft::NodeId;
 use crate::replica::Failure;
 use crate::shard::admin::Objection;
@@ -68,6 +68,11 @@ pub(crate) fn refused(error: AdminError, members: &[Listed]) -> Status {
             "member {} {STILL_LEAVING} {count} of the data groups: `dkv shard list` shows the progress. Remove it \
              again when it has left them",
             name(member)
+        ),
+        AdminError::Returned(member) => removal_cancelled(&name(member)),
+        AdminError::Objection(Objection::NoLeader(group)) => format!(
+            "group {group} has no leader, so the move of its replica cannot be cancelled yet: start the members with its \
+             replicas first. All other moves are cancelled"
         ),
         AdminError::Objection(Objection::NeedsFounder(group, member)) => format!(
             "group {group} has no leader, and needs the replica that member {} has not started yet: start that member first",

@@ -77,6 +77,8 @@ enum CheckError {
     Timeout,
     #[error("this member is a learner")]
     Learner,
+    #[error("this member is new, and does not vote in all its groups yet: see `dkv shard list`")]
+    Joining,
     #[error(transparent)]
     Stalled(Stall),
     #[error("alarm CORRUPT: {0}. {REMEDY}")]
@@ -168,9 +170,8 @@ impl Web {
         let Some(shards) = self.router.backend.shards() else {
             return check.run(&self.router.member.client).await;
         };
-        // A learner of the meta group serves like any other member.
         if check == Check::NonLearner {
-            return Ok(());
+            return if shards.has_joined() { Ok(()) } else { Err(CheckError::Joining) };
         }
         check.run(&self.router.member.client).await?;
         let mut replicas = shards.replicas();

@@ -11,7 +11,7 @@ use crate::kv::Key;
 use crate::raft::NodeId;
 use crate::replica::Failure;
 use crate::shard::admin::{MoveSize, Objection, Survey};
-use crate::shard::{Change, ChangeError, Map, Move, Query, Reply, Request, Shipped};
+use crate::shard::{Change, ChangeError, GroupId, Map, Move, Query, Reply, Request, Shipped};
 
 /// How long the slots of a change are measured. If that does not settle it, the move finds out whether they fit.
 const MEASURE_WAIT: Duration = Duration::from_secs(4);
@@ -28,6 +28,8 @@ pub(crate) enum AdminError {
     Failed(Failure),
     /// The member is leaving its groups, and still holds so many replicas.
     Leaving(NodeId, usize),
+    /// The member had begun to leave its groups, and has got a replica back.
+    Returned(NodeId),
 }
 
 impl Shards {
@@ -64,7 +66,13 @@ impl Shards {
         MoveSize { added, freed: added }
     }
 
-    pub(crate) async fn submit(&self, change: Change, map: &Map, survey: &Survey) -> Result<(), AdminError> {
+    /// Returns the replicas that the change takes from their members.
+    pub(crate) async fn submit(
+        &self,
+        change: Change,
+        map: &Map,
+        survey: &Survey,
+    ) -> Result<Vec<(GroupId, NodeId)>, AdminError> {
         let after = Map::changed(Some(map.clone()), &change).map_err(AdminError::Unchanged)?;
         // Most changes would fit even if each move brought all keys of its source.
         let at_worst = |intent: &Move| MoveSize { added: survey.size_bytes(intent.from), freed: 0 };
@@ -78,27 +86,37 @@ impl Shards {
                 .map_err(AdminError::Objection)?;
         }
         let leaders = matches!(change, Change::Rebalance { .. }).then(|| survey.leaders(&after)).flatten();
-        self.change_all([change].into_iter().chain(leaders).collect()).await
+        self.change_all([change].into_iter().chain(leaders).collect()).await?;
+        let replicas = map.groups.iter().flat_map(|(group, it)| it.replicas.iter().map(|at| (*group, *at)));
+        Ok(replicas.filter(|(group, member)| !after.groups[group].replicas.contains(member)).collect())
     }
 
     /// Undoes what has not committed. Returns whether there was any such change.
     pub(crate) async fn cancel(&self, map: &Map, survey: &Survey) -> Result<bool, AdminError> {
-        let changes = survey.cancellation(map).map_err(AdminError::Objection)?;
+        let (changes, objection) = survey.cancellation(map);
         let has_any = !changes.is_empty();
-        self.change_all(changes).await.map(|()| has_any)
+        self.change_all(changes).await?;
+        objection.map_or(Ok(has_any), |objection| Err(AdminError::Objection(objection)))
+    }
+
+    async fn begin_removal(self: &Arc<Self>, map: &Map, member: NodeId) -> Result<(), AdminError> {
+        let survey = self.survey().await;
+        let changes = survey.removal::<Shipped>(map, member, &self.targets(map, &survey));
+        self.change_all(changes.map_err(AdminError::Objection)?).await
     }
 
     /// Takes a member out of all its data groups. An objection may pass, for example during an election.
     pub(crate) async fn take_out(self: &Arc<Self>, member: NodeId) -> Result<(), AdminError> {
-        let deadline = Instant::now() + LEAVE_WAIT;
+        let (deadline, mut has_begun) = (Instant::now() + LEAVE_WAIT, false);
         while let Some(map) = self.current_map().await.map_err(AdminError::Failed)?
             && let count @ 1.. = map.groups_at(member).count()
         {
-            let survey = self.survey().await;
-            let begun = match survey.removal::<Shipped>(&map, member, &self.targets(&map, &survey)) {
-                Ok(changes) => self.change_all(changes).await,
-                Err(objection) => Err(AdminError::Objection(objection)),
+            let begun = match (map.groups.values().any(|it| it.replicas.contains(&member)), has_begun) {
+                (false, _) => Ok(()),
+                (true, true) => return Err(AdminError::Returned(member)),
+                (true, false) => self.begin_removal(&map, member).await,
             };
+            has_begun = begun.is_ok();
             if Instant::now() >= deadline {
                 return begun.and(Err(AdminError::Leaving(member, count)));
             }

@@ -121,10 +121,11 @@ impl Shards {
         let (read, states) = tokio::join!(timeout(REPORT_WAIT, self.current_map()), self.states_of_members());
         let (map, members) = (self.reload_map()?, self.meta.members());
         let of_meta = || (!matches!(read, Ok(Ok(_)))).then(|| waiting::META_QUORUM.to_owned());
-        let is_target = |it: &&Listed| {
-            (!it.is_learner || it.note.is_to_vote || map.groups_at(it.id).next().is_some())
-                && states.contains_key(&it.id)
-        };
+        let is_target =
+            |it: &&Listed| !it.is_learner || it.note.is_to_vote || map.groups_at(it.id).next().is_some();
+        let targets: Vec<NodeId> = members.iter().filter(is_target).map(|member| member.id).collect();
+        let is_expected = |it: &Listed| it.is_learner && it.note.is_to_vote && !states.contains_key(&it.id);
+        let (survey, expects_member) = (survey_of(&states), members.iter().any(is_expected));
         let groups = map.groups.iter().map(|(group, placement)| {
             let replicas = placement.holders().map(|member| {
                 let listed = members.iter().find(|listed| listed.id == member);
@@ -136,8 +137,8 @@ impl Shards {
                     state: states.find(|state| state.group == u32::from(group.0)).cloned(),
                 }
             });
-            let targets = members.iter().filter(is_target).map(|member| member.id);
-            let will_fill = placement.vacancies() > 0 && map.successor(*group, targets).is_some();
+            let has_vacancy = placement.vacancies() > 0;
+            let will_fill = has_vacancy && survey.successor::<Shipped>(&map, *group, &targets).is_some();
             let report = GroupReport {
                 group: group.0.into(),
                 slots: placement.slots.to_string(),
@@ -147,6 +148,7 @@ impl Shards {
                 is_retiring: placement.is_retiring,
                 vacancies: placement.vacancies() as u32,
                 waits_for: String::new(),
+                expects_member: has_vacancy && expects_member,
             };
             let of_meta = of_meta().filter(|_| report.is_moving_replicas || report.is_retiring);
             GroupReport {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::sync::mpsc;
@@ -19,6 +20,7 @@ use crate::node::error::ServerError;
 use crate::node::server::Server;
 use crate::node::transport::rpc::Introduction;
 use crate::raft::NodeId;
+use crate::shard::admin::Survey;
 use crate::shard::control::{
     Config, Control, Effect, Input, Observation, Outcome, ReplicaStatus, Share, StoreStatus, Task, Work,
 };
@@ -41,6 +43,7 @@ enum Finished {
     Identified(GroupId, Introduction),
     Opened(GroupId, NodeId, Result<Box<Server>, ServerError>),
     CacheResized(GroupId, u64),
+    Surveyed(Survey),
     Failed(GroupError),
 }
 
@@ -58,6 +61,8 @@ struct Steward {
     held: BTreeMap<GroupId, Held>,
     servers: JoinSet<(GroupId, Result<(), ServerError>)>,
     released: BTreeSet<NodeId>,
+    /// The survey that the next step sees.
+    survey: Option<Survey>,
 }
 
 /// The result of a task, unless it was aborted.
@@ -76,6 +81,9 @@ impl Shards {
         calls: mpsc::Receiver<Stream>,
     ) -> Result<(), GroupError> {
         let (stored, launcher) = (launcher.stored_groups().await?, Arc::new(launcher));
+        if !stored.is_empty() || launcher.initial_groups.is_some() {
+            self.has_joined.store(true, Ordering::Relaxed);
+        }
         let mut tasks = JoinSet::new();
         tasks.spawn(Arc::clone(&self).serve_calls(calls));
         let members: Vec<NodeId> = launcher.settings.members.keys().copied().collect();
@@ -94,6 +102,7 @@ impl Shards {
             held: BTreeMap::new(),
             servers: JoinSet::new(),
             released: BTreeSet::new(),
+            survey: None,
         };
         tokio::select! {
             ended = steward.run() => ended?,
@@ -128,6 +137,7 @@ impl Steward {
                     let elapsed = std::mem::replace(&mut ticked_at, Instant::now()).elapsed();
                     tick_at = ticked_at + INTERVAL;
                     self.step(Input::Tick(elapsed));
+                    self.shards.has_joined();
                     false
                 }
                 Some(ended) = self.work.join_next_with_id() => {
@@ -148,7 +158,7 @@ impl Steward {
         }
     }
 
-    fn observe(&self) -> Observation {
+    fn observe(&mut self) -> Observation {
         let (map, meta) = (self.shards.map(), &self.shards.meta);
         let (accounts, (dead, successors)) = (meta.accounts().version, meta.dead_members());
         let status = |(group, client): (GroupId, Arc<Client>)| {
@@ -174,11 +184,13 @@ impl Steward {
             successors,
             released: self.released.clone(),
             replicas: self.shards.replicas().into_iter().filter_map(status).collect(),
+            survey: self.survey.take(),
         }
     }
 
     fn step(&mut self, input: Input) {
-        for effect in self.control.step(input, &self.observe()) {
+        let seen = self.observe();
+        for effect in self.control.step(input, &seen) {
             match effect {
                 Effect::Stop(job) => self.jobs.remove(&job).iter().for_each(AbortHandle::abort),
                 Effect::Start(job, work) => {
@@ -236,6 +248,7 @@ impl Steward {
                 }
                 Some(Finished::With(Outcome::Synced(version)))
             }),
+            Work::Survey => Box::pin(async move { Some(Finished::Surveyed(shards.survey().await)) }),
             Work::Identify(group) => {
                 Box::pin(async move { Some(Finished::Identified(group, shards.identify(group).await?)) })
             }
@@ -320,6 +333,10 @@ impl Steward {
             }
             Finished::Opened(group, id, Err(error)) => {
                 Outcome::Opened(id, Err(exit_of(&self.launcher, group, error)?))
+            }
+            Finished::Surveyed(survey) => {
+                self.survey = Some(survey);
+                Outcome::Surveyed
             }
             Finished::CacheResized(group, replicas) => {
                 self.held.entry(group).and_modify(|held| held.cache_share = Some(replicas));

@@ -29,11 +29,15 @@ pub(super) fn of_group(group: &GroupReport) -> Option<String> {
         );
     };
     if group.vacancies > 0 && !group.is_moving_replicas {
-        return Some("another running member to take its missing replica".to_owned());
+        return Some(match group.expects_member {
+            true => "the new member to start and take its missing replica".to_owned(),
+            false => "another running voter with space for its missing replica".to_owned(),
+        });
     }
     let learner = group.running().find(|(replica, state)| !state.is_voter && !replica.is_leaving);
     let catch_up = learner.map(|(replica, state)| match state.lacks_space {
         true => format!("space on {}", replica.label()),
+        false if state.applied >= leader.applied => format!("{} to become a voter", replica.label()),
         false => format!(
             "{} to catch up: it has applied {} of {} entries",
             replica.label(),
@@ -51,11 +55,11 @@ pub(super) fn of_move(
     report: &ClusterReport,
     &MoveReport { from, to, is_switched, .. }: &MoveReport,
 ) -> Option<String> {
-    let (Some(source), Some(target)) = (report.state_of(from), report.state_of(to)) else {
-        return Some(format!(
-            "a leader in group {}",
-            if report.state_of(from).is_none() { from } else { to }
-        ));
+    let Some(source) = report.state_of(from) else { return Some(format!("a leader in group {from}")) };
+    let Some(target) = report.state_of(to) else {
+        // A cancelled move needs its target only if it has committed.
+        let condition = if report.cancellation.is_some() { ", if the move has committed" } else { "" };
+        return Some(format!("a leader in group {to}{condition}"));
     };
     // The next page may be what no longer fits.
     let is_full = target.lacks_space || target.size_bytes + (1 << 20) > target.quota_bytes / 10 * 9;

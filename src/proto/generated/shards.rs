@@ -48,6 +48,15 @@ pub struct ChangeResponse {
     pub group: u32,
     #[prost(bool, tag = "3")]
     pub is_unchanged: bool,
+    #[prost(message, repeated, tag = "4")]
+    pub departures: ::prost::alloc::vec::Vec<Departure>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Departure {
+    #[prost(uint32, tag = "1")]
+    pub group: u32,
+    #[prost(uint64, tag = "2")]
+    pub member_id: u64,
 }
 #[derive(serde::Serialize, Clone, PartialEq, ::prost::Message)]
 pub struct ClusterReport {
@@ -87,6 +96,8 @@ pub struct GroupReport {
     pub vacancies: u32,
     #[prost(string, tag = "8")]
     pub waits_for: ::prost::alloc::string::String,
+    #[prost(bool, tag = "9")]
+    pub expects_member: bool,
 }
 #[derive(serde::Serialize, Clone, PartialEq, ::prost::Message)]
 pub struct ReplicaReport {

@@ -30,7 +30,7 @@ use core::time::Duration;
 
 use self::holder::Holder;
 use self::leader::Leader;
-use self::meta::Vacancies;
+use self::meta::Relocator;
 pub(crate) use self::observation::{Member, Observation, ReplicaStatus, StoreStatus, replicas_of};
 pub use self::work::Job;
 pub(crate) use self::work::{Effect, Exit, Input, Outcome, Share, Task, Work};
@@ -57,7 +57,7 @@ pub(crate) struct Control<R = Shipped> {
     holders: BTreeMap<GroupId, Holder>,
     /// For each running replica. A follower keeps the timers too, so that an election does not restart them.
     leaders: BTreeMap<GroupId, Leader>,
-    vacancies: Vacancies,
+    relocator: Relocator,
     rules: PhantomData<R>,
 }
 
@@ -71,7 +71,7 @@ impl<R: Rules> Control<R> {
             running: BTreeSet::new(),
             holders: holders.collect(),
             leaders: BTreeMap::new(),
-            vacancies: Vacancies::default(),
+            relocator: Relocator::default(),
             rules: PhantomData,
         }
     }
@@ -126,9 +126,9 @@ impl<R: Rules> Control<R> {
                 leader.add_due(group, map, seen, &mut due);
             }
         }
-        self.vacancies.advance(elapsed, config, map);
+        self.relocator.advance(elapsed, config, map);
         if seen.leads_meta {
-            meta::add_due(&self.vacancies, map, seen, &mut due);
+            meta::add_due(&self.relocator, map, seen, &mut due);
         }
         due.extend(meta::release(map, seen));
         due
@@ -144,6 +144,7 @@ impl<R: Rules> Control<R> {
             (Job::Place(group), Outcome::Synced(version)) => {
                 self.leaders.get_mut(&group)?.place(group, version, map, seen)
             }
+            (Job::Relocate, Outcome::Surveyed) => self.relocator.relocate(&self.config, map, seen),
             (Job::Move { epoch, .. }, Outcome::AccountsCopied) => {
                 map.moves.first().filter(|intent| intent.epoch == epoch).map(Work::carry_out)
             }

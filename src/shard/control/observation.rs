@@ -9,6 +9,7 @@ use super::work::Share;
 use crate::kv::EngineError;
 use crate::machine::Tables;
 use crate::raft::{Index, NodeId};
+use crate::shard::admin::Survey;
 use crate::shard::map::{GroupId, Map, Placement};
 use crate::shard::message::TxnId;
 use crate::shard::replicas::Replica;
@@ -40,6 +41,8 @@ pub(crate) struct Observation {
     pub(crate) released: BTreeSet<NodeId>,
     /// The replicas that serve on this member.
     pub(crate) replicas: BTreeMap<GroupId, ReplicaStatus>,
+    /// What the members have answered. It comes with [`Outcome::Surveyed`](super::Outcome::Surveyed).
+    pub(crate) survey: Option<Survey>,
 }
 
 impl Observation {

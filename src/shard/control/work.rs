@@ -41,8 +41,8 @@ pub enum Job {
     Discard(GroupId),
     /// Removes a group that has given up its slots.
     Retire,
-    /// Gives a replica of a group to another member.
-    Relocate(GroupId),
+    /// Finds members for the replicas that lack one.
+    Relocate,
     /// Tells the meta group's host which members hold no replica.
     Release,
 }
@@ -80,6 +80,7 @@ pub(crate) enum Outcome {
     Serving,
     Deleted,
     AccountsCopied,
+    Surveyed,
 }
 
 #[derive(Debug)]
@@ -110,6 +111,8 @@ pub(crate) enum Work<R> {
     Run(Task<R>),
     /// Read the meta group linearizably, and then this member's replica of a group, if one is given.
     Sync(Option<GroupId>),
+    /// Ask all members for their quotas, and for the groups that they lead.
+    Survey,
     /// Ask a group for the id that it has given this member.
     Identify(GroupId),
     /// Open or create a replica's directory, and have it admitted. It does not vote yet. Only a founder has `founders`.
@@ -163,8 +166,8 @@ pub(crate) enum Task<R> {
     Move(Mover),
     /// Removes a group once no other can need its records.
     Retire(GroupId),
-    /// Moves a replica if its group has a quorum.
-    Relocate(GroupId, Change),
+    /// Changes of the map that do not depend on each other.
+    Change(Vec<Change>),
 }
 
 impl<R: Rules> Procedure for Task<R> {
@@ -174,7 +177,7 @@ impl<R: Rules> Procedure for Task<R> {
         let call = match (&mut *self, &replies[..]) {
             (Task::Recover(recovery), _) => return recovery.step(map, replies).map(|()| Outcome::Unfinished),
             (Task::Move(mover), _) => return mover.step(map, replies).map(|_| Outcome::Done),
-            (Task::Retire(group) | Task::Relocate(group, _), []) => {
+            (Task::Retire(group), []) => {
                 return Next::Round(vec![(*group, Request::Read(Query::Describe))]).into();
             }
             (Task::Retire(group), [Reply::Summary(it)])
@@ -182,12 +185,12 @@ impl<R: Rules> Procedure for Task<R> {
             {
                 change_map(Change::Retire(*group))
             }
-            (Task::Relocate(_, change), [reply]) if R::may_displace(matches!(reply, Reply::Summary(_))) => {
-                change_map(change.clone())
+            (Task::Change(changes), []) => {
+                return Next::Round(changes.iter().cloned().map(change_map).collect()).into();
             }
             (Task::Call(call), []) => call.clone(),
             (Task::Call((group, _)), [Reply::Purging]) => propose(*group, Command::Purge),
-            (Task::Call(_), [Reply::Done]) => return Next::Done(Outcome::Done).into(),
+            (Task::Call(_) | Task::Change(_), [Reply::Done, ..]) => return Next::Done(Outcome::Done).into(),
             _ => return Next::Done(Outcome::Unfinished).into(),
         };
         *self = Task::Call(call.clone());

@@ -241,7 +241,7 @@ impl<R: Rules> Cluster<R> {
             Action::RemoveMember(at) => {
                 return self.change(survey.removal::<R>(&map, id(at)?, &members).ok()?);
             }
-            Action::Cancel => return self.change(survey.cancellation(&map).ok()?),
+            Action::Cancel => return self.change(survey.cancellation(&map).0),
             Action::AddGroup => Change::AddGroup { group: map.next_group(), members },
             Action::RemoveGroup(group) => Change::RemoveGroup(group),
             Action::MoveSlot(key, to) => Change::MoveSlots { slots: Slots::one(slot_of(key.as_bytes())), to },

@@ -5,10 +5,11 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::actions::Action;
-use super::state::{Cluster, IN_MEMORY, TIMEOUT};
+use super::state::{Cluster, IN_MEMORY, Member, TIMEOUT};
 use crate::kv::{KeyRange, View};
 use crate::machine::Level;
-use crate::shard::{Cause, GroupId, Job, Placement, Rules, Slots, served_slots, slot_of};
+use crate::raft::NodeId;
+use crate::shard::{Cause, Change, GroupId, Job, Map, Placement, Rules, Slots, served_slots, slot_of};
 
 /// A fair run has at most so many rounds. In each, every job takes one step.
 const ROUNDS_MAX: u32 = 3000;
@@ -32,6 +33,30 @@ impl<R: Rules> Cluster<R> {
         let all = served.iter().fold(Slots::default(), |all, slots| all.union(slots));
         if all.len() != served.iter().map(Slots::len).sum::<usize>() {
             self.fail("one_owner", format!("the groups serve {served:?}"));
+        }
+    }
+
+    /// Whether a member would crowd a group if it took a replica of `added`. That is, the group would exceed nine tenths
+    /// of its quota there, and all its running members hold fewer replicas.
+    fn would_crowd(&self, map: &Map, member: NodeId, added: GroupId) -> bool {
+        let load = |id: NodeId| map.groups.values().filter(|it| it.replicas.contains(&id)).count() as u64;
+        let (count, survey) = (load(member) + 1, self.survey());
+        let share = self.setup.quota_bytes / count;
+        let mut held = map.groups.iter().filter(|(id, it)| **id == added || it.replicas.contains(&member));
+        held.any(|(id, placement)| {
+            let mut running = placement.replicas.iter().filter(|other| survey.quotas.contains_key(other));
+            survey.size_bytes(*id) > share - share / 10 && running.all(|other| load(*other) < count)
+        })
+    }
+
+    /// The control plane gives no member a replica that would keep clients from writing.
+    pub(super) fn check_relocations(&mut self, map: &Map, changes: &[Change]) {
+        let mut map = map.clone();
+        for change in changes {
+            if matches!(*change, Change::MoveReplica { group, to, .. } if self.would_crowd(&map, to, group)) {
+                self.fail("repair_fits", format!("{change:?} leaves too little space"));
+            }
+            map = Map::changed(Some(map), change).expect("the control plane has checked it");
         }
     }
 
@@ -138,7 +163,9 @@ impl<R: Rules> Cluster<R> {
         let (group, is_wanted) = (&self.groups[&id], |member| placement.replicas.contains(&member));
         let voters = group.voters().filter(|voter| self.serving(id, *voter).is_some());
         let placed = voters.filter_map(|voter| self.holder(id, voter)).filter(|it| is_wanted(it.id)).count();
-        let usable = self.members.values().filter(|member| !member.is_spare || is_wanted(member.id)).count();
+        let could_join = |member: &Member<R>| !member.is_spare && !self.would_crowd(&self.map, member.id, id);
+        let usable =
+            self.members.values().filter(|member| is_wanted(member.id) || could_join(member)).count();
         [group.peers.len(), placement.replicas.len().min(usable)] == [placed; 2]
             && placement.unsettled.is_none()
             && self.served(id).as_ref() == Some(&placement.slots)

@@ -314,6 +314,7 @@ impl<R: Rules> Cluster<R> {
             successors: self.successor().map(|at| self.members[&at].id).into_iter().collect(),
             released: process.released.clone(),
             replicas,
+            survey: None,
         }
     }
 

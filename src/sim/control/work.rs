@@ -24,11 +24,17 @@ impl<R: Rules> Cluster<R> {
     }
 
     pub(super) fn step(&mut self, at: u8, input: Input) {
-        let seen = self.observe(at);
+        let mut seen = self.observe(at);
+        seen.survey = matches!(input, Input::Ended(_, Outcome::Surveyed)).then(|| self.survey());
         for effect in self.process(at).control.step(input, &seen) {
             match effect {
                 Effect::Stop(job) => drop(self.process(at).jobs.remove(&job)),
-                Effect::Start(job, Work::Run(task)) => self.advance(at, job, task, Vec::new()),
+                Effect::Start(job, Work::Run(task)) => {
+                    if let Task::Change(changes) = &task {
+                        self.check_relocations(&self.map_at(at), changes);
+                    }
+                    self.advance(at, job, task, Vec::new());
+                }
                 // No other member can tell when these happen.
                 Effect::Start(job, work @ (Work::SetShare(..) | Work::ResizeCache(_) | Work::Release(_))) => {
                     self.finish(at, job, work);
@@ -82,6 +88,7 @@ impl<R: Rules> Cluster<R> {
             Work::Open { group, id, share, .. } => {
                 return Some(Outcome::Opened(id, self.open(at, group, id, share)));
             }
+            Work::Survey => return Some(Outcome::Surveyed),
             Work::Serve(group) => return Some(self.serve(at, group)),
             Work::Delete(group) => return Some(self.delete(at, group)),
             Work::CopyAccounts(_) => return Some(Outcome::AccountsCopied),

@@ -68,8 +68,21 @@ fn diagnose(first: &ClusterReport, now: &ClusterReport, hosts: &BTreeMap<u64, Ho
         }
         findings.extend(before.and_then(|before| stuck_transactions(group, before)));
     }
+    findings.extend(missing_replicas(now));
     findings.extend(stuck_move(first, now));
     findings
+}
+
+fn missing_replicas(report: &ClusterReport) -> Option<Finding> {
+    let count = report.groups.iter().filter(|group| group.vacancies > 0).count();
+    (count > 0).then(|| {
+        let reason = format!(
+            "{count} of {} data groups have lost a replica with a removed member",
+            report.groups.len()
+        );
+        let remedy = "Add and start a member with enough quota. To use a learner, run `dkv shard rebalance`";
+        Finding::new("the cluster", Problem::MissingReplica, reason, remedy)
+    })
 }
 
 fn quorum(group: &GroupReport) -> Option<Finding> {
@@ -281,6 +294,7 @@ mod tests {
         let found = |change| problems(&healthy(), change);
         assert_eq!(found(|_| ()), []);
         assert_eq!(found(|now| now.groups[0].replicas[2].state = None), [Problem::SilentReplica]);
+        assert_eq!(found(|now| now.groups[0].vacancies = 1), [Problem::MissingReplica]);
         assert_eq!(found(|now| state(now, 1, 1).is_leader = false), [Problem::LostQuorum]);
         assert_eq!(
             found(|now| now.groups[0].replicas[1..].iter_mut().for_each(|replica| replica.state = None)),

@@ -79,6 +79,8 @@ pub(crate) enum Problem {
     SilentReplica,
     /// A replica of a data group has a stalled thread, a failing snapshot or a refused peer.
     FailingReplica,
+    /// A data group lacks a member for one of its replicas.
+    MissingReplica,
     /// A move of slots makes no progress.
     StuckMove,
     /// A transaction over several groups keeps its locks or its record.
@@ -112,7 +114,8 @@ impl Problem {
 
     /// Whether the cluster works, but its settings deserve a look.
     pub(crate) fn is_warning(self) -> bool {
-        matches!(self, Problem::NoSpare | Problem::OpenJoin | Problem::OpenPeerPort | Problem::CriticalRegion)
+        use Problem::{CriticalRegion, MissingReplica, NoSpare, OpenJoin, OpenPeerPort};
+        matches!(self, NoSpare | OpenJoin | OpenPeerPort | CriticalRegion | MissingReplica)
     }
 }
 
@@ -143,6 +146,7 @@ impl fmt::Display for Problem {
             Problem::ExpiredCertificate => "expired certificate",
             Problem::ExpiringCertificate => "expiring certificate",
             Problem::UnusableCertificate => "unusable certificate",
+            Problem::MissingReplica => "missing replica",
             Problem::NoSpare => "no spare",
             Problem::OpenJoin => "open join",
             Problem::OpenPeerPort => "open peer port",

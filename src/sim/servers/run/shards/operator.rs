@@ -55,7 +55,7 @@ impl<R: Rules> Shards<R> {
                 let Some(running) = groups.all.get(&group.0) else { return };
                 (group, Request::Propose(Command::Compact(running.cluster.reference().position().revision)))
             }
-            4 => match Survey::default().cancellation(&self.map).unwrap_or_default().pop() {
+            4 => match Survey::default().cancellation(&self.map).0.pop() {
                 Some(cancel) => change(cancel),
                 None => return,
             },
