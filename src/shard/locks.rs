@@ -1,6 +1,6 @@
 //! Locks on keys and ranges.
 //!
-//! A lock is granted when no earlier one conflicts with it, so nobody is overtaken. A transaction waits in one group at a
+//! A lock is granted when no earlier one conflicts with it, so none is overtaken. A transaction waits in one group at a
 //! time, in the order of the groups, so there are no deadlocks.
 //!
 //! A request within one group is one step, and needs no lock. It waits with a ticket, which holds back later locks but no

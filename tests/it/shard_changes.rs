@@ -99,7 +99,7 @@ fn a_move_is_refused_cancelled_and_undone() {
     assert!(error(&dkv, &a, MOVE_A).contains("the change does not fit: group 2"));
     assert!(text(&dkv, &a, "shard cancel").starts_with("Nothing was cancelled"));
 
-    // Nobody knows the size of a group without a leader, so the move is accepted now.
+    // The size of a group without a leader is unknown, so the move is accepted now.
     drop((d, e));
     await_line(&dkv, &a, "group 2 waits for a quorum");
     dkv.retry(&a, &format!("{MOVE_A} --no-wait"));

@@ -174,7 +174,7 @@ impl Cluster {
                 Request::Read(query) | Request::StaleRead(query) => {
                     (shard::answer::<Injected>(group.machine.engine(), query).expect(IN_MEMORY), None)
                 }
-                request => unreachable!("no target is full, so nobody sends {request:?}"),
+                request => unreachable!("no target is full, so no task sends {request:?}"),
             };
             (reply.into(), next.map(Hashed::from))
         });
