@@ -1,5 +1,5 @@
 //! A sharded cluster whose members run the shipped control plane. A stateright model searches it, and each sharded seed
-//! of the [simulation of servers](super::servers) takes a random [walk] through a larger one.
+//! of the [simulation of servers](super::servers) takes a random walk through a larger one.
 //!
 //! Raft is left out. A group is one store and one list of members, and it works while a majority of its voters serves.
 //! Members start late, crash, lose directories, die, and read stale maps. No fault takes a group's last majority.
