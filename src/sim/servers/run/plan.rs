@@ -341,6 +341,10 @@ impl Plan {
         settings.is_sharded = self.has(Feature::Shards) || has_repairs && waits_for_release;
         settings.regions =
             *random.pick(&[2, REGIONS_MAX, REGIONS_MAX]) * u64::from(self.has(Feature::LeaseReads));
+        // Moves and locks have other commands at level 2. The meta group decides that for all groups.
+        if random.chance(250) && self.has(Feature::Shards) && !settings.is_data_group {
+            settings.release = Release::Second;
+        }
         settings
     }
 }
