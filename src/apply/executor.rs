@@ -37,6 +37,11 @@ pub trait Executor<E: Flushable> {
         sweep(2)
     }
 
+    /// Whether the disk has space for a step of a conversion that no entry waits for.
+    fn may_convert(&mut self, _: &E) -> bool {
+        true
+    }
+
     /// Begins to write changes to the store. Once they are durable, the new base goes to
     /// [`ApplyLoop::flushed`](super::ApplyLoop::flushed).
     fn flush(&mut self, _: E::Flush) -> Result<(), Self::Error> {
@@ -72,6 +77,19 @@ pub trait Flushable: TableEngine + Clone {
     /// Whether a flush is under way.
     fn is_flushing(&self) -> bool {
         false
+    }
+
+    /// Whether the store has large values in its rows, although its feature level lets it store them apart.
+    fn awaits_conversion(&self) -> bool {
+        false
+    }
+
+    /// Takes a step of the [conversion](crate::checkpoint::values::convert) that reads about so many bytes.
+    ///
+    /// # Errors
+    /// The store cannot be read.
+    fn convert(&mut self, _bytes: u64) -> Result<(), EngineError> {
+        unreachable!("this engine has nothing to convert")
     }
 
     /// Begins a flush. See [`Overlay::freeze`](crate::checkpoint::Overlay::freeze).

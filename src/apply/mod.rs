@@ -1,6 +1,7 @@
 //! The apply loop, which carries out a [host](crate::host)'s [`ApplyWork`] on the [`StateMachine`].
 //!
-//! An [`ApplyLoop`] applies entries, installs snapshots and sweeps compacted history. It decides when an engine on disk
+//! An [`ApplyLoop`] applies entries, installs snapshots, sweeps compacted history and converts an old store.
+//! It decides when an engine on disk
 //! flushes, whether a snapshot is a file or a [checkpoint](crate::checkpoint), and in which order the results become
 //! known. It has no clock, thread or file. Its effects go to an [`Executor`], which is a server's `apply` thread, a
 //! simulated server or a model.
@@ -21,6 +22,7 @@
 //! * The host learns that entries are applied before it learns of a snapshot or checkpoint that holds them.
 //! * A batch that fails publishes and reports nothing.
 //! * No entry is applied while the changes behind a running flush exceed [`BACKLOG_FLUSHES`] times the size of a flush.
+//! * An entry that would load too many values of an unconverted store waits for their conversion.
 //! * A snapshot never takes the state back, and never replaces an engine that is still flushing.
 
 mod executor;
@@ -40,6 +42,9 @@ use crate::state_machine::{Response, Rules, Shipped, StateMachine};
 
 /// While a flush is under way, changes may collect up to this multiple of the size at which a flush begins.
 pub const BACKLOG_FLUSHES: u64 = 4;
+
+/// A step of a conversion reads this fraction of a flush. Entries wait meanwhile.
+const CONVERSION_STEPS: u64 = 4;
 
 /// Why a batch cannot go on until the flushes that are under way have ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -162,6 +167,7 @@ impl<E: Flushable, R: Rules> ApplyLoop<E, R> {
     pub fn run<X: Executor<E>>(&mut self, executor: &mut X) -> Result<Option<Wait>, X::Error> {
         while self.make_room(executor)? {
             let Some(work) = self.queue.pop_front() else {
+                self.convert_beside_entries(executor)?;
                 return self.finish_batch(executor).map(|()| None);
             };
             let wait = match &work {
@@ -187,6 +193,16 @@ impl<E: Flushable, R: Rules> ApplyLoop<E, R> {
         executor: &mut X,
     ) -> Result<Option<Wait>, X::Error> {
         for entry in &entries[self.applied_count..] {
+            if self.machine.engine().awaits_conversion()
+                && self.machine.replaces_too_much(entry).map_err(ApplyError::Engine)?
+            {
+                while self.machine.engine().awaits_conversion() {
+                    self.convert()?;
+                    if !self.make_room(executor)? {
+                        return Ok(Some(Wait::Backlog));
+                    }
+                }
+            }
             let response = self.machine.apply(entry)?;
             executor.observe(entry, response.as_ref(), self.machine.engine(), &self.roster.configuration)?;
             self.applied_count += 1;
@@ -241,6 +257,20 @@ impl<E: Flushable, R: Rules> ApplyLoop<E, R> {
         self.finished.push(Finished::Swept { is_complete });
         // A defragment rewrites only what is flushed, and the last checkpoint may predate the sweep.
         if is_complete && self.machine.engine().backlog_bytes().is_some_and(|bytes| bytes > 0) {
+            self.flush(false, executor)?;
+        }
+        Ok(())
+    }
+
+    fn convert(&mut self) -> Result<(), ApplyError> {
+        self.machine.engine_mut().convert(self.flush_bytes / CONVERSION_STEPS).map_err(ApplyError::Engine)
+    }
+
+    /// Takes one step of a conversion and flushes it. The end of that flush starts the next batch, and so the next step.
+    fn convert_beside_entries<X: Executor<E>>(&mut self, executor: &mut X) -> Result<(), X::Error> {
+        let engine = self.machine.engine();
+        if engine.awaits_conversion() && !engine.is_flushing() && executor.may_convert(engine) {
+            self.convert()?;
             self.flush(false, executor)?;
         }
         Ok(())

@@ -143,7 +143,7 @@ impl Summary {
     pub(super) fn to_change(&self) -> RowChange {
         let words = [self.is_enabled.into(), self.version, self.revision, self.tokens_since];
         let row = Row { words, bytes: self.token_key.bytes.clone() };
-        RowChange { table: Table::Meta, key: SUMMARY.into(), row: Some(row) }
+        RowChange::new(Table::Meta, SUMMARY.into(), Some(row))
     }
 
     pub(super) fn end_tokens(&mut self) {
@@ -223,10 +223,6 @@ fn differences<T: Wire + PartialEq>(
     let removed = old.keys().filter(|name| !new.contains_key(*name));
     for name in new.keys().filter(|name| old.get(*name) != new.get(*name)).chain(removed) {
         let row = new.get(name).map(|value| Row { bytes: to_bytes(value).into(), ..Row::default() });
-        rows.push(RowChange {
-            table: Table::Meta,
-            key: Key::from(&[kind, name.as_bytes()].concat()[..]),
-            row,
-        });
+        rows.push(RowChange::new(Table::Meta, Key::from(&[kind, name.as_bytes()].concat()[..]), row));
     }
 }

@@ -58,7 +58,7 @@ fn copy(view: &impl Tables, index: Index, accounts: &Accounts) -> Result<(Option
     if accounts.summary.version > Summary::of(view)?.version {
         copied = Row { words: [index.0, 0, 0, 0], ..Row::default() };
         rows = accounts.rows_over(&Accounts::of(view)?);
-        rows.push(RowChange { table: Table::Meta, key: COPIED.into(), row: Some(copied.clone()) });
+        rows.push(RowChange::new(Table::Meta, COPIED.into(), Some(copied.clone())));
     }
     Ok((Some(Index(copied.words[0])), Effects::of_rows(view, rows)))
 }

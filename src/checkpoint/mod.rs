@@ -12,11 +12,13 @@
 //! * The overlay over the store equals the state machine in memory.
 //! * If the durable log names a checkpoint, the directory has a store between that entry and the end of the log.
 //! * A copy is installed only if it equals the leader's state at exactly the checkpoint's entry.
+//! * Each [value](values) that is stored apart is named by exactly one row.
 
 pub mod copy;
 mod overlay;
 mod rules;
 mod start;
+pub mod values;
 
 pub use self::overlay::{FlushId, Overlay, Scan};
 pub use self::rules::{Rules, Shipped};

@@ -51,6 +51,31 @@ pub trait Rules: Clone + Debug + Eq + Hash {
     fn copy_waits_for_log() -> bool {
         true
     }
+
+    /// Whether a value stays when its reference moves from a live row into the history.
+    fn keeps_moved_value() -> bool {
+        true
+    }
+
+    /// Whether a value is removed with the row that names it.
+    fn frees_value() -> bool {
+        true
+    }
+
+    /// Whether a copy continues the numbers of the values that it has received.
+    fn copy_continues_numbers() -> bool {
+        true
+    }
+
+    /// Whether a conversion goes on with the history after the live keys.
+    fn converts_history() -> bool {
+        true
+    }
+
+    /// Whether values stay in their rows while an older release may still open the store.
+    fn separates_only_at_level_3() -> bool {
+        true
+    }
 }
 
 /// The rules that servers run.

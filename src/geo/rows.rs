@@ -123,10 +123,10 @@ impl Space {
         let listed =
             Row { words: [self.sequence, sender, is_deleted.into(), 0], bytes: key.as_slice().into() };
         let feed_key = feed_key(self.first_origin, self.sequence);
-        rows.push(RowChange { table: Table::Feed, key: feed_key, row: Some(listed) });
+        rows.push(RowChange::new(Table::Feed, feed_key, Some(listed)));
         let bytes = if unsettled.stamps.is_empty() { Bytes::default() } else { to_bytes(&unsettled).into() };
         let stamped = Row { words: [stamp.time, stamp.origin, self.sequence, is_deleted.into()], bytes };
-        rows.push(RowChange { table: Table::Stamps, key, row: Some(stamped) });
+        rows.push(RowChange::new(Table::Stamps, key, Some(stamped)));
     }
 
     /// Whether the frontier covers every value that a tombstone has replaced.
@@ -137,15 +137,11 @@ impl Space {
     /// Removes both rows of a key.
     pub(super) fn erase(&mut self, key: Key, old: &Stamped, rows: &mut Vec<RowChange>) {
         self.unlist(old, rows);
-        rows.push(RowChange { table: Table::Stamps, key, row: None });
+        rows.push(RowChange::new(Table::Stamps, key, None));
     }
 
     fn unlist(&mut self, old: &Stamped, rows: &mut Vec<RowChange>) {
         self.tombstones -= u64::from(old.is_deleted);
-        rows.push(RowChange {
-            table: Table::Feed,
-            key: feed_key(self.first_origin, old.sequence),
-            row: None,
-        });
+        rows.push(RowChange::new(Table::Feed, feed_key(self.first_origin, old.sequence), None));
     }
 }

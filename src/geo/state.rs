@@ -202,7 +202,7 @@ impl State {
 
     pub(super) fn to_change(&self) -> RowChange {
         let row = Row { words: [self.spaces.len() as u64, 0, 0, 0], bytes: to_bytes(self).into() };
-        RowChange { table: Table::Meta, key: KEY.into(), row: Some(row) }
+        RowChange::new(Table::Meta, KEY.into(), Some(row))
     }
 
     /// The replicated prefix that equals `prefix`.

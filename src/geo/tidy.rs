@@ -36,8 +36,8 @@ fn stamp_existing(
     rows: &mut Vec<RowChange>,
 ) -> Result<Phase, EngineError> {
     let stamp = Stamp { time: EXISTING_TIME, origin: space.first_origin };
-    for (visited, found) in view.range(&KeyRange::From(from.as_slice().into())).enumerate() {
-        let key = found?.key;
+    for (visited, found) in view.index_range(&KeyRange::From(from.as_slice().into())).enumerate() {
+        let key = found?.0;
         if !key.starts_with(&space.prefix) {
             break;
         } else if visited == view.sizes().keys_per_step {

@@ -208,6 +208,12 @@ pub enum Refusal {
     InvalidTtl,
     /// The caller is denied, or the users and roles cannot change as asked.
     Auth(AuthError),
+    /// The command would delete more keys than one entry may.
+    TooManyKeys,
+    /// The command would return or copy more stored bytes than one entry may.
+    TooManyBytes,
+    /// The lease holds as many keys as one entry may delete.
+    LeaseFull,
 }
 
 impl From<kv::Response> for Response {

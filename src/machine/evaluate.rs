@@ -3,20 +3,23 @@
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
+use core::iter;
 use core::marker::PhantomData;
 
 use super::command::{Command, Op, OpOutcome, Outcome, Refusal, Txn, TxnOutcome};
-use super::history::{self, ChangeId, read_at};
+use super::cost::Budget;
+use super::history::{self, ChangeId, count_at, index_at, read_rows};
+use super::index::{IndexRow, Indexed, verdict};
 use super::journal::Journal;
 use super::leases::{Lease, LeaseChange, TTL_SECONDS_MAX, attachment};
 use super::meta::{Level, Meta, members_digest};
 use super::rules::{Rules, Shipped};
 use super::tables::{RowChange, Tables};
 use crate::kv::check::{TXN_OPS_CEILING, check_put};
-use crate::kv::txn::{self, Changes, Overlay};
+use crate::kv::txn::{self, Changes};
 use crate::kv::{
-    self, Blob, Change, Delete, DeleteOutcome, EngineError, Key, KeyValue, LeaseId, Put, PutOutcome, Range,
-    RangeOutcome, Record, Revision, SessionChange, View,
+    self, Blob, Change, Delete, DeleteOutcome, EngineError, Key, KeyRange, KeyValue, LeaseId, Put,
+    PutOutcome, Range, RangeOutcome, Record, Revision, SessionChange, View,
 };
 use crate::raft::{Bytes, EntryId, NodeId};
 
@@ -101,7 +104,10 @@ impl Effects {
 
 /// A command in the middle of its evaluation.
 pub(crate) struct Evaluation<'a, V, R> {
-    overlay: Overlay<'a, V>,
+    base: &'a V,
+    /// The record of each changed key, or `None` for a deleted one.
+    changes: BTreeMap<Key, Option<Record>>,
+    budget: Budget,
     first_put: Option<KeyValue>,
     meta: Meta,
     journal: Journal,
@@ -111,22 +117,34 @@ pub(crate) struct Evaluation<'a, V, R> {
 
 impl<'a, V: Tables, R: Rules> Evaluation<'a, V, R> {
     pub(crate) fn new(base: &'a V, meta: Meta) -> Self {
-        let (overlay, journal) =
-            (Overlay { base, changes: BTreeMap::new() }, Journal::new(base.position().revision.next()));
-        Evaluation { overlay, first_put: None, meta, journal, leases: Vec::new(), rules: PhantomData }
+        Evaluation {
+            base,
+            changes: BTreeMap::new(),
+            budget: Budget::UNLIMITED,
+            first_put: None,
+            meta,
+            journal: Journal::new(base.position().revision.next()),
+            leases: Vec::new(),
+            rules: PhantomData,
+        }
+    }
+
+    /// An evaluation that refuses what one entry must not cost.
+    pub(super) fn of_entry(base: &'a V, meta: Meta) -> Self {
+        Evaluation { budget: Budget::of_entry(meta.level, base), ..Evaluation::new(base, meta) }
     }
 
     pub(crate) fn finish(mut self) -> Effects {
         self.end_revision();
-        let Evaluation { overlay, first_put, journal: Journal { mut rows, next }, leases, .. } = self;
+        let Evaluation { changes, first_put, journal: Journal { mut rows, next }, leases, .. } = self;
         rows.extend(leases.iter().map(|change| change.to_change()));
-        let (changes, revision) = (Changes(overlay.changes), Revision(next.revision.0 - 1));
+        let (changes, revision) = (Changes(changes), Revision(next.revision.0 - 1));
         Effects { first_put, changes, rows, leases, sessions: None, note: None, revision }
     }
 
     /// Evaluates the command of entry `id`.
     pub(crate) fn command(&mut self, id: EntryId, command: &Command) -> Result<Outcome, Halt> {
-        let (base, meta) = (self.overlay.base, self.meta);
+        let (base, meta) = (self.base, self.meta);
         let latest = base.position().revision;
         let renewed = |id_of_lease, ttl_seconds| {
             LeaseChange::Renewed(Lease { id: id_of_lease, ttl_seconds, renewed: id.index, tick: meta.ticks })
@@ -180,7 +198,10 @@ impl<'a, V: Tables, R: Rules> Evaluation<'a, V, R> {
             }
             Command::Expire { term, leases } => {
                 for &(lease, seen) in leases.iter().filter(|_| R::expiry_is_of_leader(*term, id.term)) {
+                    // A lease that does not fit beside the earlier ones stays, and the leader proposes it again.
+                    let fits = |keys| self.changes.is_empty() || keys < self.budget.keys_left();
                     if Lease::get(base, lease)?.is_some_and(|found| R::expiry_is_current(seen, found.renewed))
+                        && Lease::counted_keys(base, lease)?.is_some_and(fits)
                     {
                         self.revoke(lease)?;
                     }
@@ -208,10 +229,12 @@ impl<'a, V: Tables, R: Rules> Evaluation<'a, V, R> {
         }
     }
 
+    /// A lease can always end, even one that got its keys before there was a limit.
     fn revoke(&mut self, id: LeaseId) -> Result<(), EngineError> {
-        for key in Lease::keys(self.overlay.base, id) {
-            if let Some(found) = self.overlay.get(&key?)? {
-                self.remove(found);
+        for key in Lease::keys(self.base, id) {
+            if let Some((key, row)) = self.get(&key?)? {
+                _ = self.budget.remove(&key);
+                self.remove(key, row);
             }
             if !R::revoke_takes_one_revision() {
                 self.end_revision();
@@ -230,10 +253,10 @@ impl<'a, V: Tables, R: Rules> Evaluation<'a, V, R> {
         self.choose(txn, &mut branches, &mut taken)?;
         for op in &taken {
             if let Op::Put(put) = op {
-                if (put.ignore_value || put.ignore_lease) && self.overlay.base.get(&put.key)?.is_none() {
+                if (put.ignore_value || put.ignore_lease) && self.base.index_get(&put.key)?.is_none() {
                     return Err(kv::Refusal::KeyNotFound.into());
                 }
-                self.check_lease(put.lease)?;
+                self.check_lease(put.lease, &put.key)?;
             }
         }
         for op in &taken {
@@ -253,7 +276,7 @@ impl<'a, V: Tables, R: Rules> Evaluation<'a, V, R> {
     ) -> Result<(), EngineError> {
         let mut succeeded = true;
         for compare in &txn.compares {
-            succeeded = succeeded && compare.holds(self.overlay.base)?;
+            succeeded = succeeded && verdict(compare, self.base)?.unwrap_or_else(|| compare.holds_for(None));
         }
         branches.push(succeeded);
         for op in if succeeded { &txn.then } else { &txn.otherwise } {
@@ -290,29 +313,48 @@ impl<'a, V: Tables, R: Rules> Evaluation<'a, V, R> {
         })
     }
 
-    fn check_lease(&self, lease: LeaseId) -> Result<(), Halt> {
-        if lease != LeaseId::NONE && Lease::get(self.overlay.base, lease)?.is_none() {
-            return Err(Refusal::LeaseNotFound.into());
+    /// Checks that `key` can be attached to `lease`. One transaction may take a lease beyond its limit.
+    fn check_lease(&self, lease: LeaseId, key: &[u8]) -> Result<(), Halt> {
+        if lease == LeaseId::NONE {
+            return Ok(());
+        }
+        let count = Lease::counted_keys(self.base, lease)?.ok_or(Refusal::LeaseNotFound)?;
+        if count >= self.base.sizes().removed_keys_max
+            && self.base.index_get(key)?.is_none_or(|(_, row)| row.lease() != lease)
+        {
+            return Err(Refusal::LeaseFull.into());
         }
         Ok(())
     }
 
     fn check_read(&self, revision: Revision) -> Result<(), Halt> {
-        let (base, mut meta) = (self.overlay.base, self.meta);
+        let (base, mut meta) = (self.base, self.meta);
         if R::txn_reads_until_swept() {
             meta.compacted = Some(history::first_unswept(base, &meta)?).min(meta.compacted);
         }
         Ok(meta.check_read(revision, base.position().revision)?)
     }
 
-    fn read(&self, range: &Range, revision: Option<Revision>) -> Result<RangeOutcome, EngineError> {
-        let Overlay { base, changes } = &self.overlay;
-        match revision {
-            None if changes.range::<[u8], _>(range.keys.bounds()).next().is_some() => {
-                self.overlay.read(range)
-            }
-            _ => read_at(*base, range, revision.unwrap_or(base.position().revision)),
+    /// Looks up a key as the operations so far have left it.
+    fn get(&self, key: &[u8]) -> Result<Option<(Key, IndexRow)>, EngineError> {
+        match self.changes.get_key_value(key) {
+            Some((key, record)) => Ok(record.clone().map(|record| (key.clone(), record.into()))),
+            None => self.base.index_get(key),
         }
+    }
+
+    fn read(&mut self, range: &Range, revision: Option<Revision>) -> Result<RangeOutcome, Halt> {
+        let (Evaluation { base, changes, budget, .. }, keys) = (self, &range.keys);
+        let load = |key: Key, row| -> Result<KeyValue, Halt> {
+            budget.load(&key, &row, !range.keys_only)?;
+            Ok(row.key_value(key, *base, !range.keys_only)?)
+        };
+        if revision.is_none() && changes.range::<[u8], _>(keys.bounds()).next().is_some() {
+            let count = || changed(*base, changes, keys).try_fold(0, |count, row| row.map(|_| count + 1));
+            return read_rows(range, changed(*base, changes, keys), load, count);
+        }
+        let revision = revision.unwrap_or(base.position().revision);
+        read_rows(range, index_at(*base, keys, revision), load, || count_at(*base, keys, revision))
     }
 
     /// Evaluates a command that is a put in the encoding of level 1. Its lease is only a number, and its refusal is an
@@ -324,11 +366,11 @@ impl<'a, V: Tables, R: Rules> Evaluation<'a, V, R> {
         }
     }
 
-    /// Evaluates a put that is the whole command. No later operation reads its key, so it bypasses the overlay.
+    /// Evaluates a put that is the whole command. No later operation reads its key, so it bypasses the map of changes.
     fn only_put(&mut self, put: &Put<impl Blob>, lease: LeaseId) -> Result<kv::Outcome, Halt> {
-        assert!(self.first_put.is_none() && self.overlay.changes.is_empty(), "the put is not alone");
+        assert!(self.first_put.is_none() && self.changes.is_empty(), "the put is not alone");
         check_put(put)?;
-        self.check_lease(lease)?;
+        self.check_lease(lease, put.key.as_slice())?;
         let (kv, outcome) = self.put(put, lease)?;
         self.first_put = Some(kv);
         Ok(kv::Outcome::Put(outcome))
@@ -336,10 +378,18 @@ impl<'a, V: Tables, R: Rules> Evaluation<'a, V, R> {
 
     /// Returns the key's new record, adds the change to the history, and attaches the key to `lease`.
     fn put(&mut self, put: &Put<impl Blob>, lease: LeaseId) -> Result<(KeyValue, PutOutcome), Halt> {
-        let found = self.overlay.get(put.key.as_slice())?;
-        let (kv, old) = txn::put_over(found, put, self.journal.next.revision)?;
-        let prev_kv = old.as_ref().filter(|_| put.prev_kv).cloned();
-        self.journal.record::<R>(&kv.key, old.map(|old| old.record), Some(&kv.record));
+        let (old, has_value) = (self.get(put.key.as_slice())?, put.prev_kv || put.ignore_value);
+        let mut found = None;
+        if let Some((key, row)) = old.clone() {
+            if has_value {
+                self.budget.load(&key, &row, true)?;
+            }
+            let has_value = has_value || row.reference().is_none();
+            found = Some(row.key_value(key, self.base, has_value)?);
+        }
+        let (kv, previous) = txn::put_over(found, put, self.journal.next.revision)?;
+        let prev_kv = previous.filter(|_| put.prev_kv);
+        self.journal.record::<R>(&kv.key, old.map(|(_, row)| row), Some(&kv.record));
         if lease != LeaseId::NONE {
             self.journal.rows.push(attachment(lease, &kv.key, true));
         }
@@ -349,20 +399,56 @@ impl<'a, V: Tables, R: Rules> Evaluation<'a, V, R> {
     /// Evaluates a put among other operations, which see its change.
     fn put_in_txn(&mut self, put: &Put) -> Result<PutOutcome, Halt> {
         let (KeyValue { key, record }, outcome) = self.put(put, put.lease)?;
-        self.overlay.changes.insert(key, Some(record));
+        self.changes.insert(key, Some(record));
         Ok(outcome)
     }
 
-    pub(super) fn delete(&mut self, delete: &Delete) -> Result<DeleteOutcome, EngineError> {
-        let found = self.overlay.range(&delete.keys).collect::<Result<Vec<KeyValue>, EngineError>>()?;
-        let (deleted, prev_kvs) =
-            (found.len() as u64, if delete.prev_kv { found.clone() } else { Vec::new() });
-        found.into_iter().for_each(|found| self.remove(found));
+    pub(super) fn delete(&mut self, delete: &Delete) -> Result<DeleteOutcome, Halt> {
+        // A delete that is too large is refused before it has taken memory.
+        let keys_max = self.budget.keys_left().saturating_add(self.changes.len() as u64);
+        let is_range = !matches!(delete.keys, KeyRange::One(_));
+        if is_range && self.budget.is_limited() && self.base.count(&delete.keys)? > keys_max {
+            return Err(Refusal::TooManyKeys.into());
+        }
+        let (mut found, mut prev_kvs) = (Vec::new(), Vec::new());
+        for row in changed(self.base, &self.changes, &delete.keys) {
+            let (key, row) = row?;
+            self.budget.remove(&key)?;
+            if delete.prev_kv {
+                self.budget.load(&key, &row, true)?;
+                prev_kvs.push(row.clone().key_value(key.clone(), self.base, true)?);
+            }
+            found.push((key, row));
+        }
+        let deleted = found.len() as u64;
+        found.into_iter().for_each(|(key, row)| self.remove(key, row));
         Ok(DeleteOutcome { deleted, prev_kvs })
     }
 
-    fn remove(&mut self, KeyValue { key, record }: KeyValue) {
-        self.journal.record::<R>(&key, Some(record), None);
-        self.overlay.changes.insert(key, None);
+    fn remove(&mut self, key: Key, row: IndexRow) {
+        self.journal.record::<R>(&key, Some(row), None);
+        self.changes.insert(key, None);
     }
+}
+
+/// The keys of a range in `base` after these changes.
+fn changed<'a>(
+    base: &'a impl Tables,
+    changes: &'a BTreeMap<Key, Option<Record>>,
+    keys: &'a KeyRange,
+) -> impl Iterator<Item = Indexed> {
+    let (mut stored, mut changes) =
+        (base.index_range(keys).peekable(), changes.range::<[u8], _>(keys.bounds()).peekable());
+    iter::from_fn(move || {
+        loop {
+            let Some((changed, _)) = changes.peek() else { return stored.next() };
+            if let Some(row) = stored.next_if(|row| !row.as_ref().is_ok_and(|(key, _)| key >= changed)) {
+                return Some(row);
+            }
+            stored.next_if(|row| row.as_ref().is_ok_and(|(key, _)| key == *changed));
+            if let Some((key, Some(record))) = changes.next() {
+                return Some(Ok((key.clone(), record.clone().into())));
+            }
+        }
+    })
 }

@@ -14,6 +14,7 @@
 use alloc::vec::Vec;
 use core::iter;
 
+use super::index::{IndexRow, Indexed, Value};
 use super::meta::Meta;
 use super::rules::Rules;
 use super::tables::{Row, RowChange, Table, Tables, after_prefix};
@@ -98,25 +99,34 @@ pub(crate) struct Logged {
 }
 
 /// Adds the rows of a change that replaces `old`.
-pub(super) fn log(rows: &mut Vec<RowChange>, id: ChangeId, key: &[u8], old: Option<Record>, is_delete: bool) {
+pub(super) fn log(
+    rows: &mut Vec<RowChange>,
+    id: ChangeId,
+    key: &[u8],
+    old: Option<IndexRow>,
+    is_delete: bool,
+) {
     let kind = match (&old, is_delete) {
         (_, true) => Kind::Deleted,
         (Some(_), false) => Kind::Updated,
         (None, false) => Kind::Created,
     };
     let event = Row { words: [kind as u64, 0, 0, 0], bytes: key.into() };
-    rows.push(RowChange { table: Table::Events, key: id.to_bytes()[..].into(), row: Some(event) });
+    rows.push(RowChange::new(Table::Events, id.to_bytes()[..].into(), Some(event)));
     rows.extend(old.map(|old| RowChange {
         table: Table::Past,
         key: past_key(escape(key), id),
-        row: Some(old.into()),
+        row: Some(old),
     }));
 }
 
 /// The keys of the changes that [`log`] has added to `rows`.
 pub(super) fn logged_keys(rows: &[RowChange]) -> impl Iterator<Item = &[u8]> {
     let events = rows.iter().filter(|change| change.table == Table::Events);
-    events.filter_map(|change| Some(change.row.as_ref()?.bytes.as_slice()))
+    events.filter_map(|change| match &change.row.as_ref()?.value {
+        Value::Inline(key) => Some(key.as_slice()),
+        Value::Apart(_) => None,
+    })
 }
 
 /// The changes from `from` on, in order, as far as they have not been swept.
@@ -158,27 +168,32 @@ pub struct Event {
 }
 
 impl Logged {
-    /// Looks up the records before and after the change.
-    pub(crate) fn event(&self, view: &impl Tables) -> Result<Event, EngineError> {
+    /// Looks up the records before and after the change. The earlier one is left out unless `wants_previous` takes it.
+    pub(crate) fn event(
+        &self,
+        view: &impl Tables,
+        wants_previous: impl FnOnce(&IndexRow) -> bool,
+    ) -> Result<Event, EngineError> {
         let (escaped, revision) = (escape(&self.key), self.id.revision);
         let (mut previous, mut record) = (None, None);
         let until = after_prefix(&escaped);
-        for found in view.rows_before(Table::Past, past_key(escaped, ChangeId::first_of(revision)), until) {
-            let (row_key, row) = found?;
-            let ((_, id), replaced) = (ChangeId::split(&row_key), Record::from(row));
-            if id > self.id {
+        for found in view.past_rows(past_key(escaped, ChangeId::first_of(revision)), until) {
+            let (row_key, replaced) = found?;
+            if ChangeId::split(&row_key).1 > self.id {
                 record = Some(replaced);
                 break;
             }
-            if replaced.mod_revision < revision && self.kind != Kind::Created {
+            if replaced.mod_revision() < revision && self.kind != Kind::Created {
                 previous = Some(replaced);
             }
         }
         let record = match (self.kind, record) {
             (Kind::Deleted, _) => None,
-            (_, None) => view.get(&self.key)?.map(|live| live.record),
+            (_, None) => view.index_get(&self.key)?.map(|(_, live)| live),
             (_, replaced) => replaced,
         };
+        let load = |row: Option<IndexRow>| row.map(|row| row.load(view).map(Record::from)).transpose();
+        let (record, previous) = (load(record)?, load(previous.filter(wants_previous))?);
         Ok(Event { key: Key::from(&self.key), revision, record, previous })
     }
 }
@@ -188,15 +203,14 @@ fn replaced_after(
     view: &impl Tables,
     keys: &KeyRange,
     revision: Revision,
-) -> impl Iterator<Item = Result<(Key, Option<Record>), EngineError>> {
+) -> impl Iterator<Item = Result<(Key, Option<IndexRow>), EngineError>> {
     let (from, until) = match keys {
         KeyRange::One(key) => (key, after_prefix(&escape(key))),
         KeyRange::Between(from, until) => (from, Some(escape(until).as_slice().into())),
         KeyRange::From(from) => (from, None),
     };
     let seek = move |escaped, revision| {
-        view.rows_before(Table::Past, past_key(escaped, ChangeId::first_of(revision)), until.clone())
-            .peekable()
+        view.past_rows(past_key(escaped, ChangeId::first_of(revision)), until.clone()).peekable()
     };
     let mut rows = seek(escape(from), revision.next());
     iter::from_fn(move || {
@@ -208,7 +222,7 @@ fn replaced_after(
         let mut record = None;
         // The first round stops at the wanted row, and the second at the next key.
         for end in [revision.next(), Revision(u64::MAX)] {
-            let precedes = |found: &Result<(Key, Row), EngineError>| {
+            let precedes = |found: &Indexed| {
                 let split = found.as_ref().map(|(row_key, _)| ChangeId::split(row_key));
                 split.is_ok_and(|(key, id)| key == escaped && id.revision < end)
             };
@@ -216,9 +230,7 @@ fn replaced_after(
                 rows = seek(escaped.to_vec(), end);
             }
             match rows.peek() {
-                Some(Ok((next, row))) if ChangeId::split(next).0 == escaped => {
-                    record = Some(Record::from(row.clone()))
-                }
+                Some(Ok((next, row))) if ChangeId::split(next).0 == escaped => record = Some(row.clone()),
                 Some(Err(error)) => return Some(Err(error.clone())),
                 _ => break,
             }
@@ -230,14 +242,14 @@ fn replaced_after(
 /// One step of a walk over a range at a revision.
 pub(crate) enum Visit {
     /// A key as it was at the revision.
-    Found(KeyValue),
+    Found(Key, IndexRow),
     /// A key whose live record or history belongs to other revisions. The next step may still find this key.
     Skipped(#[cfg_attr(not(feature = "std"), expect(dead_code))] Key),
 }
 
 impl Visit {
-    pub(crate) fn found(self) -> Option<KeyValue> {
-        if let Visit::Found(kv) = self { Some(kv) } else { None }
+    pub(crate) fn found(self) -> Option<(Key, IndexRow)> {
+        if let Visit::Found(key, row) = self { Some((key, row)) } else { None }
     }
 }
 
@@ -247,35 +259,45 @@ pub fn range_at(
     keys: &KeyRange,
     revision: Revision,
 ) -> impl Iterator<Item = Result<KeyValue, EngineError>> {
+    index_at(view, keys, revision)
+        .map(move |found| found.and_then(|(key, row)| row.key_value(key, view, true)))
+}
+
+/// As [`range_at`], without reading the values that are stored apart.
+pub(crate) fn index_at(
+    view: &impl Tables,
+    keys: &KeyRange,
+    revision: Revision,
+) -> impl Iterator<Item = Indexed> {
     visits_at(view, keys, revision).filter_map(|visit| visit.map(Visit::found).transpose())
 }
 
-/// As [`range_at`], in steps of bounded cost. Any number of keys may be skipped between two that are found.
+/// As [`index_at`], in steps of bounded cost. Any number of keys may be skipped between two that are found.
 pub(crate) fn visits_at(
     view: &impl Tables,
     keys: &KeyRange,
     revision: Revision,
 ) -> impl Iterator<Item = Result<Visit, EngineError>> {
-    let mut live = view.range(keys);
+    let mut live = view.index_range(keys);
     let mut merge = (revision < view.position().revision)
         .then(|| alloc::boxed::Box::new((live.next(), replaced_after(view, keys, revision).peekable())));
     iter::from_fn(move || {
         let Some((next_live, past)) = merge.as_deref_mut() else {
-            return Some(live.next()?.map(Visit::Found));
+            return Some(live.next()?.map(|(key, row)| Visit::Found(key, row)));
         };
         let takes_past = match (&*next_live, past.peek()) {
             (Some(Err(_)), _) | (_, None) => false,
-            (Some(Ok(current)), Some(Ok((key, _)))) => *key <= current.key,
+            (Some(Ok((current, _))), Some(Ok((key, _)))) => key <= current,
             (_, Some(_)) => true,
         };
         let found = if takes_past {
             match past.next()? {
                 Ok((key, None)) => return Some(Ok(Visit::Skipped(key))),
                 Ok((key, Some(record))) => {
-                    if matches!(next_live, Some(Ok(current)) if current.key == key) {
+                    if matches!(next_live, Some(Ok((current, _))) if *current == key) {
                         *next_live = live.next();
                     }
-                    Ok(KeyValue { key, record })
+                    Ok((key, record))
                 }
                 Err(error) => Err(error),
             }
@@ -284,8 +306,8 @@ pub(crate) fn visits_at(
             *next_live = live.next();
             current
         };
-        Some(found.map(|kv| {
-            if kv.record.mod_revision > revision { Visit::Skipped(kv.key) } else { Visit::Found(kv) }
+        Some(found.map(|(key, row)| {
+            if row.mod_revision() > revision { Visit::Skipped(key) } else { Visit::Found(key, row) }
         }))
     })
 }
@@ -306,16 +328,33 @@ pub fn count_at(view: &impl Tables, keys: &KeyRange, revision: Revision) -> Resu
 
 /// Answers a read at `revision`. Its cost follows the limit, not the size of the range.
 pub fn read_at(view: &impl Tables, range: &Range, revision: Revision) -> Result<RangeOutcome, EngineError> {
-    let limit = match range.limit {
+    let rows = index_at(view, &range.keys, revision);
+    let load = |key, row: IndexRow| row.key_value(key, view, !range.keys_only);
+    read_rows(range, rows, load, || count_at(view, &range.keys, revision))
+}
+
+/// How many keys a read returns at most.
+pub(crate) fn returned_keys_max(range: &Range) -> usize {
+    match range.limit {
         _ if range.count_only => 0,
         0 => usize::MAX,
         limit => usize::try_from(limit).unwrap_or(usize::MAX),
-    };
-    let mut kvs = range_at(view, &range.keys, revision).take(limit).collect::<Result<Vec<KeyValue>, _>>()?;
-    if range.keys_only {
-        kvs.iter_mut().for_each(|kv| kv.record.value = Bytes::default());
     }
-    let count = if kvs.len() < limit { kvs.len() as u64 } else { count_at(view, &range.keys, revision)? };
+}
+
+/// Answers a read from the rows of its range. `count` counts them all, and is called only if the limit is reached.
+pub(super) fn read_rows<E: From<EngineError>>(
+    range: &Range,
+    rows: impl Iterator<Item = Indexed>,
+    mut load: impl FnMut(Key, IndexRow) -> Result<KeyValue, E>,
+    count: impl FnOnce() -> Result<u64, EngineError>,
+) -> Result<RangeOutcome, E> {
+    let (limit, mut kvs) = (returned_keys_max(range), Vec::new());
+    for found in rows.take(limit) {
+        let (key, row) = found?;
+        kvs.push(load(key, row)?);
+    }
+    let count = if kvs.len() < limit { kvs.len() as u64 } else { count()? };
     Ok(RangeOutcome { more: !range.count_only && count > kvs.len() as u64, kvs, count })
 }
 
@@ -323,12 +362,12 @@ pub fn read_at(view: &impl Tables, range: &Range, revision: Revision) -> Result<
 ///
 /// The events of the compacted revision stay, but lose their previous values, as in etcd. Otherwise a compaction at the
 /// revision of a large delete would free nothing. A record that lived only within that revision is an event's value.
-pub(super) fn is_obsolete<R: Rules>(meta: &Meta, table: Table, row_key: &[u8], row: &Row) -> bool {
+pub(super) fn is_obsolete<R: Rules>(meta: &Meta, table: Table, row_key: &[u8], words: &[u64; 4]) -> bool {
     if !matches!(table, Table::Events | Table::Past) {
         return false;
     }
     let revision = ChangeId::split(row_key).1.revision;
-    let is_previous_value = table == Table::Past && row.words[1] < revision.0;
+    let is_previous_value = table == Table::Past && words[1] < revision.0;
     R::is_event_obsolete(revision, meta.first_event) || is_previous_value && Some(revision) <= meta.compacted
 }
 
@@ -348,13 +387,12 @@ pub(super) fn sweep<R: Rules>(
             return Ok(Some(id));
         }
         if R::is_event_obsolete(id.revision, meta.first_event) {
-            removals.push(RowChange { table: Table::Events, key: id.to_bytes()[..].into(), row: None });
+            removals.push(RowChange::new(Table::Events, id.to_bytes()[..].into(), None));
         }
         if kind != Kind::Created {
             let key = past_key(escape(&key), id);
-            if view.row(Table::Past, &key)?.is_some_and(|row| is_obsolete::<R>(meta, Table::Past, &key, &row))
-            {
-                removals.push(RowChange { table: Table::Past, key, row: None });
+            if view.past_row(&key)?.is_some_and(|row| is_obsolete::<R>(meta, Table::Past, &key, &row.words)) {
+                removals.push(RowChange::new(Table::Past, key, None));
             }
         }
     }

@@ -3,6 +3,7 @@
 use alloc::vec::Vec;
 
 use super::history::{self, ChangeId};
+use super::index::IndexRow;
 use super::leases::attachment;
 use super::rules::Rules;
 use super::tables::RowChange;
@@ -21,9 +22,9 @@ impl Journal {
     }
 
     /// Records that a key's record changes from `old` to `new`.
-    pub(super) fn record<R: Rules>(&mut self, key: &[u8], old: Option<Record>, new: Option<&Record>) {
-        let lease = |record: Option<&Record>| record.map_or(LeaseId::NONE, |record| record.lease);
-        let (before, after) = (lease(old.as_ref()), lease(new));
+    pub(super) fn record<R: Rules>(&mut self, key: &[u8], old: Option<IndexRow>, new: Option<&Record>) {
+        let before = old.as_ref().map_or(LeaseId::NONE, IndexRow::lease);
+        let after = new.map_or(LeaseId::NONE, |record| record.lease);
         if before != LeaseId::NONE && before != after && (new.is_none() || R::put_detaches_old_lease()) {
             self.rows.push(attachment(before, key, false));
         }

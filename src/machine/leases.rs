@@ -2,14 +2,20 @@
 //!
 //! | table | key | row |
 //! |---|---|---|
-//! | `Leases` | lease | time to live, the index of the last renewal, and the lease clock at that renewal |
-//! | `Leased` | lease, key | empty |
+//! | `Leases` | lease | time to live, the index of the last renewal, the lease clock at that renewal, and its counted keys |
+//! | `Leased` | lease, key | whether the key is counted |
 //!
 //! The *lease clock* counts ticks, which the leader logs at least [`TICK`] apart while any lease exists. It gives a
 //! lower bound on the age of every lease, which survives restarts.
+//!
+//! From level 3 on, a lease counts the keys that are put with it, so that its expiry has a bounded cost.
 
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
 use core::time::Duration;
 
+use super::cost::key_units;
+use super::meta::{Level, Meta};
 use super::tables::{Row, RowChange, Table, Tables, after_prefix};
 use crate::kv::{EngineError, Key, LeaseId};
 use crate::raft::Index;
@@ -58,6 +64,11 @@ impl Lease {
             .map(|found| found.map(|(key, _)| key[ID_BYTES..].into()))
     }
 
+    /// The number of keys that count towards the limit of a lease, if it exists.
+    pub(super) fn counted_keys(view: &impl Tables, id: LeaseId) -> Result<Option<u64>, EngineError> {
+        Ok(view.row(Table::Leases, &id.0.to_be_bytes())?.map(|row| row.words[3]))
+    }
+
     /// The most time that can remain when the lease clock shows `ticks`. The first tick after the renewal may have
     /// followed it at once, so it does not count.
     #[must_use]
@@ -89,12 +100,51 @@ impl LeaseChange {
             }
             LeaseChange::Ended(id) => (id, None),
         };
-        RowChange { table: Table::Leases, key: id.0.to_be_bytes()[..].into(), row }
+        RowChange::new(Table::Leases, id.0.to_be_bytes()[..].into(), row)
     }
 }
 
 /// Attaches a key to a lease, or detaches it.
 pub(super) fn attachment(id: LeaseId, key: &[u8], is_attached: bool) -> RowChange {
     let key = [&id.0.to_be_bytes(), key].concat().as_slice().into();
-    RowChange { table: Table::Leased, key, row: is_attached.then(Row::default) }
+    RowChange::new(Table::Leased, key, is_attached.then(Row::default))
+}
+
+/// Completes the rows of an entry with the counts of the leases that it changes.
+pub(super) fn count_keys(view: &impl Tables, rows: &mut Vec<RowChange>) -> Result<(), EngineError> {
+    let has_leases = rows.iter().any(|change| matches!(change.table, Table::Leases | Table::Leased));
+    if !has_leases || Meta::of(view)?.level < Level::QUEUES {
+        return Ok(());
+    }
+    // The last change of each row decides.
+    let (mut leases, mut keys) = (BTreeMap::new(), BTreeMap::new());
+    for change in rows.extract_if(.., |change| change.table == Table::Leases) {
+        leases.insert(change.key, change.row);
+    }
+    for (id, row) in &mut leases {
+        if let (Some(row), Some(stored)) = (row, view.row(Table::Leases, id)?) {
+            row.words[3] = stored.words[3];
+        }
+    }
+    for RowChange { key, row, .. } in rows.iter_mut().filter(|change| change.table == Table::Leased) {
+        row.iter_mut().for_each(|row| row.words[0] = 1);
+        if leases.get(&key[..ID_BYTES]) != Some(&None) {
+            keys.insert(&*key, row.is_some());
+        }
+    }
+    for (key, is_counted) in keys {
+        if view.row(Table::Leased, key)?.is_some_and(|row| row.words[0] == 1) == is_counted {
+            continue;
+        }
+        let (id, units) = (&key[..ID_BYTES], key_units(&key[ID_BYTES..]));
+        if !leases.contains_key(id) {
+            leases.insert(id.into(), view.row(Table::Leases, id)?.map(Into::into));
+        }
+        if let Some(Some(lease)) = leases.get_mut(id) {
+            let count = &mut lease.words[3];
+            *count = if is_counted { count.saturating_add(units) } else { count.saturating_sub(units) };
+        }
+    }
+    rows.extend(leases.into_iter().map(|(key, row)| RowChange { table: Table::Leases, key, row }));
+    Ok(())
 }

@@ -9,14 +9,18 @@ use alloc::vec::Vec;
 use core::marker::PhantomData;
 
 use super::command::Response;
-use super::evaluate::Effects;
+use super::cost::Budget;
+use super::evaluate::{Effects, Halt};
+use super::history::returned_keys_max;
+use super::index::{IndexRow, verdict};
 use super::journal::Journal;
 use super::meta::Level;
 use super::rules::Rules;
+use super::tables::{TableEngine, Tables};
 use crate::kv::txn::put_over;
 use crate::kv::{
     self, Batch, Blob, Change, Engine, EngineError, KeyRange, KeyValue, Members, Position, Put,
-    SessionChange, SessionTag, Sessions, SimpleOp, Snapshot, Store, Txn, TxnOp, View,
+    SessionChange, SessionTag, Sessions, SimpleOp, Snapshot, Store, Target, Txn, TxnOp, View,
 };
 use crate::raft::EntryId;
 
@@ -24,18 +28,22 @@ use crate::raft::EntryId;
 pub(super) struct DryRun<'a, E, R> {
     engine: &'a E,
     keeps_history: bool,
-    /// The [writes](writes_in_order) of the command. The store sorts a batch by key, but events follow the operations.
+    /// The writes of the command. The store sorts a batch by key, but events follow the operations.
     writes: Vec<KeyRange>,
+    /// The ranges whose values the command uses. The store sees all other ranges with empty values.
+    loaded: Vec<KeyRange>,
+    budget: Budget,
     position: Position,
     effects: Effects,
     rules: PhantomData<R>,
 }
 
-impl<'a, E: Engine, R: Rules> DryRun<'a, E, R> {
+impl<'a, E: TableEngine, R: Rules> DryRun<'a, E, R> {
     pub(super) fn new(engine: &'a E, level: Level) -> Self {
         let keeps_history = level >= Level::HISTORY || R::keeps_history_at_level_1();
         let (position, effects) = (engine.position(), Effects::of_rows(engine, []));
-        DryRun { engine, keeps_history, writes: Vec::new(), position, effects, rules: PhantomData }
+        let (writes, loaded, budget) = (Vec::new(), Vec::new(), Budget::of_entry(level, engine));
+        DryRun { engine, keeps_history, writes, loaded, budget, position, effects, rules: PhantomData }
     }
 
     pub(super) fn store(&mut self) -> Store<&mut Self> {
@@ -51,53 +59,82 @@ impl<'a, E: Engine, R: Rules> DryRun<'a, E, R> {
         Ok((self.store().apply_put(id, session, put)?.into(), self.effects))
     }
 
-    pub(super) fn command(
-        mut self,
-        id: EntryId,
-        command: &kv::Command,
-    ) -> Result<(Response, Effects), EngineError> {
-        if self.keeps_history
-            && let kv::Op::Txn(txn) = &command.op
-        {
-            self.writes = writes_in_order(txn, self.engine)?;
+    pub(super) fn command(mut self, id: EntryId, command: &kv::Command) -> Result<(Response, Effects), Halt> {
+        let (mut ops, delete) = (
+            Vec::new(),
+            if let kv::Op::Del(delete) = &command.op { Some(SimpleOp::Delete(delete.clone())) } else { None },
+        );
+        ops.extend(&delete);
+        if let kv::Op::Txn(txn) = &command.op {
+            for op in self.branch(txn)? {
+                match op {
+                    TxnOp::Simple(op) => ops.push(op),
+                    TxnOp::Txn(nested) => ops.extend(self.branch(nested)?),
+                }
+            }
+        }
+        for op in &ops {
+            let (keys, returned, has_values) = returns(op);
+            self.writes.extend((!matches!(op, SimpleOp::Range(_))).then(|| keys.clone()));
+            self.loaded.extend((returned > 0 && has_values).then_some(keys));
+        }
+        if self.budget.is_limited() {
+            ops.into_iter().try_for_each(|op| self.count(op))?;
         }
         Ok((self.store().apply(id, command)?.into(), self.effects))
     }
-}
 
-/// The keys that each put and delete of a transaction of level 1 will write in `view`, in the order of the operations.
-fn writes_in_order(txn: &Txn, view: &impl View) -> Result<Vec<KeyRange>, EngineError> {
-    let mut ops: Vec<&SimpleOp> = Vec::new();
-    for op in branch(txn, view)? {
-        match op {
-            TxnOp::Simple(op) => ops.push(op),
-            TxnOp::Txn(nested) => ops.extend(branch(nested, view)?),
+    /// The operations that a transaction will run.
+    fn branch<'t, O>(&mut self, txn: &'t Txn<O>) -> Result<&'t [O], EngineError> {
+        for compare in &txn.compares {
+            self.loaded.extend(matches!(compare.target, Target::Value(_)).then(|| compare.keys.clone()));
+            if !verdict(compare, self.engine)?.unwrap_or_else(|| compare.holds_for(None)) {
+                return Ok(&txn.otherwise);
+            }
         }
+        Ok(&txn.then)
     }
-    let writes = ops.into_iter().filter_map(|op| match op {
-        SimpleOp::Put(put) => Some(KeyRange::One(put.key.clone())),
-        SimpleOp::Delete(delete) => Some(delete.keys.clone()),
-        SimpleOp::Range(_) => None,
-    });
-    Ok(writes.collect())
-}
 
-fn branch<'a, O>(txn: &'a Txn<O>, view: &impl View) -> Result<&'a [O], EngineError> {
-    for compare in &txn.compares {
-        if !compare.holds(view)? {
-            return Ok(&txn.otherwise);
+    /// Counts the keys of an operation as they are before the entry.
+    fn count(&mut self, op: &SimpleOp) -> Result<(), Halt> {
+        let ((keys, returned, has_values), is_delete) = (returns(op), matches!(op, SimpleOp::Delete(_)));
+        // A delete gets the values of its range even if only another operation uses them.
+        let is_loaded = !is_delete || self.loaded.contains(&keys);
+        for found in self.engine.index_range(&keys).take(if is_delete { usize::MAX } else { returned }) {
+            let (key, row) = found?;
+            if is_delete {
+                self.budget.remove(&key)?;
+            }
+            if is_loaded {
+                self.budget.load(&key, &row, has_values)?;
+            }
         }
+        Ok(())
     }
-    Ok(&txn.then)
 }
 
-impl<E: View, R> View for &mut DryRun<'_, E, R> {
+/// The keys of an operation, how many of their records it uses at most, and whether it uses their values.
+fn returns(op: &SimpleOp) -> (KeyRange, usize, bool) {
+    match op {
+        SimpleOp::Put(put) => {
+            (KeyRange::One(put.key.clone()), (put.prev_kv || put.ignore_value).into(), true)
+        }
+        SimpleOp::Delete(delete) => (delete.keys.clone(), if delete.prev_kv { usize::MAX } else { 0 }, true),
+        SimpleOp::Range(range) => (range.keys.clone(), returned_keys_max(range), !range.keys_only),
+    }
+}
+
+impl<E: Tables, R> View for &mut DryRun<'_, E, R> {
     fn get(&self, key: &[u8]) -> Result<Option<KeyValue>, EngineError> {
         self.engine.get(key)
     }
 
     fn range(&self, keys: &KeyRange) -> impl Iterator<Item = Result<KeyValue, EngineError>> {
-        self.engine.range(keys)
+        let (engine, has_values) = (self.engine, self.loaded.contains(keys));
+        engine.index_range(keys).map(move |found| {
+            let (key, row) = found?;
+            row.key_value(key, engine, has_values)
+        })
     }
 
     fn sessions(&self) -> &Sessions {
@@ -113,7 +150,7 @@ impl<E: View, R> View for &mut DryRun<'_, E, R> {
     }
 }
 
-impl<E: Engine, R: Rules> Engine for &mut DryRun<'_, E, R> {
+impl<E: TableEngine, R: Rules> Engine for &mut DryRun<'_, E, R> {
     type View = E::View;
 
     fn commit<C: IntoIterator<Item = Change>>(&mut self, batch: Batch<C>) -> Result<(), EngineError> {
@@ -137,7 +174,7 @@ impl<E: Engine, R: Rules> Engine for &mut DryRun<'_, E, R> {
             });
         }
         for (key, new) in changes {
-            journal.record::<R>(key, self.get(key)?.map(|old| old.record), new);
+            journal.record::<R>(key, self.engine.index_get(key)?.map(|(_, old)| old), new);
         }
         self.effects.rows = journal.rows;
         Ok(())
@@ -150,12 +187,17 @@ impl<E: Engine, R: Rules> Engine for &mut DryRun<'_, E, R> {
         sessions: Vec<SessionChange>,
         position: Position,
     ) -> Result<(), EngineError> {
-        let found = self.get(put.key.as_slice())?;
-        let (kv, old) = put_over(found, put, position.revision).expect("a put without flags is valid");
+        let old = self.engine.index_get(put.key.as_slice())?;
+        let without_value = |(key, row): (_, IndexRow)| {
+            let is_inline = row.reference().is_none();
+            row.key_value(key, self.engine, is_inline)
+        };
+        let found = old.clone().map(without_value).transpose()?;
+        let (kv, _) = put_over(found, put, position.revision).expect("a put without flags is valid");
         self.commit(Batch { changes: [], sessions, note: None, position })?;
         if self.keeps_history {
             let mut journal = Journal::new(position.revision);
-            journal.record::<R>(&kv.key, old.map(|old| old.record), Some(&kv.record));
+            journal.record::<R>(&kv.key, old.map(|(_, old)| old), Some(&kv.record));
             self.effects.rows = journal.rows;
         }
         self.effects.push(Change::Put(kv));

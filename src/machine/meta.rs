@@ -16,7 +16,7 @@ impl Level {
     pub const FIRST: Level = Level(1);
     /// History, watches and leases.
     pub const HISTORY: Level = Level(2);
-    /// Queues for the locks of shards, and moves of slots that can be cancelled.
+    /// Values apart from the index, limits on entries, queues for the locks of shards, and moves that can be cancelled.
     pub const QUEUES: Level = Level(3);
     /// The highest level that this build can read.
     pub const LATEST: Level = Level::QUEUES;
@@ -74,6 +74,12 @@ impl Meta {
         })
     }
 
+    /// The level in a `Meta` table, whose rows `get` looks up.
+    #[cfg(feature = "std")]
+    pub(crate) fn level_of<'a>(get: impl FnOnce(&[u8]) -> Option<&'a Row>) -> Level {
+        get(KEY).map_or(Level::FIRST, |row| Meta::of_row(row).level)
+    }
+
     /// The state at level 1.
     pub(crate) fn without_history(revision: Revision) -> Meta {
         Meta { level: Level::FIRST, compacted: Some(revision), first_event: revision.next(), ticks: 0 }
@@ -87,7 +93,7 @@ impl Meta {
     pub(crate) fn to_change(self) -> RowChange {
         let compacted = self.compacted.map_or(0, |revision| revision.0 + 1);
         let words = [u64::from(self.level.0), compacted, self.first_event.0, self.ticks];
-        RowChange { table: Table::Meta, key: KEY.into(), row: Some(Row { words, ..Row::default() }) }
+        RowChange::new(Table::Meta, KEY.into(), Some(Row { words, ..Row::default() }))
     }
 
     /// Checks that a store at revision `latest` can be read at `revision`.

@@ -10,7 +10,8 @@
 //! |---|---|
 //! | `command`, `codec`, `snapshot` | commands, responses and their encodings |
 //! | `tables`, `reference`, `counts` | the storage interface, its plainest engine, and fast counts of ranges |
-//! | `check`, `evaluate`, `journal` | validate a command, evaluate it, and derive the rows of its changes |
+//! | `index` | rows whose values an engine stores apart |
+//! | `check`, `evaluate`, `journal`, `cost` | validate a command, evaluate it, derive its rows, and bound its memory |
 //! | `level_1` | the commands that the store evaluates |
 //! | `meta`, `settings`, `region`, `history`, `leases` | the content of the tables |
 //! | `replay` | builds a store from the revisions of an etcd snapshot |
@@ -31,9 +32,11 @@ mod check;
 mod codec;
 mod command;
 mod compat;
+mod cost;
 mod counts;
 mod evaluate;
 mod history;
+mod index;
 mod journal;
 mod leases;
 mod level_1;
@@ -61,12 +64,17 @@ pub(crate) use self::codec::{Decoded, read_lease_command};
 pub(crate) use self::command::txn_bytes;
 pub use self::command::{Command, Op, OpOutcome, Outcome, Refusal, Response, Txn, TxnOutcome, for_each_op};
 pub(crate) use self::command::{KeyUse, outcomes_bytes};
+#[cfg(feature = "std")]
+pub(crate) use self::cost::KEY_UNIT_BYTES;
+pub(crate) use self::cost::Removal;
 pub use self::counts::Counts;
 pub(crate) use self::evaluate::{Effects, Evaluation};
 pub use self::evaluate::{Halt, evaluate_txn};
 pub(crate) use self::history::{ChangeId, changes};
 pub use self::history::{Event, count_at, range_at, read_at};
-pub(crate) use self::history::{Visit, visits_at};
+pub(crate) use self::history::{Visit, index_at, returned_keys_max, visits_at};
+pub use self::index::{IndexRow, Reference};
+pub(crate) use self::index::{Indexed, Value, verdict};
 pub use self::leases::{Lease, LeaseChange, TICK, TTL_SECONDS_MAX};
 use self::level_1::DryRun;
 pub use self::meta::{Level, Meta, members_digest};
@@ -80,7 +88,7 @@ pub use self::settings::{Setting, Settings};
 pub use self::sizes::Sizes;
 #[cfg(feature = "std")]
 pub(crate) use self::snapshot::{
-    Item, read_items,
+    Item, read_items, read_level,
     rewrite::{extract_snapshot, rewrite_snapshot},
 };
 pub use self::snapshot::{Snapshot, write_snapshot};
@@ -163,7 +171,7 @@ impl<E: TableEngine, R: Rules> Machine<E, R> {
         let meta = Meta::of(&self.engine)?;
         let has_history = meta.level >= Level::HISTORY;
         let store = || DryRun::<E, R>::new(&self.engine, meta.level);
-        let mut evaluation = Evaluation::<E, R>::new(&self.engine, meta);
+        let mut evaluation = Evaluation::<E, R>::of_entry(&self.engine, meta);
         let evaluated = match command {
             Decoded::Put { session: None, put } if has_history => {
                 evaluation.put_of_level_1(put).map(Outcome::Store)
@@ -171,9 +179,12 @@ impl<E: TableEngine, R: Rules> Machine<E, R> {
             Decoded::Put { session, put } => return store().put(id, *session, put),
             Decoded::Other(Command::Store(command)) => match &command.op {
                 kv::Op::Del(delete) if has_history && command.session.is_none() => {
-                    Ok(Outcome::Store(kv::Outcome::Deleted(evaluation.delete(delete)?)))
+                    evaluation.delete(delete).map(|deleted| Outcome::Store(kv::Outcome::Deleted(deleted)))
                 }
-                _ => return store().command(id, command),
+                _ => match store().command(id, command) {
+                    Ok(evaluated) => return Ok(evaluated),
+                    Err(halt) => Err(halt),
+                },
             },
             Decoded::Other(command) => evaluation.command(id, command),
         };
@@ -187,7 +198,8 @@ impl<E: TableEngine, R: Rules> Machine<E, R> {
 
     /// Makes `effects` the result of entry `id`, in one batch. Panics unless that entry follows the last applied one.
     pub(crate) fn commit(&mut self, id: EntryId, effects: Effects) -> Result<(), EngineError> {
-        let Effects { first_put, changes, rows, leases, sessions, note, revision } = effects;
+        let Effects { first_put, changes, mut rows, leases, sessions, note, revision } = effects;
+        leases::count_keys(&self.engine, &mut rows)?;
         assert!(revision >= self.engine.position().revision, "entry {id} lowers the revision");
         let expirations = || DryRun::<E, R>::new(&self.engine, Level::FIRST).store().expirations(id);
         let sessions = sessions.unwrap_or_else(expirations);

@@ -113,7 +113,7 @@ impl TableEngine for ReferenceEngine {
     ) -> Result<(), EngineError> {
         for RowChange { table, key, row } in rows {
             match row {
-                Some(row) => self.rows.insert((table, key), row),
+                Some(row) => self.rows.insert((table, key), row.load(self)?),
                 None => self.rows.remove(&(table, key)),
             };
         }

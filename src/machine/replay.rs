@@ -39,7 +39,7 @@ impl<E: TableEngine> Replay<E> {
         };
         let mut rows = Vec::new();
         if self.next.revision >= self.meta.first_event {
-            let old = self.engine.get(key)?.map(|old| old.record);
+            let old = self.engine.index_get(key)?.map(|(_, old)| old);
             // A delete at the compacted revision is an event, although the record that it deleted is gone.
             if old.is_some() || !is_delete || Some(self.next.revision) == self.meta.compacted {
                 history::log(&mut rows, self.next, key, old, is_delete);

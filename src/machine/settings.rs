@@ -117,6 +117,6 @@ impl Setting {
             .extend(highest.filter(|highest| matches!(self, Setting::ReadLeaseMillis(_)) && highest > self));
         settings.push(self.clone());
         let row = Row { bytes: to_bytes(&settings).into(), ..Row::default() };
-        Ok(RowChange { table: Table::Meta, key: KEY.into(), row: Some(row) })
+        Ok(RowChange::new(Table::Meta, KEY.into(), Some(row)))
     }
 }

@@ -49,6 +49,16 @@ pub struct Sizes {
     pub links_max: usize,
     /// The encoded size of all users and roles. At least 0.
     pub accounts_bytes_max: usize,
+    /// From level 3 on, how many keys one entry may delete and one lease may hold. At least 1.
+    pub removed_keys_max: u64,
+    /// From level 3 on, how many bytes of stored keys and values one entry may return or copy. At least 0.
+    pub loaded_bytes_max: u64,
+    /// From level 3 on, an engine on disk stores a value of this size apart from its row. At least 1.
+    pub apart_bytes_min: usize,
+    /// How many bytes of values that are not yet stored apart an entry may replace. More are converted first. At least 0.
+    pub unconverted_bytes_max: u64,
+    /// How many bytes of previous values a pass of the watchers reads from disk. Further events lack theirs. At least 0.
+    pub previous_bytes_max: usize,
 }
 
 impl Sizes {
@@ -75,6 +85,11 @@ impl Sizes {
         prefixes_max: 16,
         links_max: 8,
         accounts_bytes_max: 1 << 20,
+        removed_keys_max: 3_000_000,
+        loaded_bytes_max: 128 << 20,
+        apart_bytes_min: 512,
+        unconverted_bytes_max: 64 << 20,
+        previous_bytes_max: 128 << 20,
     };
 }
 

@@ -61,7 +61,7 @@ pub fn write_snapshot<R: Rules, E: From<EngineError>>(
     for table in Table::ALL.into_iter().filter(|table| R::snapshot_has(*table)) {
         for found in view.rows(table, "".into()) {
             let (key, row) = found?;
-            if !is_obsolete::<R>(&meta, table, &key, &row) && R::snapshot_has_row(table, &key) {
+            if !is_obsolete::<R>(&meta, table, &key, &row.words) && R::snapshot_has_row(table, &key) {
                 piece.extend([ROW, table as u8]);
                 key.encode(&mut piece);
                 row.words.iter().for_each(|word| piece.put_u64(*word));
@@ -86,7 +86,7 @@ pub(crate) enum Item {
     /// The first part. It has no keys.
     Head(kv::Snapshot),
     Key(KeyValue),
-    Row(RowChange),
+    Row(Table, Key, Row),
 }
 
 /// Decodes a snapshot of any version, and passes each part to `take`. `more` appends the next piece to the buffer, and
@@ -116,11 +116,29 @@ pub(crate) fn read_items<E: From<DecodeError>>(
         let Some(item) = item else { return pieces.finish() };
         match &item {
             Item::Key(kv) => order.last_key = Some(kv.key.clone()),
-            Item::Row(row) => order.last_row = Some((row.table, row.key.clone())),
+            Item::Row(table, key, _) => order.last_row = Some((*table, key.clone())),
             Item::Head(_) => {}
         }
         take(item)?;
     }
+}
+
+/// The feature level of a snapshot. It is stated after the keys, and this reads no further.
+#[cfg(feature = "std")]
+pub(crate) fn read_level<E: From<DecodeError>>(
+    mut more: impl FnMut(&mut Vec<u8>) -> Result<bool, E>,
+) -> Result<Level, E> {
+    let level = core::cell::Cell::new(None);
+    let read = read_items(
+        |buffer| if level.get().is_none() { more(buffer) } else { Ok(false) },
+        |item| {
+            if let (Item::Row(_, _, row), None) = (item, level.get()) {
+                level.set(Some(Meta::of_row(&row).level));
+            }
+            Ok(())
+        },
+    );
+    level.get().map_or_else(|| read.map(|()| Level::FIRST), Ok)
 }
 
 impl Snapshot {
@@ -136,7 +154,7 @@ impl Snapshot {
             match item {
                 Item::Head(store) => head = Some(store),
                 Item::Key(kv) => keys.push(kv),
-                Item::Row(row) => rows.push(row),
+                Item::Row(table, key, row) => rows.push(RowChange::new(table, key, Some(row))),
             }
             Ok(())
         })?;
@@ -201,7 +219,7 @@ impl Order {
                     None => is_meta,
                 };
                 let is_valid = ascends && is_row_key(table, &key);
-                is_valid.then_some(Some(Item::Row(RowChange { table, key, row: Some(row) }))).ok_or(invalid)
+                is_valid.then_some(Some(Item::Row(table, key, row))).ok_or(invalid)
             }
         }
     }

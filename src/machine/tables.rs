@@ -2,6 +2,7 @@
 
 use alloc::vec::Vec;
 
+use super::index::{IndexRow, Indexed, Reference};
 use super::sizes::Sizes;
 use crate::kv::{Batch, Change, Engine, EngineError, Key, KeyRange, LeaseId, Record, Revision, View};
 use crate::raft::Bytes;
@@ -57,7 +58,14 @@ impl From<Row> for Record {
 pub struct RowChange {
     pub(crate) table: Table,
     pub(crate) key: Key,
-    pub(crate) row: Option<Row>,
+    /// A new row of `Past` may take over the reference of the live row that the same batch replaces.
+    pub(crate) row: Option<IndexRow>,
+}
+
+impl RowChange {
+    pub(crate) fn new(table: Table, key: Key, row: Option<Row>) -> RowChange {
+        RowChange { table, key, row: row.map(IndexRow::from) }
+    }
 }
 
 /// The estimated memory of a store, which the quota limits.
@@ -81,6 +89,12 @@ impl Usage {
     #[must_use]
     pub fn total_bytes(self) -> u64 {
         self.live_bytes + self.history_bytes
+    }
+
+    /// The size of one live key.
+    #[cfg(feature = "std")]
+    pub(crate) fn of_key(key_bytes: usize, value_bytes: usize) -> u64 {
+        (key_bytes + value_bytes) as u64 + KEY_OVERHEAD_BYTES
     }
 
     /// Accounts for a live key whose value changes its length. `None` means that the key does not exist.
@@ -139,7 +153,38 @@ pub trait Tables: View {
 
     /// The number of live keys in a range. An engine for large stores overrides this with [`Counts`](super::Counts).
     fn count(&self, keys: &KeyRange) -> Result<u64, EngineError> {
-        self.range(keys).try_fold(0, |count, found| found.map(|_| count + 1))
+        self.index_range(keys).try_fold(0, |count, found| found.map(|_| count + 1))
+    }
+
+    /// As [`View::get`], without reading a value that is stored apart. A view that wraps another forwards this method
+    /// and the four below, or none of them.
+    #[doc(hidden)]
+    fn index_get(&self, key: &[u8]) -> Result<Option<(Key, IndexRow)>, EngineError> {
+        Ok(self.get(key)?.map(|kv| (kv.key, kv.record.into())))
+    }
+
+    /// The same for [`View::range`].
+    #[doc(hidden)]
+    fn index_range(&self, keys: &KeyRange) -> impl Iterator<Item = Indexed> {
+        self.range(keys).map(|found| found.map(|kv| (kv.key, kv.record.into())))
+    }
+
+    /// The same for a [`row`](Tables::row) of [`Table::Past`].
+    #[doc(hidden)]
+    fn past_row(&self, key: &[u8]) -> Result<Option<IndexRow>, EngineError> {
+        Ok(self.row(Table::Past, key)?.map(IndexRow::from))
+    }
+
+    /// The same for [`rows_before`](Tables::rows_before) of [`Table::Past`].
+    #[doc(hidden)]
+    fn past_rows(&self, from: Key, until: Option<Key>) -> impl Iterator<Item = Indexed> {
+        self.rows_before(Table::Past, from, until).map(|found| found.map(|(key, row)| (key, row.into())))
+    }
+
+    /// Reads a value that a row of this state names.
+    #[doc(hidden)]
+    fn value(&self, _: Reference) -> Result<Bytes, EngineError> {
+        Err(EngineError { reason: "a row names a value, but the engine stores none apart".into() })
     }
 }
 

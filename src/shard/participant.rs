@@ -8,8 +8,8 @@ use super::message::{Part, Reply, Scope, TxnId, Verdict, Vote};
 use super::rules::Rules;
 use super::scope::{Scoped, Stop};
 use super::state::{self, LOCK, OPS, RECORD, key_of};
-use crate::kv::{Compare, EngineError, View};
-use crate::machine::{Effects, Evaluation, Meta, Op, RowChange, Shipped, Tables, Txn};
+use crate::kv::{Compare, EngineError};
+use crate::machine::{Effects, Evaluation, Meta, Op, RowChange, Shipped, Tables, Txn, verdict};
 use crate::raft::Index;
 
 pub(super) fn run<R: Rules>(view: &impl Tables, scope: &Scope, txn: &Txn) -> Applied {
@@ -34,10 +34,8 @@ pub(super) fn evaluate<R: Rules>(
     Ok((Reply::Ran { revision: effects.revision, outcome }, effects))
 }
 
-pub(super) fn verdicts(view: &impl View, compares: &[Compare]) -> Result<Vec<Verdict>, EngineError> {
-    let verdict =
-        |compare: &Compare| view.range(&compare.keys).next().map(|_| compare.holds(view)).transpose();
-    compares.iter().map(verdict).collect()
+pub(super) fn verdicts(view: &impl Tables, compares: &[Compare]) -> Result<Vec<Verdict>, EngineError> {
+    compares.iter().map(|compare| verdict(compare, view)).collect()
 }
 
 /// Runs the chosen operations in one revision.

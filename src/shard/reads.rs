@@ -10,7 +10,7 @@ use super::slots::Slots;
 use super::state::{self, LOCK, Ownership, RECORD};
 use super::{participant, transfer};
 use crate::kv::{EngineError, KeyRange, Record, Revision, View};
-use crate::machine::{ChangeId, Event, Meta, Tables, changes};
+use crate::machine::{ChangeId, Meta, Tables, changes};
 
 /// Answers a query.
 pub fn answer<R: Rules>(view: &impl Tables, query: &Query) -> Result<Reply, EngineError> {
@@ -98,11 +98,10 @@ fn events<R: Rules>(
             break;
         }
         if keys.contains(&change.key) {
-            let event = change.event(view)?;
-            let previous = event.previous.filter(|_| prev_kv && Some(event.revision) > meta.compacted);
+            let event = change.event(view, |_| prev_kv && Some(change.id.revision) > meta.compacted)?;
             let size = |record: &Option<Record>| record.as_ref().map_or(0, |record| record.value.len());
-            bytes += event.key.len() + size(&event.record) + size(&previous);
-            events.push(Event { previous, ..event });
+            bytes += event.key.len() + size(&event.record) + size(&event.previous);
+            events.push(event);
         }
     }
     Ok(Reply::Events { events, next: next.max(from) })

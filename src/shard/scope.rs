@@ -9,7 +9,11 @@ use super::rules::Rules;
 use super::slots::{Slots, slot_of, slot_of_range};
 use super::state::Ownership;
 use crate::kv::{Compare, EngineError, Key, KeyRange, KeyValue, Members, Position, Range, Sessions, View};
-use crate::machine::{Halt, Meta, Op, Refusal, Row, Sizes, Table, Tables, Txn, Usage, for_each_op, range_at};
+use crate::machine::{
+    Halt, IndexRow, Indexed, Meta, Op, Reference, Refusal, Row, Sizes, Table, Tables, Txn, Usage,
+    for_each_op, index_at, returned_keys_max,
+};
+use crate::raft::Bytes;
 
 /// Why a request ends early.
 pub(super) enum Stop {
@@ -94,17 +98,17 @@ impl<'a, V: Tables> Scoped<'a, V> {
         ops: impl IntoIterator<Item = &'t Op>,
     ) -> Result<(), Stop> {
         let mut usage = Usage::default();
-        let mut add = |kv: KeyValue, has_value: bool| {
-            usage.replace_key(kv.key.len(), None, Some(if has_value { kv.record.value.len() } else { 0 }));
+        let mut add = |(key, row): (Key, IndexRow), has_value: bool| {
+            usage.replace_key(key.len(), None, Some(if has_value { row.value_bytes() } else { 0 }));
             if usage.live_bytes > scope.bytes_max { Err(Stop::from(Reply::TooLarge)) } else { Ok(()) }
         };
         for compare in compares {
-            self.range(&compare.keys).try_for_each(|kv| add(kv?, false))?;
+            self.index_range(&compare.keys).try_for_each(|kv| add(kv?, false))?;
         }
         for op in ops {
-            let Op::Range(Range { keys, limit, count_only, keys_only }, revision) = op else {
+            let Op::Range(range @ Range { keys, keys_only, .. }, revision) = op else {
                 let keys = keys_of(op).unwrap_or_else(KeyRange::all);
-                self.range(&keys).try_for_each(|kv| add(kv?, true))?;
+                self.index_range(&keys).try_for_each(|kv| add(kv?, true))?;
                 continue;
             };
             let latest = self.position().revision;
@@ -117,13 +121,8 @@ impl<'a, V: Tables> Scoped<'a, V> {
                 }
                 Meta::of(self)?.check_read(revision, latest).map_err(Reply::Refused)?;
             }
-            let count = match limit {
-                _ if *count_only => 0,
-                0 => usize::MAX,
-                limit => usize::try_from(*limit).unwrap_or(usize::MAX),
-            };
-            let kvs = range_at(self, keys, revision.unwrap_or(latest));
-            kvs.take(count).try_for_each(|kv| add(kv?, !keys_only))?;
+            let kvs = index_at(self, keys, revision.unwrap_or(latest));
+            kvs.take(returned_keys_max(range)).try_for_each(|kv| add(kv?, !keys_only))?;
         }
         Ok(())
     }
@@ -135,10 +134,7 @@ impl<V: Tables> View for Scoped<'_, V> {
     }
 
     fn range(&self, keys: &KeyRange) -> impl Iterator<Item = Result<KeyValue, EngineError>> {
-        let shows_all = self.shows_all(keys);
-        self.base.range(keys).filter(move |found| {
-            shows_all || found.as_ref().map_or(true, |kv| self.slots.contains(slot_of(&kv.key)))
-        })
+        self.index_range(keys).map(|found| found.and_then(|(key, row)| row.key_value(key, self, true)))
     }
 
     fn sessions(&self) -> &Sessions {
@@ -184,6 +180,29 @@ impl<V: Tables> Tables for Scoped<'_, V> {
         if self.shows_all(keys) {
             return self.base.count(keys);
         }
-        self.range(keys).try_fold(0, |count, found| found.map(|_| count + 1))
+        self.index_range(keys).try_fold(0, |count, found| found.map(|_| count + 1))
+    }
+
+    fn index_get(&self, key: &[u8]) -> Result<Option<(Key, IndexRow)>, EngineError> {
+        if self.slots.contains(slot_of(key)) { self.base.index_get(key) } else { Ok(None) }
+    }
+
+    fn index_range(&self, keys: &KeyRange) -> impl Iterator<Item = Indexed> {
+        let shows_all = self.shows_all(keys);
+        self.base.index_range(keys).filter(move |found| {
+            shows_all || found.as_ref().map_or(true, |(key, _)| self.slots.contains(slot_of(key)))
+        })
+    }
+
+    fn past_row(&self, key: &[u8]) -> Result<Option<IndexRow>, EngineError> {
+        self.base.past_row(key)
+    }
+
+    fn past_rows(&self, from: Key, until: Option<Key>) -> impl Iterator<Item = Indexed> {
+        self.base.past_rows(from, until)
+    }
+
+    fn value(&self, reference: Reference) -> Result<Bytes, EngineError> {
+        self.base.value(reference)
     }
 }

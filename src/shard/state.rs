@@ -110,11 +110,11 @@ pub(super) fn read<T: Wire>(view: &impl Tables, key: &[u8]) -> Result<Option<T>,
 
 pub(super) fn set(key: &[u8], value: &impl Wire) -> RowChange {
     let row = Row { bytes: to_bytes(value).into(), ..Row::default() };
-    RowChange { table: Table::Meta, key: key.into(), row: Some(row) }
+    RowChange::new(Table::Meta, key.into(), Some(row))
 }
 
 pub(super) fn remove(key: &[u8]) -> RowChange {
-    RowChange { table: Table::Meta, key: key.into(), row: None }
+    RowChange::new(Table::Meta, key.into(), None)
 }
 
 pub(super) fn key_of(prefix: &[u8], txn: TxnId) -> Vec<u8> {

@@ -94,15 +94,15 @@ fn scan(
     page: &mut Page,
 ) -> Result<(), EngineError> {
     let (keys, mut bytes) = (keys_from(next), 0);
-    for (visited, kv) in view.range(&keys).enumerate() {
-        let kv = kv?;
+    for (visited, found) in view.index_range(&keys).enumerate() {
+        let (key, row) = found?;
         if is_full(view, visited, bytes) {
-            page.to = Cursor::Scan { next: kv.key, since };
+            page.to = Cursor::Scan { next: key, since };
             return Ok(());
         }
-        if slots.contains(slot_of(&kv.key)) {
-            bytes += kv.key.len() + kv.record.value.len();
-            page.puts.push(kv);
+        if slots.contains(slot_of(&key)) {
+            bytes += key.len() + row.value_bytes();
+            page.puts.push(row.key_value(key, view, true)?);
         }
     }
     page.to = Cursor::Follow { revision: since.next(), sequence: 0 };
@@ -156,7 +156,7 @@ pub(super) fn import<R: Rules>(view: &impl Tables, epoch: u64, page: &Page) -> A
     }
     let mut effects = Effects::of_rows(view, []);
     for key in &page.deletes {
-        effects.changes.0.extend(view.get(key)?.map(|found| (found.key, None)));
+        effects.changes.0.extend(view.index_get(key)?.map(|(key, _)| (key, None)));
     }
     effects.changes.0.extend(page.puts.iter().map(|kv| (kv.key.clone(), Some(kv.record.clone()))));
     if R::raises_revision() {
@@ -210,13 +210,13 @@ pub(super) fn purge(view: &impl Tables) -> Applied {
     let mut ownership = ownership(view)?;
     let keys = keys_from(&ownership.purge.take().ok_or(Reply::Done)?);
     let (mut effects, mut bytes) = (Effects::of_rows(view, []), 0);
-    for (visited, kv) in view.range(&keys).enumerate() {
-        let KeyValue { key, record } = kv?;
+    for (visited, found) in view.index_range(&keys).enumerate() {
+        let (key, row) = found?;
         if is_full(view, visited, bytes / 8) {
             ownership.purge = Some(key);
             break;
         }
-        bytes += record.value.len();
+        bytes += row.value_bytes();
         if !ownership.slots.contains(slot_of(&key)) {
             effects.changes.0.insert(key, None);
         }

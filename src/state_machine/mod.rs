@@ -41,7 +41,8 @@ use crate::auth::{self, Rules as _};
 use crate::codec::kv::ApplyError;
 use crate::kv::{self, EngineError, Revision};
 use crate::machine::{
-    self, Decoded, Effects, Halt, Machine, Outcome, ReferenceEngine, Report, Snapshot, TableEngine,
+    self, Decoded, Effects, Halt, IndexRow, Machine, Outcome, ReferenceEngine, Removal, Report, Sizes,
+    Snapshot, TableEngine,
 };
 use crate::raft::{Bytes, Entry, EntryId, Payload};
 use crate::{geo, shard};
@@ -152,6 +153,19 @@ impl<E: TableEngine, R: Rules> StateMachine<E, R> {
     #[must_use]
     pub fn applied(&self) -> EntryId {
         self.machine.applied()
+    }
+
+    /// Whether an entry would load too many of the large values that the engine still has in its rows.
+    pub(crate) fn replaces_too_much(&self, entry: &Entry<Bytes>) -> Result<bool, EngineError> {
+        let Payload::Command(bytes) = &entry.payload else { return Ok(false) };
+        let envelope = Envelope::open(bytes);
+        let Ok(Command::Machine(Decoded::Other(command))) = envelope.command() else { return Ok(false) };
+        let Some(removal) = Removal::of_command(&command) else { return Ok(false) };
+        let Sizes { apart_bytes_min, unconverted_bytes_max, .. } = self.engine().sizes();
+        let size = |_: &[u8], row: &IndexRow| {
+            Some(row.inline_bytes()).filter(|bytes| *bytes >= apart_bytes_min).unwrap_or(0) as u64
+        };
+        removal.exceeds(self.engine(), size, unconverted_bytes_max)
     }
 
     /// Frees compacted history. See [`Machine::sweep`].

@@ -95,11 +95,11 @@ impl Sample {
         assert_eq!(view.position().applied.index, self.point.applied, "the view is not the sampled one");
         let mut bytes = Vec::new();
         for visit in visits_at(view, &KeyRange::all(), revision) {
-            if let Visit::Found(kv) = visit.ok().filter(|_| !is_cancelled())?
-                && self.slots.as_ref().is_none_or(|slots| slots.contains(slot_of(&kv.key)))
+            if let Visit::Found(key, row) = visit.ok().filter(|_| !is_cancelled())?
+                && self.slots.as_ref().is_none_or(|slots| slots.contains(slot_of(&key)))
             {
                 bytes.clear();
-                kv.encode(&mut bytes);
+                row.key_value(key, view, true).ok()?.encode(&mut bytes);
                 hasher.write(&bytes);
             }
         }

@@ -11,13 +11,13 @@ use serde::Serialize;
 
 use crate::checkpoint::is_checkpoint;
 pub(crate) use crate::embed::config::engine::{engine_at, stored_engine as engine};
-use crate::kv::{KeyRange, View};
-use crate::machine::{Table, Tables};
+use crate::kv::View;
+use crate::machine::Tables;
 use crate::node::disk::{Directory, Disk};
 use crate::node::member::Record;
 use crate::node::storage::applied_hint;
 use crate::node::storage::corruption::{Corruption, Kind, system_remedy};
-use crate::node::storage::engine::start;
+use crate::node::storage::engine::{SharedEngine, start};
 use crate::node::storage::layout::{GROUPS, LOCK, MEMBER, image_end, store_of};
 use crate::node::storage::snapshots::Snapshots;
 use crate::node::storage::wal::{self, OpenError, Summary};
@@ -175,13 +175,10 @@ pub(crate) fn verify_store(
     }
 }
 
-fn read_rows(path: &Path, store: &impl Tables) -> io::Result<()> {
-    let all = KeyRange::all();
-    let keys = store.range(&all).map(|found| found.map(|kv| kv.key.len() + kv.record.value.len()));
-    let rows = Table::ALL.into_iter().flat_map(|table| store.rows(table, "".into()));
+fn read_rows(path: &Path, store: &SharedEngine) -> io::Result<()> {
     let (mut read_bytes, mut reported_at) = (0, Instant::now());
-    for size_bytes in keys.chain(rows.map(|found| found.map(|(key, row)| key.len() + row.bytes.len()))) {
-        read_bytes += size_bytes? as u64;
+    let wrong = store.check_values(|size_bytes| {
+        read_bytes += size_bytes as u64;
         if reported_at.elapsed() >= PROGRESS_INTERVAL {
             reported_at = Instant::now();
             let (done, total) = (read_bytes >> 20, store.usage().total_bytes() >> 20);
@@ -190,6 +187,6 @@ fn read_rows(path: &Path, store: &impl Tables) -> io::Result<()> {
                 super::escape::line(path.display())
             );
         }
-    }
-    Ok(())
+    })?;
+    wrong.map_or(Ok(()), |wrong| Err(io::Error::other(format!("the store is damaged: {wrong}"))))
 }

@@ -11,6 +11,7 @@ use super::limits::{
     WRITE_REPLY_BYTES_MAX,
 };
 use crate::kv::{EngineError, Refusal};
+use crate::machine::{KEY_UNIT_BYTES, Sizes};
 use crate::node::membership::MembershipError;
 use crate::node::metrics::integrity::{Corrupt, REMEDY};
 use crate::replica::Failure;
@@ -106,6 +107,9 @@ pub(crate) fn reply_too_large(bytes: usize) -> Status {
     ))
 }
 
+/// The most keys that one entry deletes, and that one lease holds.
+const KEYS_MAX: u64 = Sizes::PRODUCTION.removed_keys_max;
+
 /// A write would return too much. It was not proposed.
 pub(crate) fn write_reply_too_large() -> Status {
     Status::resource_exhausted(format!(
@@ -118,7 +122,7 @@ pub(crate) fn write_reply_too_large() -> Status {
 pub(crate) fn deletes_too_much(limit_bytes: u64, remedy: &str) -> Status {
     Status::resource_exhausted(format!(
         "this request would delete or overwrite more than {} MiB of keys and values, which is the limit of a \
-         member on disk, so nothing was written: {remedy}",
+         member on disk below feature level 3, so nothing was written: {remedy}",
         limit_bytes >> 20
     ))
 }
@@ -233,6 +237,19 @@ impl From<machine::Refusal> for Status {
             machine::Refusal::LeaseNotFound => lease_not_found(),
             machine::Refusal::LeaseExists => Status::failed_precondition("etcdserver: lease already exists"),
             machine::Refusal::InvalidTtl => Status::out_of_range("etcdserver: too large lease TTL"),
+            machine::Refusal::TooManyKeys => Status::resource_exhausted(format!(
+                "this request would delete more than {KEYS_MAX} keys, so nothing was written: delete smaller ranges. \
+                 A key counts once for each {KEY_UNIT_BYTES} bytes of its length"
+            )),
+            machine::Refusal::TooManyBytes => Status::resource_exhausted(format!(
+                "this write would return or copy more than {} MiB, so nothing was written: ask for fewer keys, or \
+                 omit prev_kv and ignore_value",
+                Sizes::PRODUCTION.loaded_bytes_max >> 20
+            )),
+            machine::Refusal::LeaseFull => Status::resource_exhausted(format!(
+                "the lease has {KEYS_MAX} keys, which is the limit, so nothing was written: use another lease. \
+                 A key counts once for each {KEY_UNIT_BYTES} bytes of its length"
+            )),
         }
     }
 }

@@ -3,13 +3,15 @@
 use std::time::Duration;
 
 use tokio::task::JoinSet;
+use tokio::task::spawn_blocking;
 use tonic::{Code, Status};
 
 use super::remote::{LinkAccess, Remote, RemoteError, complete_url};
 use super::{GeoService, random, refused};
 use crate::api::errors;
 use crate::geo::{CLOCK_AHEAD_MAX, Command, PREFIX_BYTES_MAX, PREFIXES_MAX, Peer, Phase, Refusal, Reply};
-use crate::kv::{KeyRange, View};
+use crate::kv::KeyRange;
+use crate::machine::Tables;
 use crate::node::client::clock_micros;
 use crate::proto::dkv::{ForgetRequest, GeoChangeResponse, Hello, HelloPrefix, LinkRequest, UnlinkRequest};
 
@@ -189,7 +191,9 @@ impl GeoService {
             prefixes.iter().filter(|prefix| self.member.client.geo().space(prefix.as_bytes()).is_none())
         {
             let (view, keys) = (self.member.client.view(), KeyRange::From(prefix.as_bytes().into()));
-            if view.range(&keys).next().transpose()?.is_some_and(|kv| kv.key.starts_with(prefix.as_bytes())) {
+            let first = spawn_blocking(move || view.index_range(&keys).next().transpose());
+            let first = first.await.map_err(|_| errors::stopped())??;
+            if first.is_some_and(|(key, _)| key.starts_with(prefix.as_bytes())) {
                 notes.push(format!("warning: the existing keys under {prefix:?} lose against any write or delete of the same key in {name}"));
             }
         }

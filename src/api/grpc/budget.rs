@@ -7,6 +7,7 @@
 //! | reservations, for what must be built whole | until the reply is encoded | unread replies are cancelled |
 //! | long lines of the JSON gateway | until HTTP has written them | the line is sent in several chunks |
 //! | turns on other threads | while keys are counted or sorted | the request waits |
+//! | threads for short reads from disk | until the read ends | the request waits |
 //! | slots for [streams](crate::api::grpc::stream), which have buffers of their own | until the stream ends | the stream is refused |
 //!
 //! A client that stops reading therefore blocks no other connection.
@@ -39,6 +40,9 @@ const MEMBER_LINE_BYTES: usize = 256 << 20;
 const MEMBER_TURNS: usize = 8;
 const CONNECTION_TURNS: usize = 2;
 
+const MEMBER_READS: usize = 64;
+const CONNECTION_READS: usize = 16;
+
 const MEMBER_STREAMS: usize = 32_768;
 
 fn semaphore(permits: usize) -> Arc<Semaphore> {
@@ -56,6 +60,7 @@ pub(crate) struct Budget {
     pieces: Arc<Semaphore>,
     reserved_bytes: Arc<Semaphore>,
     turns: Arc<Semaphore>,
+    reads: Arc<Semaphore>,
     streams: Arc<Semaphore>,
     /// How many requests wait for `reserved_bytes`.
     waiting: AtomicUsize,
@@ -77,6 +82,7 @@ impl Budget {
             pieces: semaphore(MEMBER_PIECES),
             reserved_bytes: semaphore(MEMBER_RESERVED_BYTES),
             turns: semaphore(MEMBER_TURNS),
+            reads: semaphore(MEMBER_READS),
             streams: semaphore(MEMBER_STREAMS),
             waiting: AtomicUsize::new(0),
         }
@@ -97,6 +103,7 @@ pub(crate) struct Share {
     pieces: Arc<Semaphore>,
     reserved_bytes: Arc<Semaphore>,
     turns: Arc<Semaphore>,
+    reads: Arc<Semaphore>,
     streams: Arc<Semaphore>,
 }
 
@@ -132,6 +139,7 @@ impl Share {
             pieces: semaphore(CONNECTION_PIECES),
             reserved_bytes: semaphore(CONNECTION_RESERVED_BYTES),
             turns: semaphore(CONNECTION_TURNS),
+            reads: semaphore(CONNECTION_READS),
             streams: semaphore(CONNECTION_STREAMS),
         })
     }
@@ -204,15 +212,30 @@ impl Share {
         if is_short {
             return work();
         }
-        let turns = (acquire(&self.turns, 1).await, acquire(&self.member.turns, 1).await);
-        // The thread keeps its turn even if the client cancels the call. With the box, the task is compiled once
-        // for each type of result, and not for each caller.
-        let done = spawn_blocking::<Box<dyn FnOnce() -> Result<T, Status> + Send>, _>(Box::new(move || {
-            let _turns = turns;
-            work()
-        }));
-        done.await.map_err(|error| Status::internal(error.to_string()))?
+        in_turn([&self.turns, &self.member.turns], work).await?
     }
+
+    /// Runs a short read from disk on another thread. It does not wait for the long work of [`compute`](Share::compute).
+    pub(crate) async fn read<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Status> {
+        in_turn([&self.reads, &self.member.reads], work).await
+    }
+}
+
+/// Runs `work` on another thread, which keeps its turns even if the client cancels the call. With the box, the task is
+/// compiled once for each type of result, and not for each caller.
+async fn in_turn<T: Send + 'static>(
+    [connection, member]: [&Arc<Semaphore>; 2],
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Status> {
+    let turns = (acquire(connection, 1).await, acquire(member, 1).await);
+    let done = spawn_blocking::<Box<dyn FnOnce() -> T + Send>, _>(Box::new(move || {
+        let _turns = turns;
+        work()
+    }));
+    done.await.map_err(|error| Status::internal(error.to_string()))
 }
 
 /// Counts one waiting request until it is dropped.

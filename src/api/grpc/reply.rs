@@ -16,7 +16,7 @@ use crate::api::errors;
 use crate::api::limits::{REPLY_BYTES_MAX, SHORT_BYTES, SHORT_KEYS};
 use crate::geo::Stamp;
 use crate::kv::{KeyRange, KeyValue, Revision};
-use crate::machine::{Visit, visits_at};
+use crate::machine::{IndexRow, Visit, visits_at};
 use crate::node::SharedEngine;
 use crate::proto;
 
@@ -62,11 +62,18 @@ pub(crate) struct Filter {
 
 impl Filter {
     pub(crate) fn passes(self, KeyValue { record, .. }: &KeyValue) -> bool {
+        self.admits(record.mod_revision, record.create_revision)
+    }
+
+    pub(crate) fn passes_row(self, row: &IndexRow) -> bool {
+        self.admits(row.mod_revision(), row.create_revision())
+    }
+
+    fn admits(self, modified: Revision, created: Revision) -> bool {
         let within = |(least, most): (i64, i64), revision: i64| {
             (least == 0 || revision >= least) && (most == 0 || revision <= most)
         };
-        within(self.modified, record.mod_revision.0.cast_signed())
-            && within(self.created, record.create_revision.0.cast_signed())
+        within(self.modified, modified.0.cast_signed()) && within(self.created, created.0.cast_signed())
     }
 }
 
@@ -154,6 +161,11 @@ impl Reply {
         self.length
     }
 
+    /// Whether the next piece may block on a disk. A scan is the last part of its reply.
+    pub(crate) fn reads_disk(&self) -> bool {
+        matches!(self.parts.back(), Some(Part::Scan(_, scan)) if scan.view.is_on_disk())
+    }
+
     /// Encodes up to [`PIECE_BYTES`]. The piece is shorter, or empty, after much was read and left out.
     pub(crate) fn next_piece(&mut self) -> Result<Vec<u8>, Status> {
         let size = self.length.min(PIECE_BYTES);
@@ -185,14 +197,14 @@ impl Reply {
     }
 }
 
-/// The work of a visit, of which a worker thread does [`SHORT_KEYS`] without a pause. A store on disk reads every value
-/// that it passes, even one that is left out of the reply.
+/// The work of a visit, of which a thread does [`SHORT_KEYS`] without a pause. A store on disk reads the values that are
+/// in its rows, even those that are left out of the reply.
 pub(crate) fn work_of(visit: &Visit, view: &SharedEngine) -> usize {
     match visit {
         _ if !view.is_on_disk() => 1,
-        Visit::Found(kv) => 1 + kv.record.value.len() / (SHORT_BYTES as usize / SHORT_KEYS),
+        Visit::Found(_, row) => 1 + row.inline_bytes() / (SHORT_BYTES as usize / SHORT_KEYS),
         // Its size is not known.
-        Visit::Skipped(_) => 32,
+        Visit::Skipped(_) => 4,
     }
 }
 
@@ -204,16 +216,17 @@ impl Scan {
             let visit =
                 visits.next().ok_or_else(|| Status::internal("the store lacks keys that it had"))??;
             if piece.is_full() || *work > SHORT_KEYS {
-                let (Visit::Found(KeyValue { key, .. }) | Visit::Skipped(key)) = visit;
+                let (Visit::Found(key, _) | Visit::Skipped(key)) = visit;
                 break key.as_slice().into();
             }
             let cost = work_of(&visit, &self.view);
-            let kv = visit.found().filter(|kv| self.filter.passes(kv));
+            let found = visit.found().filter(|(_, row)| self.filter.passes_row(row));
             // The size of the piece bounds the work for the keys that it gets whole.
-            let is_whole = kv.is_some() && !(field.keys_only && self.view.is_on_disk());
+            let is_whole = found.is_some() && !(field.keys_only && self.view.is_on_disk());
             *work += if is_whole { 0 } else { cost };
-            let Some(kv) = kv else { continue };
-            piece.put_kv(field, kv);
+            let Some((key, row)) = found else { continue };
+            let has_value = !field.keys_only || row.reference().is_none();
+            piece.put_kv(field, row.key_value(key, &self.view, has_value)?);
             self.count -= 1;
             if self.count == 0 {
                 return Ok(());
@@ -232,6 +245,13 @@ impl Field {
         field_len(self.content_len(kv))
     }
 
+    /// The same for a key whose value is not loaded.
+    pub(crate) fn encoded_len_of(self, key: &[u8], row: &IndexRow) -> usize {
+        let [create_revision, mod_revision, version, lease] = row.words.map(u64::cast_signed);
+        let numbers = proto::KeyValue { create_revision, mod_revision, version, lease, ..Default::default() };
+        field_len(self.length(key.len(), &numbers, row.value_bytes()))
+    }
+
     /// Encodes a key at once, for bytes that several replies share.
     pub(crate) fn encode(self, kv: &KeyValue, out: &mut Vec<u8>) {
         put_head(out, self.number, self.content_len(kv));
@@ -245,8 +265,12 @@ impl Field {
     }
 
     fn content_len(self, kv: &KeyValue) -> usize {
-        let value = if self.has_value(kv) { field_len(kv.record.value.len()) } else { 0 };
-        field_len(kv.key.len()) + numbers(kv).encoded_len() + value
+        self.length(kv.key.len(), &numbers(kv), kv.record.value.len())
+    }
+
+    fn length(self, key_bytes: usize, numbers: &proto::KeyValue, value_bytes: usize) -> usize {
+        let value = if self.keys_only || value_bytes == 0 { 0 } else { field_len(value_bytes) };
+        field_len(key_bytes) + numbers.encoded_len() + value
     }
 
     fn has_value(self, kv: &KeyValue) -> bool {

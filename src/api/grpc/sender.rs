@@ -30,8 +30,8 @@ const OK: HeaderValue = HeaderValue::from_static("0");
 
 /// The body for the framed reply to a unary call.
 pub(crate) fn body(mut reply: Reply, share: Arc<Share>, call: Call) -> Body {
-    let first =
-        share.small(reply.remaining()).map(|permit| reply.next_piece().map(|piece| permit.attach(piece)));
+    let permit = share.small(reply.remaining()).filter(|_| !reply.reads_disk());
+    let first = permit.map(|permit| reply.next_piece().map(|piece| permit.attach(piece)));
     match first {
         Some(Ok(whole)) if reply.remaining() == 0 => {
             call.count_sent(whole.len());
@@ -104,7 +104,13 @@ impl Sender {
         while reply.remaining() > 0 {
             let permit = self.share.piece();
             let permit = wait(permit, &self.share, &self.call, self.reservation.is_some()).await?;
-            self.send_piece(permit.attach(reply.next_piece()?)).await?;
+            let piece;
+            (piece, reply) = if reply.reads_disk() {
+                self.share.read(move || (reply.next_piece(), reply)).await?
+            } else {
+                (reply.next_piece(), reply)
+            };
+            self.send_piece(permit.attach(piece?)).await?;
         }
         self.is_inside_message = false;
         self.call.method.sent.add(1);

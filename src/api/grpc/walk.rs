@@ -1,8 +1,10 @@
 //! Walks over a view without blocking other clients, and stops a walk that its client has cancelled.
 //!
-//! The cost of a walk is not known beforehand: it may skip any number of keys, and a store on disk reads every value
-//! that it passes. So a walk is first tried on a worker thread with a small budget. If it runs out, it starts again
-//! on another thread.
+//! The cost of a walk is not known beforehand: it may skip any number of keys. So a walk is first tried with a small
+//! budget. If it runs out, it waits for a turn and starts again on another thread.
+//!
+//! A worker thread never reads a store on disk, because one slow read would hold up all its connections. There even the
+//! first attempt runs on another thread.
 
 use std::cell::{Cell, OnceCell};
 use std::iter;
@@ -13,13 +15,14 @@ use tonic::Status;
 use super::budget::Share;
 use crate::api::limits::{SHORT_BYTES, SHORT_KEYS};
 use crate::kv::{EngineError, Key, KeyRange, KeyValue, Members, Position, Sessions, View};
-use crate::machine::{Row, Sizes, Table, Tables, Usage};
+use crate::machine::{IndexRow, Indexed, Reference, Row, Sizes, Table, Tables, Usage};
 use crate::node::SharedEngine;
+use crate::raft::Bytes;
 
-/// The rows that a walk may read on a worker thread. A short page at an old revision needs several for each key.
+/// The rows that a walk may read without a turn. A short page at an old revision needs several for each key.
 const SHORT_ROWS: usize = 4 * SHORT_KEYS;
 
-/// The bytes that a walk may read from disk on a worker thread.
+/// The bytes that a walk may read from disk without a turn.
 const SHORT_DISK_BYTES: usize = 4 * SHORT_BYTES as usize;
 
 /// A view whose reads can be stopped. After one read has failed, all later ones fail.
@@ -27,17 +30,31 @@ pub(crate) struct Walk<'a> {
     view: &'a SharedEngine,
     /// Gets the size of each row that was read, and returns whether the walk may use the row.
     step: &'a dyn Fn(usize) -> bool,
+    /// Whether it fails instead of reading anything but the `Meta` table.
+    is_on_worker: bool,
     failure: OnceCell<EngineError>,
+}
+
+fn stopped() -> EngineError {
+    EngineError { reason: "the read was stopped".into() }
 }
 
 impl<'a> Walk<'a> {
     pub(crate) fn new(view: &'a SharedEngine, step: &'a dyn Fn(usize) -> bool) -> Walk<'a> {
-        Walk { view, step, failure: OnceCell::new() }
+        Walk { view, step, is_on_worker: false, failure: OnceCell::new() }
     }
 
     /// Whether the keys and values that are read are copies. Otherwise they share their memory with the store.
     pub(crate) fn is_on_disk(&self) -> bool {
         self.view.is_on_disk()
+    }
+
+    /// The view, if this walk may read the rows of this table, or the keys.
+    fn source(&self, table: Option<Table>) -> Result<&'a SharedEngine, EngineError> {
+        if self.is_on_worker && table != Some(Table::Meta) {
+            return Err(self.failure.get_or_init(stopped).clone());
+        }
+        Ok(self.view)
     }
 
     fn pass<T>(
@@ -49,9 +66,7 @@ impl<'a> Walk<'a> {
             return Err(failure.clone());
         }
         let failure = match read {
-            Ok(Some(row)) if !(self.step)(size(&row)) => {
-                EngineError { reason: "the read was stopped".into() }
-            }
+            Ok(Some(row)) if !(self.step)(size(&row)) => stopped(),
             Ok(found) => return Ok(found),
             Err(error) => error,
         };
@@ -60,7 +75,7 @@ impl<'a> Walk<'a> {
 
     fn pass_all<T>(
         &self,
-        mut rows: impl Iterator<Item = Result<T, EngineError>>,
+        mut rows: Result<impl Iterator<Item = Result<T, EngineError>>, EngineError>,
         size: impl Fn(&T) -> usize,
     ) -> impl Iterator<Item = Result<T, EngineError>> {
         let mut has_failed = false;
@@ -68,7 +83,10 @@ impl<'a> Walk<'a> {
             if has_failed {
                 return None;
             }
-            let row = self.pass(rows.next().transpose(), &size);
+            let row = self.pass(
+                rows.as_mut().map_or_else(|error| Err(error.clone()), |rows| rows.next().transpose()),
+                &size,
+            );
             has_failed = row.is_err();
             row.transpose()
         })
@@ -82,11 +100,11 @@ pub(crate) fn kv_bytes(kv: &KeyValue) -> usize {
 
 impl View for Walk<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<KeyValue>, EngineError> {
-        self.pass(self.view.get(key), kv_bytes)
+        self.pass(self.source(None)?.get(key), kv_bytes)
     }
 
     fn range(&self, keys: &KeyRange) -> impl Iterator<Item = Result<KeyValue, EngineError>> {
-        self.pass_all(self.view.range(keys), kv_bytes)
+        self.pass_all(self.source(None).map(|view| view.range(keys)), kv_bytes)
     }
 
     fn sessions(&self) -> &Sessions {
@@ -104,11 +122,11 @@ impl View for Walk<'_> {
 
 impl Tables for Walk<'_> {
     fn row(&self, table: Table, key: &[u8]) -> Result<Option<Row>, EngineError> {
-        self.pass(self.view.row(table, key), |row| row.bytes.len())
+        self.pass(self.source(Some(table))?.row(table, key), |row| row.bytes.len())
     }
 
     fn rows(&self, table: Table, from: Key) -> impl Iterator<Item = Result<(Key, Row), EngineError>> {
-        self.pass_all(self.view.rows(table, from), |(key, row)| key.len() + row.bytes.len())
+        self.rows_before(table, from, None)
     }
 
     fn rows_before(
@@ -117,7 +135,8 @@ impl Tables for Walk<'_> {
         from: Key,
         until: Option<Key>,
     ) -> impl Iterator<Item = Result<(Key, Row), EngineError>> {
-        self.pass_all(self.view.rows_before(table, from, until), |(key, row)| key.len() + row.bytes.len())
+        let rows = self.source(Some(table)).map(|view| view.rows_before(table, from, until));
+        self.pass_all(rows, |(key, row)| key.len() + row.bytes.len())
     }
 
     fn usage(&self) -> Usage {
@@ -129,11 +148,35 @@ impl Tables for Walk<'_> {
     }
 
     fn count(&self, keys: &KeyRange) -> Result<u64, EngineError> {
-        self.view.count(keys)
+        self.source(None)?.count(keys)
+    }
+
+    fn index_get(&self, key: &[u8]) -> Result<Option<(Key, IndexRow)>, EngineError> {
+        self.pass(self.source(None)?.index_get(key), index_bytes)
+    }
+
+    fn index_range(&self, keys: &KeyRange) -> impl Iterator<Item = Indexed> {
+        self.pass_all(self.source(None).map(|view| view.index_range(keys)), index_bytes)
+    }
+
+    fn past_row(&self, key: &[u8]) -> Result<Option<IndexRow>, EngineError> {
+        self.pass(self.source(None)?.past_row(key), IndexRow::inline_bytes)
+    }
+
+    fn past_rows(&self, from: Key, until: Option<Key>) -> impl Iterator<Item = Indexed> {
+        self.pass_all(self.source(None).map(|view| view.past_rows(from, until)), index_bytes)
+    }
+
+    fn value(&self, reference: Reference) -> Result<Bytes, EngineError> {
+        Ok(self.pass(self.source(None)?.value(reference).map(Some), |value| value.len())?.unwrap_or_default())
     }
 }
 
-/// Runs `work` within the budget of a worker thread. Returns `None` if it needs more.
+fn index_bytes((key, row): &(Key, IndexRow)) -> usize {
+    key.len() + row.inline_bytes()
+}
+
+/// Runs `work` within the budget of a short walk. Returns `None` if it needs more.
 fn try_short<T>(view: &SharedEngine, work: impl Fn(&Walk<'_>) -> T) -> Option<T> {
     let bytes_max = if view.is_on_disk() { SHORT_DISK_BYTES } else { usize::MAX };
     let (rows, bytes, is_long) = (Cell::new(0), Cell::new(0), Cell::new(false));
@@ -147,16 +190,32 @@ fn try_short<T>(view: &SharedEngine, work: impl Fn(&Walk<'_>) -> T) -> Option<T>
     (!is_long.get()).then_some(outcome)
 }
 
+/// Runs `work` unless it would read a store on disk.
+pub(crate) fn try_without_disk<T>(view: &SharedEngine, work: impl FnOnce(&Walk<'_>) -> T) -> Option<T> {
+    let walk = Walk { is_on_worker: view.is_on_disk(), ..Walk::new(view, &|_| true) };
+    let outcome = work(&walk);
+    walk.failure.get().is_none().then_some(outcome)
+}
+
 impl Share {
     /// Runs `work` on a view. If it `may_be_short`, it may run twice. Dropping the future stops it.
     pub(crate) async fn walk<T: Send + 'static>(
         &self,
         view: &SharedEngine,
         may_be_short: bool,
-        work: impl Fn(&Walk<'_>) -> Result<T, Status> + Send + 'static,
+        mut work: impl Fn(&Walk<'_>) -> Result<T, Status> + Send + 'static,
     ) -> Result<T, Status> {
-        if may_be_short && let Some(outcome) = try_short(view, &work) {
-            return outcome;
+        if may_be_short {
+            let outcome;
+            if view.is_on_disk() {
+                let view = view.clone();
+                (outcome, work) = Box::pin(self.read(move || (try_short(&view, &work), work))).await?;
+            } else {
+                outcome = try_short(view, &work);
+            }
+            if let Some(outcome) = outcome {
+                return outcome;
+            }
         }
         let (view, (call, _waiting)) = (view.clone(), oneshot::channel::<()>());
         self.compute(false, move || work(&Walk::new(&view, &|_| !call.is_closed()))).await

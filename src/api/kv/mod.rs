@@ -43,7 +43,7 @@ impl KvService {
             return Box::pin(self.backend.execute(op, &routing, &share, encoder(step))).await;
         };
         let header = self.member.header(view.position().revision);
-        if let Some(found) = range::read_small_key(&view, &read)? {
+        if let Some(found) = range::read_small_key(&view, &read, &share).await? {
             return Ok(read.shape.answer(found, header));
         }
         Box::pin(range::reply(Arc::unwrap_or_clone(view), read, header, &share)).await

@@ -1,5 +1,7 @@
 //! Builds the reply to a range request from a view of the store.
 
+use std::sync::Arc;
+
 use tonic::Status;
 
 use super::translate::{Read, range_response};
@@ -10,7 +12,7 @@ use crate::api::grpc::reply::{Reply, Scan};
 use crate::api::grpc::walk::{Walk, kv_bytes};
 use crate::api::limits::{CONNECTION_RESERVED_BYTES, LISTED_KEY_BYTES, REPLY_BYTES_MAX, SHORT_KEYS};
 use crate::kv::{KeyRange, KeyValue, RangeOutcome, Revision, View};
-use crate::machine::{count_at, range_at};
+use crate::machine::{Tables, count_at, index_at};
 use crate::node::SharedEngine;
 use crate::proto::{ResponseHeader, SortTarget};
 
@@ -23,7 +25,7 @@ struct Tally {
     passed: usize,
     /// The encoded length of those among them that are within the limit, in the store's order.
     length: usize,
-    /// The bytes that the keys which passed have copied from a store on disk, in all and for the largest.
+    /// The bytes that the keys which passed will copy from a store on disk, in all and for the largest.
     copied: usize,
     largest: usize,
 }
@@ -35,19 +37,20 @@ impl Tally {
             None => shape.limit.saturating_add(1),
             Some(_) => shape.limit.saturating_mul(2),
         };
-        let (mut tally, mut kvs) = (Tally::default(), range_at(view, &range.keys, revision));
+        let (mut tally, mut kvs) = (Tally::default(), index_at(view, &range.keys, revision));
         while tally.passed < enough {
-            let Some(kv) = kvs.next().transpose()? else { return Ok(tally) };
+            let Some((key, row)) = kvs.next().transpose()? else { return Ok(tally) };
             tally.count += 1;
-            if !shape.filter.passes(&kv) {
+            if !shape.filter.passes_row(&row) {
                 continue;
             }
             tally.passed += 1;
-            tally.length += if tally.passed <= shape.limit { shape.field.encoded_len(&kv) } else { 0 };
+            tally.length +=
+                if tally.passed <= shape.limit { shape.field.encoded_len_of(&key, &row) } else { 0 };
             if view.is_on_disk() {
-                let bytes = kv_bytes(&shape.trim(kv));
+                let bytes = key.len() + if shape.needs_values() { row.value_bytes() } else { 0 };
                 (tally.copied, tally.largest) = (tally.copied + bytes, tally.largest.max(bytes));
-                // The rest of the range may take minutes to read.
+                // The rest of the range may take seconds to read.
                 if shape.order.is_some() && tally.list_bytes() > CONNECTION_RESERVED_BYTES {
                     return Err(errors::list_too_large());
                 } else if tally.length > REPLY_BYTES_MAX {
@@ -73,11 +76,12 @@ fn sorted(
 ) -> Result<Vec<KeyValue>, Status> {
     let (mut kvs, mut bytes) = (Vec::with_capacity(capacity), 0);
     let candidates = if range.limit == 0 { usize::MAX } else { range.limit as usize };
-    for kv in range_at(view, &range.keys, revision).take(candidates) {
-        let kv = shape.trim(kv?);
-        if !shape.filter.passes(&kv) {
+    for found in index_at(view, &range.keys, revision).take(candidates) {
+        let (key, row) = found?;
+        if !shape.filter.passes_row(&row) {
             continue;
         }
+        let kv = row.key_value(key, view, shape.needs_values())?;
         if kvs.len() == capacity {
             shape.sort_and_limit(&mut kvs);
             bytes = kvs.iter().map(kv_bytes).sum();
@@ -124,11 +128,23 @@ pub(super) async fn reply(
 
 /// Reads the latest value of a single key with one lookup. Returns `None` for other reads, and for a value from disk
 /// that needs a reservation.
-pub(super) fn read_small_key(view: &SharedEngine, read: &Read) -> Result<Option<RangeOutcome>, Status> {
+pub(super) async fn read_small_key(
+    view: &Arc<SharedEngine>,
+    read: &Read,
+    share: &Share,
+) -> Result<Option<RangeOutcome>, Status> {
     let (KeyRange::One(key), None, false) = (&read.range.keys, read.revision, read.range.count_only) else {
         return Ok(None);
     };
-    let kvs = Vec::from_iter(view.get(key)?);
-    let is_small = !view.is_on_disk() || kvs.iter().all(|kv| kv_bytes(kv) <= PIECE_BYTES);
-    Ok(is_small.then_some(RangeOutcome { count: kvs.len() as u64, more: false, kvs }))
+    let outcome = |kvs: Vec<KeyValue>| RangeOutcome { count: kvs.len() as u64, more: false, kvs };
+    if !view.is_on_disk() {
+        return Ok(Some(outcome(Vec::from_iter(view.get(key)?))));
+    }
+    let (view, key, has_value) = (Arc::clone(view), key.clone(), read.shape.needs_values());
+    let look_up = move || match view.index_get(&key)? {
+        None => Ok(Some(outcome(Vec::new()))),
+        Some((key, row)) if key.len() + row.value_bytes() > PIECE_BYTES => Ok(None),
+        Some((key, row)) => Ok(Some(outcome(vec![row.key_value(key, &*view, has_value)?]))),
+    };
+    Box::pin(share.read(look_up)).await?
 }

@@ -11,15 +11,16 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::KvService;
-use super::translate::{Read, range_response};
+use super::translate::{Read, Shape, range_response};
 use crate::api::backend::{Routing, readable};
 use crate::api::errors;
 use crate::api::grpc::reply::{Reply, work_of};
 use crate::api::grpc::sender::READ_TIMEOUT;
 use crate::api::grpc::stream::Writer;
 use crate::api::limits::{SHORT_BYTES, SHORT_KEYS};
-use crate::kv::View;
-use crate::machine::{count_at, visits_at};
+use crate::kv::{KeyRange, KeyValue, Revision, View};
+use crate::machine::{Visit, count_at, visits_at};
+use crate::node::SharedEngine;
 use crate::proto::RangeRequest;
 
 /// A chunk ends at this many keys, or once it has [`SHORT_BYTES`].
@@ -27,6 +28,47 @@ const CHUNK_KEYS: usize = 256;
 
 /// The field number of the response in [`RangeStreamResponse`](crate::proto::RangeStreamResponse).
 const RANGE_RESPONSE: u8 = 1;
+
+/// The keys of the next message.
+#[derive(Default)]
+struct Chunk {
+    kvs: Vec<KeyValue>,
+    bytes: u64,
+    /// Whether it is full, and a further key is due.
+    is_complete: bool,
+}
+
+impl Chunk {
+    /// Adds up to `limit` keys in a bounded amount of work. Returns the rest of the range, unless that has ended.
+    fn fill(
+        &mut self,
+        view: &SharedEngine,
+        (keys, revision): (&KeyRange, Revision),
+        shape: Shape,
+        mut limit: usize,
+    ) -> Result<Option<KeyRange>, Status> {
+        let mut work = 0;
+        for visit in visits_at(view, keys, revision) {
+            let visit = visit?;
+            let is_full = self.kvs.len() == CHUNK_KEYS || self.bytes >= SHORT_BYTES;
+            self.is_complete = is_full && limit > 0 && matches!(visit, Visit::Found(..));
+            if limit == 0 || self.is_complete || work >= SHORT_KEYS {
+                let (Visit::Found(from, _) | Visit::Skipped(from)) = visit;
+                return Ok(Some(match keys {
+                    KeyRange::One(_) => keys.clone(),
+                    KeyRange::Between(_, until) => KeyRange::Between(from.as_slice().into(), until.clone()),
+                    KeyRange::From(_) => KeyRange::From(from.as_slice().into()),
+                }));
+            }
+            work += work_of(&visit, view);
+            let Some((key, row)) = visit.found() else { continue };
+            self.bytes += shape.field.encoded_len_of(&key, &row) as u64;
+            self.kvs.push(row.key_value(key, view, shape.needs_values())?);
+            limit -= 1;
+        }
+        Ok(None)
+    }
+}
 
 impl KvService {
     pub(crate) async fn range_stream(
@@ -53,25 +95,18 @@ impl KvService {
         };
 
         let limit = if range.count_only { 0 } else { shape.limit };
-        let (mut chunk, mut chunk_bytes, mut found, mut work) = (Vec::new(), 0, 0, 0);
-        for visit in visits_at(&view, &range.keys, revision) {
-            if found == limit {
-                break;
+        let (mut chunk, mut rest) = (Chunk::default(), Some(range.keys.clone()));
+        let mut found = 0;
+        while let Some(keys) = rest.take().filter(|_| found < limit) {
+            let (is_on_disk, view, had) = (view.is_on_disk(), view.clone(), chunk.kvs.len());
+            let step =
+                move || chunk.fill(&view, (&keys, revision), shape, limit - found).map(|rest| (chunk, rest));
+            (chunk, rest) = if is_on_disk { writer.share().read(step).await?? } else { step()? };
+            found += chunk.kvs.len() - had;
+            if chunk.is_complete {
+                send(Reply::of(&()).with_list(shape.field, std::mem::take(&mut chunk).kvs)).await?;
             }
-            let visit = visit?;
-            work += work_of(&visit, &view);
-            if work >= SHORT_KEYS {
-                work = 0;
-                yield_now().await;
-            }
-            let Some(kv) = visit.found() else { continue };
-            if chunk.len() == CHUNK_KEYS || chunk_bytes >= SHORT_BYTES {
-                send(Reply::of(&()).with_list(shape.field, std::mem::take(&mut chunk))).await?;
-                chunk_bytes = 0;
-            }
-            chunk_bytes += shape.field.encoded_len(&kv) as u64;
-            chunk.push(shape.trim(kv));
-            found += 1;
+            yield_now().await;
         }
 
         let (keys, mut count) = (range.keys, found as u64);
@@ -80,6 +115,6 @@ impl KvService {
                 writer.share().walk(&view, true, move |view| Ok(count_at(view, &keys, revision)?)).await?;
         }
         let more = !range.count_only && count > found as u64;
-        send(range_response(self.member.header(latest), more, count).with_list(shape.field, chunk)).await
+        send(range_response(self.member.header(latest), more, count).with_list(shape.field, chunk.kvs)).await
     }
 }

@@ -117,12 +117,9 @@ impl Shape {
         self.filter.modified != (0, 0) || self.filter.created != (0, 0)
     }
 
-    /// Drops a value that neither the reply nor the sort needs.
-    pub(super) fn trim(self, mut kv: KeyValue) -> KeyValue {
-        if self.field.keys_only && !matches!(self.order, Some((SortTarget::Value, _))) {
-            kv.record.value = Bytes::default();
-        }
-        kv
+    /// Whether the reply or the sort needs the values.
+    pub(super) fn needs_values(self) -> bool {
+        !self.field.keys_only || matches!(self.order, Some((SortTarget::Value, _)))
     }
 
     /// The reply, from what the store found.

@@ -12,11 +12,10 @@ use tokio::task::unconstrained;
 use tokio::time::{Instant, sleep, sleep_until};
 use tonic::Status;
 
-use super::{FEATURE, LeaseService};
+use super::{FEATURE, LeaseService, require_leases};
 use crate::api::errors;
 use crate::api::grpc::stream::{Reader, Writer};
-use crate::api::member::caller;
-use crate::auth::{Access, Caller, Need};
+use crate::auth::{Access, Caller};
 use crate::kv::{LeaseId, Revision};
 use crate::machine::{Refusal, Response};
 use crate::node::client::Client;
@@ -69,9 +68,7 @@ impl LeaseService {
                 let Some(request) = next else { break };
                 ids.push(LeaseId(request.id));
             }
-            let view = self.member.client.view();
-            ids.iter().try_for_each(|id| caller::require(&view, Need::Lease(Access::Write, *id)))?;
-            drop(view);
+            require_leases(&self.member.client.view(), Access::Write, &ids, writer.share()).await?;
             let (revision, ttls) = self.renewals.renew(&self.member.client, ids.clone()).await?;
             let mut response =
                 LeaseKeepAliveResponse { header: Some(self.member.header(revision)), id: 0, ttl: 0 };

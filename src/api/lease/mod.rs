@@ -17,6 +17,7 @@ use super::backend::Backend;
 use super::errors;
 use super::grpc::budget::Share;
 use super::grpc::reply::Reply;
+use super::grpc::walk::{Walk, try_without_disk};
 use super::limits::{CONNECTION_RESERVED_BYTES, SHORT_BYTES, SHORT_KEYS};
 use super::member::{Member, caller};
 use crate::auth::{Access, Need, Shipped, permits};
@@ -84,10 +85,14 @@ impl LeaseService {
         self.member.require_history(FEATURE).await?;
         let (id, view) = (LeaseId(request.id), self.member.read().await?);
         let header = Some(self.member.header(view.position().revision));
-        caller::require(&view, if request.keys { Need::Lease(Access::Read, id) } else { Need::User })?;
+        caller::require(&view, Need::User)?;
+        if request.keys {
+            require_leases(&view, Access::Read, &[id], &share).await?;
+        }
         let unknown = LeaseTimeToLiveResponse { header, id: id.0, ttl: -1, ..Default::default() };
         let remaining = self.member.client.lease_remaining(id).await.map_err(errors::failed)?;
-        let Some((lease, remaining)) = Lease::get(&view, id)?.zip(remaining) else {
+        let lease = share.walk(&view, true, move |view| Ok(Lease::get(view, id)?)).await?;
+        let Some((lease, remaining)) = lease.zip(remaining) else {
             return Ok(Reply::of(&unknown));
         };
         let (ttl, granted_ttl) = (remaining.as_secs().cast_signed(), lease.ttl_seconds.cast_signed());
@@ -113,6 +118,24 @@ impl LeaseService {
     }
 }
 
+/// Checks that the caller may access all keys of these leases.
+async fn require_leases(
+    view: &SharedEngine,
+    access: Access,
+    ids: &[LeaseId],
+    share: &Share,
+) -> Result<(), Status> {
+    let (caller, ids) = (caller::current(), ids.to_vec());
+    let check = move |view: &Walk<'_>| {
+        Ok(ids.iter().try_for_each(|id| permits::<Shipped>(view, &caller, Need::Lease(access, *id)))?)
+    };
+    // Only a user without the role root is checked against the keys.
+    match try_without_disk(view, &check) {
+        Some(outcome) => outcome,
+        None => share.walk(view, true, check).await,
+    }
+}
+
 /// A positive id. With 63 random bits, members need not agree on who uses which.
 fn random_id() -> Result<LeaseId, Status> {
     let bits =
@@ -128,14 +151,8 @@ async fn with_keys(
     share: &Share,
 ) -> Result<Reply, Status> {
     let mut bytes = response.encode_to_vec();
-    let short = keys_length(&view, id, SHORT_KEYS, SHORT_BYTES as usize)?;
-    let length = if let Some(length) = short {
-        length
-    } else {
-        let view = view.clone();
-        let count = move || keys_length(&view, id, usize::MAX, CONNECTION_RESERVED_BYTES);
-        share.compute(false, count).await?.unwrap_or(usize::MAX)
-    };
+    let length = share.walk(&view, true, move |view| keys_length(view, id)).await?;
+    let is_short = length <= SHORT_BYTES as usize / 16 && !view.is_on_disk();
     let reservation = share.reserve(within_limit(length)?).await?;
     let encode = move || {
         bytes.reserve_exact(length);
@@ -147,25 +164,20 @@ async fn with_keys(
         }
         Ok(Reply::encoded(bytes.into()).with_reservation(reservation))
     };
-    share.compute(short.is_some(), encode).await
+    share.compute(is_short, encode).await
 }
 
-/// The encoded length of a lease's keys, unless they exceed one of the limits.
-fn keys_length(
-    view: &SharedEngine,
-    id: LeaseId,
-    keys_max: usize,
-    bytes_max: usize,
-) -> Result<Option<usize>, Status> {
+/// The encoded length of a lease's keys, or some length above the limit.
+fn keys_length(view: &Walk<'_>, id: LeaseId) -> Result<usize, Status> {
     let mut length = 0;
-    for (before, key) in Lease::keys(view, id).enumerate() {
+    for key in Lease::keys(view, id) {
         let key_bytes = key?.len();
         length += 1 + encoded_len_varint(key_bytes as u64) + key_bytes;
-        if before == keys_max || length > bytes_max {
-            return Ok(None);
+        if length > CONNECTION_RESERVED_BYTES {
+            break;
         }
     }
-    Ok(Some(length))
+    Ok(length)
 }
 
 fn within_limit(bytes: usize) -> Result<usize, Status> {

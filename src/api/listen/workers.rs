@@ -1,4 +1,4 @@
-//! The threads that serve client connections: TLS, HTTP/2, protobuf, reads and the delivery of events.
+//! The threads that serve client connections: TLS, HTTP/2, protobuf, reads from memory and the delivery of events.
 //!
 //! Each worker has its own runtime, and a connection stays on one worker (decision 0034).
 
@@ -10,6 +10,7 @@ use std::{io, thread};
 use super::descriptors::raise_descriptor_limit;
 use crate::handoff::{Inbox, Pool, pool};
 use crate::node::runtime;
+use crate::node::storage::engine::forbid_reads_on_this_thread;
 
 /// Nested transactions need as much stack as a main thread has.
 const STACK_BYTES: usize = 8 << 20;
@@ -49,6 +50,7 @@ impl Workers {
             let (runtime, running) = (runtime::new()?, Arc::clone(&running));
             thread::Builder::new().name(format!("worker-{number}")).stack_size(STACK_BYTES).spawn(
                 move || {
+                    forbid_reads_on_this_thread();
                     runtime::run(runtime, work(inbox));
                     drop(running);
                 },

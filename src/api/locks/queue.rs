@@ -11,7 +11,7 @@ use crate::api::errors;
 use crate::api::grpc::budget::Share;
 use crate::api::grpc::walk::Walk;
 use crate::api::member::caller;
-use crate::auth::{Caller, Need};
+use crate::auth::{Caller, Need, Shipped, permits};
 use crate::kv::{KeyRange, LeaseId, Revision};
 use crate::machine::lock::{self, Candidate, Next};
 use crate::node::SharedEngine;
@@ -105,13 +105,12 @@ impl Call {
 
     /// Consumes the view, because a waiting call must not keep replaced values alive.
     async fn step(&mut self, view: SharedEngine, share: &Share) -> Result<Next, Status> {
-        if !self.candidate.reads_candidates(&view)? {
-            return Ok(self.candidate.step(&view)?);
-        }
-        caller::require(&view, Need::Read(&self.candidate.candidates))?;
-        let candidate = self.candidate.clone();
+        let (candidate, caller) = (self.candidate.clone(), caller::current());
         let step = move |view: &Walk<'_>| {
             let mut candidate = candidate.clone();
+            if candidate.reads_candidates(view)? {
+                permits::<Shipped>(view, &caller, Need::Read(&candidate.candidates))?;
+            }
             Ok((candidate.step(view)?, candidate))
         };
         let (next, candidate) = share.walk(&view, true, step).await?;

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use http::{Response, StatusCode};
 use serde::Serialize;
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::timeout;
 use tonic::body::Body;
 
@@ -208,8 +208,13 @@ impl Check {
         match self {
             Check::DataCorruption => client.integrity().alarm().map(CheckError::Corrupt).map_or(Ok(()), Err),
             Check::SerializableRead => {
-                let first = client.view().range(&KeyRange::all()).next();
-                first.transpose().map(drop).map_err(CheckError::Engine)
+                let view = client.view();
+                let is_on_disk = view.is_on_disk();
+                let read = move || view.range(&KeyRange::all()).next().transpose().map(drop);
+                let stopped = |_| Err(EngineError { reason: "the member is stopping".into() });
+                let outcome =
+                    if is_on_disk { spawn_blocking(read).await.unwrap_or_else(stopped) } else { read() };
+                outcome.map_err(CheckError::Engine)
             }
             Check::LinearizableRead if status.leader.is_none() => Err(CheckError::NoLeader),
             Check::LinearizableRead => match timeout(READ_TIMEOUT, client.read()).await {

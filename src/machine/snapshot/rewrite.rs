@@ -7,7 +7,7 @@ use crate::codec::kv as v1;
 use crate::codec::{DecodeError, Wire, Writer};
 use crate::kv::{EngineError, Key};
 use crate::machine::history::is_obsolete;
-use crate::machine::{Level, Meta, Row, RowChange, Shipped, Table, Tables};
+use crate::machine::{Level, Meta, Row, Shipped, Table, Tables};
 
 /// Streams what [`write_snapshot`] would write for a store that has the `key_count` keys and the rows of the snapshot
 /// in `more`. The position, the sessions, the members and the rows of the `Meta` table come from `head`, which holds nothing else.
@@ -37,9 +37,9 @@ pub(crate) fn rewrite_snapshot<E: From<DecodeError> + From<EngineError>>(
                 piece.extend(is_tagged.then_some(KEY));
                 kv.encode(&mut piece);
             }
-            Item::Row(RowChange { table, key, row }) => {
-                let row = if table == Table::Meta { head.row(table, &key)? } else { row };
-                if let Some(row) = row.filter(|row| !is_obsolete::<Shipped>(&meta, table, &key, row)) {
+            Item::Row(table, key, row) => {
+                let row = if table == Table::Meta { head.row(table, &key)? } else { Some(row) };
+                if let Some(row) = row.filter(|row| !is_obsolete::<Shipped>(&meta, table, &key, &row.words)) {
                     put_row(table, &key, &row, &mut piece);
                 }
             }

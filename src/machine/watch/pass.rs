@@ -49,6 +49,7 @@ impl<'a> Pass<'a> {
     ) -> Result<Pass<'a>, EngineError> {
         let (mut groups, mut events, mut end) = (BTreeMap::new(), Vec::new(), revisions.end);
         let (sizes, mut work, mut bytes) = (view.sizes(), 0, 0);
+        let mut previous_bytes = 0;
         for change in changes(view, ChangeId::first_of(revisions.start)) {
             let change = change?;
             let ChangeId { revision, sequence } = change.id;
@@ -61,20 +62,27 @@ impl<'a> Pass<'a> {
                 end = if sequence == 0 { revision } else { revision.next() };
                 break;
             }
-            let (mut candidates, mut is_wanted) = (0, false);
+            let (mut candidates, mut is_wanted, mut prev_kv) = (0, false, false);
             for group @ Group { selector, .. } in index.candidates(&change.key) {
                 candidates += 1;
                 if selector.keys.contains(&change.key)
                     && passes_filter(selector, change.kind == Kind::Deleted)
                 {
                     groups.insert(selector, group);
-                    is_wanted = true;
+                    (is_wanted, prev_kv) = (true, prev_kv || selector.prev_kv);
                 }
             }
             work += 1 + candidates / 16;
             if is_wanted {
-                let mut event = change.event(view)?;
-                event.previous.take_if(|_| Some(revision) <= compacted);
+                let event = change.event(view, |previous| {
+                    let is_wanted = prev_kv && Some(revision) > compacted;
+                    if is_wanted && previous.reference().is_some() {
+                        // One delete may remove more values than fit into memory.
+                        previous_bytes += previous.value_bytes();
+                        return previous_bytes <= sizes.previous_bytes_max;
+                    }
+                    is_wanted
+                })?;
                 bytes += event_cost(&event, true);
                 events.push(Arc::new(event));
             }

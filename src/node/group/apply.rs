@@ -6,6 +6,7 @@ use std::task::Poll;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use super::conversion::Conversion;
 use super::flusher;
 use super::snapshot_worker::Job;
 use crate::apply::{ApplyLoop, Executor, Flushable, Wait};
@@ -71,6 +72,7 @@ pub(super) struct Applier<D: Disk, F> {
     pub(super) lease_count: usize,
     /// For the metrics: when the batch began, unless it has loaded a snapshot.
     pub(super) begun: Option<Instant>,
+    pub(super) conversion: Conversion,
 }
 
 impl<D: Disk, F: DiskFile> Applier<D, F> {
@@ -84,14 +86,17 @@ impl<D: Disk, F: DiskFile> Applier<D, F> {
         mut work: Receiver<ApplyWork>,
     ) -> Result<(), ServerError> {
         let (mut batch, mut bases, pulse) = (Vec::new(), Vec::new(), Arc::clone(&self.pulse));
+        // A conversion goes on without waiting for an entry.
+        let mut is_due = apply.machine().engine().awaits_conversion();
         loop {
-            let is_open = block_on(poll_fn(|context| {
-                let has_bases = self.channels.bases.poll_take(context, &mut bases) == Poll::Ready(Ok(()));
-                match work.poll_take(context, &mut batch) {
-                    Poll::Pending if has_bases => Poll::Ready(true),
-                    taken => taken.map(|taken| taken.is_ok()),
-                }
-            }));
+            let is_open = std::mem::take(&mut is_due)
+                || block_on(poll_fn(|context| {
+                    let has_bases = self.channels.bases.poll_take(context, &mut bases) == Poll::Ready(Ok(()));
+                    match work.poll_take(context, &mut batch) {
+                        Poll::Pending if has_bases => Poll::Ready(true),
+                        taken => taken.map(|taken| taken.is_ok()),
+                    }
+                }));
             let _busy = pulse.busy();
             self.begun = Some(Instant::now());
             bases.drain(..).for_each(|base| apply.flushed(base));
@@ -114,6 +119,7 @@ impl<D: Disk, F: DiskFile> Applier<D, F> {
                 bases.into_iter().for_each(|base| apply.flushed(base));
             }
         }
+        self.conversion.follow(apply.machine().engine(), &self.stores);
         apply.engine_mut().changed = Default::default();
         if let Some(unused) = apply.engine_mut().switch_maps() {
             // Freeing the nodes here would delay the next entries. That happens only if no thread can start.
@@ -178,6 +184,10 @@ impl<D: Disk, F: DiskFile> Executor<SharedEngine> for Applier<D, F> {
                 return Ok(is_complete);
             }
         }
+    }
+
+    fn may_convert(&mut self, engine: &SharedEngine) -> bool {
+        self.conversion.has_space(engine, &self.stores)
     }
 
     fn flush(&mut self, flush: Flush) -> Result<(), End> {

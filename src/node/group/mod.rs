@@ -17,6 +17,7 @@
 mod apply;
 mod backlog;
 mod clock;
+mod conversion;
 mod copier;
 pub(crate) mod driver;
 mod flusher;
@@ -277,6 +278,7 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
             metrics,
             lease_count: apply_loop.machine().engine().lease_count(),
             begun: None,
+            conversion: Default::default(),
         };
         process.spawn("apply", move || {
             report_reads_on_this_thread(apply_pulse);

@@ -20,8 +20,8 @@ use crate::codec::packet::snapshot_file;
 use crate::codec::{Crc32c, Reader, Wire, Writer};
 use crate::kv::{Batch, Engine, EngineError, Key, KeyRange, KeyValue, SESSION_TTL_ENTRIES, View};
 use crate::machine::{
-    self, Item, Shipped, Table, TableEngine, Tables, extract_snapshot, read_items, rewrite_snapshot,
-    write_snapshot,
+    self, Item, RowChange, Shipped, Table, TableEngine, Tables, extract_snapshot, read_items,
+    rewrite_snapshot, write_snapshot,
 };
 use crate::node::storage::disk::DiskFile;
 use crate::node::storage::engine::SharedEngine;
@@ -157,14 +157,14 @@ impl Frame {
                     keys += 1;
                     hasher.add(&kv);
                 }
-                Item::Row(row) if row.table == Table::Meta => {
+                Item::Row(Table::Meta, key, row) => {
                     let position = head.position();
                     head.commit_all(
                         Batch { changes: [], sessions: Vec::new(), note: None, position },
-                        vec![row],
+                        vec![RowChange::new(Table::Meta, key, Some(row))],
                     )?;
                 }
-                Item::Row(row) => leases += usize::from(row.table == Table::Leases),
+                Item::Row(table, ..) => leases += usize::from(table == Table::Leases),
             }
             Ok(())
         };

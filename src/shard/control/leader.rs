@@ -87,6 +87,9 @@ impl Leader {
         }
         if map.level < Level::QUEUES {
             return;
+        } else if replica.store.level < map.level {
+            // No move has epoch 0. A group takes the level of each command, and then stores large values apart.
+            due.push((Job::Raise(group), Work::propose(group, Command::Discard(0))));
         }
 
         let Suspension { epoch, left, rest, resumptions } = self.suspension.unwrap_or_default();

@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 
 use super::work::Share;
 use crate::kv::EngineError;
-use crate::machine::Tables;
+use crate::machine::{Level, Meta, Tables};
 use crate::raft::{Index, NodeId};
 use crate::shard::admin::Survey;
 use crate::shard::map::{GroupId, Map, Placement};
@@ -72,6 +72,7 @@ pub(crate) struct StoreStatus {
     pub(super) ownership: Option<Ownership>,
     /// The transactions with a lock or a record, each with the entry of its last renewal.
     pub(super) open: Vec<(TxnId, Option<Index>)>,
+    pub(super) level: Level,
 }
 
 impl StoreStatus {
@@ -82,6 +83,7 @@ impl StoreStatus {
         Ok(StoreStatus {
             ownership: Ownership::of(view)?,
             open: locks.chain(records).collect::<Result<_, _>>()?,
+            level: Meta::of(view)?.level,
         })
     }
 

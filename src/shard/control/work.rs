@@ -25,6 +25,8 @@ pub enum Job {
     ResizeCache,
     /// Creates the map, or gives a data group its initial slots.
     Found(GroupId),
+    /// Raises a data group to the feature level of the meta group.
+    Raise(GroupId),
     /// Brings a group's users and roles up to date.
     CopyAccounts(GroupId),
     /// Brings a group's members in line with the map.

@@ -195,7 +195,7 @@ impl<R: Rules> Cluster<R> {
         let entry = EntryId::new(Term(1), view.position().applied.index.next());
         let (reply, effects) = shard::evaluate::<R>(view, entry, command).expect(IN_MEMORY);
         // A command that changes nothing takes no entry, so that its repetitions lead to no new states.
-        let is_new = |it: &RowChange| view.row(it.table, &it.key).expect(IN_MEMORY) != it.row;
+        let is_new = |it: &RowChange| view.row(it.table, &it.key).expect(IN_MEMORY).map(Into::into) != it.row;
         if !effects.changes.0.is_empty() || effects.rows.iter().any(is_new) {
             Arc::make_mut(&mut self.group(*id).store).commit(entry, effects).expect(IN_MEMORY);
             self.check_owners();

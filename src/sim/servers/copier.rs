@@ -7,7 +7,9 @@ use core::time::Duration;
 
 use super::engine::{Content, Head, Layer, RowKey};
 use super::stores::{Flusher, Stores};
+use crate::checkpoint::Shipped;
 use crate::checkpoint::copy::{Answer, Cursor, Fetch, Recipient};
+use crate::checkpoint::values::Space;
 use crate::host::{CopyWork, Input, SnapshotFault};
 use crate::raft::{EntryId, NodeId};
 
@@ -56,7 +58,7 @@ impl Piece {
                 layer.retain(|key, _| rest.as_ref().is_none_or(|rest| key < rest));
                 return piece(false, id, rest, layer, &flush.head);
             }
-            Answer::Start(id) => (true, id, (None, "".into())),
+            Answer::Start(id) => (true, id, (Space::Live, "".into())),
             Answer::Rows(id, from) => (false, id, from),
         };
         let mut rows = base.rows.range(from..).map(|(key, row)| (key.clone(), Some(row.clone())));
@@ -179,8 +181,8 @@ impl Copier {
         if starts_over {
             self.discard(stores);
         }
-        let copy = self.copy.get_or_insert_with(|| Arc::new(Content { rows: [].into(), head: head.clone() }));
-        Arc::make_mut(copy).write(&layer, &head);
+        let copy = self.copy.get_or_insert_with(|| Arc::new(Content::empty(&head)));
+        Arc::make_mut(copy).receive::<Shipped>(&layer, &head);
         starts_over
     }
 }

@@ -309,7 +309,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Server<E, H, M> {
             Worker::Flush => {
                 audit.see(Situation::Flush);
                 if let Some(checkpoint) =
-                    process.flusher.as_mut().expect("it has work").write(&mut directory.stores)
+                    process.flusher.as_mut().expect("it has work").write(&mut directory.stores)?
                 {
                     audit.see(Situation::Checkpoint);
                     let last = checkpoint.head.position.applied.index;

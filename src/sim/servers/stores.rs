@@ -123,13 +123,15 @@ impl Flusher {
     }
 
     /// Makes the oldest flush durable. Returns the store's content if that flush is a checkpoint.
-    pub(super) fn write(&mut self, stores: &mut Stores) -> Option<Arc<Content>> {
+    pub(super) fn write(&mut self, stores: &mut Stores) -> Result<Option<Arc<Content>>, Violation> {
         let flush = Arc::new(self.queue.pop_front().expect("it has work"));
         let store = stores.all.get_mut(&self.lineage()).expect("the live store exists");
         store.was_live = true;
         Arc::make_mut(&mut store.content).write(&flush.layer, &flush.head);
         self.donor.flushed(Arc::clone(&flush), flush.layer.len() as u64);
         self.bases.push_back((Arc::clone(&store.content), self.donor.latest()));
-        flush.is_checkpoint.then(|| Arc::clone(&store.content))
+        let wrong = store.content.check_values();
+        Property::StoreSurvives.require(wrong.is_none(), || wrong.unwrap_or_default())?;
+        Ok(flush.is_checkpoint.then(|| Arc::clone(&store.content)))
     }
 }

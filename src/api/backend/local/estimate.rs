@@ -1,7 +1,7 @@
 //! Estimates the response to a command from a view, so that a command with too large a response is never proposed.
 //!
 //! Every member builds the response when it applies the entry, and the leader sends it whole to a follower that forwarded
-//! the command. No member can refuse at that point. The estimate counts both branches of a transaction, and the keys that
+//! the command. Only a much larger one is refused at that point. The estimate counts both branches of a transaction, and the keys that
 //! the transaction itself puts. It cannot count what other clients write between the estimate and the entry.
 
 use tonic::Status;
@@ -91,24 +91,22 @@ impl Footprint {
             let (puts, deletes) =
                 if named.is_some() { (&[][..], &[][..]) } else { (&self.puts[..], &self.deletes[..]) };
             let size = |key: usize, value: usize| match (self.is_read, range.keys_only) {
-                // A read collects the values before it drops them for `keys_only`.
-                _ if view.is_on_disk() => LISTED_KEY_BYTES + key + value,
-                (true, _) => LISTED_KEY_BYTES,
-                (false, true) => LISTED_KEY_BYTES + key,
-                (false, false) => LISTED_KEY_BYTES + key + value,
+                (true, _) if !view.is_on_disk() => LISTED_KEY_BYTES,
+                (_, true) => LISTED_KEY_BYTES + key,
+                (_, false) => LISTED_KEY_BYTES + key + value,
             };
             let puts = puts.iter().filter(|(key, _)| range.keys.contains(key));
             bytes += puts.map(|(key, value)| size(key.len(), *value)).sum::<usize>();
             let mut kept = 0;
             // The store may reach a future revision before the entry.
             for visit in visits_at(view, &range.keys, named.map_or(latest, |named| named.min(latest))) {
-                let Some(kv) = visit?.found() else { continue };
-                bytes += size(kv.key.len(), kv.record.value.len());
+                let Some((key, row)) = visit?.found() else { continue };
+                bytes += size(key.len(), row.value_bytes());
                 if bytes > self.bytes_max() {
                     return Ok(bytes);
                 }
                 // A key that the transaction deletes first leaves its place within the limit to a later one.
-                if range.limit > 0 && !deletes.iter().any(|keys| keys.contains(&kv.key)) {
+                if range.limit > 0 && !deletes.iter().any(|keys| keys.contains(&key)) {
                     kept += 1;
                     if kept == range.limit {
                         break;

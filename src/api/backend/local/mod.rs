@@ -1,7 +1,7 @@
 //! The backend of an unsharded cluster, whose members each hold all keys.
 //!
-//! A read uses a view of the store. A write is one log entry, which no member can refuse once it is committed. So three
-//! guards first estimate its cost from a view: `visits` its time, `deletes` its memory, and `estimate` its response.
+//! A read uses a view of the store. A write is one log entry, which every member applies. So three guards first
+//! estimate its cost from a view: `visits` its time, `estimate` its response, and below level 3 `deletes` its memory.
 //!
 //! A put without a lease and a delete are encoded as commands of [level 1](Level) at every level.
 
@@ -17,7 +17,6 @@ use std::vec;
 
 use tonic::Status;
 
-use self::deletes::Deletion;
 use self::estimate::{Footprint, reserve_for_read};
 use super::{Encode, Routing, SendChunk, WriteBackup, compaction_revision};
 use crate::api::errors;
@@ -29,7 +28,8 @@ use crate::api::member::{Member, caller};
 use crate::auth::Need;
 use crate::kv::{self, Delete, KeyRange, LeaseId, Put, Revision, View};
 use crate::machine::{
-    Command, KeyUse, Level, Op, OpOutcome, Outcome, Response, Txn, TxnOutcome, evaluate_txn, for_each_op,
+    Command, KeyUse, Level, Op, OpOutcome, Outcome, Removal, Response, Txn, TxnOutcome, evaluate_txn,
+    for_each_op,
 };
 use crate::node::{SharedEngine, backup};
 use crate::proto::{CompactionRequest, ResponseHeader};
@@ -86,7 +86,7 @@ impl Local {
         share: &Share,
         encode: impl Encode,
     ) -> Result<Reply, Status> {
-        self.check_deletion(|| Deletion::Ranges(vec![delete.keys.clone()]), share).await?;
+        self.check_deletion(|| Removal::Ranges(vec![delete.keys.clone()]), share).await?;
         let reservation = self.reserve_for_write(Footprint::of_delete(&delete), share).await?;
         let (response, stamp) =
             self.member.submit_stamped(&kv::Command::new(kv::Op::Del(delete)).into()).await?;
@@ -125,7 +125,7 @@ impl Local {
             return Ok(reply.await?.with_reservation(reservation));
         }
         self.check_visits(&txn, share).await?;
-        self.check_deletion(|| Deletion::of_txn(&txn), share).await?;
+        self.check_deletion(|| Removal::of_txn(&txn), share).await?;
         let reservation = self.reserve_for_write(Footprint::of_txn(&txn), share).await?;
         let (response, stamp) = if self.member.client.level() >= Level::HISTORY {
             self.member.submit_stamped(&Command::Txn(txn)).await?
@@ -145,7 +145,7 @@ impl Local {
     }
 
     pub(super) async fn revoke(&self, id: LeaseId, share: &Share) -> Result<Revision, Status> {
-        self.check_deletion(|| Deletion::Lease(id), share).await?;
+        self.check_deletion(|| Removal::Leases(vec![id]), share).await?;
         Ok(self.member.submit(&Command::Revoke(id)).await?.revision)
     }
 

@@ -14,9 +14,12 @@ use redb::{
 
 use super::blocks::Blocks;
 use super::store::{Rows, Tree, TreeView, Write, decode_row, encode_row};
-use crate::machine::Row;
+use crate::machine::IndexRow;
 
 const TABLE: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("rows");
+
+/// A row that shrinks by this much may leave its page nearly empty.
+const SHRUNK_BYTES: usize = 400;
 
 pub(super) struct BTree {
     database: Database,
@@ -51,7 +54,13 @@ impl BTree {
                 Some(row) => {
                     value.clear();
                     encode_row(row, &mut value);
-                    table.insert(key.as_slice(), value.as_slice())?;
+                    let old_bytes =
+                        table.insert(key.as_slice(), value.as_slice())?.map(|old| old.value().len());
+                    // redb merges pages only after a removal. Each converted row would keep a page to itself.
+                    if old_bytes.is_some_and(|old_bytes| old_bytes >= value.len() + SHRUNK_BYTES) {
+                        table.remove(key.as_slice())?;
+                        table.insert(key.as_slice(), value.as_slice())?;
+                    }
                 }
                 None => drop(table.remove(key.as_slice())?),
             }
@@ -88,9 +97,9 @@ struct View {
 }
 
 impl TreeView for View {
-    fn get(&self, key: &[u8]) -> io::Result<Option<Row>> {
+    fn get(&self, key: &[u8]) -> io::Result<Option<IndexRow>> {
         let value = self.table.get(key).map_err(|error| failure(&self.blocks, error))?;
-        value.map(|value| decode_row(value.value(), true)).transpose()
+        value.map(|value| decode_row(key, value.value(), true)).transpose()
     }
 
     fn scan(&self, from: Vec<u8>, until: Option<Vec<u8>>, has_bytes: bool) -> Rows<'_> {
@@ -99,7 +108,7 @@ impl TreeView for View {
         match self.table.range(bounds) {
             Ok(rows) => Box::new(rows.map(move |row| {
                 let (key, value) = row.map_err(|error| failure(&self.blocks, error))?;
-                Ok((key.value().into(), decode_row(value.value(), has_bytes)?))
+                Ok((key.value().into(), decode_row(key.value(), value.value(), has_bytes)?))
             })),
             Err(error) => Box::new(iter::once(Err(failure(&self.blocks, error)))),
         }

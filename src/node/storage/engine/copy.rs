@@ -4,24 +4,26 @@
 //! fetch    0 | 1 cursor | 2 index:8        start, go on, or ask for a checkpoint
 //! cursor   lineage:8  number:8  applied index:8  rest: optional bytes
 //! piece    0 | kind:1  cursor  position  sessions  notes  write…  then a CRC-32C of all before it
-//! kind     1 the first rows | 2 further rows | 3 the changes of a flush
-//! write    key:bytes  0 | key:bytes  1  words:4×8  bytes
+//! kind     1 the first rows | 2 further rows | 3 the changes of a flush | one of these + 4, then the state's size:8
+//! write    key:bytes  0 | key:bytes  1  words:4×8  bytes | key:bytes  2  words:4×8  value:8  length:4
 //! ```
 //!
-//! A key begins with the number of its space. The pieces are the same for all engines.
+//! A key begins with the number of its space. The pieces are the same for all engines. The size, references and
+//! the space of values occur only from level 3 on. Values follow the index, in the order in which they were written.
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::head::Replicated;
-use super::layer::{Space, change_bytes};
+use super::head::{Head, Replicated};
+use super::layer::{SPACES, change_bytes, split};
 use super::store::{Base, Write, writes_before};
 use super::stored::StoredEngine;
 use super::writer::Writer as StoreWriter;
-use crate::checkpoint::FlushId;
 use crate::checkpoint::copy::{Answer, Donor};
+use crate::checkpoint::values::{Space, Spaces};
+use crate::checkpoint::{FlushId, Shipped};
 use crate::codec::{DecodeError, Reader, Wire, Writer, crc32c};
-use crate::machine::Row;
+use crate::machine::{IndexRow, Level, Reference, Sizes, Value};
 use crate::raft::{Bytes, Index, NodeId};
 
 pub(crate) type Cursor = crate::checkpoint::copy::Cursor<Vec<u8>>;
@@ -37,12 +39,28 @@ const ROWS_BYTES: u64 = 4 << 20;
 pub(crate) const PIECE_BYTES_MAX: usize = 2 * KEPT_BYTES_MAX as usize;
 
 /// The first key after all spaces. What follows is derived, and each member derives it for itself.
-const END: [u8; 1] = [Space::COUNT];
+const END: [u8; 1] = [SPACES];
 
 const NOTHING: u8 = 0;
 const START: u8 = 1;
 const ROWS: u8 = 2;
 const CHANGES: u8 = 3;
+const HAS_SIZE: u8 = 4;
+
+/// What a piece says about the donor's state.
+#[derive(Clone)]
+struct Summary {
+    replicated: Replicated,
+    /// Release 0.1.1 would not understand it, so it is `None` below level 3.
+    size_bytes: Option<u64>,
+}
+
+impl Summary {
+    fn of(head: &Head) -> Summary {
+        let size_bytes = (head.level() >= Level::QUEUES).then(|| head.usage.total_bytes());
+        Summary { replicated: head.replicated.clone(), size_bytes }
+    }
+}
 
 fn encode_cursor(Cursor { flush, applied, rest }: &Cursor, out: &mut Vec<u8>) {
     [flush.lineage, flush.number, applied.0].into_iter().for_each(|word| out.put_u64(word));
@@ -82,8 +100,8 @@ pub(crate) struct Piece {
     kind: u8,
     /// The cursor after it.
     pub(crate) cursor: Cursor,
-    replicated: Replicated,
-    writes: Vec<(Space, crate::kv::Key, Option<Row>)>,
+    summary: Summary,
+    writes: Vec<(Space, crate::kv::Key, Option<IndexRow>)>,
 }
 
 impl Piece {
@@ -91,18 +109,26 @@ impl Piece {
         kind: u8,
         flush: FlushId,
         rest: Option<Vec<u8>>,
-        replicated: &Replicated,
+        Summary { replicated, size_bytes }: &Summary,
         writes: &[Write],
     ) -> Vec<u8> {
-        let mut out = vec![kind];
+        let capacity: u64 = writes.iter().map(|(key, row)| change_bytes(key, row.as_ref())).sum();
+        let mut out = Vec::with_capacity(capacity as usize);
+        out.put_u8(if size_bytes.is_some() { kind + HAS_SIZE } else { kind });
+        size_bytes.iter().for_each(|size_bytes| out.put_u64(*size_bytes));
         encode_cursor(&Cursor { flush, applied: replicated.position.applied.index, rest }, &mut out);
         replicated.encode(&mut out);
         for (key, row) in writes {
             out.put_bytes(key);
-            out.put_bool(row.is_some());
-            if let Some(row) = row {
-                row.words.iter().for_each(|word| out.put_u64(*word));
-                out.put_bytes(&row.bytes);
+            out.put_u8(row.as_ref().map_or(0, |row| 1 + u8::from(row.reference().is_some())));
+            let Some(IndexRow { words, value }) = row else { continue };
+            words.iter().for_each(|word| out.put_u64(*word));
+            match value {
+                Value::Inline(bytes) => out.put_bytes(bytes),
+                Value::Apart(Reference { id, length }) => {
+                    out.put_u64(*id);
+                    out.put_u32(*length);
+                }
             }
         }
         out.put_u32(crc32c(&out));
@@ -121,17 +147,25 @@ impl Piece {
         let checked =
             bytes.split_last_chunk().filter(|(content, sum)| crc32c(content) == u32::from_le_bytes(**sum));
         let mut reader = Reader::new(checked.ok_or(DecodeError::new(0, "checksum mismatch"))?.0);
-        let (kind, cursor) = (reader.tag(CHANGES + 1)?, decode_cursor(&mut reader)?);
+        let kind = reader.tag(HAS_SIZE + CHANGES + 1)?;
+        let size_bytes = (kind > HAS_SIZE).then(|| reader.u64()).transpose()?;
+        let cursor = decode_cursor(&mut reader)?;
         let (replicated, mut writes) = (Replicated::decode(&mut reader)?, Vec::new());
         while reader.remaining() > 0 {
-            let (space, key) = Space::split(reader.bytes()?).ok_or(reader.error("unknown table"))?;
-            let row = reader.option(|reader| {
+            let (space, key) = split(reader.bytes()?).ok_or(reader.error("unknown table"))?;
+            let tag = reader.tag(if space.has_records() { 3 } else { 2 })?;
+            let mut row = None;
+            if tag > 0 {
                 let words = [reader.u64()?, reader.u64()?, reader.u64()?, reader.u64()?];
-                Ok(Row { words, bytes: Bytes::decode(reader)? })
-            })?;
+                let value = match tag {
+                    1 => Value::Inline(Bytes::decode(&mut reader)?),
+                    _ => Value::Apart(Reference { id: reader.u64()?, length: reader.u32()? }),
+                };
+                row = Some(IndexRow { words, value });
+            }
             writes.push((space, key.into(), row));
         }
-        Ok(Some(Piece { kind, cursor, replicated, writes }))
+        Ok(Some(Piece { kind: kind % HAS_SIZE, cursor, summary: Summary { replicated, size_bytes }, writes }))
     }
 
     /// Whether the copy starts over with this piece.
@@ -141,13 +175,20 @@ impl Piece {
 
     /// Adds the piece to a copy. A flush may follow only when all of it is added.
     pub(crate) fn add_to(self, copy: &mut StoredEngine) -> io::Result<()> {
+        let (engine, apart_bytes_min) = (&mut copy.engine, Sizes::PRODUCTION.apart_bytes_min);
         for (space, key, row) in self.writes {
+            row.iter().for_each(|row| engine.values().note::<Shipped>(space, &key, row, apart_bytes_min));
             match row {
-                Some(row) if self.kind != CHANGES => copy.engine.append(space, key, row),
-                row => copy.engine.set(space, key, row)?,
+                Some(row) if self.kind != CHANGES => {
+                    let arrived_bytes = if space == Space::Values { row.value_bytes() } else { 0 };
+                    copy.awaited_bytes += (row.value_bytes() - row.inline_bytes()) as u64;
+                    copy.awaited_bytes = copy.awaited_bytes.saturating_sub(arrived_bytes as u64);
+                    engine.append(space, key, row);
+                }
+                row => drop(engine.set(space, key, row)?),
             }
         }
-        copy.engine.head.replicated = self.replicated;
+        (engine.head.replicated, copy.total_bytes) = (self.summary.replicated, self.summary.size_bytes);
         Ok(())
     }
 }
@@ -157,9 +198,9 @@ impl Piece {
 pub(crate) struct Source(Mutex<Option<State>>);
 
 struct State {
-    donor: Donor<Arc<(Vec<Write>, Replicated)>>,
+    donor: Donor<Arc<(Vec<Write>, Summary)>>,
     base: Base,
-    replicated: Replicated,
+    summary: Summary,
 }
 
 impl Source {
@@ -169,16 +210,16 @@ impl Source {
 
     /// Takes the latest base of a writer. `batch` is the flush that led to it, if there was one.
     pub(crate) fn follow(&self, writer: &StoreWriter, batch: Option<Vec<Write>>) {
-        let replicated = writer.head.as_ref().expect("a live store is complete").replicated.clone();
+        let summary = Summary::of(writer.head.as_ref().expect("a live store is complete"));
         let mut state = self.state();
         let kept =
             state.take().map(|state| state.donor).filter(|donor| donor.latest().lineage == writer.id.lineage);
         let mut donor = kept.unwrap_or_else(|| Donor::new(writer.id, KEPT_BYTES_MAX));
         if let Some(batch) = batch {
             let size_bytes = batch.iter().map(|(key, row)| change_bytes(key, row.as_ref())).sum();
-            donor.flushed(Arc::new((batch, replicated.clone())), size_bytes);
+            donor.flushed(Arc::new((batch, summary.clone())), size_bytes);
         }
-        *state = Some(State { donor, base: writer.base.clone(), replicated });
+        *state = Some(State { donor, base: writer.base.clone(), summary });
     }
 
     /// Gives up the store.
@@ -190,8 +231,8 @@ impl Source {
     pub(crate) fn piece(&self, to: NodeId, cursor: Option<Cursor>) -> io::Result<Vec<u8>> {
         let mut guard = self.state();
         let Some(state) = &mut *guard else { return Ok(Piece::nothing()) };
-        let (answer, base, replicated) =
-            (state.donor.answer(to, cursor), state.base.clone(), state.replicated.clone());
+        let (answer, base, summary) =
+            (state.donor.answer(to, cursor), state.base.clone(), state.summary.clone());
         drop(guard);
         let (kind, id, from) = match answer {
             Answer::UpToDate => return Ok(Piece::nothing()),
@@ -203,6 +244,6 @@ impl Source {
             Answer::Rows(id, from) => (ROWS, id, from.min(END.to_vec())),
         };
         let (rows, rest) = base.piece(from, Some(END.to_vec()), ROWS_BYTES)?;
-        Ok(Piece::encode(kind, id, rest, &replicated, &rows))
+        Ok(Piece::encode(kind, id, rest, &summary, &rows))
     }
 }

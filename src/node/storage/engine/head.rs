@@ -4,6 +4,7 @@
 //! 0xF0 start   a bucket of the counts: its size in the first word
 //! 0xFF         the head. Words: live bytes, history bytes, keys, leases.
 //!              Bytes: "DKVSTOR1"  log:8  was live:1  packed percent:8  position  sessions  notes
+//!              From level 3 on: "DKVSTOR2", the same, next value:8  first unconverted row:option(bytes)
 //! ```
 //!
 //! A store without a head is incomplete. The head sorts last, so a copy in key order gets it with its last rows.
@@ -13,13 +14,16 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
-use super::layer::{Space, stored_key};
+use super::layer::{prefix, split, stored_key};
 use super::store::{Base, Write};
+use crate::checkpoint::values::{Space, Values};
 use crate::codec::{DecodeError, Reader, Wire, Writer, kv};
 use crate::kv::{Key, Members, Position, Sessions};
-use crate::machine::{Counts, Row, Table, Usage};
+use crate::machine::{Counts, IndexRow, Level, Meta, Row, Table, Usage, Value};
 
 const MAGIC: &[u8; 8] = b"DKVSTOR1";
+/// Release 0.1.1 refuses a store with this magic, whose rows may have references.
+const MAGIC_APART: &[u8; 8] = b"DKVSTOR2";
 const BUCKETS: u8 = 0xF0;
 const HEAD: u8 = 0xFF;
 
@@ -68,6 +72,7 @@ pub(super) struct Head {
     pub(super) keys: u64,
     pub(super) leases: u64,
     pub(super) counts: Counts,
+    pub(super) values: Values,
     /// A copy of the `Meta` table, which every request reads.
     pub(super) meta: OrdMap<Key, Row>,
 }
@@ -76,14 +81,18 @@ impl Head {
     /// The head of an engine without rows.
     pub(super) fn new(replicated: Replicated) -> Head {
         let (usage, counts) = (Usage::default(), Counts::of([].into_iter()));
-        Head { replicated, usage, keys: 0, leases: 0, counts, meta: OrdMap::new() }
+        Head { replicated, usage, keys: 0, leases: 0, counts, values: Values::default(), meta: OrdMap::new() }
+    }
+
+    pub(super) fn level(&self) -> Level {
+        Meta::level_of(|key| self.meta.get(key))
     }
 
     /// Appends the rows of this head to a batch. `stored` are the counts that the store has.
     pub(super) fn write(&self, origin: Origin, stored: Option<&Counts>, batch: &mut Vec<Write>) {
         let mut old = stored.into_iter().flat_map(Counts::buckets).peekable();
         let mut put = |start: &Key, size: Option<u32>| {
-            let row = size.map(|size| Row { words: [size.into(), 0, 0, 0], ..Row::default() });
+            let row = size.map(|size| Row { words: [size.into(), 0, 0, 0], ..Row::default() }.into());
             batch.push((stored_key(BUCKETS, start), row));
         };
         for (start, size) in self.counts.buckets() {
@@ -97,37 +106,63 @@ impl Head {
         }
         old.for_each(|(start, _)| put(start, None));
 
-        let mut bytes = MAGIC.to_vec();
+        let is_apart = self.level() >= Level::QUEUES;
+        let mut bytes = if is_apart { MAGIC_APART } else { MAGIC }.to_vec();
         bytes.put_u64(origin.log);
         bytes.put_bool(origin.was_live);
         bytes.put_u64(origin.packed_percent);
         self.replicated.encode(&mut bytes);
+        if is_apart {
+            bytes.put_u64(self.values.next);
+            bytes.put_bool(self.values.unconverted.is_some());
+            self.values
+                .unconverted
+                .iter()
+                .for_each(|(space, key)| bytes.put_bytes(&stored_key(prefix(*space), key)));
+        }
         let words = [self.usage.live_bytes, self.usage.history_bytes, self.keys, self.leases];
-        batch.push((vec![HEAD], Some(Row { words, bytes: bytes.into() })));
+        batch.push((vec![HEAD], Some(Row { words, bytes: bytes.into() }.into())));
     }
 
     /// Reads the head of a store, unless the store is incomplete.
     pub(super) fn read(base: &Base) -> io::Result<Option<(Head, Origin)>> {
-        let Some(Row { words: [live_bytes, history_bytes, keys, leases], bytes }) = base.get(&[HEAD])? else {
+        let Some(Row { words: [live_bytes, history_bytes, keys, leases], bytes }) =
+            base.get(&[HEAD])?.map(whole)
+        else {
             return Ok(None);
         };
         let unknown = || {
             io::Error::other("its format is unknown: use the version of dkv that wrote it, or a later one")
         };
-        let mut reader = Reader::new(bytes.strip_prefix(MAGIC).ok_or_else(unknown)?);
+        let mut reader =
+            Reader::new(bytes.strip_prefix(MAGIC).or(bytes.strip_prefix(MAGIC_APART)).ok_or_else(unknown)?);
         let origin = Origin { log: reader.u64()?, was_live: reader.bool()?, packed_percent: reader.u64()? };
         let replicated = Replicated::decode(&mut reader)?;
+        let mut values = Values::unconverted();
+        if bytes.starts_with(MAGIC_APART) {
+            values.next = reader.u64()?;
+            values.unconverted = reader.option(|reader| {
+                let (space, key) = split(reader.bytes()?).ok_or(reader.error("unknown table"))?;
+                Ok((space, key.into()))
+            })?;
+        }
         reader.finish()?;
 
-        let rows = |prefix: u8| {
-            base.scan(vec![prefix], Some(vec![prefix + 1]), true)
-                .map(|row| row.map(|(key, row)| (Key::from(&key[1..]), row)))
+        let rows = |first: u8| {
+            base.scan(vec![first], Some(vec![first + 1]), true)
+                .map(|row| row.map(|(key, row)| (Key::from(&key[1..]), whole(row))))
         };
         let buckets = rows(BUCKETS).map(|row| row.map(|(start, row)| (start, row.words[0] as u32)));
         let counts = Counts::from_buckets(buckets.collect::<Result<_, _>>()?);
         let counts = counts.ok_or_else(|| io::Error::other("the counts of its keys are missing"))?;
-        let meta = rows(Space::Table(Table::Meta).number()).collect::<Result<_, _>>()?;
+        let meta = rows(prefix(Space::Table(Table::Meta))).collect::<Result<_, _>>()?;
         let usage = Usage { live_bytes, history_bytes };
-        Ok(Some((Head { replicated, usage, keys, leases, counts, meta }, origin)))
+        Ok(Some((Head { replicated, usage, keys, leases, counts, values, meta }, origin)))
     }
+}
+
+/// A row that is no record, and so has its bytes.
+pub(super) fn whole(IndexRow { words, value }: IndexRow) -> Row {
+    let Value::Inline(bytes) = value else { unreachable!("only a record has a reference") };
+    Row { words, bytes }
 }

@@ -4,35 +4,31 @@ use std::ops::Bound;
 
 use super::maps::{Change, Maps};
 use super::store::Write;
+use crate::checkpoint::values::Space;
 use crate::kv::Key;
-use crate::machine::{Row, Table};
+use crate::machine::{IndexRow, Table};
 
 /// The estimated memory of a change, without its key and its bytes.
 const CHANGE_OVERHEAD_BYTES: usize = 160;
 
-/// The live keys or a table. Its number is the first byte of its keys in a store.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Space {
-    Live,
-    Table(Table),
+/// The number of spaces.
+pub(super) const SPACES: u8 = 2 + Table::ALL.len() as u8;
+
+/// The first byte of a space's keys in a store.
+pub(super) const fn prefix(space: Space) -> u8 {
+    match space {
+        Space::Live => 0,
+        Space::Table(table) => 1 + table as u8,
+        Space::Values => SPACES - 1,
+    }
 }
 
-impl Space {
-    pub(super) const COUNT: u8 = 1 + Table::ALL.len() as u8;
-
-    pub(super) fn number(self) -> u8 {
-        match self {
-            Space::Live => 0,
-            Space::Table(table) => 1 + table as u8,
-        }
-    }
-
-    /// Splits the key of a store into its space and the rest.
-    pub(super) fn split(stored: &[u8]) -> Option<(Space, &[u8])> {
-        match stored.split_first()? {
-            (0, key) => Some((Space::Live, key)),
-            (number, key) => Some((Space::Table(*Table::ALL.get(usize::from(number - 1))?), key)),
-        }
+/// Splits the key of a store into its space and the rest.
+pub(super) fn split(stored: &[u8]) -> Option<(Space, &[u8])> {
+    match stored.split_first()? {
+        (0, key) => Some((Space::Live, key)),
+        (number, key) if *number == prefix(Space::Values) => Some((Space::Values, key)),
+        (number, key) => Some((Space::Table(*Table::ALL.get(usize::from(number - 1))?), key)),
     }
 }
 
@@ -42,8 +38,8 @@ pub(super) fn stored_key(prefix: u8, key: &[u8]) -> Vec<u8> {
 }
 
 /// The estimated memory of a change.
-pub(super) fn change_bytes(key: &[u8], row: Option<&Row>) -> u64 {
-    (key.len() + row.map_or(0, |row| row.bytes.len()) + CHANGE_OVERHEAD_BYTES) as u64
+pub(super) fn change_bytes(key: &[u8], row: Option<&IndexRow>) -> u64 {
+    (key.len() + row.map_or(0, IndexRow::inline_bytes) + CHANGE_OVERHEAD_BYTES) as u64
 }
 
 /// The new row of each changed key, or `None` for a delete.
@@ -55,7 +51,7 @@ pub(super) struct Layer {
 }
 
 impl Layer {
-    pub(super) fn get(&self, space: Space, key: &[u8]) -> Option<(&Key, &Option<Row>)> {
+    pub(super) fn get(&self, space: Space, key: &[u8]) -> Option<(&Key, &Option<IndexRow>)> {
         self.maps.of(space).get_key_value(key)
     }
 
@@ -63,18 +59,18 @@ impl Layer {
         &'a self,
         space: Space,
         bounds: (Bound<&[u8]>, Bound<&[u8]>),
-    ) -> impl Iterator<Item = (Key, Option<Row>)> + use<'a> {
+    ) -> impl Iterator<Item = (Key, Option<IndexRow>)> + use<'a> {
         self.maps.of(space).range::<_, [u8]>(bounds).map(|(key, row)| (key.clone(), row.clone()))
     }
 
     /// Records a change, and returns the row that this layer had.
-    pub(super) fn insert(&mut self, space: Space, key: Key, row: Option<Row>) -> Option<Row> {
+    pub(super) fn insert(&mut self, space: Space, key: Key, row: Option<IndexRow>) -> Option<IndexRow> {
         self.size_bytes += change_bytes(&key, row.as_ref());
         self.maps.change(space, Change::Insert(key, row))
     }
 
     /// Removes a row without a trace, for an engine in memory.
-    pub(super) fn remove(&mut self, space: Space, key: &Key) -> Option<Row> {
+    pub(super) fn remove(&mut self, space: Space, key: &Key) -> Option<IndexRow> {
         self.maps.change(space, Change::Remove(key.clone()))
     }
 

@@ -3,6 +3,9 @@
 //! The overlay is this tree's memtable, and the Raft log is its journal. So each batch is ingested as a sorted table in
 //! level 0, and fjall's own journal stays empty. fjall compacts in the background, and verifies every block that it reads.
 //!
+//! fjall keeps large rows in blob files, which its compactions do not rewrite. So the values, which follow the index in
+//! the same keyspace, are written once and atomically with it.
+//!
 //! fjall limits the length of keys. A longer key is stored as its first [`PREFIX_BYTES`] and its SHA-256, with the rest
 //! of the key before the row. A scan sorts the keys that share such a prefix in memory, and then looks up each row.
 
@@ -17,8 +20,8 @@ use std::{fs, io, iter, thread};
 use fjall::compaction::Leveled;
 use fjall::config::{PartitioningPolicy, PinningPolicy};
 use fjall::{
-    AbstractTree, Database, Keyspace, KeyspaceCreateOptions, KvPair, LsmError, PersistMode, Readable,
-    Snapshot,
+    AbstractTree, Database, Keyspace, KeyspaceCreateOptions, KvPair, KvSeparationOptions, LsmError,
+    PersistMode, Readable, Snapshot,
 };
 use nix::sys::resource::{Resource, getrlimit};
 use sha2::{Digest, Sha256};
@@ -29,7 +32,7 @@ use super::options::Options;
 use super::store::{Role, Rows, Tree, TreeView, Write, decode_row, encode_row};
 use crate::codec::{Reader, Writer};
 use crate::kv::Key;
-use crate::machine::Row;
+use crate::machine::{IndexRow, Sizes};
 use crate::node::storage::disk::require_space;
 
 const KEYSPACE: &str = "rows";
@@ -139,7 +142,11 @@ impl Lsm {
             .worker_threads(1)
             .open()
             .map_err(failure)?;
-        let keyspace = database.keyspace(KEYSPACE, keyspace_options).map_err(failure)?;
+        // An existing keyspace keeps its settings.
+        let separation =
+            KvSeparationOptions::default().separation_threshold(Sizes::PRODUCTION.apart_bytes_min as u32);
+        let settings = || keyspace_options().with_kv_separation(Some(separation));
+        let keyspace = database.keyspace(KEYSPACE, settings).map_err(failure)?;
         Ok(Lsm { keyspace, database, path, role })
     }
 
@@ -214,6 +221,10 @@ impl Tree for Lsm {
         self.keyspace.tree.tombstone_count()
     }
 
+    fn compacts_values(&self) -> bool {
+        !self.keyspace.is_kv_separated()
+    }
+
     fn cache_reads(&self) -> [u64; 2] {
         let metrics = self.keyspace.metrics();
         [metrics.block_load_cached_count() as u64, metrics.block_load_io_count() as u64]
@@ -256,14 +267,14 @@ struct View {
 }
 
 impl TreeView for View {
-    fn get(&self, key: &[u8]) -> io::Result<Option<Row>> {
+    fn get(&self, key: &[u8]) -> io::Result<Option<IndexRow>> {
         let value = self.snapshot.get(&self.keyspace, stored_key(key)).map_err(failure)?;
         let Some(value) = value else { return Ok(None) };
         let mut reader = Reader::new(&value);
         if key.len() > PREFIX_BYTES {
             reader.bytes()?;
         }
-        decode_row(&value[reader.offset()..], true).map(Some)
+        decode_row(key, &value[reader.offset()..], true).map(Some)
     }
 
     fn scan(&self, from: Vec<u8>, until: Option<Vec<u8>>, has_bytes: bool) -> Rows<'_> {
@@ -281,7 +292,7 @@ impl TreeView for View {
         let is_inside = move |key: &[u8]| *from <= *key && until.as_deref().is_none_or(|until| key < until);
         // The long keys that come next, in descending order.
         let (mut prefix, mut suffixes) = (Vec::new(), Vec::<Suffix>::new());
-        let mut next = move || -> io::Result<Option<(Key, Row)>> {
+        let mut next = move || -> io::Result<Option<(Key, IndexRow)>> {
             loop {
                 while let Some(key) = suffixes.pop().map(|suffix| suffix.after(&prefix)) {
                     if is_inside(&key) {
@@ -308,7 +319,7 @@ impl TreeView for View {
                     }
                     suffixes.sort_by(|a, b| b.compare(a));
                 } else if is_inside(&stored) {
-                    return Ok(Some((stored[..].into(), decode_row(&value, has_bytes)?)));
+                    return Ok(Some((stored[..].into(), decode_row(&stored, &value, has_bytes)?)));
                 }
             }
         };

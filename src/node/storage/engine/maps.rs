@@ -10,9 +10,10 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
-use super::layer::Space;
+use super::layer::{SPACES, prefix};
+use crate::checkpoint::values::Space;
 use crate::kv::Key;
-use crate::machine::{Row, Table};
+use crate::machine::{IndexRow, Table};
 
 /// After this many changes the two copies share all their nodes again. That bounds their extra memory.
 const DIVERGENCE_MAX: usize = 1 << 16;
@@ -20,8 +21,8 @@ const DIVERGENCE_MAX: usize = 1 << 16;
 /// Events are appended, so a whole batch copies only one path. The two copies share them.
 const APPENDED: Space = Space::Table(Table::Events);
 
-type Map = OrdMap<Key, Option<Row>>;
-type Trees = Arc<[Map; Space::COUNT as usize]>;
+type Map = OrdMap<Key, Option<IndexRow>>;
+type Trees = Arc<[Map; SPACES as usize]>;
 
 /// One map for each [`Space`]. A clone is a view, and has no second copy.
 #[derive(Debug, Default)]
@@ -42,12 +43,12 @@ pub(crate) struct Previous {
 
 #[derive(Clone, Debug)]
 pub(super) enum Change {
-    Insert(Key, Option<Row>),
+    Insert(Key, Option<IndexRow>),
     Remove(Key),
 }
 
 impl Change {
-    fn apply(self, map: &mut Map) -> Option<Row> {
+    fn apply(self, map: &mut Map) -> Option<IndexRow> {
         match self {
             Change::Insert(key, row) => map.insert(key, row).flatten(),
             Change::Remove(key) => map.remove(&key).flatten(),
@@ -62,7 +63,7 @@ impl Clone for Maps {
 }
 
 fn at(space: Space) -> usize {
-    space.number().into()
+    prefix(space).into()
 }
 
 impl Maps {
@@ -76,7 +77,7 @@ impl Maps {
     }
 
     /// Makes a change, and returns the row that it replaces.
-    pub(super) fn change(&mut self, space: Space, change: Change) -> Option<Row> {
+    pub(super) fn change(&mut self, space: Space, change: Change) -> Option<IndexRow> {
         if let Some(previous) = self.previous.as_mut().filter(|_| space != APPENDED) {
             previous.divergence += 1;
             if previous.divergence <= DIVERGENCE_MAX {
@@ -108,18 +109,19 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
+    use crate::machine::Row;
     use crate::random::Random;
 
-    const SPACES: [Space; 3] = [Space::Live, APPENDED, Space::Table(Table::Past)];
+    const USED: [Space; 3] = [Space::Live, APPENDED, Space::Table(Table::Past)];
 
-    fn row(number: u64) -> Option<Row> {
-        Some(Row { words: [number, 0, 0, 0], ..Row::default() })
+    fn row(number: u64) -> Option<IndexRow> {
+        Some(Row { words: [number, 0, 0, 0], ..Row::default() }.into())
     }
 
     #[test]
     fn switches_change_neither_the_maps_nor_their_views() {
         let (mut random, mut maps, mut views, mut retired) = (Random::new(1), Maps::default(), Vec::new(), 0);
-        let mut model = SPACES.map(|_| BTreeMap::new());
+        let mut model = USED.map(|_| BTreeMap::new());
         for step in 0..4 * DIVERGENCE_MAX as u64 {
             let (space, key) = (random.below(3) as usize, Key::from(&random.below(300).to_be_bytes()[..]));
             let (expected, change) = match random.below(4) {
@@ -127,7 +129,7 @@ mod tests {
                 1 => (model[space].insert(key.clone(), None), Change::Insert(key, None)),
                 _ => (model[space].insert(key.clone(), row(step)), Change::Insert(key, row(step))),
             };
-            assert_eq!(maps.change(SPACES[space], change), expected.flatten());
+            assert_eq!(maps.change(USED[space], change), expected.flatten());
             if random.below(1000) == 0 {
                 views.push((maps.clone(), model.clone()));
             }
@@ -137,7 +139,7 @@ mod tests {
         }
         assert_eq!(retired, 2);
         for (view, model) in views {
-            assert!(SPACES.iter().zip(&model).all(|(space, model)| view.of(*space).iter().eq(model)));
+            assert!(USED.iter().zip(&model).all(|(space, model)| view.of(*space).iter().eq(model)));
         }
     }
 

@@ -16,6 +16,8 @@ pub(crate) struct Monitor {
     /// Whether a flush waits for disk space.
     pub(super) is_full: AtomicBool,
     is_stopping: AtomicBool,
+    /// Whether the store has large values in its index that it may store apart.
+    pub(crate) is_converting: AtomicBool,
     /// The disk space of the live store.
     pub(crate) disk_bytes: AtomicU64,
     /// Its disk space after its last rewrite, in percent of its content.
@@ -38,6 +40,7 @@ impl Default for Monitor {
             pulse: Arc::default(),
             is_full: false.into(),
             is_stopping: false.into(),
+            is_converting: false.into(),
             disk_bytes: 0.into(),
             packed_percent: 0.into(),
             cache_bytes: 0.into(),

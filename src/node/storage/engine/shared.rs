@@ -8,18 +8,21 @@ use std::io;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use super::head::{Head, Replicated};
-use super::layer::{Layer, Space, stored_key};
+use super::head::{Head, Replicated, whole};
+use super::layer::{Layer, prefix, stored_key};
 use super::maps::Previous;
 use super::store::Base;
 use crate::apply::Flushable;
-use crate::checkpoint::{FlushId, Overlay};
+use crate::checkpoint::values::{self, Space, Spaces, Values, found_value, value_key};
+use crate::checkpoint::{self, FlushId, Overlay};
 use crate::kv::{
     Batch, Change, Engine, EngineError, Key, KeyRange, KeyValue, Members, Position, Rules, Sessions, Shipped,
     Snapshot, View,
 };
-use crate::machine::{self, Row, RowChange, Table, TableEngine, Tables, Usage};
-use crate::raft::EntryId;
+use crate::machine::{
+    self, IndexRow, Indexed, Level, Reference, Row, RowChange, Table, TableEngine, Tables, Usage,
+};
+use crate::raft::{Bytes, EntryId};
 
 type Layers = Overlay<Layer, Base>;
 
@@ -83,6 +86,12 @@ impl SharedEngine {
         self.layers.base().is_some()
     }
 
+    /// The number of live keys that the conversion has yet to visit.
+    pub(crate) fn unconverted_keys(&self) -> Result<u64, EngineError> {
+        let Some((Space::Live, from)) = &self.head.values.unconverted else { return Ok(0) };
+        self.count(&KeyRange::From(from.as_slice().into()))
+    }
+
     /// The memory of the changes that no flush has taken yet.
     pub(crate) fn unflushed_bytes(&self) -> u64 {
         self.backlog_bytes().unwrap_or(0)
@@ -127,32 +136,104 @@ impl SharedEngine {
         skipped
     }
 
-    fn lookup(&self, space: Space, key: &[u8]) -> Result<Option<(Key, Row)>, EngineError> {
+    fn lookup(&self, space: Space, key: &[u8]) -> Result<Option<(Key, IndexRow)>, EngineError> {
         self.layers.get(
             |layer| layer.get(space, key).map(|(key, row)| row.clone().map(|row| (key.clone(), row))),
-            |base| Ok(base.get(&stored_key(space.number(), key))?.map(|row| (key.into(), row))),
+            |base| Ok(base.get(&stored_key(prefix(space), key))?.map(|row| (key.into(), row))),
         )
     }
 
+    /// The rows of a table as they are stored.
+    fn stored_rows(&self, table: Table, from: Key, until: Option<Key>) -> impl Iterator<Item = Indexed> {
+        let from = if table == Table::Events { (&from).max(&self.swept) } else { &from };
+        let end =
+            until.as_ref().map_or(Bound::Unbounded, |until| Bound::Excluded(until.max(from).as_slice()));
+        let bounds = (Bound::Included(from.as_slice()), end);
+        let (in_head, in_layers) = match table {
+            Table::Meta => (Some(self.head.meta.range::<_, [u8]>(bounds)), None),
+            _ => (None, Some(scan(&self.layers, Space::Table(table), bounds, true))),
+        };
+        let in_head = in_head.into_iter().flatten().map(|(key, row)| Ok((key.clone(), row.clone().into())));
+        in_head.chain(in_layers.into_iter().flatten())
+    }
+
+    /// Reads the index and the values in the order of the store, and returns what is wrong with the references.
+    /// `progress` gets the size of each row.
+    pub(crate) fn check_values(
+        &self,
+        mut progress: impl FnMut(usize),
+    ) -> Result<Option<String>, EngineError> {
+        let spaces = [Space::Live].into_iter().chain(Table::ALL.map(Space::Table)).chain([Space::Values]);
+        let rows = spaces.flat_map(|space| {
+            let rows = scan(&self.layers, space, (Bound::Unbounded, Bound::Unbounded), true);
+            rows.map(move |found| found.map(|(key, row)| (space, key, row)))
+        });
+        let rows = rows
+            .inspect(|found| found.iter().for_each(|(_, key, row)| progress(key.len() + row.inline_bytes())));
+        // An engine in memory converts nothing.
+        let apart_bytes_min = if self.is_on_disk() { self.sizes().apart_bytes_min } else { usize::MAX };
+        values::check(rows, &self.head.values, (self.head.level(), apart_bytes_min))
+    }
+
     /// Adds a row whose key is greater than all that its space ever had. This reads nothing.
-    pub(super) fn append(&mut self, space: Space, key: Key, row: Row) {
+    pub(super) fn append(&mut self, space: Space, key: Key, row: IndexRow) {
         if space == Space::Live {
             self.head.counts.push(&key);
         }
-        self.account(space, &key, None, Some(&row));
-        self.layers.active_mut().insert(space, key, Some(row));
+        self.add(space, key, row);
     }
 
-    /// Sets a row, or removes it.
-    pub(super) fn set(&mut self, space: Space, key: Key, row: Option<Row>) -> Result<(), EngineError> {
+    /// Appends a row of a snapshot or of another engine, whose state is at this level.
+    pub(super) fn append_whole(&mut self, level: Level, (space, key): (Space, Key), row: Row) {
+        let separates = values::separates::<checkpoint::Shipped>(self, level);
+        let row = values::place::<checkpoint::Shipped>(self, separates, (space, &key), row.into());
+        self.append(space, key, row);
+    }
+
+    /// Updates what the head derives from a row, except for the counts.
+    fn account(&mut self, space: Space, key: &Key, before: Option<&IndexRow>, after: Option<&IndexRow>) {
+        let [old, new] = [before, after].map(|row| row.map(IndexRow::value_bytes));
+        let recount = |count: &mut u64| *count = *count + u64::from(new.is_some()) - u64::from(old.is_some());
+        match space {
+            Space::Live => self.head.usage.replace_key(key.len(), old, new),
+            Space::Table(table) => self.head.usage.replace_row(table, key.len(), old, new),
+            // A value counts with its row.
+            Space::Values => {}
+        }
+        match (space, after) {
+            (Space::Live, _) => recount(&mut self.head.keys),
+            (Space::Table(Table::Leases), _) => recount(&mut self.head.leases),
+            (Space::Table(Table::Meta), Some(row)) => {
+                _ = self.head.meta.insert(key.clone(), whole(row.clone()))
+            }
+            (Space::Table(Table::Meta), None) => _ = self.head.meta.remove(key),
+            _ => {}
+        }
+    }
+}
+
+impl Spaces for SharedEngine {
+    fn is_on_disk(&self) -> bool {
+        SharedEngine::is_on_disk(self)
+    }
+
+    fn values(&mut self) -> &mut Values {
+        &mut self.head.values
+    }
+
+    fn set(
+        &mut self,
+        space: Space,
+        key: Key,
+        row: Option<IndexRow>,
+    ) -> Result<Option<IndexRow>, EngineError> {
         let before = if self.is_on_disk() {
             if space == Space::Table(Table::Events) && (row.is_none() || key < self.swept) {
                 self.swept = key.clone();
             }
             let before = match space {
-                Space::Table(Table::Meta) => self.head.meta.get(&key).cloned(),
-                // A row of the history is written only once.
-                Space::Table(Table::Events | Table::Past) if row.is_some() => None,
+                Space::Table(Table::Meta) => self.head.meta.get(&key).cloned().map(IndexRow::from),
+                Space::Values => None,
                 _ => self.lookup(space, &key)?.map(|(_, row)| row),
             };
             self.layers.active_mut().insert(space, key.clone(), row.clone());
@@ -165,29 +246,20 @@ impl SharedEngine {
         self.account(space, &key, before.as_ref(), row.as_ref());
         let failure = Cell::new(None);
         let keys_from = |from: &[u8]| keys_from(&self.layers, from, Bound::Unbounded, &failure);
-        match (space, before, row) {
+        match (space, &before, row) {
             (Space::Live, None, Some(_)) => self.head.counts.insert(&key, keys_from),
             (Space::Live, Some(_), None) => self.head.counts.remove(&key, keys_from),
             _ => {}
         }
-        failure.take().map_or(Ok(()), Err)
+        failure.take().map_or(Ok(before), Err)
     }
 
-    /// Updates what the head derives from a row, except for the counts.
-    fn account(&mut self, space: Space, key: &Key, before: Option<&Row>, after: Option<&Row>) {
-        let [old, new] = [before, after].map(|row| row.map(|row| row.bytes.len()));
-        let recount = |count: &mut u64| *count = *count + u64::from(new.is_some()) - u64::from(old.is_some());
-        match space {
-            Space::Live => self.head.usage.replace_key(key.len(), old, new),
-            Space::Table(table) => self.head.usage.replace_row(table, key.len(), old, new),
+    fn add(&mut self, space: Space, key: Key, row: IndexRow) {
+        if space == Space::Table(Table::Events) && key < self.swept {
+            self.swept = key.clone();
         }
-        match (space, after) {
-            (Space::Live, _) => recount(&mut self.head.keys),
-            (Space::Table(Table::Leases), _) => recount(&mut self.head.leases),
-            (Space::Table(Table::Meta), Some(row)) => _ = self.head.meta.insert(key.clone(), row.clone()),
-            (Space::Table(Table::Meta), None) => _ = self.head.meta.remove(key),
-            _ => {}
-        }
+        self.account(space, &key, None, Some(&row));
+        self.layers.active_mut().insert(space, key, Some(row));
     }
 }
 
@@ -203,9 +275,10 @@ fn scan<'a>(
     space: Space,
     bounds: (Bound<&[u8]>, Bound<&[u8]>),
     has_bytes: bool,
-) -> impl Iterator<Item = Result<(Key, Row), EngineError>> + use<'a> {
+) -> impl Iterator<Item = Indexed> + use<'a> {
     let in_base = |base: &'a Base| {
-        let (prefix, after) = (space.number(), |key: &[u8]| [&[space.number()], key, &[0]].concat());
+        let prefix = prefix(space);
+        let after = |key: &[u8]| [&[prefix], key, &[0]].concat();
         let from = match bounds.0 {
             Bound::Included(key) => stored_key(prefix, key),
             Bound::Excluded(key) => after(key),
@@ -233,24 +306,17 @@ fn keys_from<'a>(
     rows.map_while(|found| found.map(|(key, _)| key).map_err(|error| failure.set(Some(error))).ok())
 }
 
-fn key_value((key, row): (Key, Row)) -> KeyValue {
-    KeyValue { key, record: row.into() }
-}
-
 impl View for SharedEngine {
     fn get(&self, key: &[u8]) -> Result<Option<KeyValue>, EngineError> {
-        Ok(self.lookup(Space::Live, key)?.map(key_value))
+        self.index_get(key)?.map(|(key, row)| row.key_value(key, self, true)).transpose()
     }
 
     fn range(&self, keys: &KeyRange) -> impl Iterator<Item = Result<KeyValue, EngineError>> {
-        // A lookup is cheaper than a scan, and can use Bloom filters.
-        let (mut one, mut many) = match keys {
-            KeyRange::One(key) => (self.get(key).transpose(), None),
-            _ => (None, Some(scan(&self.layers, Space::Live, keys.bounds(), true))),
-        };
-        std::iter::from_fn(move || match &mut many {
-            Some(rows) => Some(rows.next()?.map(key_value)),
-            None => one.take(),
+        let mut has_failed = false;
+        self.index_range(keys).map_while(move |found| {
+            let kv = (!has_failed).then(|| found.and_then(|(key, row)| row.key_value(key, self, true)))?;
+            has_failed = kv.is_err();
+            Some(kv)
         })
     }
 
@@ -271,28 +337,7 @@ impl Engine for SharedEngine {
     type View = SharedEngine;
 
     fn commit<C: IntoIterator<Item = Change>>(&mut self, batch: Batch<C>) -> Result<(), EngineError> {
-        for change in batch.changes {
-            match change {
-                Change::Put(KeyValue { key, record }) => {
-                    self.changed.puts += 1;
-                    self.changed.put_bytes += (key.len() + record.value.len()) as u64;
-                    self.set(Space::Live, key, Some(record.into()))?
-                }
-                Change::Delete(key) => {
-                    self.changed.deletes += 1;
-                    self.set(Space::Live, key, None)?
-                }
-            }
-        }
-        let replicated = &mut self.head.replicated;
-        for change in batch.sessions {
-            Arc::make_mut(&mut replicated.sessions).apply(change, batch.position.applied.index);
-        }
-        if let Some((member, note)) = batch.note {
-            replicated.members.set(member, note);
-        }
-        replicated.position = batch.position;
-        Ok(())
+        self.commit_all(batch, Vec::new())
     }
 
     fn view(&self) -> SharedEngine {
@@ -321,7 +366,7 @@ impl Tables for SharedEngine {
         if table == Table::Meta {
             return Ok(self.head.meta.get(key).cloned());
         }
-        Ok(self.lookup(Space::Table(table), key)?.map(|(_, row)| row))
+        self.lookup(Space::Table(table), key)?.map(|(_, row)| row.load(self)).transpose()
     }
 
     fn rows(&self, table: Table, from: Key) -> impl Iterator<Item = Result<(Key, Row), EngineError>> {
@@ -334,16 +379,12 @@ impl Tables for SharedEngine {
         from: Key,
         until: Option<Key>,
     ) -> impl Iterator<Item = Result<(Key, Row), EngineError>> {
-        let from = if table == Table::Events { (&from).max(&self.swept) } else { &from };
-        let end =
-            until.as_ref().map_or(Bound::Unbounded, |until| Bound::Excluded(until.max(from).as_slice()));
-        let bounds = (Bound::Included(from.as_slice()), end);
-        let (in_head, in_layers) = match table {
-            Table::Meta => (Some(self.head.meta.range::<_, [u8]>(bounds)), None),
-            _ => (None, Some(scan(&self.layers, Space::Table(table), bounds, true))),
-        };
-        let in_head = in_head.into_iter().flatten().map(|(key, row)| Ok((key.clone(), row.clone())));
-        in_head.chain(in_layers.into_iter().flatten())
+        let mut has_failed = false;
+        self.stored_rows(table, from, until).map_while(move |found| {
+            let row = (!has_failed).then(|| found.and_then(|(key, row)| Ok((key, row.load(self)?))))?;
+            has_failed = row.is_err();
+            Some(row)
+        })
     }
 
     fn usage(&self) -> Usage {
@@ -352,12 +393,44 @@ impl Tables for SharedEngine {
 
     fn count(&self, keys: &KeyRange) -> Result<u64, EngineError> {
         if let KeyRange::One(key) = keys {
-            return Ok(self.get(key)?.is_some().into());
+            return Ok(self.index_get(key)?.is_some().into());
         }
         let failure = Cell::new(None);
         let count =
             self.head.counts.count(keys, |from| keys_from(&self.layers, from, keys.bounds().1, &failure));
         failure.take().map_or(Ok(count), Err)
+    }
+
+    fn index_get(&self, key: &[u8]) -> Result<Option<(Key, IndexRow)>, EngineError> {
+        self.lookup(Space::Live, key)
+    }
+
+    fn index_range(&self, keys: &KeyRange) -> impl Iterator<Item = Indexed> {
+        // A lookup is cheaper than a scan, and can use Bloom filters.
+        let (mut one, mut many) = match keys {
+            KeyRange::One(key) => (self.index_get(key).transpose(), None),
+            _ => (None, Some(scan(&self.layers, Space::Live, keys.bounds(), true))),
+        };
+        std::iter::from_fn(move || match &mut many {
+            Some(rows) => rows.next(),
+            None => one.take(),
+        })
+    }
+
+    fn past_row(&self, key: &[u8]) -> Result<Option<IndexRow>, EngineError> {
+        Ok(self.lookup(Space::Table(Table::Past), key)?.map(|(_, row)| row))
+    }
+
+    fn past_rows(&self, from: Key, until: Option<Key>) -> impl Iterator<Item = Indexed> {
+        self.stored_rows(Table::Past, from, until)
+    }
+
+    fn value(&self, reference: Reference) -> Result<Bytes, EngineError> {
+        let found = self.lookup(Space::Values, &value_key(reference))?.map(|(_, row)| row);
+        found_value(reference, found).map_err(|error| match self.layers.base() {
+            Some(base) => base.damaged(error),
+            None => error,
+        })
     }
 }
 
@@ -367,10 +440,25 @@ impl TableEngine for SharedEngine {
         batch: Batch<C>,
         rows: Vec<RowChange>,
     ) -> Result<(), EngineError> {
-        for RowChange { table, key, row } in rows {
-            self.set(Space::Table(table), key, row)?;
+        let mut changed = self.changed.clone();
+        let changes = batch.changes.into_iter().inspect(|change| match change {
+            Change::Put(KeyValue { key, record }) => {
+                changed.puts += 1;
+                changed.put_bytes += (key.len() + record.value.len()) as u64;
+            }
+            Change::Delete(_) => changed.deletes += 1,
+        });
+        values::commit::<checkpoint::Shipped>(self, changes, rows)?;
+        self.changed = changed;
+        let replicated = &mut self.head.replicated;
+        for change in batch.sessions {
+            Arc::make_mut(&mut replicated.sessions).apply(change, batch.position.applied.index);
         }
-        self.commit(batch)
+        if let Some((member, note)) = batch.note {
+            replicated.members.set(member, note);
+        }
+        replicated.position = batch.position;
+        Ok(())
     }
 }
 
@@ -384,6 +472,15 @@ impl Flushable for SharedEngine {
 
     fn is_flushing(&self) -> bool {
         self.layers.is_flushing()
+    }
+
+    fn awaits_conversion(&self) -> bool {
+        self.head.values.unconverted.is_some()
+            && values::separates::<checkpoint::Shipped>(self, self.head.level())
+    }
+
+    fn convert(&mut self, bytes: u64) -> Result<(), EngineError> {
+        values::convert::<checkpoint::Shipped>(self, bytes)
     }
 
     fn freeze(&mut self, is_checkpoint: bool, durable: &mut Vec<EntryId>) -> Flush {

@@ -15,7 +15,7 @@ use super::stored::StoredEngine;
 use super::stores::Stores;
 use crate::checkpoint::{Fitness, Shipped, fitness, is_checkpoint};
 use crate::kv::{SESSION_TTL_ENTRIES, View};
-use crate::machine::Snapshot;
+use crate::machine::{Level, Snapshot, read_level};
 use crate::node::error::ServerError;
 use crate::node::storage::backup;
 use crate::node::storage::corruption::{GO_ON_WITHOUT, system_remedy};
@@ -127,7 +127,14 @@ pub(crate) fn load<D: Disk>(
     files: &Snapshots<D>,
     snapshot: &SnapshotMeta,
 ) -> Result<StoredEngine, ServerError> {
-    let loaded = files.load(snapshot, |more| StoredEngine::of_snapshot(stores, more));
+    // The level follows the keys, but decides where a store puts their values.
+    let level = if stores.options.is_on_disk() {
+        files.load(snapshot, |more| read_level(more))
+    } else {
+        Ok(Level::FIRST)
+    };
+    let loaded =
+        level.and_then(|level| files.load(snapshot, |more| StoredEngine::of_snapshot(stores, level, more)));
     loaded.map_err(|source| ServerError::Snapshot { last: snapshot.last, source })
 }
 

@@ -8,11 +8,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::{fmt, io, thread};
 
-use super::layer::change_bytes;
+use super::layer::{change_bytes, split};
 use super::monitor::Monitor;
+use crate::checkpoint::values::Space;
 use crate::codec::{Reader, Writer};
 use crate::kv::{EngineError, Key};
-use crate::machine::Row;
+use crate::machine::{IndexRow, Reference, Value};
 use crate::node::storage::corruption::system_remedy;
 use crate::node::storage::disk::is_full;
 use crate::node::storage::preallocator::FULL_DISK_PAUSE;
@@ -24,10 +25,10 @@ pub(super) const REMEDY: &str = "Remove this member from the cluster and add a n
      other member is left, restore a backup";
 
 /// Sets a row, or removes it.
-pub(crate) type Write = (Vec<u8>, Option<Row>);
+pub(crate) type Write = (Vec<u8>, Option<IndexRow>);
 
 /// Rows in ascending order.
-pub(super) type Rows<'a> = Box<dyn Iterator<Item = io::Result<(Key, Row)>> + Send + 'a>;
+pub(super) type Rows<'a> = Box<dyn Iterator<Item = io::Result<(Key, IndexRow)>> + Send + 'a>;
 
 /// What a library provides.
 pub(super) trait Tree: Send + Sync {
@@ -50,28 +51,50 @@ pub(super) trait Tree: Send + Sync {
         0
     }
 
+    /// Whether it rewrites large values in each compaction, as the trees of release 0.1.1 do.
+    fn compacts_values(&self) -> bool {
+        false
+    }
+
     /// The hits and misses of its cache.
     fn cache_reads(&self) -> [u64; 2];
 }
 
 /// An immutable view of a [`Tree`].
 pub(super) trait TreeView: Send + Sync {
-    fn get(&self, key: &[u8]) -> io::Result<Option<Row>>;
+    fn get(&self, key: &[u8]) -> io::Result<Option<IndexRow>>;
 
     /// The rows from `from` on and before `until`. Without `has_bytes`, the rows may lack their bytes.
     fn scan(&self, from: Vec<u8>, until: Option<Vec<u8>>, has_bytes: bool) -> Rows<'_>;
 }
 
+/// Marks a record that has a reference in place of its value. No revision has this bit.
+const IS_APART: u64 = 1 << 63;
+
 /// Appends the value that holds a row in a tree.
-pub(super) fn encode_row(row: &Row, out: &mut Vec<u8>) {
-    row.words.iter().for_each(|word| out.put_u64(*word));
-    out.extend_from_slice(&row.bytes);
+pub(super) fn encode_row(IndexRow { words, value }: &IndexRow, out: &mut Vec<u8>) {
+    out.put_u64(if matches!(value, Value::Apart(_)) { words[0] | IS_APART } else { words[0] });
+    words[1..].iter().for_each(|word| out.put_u64(*word));
+    match value {
+        Value::Inline(bytes) => out.extend_from_slice(bytes),
+        Value::Apart(Reference { id, length }) => {
+            out.put_u64(*id);
+            out.put_u32(*length);
+        }
+    }
 }
 
-pub(super) fn decode_row(value: &[u8], has_bytes: bool) -> io::Result<Row> {
+pub(super) fn decode_row(key: &[u8], value: &[u8], has_bytes: bool) -> io::Result<IndexRow> {
     let mut reader = Reader::new(value);
-    let words = [reader.u64()?, reader.u64()?, reader.u64()?, reader.u64()?];
-    Ok(Row { words, bytes: Bytes::from(if has_bytes { &value[reader.offset()..] } else { &[] }) })
+    let mut words = [reader.u64()?, reader.u64()?, reader.u64()?, reader.u64()?];
+    let value = if words[0] & IS_APART != 0 && split(key).is_some_and(|(space, _)| Space::has_records(space))
+    {
+        words[0] &= !IS_APART;
+        Value::Apart(Reference { id: reader.u64()?, length: reader.u32()? })
+    } else {
+        Value::Inline(Bytes::from(if has_bytes { &value[reader.offset()..] } else { &[] }))
+    };
+    Ok(IndexRow { words, value })
 }
 
 /// The name and the role of a store, which its tree needs too.
@@ -166,13 +189,21 @@ pub struct Base(Arc<(Box<dyn TreeView>, Arc<Store>)>);
 
 impl Base {
     fn view(&self) -> &dyn TreeView {
-        debug_assert!(MAY_READ.get(), "the threads of consensus and of the peers must not read from disk");
+        debug_assert!(
+            MAY_READ.get(),
+            "a thread that serves consensus, peers or clients must not read from disk"
+        );
         &*self.0.0
     }
 
-    pub(super) fn get(&self, key: &[u8]) -> Result<Option<Row>, EngineError> {
+    pub(super) fn get(&self, key: &[u8]) -> Result<Option<IndexRow>, EngineError> {
         beat();
         self.view().get(key).map_err(|error| self.0.1.unreadable(error))
+    }
+
+    /// Reports damage that only the reader of a row can see.
+    pub(super) fn damaged(&self, error: EngineError) -> EngineError {
+        self.0.1.unreadable(io::Error::other(error.reason))
     }
 
     /// As [`TreeView::scan`].
@@ -181,7 +212,7 @@ impl Base {
         from: Vec<u8>,
         until: Option<Vec<u8>>,
         has_bytes: bool,
-    ) -> impl Iterator<Item = Result<(Key, Row), EngineError>> + use<'_> {
+    ) -> impl Iterator<Item = Result<(Key, IndexRow), EngineError>> + use<'_> {
         self.view()
             .scan(from, until, has_bytes)
             .inspect(|_| beat())

@@ -8,23 +8,25 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::head::{Head, Origin, Replicated};
-use super::layer::Space;
 use super::options::{EngineKind, Options};
 use super::shared::SharedEngine;
 use super::start::candidates;
 use super::stores::Stores;
 use super::writer::Writer;
+use crate::checkpoint::values::Space;
 use crate::kv::{
     Batch, Change, Engine, EngineError, Key, KeyRange, KeyValue, Members, Position, SESSION_TTL_ENTRIES,
     Sessions, Snapshot, View,
 };
-use crate::machine::{Item, Row, RowChange, Table, TableEngine, Tables, Usage, read_items};
+use crate::machine::{
+    IndexRow, Indexed, Item, Level, Reference, Row, RowChange, Table, TableEngine, Tables, Usage, read_items,
+};
 use crate::node::storage::backup;
 use crate::node::storage::disk::any::AnyDisk;
 use crate::node::storage::disk::{Disk, DiskFile};
 use crate::node::storage::layout::{IMAGE_WRITING, image_name};
 use crate::node::storage::snapshots::More;
-use crate::raft::{Configuration, EntryId};
+use crate::raft::{Bytes, Configuration, EntryId};
 
 /// The time between two messages about long work.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
@@ -36,6 +38,9 @@ pub struct StoredEngine {
     pub(crate) writer: Option<Writer>,
     stores: Arc<Stores>,
     reported_at: Instant,
+    /// The size of the whole state, if a copy knows it, and the part of its own size whose values have yet to arrive.
+    pub(super) total_bytes: Option<u64>,
+    pub(super) awaited_bytes: u64,
 }
 
 impl StoredEngine {
@@ -69,8 +74,24 @@ impl StoredEngine {
         self.writer.as_mut().map_or(Ok(()), |writer| writer.flush(&mut self.engine, true))
     }
 
+    /// Reads the whole store, and returns what is wrong with its references to values.
+    ///
+    /// # Errors
+    /// The store cannot be read.
+    #[doc(hidden)]
+    pub fn check_values(&self) -> Result<Option<String>, EngineError> {
+        self.engine.check_values(|_| ())
+    }
+
     pub(super) fn new(stores: &Arc<Stores>, engine: SharedEngine, writer: Option<Writer>) -> StoredEngine {
-        StoredEngine { engine, writer, stores: Arc::clone(stores), reported_at: Instant::now() }
+        StoredEngine {
+            engine,
+            writer,
+            stores: Arc::clone(stores),
+            reported_at: Instant::now(),
+            total_bytes: None,
+            awaited_bytes: 0,
+        }
     }
 
     /// An empty engine of the configured kind. Its store is incomplete until the first [`flush`](StoredEngine::flush).
@@ -113,8 +134,12 @@ impl StoredEngine {
         }
     }
 
-    /// A new engine with the content of a snapshot.
-    pub(crate) fn of_snapshot(stores: &Arc<Stores>, more: More<'_>) -> io::Result<StoredEngine> {
+    /// A new engine with the content of a snapshot, which has at least this level.
+    pub(crate) fn of_snapshot(
+        stores: &Arc<Stores>,
+        level: Level,
+        more: More<'_>,
+    ) -> io::Result<StoredEngine> {
         StoredEngine::filled(stores, |new| {
             read_items(more, |item| {
                 match item {
@@ -122,9 +147,9 @@ impl StoredEngine {
                         new.engine.head.replicated =
                             Replicated { position, sessions: Arc::new(sessions), members };
                     }
-                    Item::Key(kv) => new.engine.append(Space::Live, kv.key, kv.record.into()),
-                    Item::Row(RowChange { table, key, row }) => {
-                        new.engine.append(Space::Table(table), key, row.unwrap_or_default());
+                    Item::Key(kv) => new.engine.append_whole(level, (Space::Live, kv.key), kv.record.into()),
+                    Item::Row(table, key, row) => {
+                        new.engine.append_whole(level, (Space::Table(table), key), row)
                     }
                 }
                 new.make_room("loading the snapshot")
@@ -136,7 +161,7 @@ impl StoredEngine {
     pub(super) fn of_view(stores: &Arc<Stores>, view: &SharedEngine) -> io::Result<StoredEngine> {
         StoredEngine::filled(stores, |new| {
             new.engine.head.replicated = view.head.replicated.clone();
-            let all = KeyRange::all();
+            let (all, level) = (KeyRange::all(), view.head.level());
             let live = view.range(&all).map(|kv| kv.map(|kv| (Space::Live, kv.key, Row::from(kv.record))));
             let rows_of = |table| {
                 view.rows(table, "".into())
@@ -144,7 +169,7 @@ impl StoredEngine {
             };
             for found in live.chain(Table::ALL.into_iter().flat_map(rows_of)) {
                 let (space, key, row) = found?;
-                new.engine.append(space, key, row);
+                new.engine.append_whole(level, (space, key), row);
                 new.make_room("converting the store")?;
             }
             Ok(())
@@ -156,11 +181,14 @@ impl StoredEngine {
         self.stores.monitor.check_running()?;
         if self.reported_at.elapsed() >= PROGRESS_INTERVAL {
             self.reported_at = Instant::now();
-            tracing::info!(
-                "{work}: {} keys, {} MiB so far",
-                self.engine.key_count(),
-                self.engine.size_bytes() >> 20
-            );
+            let (keys, done) =
+                (self.engine.key_count(), self.engine.size_bytes().saturating_sub(self.awaited_bytes));
+            match self.total_bytes.map(|total| total.max(done).max(1)) {
+                Some(total) => {
+                    tracing::info!("{work}: {} of {} MiB, {}%", done >> 20, total >> 20, done * 100 / total)
+                }
+                None => tracing::info!("{work}: {keys} keys, {} MiB so far", done >> 20),
+            }
         }
         match &mut self.writer {
             Some(writer) if self.engine.unflushed_bytes() >= self.stores.options.flush_bytes() => {
@@ -273,6 +301,26 @@ impl Tables for StoredEngine {
 
     fn count(&self, keys: &KeyRange) -> Result<u64, EngineError> {
         self.engine.count(keys)
+    }
+
+    fn index_get(&self, key: &[u8]) -> Result<Option<(Key, IndexRow)>, EngineError> {
+        self.engine.index_get(key)
+    }
+
+    fn index_range(&self, keys: &KeyRange) -> impl Iterator<Item = Indexed> {
+        self.engine.index_range(keys)
+    }
+
+    fn past_row(&self, key: &[u8]) -> Result<Option<IndexRow>, EngineError> {
+        self.engine.past_row(key)
+    }
+
+    fn past_rows(&self, from: Key, until: Option<Key>) -> impl Iterator<Item = Indexed> {
+        self.engine.past_rows(from, until)
+    }
+
+    fn value(&self, reference: Reference) -> Result<Bytes, EngineError> {
+        self.engine.value(reference)
     }
 }
 

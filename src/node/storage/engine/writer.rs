@@ -5,6 +5,7 @@
 //! last piece, which makes the new store complete, and the writer goes on with that one.
 
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -16,7 +17,7 @@ use crate::apply::Flushable;
 use crate::checkpoint::FlushId;
 use crate::machine::Counts;
 use crate::node::runtime::random;
-use crate::node::storage::disk::Disk;
+use crate::node::storage::disk::{Disk, require_space};
 
 /// A store is rewritten when its files exceed twice its content, plus this.
 const SLACK_BYTES: u64 = 32 << 20;
@@ -133,10 +134,20 @@ impl Writer {
         {
             return Ok(true);
         }
+        if self.store.tree.compacts_values() && self.is_worth_renewing() {
+            return Ok(true);
+        }
         let disk_bytes =
             if is_idle { self.store.tree.disk_bytes() } else { self.store.tree.lasting_bytes() }?;
         let percent = (self.origin.packed_percent * 3 / 2).max(200);
         Ok(disk_bytes > (self.content_bytes() / 100).saturating_mul(percent).saturating_add(SLACK_BYTES))
+    }
+
+    /// Whether the store is converted and has values apart, and the disk can hold it twice more.
+    fn is_worth_renewing(&self) -> bool {
+        let has_space = |path: PathBuf| require_space(&path, 2 * self.content_bytes() + SLACK_BYTES).is_ok();
+        self.head.as_ref().is_some_and(|head| head.values.next > 0 && head.values.unconverted.is_none())
+            && self.stores.disk.path().is_some_and(has_space)
     }
 
     pub(crate) fn is_rewriting(&self) -> bool {

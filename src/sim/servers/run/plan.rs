@@ -309,6 +309,9 @@ impl Plan {
             prefixes_max: tiny(random, all.prefixes_max, &[2]),
             links_max: tiny(random, all.links_max, &[2]),
             accounts_bytes_max: tiny(random, all.accounts_bytes_max, &[300, 400]),
+            apart_bytes_min: tiny(random, all.apart_bytes_min, &[1, 1, 3]),
+            unconverted_bytes_max: tiny(random, all.unconverted_bytes_max, &[0, 8]),
+            ..all
         }
     }
 
