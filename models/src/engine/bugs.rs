@@ -59,6 +59,21 @@ bugs! {
     DeclinedCopyKeepsPosition "declined-copy-keeps-position"
         "In the shell: a declined copy changes, but keeps the position that it was reported with."
         in "copy-crash", breaks replay_matches;
+    MovedValueFreed "moved-value-freed"
+        "An update frees the old value, although the history has taken its reference."
+        in "values", breaks references_match;
+    ValueLeaked "value-leaked"
+        "The sweep removes a row and leaves its value."
+        in "values", breaks references_match;
+    ValueNumberReused "value-number-reused"
+        "A copy numbers its values from zero again."
+        in "values", breaks references_match;
+    HistoryUnconverted "history-unconverted"
+        "A conversion ends after the live keys."
+        in "values-conversion", breaks references_match;
+    ApartBeforeLevel3 "apart-before-level-3"
+        "A store gets references while an older release may still open it."
+        in "values-conversion", breaks references_match;
 }
 
 thread_local! {
@@ -120,5 +135,25 @@ impl Rules for Injected {
 
     fn copy_waits_for_log() -> bool {
         !is(EngineBug::UninstalledCopyUsed) && Shipped::copy_waits_for_log()
+    }
+
+    fn keeps_moved_value() -> bool {
+        !is(EngineBug::MovedValueFreed) && Shipped::keeps_moved_value()
+    }
+
+    fn frees_value() -> bool {
+        !is(EngineBug::ValueLeaked) && Shipped::frees_value()
+    }
+
+    fn copy_continues_numbers() -> bool {
+        !is(EngineBug::ValueNumberReused) && Shipped::copy_continues_numbers()
+    }
+
+    fn converts_history() -> bool {
+        !is(EngineBug::HistoryUnconverted) && Shipped::converts_history()
+    }
+
+    fn separates_only_at_level_3() -> bool {
+        !is(EngineBug::ApartBeforeLevel3) && Shipped::separates_only_at_level_3()
     }
 }

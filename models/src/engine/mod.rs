@@ -10,6 +10,7 @@
 //! | `overlay` | the engine under the member's apply loop |
 //! | `transfer` | a leader, and the copy of its store |
 //! | `rows` | the maps and the log |
+//! | `values` | a model of its own, of the values that a store keeps apart from its index |
 //! | [`bugs`] | the injected bugs |
 
 pub mod bugs;
@@ -19,10 +20,13 @@ mod overlay;
 mod rows;
 mod scenarios;
 mod transfer;
+mod values;
 
 use self::bugs::EngineBug;
 use self::model::EngineModel;
+use self::scenarios::Kind;
 pub use self::scenarios::{SCENARIOS, Scenario};
+use self::values::ValuesModel;
 use crate::checker::exhaust::{Counters, watched};
 use crate::checker::injection::Finding;
 use crate::checker::report::Report;
@@ -32,9 +36,16 @@ impl Scenario {
     /// Visits every reachable state, with this bug or none. Without a bug, other counts than the pinned ones fail.
     #[must_use]
     pub fn check(&'static self, bug: Option<EngineBug>, watch: &Watch) -> Report {
-        let model = || EngineModel { setup: &self.setup, bug, counters: Counters::default() };
-        watched(self.name, Some(self.pinned.0), None, watch, &model)
-            .pinned(bug.is_none().then_some(self.pinned))
+        let (name, states, counters) = (self.name, Some(self.pinned.0), Counters::default);
+        let report = match &self.kind {
+            Kind::Flushes(setup) => {
+                watched(name, states, None, watch, &|| EngineModel { setup, bug, counters: counters() })
+            }
+            Kind::Values(setup) => {
+                watched(name, states, None, watch, &|| ValuesModel { setup, bug, counters: counters() })
+            }
+        };
+        report.pinned(bug.is_none().then_some(self.pinned))
     }
 }
 

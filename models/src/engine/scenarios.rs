@@ -1,6 +1,9 @@
 //! The bounds of the engine model, with their pinned counts.
 
+use dkv::sim::servers::Write::{self, *};
+
 use super::model::{Budget, Setup};
+use super::values;
 
 /// The model with its bounds.
 #[derive(Debug)]
@@ -11,7 +14,14 @@ pub struct Scenario {
     pub is_deep: bool,
     /// The distinct states and the transitions.
     pub pinned: (usize, usize),
-    pub(super) setup: Setup,
+    pub(super) kind: Kind,
+}
+
+/// Which of the two models a scenario bounds.
+#[derive(Debug)]
+pub(super) enum Kind {
+    Flushes(Setup),
+    Values(values::Setup),
 }
 
 const NOTHING: Budget = Budget {
@@ -89,12 +99,39 @@ const COPY_CRASH: Setup = Setup {
     ..FAULTS
 };
 
+const ANY: &[Write] = &[Large, Small, Touch, Leased, DeleteAll, PutAndDelete, Revoke, Compact];
+
+/// A new store takes every short log.
+const VALUES: values::Setup = values::Setup {
+    prefix: &[Raise],
+    entries: &[&[Large, Leased], ANY, ANY],
+    restarts: 1,
+    witnesses: &["reference_in_history", "all_values_freed"],
+};
+
+/// A store of level 2 converts while entries change its rows on both sides of the cursor.
+const CONVERSION: values::Setup = values::Setup {
+    prefix: &[Large, Leased, Large],
+    entries: &[&[Large, Raise], &[Raise, DeleteAll, Touch], &[Revoke, Small, Compact]],
+    restarts: 1,
+    witnesses: &["half_converted", "reference_in_history"],
+};
+
+const fn of_values(
+    name: &'static str,
+    is_deep: bool,
+    pinned: (usize, usize),
+    setup: values::Setup,
+) -> Scenario {
+    Scenario { name, is_deep, pinned, kind: Kind::Values(setup) }
+}
+
 const fn quick(name: &'static str, pinned: (usize, usize), setup: Setup) -> Scenario {
-    Scenario { name, is_deep: false, pinned, setup }
+    Scenario { name, is_deep: false, pinned, kind: Kind::Flushes(setup) }
 }
 
 const fn deep(name: &'static str, pinned: (usize, usize), setup: Setup) -> Scenario {
-    Scenario { name, is_deep: true, pinned, setup }
+    Scenario { name, is_deep: true, pinned, kind: Kind::Flushes(setup) }
 }
 
 /// All scenarios.
@@ -105,6 +142,14 @@ pub static SCENARIOS: &[Scenario] = &[
     quick("copy-writes", (25_331, 51_362), WRITES),
     quick("copy-faults", (32_386, 85_174), FAULTS),
     quick("copy-crash", (10_890, 29_573), COPY_CRASH),
+    of_values("values", false, (0, 0), VALUES),
+    of_values("values-conversion", false, (0, 0), CONVERSION),
+    of_values(
+        "values-deep",
+        true,
+        (0, 0),
+        values::Setup { entries: &[&[Large, Leased], ANY, ANY, ANY], ..VALUES },
+    ),
     deep(
         "copy-writes-deep",
         (791_387, 1_910_046),

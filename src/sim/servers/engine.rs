@@ -38,7 +38,7 @@ pub(super) struct Head {
     pub(super) position: Position,
     sessions: Sessions,
     members: Members,
-    values: Values,
+    pub(super) values: Values,
     apart_bytes_min: usize,
 }
 

@@ -8,6 +8,7 @@
 //! | layer | job | used by |
 //! |---|---|---|
 //! | `server`, `start`, `applier`, `stores`, `copier` | one server: its directory, its process and its workers | the actor model, through [`Member`] |
+//! | [`ValueStore`] | one store with its values apart | the engine model |
 //! | [`Cluster`] | the servers of one Raft group and their network. It carries out [`Action`]s and checks each [`Property`], and draws no random numbers. | the model of the host, which enumerates the actions |
 //! | [`Run`] | draws a [`Plan`] and the actions of one or more groups from a seed | `dkv sim servers` |
 //!
@@ -43,6 +44,7 @@ mod start;
 mod stores;
 #[cfg(test)]
 mod tests;
+mod values;
 
 pub use self::action::{Action, Interval, WatchClient};
 pub use self::audit::Audit;
@@ -56,3 +58,4 @@ pub use self::properties::{Property, Violation};
 pub use self::run::{Feature, Features, InvalidPlan, PRESET_ROUNDS, Plan, Report, Run, Turns, shrink};
 pub use self::server::Worker;
 pub use self::settings::{Release, Settings};
+pub use self::values::{Step, ValueStore, Write};

@@ -146,6 +146,9 @@ fn responses_keep_their_bytes() {
         (Outcome::Refused(Refusal::LeaseNotFound), "02 9:8 02 04"),
         (Outcome::Refused(Refusal::LeaseExists), "02 9:8 02 05"),
         (Outcome::Refused(Refusal::InvalidTtl), "02 9:8 02 06"),
+        (Outcome::Refused(Refusal::TooManyKeys), "02 9:8 02 08"),
+        (Outcome::Refused(Refusal::TooManyBytes), "02 9:8 02 09"),
+        (Outcome::Refused(Refusal::LeaseFull), "02 9:8 02 0a"),
     ];
     for (outcome, text) in pinned {
         let response = from_bytes::<Response>(&bytes_of(text)).expect(text);

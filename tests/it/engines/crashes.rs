@@ -1,11 +1,12 @@
 //! Fails each disk operation of redb in turn: in flushes, in a whole server, and in conversions. The sweep of a rewrite is
 //! in `src/node/storage/engine/writer.rs`.
 
+use dkv::apply::Flushable;
 use dkv::cluster::random::Random;
 use dkv::codec::to_bytes;
 use dkv::handoff::block_on;
-use dkv::kv::{Engine, KeyRange};
-use dkv::machine::{Command, Machine};
+use dkv::kv::{Engine, KeyRange, Revision};
+use dkv::machine::{Command, Level, Machine, Meta};
 use dkv::node::EngineKind::{self, Memory, Redb};
 use dkv::node::StoredEngine;
 use dkv::node::disk::simulated::{Fault, SimulatedDisk};
@@ -14,9 +15,11 @@ use dkv::replica::Failure;
 
 use super::running::{Running, alone, assert_has, disk_with_keys, eventually, extras};
 use super::{SMALL_CACHE_BYTES, WORKS, delete, duplicate, names, options, put, read_file, store_name};
-use crate::machine::{TERM, apply, raise};
+use crate::machine::{TERM, apply, raise, raise_to_3};
 
 const FAULTS: [Fault; 2] = [Fault::PowerLoss, Fault::Broken];
+
+const COMPACTED: Revision = Revision(18);
 
 const LOST: &str = "a flush is lost";
 
@@ -31,6 +34,9 @@ fn sweep_flushes(fault: Fault) -> Vec<String> {
         log.push(put(vec![number % 7], vec![number; 700]).into());
         log.extend((number % 5 == 4).then(|| delete(KeyRange::From(vec![number % 7].into())).into()));
     }
+    // The first values stay in their rows. Of the later ones, the sweep frees some.
+    log.insert(6, raise_to_3());
+    log.insert(22, Command::Compact(COMPACTED));
     // This value makes the file grow.
     log.insert(log.len() - 4, put("large", vec![1; 600_000]).into());
     let mut reference: Machine = Machine::default();
@@ -48,7 +54,9 @@ fn sweep_flushes(fault: Fault) -> Vec<String> {
         disk.fail_at(fails_at, fault);
         if let Ok(mut machine) = open(&disk) {
             for (index, command) in (1..).zip(&log).take_while(|_| disk.operations() < fails_at) {
-                if machine.apply(EntryId::new(TERM, Index(index)), &to_bytes(command).into()).is_ok() {
+                if machine.apply(EntryId::new(TERM, Index(index)), &to_bytes(command).into()).is_ok()
+                    && machine.sweep(COMPACTED, 2).is_ok()
+                {
                     durable = machine.engine().durable_applied().index;
                 }
             }
@@ -67,6 +75,7 @@ fn sweep_flushes(fault: Fault) -> Vec<String> {
             if machine.snapshot() != states[applied.0 as usize] {
                 return Err(format!("the store is not the state at its entry {applied}"));
             }
+            machine.engine().check_values().map_err(|error| error.reason)?.map_or(Ok(()), Err)?;
             // The free pages must be right too, so the store takes more entries.
             let rest = log.iter().skip(applied.0 as usize).take(6);
             rest.for_each(|command| _ = apply(&mut machine, command));
@@ -122,9 +131,29 @@ fn sweep_server(
                 assert_has(&server.read(), count);
                 assert_eq!(names(&disk, "store-").len(), usize::from(*kind == Redb), "leftovers are removed");
                 server.stop();
+                if *kind == Redb {
+                    assert_eq!(
+                        open(&disk).expect(WORKS).engine().check_values(),
+                        Ok(None),
+                        "{fault:?} at {operation}"
+                    );
+                }
             }
         }
     }
+}
+
+#[test]
+fn a_store_of_level_2_moves_its_values_apart_after_any_fault() {
+    let before = disk_with_keys(&extras(Redb).max_level(2), 6);
+    sweep_server(&before, (6, 6), Redb, &[Redb]);
+    let server = Running::start(&before, &alone(4), &extras(Redb)).expect(WORKS);
+    eventually("the store is converted", || {
+        let view = server.read();
+        Meta::of(&view).expect(WORKS).level == Level::QUEUES && !view.awaits_conversion()
+    });
+    assert_has(&server.read(), 6);
+    server.stop();
 }
 
 #[test]

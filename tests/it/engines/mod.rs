@@ -11,6 +11,7 @@ mod resources;
 mod running;
 mod servers;
 mod tombstones;
+mod values;
 
 use std::sync::atomic::{AtomicU32, Ordering};
 

@@ -54,8 +54,9 @@ pub(super) fn key(number: usize) -> String {
     format!("key{number:05}")
 }
 
+/// From level 3 on, every second value is stored apart.
 pub(super) fn value(number: usize) -> Vec<u8> {
-    vec![number as u8; 300]
+    vec![number as u8; if number.is_multiple_of(2) { 300 } else { 600 }]
 }
 
 /// Asserts that a view has the first `count` keys.

@@ -8,6 +8,7 @@ mod counts;
 mod entries;
 mod feed;
 mod history;
+mod limits;
 #[path = "../../../models/src/machine/reference.rs"]
 mod reference;
 #[path = "../../../models/src/machine/subscriber.rs"]
@@ -46,6 +47,10 @@ fn on_every_engine<S: Strategy>(inputs: &S, check: impl Fn(Stored, S::Value)) {
 
 pub(crate) fn raise() -> Command {
     Command::Raise { level: Level::HISTORY, digest: members_digest(&kv::Members::default()) }
+}
+
+pub(crate) fn raise_to_3() -> Command {
+    Command::Raise { level: Level::QUEUES, digest: members_digest(&kv::Members::default()) }
 }
 
 fn put(key: &str) -> Command {

@@ -13,6 +13,7 @@ use super::shared::SharedEngine;
 use super::start::candidates;
 use super::stores::Stores;
 use super::writer::Writer;
+use crate::apply::Flushable;
 use crate::checkpoint::values::Space;
 use crate::kv::{
     Batch, Change, Engine, EngineError, Key, KeyRange, KeyValue, Members, Position, SESSION_TTL_ENTRIES,
@@ -81,6 +82,15 @@ impl StoredEngine {
     #[doc(hidden)]
     pub fn check_values(&self) -> Result<Option<String>, EngineError> {
         self.engine.check_values(|_| ())
+    }
+
+    /// Takes a step of the conversion, as the apply loop of a server does.
+    ///
+    /// # Errors
+    /// The store cannot be read.
+    #[doc(hidden)]
+    pub fn convert(&mut self, bytes: u64) -> Result<(), EngineError> {
+        self.engine.convert(bytes)
     }
 
     pub(super) fn new(stores: &Arc<Stores>, engine: SharedEngine, writer: Option<Writer>) -> StoredEngine {

@@ -1,0 +1,312 @@
+//! One store with its [values](crate::checkpoint::values) apart, beside a reference in memory. The engine model
+//! enumerates its steps.
+//!
+//! It runs the shipped apply loop, state machine, overlay and conversion. A value of two bytes is large.
+
+use alloc::collections::VecDeque;
+use alloc::string::String;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use alloc::{format, vec};
+
+use super::engine::{Content, Engine, Flush, IN_MEMORY, content, meta};
+use crate::apply::{ApplyLoop, Executor, Flushable};
+use crate::checkpoint::values::Space;
+use crate::checkpoint::{FlushId, Rules};
+use crate::codec::kv::ApplyError;
+use crate::codec::to_bytes;
+use crate::host::metadata::Roster;
+use crate::host::{ApplyWork, Input};
+use crate::kv::{self, Delete, KeyRange, LeaseId, Members, Put, View};
+use crate::machine::{Command, Level, Op, ReferenceEngine, Sizes, Table, Tables, Txn, members_digest};
+use crate::raft::{Bytes, Configuration, Entry, EntryId, Payload, SnapshotMeta, Term};
+use crate::state_machine::{Response, Shipped, StateMachine};
+
+/// A flush is never due by its size, and a step of a conversion takes one row.
+const FLUSH_BYTES: u64 = 1000;
+
+const LEASE: LeaseId = LeaseId(1);
+
+/// A command of the log. There are the keys `a` and `b`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Write {
+    /// Puts a large value in `a`.
+    Large,
+    /// Puts a small value in `a`.
+    Small,
+    /// Puts `a` with `ignore_value` and `prev_kv`.
+    Touch,
+    /// Puts a large value in `b`, with a lease.
+    Leased,
+    /// Deletes both keys in a transaction of level 1.
+    DeleteAll,
+    /// Puts `a` and deletes it in one transaction.
+    PutAndDelete,
+    /// Revokes the lease.
+    Revoke,
+    /// Compacts the history at the latest revision.
+    Compact,
+    /// Raises the level to 3.
+    Raise,
+}
+
+/// A step of the store's member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Step {
+    /// An entry is committed, and given to the apply loop.
+    Apply(Write),
+    /// The sweep takes a step.
+    Sweep,
+    /// The conversion takes a step beside the entries.
+    Convert,
+    /// The member begins a checkpoint.
+    Freeze,
+    /// The oldest flush becomes durable.
+    Flush,
+    /// The member loses its memory, and replays the log over its store.
+    Crash,
+    /// The member goes on with a copy of its store, as a follower would.
+    Copy,
+}
+
+/// A member on disk, and what it must be equal to.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct ValueStore<R> {
+    apply: ApplyLoop<Engine<ReferenceEngine, R>>,
+    shell: Shell,
+    store: Arc<Content>,
+    flushed: u64,
+    /// The entries that the store lacks.
+    log: Vec<Entry<Bytes>>,
+    reference: StateMachine,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+struct Shell {
+    flushes: VecDeque<Flush>,
+    may_convert: bool,
+    /// The response that the reference has given to the entry that waits or is being applied.
+    expected: Option<(EntryId, Option<Response>)>,
+    wrong_response: Option<String>,
+}
+
+impl<R: Rules> Executor<Engine<ReferenceEngine, R>> for Shell {
+    type Error = ApplyError;
+
+    fn observe(
+        &mut self,
+        entry: &Entry<Bytes>,
+        response: Option<&Response>,
+        _: &Engine<ReferenceEngine, R>,
+        _: &Configuration,
+    ) -> Result<(), ApplyError> {
+        if let Some((_, expected)) = self.expected.take_if(|(id, _)| *id == entry.id)
+            && expected.as_ref() != response
+        {
+            self.wrong_response = Some(format!("the response is {response:?}, not {expected:?}"));
+        }
+        Ok(())
+    }
+
+    fn may_convert(&mut self, _: &Engine<ReferenceEngine, R>) -> bool {
+        core::mem::take(&mut self.may_convert)
+    }
+
+    fn flush(&mut self, flush: Flush) -> Result<(), ApplyError> {
+        self.flushes.push_back(flush);
+        Ok(())
+    }
+
+    fn load(&mut self, _: &SnapshotMeta) -> Result<Engine<ReferenceEngine, R>, ApplyError> {
+        unreachable!("no snapshot arrives")
+    }
+
+    fn report(&mut self, _: impl Iterator<Item = Input>) -> Result<(), ApplyError> {
+        Ok(())
+    }
+
+    fn write_snapshot(&mut self, _: Engine<ReferenceEngine, R>, _: Configuration) -> Result<(), ApplyError> {
+        unreachable!("every snapshot of a member on disk is a checkpoint")
+    }
+}
+
+fn sizes() -> Sizes {
+    Sizes { apart_bytes_min: 2, unconverted_bytes_max: 2, ..Sizes::PRODUCTION }
+}
+
+fn raise(level: Level) -> Command {
+    Command::Raise { level, digest: members_digest(&Members::default()) }
+}
+
+impl Write {
+    fn command(self, view: &impl View) -> Command {
+        // Each value differs from all others, so that a wrong reference shows.
+        let large = |key: &str| Put::new(key, vec![view.position().applied.index.0 as u8; 2]);
+        match self {
+            Write::Large => kv::Command::new(kv::Op::Put(large("a"))).into(),
+            Write::Small => Command::Put(Put::new("a", "s")),
+            Write::Touch => Command::Put(Put { ignore_value: true, prev_kv: true, ..Put::new("a", "") }),
+            Write::Leased => Command::Put(Put { lease: LEASE, ..large("b") }),
+            Write::DeleteAll => {
+                let then = vec![kv::SimpleOp::Delete(Delete::new(KeyRange::all())).into()];
+                kv::Command::new(kv::Op::Txn(kv::Txn { compares: vec![], then, otherwise: vec![] })).into()
+            }
+            Write::PutAndDelete => {
+                let nested = |op| Op::Txn(Txn { compares: vec![], then: vec![op], otherwise: vec![] });
+                let delete = Delete { prev_kv: true, ..Delete::new(KeyRange::One("a".into())) };
+                let then = vec![nested(Op::Put(large("a"))), nested(Op::Delete(delete))];
+                Command::Txn(Txn { compares: vec![], then, otherwise: vec![] })
+            }
+            Write::Revoke => Command::Revoke(LEASE),
+            Write::Compact => Command::Compact(view.position().revision),
+            Write::Raise => raise(Level::QUEUES),
+        }
+    }
+}
+
+fn next_entry(machine: &StateMachine, command: &Command) -> Entry<Bytes> {
+    let id = EntryId::new(Term(1), machine.applied().index.next());
+    Entry { id, payload: Payload::Command(to_bytes(command).into()) }
+}
+
+impl<R: Rules> ValueStore<R> {
+    /// A store of level 2 after these writes, which has all values in its rows.
+    #[must_use]
+    pub fn after(writes: &[Write]) -> Self {
+        let mut reference = StateMachine::open(ReferenceEngine::with_sizes(sizes()));
+        for command in [raise(Level::HISTORY), Command::Grant { id: LEASE, ttl_seconds: 1 }] {
+            reference.apply(&next_entry(&reference, &command)).expect(IN_MEMORY);
+        }
+        for write in writes {
+            reference.apply(&next_entry(&reference, &write.command(reference.engine()))).expect(IN_MEMORY);
+        }
+        let store = Arc::new(Content::of(reference.engine()));
+        let (apply, shell) = (Self::open(&store), Shell::default());
+        ValueStore { apply, shell, store, flushed: 0, log: Vec::new(), reference }
+    }
+
+    fn open(store: &Arc<Content>) -> ApplyLoop<Engine<ReferenceEngine, R>> {
+        let empty = Engine::empty(ReferenceEngine::default(), sizes());
+        ApplyLoop::new(
+            StateMachine::open(Engine::on_disk(&empty, Arc::clone(store), 0)),
+            Roster::default(),
+            FLUSH_BYTES,
+        )
+    }
+
+    fn engine(&self) -> &Engine<ReferenceEngine, R> {
+        self.apply.machine().engine()
+    }
+
+    /// Whether the apply loop has caught up with the log. Otherwise it waits for a flush.
+    fn is_idle(&self) -> bool {
+        self.apply.machine().applied() == self.reference.applied()
+    }
+
+    /// Whether a step would do anything.
+    #[must_use]
+    pub fn allows(&self, step: Step) -> bool {
+        let is_flushing = !self.shell.flushes.is_empty();
+        match step {
+            Step::Flush => is_flushing,
+            Step::Crash | Step::Copy => true,
+            _ if !self.is_idle() => false,
+            Step::Apply(_) => true,
+            Step::Sweep => {
+                super::engine::awaits_sweep::<_, Shipped>(self.engine(), meta(self.engine()).compacted)
+            }
+            Step::Convert => !is_flushing && self.engine().awaits_conversion(),
+            Step::Freeze => !is_flushing && self.engine().backlog_bytes() > Some(0),
+        }
+    }
+
+    /// Takes a step that is [allowed](Self::allows).
+    pub fn step(&mut self, step: Step) {
+        let entries = |entries, snapshot| ApplyWork::Entries { entries, wants_responses: false, snapshot };
+        match step {
+            Step::Apply(write) => {
+                let entry = next_entry(&self.reference, &write.command(self.reference.engine()));
+                self.shell.expected = Some((entry.id, self.reference.apply(&entry).expect(IN_MEMORY)));
+                self.log.push(entry.clone());
+                self.apply.push(entries(vec![entry], None));
+            }
+            Step::Sweep => {
+                meta(self.engine()).compacted.into_iter().for_each(|at| self.apply.push(ApplyWork::Sweep(at)))
+            }
+            Step::Convert => self.shell.may_convert = true,
+            Step::Freeze => self.apply.push(entries(Vec::new(), Some(Configuration::default()))),
+            Step::Flush => {
+                let Flush { layer, head, .. } = self.shell.flushes.pop_front().expect("the step is allowed");
+                Arc::make_mut(&mut self.store).write(&layer, &head);
+                self.log.retain(|entry| entry.id.index > head.position.applied.index);
+                self.flushed += 1;
+                self.apply.flushed((Arc::clone(&self.store), FlushId { lineage: 0, number: self.flushed }));
+            }
+            Step::Crash | Step::Copy => {
+                if step == Step::Copy {
+                    let rows =
+                        self.store.rows.iter().map(|(key, row)| (key.clone(), Some(row.clone()))).collect();
+                    let mut copy = Content::empty(&self.store.head);
+                    copy.receive::<R>(&rows, &self.store.head);
+                    self.store = Arc::new(copy);
+                }
+                (self.apply, self.flushed) = (Self::open(&self.store), 0);
+                self.shell.flushes.clear();
+                self.apply.push(entries(self.log.clone(), None));
+            }
+        }
+        if let Err(error) = self.apply.run(&mut self.shell) {
+            self.shell.wrong_response = Some(format!("the member stops: {error}"));
+        }
+    }
+
+    /// The store as it will be when all changes are flushed.
+    fn latest(&self) -> Content {
+        let (mut store, last) =
+            (Content::clone(&self.store), self.engine().clone().freeze(false, &mut Vec::new()));
+        self.shell.flushes.iter().chain([&last]).for_each(|flush| store.write(&flush.layer, &flush.head));
+        store
+    }
+
+    /// What is wrong with the references, on disk or in memory.
+    #[must_use]
+    pub fn check_references(&self) -> Option<String> {
+        self.store.check_values().or_else(|| self.latest().check_values())
+    }
+
+    /// How the responses or the content differ from those of the reference. The references must be intact.
+    #[must_use]
+    pub fn check_content(&self) -> Option<String> {
+        let (engine, reference) = (self.engine(), self.reference.engine());
+        let differs = || {
+            content::<Shipped>(engine) != content::<Shipped>(reference)
+                || engine.usage().live_bytes != reference.usage().live_bytes
+        };
+        let difference =
+            || (self.is_idle() && differs()).then(|| "the content differs from the reference".into());
+        self.shell.wrong_response.clone().or_else(difference)
+    }
+
+    /// Whether the store on disk has a row in the history that names a value.
+    #[must_use]
+    pub fn has_moved_reference(&self) -> bool {
+        let mut rows = self.store.rows.iter();
+        rows.any(|((space, _), row)| *space == Space::Table(Table::Past) && row.reference().is_some())
+    }
+
+    /// Whether the store on disk has large values both in its rows and apart.
+    #[must_use]
+    pub fn is_half_converted(&self) -> bool {
+        let rows =
+            || self.store.rows.iter().filter(|((space, _), _)| space.has_records()).map(|(_, row)| row);
+        rows().any(|row| row.reference().is_some()) && rows().any(|row| row.inline_bytes() > 1)
+    }
+
+    /// Whether the history on disk was swept of all values that were ever stored apart.
+    #[must_use]
+    pub fn has_freed_all(&self) -> bool {
+        self.store.head.values.next > 0 && self.store.rows.keys().all(|(space, _)| *space != Space::Values)
+    }
+}
