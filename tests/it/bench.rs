@@ -51,7 +51,7 @@ fn failure(arguments: &str) -> [String; 2] {
 #[test]
 fn the_large_benchmark_runs_all_phases() {
     // A key and its value take 4096 bytes.
-    let sizes = "--data-bytes 768KiB --first-bytes 512KiB --value-bytes 4078 --delete-bytes 256KiB";
+    let sizes = "--data-bytes 768KiB --first-bytes 512KiB --value-bytes 4052 --delete-bytes 256KiB";
     let report = json(&bench(
         &format!("large {sizes} --cache-bytes 1MiB --rate 20 --settle-seconds 1 --json"),
         succeed,
@@ -66,11 +66,56 @@ fn the_large_benchmark_runs_all_phases() {
         }
     }
     assert!(number(&report["catch_up"]["puts"]["answered"]) > 0.0, "{report}");
+    let [seconds, copy, ratio] =
+        ["seconds", "file_copy_s", "over_file_copy"].map(|name| number(&report["catch_up"][name]));
+    assert!(copy > 0.0 && (ratio * copy / seconds - 1.0).abs() < 1e-9, "{report}");
+    assert_eq!(report["catch_up"]["data_bytes"], 768 << 10);
     assert!(number(&report["catch_up"]["revision"]) > 1.0, "{report}");
     assert_eq!(report["shrink"]["live_bytes"], (768 << 10) / 4);
     assert!(number(&report["shrink"]["probes"]["answered"]) > 0.0, "{report}");
     assert_eq!(list(&report["shrink"]["members"]).len(), 2);
     assert_eq!(report["error"], Value::Null);
+}
+
+/// 256 keys, with the Kubernetes phases.
+const KUBERNETES: &str = "large --data-bytes 1MiB --value-bytes 4052 --phases kubernetes --update-seconds 1";
+
+#[test]
+fn the_large_benchmark_compares_each_engine_with_etcd() {
+    if crate::etcd::etcd_version().is_none() {
+        return;
+    }
+    let mut dkv = crate::programs::on_path(env!("CARGO_BIN_EXE_dkv"));
+    let arguments = format!("{KUBERNETES} --etcd --engine redb,fjall --settle-seconds 1 --json");
+    let report = json(&bench(&arguments, |plain| succeed(dkv.args(plain.get_args()))));
+    let systems = list(&report["systems"]);
+    assert_eq!(Vec::from_iter(systems.iter().map(|of| &of["system"])), ["etcd", "redb", "fjall"]);
+    assert_eq!(report["phases"], systems[1]["phases"]);
+    for system in systems {
+        let phases = list(&system["phases"]);
+        let names = Vec::from_iter(phases.iter().map(|of| &of["phase"]));
+        assert_eq!(names, ["fill", "update", "list", "keys", "delete", "compact", "last-restart"]);
+        assert_eq!([0, 2, 3, 4].map(|at| number(&phases[at]["operations"])), [256.0, 64.0, 256.0, 64.0]);
+        assert!(
+            phases.iter().all(|of| number(&of["per_second"]) > 0.0 && number(&of["cpu_s"]) > 0.0),
+            "{system}"
+        );
+    }
+    let [etcd, redb] = [0, 1].map(|at| number(&systems[at]["phases"][1]["per_second"]));
+    assert!((number(&systems[1]["advantage"]["phases"]["update"]["speed"]) - redb / etcd).abs() < 1e-9);
+}
+
+#[test]
+fn the_large_benchmark_reports_a_refused_phase_and_goes_on() {
+    // The fill is one transaction, which takes the store beyond its quota.
+    let arguments = "large --data-bytes 64KiB --value-bytes 4052 --phases update,keys --update-seconds 1 --settle-seconds 1";
+    let Output { status, stdout, .. } = bench(arguments, |dkv| {
+        dkv.env("DKV_QUOTA_BACKEND_BYTES", "60000").output().expect("the binary starts")
+    });
+    let table = String::from_utf8_lossy(&stdout);
+    let cell = |label| table.lines().find_map(|line| line.strip_prefix(label)).unwrap_or_default().trim();
+    assert_eq!((status.code(), cell("updates per second")), (Some(1), "FAILED"), "{table}");
+    assert!(cell("all keys without values, s").parse::<f64>().is_ok(), "{table}");
 }
 
 #[test]

@@ -5,6 +5,7 @@ mod compare;
 mod engine;
 mod floor;
 mod large;
+mod large_table;
 mod regions;
 mod shards;
 
@@ -67,7 +68,7 @@ enum Command {
     Failover(FailoverArguments),
     /// Restart a lagging follower of a local cluster, and measure the throughput while it catches up
     CatchUp(CatchUpArguments),
-    /// Fill a member with more data than it has memory; measure its restart, a new member's catch-up, and shrinking
+    /// Fill a member with more data than it has memory; measure updates, lists, restarts, catch-up and shrinking, also beside etcd
     Large(large::Arguments),
     /// Measure the engines without a server: level 0, the block cache, Bloom filters, flushes, and all side by side
     Engine(engine::Arguments),

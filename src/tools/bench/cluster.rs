@@ -62,7 +62,8 @@ impl fmt::Display for System {
 }
 
 impl System {
-    fn process(
+    /// Prepares a member whose data is below `directory`.
+    pub(super) fn process(
         self,
         member: &MemberPorts,
         initial_cluster: &str,

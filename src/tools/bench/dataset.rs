@@ -10,6 +10,7 @@ const KEY_BYTES: u64 = (PREFIX.len() + DIGITS) as u64;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Dataset {
     pub(super) keys: u64,
+    key_bytes: u64,
     value_bytes: u32,
     /// The distance between two keys that are written in succession. It is coprime to `keys`.
     stride: u64,
@@ -18,13 +19,18 @@ pub(super) struct Dataset {
 impl Dataset {
     /// The fewest keys that take `data_bytes` together with their values. They are written in scattered order.
     pub(super) fn new(data_bytes: u64, value_bytes: u32) -> Dataset {
-        let keys = data_bytes.div_ceil(KEY_BYTES + u64::from(value_bytes)).max(1);
+        Dataset::with_key_bytes(data_bytes, KEY_BYTES, value_bytes)
+    }
+
+    /// Like [`Dataset::new`], for keys of another length than those of [`key`].
+    pub(super) fn with_key_bytes(data_bytes: u64, key_bytes: u64, value_bytes: u32) -> Dataset {
+        let keys = data_bytes.div_ceil(key_bytes + u64::from(value_bytes)).max(1);
         // Multiples of the golden ratio spread most evenly.
         let mut stride = (keys as f64 * 0.618_033_988_75) as u64;
         while gcd(stride, keys) != 1 {
             stride += 1;
         }
-        Dataset { keys, value_bytes, stride }
+        Dataset { keys, key_bytes, value_bytes, stride }
     }
 
     /// The same keys, written in ascending order.
@@ -34,7 +40,7 @@ impl Dataset {
 
     /// The size of a key and its value.
     pub(super) fn pair_bytes(&self) -> u64 {
-        KEY_BYTES + u64::from(self.value_bytes)
+        self.key_bytes + u64::from(self.value_bytes)
     }
 
     /// The number of the key that is written at this position.

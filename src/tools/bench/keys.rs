@@ -12,7 +12,10 @@ use super::side_by_side::{self, SideBySide};
 use super::{Error, SILENCE_MAX, Setup, dataset, join, request};
 use crate::client::{Connection, call};
 use crate::proto::counting::{CountedKeys, Skipped};
-use crate::proto::{PutRequest, RangeRequest, Request, RequestOp, TxnRequest, method};
+use crate::proto::{
+    Compare, CompareResult, CompareTarget, PutRequest, RangeRequest, Request, RequestOp, TargetUnion,
+    TxnRequest, method,
+};
 
 /// The prefix of all keys.
 pub(super) const PREFIX: &[u8] = b"bench/";
@@ -74,6 +77,20 @@ pub(super) async fn revision(channel: &Channel) -> Result<i64, Error> {
     Ok(page.header.unwrap_or_default().revision)
 }
 
+/// A transaction that writes if the key has this `mod_revision`, and otherwise reads the key.
+pub(super) fn guarded(key: &[u8], revision: i64, write: Request) -> TxnRequest {
+    let unchanged = Compare {
+        result: CompareResult::Equal.into(),
+        target: CompareTarget::Mod.into(),
+        key: key.to_vec(),
+        target_union: Some(TargetUnion::ModRevision(revision)),
+        range_end: Vec::new(),
+    };
+    let get = Request::Range(RangeRequest { key: key.to_vec(), ..Default::default() });
+    let [success, failure] = [write, get].map(|request| vec![RequestOp { request: Some(request) }]);
+    TxnRequest { compare: vec![unchanged], success, failure }
+}
+
 /// The keys to list.
 #[derive(Clone, Copy)]
 pub(crate) struct List {
@@ -90,11 +107,19 @@ pub(super) struct Pager {
     first: u32,
     /// The revision of the current list, or 0 if its first page will choose the latest.
     revision: i64,
+    /// Returns the key with a number.
+    key: fn(u64) -> Vec<u8>,
+    keys_only: bool,
 }
 
 impl Pager {
     pub(super) fn new(channel: Connection, list: List, revision: i64) -> Pager {
-        Pager { channel, list, first: 0, revision }
+        Pager { channel, list, first: 0, revision, key: dataset::key, keys_only: false }
+    }
+
+    /// Lists other keys, which must sort like their numbers. With `keys_only`, the pages have no values.
+    pub(super) fn of_keys(self, key: fn(u64) -> Vec<u8>, keys_only: bool) -> Pager {
+        Pager { key, keys_only, ..self }
     }
 
     pub(super) fn is_in_list(&self) -> bool {
@@ -104,9 +129,9 @@ impl Pager {
 
 impl Requester for Pager {
     async fn request(&mut self) -> Result<(), Status> {
-        let Pager { list: List { keys, page_keys, .. }, first, revision, .. } = *self;
-        let (key, range_end, limit) = (key(first), key(keys), page_keys.into());
-        let range = RangeRequest { key, range_end, limit, revision, ..RangeRequest::default() };
+        let Pager { list: List { keys, page_keys, .. }, first, revision, key, keys_only, .. } = *self;
+        let (key, range_end, limit) = (key(first.into()), key(keys.into()), page_keys.into());
+        let range = RangeRequest { key, range_end, limit, revision, keys_only, ..RangeRequest::default() };
         let page: CountedKeys = call(self.channel.clone(), method::kv::RANGE, range).await?;
         let remaining = u64::from(keys - first);
         for (what, expected, actual) in [

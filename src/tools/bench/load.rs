@@ -61,7 +61,7 @@ pub(crate) struct Load {
 pub(crate) struct Measurement {
     pub(crate) seconds: f64,
     pub(super) answered: usize,
-    failed: usize,
+    pub(crate) failed: usize,
     pub(crate) per_second: f64,
     pub(crate) p50_ms: f64,
     pub(crate) p99_ms: f64,

@@ -2,7 +2,7 @@
 //!
 //! [`load`] runs clients against any cluster with etcd's API. Most others start their own three-member [`cluster`] on this
 //! machine. [`watch`], [`keys`] and [`leases`] measure etcd and dkv [`side_by_side`].
-//! [`large`] holds a member on disk to a memory limit, and [`engine`] measures the engines without a server.
+//! [`large`] measures one member with much data, and [`engine`] measures the engines without a server.
 //! [`shards`] measures what sharding costs, [`transports`] what QUIC costs, and [`regions`] what distance costs.
 //! [`auth`] measures what authentication costs.
 
@@ -41,8 +41,7 @@ use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
-pub(crate) use self::cluster::MEMBERS;
-use self::cluster::System;
+pub(crate) use self::cluster::{MEMBERS, System};
 use self::load::Failures;
 use super::up::NoHome;
 use super::{certificates, mesh, supervisor};
@@ -116,6 +115,8 @@ pub(crate) enum Error {
     MemberStopped { name: String, status: ExitStatus, log: String },
     #[error("member {name} used {} MiB of memory, and the limit is {} MiB", peak_bytes.div_ceil(1 << 20), limit_bytes >> 20)]
     Memory { name: String, peak_bytes: u64, limit_bytes: u64 },
+    #[error("the phase {phase} failed on {system}: {reason}")]
+    Phase { system: System, phase: large::Phase, reason: String },
     #[error("{what} took longer than {timeout:?}")]
     Timeout { what: &'static str, timeout: Duration },
     #[error("the members have the different hashes {hashes:?} at revision {revision}")]

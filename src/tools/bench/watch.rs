@@ -117,13 +117,25 @@ impl Watchers {
         let base = keys::revision(&cluster.connect(0).await?).await?;
         let create =
             |_| WatchCreateRequest { start_revision: base + 1, prev_kv, ..watcher(prefix_range(PREFIX)) };
+        Ok(Watchers::of_streams(base, open_streams(cluster, MEMBERS, counts, create).await?))
+    }
+
+    /// One watcher of a prefix, with `prev_kv`.
+    pub(super) async fn one(channel: Channel, prefix: &[u8]) -> Result<Watchers, Error> {
+        let base = keys::revision(&channel).await?;
+        let create =
+            WatchCreateRequest { start_revision: base + 1, prev_kv: true, ..watcher(prefix_range(prefix)) };
+        Ok(Watchers::of_streams(base, vec![Stream::open(channel, vec![create]).await?]))
+    }
+
+    fn of_streams(base: i64, streams: Vec<Stream>) -> Watchers {
         let mut watchers = Watchers { base, ..Watchers::default() };
-        for stream in open_streams(cluster, MEMBERS, counts, create).await? {
+        for stream in streams {
             let (sender, receiver) = watch::channel(Ok(0));
             watchers.tasks.spawn(stream.count(sender));
             watchers.received.push(receiver);
         }
-        Ok(watchers)
+        watchers
     }
 
     /// Waits until every watcher has received the event of this revision.

@@ -13,12 +13,11 @@ use crate::client::{Connection, call};
 use crate::cluster::random::Random;
 use crate::proto::counting::Skipped;
 use crate::proto::{
-    Compare, CompareResult, CompareTarget, DeleteRangeRequest, LeaseGrantRequest, LeaseGrantResponse,
-    PutRequest, RangeRequest, RangeResponse, Request, RequestOp, TargetUnion, TxnRequest, TxnResponse,
-    method,
+    DeleteRangeRequest, LeaseGrantRequest, LeaseGrantResponse, PutRequest, RangeRequest, RangeResponse,
+    Request, TxnResponse, method,
 };
 use crate::tools::bench::dataset::key;
-use crate::tools::bench::keys::{List, PREFIX, Pager};
+use crate::tools::bench::keys::{List, PREFIX, Pager, guarded};
 use crate::tools::bench::load::Requester;
 use crate::tools::bench::{Error, request};
 
@@ -68,16 +67,7 @@ impl Client {
 
     /// Writes if the key has this `mod_revision`, and otherwise reads it. Returns the revision of the write.
     async fn swap(&self, key: &[u8], revision: i64, write: Request) -> Result<Option<i64>, Status> {
-        let unchanged = Compare {
-            result: CompareResult::Equal.into(),
-            target: CompareTarget::Mod.into(),
-            key: key.to_vec(),
-            target_union: Some(TargetUnion::ModRevision(revision)),
-            range_end: Vec::new(),
-        };
-        let get = Request::Range(RangeRequest { key: key.to_vec(), ..Default::default() });
-        let [success, failure] = [write, get].map(|request| vec![RequestOp { request: Some(request) }]);
-        let txn = TxnRequest { compare: vec![unchanged], success, failure };
+        let txn = guarded(key, revision, write);
         let response: TxnResponse = call(self.channel.clone(), method::kv::TXN, txn).await?;
         Ok(response.succeeded.then(|| response.header.unwrap_or_default().revision))
     }

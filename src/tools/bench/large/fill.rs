@@ -2,24 +2,29 @@
 
 use std::collections::VecDeque;
 use std::ops::Range;
+use std::time::Duration;
 
 use serde::Serialize;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 
+use super::cost::Work;
+use super::pods::{PREFIX, key};
+use super::update::Revisions;
 use super::{Bench, Event, POLL, Phase, Report};
 use crate::client::prefix_range;
 use crate::cluster::random::Random;
-use crate::kv::TXN_OPS_MAX;
-use crate::proto::counting::Skipped;
-use crate::proto::{PutRequest, RangeRequest, RangeResponse, Request, RequestOp, TxnRequest, method};
-use crate::tools::bench::dataset::key;
-use crate::tools::bench::keys::PREFIX;
+use crate::proto::{
+    PutRequest, RangeRequest, RangeResponse, Request, RequestOp, TxnRequest, TxnResponse, method,
+};
 use crate::tools::bench::{Error, SILENCE_MAX, request};
 
-/// The number of transactions in flight, and the most that each holds unless one value is larger.
+/// The number of transactions in flight.
 const WINDOW: usize = 8;
+
+/// A transaction has this many puts, if they fit into [`TXN_BYTES`].
+const TXN_PUTS: u64 = 16;
 const TXN_BYTES: u64 = 512 << 10;
 
 /// A point of the growth curve.
@@ -43,24 +48,27 @@ type Batch = Range<u64>;
 #[derive(Default)]
 struct Pipeline {
     waiting: VecDeque<Batch>,
-    sent: JoinSet<(Batch, Result<Skipped, Error>)>,
+    sent: JoinSet<(Batch, Result<TxnResponse, Error>)>,
     /// The number of keys that the member has acknowledged.
     written: u64,
     retries: u64,
+    revisions: Revisions,
 }
 
 impl Bench<'_> {
-    pub(super) async fn fill(&self, report: &mut Report) -> Result<(), Error> {
+    /// Sets `revisions` to those of the keys. The time of the work excludes the restarts.
+    pub(super) async fn fill(&self, report: &mut Report, revisions: &mut Revisions) -> Result<Work, Error> {
         let (member, pair_bytes) = (&self.members[0], self.dataset.pair_bytes());
-        let batch_keys = (TXN_BYTES / pair_bytes).clamp(1, TXN_OPS_MAX as u64);
-        let mut pipeline = Pipeline::default();
+        let batch_keys = (TXN_BYTES / pair_bytes).clamp(1, TXN_PUTS);
+        let (mut pipeline, mut time) = (Pipeline::default(), Duration::ZERO);
         let mut goal = self.settings.first_bytes.div_ceil(pair_bytes).max(1);
         while pipeline.written < self.dataset.keys {
             let (first, end, start) = (pipeline.written, goal.min(self.dataset.keys), Instant::now());
             let batches = (first..end).step_by(batch_keys as usize);
             pipeline.waiting.extend(batches.map(|first| first..end.min(first + batch_keys)));
-            let restarts = self.settings.phases.contains(&Phase::Restart);
+            let restarts = self.settings.has(Phase::Restart);
             self.write(&mut pipeline, if restarts { WINDOW - 1 } else { 0 }).await?;
+            time += start.elapsed();
             let rate = ((pipeline.written - first) * pair_bytes) as f64 / start.elapsed().as_secs_f64();
             let restart_s = if restarts { Some(self.restart(&mut pipeline).await?) } else { None };
             self.check_count(end).await?;
@@ -76,7 +84,8 @@ impl Bench<'_> {
             report.growth.push(point);
             goal *= 2;
         }
-        Ok(())
+        *revisions = pipeline.revisions;
+        Ok(Work { operations: self.dataset.keys, time })
     }
 
     /// Sends all waiting transactions. Returns after an acknowledgement that leaves at most `left` in flight.
@@ -91,7 +100,8 @@ impl Bench<'_> {
             }
             let Some(answer) = pipeline.sent.join_next().await else { return Ok(()) };
             match answer.expect("a request does not panic") {
-                (batch, Ok(_)) => {
+                (batch, Ok(response)) => {
+                    pipeline.revisions.record_fill(batch.start, response);
                     (pipeline.written, acknowledged_at) =
                         (pipeline.written + batch.end - batch.start, Instant::now());
                     let mib = |keys: u64| (keys * self.dataset.pair_bytes()) >> 20;
@@ -130,16 +140,24 @@ impl Bench<'_> {
         member.kill().await;
         for (batch, result) in std::mem::take(&mut pipeline.sent).join_all().await {
             match result {
-                Ok(_) => pipeline.written += batch.end - batch.start,
+                Ok(response) => {
+                    pipeline.revisions.record_fill(batch.start, response);
+                    pipeline.written += batch.end - batch.start;
+                }
                 Err(_) => pipeline.waiting.push_back(batch),
             }
         }
+        let seconds = self.start_again().await?.as_secs_f64();
+        self.write(pipeline, 0).await.map(|()| seconds)
+    }
+
+    /// Starts the first member, and returns the time until its first linearizable read.
+    pub(super) async fn start_again(&self) -> Result<Duration, Error> {
         self.progress.show(format_args!("restarting"));
         let start = Instant::now();
-        member.start().await?;
-        member.wait_for_read(self.settings).await?;
-        let seconds = start.elapsed().as_secs_f64();
-        self.write(pipeline, 0).await.map(|()| seconds)
+        self.members[0].start().await?;
+        self.members[0].wait_for_read(self.settings).await?;
+        Ok(start.elapsed())
     }
 
     /// Fails unless the first member has this many keys.

@@ -3,11 +3,11 @@
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
-use super::{Bench, POLL};
+use super::pods::key;
+use super::{Bench, POLL, file_copy};
 use crate::cluster::random::Random;
 use crate::proto::counting::Skipped;
 use crate::proto::{HashKvRequest, HashKvResponse, MemberAddRequest, PutRequest, method};
-use crate::tools::bench::dataset::key;
 use crate::tools::bench::load::Measurement;
 use crate::tools::bench::{Error, request, steady};
 
@@ -16,6 +16,12 @@ use crate::tools::bench::{Error, request, steady};
 pub(crate) struct Joined {
     /// The time from the start of its process until it had applied what the leader had applied a moment before.
     pub(crate) seconds: f64,
+    /// The size of the live keys and values.
+    pub(crate) data_bytes: u64,
+    /// The time of a synced copy of that many bytes of the leader's files.
+    pub(crate) file_copy_s: f64,
+    /// `seconds` divided by `file_copy_s`.
+    pub(crate) over_file_copy: f64,
     /// The puts at the leader meanwhile.
     pub(crate) puts: Measurement,
     /// The revision at which both members have `hash`.
@@ -28,6 +34,11 @@ pub(crate) struct Joined {
 impl Bench<'_> {
     pub(super) async fn join(&self) -> Result<Joined, Error> {
         let [leader, new] = &self.members;
+        let (data_bytes, target) =
+            (self.live_keys.get() * self.dataset.pair_bytes(), self.scratch.path.join("copy"));
+        let copied = file_copy::time(&leader.directory, &target, data_bytes, &self.progress).await;
+        let file_copy_s = copied.map_err(|error| self.scratch.failed(error))?;
+
         let add = MemberAddRequest { peer_urls: vec![new.peer_url.clone()], is_learner: false };
         request::<_, Skipped>(&leader.channel, method::cluster::MEMBER_ADD, add).await?;
 
@@ -52,7 +63,16 @@ impl Bench<'_> {
             return Err(Error::Hashes { revision, hashes: [hash, other] });
         }
         let peak_memory_bytes = [leader.check().await?, new.check().await?];
-        Ok(Joined { seconds, puts, revision, hash, peak_memory_bytes })
+        Ok(Joined {
+            seconds,
+            data_bytes,
+            file_copy_s,
+            over_file_copy: seconds / file_copy_s,
+            puts,
+            revision,
+            hash,
+            peak_memory_bytes,
+        })
     }
 
     /// Starts the new member and waits until it is a voter. Returns the seconds until it had caught up.

@@ -1,41 +1,55 @@
-//! A member of the large benchmark: its process, its peak memory and its disk space.
+//! A member of the large benchmark: its process, its peak memory, its CPU time and its disk space.
 
 use std::cell::Cell;
 use std::fs::{self, File};
+use std::io;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
-use tonic::transport::Channel;
+use tonic::transport::{Channel, Endpoint};
 
 use super::{POLL, Settings};
 use crate::client::Endpoints;
+use crate::node::EngineKind;
 use crate::proto::{RangeRequest, RangeResponse, StatusRequest, StatusResponse, method};
 use crate::tools::bench::scratch::{Scratch, disk_bytes};
 use crate::tools::bench::usage::Usage;
-use crate::tools::bench::{Error, request};
+use crate::tools::bench::{Error, System, request};
+use crate::tools::supervisor::Process;
 use crate::tools::supervisor::ports::MemberPorts;
-use crate::tools::supervisor::{self, MemberFlags, Process};
 
 /// The number of lines from a member's log that explain its exit.
 const LOG_LINES: usize = 5;
+
+/// What a member has used over all its starts.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Totals {
+    pub(super) cpu: Duration,
+    pub(super) written_bytes: u64,
+}
 
 pub(super) struct Member {
     pub(super) name: String,
     pub(super) peer_url: String,
     /// Reconnects after a restart.
     pub(super) channel: Channel,
+    endpoint: Endpoint,
     process: Mutex<Process>,
-    directory: PathBuf,
+    pub(super) directory: PathBuf,
     log: PathBuf,
     memory_bytes_max: u64,
     /// The peak of resident memory over all starts.
-    peak_bytes: Cell<u64>,
+    pub(super) peak_bytes: Cell<u64>,
+    /// What the processes before the current one have used.
+    earlier: Cell<Totals>,
 }
 
 impl Member {
     /// Prepares the last member of `cluster`. The first one bootstraps the cluster, and a later one joins it.
     pub(super) fn new(
+        system: System,
         cluster: &[MemberPorts],
         settings: &Settings,
         scratch: &Scratch,
@@ -46,23 +60,30 @@ impl Member {
             cluster.iter().map(|member| format!("{}={}", member.name, peer_url(member))).collect();
         let (name, client_url) = (&ports.name, &format!("http://{}", ports.client_address()));
         let (directory, log) = (scratch.path.join(name), scratch.path.join(format!("{name}.log")));
-        let flags = MemberFlags { name, client_url, initial_cluster: &peers.join(","), data_dir: &directory };
-        let mut process = Process::dkv(&supervisor::current_exe()?, &flags);
-        process
-            .command()
+        let mut process = system.process(ports, &peers.join(","), &scratch.path, false)?;
+        let command = process.command();
+        command
             .args(["--initial-cluster-state", if cluster.len() == 1 { "new" } else { "existing" }])
-            .args(["--engine", &settings.engine.to_string()])
-            .args(["--cache-bytes", &settings.cache_bytes.to_string()])
             .stderr(File::create(&log).map_err(|error| scratch.failed(error))?);
+        if system != System::Etcd {
+            command.args(["--cache-bytes", &settings.cache_bytes.to_string()]);
+        }
+        // The engines on disk have no quota by default.
+        if matches!(system, System::Etcd | System::Dkv(EngineKind::Memory)) {
+            command.args(["--quota-backend-bytes", &settings.quota_bytes().to_string()]);
+        }
+        let endpoint = Endpoints::plain(Vec::new()).endpoint(client_url)?.tcp_nodelay(true);
         Ok(Member {
             name: name.clone(),
             peer_url: peer_url(ports),
-            channel: Endpoints::plain(Vec::new()).endpoint(client_url)?.tcp_nodelay(true).connect_lazy(),
+            channel: endpoint.connect_lazy(),
+            endpoint,
             process: Mutex::new(process),
             directory,
             log,
-            memory_bytes_max: settings.memory_bytes,
+            memory_bytes_max: if system == System::Etcd { u64::MAX } else { settings.memory_bytes },
             peak_bytes: Cell::new(0),
+            earlier: Cell::default(),
         })
     }
 
@@ -72,7 +93,23 @@ impl Member {
 
     /// Sends SIGKILL and waits for the exit.
     pub(super) async fn kill(&self) {
+        if let Ok(totals) = self.totals().await {
+            self.earlier.set(totals);
+        }
         self.process.lock().await.kill().await;
+    }
+
+    /// Returns a channel with its own connection.
+    pub(super) fn connect(&self) -> Channel {
+        self.endpoint.connect_lazy()
+    }
+
+    pub(super) async fn totals(&self) -> Result<Totals, Error> {
+        let id = self.process.lock().await.id();
+        let usage = id.ok_or_else(|| io::ErrorKind::NotFound.into()).and_then(Usage::of);
+        let usage = usage.map_err(|source| Error::Usage { name: self.name.clone(), source })?;
+        let Totals { cpu, written_bytes } = self.earlier.get();
+        Ok(Totals { cpu: cpu + usage.cpu, written_bytes: written_bytes + usage.written_bytes })
     }
 
     /// Returns the peak of resident memory. Fails if that exceeds the limit, or if the member has exited on its own.

@@ -4,12 +4,12 @@ use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
 use super::member::Member;
+use super::pods::key;
 use super::{Bench, POLL, PROBE_KEY};
 use crate::proto::counting::Skipped;
 use crate::proto::{
     CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, PutRequest, RangeRequest, method,
 };
-use crate::tools::bench::dataset::key;
 use crate::tools::bench::load::Measurement;
 use crate::tools::bench::{Error, request, steady};
 
