@@ -13,16 +13,16 @@ use tonic::Streaming;
 
 use super::request::run as run_request;
 use super::revision_bump::{BumpError, RevisionBump};
-use super::snapshot_file::{SnapshotFile, progress};
+use super::snapshot_file::{EtcdOptions, SnapshotFile, progress};
 use super::{FAILED, USAGE, fail, print};
 use crate::auth::{ACCOUNTS_BYTES_MAX, Accounts};
 use crate::client::{ClientError, Endpoints, Reachable, TIMEOUT, stream, submit};
 use crate::codec::to_bytes;
+use crate::embed::config::engine::cache_size;
 use crate::embed::initial_cluster::{self, InitialClusterError};
 use crate::geo;
 use crate::kv::{EngineError, Revision, View};
 use crate::machine::{Level, Meta};
-use crate::node::SharedEngine;
 use crate::node::backup::{Frame, Summary};
 use crate::node::disk::{Directory, create_for_owner, missing_directories, sync_parent};
 use crate::node::member::Identity;
@@ -32,6 +32,7 @@ use crate::node::storage::layout::{GROUPS, LOCK};
 use crate::node::storage::restore::{Extract, Layout};
 use crate::node::storage::snapshots::Put;
 use crate::node::storage::wal::SEGMENT_BYTES;
+use crate::node::{EngineOptions, SharedEngine};
 use crate::proto::{SnapshotResponse, StatusRequest, StatusResponse, method};
 use crate::shard::{ChangeError, GROUPS_MAX};
 use crate::tools::json;
@@ -66,17 +67,36 @@ struct Save {
 
 #[derive(clap::Args, Debug)]
 struct Input {
-    /// A backup of dkv, or a snapshot of etcd. A snapshot of etcd is read into memory
+    /// A backup of dkv, or a snapshot of etcd. A snapshot of etcd is converted in a temporary store on disk
     file: PathBuf,
     /// Do not check the SHA-256 of an etcd snapshot; a copy of etcd's member/snap/db has none
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     skip_hash_check: Option<bool>,
+    /// Existing directory for the temporary store of an etcd snapshot [default: the data directory or its nearest
+    /// existing parent for restore, and the directory of the file for verify]
+    #[arg(long, value_name = "DIRECTORY")]
+    scratch_dir: Option<PathBuf>,
+    /// Size of the cache of that temporary store
+    #[arg(long, value_name = "SIZE", default_value = "128MiB", value_parser = cache_size)]
+    cache_bytes: u64,
 }
 
 impl Input {
-    fn open(&self) -> Result<(SnapshotFile, Summary), SnapshotError> {
-        SnapshotFile::open(&self.file, self.skip_hash_check == Some(true)).map_err(io_error(&self.file))
+    /// `scratch_parent` is the default of `--scratch-dir`.
+    fn open(&self, scratch_parent: &Path) -> Result<(SnapshotFile, Summary), SnapshotError> {
+        let options = EtcdOptions {
+            skips_hash: self.skip_hash_check == Some(true),
+            cache_bytes: self.cache_bytes,
+            scratch_parent: self.scratch_dir.as_deref().unwrap_or(scratch_parent),
+            may_fall_back: self.scratch_dir.is_none(),
+        };
+        SnapshotFile::open(&self.file, &options).map_err(io_error(&self.file))
     }
+}
+
+/// `path` if it is a directory, and otherwise its nearest parent that exists.
+fn nearest_directory(path: &Path) -> &Path {
+    path.ancestors().find(|path| path.is_dir()).unwrap_or(Path::new("."))
 }
 
 #[derive(clap::Args, Debug)]
@@ -228,7 +248,13 @@ async fn save(file: &Path, members: &Endpoints) -> Result<Vec<u8>, SnapshotError
             report(received_bytes, received_bytes.saturating_add(message.remaining_bytes));
         }
         out.sync_all().map_err(here)?;
-        let (_, saved) = SnapshotFile::open(&writing, false).map_err(io_error(&writing))?;
+        let options = EtcdOptions {
+            skips_hash: false,
+            cache_bytes: EngineOptions::CACHE_BYTES,
+            scratch_parent: nearest_directory(file),
+            may_fall_back: true,
+        };
+        let (_, saved) = SnapshotFile::open(&writing, &options).map_err(io_error(&writing))?;
         fs::rename(&writing, file).and_then(|()| sync_parent(file)).map_err(here)?;
         let status: Result<StatusResponse, _> =
             submit(&members.only(address), method::maintenance::STATUS, StatusRequest {}).await;
@@ -263,7 +289,7 @@ async fn begin(members: &Endpoints) -> Result<(&String, Streaming<SnapshotRespon
 fn verify(Verify { input, json }: &Verify) -> ExitCode {
     let file = &input.file;
     let read = input
-        .open()
+        .open(nearest_directory(file))
         .and_then(|(opened, store)| Ok((Meta::of(&store.head)?, Accounts::of(&store.head)?, opened, store)));
     let (meta, accounts, opened, Summary { head, keys, leases, hash }) = match read {
         Ok(read) => read,
@@ -339,7 +365,8 @@ fn describe_accounts(Accounts { summary, roles, users }: &Accounts) -> Option<St
 /// The lines that say what a restore keeps and drops.
 fn notes(file: &SnapshotFile, Summary { head, keys, leases, .. }: &Summary) -> Result<String, EngineError> {
     let mut notes = String::new();
-    if let SnapshotFile::Etcd { detached_keys, .. } = *file {
+    if let SnapshotFile::Etcd { converted, .. } = file {
+        let detached_keys = converted.detached_keys;
         notes += &format!("etcd's snapshot has {keys} keys and {leases} leases; {}.\n", describe_size(head));
         if detached_keys > 0 {
             notes += &format!(
@@ -383,7 +410,7 @@ fn restore(arguments: &Restore) -> Result<String, SnapshotError> {
     if missing_directories(&directory).is_empty() {
         require_empty(&Directory::look_at(&directory).map_err(io_error(&directory))?, &directory)?;
     }
-    let (file, mut store) = input.open()?;
+    let (file, mut store) = input.open(nearest_directory(&directory))?;
     if matches!(&file, SnapshotFile::Backup(_, frame) if frame.cluster == identity.cluster) {
         return Err(SnapshotError::SameClusterId);
     } else if layout.is_some() && store.leases > 0 {

@@ -6,11 +6,12 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use crate::codec::Crc32c;
-use crate::kv::{Batch, Change, Engine, EngineError, Key, KeyRange, View};
-use crate::machine::{Shipped, write_snapshot};
+use crate::kv::{EngineError, Key, KeyRange, KeyValue, Members, Position, Sessions, View};
+use crate::machine::{Row, Shipped, Table, Tables, Usage, write_snapshot};
 use crate::node::SharedEngine;
 use crate::node::backup::{self, Frame, Progress, Summary};
 use crate::node::storage::snapshots::{CHUNK_BYTES, Put};
+use crate::tools::etcd::scratch::Scratch;
 use crate::tools::etcd::snapshot::{self as etcd, Converted};
 
 /// The time between two lines about long work.
@@ -27,45 +28,65 @@ pub(super) fn progress(work: &str) -> impl FnMut(u64, u64) {
     }
 }
 
+/// How to read a snapshot of etcd.
+pub(super) struct EtcdOptions<'a> {
+    pub(super) skips_hash: bool,
+    pub(super) cache_bytes: u64,
+    /// Where to create the temporary store.
+    pub(super) scratch_parent: &'a Path,
+    /// Whether to use the system's temporary directory if that fails.
+    pub(super) may_fall_back: bool,
+}
+
+impl EtcdOptions<'_> {
+    fn scratch(&self) -> io::Result<Scratch> {
+        match Scratch::create(self.scratch_parent) {
+            Err(_) if self.may_fall_back => Scratch::create(&std::env::temp_dir()),
+            scratch => scratch,
+        }
+    }
+}
+
 /// A verified file.
 pub(super) enum SnapshotFile {
     /// A backup of dkv, which is read again for each use.
     Backup(File, Frame),
-    /// A snapshot of etcd. The head of its [`Summary`] is the whole store.
+    /// A snapshot of etcd. The head of its [`Summary`] is a view of the whole store, which is on disk.
     Etcd {
         /// The length of the converted store's encoding.
         length_bytes: u64,
         /// Its checksum. etcd's revision does not tell apart two states whose leases or accounts differ.
         checksum: u32,
-        detached_keys: usize,
+        converted: Box<Converted>,
     },
 }
 
 impl SnapshotFile {
-    pub(super) fn open(path: &Path, skips_etcd_hash: bool) -> io::Result<(SnapshotFile, Summary)> {
+    pub(super) fn open(path: &Path, options: &EtcdOptions<'_>) -> io::Result<(SnapshotFile, Summary)> {
         let file = File::open(path)?;
         if !etcd::is_snapshot(&file) {
             let frame = backup::open(&file, &mut progress("verifying the checksum"))?;
             let summary = frame.summarize(&file, &mut progress("verifying the keys"))?;
             return Ok((SnapshotFile::Backup(file, frame), summary));
         }
-        if !skips_etcd_hash {
+        if !options.skips_hash {
             etcd::check_hash(&file, &mut progress("verifying the checksum"))?;
         }
-        let Converted { store, detached_keys } =
-            etcd::convert(&file, &mut progress("reading etcd's revisions into memory"))?;
-        let (mut length_bytes, mut sum) = (0, Crc32c::new());
-        write_snapshot::<Shipped, EngineError>(&store, CHUNK_BYTES, |chunk| {
+        let passes: [Progress<'_>; 2] =
+            [&mut progress("reading etcd's revisions"), &mut progress("attaching keys to leases")];
+        let converted = Box::new(etcd::convert(&file, options.scratch()?, options.cache_bytes, passes)?);
+        let (store, mut length_bytes, mut sum) = (converted.view(), 0, Crc32c::new());
+        write(&store, store.size_bytes(), &mut progress("checksumming the store"), &mut |chunk| {
             (length_bytes, sum) = (length_bytes + chunk.len() as u64, sum.update(chunk));
             Ok(())
         })?;
-        let summary = Summary {
-            keys: store.key_count(),
-            leases: store.lease_count(),
-            hash: backup::hash(&store)?,
-            head: store,
-        };
-        Ok((SnapshotFile::Etcd { length_bytes, checksum: sum.finish(), detached_keys }, summary))
+        let (all, mut report, mut done_bytes) = (KeyRange::all(), progress("hashing the keys"), 0);
+        let hash = backup::hash_of(store.range(&all).inspect(|kv| {
+            done_bytes += kv.as_ref().map_or(0, |kv| kv.key.len() + kv.record.value.len()) as u64;
+            report(done_bytes, length_bytes);
+        }))?;
+        let summary = Summary { keys: store.key_count(), leases: store.lease_count(), hash, head: store };
+        Ok((SnapshotFile::Etcd { length_bytes, checksum: sum.finish(), converted }, summary))
     }
 
     /// Streams the snapshot of the whole store. The caller may have changed the head of `store`.
@@ -87,18 +108,57 @@ impl SnapshotFile {
         match self {
             SnapshotFile::Backup(file, frame) => frame.extract(file, head, keeps, progress, put),
             SnapshotFile::Etcd { length_bytes, .. } => {
-                let (mut part, mut changes) = (head.clone(), Vec::new());
-                for kv in store.head.range(&KeyRange::all()) {
-                    changes.extend(Some(kv?).filter(|kv| keeps(&kv.key)).map(Change::Put));
-                }
-                part.commit(Batch { changes, sessions: Vec::new(), note: None, position: head.position() })?;
-                write(&part, *length_bytes, progress, put)
+                write(&Part { head, keys: &store.head, keeps }, *length_bytes, progress, put)
             }
         }
     }
 }
 
-fn write(store: &SharedEngine, total_bytes: u64, progress: Progress<'_>, put: Put<'_>) -> io::Result<()> {
+/// A store without keys, together with those keys of another store that `keeps` accepts.
+struct Part<'a> {
+    head: &'a SharedEngine,
+    keys: &'a SharedEngine,
+    keeps: &'a dyn Fn(&Key) -> bool,
+}
+
+impl View for Part<'_> {
+    fn get(&self, key: &[u8]) -> Result<Option<KeyValue>, EngineError> {
+        Ok(self.keys.get(key)?.filter(|kv| (self.keeps)(&kv.key)))
+    }
+
+    fn range(&self, keys: &KeyRange) -> impl Iterator<Item = Result<KeyValue, EngineError>> {
+        self.keys.range(keys).filter(|kv| kv.as_ref().map_or(true, |kv| (self.keeps)(&kv.key)))
+    }
+
+    fn sessions(&self) -> &Sessions {
+        self.head.sessions()
+    }
+
+    fn members(&self) -> &Members {
+        self.head.members()
+    }
+
+    fn position(&self) -> Position {
+        self.head.position()
+    }
+}
+
+impl Tables for Part<'_> {
+    fn row(&self, table: Table, key: &[u8]) -> Result<Option<Row>, EngineError> {
+        self.head.row(table, key)
+    }
+
+    fn rows(&self, table: Table, from: Key) -> impl Iterator<Item = Result<(Key, Row), EngineError>> {
+        self.head.rows(table, from)
+    }
+
+    /// Excludes the keys. A snapshot does not record the usage.
+    fn usage(&self) -> Usage {
+        self.head.usage()
+    }
+}
+
+fn write(store: &impl Tables, total_bytes: u64, progress: Progress<'_>, put: Put<'_>) -> io::Result<()> {
     let mut done_bytes = 0;
     write_snapshot::<Shipped, _>(store, CHUNK_BYTES, |chunk| {
         done_bytes += chunk.len() as u64;

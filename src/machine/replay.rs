@@ -9,6 +9,10 @@ use super::tables::TableEngine;
 use crate::kv::{Batch, Change, EngineError, KeyRange, LeaseId, Position, Revision};
 use crate::raft::{EntryId, Index, Term};
 
+/// Keys are attached to their leases in steps of at most this size, which bounds the memory.
+const STEP_KEYS: usize = 1000;
+const STEP_BYTES: u64 = 1 << 20;
+
 /// A store under construction.
 pub(crate) struct Replay<E> {
     engine: E,
@@ -49,30 +53,46 @@ impl<E: TableEngine> Replay<E> {
         self.engine.commit_all(self.batch([change]), rows)
     }
 
-    /// Grants the leases, each with its time to live in seconds, and attaches their keys. Returns the store, and the
-    /// number of keys whose lease does not exist. Those keys stay, without a lease.
-    pub(crate) fn finish(mut self, leases: &[(LeaseId, u64)]) -> Result<(E, usize), EngineError> {
+    /// Grants a lease. No change may follow.
+    pub(crate) fn grant(&mut self, id: LeaseId, ttl_seconds: u64) -> Result<(), EngineError> {
         self.advance(self.meta.first_event);
         let batch = self.batch([]);
-        let renewed = batch.position.applied.index;
-        let grant = |&(id, ttl_seconds)| {
-            LeaseChange::Renewed(Lease { id, ttl_seconds, renewed, tick: 0 }).to_change()
-        };
-        self.engine.commit_all(batch, leases.iter().map(grant).chain([self.meta.to_change()]).collect())?;
+        let lease = Lease { id, ttl_seconds, renewed: batch.position.applied.index, tick: 0 };
+        self.engine.commit_all(batch, alloc::vec![LeaseChange::Renewed(lease).to_change()])
+    }
 
-        let (mut attachments, mut detached) = (Vec::new(), Vec::new());
-        for kv in self.engine.range(&KeyRange::all()) {
-            let mut kv = kv?;
-            if Lease::get(&self.engine, kv.record.lease)?.is_some() {
-                attachments.push(attachment(kv.record.lease, &kv.key, true));
-            } else if kv.record.lease != LeaseId::NONE {
-                kv.record.lease = LeaseId::NONE;
-                detached.push(Change::Put(kv));
+    /// Attaches the keys to their leases, and tells `progress` how many bytes of keys and values it has read. Returns
+    /// the store, and the number of keys whose lease does not exist. Those keys stay, without a lease.
+    pub(crate) fn finish(mut self, mut progress: impl FnMut(u64)) -> Result<(E, usize), EngineError> {
+        self.advance(self.meta.first_event);
+        self.engine.commit_all(self.batch([]), alloc::vec![self.meta.to_change()])?;
+
+        let (mut rest, mut done_bytes, mut detached_keys) = (Some(KeyRange::all()), 0, 0);
+        while let Some(keys) = rest.take() {
+            let (mut attachments, mut detached, end_bytes) =
+                (Vec::new(), Vec::new(), done_bytes + STEP_BYTES);
+            for (count, kv) in self.engine.range(&keys).enumerate() {
+                let mut kv = kv?;
+                if count == STEP_KEYS || done_bytes >= end_bytes {
+                    rest = Some(KeyRange::From(kv.key[..].into()));
+                    break;
+                }
+                done_bytes += (kv.key.len() + kv.record.value.len()) as u64;
+                if kv.record.lease == LeaseId::NONE {
+                    continue;
+                }
+                if Lease::get(&self.engine, kv.record.lease)?.is_some() {
+                    attachments.push(attachment(kv.record.lease, &kv.key, true));
+                } else {
+                    kv.record.lease = LeaseId::NONE;
+                    detached.push(Change::Put(kv));
+                }
             }
+            detached_keys += detached.len();
+            self.engine.commit_all(self.batch(detached), attachments)?;
+            progress(done_bytes);
         }
-        let count = detached.len();
-        self.engine.commit_all(self.batch(detached), attachments)?;
-        Ok((self.engine, count))
+        Ok((self.engine, detached_keys))
     }
 
     /// The store is placed as if each revision had taken one entry of the first term.

@@ -11,10 +11,9 @@
 //! Numbers are little-endian. An offset counts from its element. Pages 0 and 1 are meta pages, and the one with the later
 //! transaction is current.
 //!
-//! The file is not trusted. A walk reads no page twice and passes on no byte twice, so its time and its memory are
-//! bounded by the size of the file.
+//! The file is not trusted. A walk reads no page twice and passes on no byte twice, so its time is bounded by the
+//! size of the file. It holds one page with its overflow pages, and one bit for each page of the file.
 
-use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::io;
 
@@ -61,6 +60,19 @@ pub(super) fn is_database(file: &dyn DiskFile) -> bool {
     file.read_at(0, &mut start).is_ok()
         && start.starts_with(&[0; 8])
         && start.ends_with(&MAGIC.to_le_bytes()[..4])
+}
+
+/// One bit for each page of a database.
+struct PageSet(Vec<u64>);
+
+impl PageSet {
+    /// Returns whether the page is new.
+    fn insert(&mut self, id: u64) -> bool {
+        let (word, bit) = (&mut self.0[(id / 64) as usize], 1 << (id % 64));
+        let is_new = *word & bit == 0;
+        *word |= bit;
+        is_new
+    }
 }
 
 /// A database at one transaction.
@@ -132,7 +144,8 @@ impl<'a> Database<'a> {
     }
 
     fn walk(&self, root: u64, visit: Visitor<'_>) -> io::Result<()> {
-        let (mut pending, mut seen) = (vec![root], BTreeSet::new());
+        let words = usize::try_from(self.pages.div_ceil(64)).map_err(corrupt)?;
+        let (mut pending, mut seen) = (vec![root], PageSet(vec![0; words]));
         while let Some(id) = pending.pop() {
             let page = self.page(id, &mut seen)?;
             if number(&page, 8, 2)? == BRANCH {
@@ -147,7 +160,7 @@ impl<'a> Database<'a> {
     }
 
     /// Reads a page with its overflow pages, none of which may be in `seen`.
-    fn page(&self, id: u64, seen: &mut BTreeSet<u64>) -> io::Result<Vec<u8>> {
+    fn page(&self, id: u64, seen: &mut PageSet) -> io::Result<Vec<u8>> {
         if id >= self.pages {
             return Err(corrupt(format_args!("page {id} does not exist")));
         }

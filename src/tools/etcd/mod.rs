@@ -2,4 +2,5 @@
 
 mod bolt;
 pub(crate) mod import;
+pub(crate) mod scratch;
 pub(crate) mod snapshot;

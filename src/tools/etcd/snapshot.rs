@@ -1,4 +1,4 @@
-//! Converts an etcd snapshot into a store in memory. A snapshot is etcd's database followed by its SHA-256.
+//! Converts an etcd snapshot into a temporary store on disk. A snapshot is etcd's database followed by its SHA-256.
 //!
 //! | bucket | key | value |
 //! |---|---|---|
@@ -16,11 +16,13 @@ use std::io;
 use prost::Message;
 
 use super::bolt::{self, Database, corrupt};
+use super::scratch::{self, Scratch};
 use crate::auth::{Access, Accounts, Permission, User};
-use crate::kv::{Change, KeyValue, LeaseId, Record, Revision, SESSION_TTL_ENTRIES};
+use crate::kv::{Change, Engine, EngineError, KeyValue, LeaseId, Record, Revision};
 use crate::machine::{Replay, TTL_SECONDS_MAX, commit_rows};
-use crate::node::SharedEngine;
 use crate::node::backup::{Progress, check_sha256, has_sha256};
+use crate::node::disk::Directory;
+use crate::node::{EngineKind, EngineOptions, SharedEngine, StoredEngine};
 use crate::proto::{self, StoredLease};
 
 /// The highest revision that is accepted. It leaves half of the API's range to the new cluster.
@@ -28,9 +30,18 @@ const REVISION_MAX: u64 = 1 << 62;
 
 /// The content of a snapshot.
 pub(crate) struct Converted {
-    pub(crate) store: SharedEngine,
+    store: StoredEngine,
     /// The number of keys that named a lease which the snapshot lacks.
     pub(crate) detached_keys: usize,
+    /// Is dropped after the store.
+    _scratch: Scratch,
+}
+
+impl Converted {
+    /// A view of the store, which can be read as long as `self` exists.
+    pub(crate) fn view(&self) -> SharedEngine {
+        self.store.view()
+    }
 }
 
 /// Whether a file begins as etcd's snapshots and databases do.
@@ -49,10 +60,32 @@ pub(crate) fn check_hash(file: &File, progress: Progress<'_>) -> io::Result<()> 
     ))
 }
 
-/// Reads a snapshot or a bare database. The result depends only on the content of its buckets.
-pub(crate) fn convert(file: &File, progress: Progress<'_>) -> io::Result<Converted> {
+/// Reads a snapshot or a bare database into `scratch`. The result depends only on the content of its buckets.
+///
+/// The first progress is that of reading the file, and the second that of attaching keys to leases.
+pub(crate) fn convert(
+    file: &File,
+    scratch: Scratch,
+    cache_bytes: u64,
+    progress: [Progress<'_>; 2],
+) -> io::Result<Converted> {
+    let failed = |error| scratch::failed(&scratch.path, &error);
+    let options = EngineOptions { cache_bytes, ..EngineOptions::new(EngineKind::Redb) };
+    let empty =
+        Directory::take(&scratch.path).and_then(|disk| StoredEngine::open(disk, options)).map_err(failed)?;
+    let is_engine_error = |error: &io::Error| error.get_ref().is_some_and(|error| error.is::<EngineError>());
+    let (store, detached_keys) = replay(file, empty, progress)
+        .map_err(|error| if is_engine_error(&error) { failed(error) } else { error })?;
+    Ok(Converted { store, detached_keys, _scratch: scratch })
+}
+
+fn replay(
+    file: &File,
+    empty: StoredEngine,
+    [progress, attaching]: [Progress<'_>; 2],
+) -> io::Result<(StoredEngine, usize)> {
     let database = Database::open(file)?;
-    let mut replay = Replay::new(SharedEngine::new(SESSION_TTL_ENTRIES), compacted(&database)?);
+    let mut replay = Replay::new(empty, compacted(&database)?);
     let (mut done_bytes, total_bytes) = (0, file.metadata()?.len());
     database.for_each("key", &mut |key, value| {
         done_bytes += (key.len() + value.len()) as u64;
@@ -65,9 +98,10 @@ pub(crate) fn convert(file: &File, progress: Progress<'_>) -> io::Result<Convert
         }
         Ok(())
     })?;
-    let (mut store, detached_keys) = replay.finish(&leases(&database)?)?;
+    grant_leases(&database, &mut replay)?;
+    let (mut store, detached_keys) = replay.finish(|read_bytes| attaching(read_bytes, done_bytes))?;
     commit_rows(&mut store, accounts(&database)?.to_rows())?;
-    Ok(Converted { store, detached_keys })
+    Ok((store, detached_keys))
 }
 
 /// Decodes a revision, and whether it is marked as a delete.
@@ -114,17 +148,14 @@ fn change(revision: Revision, is_delete: bool, value: &[u8]) -> io::Result<Chang
     Ok(Change::Put(KeyValue { key, record }))
 }
 
-fn leases(database: &Database<'_>) -> io::Result<Vec<(LeaseId, u64)>> {
-    let mut leases = Vec::new();
+fn grant_leases(database: &Database<'_>, replay: &mut Replay<StoredEngine>) -> io::Result<()> {
     database.for_each("lease", &mut |key, value| {
         let StoredLease { id, ttl_seconds } = StoredLease::decode(value).map_err(corrupt)?;
         if id == 0 || key != id.to_be_bytes() || ttl_seconds > TTL_SECONDS_MAX {
             return Err(corrupt(format_args!("lease {id:x} is malformed")));
         }
-        leases.push((LeaseId(id), ttl_seconds.max(1)));
-        Ok(())
-    })?;
-    Ok(leases)
+        Ok(replay.grant(LeaseId(id), ttl_seconds.max(1))?)
+    })
 }
 
 fn accounts(database: &Database<'_>) -> io::Result<Accounts> {

@@ -2,7 +2,9 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
+use std::thread::sleep;
+use std::time::Duration;
 
 use serde_json::Value;
 
@@ -157,4 +159,74 @@ fn a_damaged_file_is_refused() {
             Err(error) => assert!(error.contains("the etcd database is corrupt"), "byte {at}: {error}"),
         }
     }
+    assert!(!has_temporary_store(directory));
+}
+
+fn has_temporary_store(directory: &Path) -> bool {
+    let mut entries = fs::read_dir(directory).expect("the directory exists").flatten();
+    entries.any(|entry| entry.file_name().to_string_lossy().starts_with(".dkv-convert-"))
+}
+
+/// Runs a command that must succeed, and returns the peak of its resident memory.
+fn peak_bytes(mut command: Command) -> u64 {
+    let (mut child, mut peak_kib) = (command.stdout(Stdio::null()).spawn().expect("it starts"), 0);
+    loop {
+        let status = fs::read_to_string(format!("/proc/{}/status", child.id())).unwrap_or_default();
+        let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.split_whitespace().next());
+        peak_kib = peak.map_or(peak_kib, |kib| kib.parse().expect("it is a number"));
+        if let Some(status) = child.try_wait().expect("it is a child") {
+            assert!(status.success() && peak_kib > 0, "{command:?}: {status}");
+            return peak_kib << 10;
+        }
+        sleep(Duration::from_millis(2));
+    }
+}
+
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "reads the peak memory from /proc")]
+fn a_larger_snapshot_needs_no_more_memory_and_leaves_no_temporary_store() {
+    let Some(scratch) = scratch("memory") else { return };
+    let (directory, etcd) = (&scratch.0, Server::etcd(&scratch.0, "etcd"));
+    let value = "v".repeat(10_000);
+    let [small, large] = [("small.db", 0..24), ("large.db", 24..96)].map(|(file, rounds)| {
+        for round in rounds {
+            let puts = String::from_iter((0..100).map(|number| format!("put {number}/{round} {value}\n")));
+            etcd.run_with_input("txn", &format!("\n{puts}\n\n"));
+        }
+        etcd.run(&format!("snapshot save {file}"));
+        ["", "--shards 1"].map(|flags| {
+            let name = format!("{file}-{}", flags.len());
+            peak_bytes(restore(directory, &format!("{file} --cache-bytes 4MiB {flags}"), &name))
+        })
+    });
+    // The larger snapshot has 72 MB more.
+    assert!((0..2).all(|at| large[at] < small[at] + 24_000_000), "{small:?} and {large:?}");
+    assert!(!has_temporary_store(directory));
+
+    let mut child = restore(directory, "large.db --cache-bytes 1MiB", "stopped").spawn().expect("it starts");
+    eventually("the temporary store", || {
+        has_temporary_store(directory).then_some(()).ok_or("it is missing".to_owned())
+    });
+    succeeds(super::program("kill", directory, &format!("-INT {}", child.id())));
+    assert_eq!(child.wait().expect("it is a child").code(), Some(130));
+    assert!(!has_temporary_store(directory) && !directory.join("stopped").exists());
+}
+
+#[test]
+fn a_restore_attaches_many_keys_to_their_lease() {
+    let Some(scratch) = scratch("attached") else { return };
+    let (directory, etcd) = (&scratch.0, Server::etcd(&scratch.0, "etcd"));
+    let lease = etcd.grant(3000);
+    // More keys than the conversion attaches in one step.
+    for round in 0..21 {
+        let puts =
+            String::from_iter((0..100).map(|number| format!("put {number}/{round} v --lease={lease}\n")));
+        etcd.run_with_input("txn", &format!("\n{puts}\n\n"));
+    }
+    etcd.run("snapshot save etcd.db");
+    succeeds(restore(directory, "etcd.db --cache-bytes 1MiB", "restored"));
+    let restored = Server::dkv(directory, "restored", "");
+    assert_eq!((restored.keys(0).len(), restored.keys(0)), (2100, etcd.keys(0)));
+    restored.run(&format!("lease revoke {lease}"));
+    assert_eq!(restored.keys(0).len(), 0);
 }
