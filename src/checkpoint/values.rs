@@ -181,23 +181,14 @@ pub fn commit<R: Rules>(
 /// The store cannot be read.
 pub fn convert<R: Rules>(engine: &mut impl Spaces, bytes_max: u64) -> Result<(), EngineError> {
     let Some((space, from)) = engine.values().unconverted.take() else { return Ok(()) };
-    let apart_bytes_min = engine.sizes().apart_bytes_min;
-    let (mut large, mut read_bytes) = (Vec::new(), 0);
-    let mut visit = |rows: &mut dyn Iterator<Item = Indexed>| {
-        for found in rows {
-            let (key, row) = found?;
-            if read_bytes > bytes_max {
-                return Ok(Some((space, key)));
-            }
-            read_bytes += ROW_COST_BYTES + (key.len() + row.inline_bytes()) as u64;
-            large.extend((row.inline_bytes() >= apart_bytes_min).then_some((key, row)));
-        }
-        Ok::<_, EngineError>((space == Space::Live && R::converts_history()).then(|| (PAST, "".into())))
-    };
+    let limits = (engine.sizes().apart_bytes_min, bytes_max);
+    let mut large = Vec::new();
     let rest = if space == Space::Live {
-        visit(&mut engine.index_range(&KeyRange::From(from.as_slice().into())))?
+        let keys = KeyRange::From(from.as_slice().into());
+        let next = find_large(engine.index_range(&keys), limits, &mut large)?;
+        next.map(|key| (space, key)).or_else(|| R::converts_history().then(|| (PAST, "".into())))
     } else {
-        visit(&mut engine.past_rows(from, None))?
+        find_large(engine.past_rows(from, None), limits, &mut large)?.map(|key| (space, key))
     };
     for (key, row) in large {
         let row = place::<R>(engine, true, (space, &key), row);
@@ -205,6 +196,24 @@ pub fn convert<R: Rules>(engine: &mut impl Spaces, bytes_max: u64) -> Result<(),
     }
     engine.values().unconverted = rest;
     Ok(())
+}
+
+/// Collects the rows with a large value until it has read enough. Returns the key of the next row, if one is left.
+fn find_large(
+    rows: impl Iterator<Item = Indexed>,
+    (apart_bytes_min, bytes_max): (usize, u64),
+    large: &mut Vec<(Key, IndexRow)>,
+) -> Result<Option<Key>, EngineError> {
+    let mut read_bytes = 0;
+    for found in rows {
+        let (key, row) = found?;
+        if read_bytes > bytes_max {
+            return Ok(Some(key));
+        }
+        read_bytes += ROW_COST_BYTES + (key.len() + row.inline_bytes()) as u64;
+        large.extend((row.inline_bytes() >= apart_bytes_min).then_some((key, row)));
+    }
+    Ok(None)
 }
 
 /// Checks the invariants for all rows of a store, which come in its order. Returns what is wrong.

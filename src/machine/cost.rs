@@ -118,25 +118,33 @@ impl Removal {
         size: impl Fn(&[u8], &IndexRow) -> u64,
         limit_bytes: u64,
     ) -> Result<bool, EngineError> {
-        let exceed = |rows: &mut dyn Iterator<Item = Indexed>| {
-            let mut bytes = 0;
-            for found in rows {
-                let (key, row) = found?;
-                bytes += size(&key, &row);
-                if bytes > limit_bytes {
-                    return Ok(true);
-                }
-            }
-            Ok(false)
-        };
         match self {
-            Removal::Ranges(ranges) => exceed(&mut ranges.iter().flat_map(|keys| view.index_range(keys))),
+            Removal::Ranges(ranges) => {
+                exceed(ranges.iter().flat_map(|keys| view.index_range(keys)), size, limit_bytes)
+            }
             Removal::Leases(ids) => {
                 let keys = ids.iter().flat_map(|id| Lease::keys(view, *id));
-                exceed(&mut keys.filter_map(|key| key.and_then(|key| view.index_get(&key)).transpose()))
+                let rows = keys.filter_map(|key| key.and_then(|key| view.index_get(&key)).transpose());
+                exceed(rows, size, limit_bytes)
             }
         }
     }
+}
+
+fn exceed(
+    rows: impl Iterator<Item = Indexed>,
+    size: impl Fn(&[u8], &IndexRow) -> u64,
+    limit_bytes: u64,
+) -> Result<bool, EngineError> {
+    let mut bytes = 0;
+    for found in rows {
+        let (key, row) = found?;
+        bytes += size(&key, &row);
+        if bytes > limit_bytes {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// The operations in all branches of a transaction of level 1.

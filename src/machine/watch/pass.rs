@@ -75,13 +75,14 @@ impl<'a> Pass<'a> {
             work += 1 + candidates / 16;
             if is_wanted {
                 let event = change.event(view, |previous| {
-                    let is_wanted = prev_kv && Some(revision) > compacted;
-                    if is_wanted && previous.reference().is_some() {
-                        // One delete may remove more values than fit into memory.
-                        previous_bytes += previous.value_bytes();
-                        return previous_bytes <= sizes.previous_bytes_max;
+                    if Some(revision) <= compacted
+                        || !prev_kv && previous.value_bytes() >= sizes.apart_bytes_min
+                    {
+                        return false;
                     }
-                    is_wanted
+                    // One delete may remove more values than fit into memory.
+                    previous_bytes += previous.value_bytes() - previous.inline_bytes();
+                    previous.reference().is_none() || previous_bytes <= sizes.previous_bytes_max
                 })?;
                 bytes += event_cost(&event, true);
                 events.push(Arc::new(event));

@@ -24,7 +24,7 @@ const ARROWS: &[(&str, &str)] = &[
     ("geo", "raft kv codec machine"),
     ("auth", "raft kv codec machine"),
     ("state_machine", "raft kv codec machine shard geo auth"),
-    ("checkpoint", "raft"),
+    ("checkpoint", "raft kv machine"),
     ("host", "raft kv codec machine state_machine checkpoint replica"),
     ("apply", "raft kv codec machine state_machine host"),
     ("cluster", "raft kv codec replica"),

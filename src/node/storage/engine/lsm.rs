@@ -20,8 +20,8 @@ use std::{fs, io, iter, thread};
 use fjall::compaction::Leveled;
 use fjall::config::{PartitioningPolicy, PinningPolicy};
 use fjall::{
-    AbstractTree, Database, Keyspace, KeyspaceCreateOptions, KvPair, KvSeparationOptions, LsmError,
-    PersistMode, Readable, Snapshot,
+    AbstractTree, CompressionType, Database, Keyspace, KeyspaceCreateOptions, KvPair, KvSeparationOptions,
+    LsmError, PersistMode, Readable, Snapshot,
 };
 use nix::sys::resource::{Resource, getrlimit};
 use sha2::{Digest, Sha256};
@@ -142,9 +142,11 @@ impl Lsm {
             .worker_threads(1)
             .open()
             .map_err(failure)?;
-        // An existing keyspace keeps its settings.
-        let separation =
-            KvSeparationOptions::default().separation_threshold(Sizes::PRODUCTION.apart_bytes_min as u32);
+        // An existing keyspace keeps its settings. fjall does not verify the length of a compressed blob, and would
+        // return a wrong value after damage to it.
+        let separation = KvSeparationOptions::default()
+            .separation_threshold(Sizes::PRODUCTION.apart_bytes_min as u32)
+            .compression(CompressionType::None);
         let settings = || keyspace_options().with_kv_separation(Some(separation));
         let keyspace = database.keyspace(KEYSPACE, settings).map_err(failure)?;
         Ok(Lsm { keyspace, database, path, role })
