@@ -1,7 +1,8 @@
 //! Connects [checkpoints](crate::checkpoint) with the replica, which takes them for snapshots of zero bytes.
 //!
 //! A replica that is sent one has received all of it at once, and waits for the verdict on its content. The host then
-//! has the leader's store [copied](crate::checkpoint::copy). A newer checkpoint only moves the goal of that copy.
+//! has the leader's store [copied](crate::checkpoint::copy), unless it can [fetch](super::catch_up) the entries that it
+//! lacks. A newer checkpoint only moves the goal of that copy.
 
 use super::{CopyWork, Effect, Host, Output, ReplicaInput, Rules};
 use crate::checkpoint::is_checkpoint;
@@ -41,7 +42,8 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         let mut goal = donor.zip(self.incoming_checkpoint());
         if let Some((donor, last)) = goal {
             let is_of_former_leader = self.copying.is_some_and(|(old, sent)| old != donor && sent == last);
-            if is_of_former_leader || donor == node.id() || last.index <= node.commit_index() {
+            let is_useless = is_of_former_leader || donor == node.id() || last.index <= node.commit_index();
+            if is_useless || self.catches_up_from_archive(donor, last) {
                 goal = None;
                 self.step_replica(ReplicaInput::SnapshotRejected(last), out);
             }

@@ -79,6 +79,10 @@ impl Compaction {
         self.phase.is_none() && self.damaged.is_none() && self.failed.is_none()
     }
 
+    pub(super) fn store_bytes(&self) -> u64 {
+        self.store_bytes
+    }
+
     pub(super) fn is_damaged(&self, snapshot: EntryId) -> bool {
         self.damaged == Some(snapshot)
     }
@@ -102,6 +106,12 @@ impl Compaction {
 }
 
 impl<R: replica::Rules, H: Rules> Host<R, H> {
+    /// Whether a compaction is under way. The executor should then free the disk space of a purge at once.
+    #[must_use]
+    pub fn is_compacting(&self) -> bool {
+        self.compaction.phase.is_some()
+    }
+
     /// Takes a worker's report.
     pub(super) fn take_report(&mut self, report: ReplicaInput, out: &mut Output) {
         // A file from an earlier leader may end at the same entry as a checkpoint, but it is no copy.

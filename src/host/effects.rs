@@ -112,6 +112,15 @@ pub enum Input {
     /// The copy of a [`CopyWork::Reach`] is durable and stands at this entry. It must not change until
     /// [`CopyWork::Accepted`] or [`CopyWork::Declined`] answers.
     Copied(EntryId),
+    /// An [`Effect::FetchEntries`] has ended.
+    Fetched {
+        /// The member that was asked.
+        leader: NodeId,
+        /// The entry before those that were asked for.
+        after: Index,
+        /// The answer.
+        fetched: Fetched,
+    },
     /// A follower's copy needs a snapshot at or after this entry.
     CheckpointWanted(Index),
     /// The store takes about this many bytes now.
@@ -161,6 +170,13 @@ pub enum Effect {
     Snapshot(SnapshotWork),
     /// Queue this for the copy of the leader's store.
     Copy(CopyWork),
+    /// Ask the leader for some of its purged entries, and report [`Input::Fetched`] even if it does not answer.
+    FetchEntries {
+        /// The leader.
+        leader: NodeId,
+        /// The entry before the first that is wanted.
+        after: Index,
+    },
     /// Tell the operator of this failure and its reason.
     SnapshotFailed(SnapshotFault, String),
     /// Tell the operator that this fault has ended.
@@ -267,6 +283,18 @@ pub enum CopyWork {
     Accepted,
     /// The log will not name the reported copy, so it may change again.
     Declined,
+}
+
+/// The outcome of an [`Effect::FetchEntries`].
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Fetched {
+    /// The next committed entries. There are none if the leader has not purged the next one.
+    Entries(Vec<Entry<Bytes>>),
+    /// The leader no longer has the next entry.
+    Missing,
+    /// No valid answer arrived.
+    Failed,
 }
 
 /// Why a membership change did not succeed.

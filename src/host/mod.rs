@@ -21,6 +21,7 @@
 //! | when a snapshot file may be removed | `snapshots` |
 //! | when a snapshot is taken to free space or to replace a damaged one | `compaction` |
 //! | when a failed transfer is repeated, and how long the log waits for a follower | `transfers` |
+//! | when a follower catches up from purged entries, and how many a member keeps | `catch_up` |
 //! | when a follower copies the leader's store, and installs the copy | `checkpoints` |
 //! | when the feature level rises | `levels` |
 //! | when a lease expires | `leases` |
@@ -47,6 +48,7 @@
 pub(crate) mod address;
 pub mod admission;
 mod backoff;
+mod catch_up;
 mod changes;
 mod checkpoints;
 mod chores;
@@ -84,10 +86,11 @@ use alloc::vec::Vec;
 use core::marker::PhantomData;
 use core::time::Duration;
 
+use self::catch_up::CatchUp;
 use self::chores::Chores;
 use self::compaction::Compaction;
 pub use self::effects::{
-    ApplyWork, CopyWork, Effect, Input, MembershipError, Outcome, Output, Repair, Reply, Request,
+    ApplyWork, CopyWork, Effect, Fetched, Input, MembershipError, Outcome, Output, Repair, Reply, Request,
     SnapshotFault, SnapshotWork, Thread, Ticket,
 };
 pub(crate) use self::forwards::FORWARDS_MAX;
@@ -184,6 +187,11 @@ pub struct Config {
     pub retention: Retention,
     /// Whether the engine is on disk. From feature level 2 on, its snapshots are then checkpoints.
     pub is_on_disk: bool,
+    /// The limit on this member's [archive](Host::archive_budget_bytes). With 0, which [`Config::new`] sets, it fetches
+    /// no purged entries either.
+    pub archive_bytes: u64,
+    /// For a data group, the feature level of the meta group. The group's own level rises only when a command needs it.
+    pub(crate) meta_level: Level,
     /// Whether this member offers to take the place of a dead voter, for as long as it is a learner.
     pub is_spare: bool,
     /// Whether the cluster is sharded. A dead member is then removed only after [`Input::Released`] has named it.
@@ -212,6 +220,8 @@ impl Config {
             max_level,
             retention,
             is_on_disk: false,
+            archive_bytes: 0,
+            meta_level: Level::FIRST,
             is_spare: false,
             is_sharded: false,
             region: None,
@@ -252,6 +262,7 @@ pub struct Host<R = Raft, H = Shipped> {
     transfers: Transfers,
     /// The donor and the checkpoint of the copy that is under way.
     copying: Option<(NodeId, EntryId)>,
+    catch_up: CatchUp,
     levels: Levels,
     lease_timers: LeaseTimers,
     history: History,
@@ -277,6 +288,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             compaction: Compaction::new(replica.node().log().snapshot().size_bytes),
             transfers: Transfers::default(),
             copying: None,
+            catch_up: CatchUp::default(),
             levels: Levels::new(
                 config.max_level > Level::FIRST && replica.node().applied_index() == Index::ZERO,
             ),
@@ -381,6 +393,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             Input::SnapshotFailed(fault, last, reason) => self.take_fault(fault, last, reason, out),
             Input::SnapshotsRemoved(last) => self.compaction.removed_before(last),
             Input::Copied(last) => self.take_copy(last, out),
+            Input::Fetched { leader, after, fetched } => self.take_fetched(leader, after, fetched, out),
             Input::CheckpointWanted(least) => self.take_checkpoint_request(least, out),
             Input::StoreSize(size_bytes) => self.take_store_size(size_bytes),
             Input::Roster(roster) => self.roster = roster,
@@ -442,6 +455,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             self.follow_transfers(out);
             self.advance_compaction(out);
             self.follow_checkpoints(out);
+            self.advance_catch_up(out);
             self.advance_sweep(out);
             self.advance_chores();
             let has_stepped = self.dispatch(out) | self.begin_read(out);

@@ -54,6 +54,9 @@ pub struct Extras {
     compacts_by_size: bool,
     keep: Option<Keep>,
     pub(crate) engine: Options,
+    pub(crate) archive_bytes: u64,
+    /// For a data group, the feature level of the meta group.
+    pub(crate) meta_level: Level,
     /// Whether the server is one group of a sharded cluster.
     pub(crate) is_sharded: bool,
     pub(crate) is_spare: bool,
@@ -68,6 +71,8 @@ impl Default for Extras {
             compacts_by_size: true,
             keep: None,
             engine: Options::new(EngineKind::Memory),
+            archive_bytes: Extras::ARCHIVE_BYTES,
+            meta_level: Level::FIRST,
             is_sharded: false,
             is_spare: false,
             region: None,
@@ -76,6 +81,9 @@ impl Default for Extras {
 }
 
 impl Extras {
+    /// The default of [`archive_bytes`](Extras::archive_bytes).
+    pub(crate) const ARCHIVE_BYTES: u64 = 1 << 30;
+
     /// Keeps the cluster from rising above a feature level, so that it can be rolled back. A level that the cluster has
     /// reached stays. A number outside the levels of this release counts as the nearest one.
     #[must_use]
@@ -113,6 +121,13 @@ impl Extras {
     #[must_use]
     pub fn direct_io(self, direct_io: bool) -> Extras {
         Extras { engine: Options { direct_io, ..self.engine }, ..self }
+    }
+
+    /// Limits the purged log segments that a member on disk keeps for followers that were away. The default is 1 GiB.
+    /// With 0, the member keeps none and does not use those of its leader.
+    #[must_use]
+    pub fn archive_bytes(self, archive_bytes: u64) -> Extras {
+        Extras { archive_bytes, ..self }
     }
 
     /// Sets whether this member, while it is a learner, offers to take the place of a dead voter.

@@ -23,6 +23,10 @@ pub(crate) struct EngineFlags {
     /// Size of the cache of an engine on disk, such as 64MiB or 2GiB; at least 1MiB [default: 128MiB]
     #[arg(long, value_name = "SIZE", value_parser = cache_size)]
     cache_bytes: Option<u64>,
+    /// Disk space for purged log entries, from which a follower catches up without copying the store; only on disk;
+    /// 0 turns this off [default: 1GiB]
+    #[arg(long, value_name = "SIZE", value_parser = size)]
+    archive_bytes: Option<u64>,
     /// Bypass the page cache of the operating system; only for redb
     #[arg(long, value_name = "BOOL", action = Set, value_parser = BoolishValueParser::new(), num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true")]
     direct_io: bool,
@@ -86,6 +90,7 @@ impl EngineFlags {
             return Err(NoDirectIo(engine));
         }
         let cache_bytes = self.cache_bytes.unwrap_or(EngineOptions::CACHE_BYTES);
+        let extras = extras.archive_bytes(self.archive_bytes.unwrap_or(Extras::ARCHIVE_BYTES));
         Ok(extras.engine(engine).cache_bytes(cache_bytes).direct_io(self.direct_io))
     }
 

@@ -11,8 +11,8 @@ mod proposals;
 pub(super) mod published;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant, SystemTime};
 
 use self::calls::{Call, Waiter};
@@ -26,7 +26,8 @@ use super::runtime::wake_soon;
 use super::status::Status;
 pub use super::status::{RaftStatus, RaftStatus as Standing};
 use super::storage::engine::copy::Source;
-use super::storage::engine::{Monitor, Options, SharedEngine};
+use super::storage::engine::{Monitor, Options, SharedEngine, Stores};
+use super::storage::wal::Archive;
 use crate::auth;
 use crate::geo;
 use crate::handoff::{Refused, Responder, Sender, answer};
@@ -74,6 +75,10 @@ pub(super) struct StoreHandle {
     pub(super) source: Arc<Source>,
     /// Asks for a rewrite of the store.
     pub(super) defragment: Sender<Responder<bool>>,
+    /// Serves the members that fetch purged entries.
+    pub(super) archive: Arc<Archive>,
+    /// Leads to the directory for as long as the server runs.
+    pub(super) stores: Weak<Stores>,
 }
 
 impl Client {

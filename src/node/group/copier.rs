@@ -15,6 +15,7 @@ use crate::kv::View;
 use crate::node::storage::disk::{Disk, free_bytes, is_full, require_space};
 use crate::node::storage::engine::copy::Piece;
 use crate::node::storage::engine::{StoredEngine, Stores};
+use crate::node::storage::fetch::Fetch;
 use crate::node::transport::FetchCall;
 use crate::raft::{EntryId, NodeId};
 
@@ -183,7 +184,7 @@ impl Copier {
         let Some((donor, checkpoint)) = self.goal else { return };
         self.call = self.recipient.next(checkpoint.index).map(|fetch| {
             let (responder, call) = answer();
-            drop(self.channels.fetches.push(FetchCall { donor, fetch, responder }));
+            drop(self.channels.fetches.push(FetchCall { donor, fetch: Fetch::Store(fetch), responder }));
             call
         });
     }

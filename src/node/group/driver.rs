@@ -13,13 +13,14 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use tokio::task::JoinSet;
 use tokio::task::coop::consume_budget;
+use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep_until};
 
 use super::Running;
 use super::backlog::Backlog;
 use super::clock::Clock;
+use super::log_writer::{CHECK_INTERVAL, Job as LogJob};
 use super::snapshot_worker::Job;
 use super::timers::TimerFile;
 use crate::handoff::{Publisher, Receiver, Sender, Wakeups, Watch, answer};
@@ -27,7 +28,8 @@ use crate::host::admission::LogPosition;
 use crate::host::metadata::Roster;
 use crate::host::turn::{Waiters, drain_effects};
 use crate::host::{
-    ApplyWork, CopyWork, Effect, Host, Input, Output, Packet, Repair, Request, SnapshotWork, Thread, Ticket,
+    ApplyWork, CopyWork, Effect, Fetched, Host, Input, Output, Packet, Repair, Request, SnapshotFault,
+    SnapshotWork, Thread, Ticket,
 };
 use crate::machine::Level;
 use crate::node::client::RaftStatus;
@@ -39,10 +41,11 @@ use crate::node::process::{Event, Process};
 use crate::node::recorder::Recorder;
 use crate::node::runtime::Home;
 use crate::node::status::{Stall, Status};
+use crate::node::storage::fetch::{Fetch, decode_entries};
 use crate::node::storage::pulse::Pulse;
-use crate::node::transport::ForwardedChange;
 use crate::node::transport::peers::{Lane, Peers};
-use crate::raft::{Bytes, Index, MemberChange, Message, NodeId, Refusal, RequestId, Term, Write};
+use crate::node::transport::{FetchCall, ForwardedChange};
+use crate::raft::{Index, MemberChange, Message, NodeId, Refusal, RequestId, Term};
 use crate::replica::{Failure, Rules};
 
 /// How often the loop looks for waiting requests whose clients have gone.
@@ -63,10 +66,11 @@ pub(super) struct Channels {
     /// The admission thread's writes. It has a pulse of its own, so that its progress hides no stall of the log.
     pub(super) admission_pulse: Arc<Pulse>,
     pub(super) stalls: Publisher<u64, Vec<Stall>>,
-    pub(super) log: Sender<Write<Bytes>>,
+    pub(super) log: Sender<LogJob>,
     pub(super) apply: Sender<ApplyWork>,
     pub(super) snapshots: Sender<Job>,
     pub(super) copy: Sender<CopyWork>,
+    pub(super) fetches: Sender<FetchCall>,
     pub(super) running: Running,
     pub(super) admission: Sender<admission::Command>,
     pub(super) peers: Peers,
@@ -102,6 +106,9 @@ pub(crate) struct Driver<R> {
     last_heartbeat: Option<(Term, Instant)>,
     swept_at: Instant,
     sample_at: Instant,
+    log_checked_at: Instant,
+    /// The budget that the log has been given for its archive.
+    archive_budget_bytes: Option<u64>,
     samples: [Option<u64>; Thread::ALL.len()],
     admission_sample: Option<u64>,
     store_sample: Option<u64>,
@@ -137,6 +144,8 @@ impl<R: Rules> Driver<R> {
             last_heartbeat: None,
             swept_at: epoch,
             sample_at: epoch,
+            log_checked_at: epoch,
+            archive_budget_bytes: None,
             samples: [None; Thread::ALL.len()],
             admission_sample: None,
             store_sample: None,
@@ -198,6 +207,7 @@ impl<R: Rules> Driver<R> {
             self.execute();
             self.recorder.flush();
             if has_sampled {
+                self.tend_log();
                 self.channels.timers.save(self.host.saved_timers(), &self.channels.process);
             }
             // A busy loop never waits, but it must notice a shutdown.
@@ -215,6 +225,22 @@ impl<R: Rules> Driver<R> {
         if self.is_disk_full != is_full {
             self.is_disk_full = !self.is_disk_full;
             self.step(Input::DiskFull(self.is_disk_full));
+            if is_full {
+                drop(self.channels.log.push(LogJob::Release));
+            }
+        }
+    }
+
+    /// Tells the log how much it may archive, and lets it free its space if it is idle.
+    fn tend_log(&mut self) {
+        if let Some(budget_bytes) = self.host.archive_budget_bytes()
+            && self.archive_budget_bytes.replace(budget_bytes) != Some(budget_bytes)
+        {
+            drop(self.channels.log.push(LogJob::ArchiveBudget(budget_bytes)));
+        }
+        if self.log_checked_at.elapsed() >= CHECK_INTERVAL {
+            self.log_checked_at = Instant::now();
+            drop(self.channels.log.push(LogJob::Check));
         }
     }
 
@@ -295,12 +321,19 @@ impl<R: Rules> Driver<R> {
         for effect in drain_effects(&mut effects) {
             let Channels { log, apply, snapshots, copy, peers, heartbeat, .. } = &mut self.channels;
             match effect {
-                Effect::Write(write) => log.push_quietly(write).into_iter().for_each(|it| wakeups.add(it)),
+                Effect::Write(write) => {
+                    let frees_space = write.purge.is_some_and(|purge| {
+                        !purge.keep_suffix || self.is_disk_full || self.host.is_compacting()
+                    });
+                    let job = if frees_space { LogJob::Compact(write) } else { LogJob::Write(write) };
+                    log.push_quietly(job).into_iter().for_each(|it| wakeups.add(it));
+                }
                 Effect::Apply(work) => {
                     self.backlog.add(&work);
                     apply.push_quietly(work).into_iter().for_each(|it| wakeups.add(it));
                 }
                 Effect::Copy(work) => drop(copy.push(work)),
+                Effect::FetchEntries { leader, after } => self.fetch_entries(leader, after),
                 Effect::Send(packet) => {
                     if let Packet::Raft { envelope, .. } = &packet
                         && let Message::Heartbeat { .. } = envelope.message
@@ -327,6 +360,10 @@ impl<R: Rules> Driver<R> {
                     SnapshotWork::RemoveBefore(last) => Job::RemoveBefore(last),
                 })),
                 Effect::SnapshotFailed(fault, reason) => {
+                    // The usual cause is a lack of space.
+                    if matches!(fault, SnapshotFault::Write | SnapshotFault::Receive) {
+                        drop(log.push(LogJob::Release));
+                    }
                     let line = self.metrics.snapshot_faults.failed(fault, &reason);
                     self.channels.process.report(Event::Warning(line));
                 }
@@ -410,6 +447,25 @@ impl<R: Rules> Driver<R> {
         };
         self.outstanding.spawn(async move {
             Some(Input::ChangeAnswered(request, outcome.await.unwrap_or(Err(failure))))
+        });
+    }
+
+    fn fetch_entries(&mut self, leader: NodeId, after: Index) {
+        let ((responder, call), metrics) = (answer(), Arc::clone(&self.metrics));
+        drop(self.channels.fetches.push(FetchCall {
+            donor: leader,
+            fetch: Fetch::Entries(after),
+            responder,
+        }));
+        self.outstanding.spawn(async move {
+            let fetched = match call.await {
+                Ok(Ok(bytes)) => spawn_blocking(move || decode_entries(&bytes)).await.ok()?,
+                _ => Fetched::Failed,
+            };
+            if let Fetched::Entries(entries) = &fetched {
+                metrics.activity.fetched_entries.add(entries.len() as u64);
+            }
+            Some(Input::Fetched { leader, after, fetched })
         });
     }
 

@@ -2,8 +2,9 @@
 
 use std::cell::RefCell;
 use std::io;
+use std::mem::take;
 use std::thread;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::handoff::{Receiver, Sender, commit_in_groups};
 use crate::host::{Input, ReplicaInput};
@@ -14,6 +15,38 @@ use crate::node::storage::pulse::Pulse;
 use crate::node::storage::wal::{AppendError, Wal};
 use crate::raft::{Bytes, Write};
 
+/// How often the event loop sends [`Job::Check`].
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// A log is idle if it would take more than this many checks to fill a segment.
+const IDLE_CHECKS: usize = 256;
+
+/// Work for the log's thread.
+#[derive(Debug)]
+pub(super) enum Job {
+    Write(Write<Bytes>),
+    /// The same for a purge whose disk space must be free when the write is reported.
+    Compact(Write<Bytes>),
+    /// Sets the disk space that the archive may take.
+    ArchiveBudget(u64),
+    /// Frees the purged segments if the log has been idle since the previous check.
+    Check,
+    /// Frees the purged segments and the archive, because the disk is short of space.
+    Release,
+}
+
+struct Writer<'a, D: Disk> {
+    wal: Wal<D>,
+    /// The writes of the current batch.
+    batch: Vec<Write<Bytes>>,
+    /// The size of the batches since the previous check.
+    written_bytes: usize,
+    reports: &'a Sender<Input>,
+    spares: &'a Sender<()>,
+    metrics: &'a Metrics,
+    pulse: &'a Pulse,
+}
+
 /// Runs until the server stops. Asks for a new preallocated segment whenever it has used one. Writes that wait for
 /// disk space at shutdown are dropped: none of them was reported as durable.
 ///
@@ -21,47 +54,89 @@ use crate::raft::{Bytes, Write};
 /// The disk failed. Nothing more may be promised.
 pub(super) fn run<D: Disk>(
     wal: Wal<D>,
-    mut writes: Receiver<Write<Bytes>>,
+    mut jobs: Receiver<Job>,
     reports: &Sender<Input>,
     spares: &Sender<()>,
     metrics: &Metrics,
     pulse: &Pulse,
 ) -> io::Result<()> {
-    let wal = RefCell::new(wal);
-    let sync = |batch: &mut Vec<Write<Bytes>>| {
-        let mut wal = wal.borrow_mut();
-        let segment = wal.segment();
+    let writer =
+        RefCell::new(Writer { wal, batch: Vec::new(), written_bytes: 0, reports, spares, metrics, pulse });
+    let ended = commit_in_groups(
+        &mut jobs,
+        |jobs| writer.borrow_mut().sync(jobs),
+        |_| writer.borrow_mut().announce(),
+    );
+    // `None` means that the server stopped.
+    ended.or_else(|error| error.map_or(Ok(()), Err))
+}
+
+impl<D: Disk> Writer<'_, D> {
+    fn sync(&mut self, jobs: &mut Vec<Job>) -> Result<(), Option<io::Error>> {
+        let (segment, mut reclaims, mut is_checked) = (self.wal.segment(), false, false);
+        for job in jobs.drain(..) {
+            reclaims |= matches!(job, Job::Compact(_));
+            match job {
+                Job::Write(write) | Job::Compact(write) => self.batch.push(write),
+                Job::ArchiveBudget(bytes) => _ = self.pulse.during(|| self.wal.set_archive_budget(bytes))?,
+                Job::Check => is_checked = true,
+                Job::Release => self.release()?,
+            }
+        }
+        if !self.batch.is_empty() {
+            self.append()?;
+        }
+        reclaims |= is_checked && take(&mut self.written_bytes) < self.wal.segment_bytes() / IDLE_CHECKS;
+        let has_reclaimed = reclaims && self.pulse.during(|| self.wal.reclaim())?;
+        if has_reclaimed || self.wal.segment() != segment {
+            // The queue is full if a request is already waiting.
+            self.spares.push(()).ok();
+        }
+        Ok(())
+    }
+
+    fn append(&mut self) -> Result<(), Option<io::Error>> {
         let time = loop {
             let begun = Instant::now();
-            match pulse.during(|| wal.append(batch)) {
+            match self.pulse.during(|| self.wal.append(&self.batch)) {
                 Ok(()) => break begun.elapsed(),
-                Err(AppendError::Full) if reports.is_abandoned() => return Err(None),
+                Err(AppendError::Full) if self.reports.is_abandoned() => return Err(None),
                 // The writes are kept, and reads go on meanwhile.
-                Err(AppendError::Full) => thread::sleep(FULL_DISK_PAUSE),
+                Err(AppendError::Full) => {
+                    self.release()?;
+                    thread::sleep(FULL_DISK_PAUSE);
+                }
                 Err(AppendError::Failed(error)) => return Err(Some(error)),
             }
         };
+        let Writer { wal, metrics, .. } = self;
         metrics.log_syncs.add(wal.last_sync());
         metrics.activity.log_writes.add(time.saturating_sub(wal.last_sync()));
         metrics.activity.log_bytes.add(wal.last_batch_bytes() as u64);
-        if batch.iter().any(|write| write.purge.is_some()) {
-            pulse.during(|| wal.reclaim()).map_err(Some)?;
-        }
-        if wal.segment() != segment {
-            // The queue is full if a request is already waiting.
-            spares.push(()).ok();
-        }
+        self.written_bytes += wal.last_batch_bytes();
         Ok(())
-    };
-    // The push fails only when the server is stopping.
-    let announce = |count| {
-        let count = u32::try_from(count).expect("a batch has fewer than 2^32 writes");
-        drop(reports.push(Input::Report(ReplicaInput::Persisted(count))));
-        // No request waits for this. If it fails, the next append reports the error.
-        drop(pulse.during(|| wal.borrow_mut().mark_end()));
-    };
-    // `None` means that the server stopped.
-    commit_in_groups(&mut writes, sync, announce).or_else(|error| error.map_or(Ok(()), Err))
+    }
+
+    fn release(&mut self) -> io::Result<()> {
+        self.pulse.during(|| {
+            let budget_bytes = self.wal.set_archive_budget(0)?;
+            if self.wal.reclaim()? {
+                self.spares.push(()).ok();
+            }
+            self.wal.set_archive_budget(budget_bytes).map(drop)
+        })
+    }
+
+    fn announce(&mut self) {
+        let count = u32::try_from(self.batch.len()).expect("a batch has fewer than 2^32 writes");
+        if count > 0 {
+            // The push fails only when the server is stopping.
+            drop(self.reports.push(Input::Report(ReplicaInput::Persisted(count))));
+            // No request waits for this. If it fails, the next append reports the error.
+            drop(self.pulse.during(|| self.wal.mark_end()));
+            self.batch.clear();
+        }
+    }
 }
 
 #[cfg(test)]
@@ -81,7 +156,7 @@ mod tests {
         let (spares, _wanted) = queue(1);
         let id = EntryId::new(Term(1), Index(1));
         let entry = Entry { id, payload: Payload::Command(Bytes::from(vec![7; 4096])) };
-        to_log.push(Write { entries: vec![entry], ..Write::default() }).expect("it is taken");
+        to_log.push(Job::Write(Write { entries: vec![entry], ..Write::default() })).expect("it is taken");
         thread::scope(|scope| {
             let log =
                 scope.spawn(|| run(wal, writes, &reports, &spares, &Metrics::default(), &Pulse::default()));

@@ -186,8 +186,18 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
         (admission, refusals): (Sender<admission::Command>, Watch<u64, Refusals>),
         admission_pulse: Arc<Pulse>,
     ) -> io::Result<(Standby<R>, Client, GroupQueues, Guard)> {
-        let Restored { directory, wal, durable, hint, stores, mut store, writer, running, roster, replica } =
-            self;
+        let Restored {
+            directory,
+            mut wal,
+            durable,
+            hint,
+            stores,
+            mut store,
+            writer,
+            running,
+            roster,
+            replica,
+        } = self;
         let (node, applied) = (replica.0.node(), store.applied().index);
         let recorder = match &settings.recording {
             Some(recording) => {
@@ -202,6 +212,7 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
             }
             None => Recorder::default(),
         };
+        let (archive, weak_stores) = (wal.open_archive()?, Arc::downgrade(&stores));
         let timers = timers::TimerFile::open(&directory, wal.id());
         let (report, reports) = queue(UNBOUNDED);
         let guard = Guard::spawn(directory.tracker(), report.clone(), process)?;
@@ -254,7 +265,7 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
             (queue(UNBOUNDED), queue(UNBOUNDED), queue(UNBOUNDED));
         let (of_copier, channels) = (
             Arc::clone(&stores),
-            copier::Channels { work, fetches: fetch, accepted, reports: report.clone() },
+            copier::Channels { work, fetches: fetch.clone(), accepted, reports: report.clone() },
         );
         process.spawn("copy", move || Ok(copier::run(of_copier, channels)?))?;
 
@@ -299,7 +310,7 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
                 refusals,
                 verdicts: Default::default(),
             }),
-            store: Arc::new(StoreHandle { monitor, source, defragment }),
+            store: Arc::new(StoreHandle { monitor, source, defragment, archive, stores: weak_stores }),
             config: Arc::new(Config {
                 initial_members: if settings.is_founder { settings.members.clone() } else { BTreeMap::new() },
                 timeouts: settings.pace,
@@ -331,6 +342,7 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
             apply,
             snapshots,
             copy,
+            fetches: fetch,
             running,
             admission,
             peers,

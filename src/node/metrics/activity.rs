@@ -19,6 +19,8 @@ pub(crate) struct Activity {
     pub(crate) failed_reads: Counter,
     pub(crate) late_heartbeats: Counter,
     pub(crate) log_bytes: Counter,
+    /// The entries that came from the archives of leaders.
+    pub(crate) fetched_entries: Counter,
     pub(crate) log_writes: Histogram,
     pub(crate) snapshot_writes: Histogram,
     pub(crate) snapshot_installs: Histogram,
@@ -44,6 +46,7 @@ impl Default for Activity {
             failed_reads: Counter::default(),
             late_heartbeats: Counter::default(),
             log_bytes: Counter::default(),
+            fetched_entries: Counter::default(),
             log_writes: from_a_millisecond(),
             snapshot_writes: from_a_millisecond(),
             snapshot_installs: from_a_millisecond(),

@@ -47,7 +47,7 @@ pub(crate) struct GroupError {
 
 /// What a member needs to start replicas.
 pub(crate) struct Launcher {
-    /// The settings of the meta group. The replicas share its quota, its cache and its segment size.
+    /// The settings of the meta group. The replicas share its quota, cache, archive and segment size.
     pub(crate) settings: Settings,
     pub(crate) extras: Extras,
     pub(crate) port: PeerPort,
@@ -139,6 +139,9 @@ impl Launcher {
         // A data group that rose by itself could no longer move to a member with an older release.
         let mut extras = self.extras.clone().spare(false).max_level(machine::Level::HISTORY.number());
         extras.engine = extras.engine.shared_among(share);
+        extras.archive_bytes = extras.archive_bytes.div_ceil(share);
+        extras.meta_level =
+            machine::Meta::of(&shards.meta.view()).map_or(extras.meta_level, |meta| meta.level);
         (settings, extras)
     }
 

@@ -21,7 +21,7 @@ pub(crate) const BOOTSTRAP: &str = "bootstrap";
 /// An image on its way to its name.
 pub(crate) const IMAGE_WRITING: &str = "image-writing";
 
-/// A member's files, except for log segments, snapshots, images and stores.
+/// A member's files, except for log segments, archived segments, snapshots, images and stores.
 pub(super) const FIXED_NAMES: &[&str] = &[
     "arriving",
     "committed",
@@ -51,6 +51,16 @@ pub(crate) fn segment_name(number: u64) -> String {
 /// The number of the log segment with this name.
 pub(crate) fn segment_number(name: &str) -> Option<u64> {
     number(name.strip_prefix("log-")?)
+}
+
+pub(crate) fn archive_name(number: u64, lowest: Index) -> String {
+    format!("archive-{number:020}-{:020}", lowest.0)
+}
+
+/// The number of the archived segment with this name, and the lowest index that it replaces.
+pub(crate) fn archive_of(name: &str) -> Option<(u64, Index)> {
+    let (segment, lowest) = name.strip_prefix("archive-")?.split_once('-')?;
+    Some((number(segment)?, Index(number(lowest)?)))
 }
 
 pub(crate) fn snapshot_name(last: EntryId) -> String {
@@ -96,6 +106,7 @@ pub(crate) fn is_snapshot(name: &str) -> bool {
 pub(crate) fn is_member_file(name: &str) -> bool {
     FIXED_NAMES.contains(&name)
         || segment_number(name).is_some()
+        || archive_of(name).is_some()
         || is_snapshot(name)
         || image_end(name).is_some()
         || store_of(name).is_some()
@@ -109,9 +120,9 @@ mod tests {
     fn names_are_matched_exactly() {
         let snapshot = format!("snapshot-{:020}-{:020}", 1, u64::MAX);
         let (image, store) = (image_name(EntryId::ZERO), store_name(7, EngineKind::Fjall));
-        for name in
-            [&segment_name(1), &segment_name(u64::MAX), &snapshot, &image, &store, "member", "told-writing"]
-        {
+        let (first, last, archived) =
+            (segment_name(1), segment_name(u64::MAX), archive_name(1, Index(u64::MAX)));
+        for name in [&first, &last, &archived, &snapshot, &image, &store, "member", "told-writing"] {
             assert!(is_member_file(name), "{name}");
             for similar in [format!("{name}.bak"), format!("{name}0"), format!("old-{name}")] {
                 assert!(!is_member_file(&similar), "{similar}");

@@ -7,6 +7,7 @@ pub(crate) mod contents;
 pub(crate) mod corruption;
 pub mod disk;
 pub(crate) mod engine;
+pub(crate) mod fetch;
 pub(crate) mod layout;
 pub mod member_file;
 pub(crate) mod preallocator;

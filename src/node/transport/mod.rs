@@ -32,7 +32,7 @@ use super::client::Client;
 use super::error::ServerError;
 use super::membership::admission;
 use super::process::Process;
-use super::storage::engine::copy::Fetch;
+use super::storage::fetch::Fetch;
 use crate::handoff::{Receiver, Responder, Sender, Watch};
 use crate::host::admission::{Identity, Incarnation, LogPosition};
 use crate::host::{Outcome, Packet};
@@ -102,7 +102,7 @@ pub(crate) struct ForwardedChange {
     pub(crate) responder: Responder<Outcome>,
 }
 
-/// A request for the next piece of another member's store.
+/// A request for the next piece of another member's store, or for its purged entries.
 pub(crate) struct FetchCall {
     pub(crate) donor: NodeId,
     pub(crate) fetch: Fetch,

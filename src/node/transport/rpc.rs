@@ -6,7 +6,7 @@
 //!           1 u8  cluster u64  changes: list  change the configuration, if you lead
 //!           2 u8  cluster u64  member u64     report your status in JSON, if you are this member
 //!           3 u8  content of a hello: bytes   forget this incarnation
-//!           4 u8  cluster u64  from u64  fetch   send the next piece of your store
+//!           4 u8  cluster u64  from u64  fetch   send the next piece of your store, or purged entries
 //!           5 u8  cluster u64  address: bytes    as 0, for one group of a sharded cluster
 //!           6 u8  cluster u64                    carry [routed requests](super::calls) from now on
 //!           7 u8  role u8  name, address: bytes  [add me](super::discovery) as a voter (0) or a learner (1)
@@ -45,7 +45,7 @@ use crate::host::{self, MembershipError, Outcome, Reply};
 use crate::node::client::Client;
 use crate::node::membership::admission::{Command, ask};
 use crate::node::monitor::report::Reporter;
-use crate::node::storage::engine::copy::{Fetch, PIECE_BYTES_MAX, decode_fetch, encode_fetch};
+use crate::node::storage::fetch::Fetch;
 use crate::raft::{Bytes, MemberChange, NodeId, Refusal};
 use crate::replica::Failure;
 use crate::state_machine::sample::Point;
@@ -182,7 +182,7 @@ impl Request {
                 content.put_u8(4);
                 content.put_u64(*cluster);
                 member.encode(&mut content);
-                encode_fetch(fetch, &mut content);
+                fetch.encode(&mut content);
             }
         }
         let mut bytes = MAGIC.to_vec();
@@ -216,7 +216,7 @@ impl Request {
             3 => Request::Withdraw(Hello::decode(reader.bytes()?)?),
             _ => {
                 let from = Identity { cluster: reader.u64()?, member: NodeId::decode(&mut reader)? };
-                Request::Fetch(from, decode_fetch(&mut reader)?)
+                Request::Fetch(from, Fetch::decode(&mut reader)?)
             }
         };
         reader.finish()?;
@@ -298,7 +298,8 @@ pub(super) async fn call(
 ) -> io::Result<Vec<u8>> {
     send(stream, &request.to_bytes()).await?;
     let length = stream.read_u32_le().await?;
-    let bytes_max = if matches!(request, Request::Fetch(..)) { PIECE_BYTES_MAX } else { CONTENT_BYTES_MAX };
+    let bytes_max =
+        if let Request::Fetch(..) = request { Fetch::ANSWER_BYTES_MAX } else { CONTENT_BYTES_MAX };
     read_content(stream, length, bytes_max).await
 }
 
@@ -565,7 +566,7 @@ mod tests {
             MemberChange::Remove(member),
         ];
         let status = Request::Status(Identity { cluster: 7, member });
-        let fetch = Request::Fetch(Identity { cluster: 7, member }, Fetch::Checkpoint(crate::raft::Index(3)));
+        let fetch = Request::Fetch(Identity { cluster: 7, member }, Fetch::Entries(crate::raft::Index(3)));
         let [identify, in_group] = [None, Some(7)].map(|group| Request::Identify(group, "a:2380".to_owned()));
         let join =
             Request::Join(Application { is_learner: true, name: "n".to_owned(), url: "a:1".to_owned() });

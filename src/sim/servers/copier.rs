@@ -10,23 +10,25 @@ use super::stores::{Flusher, Stores};
 use crate::checkpoint::Shipped;
 use crate::checkpoint::copy::{Answer, Cursor, Fetch, Recipient};
 use crate::checkpoint::values::Space;
-use crate::host::{CopyWork, Input, SnapshotFault};
-use crate::raft::{EntryId, NodeId};
+use crate::host::{CopyWork, Fetched, Input, SnapshotFault};
+use crate::raft::{EntryId, Index, NodeId};
 
 /// The pause after an answer without content.
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// How long a recipient waits for an answer.
-const FETCH_TIMEOUT: Duration = Duration::from_millis(400);
+pub(super) const FETCH_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// Names a call: the run of the recipient, and a count within that run.
 type CallId = (u64, u64);
 
-/// A message of a copy.
+/// A message of a copy, or of a fetch of purged entries.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum CopyMessage {
     Fetch(CallId, Fetch<RowKey>),
     Piece(CallId, Option<Piece>),
+    FetchEntries(Index),
+    Entries(Index, Fetched),
 }
 
 /// An answer that has content.

@@ -49,6 +49,8 @@ situations! {
     Flush "flushes" "A member on disk completed a flush."
     FlushAwaited "flushes_awaited" "An apply loop had to wait for a flush."
     Checkpoint "checkpoints" "A checkpoint became durable."
+    EntriesFetched "archive_fetches" "A follower got purged entries from its leader."
+    EntriesMissing "archive_misses" "A leader lacked the purged entries that a follower asked for."
     CopyRestarted "copies_restarted" "A copy of a store started over."
     CopyDeclined "copies_declined" "A host declined a complete copy."
     CopyInstalled "copies_installed" "A member began to run on a copy of its leader's store."

@@ -55,6 +55,8 @@ impl Message {
             Body::Copy(CopyMessage::Fetch(_, Fetch::After(_))) => "FetchRows".into(),
             Body::Copy(CopyMessage::Piece(_, Some(_))) => "Rows".into(),
             Body::Copy(CopyMessage::Piece(_, None)) => "NoRows".into(),
+            Body::Copy(CopyMessage::FetchEntries(after)) => format!("FetchEntries({after})"),
+            Body::Copy(CopyMessage::Entries(after, _)) => format!("Entries({after})"),
         }
     }
 }

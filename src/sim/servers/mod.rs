@@ -20,6 +20,7 @@
 mod accounts;
 mod action;
 mod applier;
+mod archive;
 mod audit;
 mod call;
 mod checker;

@@ -11,6 +11,7 @@ use core::marker::PhantomData;
 use core::time::Duration;
 
 use super::applier::{Applier, End, SnapshotJob};
+use super::archive::{self, Archive};
 use super::copier::{self, Copier, CopyMessage, Piece};
 use super::engine::{Engine, IN_MEMORY, content};
 use super::obligations::{Alert, Cause};
@@ -26,7 +27,8 @@ use crate::cluster::disk::{Disk, FaithfulDisk};
 use crate::host::admission::{Admission, Identity, Incarnation, LogPosition, Record};
 use crate::host::turn::Waiters;
 use crate::host::{
-    ApplyWork, Effect, Host, Input, Output, Packet, ReplicaInput, Rules, SavedTimers, SnapshotWork, Ticket,
+    ApplyWork, Effect, Fetched, Host, Input, Output, Packet, ReplicaInput, Rules, SavedTimers, SnapshotWork,
+    Ticket,
 };
 use crate::machine::watch::{Message, Watchers};
 use crate::raft::{Bytes, Configuration, Durable, EntryId, NodeId, Raft};
@@ -49,7 +51,7 @@ pub enum Worker {
     Watch,
     /// Writes changes to the store on disk.
     Flush,
-    /// Copies the leader's store.
+    /// Copies the leader's store, or fetches its purged entries.
     Copy,
 }
 
@@ -71,6 +73,7 @@ impl Worker {
 pub(super) struct Directory {
     pub(super) disk: Disk<Bytes>,
     pub(super) stores: Stores,
+    pub(super) archive: Archive,
     pub(super) record: Record,
     pub(super) positions: BTreeMap<NodeId, LogPosition>,
     pub(super) timers: SavedTimers,
@@ -86,6 +89,7 @@ impl Directory {
         Directory {
             disk: Disk::new(log),
             stores: Stores::default(),
+            archive: Archive::default(),
             record: Record::new(Identity { cluster: 1, member: id }, number),
             positions: BTreeMap::new(),
             timers: SavedTimers::default(),
@@ -115,6 +119,7 @@ pub(super) struct Process<E, H, M: state_machine::Rules> {
     pub(super) awaits_flush: bool,
     pub(super) flusher: Option<Flusher>,
     pub(super) copier: Copier,
+    pub(super) fetch: Option<archive::Call>,
     pub(super) watchers: Watchers<M::Machine>,
     pub(super) guard: WatchGuard<M::Auth>,
     pub(super) has_watch_work: bool,
@@ -221,6 +226,9 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Server<E, H, M> {
             Effect::Apply(work) => process.apply_work.push_back(work),
             Effect::Snapshot(work) => process.snapshots.push_back(SnapshotJob::Host(work)),
             Effect::Copy(work) => process.copier.take_order(work, &mut self.directory.stores),
+            Effect::FetchEntries { leader, after } => {
+                process.fetch = Some(archive::Call { leader, after, fails_at: None })
+            }
             Effect::ReserveGeneration(generation) => process.reservation = Some(generation),
             other => return Some(other),
         }
@@ -235,10 +243,12 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Server<E, H, M> {
         settings: &Settings,
         audit: &mut impl Audit,
     ) -> (Option<Input>, Option<CopyMessage>) {
-        let (Directory { stores, runs, .. }, process) =
+        let (Directory { disk, stores, archive, runs, .. }, process) =
             (&mut self.directory, self.process.as_mut().expect("it runs"));
         match message {
-            CopyMessage::Fetch(..) if !process.host.replica().node().configuration().contains(from) => {
+            CopyMessage::Fetch(..) | CopyMessage::FetchEntries(_)
+                if !process.host.replica().node().configuration().contains(from) =>
+            {
                 (None, None)
             }
             CopyMessage::Fetch(call, Fetch::Checkpoint(least)) => {
@@ -248,6 +258,19 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Server<E, H, M> {
                 let piece =
                     |flusher| Piece::after((flusher, stores), (from, cursor), settings.rows_per_piece);
                 (None, Some(CopyMessage::Piece(call, process.flusher.as_mut().and_then(piece))))
+            }
+            CopyMessage::FetchEntries(after) => {
+                let fetched = archive.answer(after, disk.synced().purged.index, settings.rows_per_piece);
+                (None, Some(CopyMessage::Entries(after, fetched)))
+            }
+            CopyMessage::Entries(after, fetched) => {
+                let call = process.fetch.take_if(|call| (call.leader, call.after) == (from, after));
+                match &fetched {
+                    Fetched::Entries(entries) if entries.is_empty() => {}
+                    Fetched::Entries(_) => audit.see(Situation::EntriesFetched),
+                    Fetched::Missing | Fetched::Failed => audit.see(Situation::EntriesMissing),
+                }
+                (call.map(|_| Input::Fetched { leader: from, after, fetched }), None)
             }
             CopyMessage::Piece((run, call), piece) => {
                 if run == *runs && process.copier.take_piece(call, piece, process.clock, stores) {
@@ -269,7 +292,10 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Server<E, H, M> {
             Worker::Admission => process.reservation.is_some(),
             Worker::Watch => process.has_watch_work,
             Worker::Flush => process.flusher.as_ref().is_some_and(|flusher| !flusher.queue.is_empty()),
-            Worker::Copy => process.copier.has_work(process.clock),
+            Worker::Copy => {
+                process.copier.has_work(process.clock)
+                    || process.fetch.as_ref().is_some_and(|call| call.is_due(process.clock))
+            }
         })
     }
 
@@ -285,6 +311,9 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Server<E, H, M> {
         process.waiting.remove(&worker);
         match worker {
             Worker::Log => {
+                if let Some(budget_bytes) = process.host.archive_budget_bytes() {
+                    directory.archive.follow(&directory.disk, budget_bytes);
+                }
                 let count = directory.disk.sync::<FaithfulDisk>(usize::MAX);
                 worked.inputs.push(Input::Report(ReplicaInput::Persisted(count as u32)));
             }
@@ -319,7 +348,14 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Server<E, H, M> {
             Worker::Copy => {
                 let (member, stores) = ((id, directory.runs, process.clock), &mut directory.stores);
                 let writes_fail = process.snapshot_faults.writes_fail;
-                match process.copier.work(member, (stores, process.flusher.is_none()), writes_fail) {
+                let output = if let Some(call) = process.fetch.take_if(|call| call.is_due(process.clock)) {
+                    let (call, output) = call.work(process.clock);
+                    process.fetch = call;
+                    Some(output)
+                } else {
+                    process.copier.work(member, (stores, process.flusher.is_none()), writes_fail)
+                };
+                match output {
                     Some(copier::Output::Fetch(donor, fetch)) => worked.fetch = Some((donor, fetch)),
                     Some(copier::Output::Report(report)) => worked.inputs.push(report),
                     None => {}

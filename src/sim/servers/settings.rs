@@ -65,10 +65,12 @@ pub struct Settings {
     pub on_disk: BTreeSet<NodeId>,
     /// The size of the changes at which a member on disk begins a flush.
     pub flush_bytes: u64,
-    /// How many rows a donor sends at a time, at least 1.
+    /// How many rows or purged entries a donor sends at a time, at least 1.
     pub rows_per_piece: usize,
     /// How many changed rows a donor keeps for its recipients.
     pub kept_rows_max: u64,
+    /// See [`Config::archive_bytes`](crate::host::Config::archive_bytes).
+    pub archive_bytes: u64,
     /// Whether this is a data group of a sharded cluster. Its watchers are then fed by any of its replicas.
     pub is_data_group: bool,
     /// Whether each member records the steps of its replica, and a second replica replays them.
@@ -102,6 +104,7 @@ impl Settings {
             flush_bytes: 1 << 20,
             rows_per_piece: 1 << 10,
             kept_rows_max: 1 << 20,
+            archive_bytes: 0,
             is_data_group: false,
             is_recorded: false,
             sizes: Sizes::PRODUCTION,

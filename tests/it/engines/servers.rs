@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use dkv::handoff::block_on;
 use dkv::kv::{self, Put, SimpleOp, TxnOp, View};
+use dkv::machine::{Level, Meta};
 use dkv::node::EngineKind::{self, Fjall, Memory, Redb};
 use dkv::node::disk::Directory;
 use dkv::node::disk::simulated::SimulatedDisk;
@@ -69,11 +70,12 @@ fn make_leader(members: &[Option<Running>], id: usize) {
     });
 }
 
-/// For each leader and follower in turn: the follower misses entries that the leader purges, catches up while writes go
-/// on, restarts and leads.
+/// For each leader and follower in turn: the follower misses entries that the leader purges, copies the store while
+/// writes go on, restarts and leads.
 fn followers_catch_up(kinds: [EngineKind; 3], pairs: &[(usize, usize)]) {
     let cluster = Cluster::new(3);
-    let start = |id: usize| Some(cluster.start(id, &extras(kinds[id]).cache_bytes(256 << 10)));
+    let start =
+        |id: usize| Some(cluster.start(id, &extras(kinds[id]).cache_bytes(256 << 10).archive_bytes(0)));
     let (mut members, mut count) = ([0, 1, 2].map(start), 0);
     fn member(members: &[Option<Running>], id: usize) -> &Running {
         members[id].as_ref().expect("it runs")
@@ -144,6 +146,87 @@ fn a_follower_on_redb_catches_up_with_a_leader_on_redb() {
 #[test]
 fn a_follower_on_fjall_catches_up_with_a_leader_on_fjall() {
     followers_catch_up([Fjall, Fjall, Memory], &[(0, 1)]);
+}
+
+/// A follower misses entries that its leader purges, and the leader restarts. The follower then catches up from the
+/// archive while writes go on. After a longer absence it copies the store.
+fn a_follower_catches_up_from_the_archive(kinds: [EngineKind; 3]) {
+    const ARCHIVE_BYTES: u64 = 256 << 10;
+    let cluster = Cluster::new(3);
+    let start = |id: usize| {
+        Some(cluster.start(id, &extras(kinds[id]).cache_bytes(256 << 10).archive_bytes(ARCHIVE_BYTES)))
+    };
+    let (mut members, mut count) = ([0, 1, 2].map(start), 0);
+    let mut put = |at: &Option<Running>, batches: usize| {
+        for _ in 0..batches {
+            at.as_ref().expect("it runs").put_all(count..count + 10);
+            count += 10;
+        }
+        count
+    };
+    let read = |at: &Option<Running>| at.as_ref().expect("it runs").read();
+    make_leader(&members, 0);
+    eventually("the level rises", || Meta::of(&read(&members[2])).expect(WORKS).level >= Level::QUEUES);
+    put(&members[0], 100);
+    for (missed_batches, copies) in [(30, false), (150, true)] {
+        eventually("the leader has an archive", || {
+            put(&members[0], 1) > 0 && !cluster.names(0, "archive-").is_empty()
+        });
+        let last = read(&members[2]).position().applied.index;
+        members[2].take().expect("it runs").stop();
+        let stores = || [cluster.names(2, "store-"), cluster.names(2, "image-")].concat();
+        let old_stores = stores();
+        // After the first restart the leader no longer keeps its log for the follower. The second one drops the entries
+        // that wait in the queue of the connection.
+        for batches in [missed_batches, 0] {
+            members[0].take().expect("it runs").stop();
+            members[0] = start(0);
+            make_leader(&members, 0);
+            put(&members[0], batches);
+        }
+        let checkpoint = members[0].as_ref().expect("it runs").snapshot();
+        assert!(
+            checkpoint.0 > last.0 + 2 * SNAPSHOT_ENTRIES,
+            "the leader has purged what the follower lacks"
+        );
+        let archived = cluster.names(0, "archive-").into_iter();
+        let size =
+            |name| std::fs::metadata(cluster.scratch.0.join("0").join(name)).map_or(0, |file| file.len());
+        assert!((1..=ARCHIVE_BYTES).contains(&archived.map(size).sum()));
+
+        members[2] = start(2);
+        let (goal, mut has_copied) = (read(&members[0]).position().applied.index, false);
+        // The writes that go on must fit into the archive, however long the follower takes.
+        let mut batches = 0..10;
+        eventually("the follower catches up", || {
+            put(&members[0], usize::from(batches.next().is_some()));
+            has_copied |= stores() != old_stores;
+            members[2].as_ref().expect("it runs").client.view().position().applied.index >= goal
+        });
+        assert_eq!(has_copied || stores() != old_stores, copies);
+        let (count, mut views) = (put(&members[0], 1), Vec::new());
+        eventually("all members are at one entry", || {
+            views = members.iter().map(read).collect();
+            views.iter().all(|view| view.position() == views[0].position())
+        });
+        assert_has(&views[2], count);
+        assert_same_backups(&views);
+        // A follower in memory replaces the image of a copy at once.
+        if kinds[2] == Memory {
+            break;
+        }
+    }
+    members.into_iter().flatten().for_each(Running::stop);
+}
+
+#[test]
+fn a_follower_on_disk_catches_up_from_the_archive_and_copies_beyond_its_budget() {
+    a_follower_catches_up_from_the_archive([Redb, Memory, Fjall]);
+}
+
+#[test]
+fn a_follower_in_memory_catches_up_from_the_archive() {
+    a_follower_catches_up_from_the_archive([Fjall, Redb, Memory]);
 }
 
 fn restarts_convert_the_store(level: u8) {

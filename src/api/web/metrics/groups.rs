@@ -127,6 +127,14 @@ impl GroupMetrics {
             monitor.waits.get(),
         )?;
         out.counter("dkv_engine_rewrites_total", "Rewrites of the store.", monitor.rewrites.get())?;
+        let archived = self.client.archive_bytes();
+        out.gauge("dkv_archive_bytes", "Purged log segments that are kept for followers.", archived)?;
+        let fetched = metrics.activity.fetched_entries.get();
+        out.counter(
+            "dkv_archive_fetched_entries_total",
+            "Entries fetched from the archives of leaders.",
+            fetched,
+        )?;
         let copied = monitor.copied_bytes.get();
         out.counter("dkv_engine_copied_bytes_total", "Bytes copied from the stores of leaders.", copied)
     }

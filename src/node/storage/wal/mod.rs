@@ -19,7 +19,7 @@
 //! file system metadata. Another thread should [preallocate](prepare_spare) them. Otherwise the log does it on demand.
 //!
 //! A segment starts with the state after all earlier segments, except for the entries: the term, the vote, the latest
-//! snapshot record and the purge point. The oldest segment is recycled once the newest one starts with a purge point beyond
+//! snapshot record and the purge point. The oldest segment can be recycled once the newest one starts with a purge point beyond
 //! its entries. Every checksum covers the segment's number, so the old batches of a recycled segment are invalid.
 //!
 //! # Errors
@@ -28,8 +28,9 @@
 //! accepts no writes until [`Wal::open`] has read it again. A disk without space for a new segment is different: nothing
 //! has been written, and the batch can be retried.
 //!
-//! Left out: reading entries from an open log (a node keeps them in memory), compression and encryption.
+//! Left out: reading entries that are not purged from an open log (a node keeps them in memory), compression and encryption.
 
+mod archive;
 mod reclaim;
 mod recovery;
 mod segment;
@@ -37,8 +38,10 @@ mod segment;
 use std::collections::VecDeque;
 use std::fmt;
 use std::io;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+pub(crate) use self::archive::Archive;
 pub use self::recovery::{Batch, OpenError, Summary, cut_torn, inspect};
 pub(super) use self::segment::MAGIC as SEGMENT_MAGIC;
 use self::segment::{FRAME_HEADER_BYTES, Header, frame_bytes, seal};
@@ -85,7 +88,7 @@ impl Base {
     }
 }
 
-/// What decides when a segment can be recycled.
+/// What decides when a segment can be recycled, and which entries it has.
 #[derive(Clone, Copy, Debug)]
 struct Segment {
     number: u64,
@@ -93,6 +96,19 @@ struct Segment {
     purged: Index,
     /// The highest index of an entry in it.
     highest: Index,
+    /// The lowest index from which a write in it [replaces](archive::replaced_from) entries.
+    lowest: Index,
+}
+
+impl Segment {
+    fn new(number: u64, purged: Index) -> Segment {
+        Segment { number, purged, highest: Index::ZERO, lowest: Index(u64::MAX) }
+    }
+
+    fn take(&mut self, write: &Write<Bytes>) {
+        self.highest = write.entries.last().map_or(self.highest, |last| self.highest.max(last.id.index));
+        self.lowest = archive::replaced_from(write).map_or(self.lowest, |from| self.lowest.min(from));
+    }
 }
 
 /// A log that is open to be written.
@@ -114,6 +130,8 @@ pub struct Wal<D: Disk> {
     /// The message of the first failure. After it, the log accepts no writes.
     failure: Option<String>,
     last_sync: Duration,
+    archive: Arc<Archive>,
+    archive_budget_bytes: u64,
 }
 
 /// Why a batch was not taken.
@@ -152,8 +170,7 @@ impl<D: Disk> Wal<D> {
         let base = Base::of(genesis);
         let header = Header { log: id, number: 1, first_batch: 1 };
         let (file, capacity, offset) = begin(&disk, header, &base, segment_bytes, 0)?;
-        let segments =
-            VecDeque::from([Segment { number: 1, purged: base.purged.index, highest: Index::ZERO }]);
+        let segments = VecDeque::from([Segment::new(1, base.purged.index)]);
         let (next_batch, buffer) = (2, Vec::new());
         Ok(Wal {
             disk,
@@ -168,6 +185,8 @@ impl<D: Disk> Wal<D> {
             buffer,
             failure: None,
             last_sync: Duration::ZERO,
+            archive: Arc::default(),
+            archive_budget_bytes: 0,
         })
     }
 
@@ -197,6 +216,8 @@ impl<D: Disk> Wal<D> {
             buffer,
             failure: None,
             last_sync: Duration::ZERO,
+            archive: Arc::default(),
+            archive_budget_bytes: 0,
         };
         Ok((wal, durable))
     }
@@ -210,7 +231,8 @@ impl<D: Disk> Wal<D> {
             return Err(AppendError::Failed(io::Error::other(failure.clone())));
         }
         self.begin_batch(writes);
-        if self.offset + frame_bytes(self.buffer.len()) > self.capacity {
+        let begins_segment = self.offset + frame_bytes(self.buffer.len()) > self.capacity;
+        if begins_segment {
             self.begin_segment()?;
         }
         let segment = self.segments.back_mut().expect("a log has a segment");
@@ -229,13 +251,17 @@ impl<D: Disk> Wal<D> {
         }
         for write in writes {
             self.base.take(write);
-            segment.highest =
-                write.entries.last().map_or(segment.highest, |last| segment.highest.max(last.id.index));
+            segment.take(write);
         }
         self.offset += self.buffer.len();
         self.next_batch += 1;
-        let appended = written.map_err(explain_overwrite).and_then(|()| self.drop_purged_segments());
-        appended.map_err(|error| AppendError::Failed(self.fail(error)))
+        let recycled = |()| if begins_segment { self.replace_spare() } else { Ok(()) };
+        let appended = written.map_err(explain_overwrite).and_then(recycled);
+        appended.map_err(|error| AppendError::Failed(self.fail(error)))?;
+        if writes.iter().any(|write| write.purge.is_some()) {
+            self.publish(&mut self.archive.catalog());
+        }
+        Ok(())
     }
 
     /// Remembers a failure, so that later writes report the same cause.
@@ -265,6 +291,11 @@ impl<D: Disk> Wal<D> {
     /// The size of the batch that was just appended.
     pub(crate) fn last_batch_bytes(&self) -> usize {
         self.buffer.len()
+    }
+
+    /// The size of an ordinary segment.
+    pub(crate) fn segment_bytes(&self) -> usize {
+        self.segment_bytes
     }
 
     /// The number of the segment that is being written.
@@ -302,8 +333,7 @@ impl<D: Disk> Wal<D> {
         let header = Header { log: self.id, number, first_batch: self.next_batch };
         match begin(&self.disk, header, &self.base, self.segment_bytes, frame_bytes(self.buffer.len())) {
             Ok((file, capacity, offset)) => {
-                let purged = self.base.purged.index;
-                self.segments.push_back(Segment { number, purged, highest: Index::ZERO });
+                self.segments.push_back(Segment::new(number, self.base.purged.index));
                 (self.file, self.capacity, self.offset) = (file, capacity, offset);
                 self.next_batch += 1;
                 Ok(())
@@ -312,20 +342,6 @@ impl<D: Disk> Wal<D> {
             Err(error) if is_full(&error) => Err(AppendError::Full),
             Err(error) => Err(AppendError::Failed(self.fail(error))),
         }
-    }
-
-    /// Recycles the segments whose entries were all purged before the newest segment began.
-    fn drop_purged_segments(&mut self) -> io::Result<()> {
-        let purged = self.segments.back().expect("a log has a segment").purged;
-        let mut is_changed = false;
-        // The oldest first: whatever a crash leaves is a log.
-        while self.segments.len() > 1
-            && let Some(oldest) = self.segments.pop_front_if(|oldest| oldest.highest <= purged)
-        {
-            self.disk.rename(&segment_name(oldest.number), SPARE)?;
-            is_changed = true;
-        }
-        if is_changed { self.disk.sync_names() } else { Ok(()) }
     }
 }
 
@@ -400,5 +416,7 @@ fn preallocate<D: Disk>(disk: &D, name: &str, length_bytes: usize) -> io::Result
     Ok(file)
 }
 
+#[cfg(test)]
+mod archive_tests;
 #[cfg(test)]
 mod tests;

@@ -1,35 +1,138 @@
-//! Frees the disk space of a purged log without waiting for further writes.
+//! Recycles purged segments, and frees their disk space when the log does not need them again.
 //!
-//! A segment can be removed only when a later segment starts after the purge. A log with few writes may take
-//! a long time to fill its current segment, so it starts the next one early.
+//! A purge frees several segments at once, and the log uses them up before the next purge. So they keep their names, and
+//! each new segment turns only one of them into the spare. A busy log then never has to zero a segment. With an
+//! [archive](super::archive), a purged segment joins that, and the archive's oldest file becomes the spare.
+//!
+//! A segment is free only when a later segment starts after the purge. A log with few writes may take a long time to fill
+//! its current segment, so [`Wal::reclaim`] starts the next one early.
 
 use std::io;
+use std::sync::Arc;
 
-use super::{AppendError, SPARE, Wal};
-use crate::node::storage::disk::{Disk, DiskFile};
+use super::archive::Catalog;
+use super::{AppendError, SPARE, Segment, Wal};
+use crate::node::storage::disk::{Disk, DiskFile, free_bytes};
+use crate::node::storage::layout::segment_name;
+use crate::raft::Index;
 
 /// Beginning a segment early must free at least this many.
 const PURGED_SEGMENTS_MIN: usize = 2;
 
+/// How many free segments may be left when a purge frees more. The log has shrunk if there are others.
+const UNUSED_SEGMENTS_MAX: usize = 2;
+
 impl<D: Disk> Wal<D> {
-    /// Removes the segments whose entries are all purged, if there are enough of them.
+    /// Frees the space of all purged segments that the archive does not keep. Returns whether it changed the log.
     ///
     /// # Errors
     /// The disk failed, and the log takes nothing any more.
-    pub(crate) fn reclaim(&mut self) -> io::Result<()> {
+    pub(crate) fn reclaim(&mut self) -> io::Result<bool> {
+        self.set_archive_budget(self.archive_budget_bytes)?;
         let purged = self.segments.iter().take_while(|segment| segment.highest <= self.base.purged.index);
-        if self.failure.is_some() || purged.count() < PURGED_SEGMENTS_MIN {
-            return Ok(());
+        let (purged, free) = (purged.count(), self.free_segments(0));
+        if self.failure.is_some() || free == 0 && purged < PURGED_SEGMENTS_MIN {
+            return Ok(false);
         }
         // The buffer is as large as the largest batch so far.
         self.buffer = Vec::new();
         self.begin_batch(&[]);
-        let reclaimed = match self.begin_segment() {
-            Ok(()) => self.drop_purged_segments().and_then(|()| self.drop_oversized_spare()),
-            Err(AppendError::Full) => Ok(()),
+        let begun = if purged - free < PURGED_SEGMENTS_MIN { Ok(()) } else { self.begin_segment() };
+        let reclaimed = match begun {
+            Ok(()) | Err(AppendError::Full) => {
+                self.recycle(self.free_segments(0)).and_then(|()| self.drop_oversized_spare())
+            }
             Err(AppendError::Failed(error)) => Err(error),
         };
-        reclaimed.map_err(|error| self.fail(error))
+        reclaimed.map(|()| true).map_err(|error| self.fail(error))
+    }
+
+    /// Sets the disk space that the archive may take, and removes the files beyond it. Returns the previous budget.
+    ///
+    /// # Errors
+    /// As for [`reclaim`](Wal::reclaim).
+    pub(crate) fn set_archive_budget(&mut self, budget_bytes: u64) -> io::Result<u64> {
+        let before = std::mem::replace(&mut self.archive_budget_bytes, budget_bytes);
+        if self.failure.is_none() && self.archive.size_bytes() > self.archive_limit() {
+            self.recycle(0).map_err(|error| self.fail(error))?;
+        }
+        self.publish(&mut self.archive.catalog());
+        Ok(before)
+    }
+
+    /// Recycles a segment after the log has begun another.
+    pub(super) fn replace_spare(&mut self) -> io::Result<()> {
+        let unused = self.free_segments(1);
+        let has_more = self.free_segments(0) > unused;
+        self.recycle(if has_more { unused.saturating_sub(UNUSED_SEGMENTS_MAX) } else { 0 })
+    }
+
+    /// How many segments had only purged entries when a segment began. `age` counts back from the newest segment.
+    fn free_segments(&self, age: usize) -> usize {
+        let Some(at) = self.segments.len().checked_sub(age + 1) else { return 0 };
+        self.segments.range(..at).take_while(|segment| segment.highest <= self.segments[at].purged).count()
+    }
+
+    /// Takes `count` free segments out of the log, and further ones until there is a spare.
+    fn recycle(&mut self, mut count: usize) -> io::Result<()> {
+        if self.free_segments(0) == 0 && self.archive.size_bytes() == 0 {
+            return Ok(());
+        }
+        let mut has_spare = self.disk.names()?.iter().any(|name| name == SPARE);
+        let archive = Arc::clone(&self.archive);
+        let mut catalog = archive.catalog();
+        self.trim_archive(&mut catalog, self.archive_limit(), &mut has_spare)?;
+        // The oldest first: whatever a crash leaves is a log.
+        while (count > 0 || !has_spare)
+            && self.free_segments(0) > 0
+            && let Some(oldest) = self.segments.pop_front()
+        {
+            count = count.saturating_sub(1);
+            self.retire(oldest, &mut catalog, &mut has_spare)?;
+        }
+        self.publish(&mut catalog);
+        drop(catalog);
+        self.disk.sync_names()
+    }
+
+    /// Moves a segment that has left the log to the archive, or discards it.
+    fn retire(&self, segment: Segment, catalog: &mut Catalog, has_spare: &mut bool) -> io::Result<()> {
+        let (name, limit_bytes) = (segment_name(segment.number), self.archive_limit());
+        let size_bytes = if limit_bytes == 0 { u64::MAX } else { self.disk.open(&name)?.length_bytes()? };
+        self.trim_archive(catalog, limit_bytes.saturating_sub(size_bytes), has_spare)?;
+        if size_bytes > limit_bytes {
+            return self.discard(&name, has_spare);
+        }
+        self.disk.rename(&name, &self.archive.push(catalog, segment, size_bytes))
+    }
+
+    fn trim_archive(&self, catalog: &mut Catalog, limit_bytes: u64, has_spare: &mut bool) -> io::Result<()> {
+        while let Some(name) = self.archive.pop_beyond(catalog, limit_bytes) {
+            match self.discard(&name, has_spare) {
+                // An operator may delete the archive's files.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                discarded => discarded?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes a file the spare, or removes it if there is one.
+    fn discard(&self, name: &str, has_spare: &mut bool) -> io::Result<()> {
+        if *has_spare { self.disk.remove(name) } else { self.disk.rename(name, SPARE) }?;
+        *has_spare = true;
+        Ok(())
+    }
+
+    /// The archive takes no more space than it leaves free. It is useless before a snapshot that replaced the log.
+    fn archive_limit(&self) -> u64 {
+        if self.archive_budget_bytes == 0 || self.segments.iter().any(|segment| segment.lowest == Index::ZERO)
+        {
+            return 0;
+        }
+        let free_bytes = self.disk.path().and_then(|path| free_bytes(&path));
+        let half_bytes = free_bytes.map_or(u64::MAX, |free| free.midpoint(self.archive.size_bytes()));
+        self.archive_budget_bytes.min(half_bytes)
     }
 
     /// A segment that was made for one large batch would otherwise be reused for ever.

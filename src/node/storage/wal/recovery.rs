@@ -12,7 +12,7 @@ use crate::codec::{DecodeError, Reader, Wire};
 use crate::node::storage::corruption::{Corruption, Kind, REPLACE, USE_ITS_VERSION};
 use crate::node::storage::disk::{Disk, DiskFile};
 use crate::node::storage::layout::{segment_name, segment_number};
-use crate::raft::{Bytes, Durable, EntryId, HardState, Index, SnapshotMeta, Write};
+use crate::raft::{Bytes, Durable, EntryId, HardState, SnapshotMeta, Write};
 
 /// Why a log was not opened. Nothing was changed.
 #[derive(Debug)]
@@ -185,7 +185,7 @@ impl LogReader {
     /// Starts at the oldest segment. Entries up to `purged` are skipped.
     fn begin(bytes: &[u8], number: u64, purged: EntryId) -> Result<LogReader, Defect> {
         let (header, base, offset) = first_batch(bytes, number)?;
-        let segment = Segment { number, purged: base.purged.index, highest: Index::ZERO };
+        let segment = Segment::new(number, base.purged.index);
         let Base { hard_state, snapshot, .. } = base.clone();
         let durable = Durable { hard_state, snapshot, purged, entries: VecDeque::new() };
         let next_batch = header.first_batch + 1;
@@ -216,7 +216,7 @@ impl LogReader {
                 "the segment's initial state does not match the end of the previous segment",
             );
         }
-        self.segments.push_back(Segment { number, purged: base.purged.index, highest: Index::ZERO });
+        self.segments.push_back(Segment::new(number, base.purged.index));
         (self.header, self.offset, self.next_batch) = (header, offset, header.first_batch + 1);
         Ok(self)
     }
@@ -250,9 +250,7 @@ impl LogReader {
                 break;
             }
             for write in writes {
-                let segment = self.segments.back_mut().expect("a segment is being read");
-                let last = write.entries.last().map_or(Index::ZERO, |last| last.id.index);
-                segment.highest = segment.highest.max(last);
+                self.segments.back_mut().expect("a segment is being read").take(&write);
                 self.base.take(&write);
                 let write = without_purged(write, &mut self.durable);
                 if let Err((kind, reason)) = fits(&self.durable, &write) {

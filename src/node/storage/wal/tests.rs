@@ -9,14 +9,14 @@ use crate::raft::{Configuration, Entry, NodeId, Payload, Purge, Term};
 use crate::random::Random;
 
 /// Small, so that a short workload fills several.
-const SEGMENT: usize = 2048;
+pub(super) const SEGMENT: usize = 2048;
 
-fn genesis() -> Durable<Bytes> {
+pub(super) fn genesis() -> Durable<Bytes> {
     Durable::genesis(NodeId(0), Configuration::of_voters([NodeId(0), NodeId(1), NodeId(2)]))
 }
 
 /// What a node might write next: entries, over others too; a term and a vote; a snapshot's mark and a purge.
-fn next_write(disk: &Durable<Bytes>, random: &mut Random) -> Write<Bytes> {
+pub(super) fn next_write(disk: &Durable<Bytes>, random: &mut Random) -> Write<Bytes> {
     let mut write = Write::default();
     let (last, snapshot) = (disk.last(), disk.snapshot.last);
     match random.below(10) {

@@ -391,4 +391,6 @@ fn draw_limits(random: &mut Random, settings: &mut Settings) {
         keep: *random.pick(&[None, Some(Keep::Revisions(2)), Some(Keep::Revisions(10)), Some(period)]),
     };
     settings.is_recorded = random.chance(100);
+    // A stream of its own leaves the later draws of a seed as they are.
+    settings.archive_bytes = *Random::new(random.clone().next_u64()).pick(&[0, 300, 1 << 30, 1 << 30]);
 }

@@ -69,7 +69,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
 
     /// A follower that cannot store a snapshot reports that, and tries again at growing intervals.
     pub(super) fn fail_transfer(&mut self) -> Result {
-        self.restart(|settings| settings.snapshots.keep_entries = 0)?;
+        self.restart(|settings| (settings.snapshots.keep_entries, settings.archive_bytes) = (0, 0))?;
         let (leader, id) = self.leader_and_follower()?;
         self.isolate(id, true);
         self.perform(Action::FailSnapshotWrites(id, true));
