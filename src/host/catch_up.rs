@@ -145,3 +145,114 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         self.step_replica(ReplicaInput::Packet(Packet::Raft { envelope, chunk: None }), out);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use alloc::vec;
+    use core::time::Duration;
+
+    use super::*;
+    use crate::host::metadata::{Metadata, Roster};
+    use crate::host::{Config, CopyWork, Input, Timeouts};
+    use crate::raft::{Configuration, Durable, Limits, Payload, SnapshotMeta, Term};
+    use crate::replica::{Replica, SnapshotPolicy};
+
+    const LEADER: NodeId = NodeId(1);
+    const FOLLOWER: NodeId = NodeId(2);
+
+    #[derive(Debug, PartialEq)]
+    enum Seen {
+        FetchAfter(u64),
+        AppendUpTo(u64),
+        Acknowledge(u64),
+        Copy,
+    }
+
+    fn at(index: u64) -> EntryId {
+        EntryId::new(Term(1), Index(index))
+    }
+
+    /// A follower on disk that appends two entries at a time.
+    fn follower(meta_level: Level) -> Host {
+        let genesis = Durable::genesis(LEADER, Configuration::of_voters([LEADER, FOLLOWER]));
+        let limits = Limits { append_entries_max: 2, ..Limits::default() };
+        let replica = Replica::bootstrap(FOLLOWER, limits, SnapshotPolicy::default(), &genesis);
+        let config = Config::new(Timeouts::default(), 1, 7, Metadata::default());
+        let config = Config { is_on_disk: true, archive_bytes: 100, meta_level, ..config };
+        Host::start(Duration::ZERO, config, replica, Roster::default(), &mut Output::default())
+    }
+
+    fn step(host: &mut Host, input: Input) -> Vec<Seen> {
+        let seen = |effect| match effect {
+            Effect::FetchEntries { after, .. } => Some(Seen::FetchAfter(after.0)),
+            Effect::Write(write) => write.entries.last().map(|last| Seen::AppendUpTo(last.id.index.0)),
+            Effect::Send(Packet::Raft {
+                envelope: Envelope { message: Message::AppendAccepted { matched }, .. },
+                ..
+            }) => Some(Seen::Acknowledge(matched.0)),
+            Effect::Copy(CopyWork::Reach(..)) => Some(Seen::Copy),
+            _ => None,
+        };
+        host.step(Duration::ZERO, input).into_iter().filter_map(seen).collect()
+    }
+
+    fn announce(host: &mut Host, index: u64) -> Vec<Seen> {
+        let configuration = host.node().configuration().clone().into();
+        let snapshot = SnapshotMeta { last: at(index), configuration, size_bytes: 0, checksum: 0 };
+        let message = Message::InstallSnapshot { snapshot, offset: 0, length: 0 };
+        let envelope = Envelope { from: LEADER, to: FOLLOWER, term: Term(1), message };
+        step(host, Input::Packet(Packet::Raft { envelope, chunk: Some(Bytes::default()) }))
+    }
+
+    fn answer(host: &mut Host, fetched: Fetched) -> Vec<Seen> {
+        step(host, Input::Fetched { leader: LEADER, after: Index::ZERO, fetched })
+    }
+
+    #[test]
+    fn appends_wait_for_the_log_and_the_store_and_end_at_the_checkpoint() {
+        let mut host = follower(Level::QUEUES);
+        let persisted = || Input::Report(ReplicaInput::Persisted(1));
+        assert_eq!(announce(&mut host, 5), [Seen::FetchAfter(0)]);
+        assert_eq!(announce(&mut host, 5), []);
+        let entries = (1..=9).map(|index| Entry { id: at(index), payload: Payload::Noop }).collect();
+        assert_eq!(answer(&mut host, Fetched::Entries(entries)), [Seen::AppendUpTo(2)]);
+        assert_eq!(step(&mut host, persisted()), [Seen::Acknowledge(2), Seen::AppendUpTo(4)]);
+        assert_eq!(step(&mut host, persisted()), [Seen::Acknowledge(4)]);
+        let applied = Input::Report(ReplicaInput::Applied { last: Index(2), responses: vec![] });
+        assert_eq!(step(&mut host, applied), [Seen::AppendUpTo(5)]);
+        assert_eq!(host.catch_up, CatchUp::default());
+    }
+
+    #[test]
+    fn an_answer_without_entries_repeats_the_acknowledgement() {
+        let mut host = follower(Level::QUEUES);
+        announce(&mut host, 5);
+        assert_eq!(answer(&mut host, Fetched::Entries(vec![])), [Seen::Acknowledge(0)]);
+        assert_eq!(announce(&mut host, 5), [Seen::FetchAfter(0)]);
+    }
+
+    #[test]
+    fn a_follower_copies_below_level_3_and_if_it_gets_no_entries() {
+        assert_eq!(announce(&mut follower(Level::HISTORY), 5), [Seen::Copy]);
+        for (fetched, attempts) in [(Fetched::Missing, 1), (Fetched::Failed, FAILURES_MAX)] {
+            let mut host = follower(Level::QUEUES);
+            for _ in 0..attempts {
+                assert_eq!(announce(&mut host, 5), [Seen::FetchAfter(0)]);
+                assert_eq!(answer(&mut host, fetched.clone()), []);
+            }
+            assert_eq!(announce(&mut host, 5), [Seen::Copy]);
+        }
+    }
+
+    #[test]
+    fn the_budget_follows_the_store_and_the_disk() {
+        assert_eq!(follower(Level::HISTORY).archive_budget_bytes(), None);
+        let mut host = follower(Level::QUEUES);
+        for (input, budget_bytes) in
+            [(Input::StoreSize(40), 40), (Input::StoreSize(400), 100), (Input::DiskFull(true), 0)]
+        {
+            step(&mut host, input);
+            assert_eq!(host.archive_budget_bytes(), Some(budget_bytes));
+        }
+    }
+}
