@@ -127,6 +127,12 @@ impl GroupMetrics {
             monitor.waits.get(),
         )?;
         out.counter("dkv_engine_rewrites_total", "Rewrites of the store.", monitor.rewrites.get())?;
+        let is_converting = u64::from(monitor.is_converting.load(Ordering::Relaxed));
+        out.gauge(
+            "dkv_engine_converting",
+            "Whether the store still has large values in its index.",
+            is_converting,
+        )?;
         let archived = self.client.archive_bytes();
         out.gauge("dkv_archive_bytes", "Purged log segments that are kept for followers.", archived)?;
         let fetched = metrics.activity.fetched_entries.get();

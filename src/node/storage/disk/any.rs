@@ -91,4 +91,8 @@ impl DiskFile for AnyFile {
     fn allocated_bytes(&self) -> io::Result<u64> {
         self.0.allocated_bytes()
     }
+
+    fn as_local(&self) -> Option<&std::fs::File> {
+        self.0.as_local()
+    }
 }

@@ -126,6 +126,12 @@ pub trait DiskFile {
     fn allocated_bytes(&self) -> io::Result<u64> {
         self.length_bytes()
     }
+
+    /// The local file, if reading it is the same as [`read_at`](DiskFile::read_at). Any number of threads can then read.
+    #[doc(hidden)]
+    fn as_local(&self) -> Option<&fs::File> {
+        None
+    }
 }
 
 impl<D: Disk, P: Deref<Target = D>> Disk for P {
@@ -419,5 +425,9 @@ impl DiskFile for fs::File {
 
     fn allocated_bytes(&self) -> io::Result<u64> {
         self.metadata().map(|metadata| metadata.blocks() * 512)
+    }
+
+    fn as_local(&self) -> Option<&fs::File> {
+        Some(self)
     }
 }

@@ -16,7 +16,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
-use std::{fmt, io};
+use std::{fmt, fs, io};
 
 use super::store::Role;
 use crate::codec::{Reader, crc32c};
@@ -36,15 +36,44 @@ const HEADER_SUM_AT: usize = 508;
 /// How many blocks are collected before they are written.
 const PENDING_BLOCKS_MAX: usize = 1024;
 
-/// How many threads can read at once. A [`DiskFile`] need not be `Sync`, so each has its own handle.
-pub(super) const READERS: usize = 4;
+/// How many threads can read at once from a [`DiskFile`] that cannot be shared.
+const READERS: usize = 4;
 
 type Block = [u8; BLOCK_BYTES];
 
+/// The handles through which threads read the file.
+pub(super) enum Readers {
+    /// A local file. No read waits for another.
+    Shared(fs::File),
+    /// A [`DiskFile`] need not be `Sync`, so each read takes a handle. The number is that of the next one to wait for.
+    Pooled(Vec<Mutex<AnyFile>>, AtomicUsize),
+}
+
+impl Readers {
+    pub(super) fn open(open: impl Fn() -> io::Result<AnyFile>) -> io::Result<Readers> {
+        if let Some(file) = open()?.as_local() {
+            return file.try_clone().map(Readers::Shared);
+        }
+        let files = (0..READERS).map(|_| open().map(Mutex::new)).collect::<io::Result<_>>()?;
+        Ok(Readers::Pooled(files, AtomicUsize::new(0)))
+    }
+
+    fn with<T>(&self, read: impl FnOnce(&dyn DiskFile) -> T) -> T {
+        match self {
+            Readers::Shared(file) => read(file),
+            Readers::Pooled(files, next) => {
+                let idle = files.iter().find_map(|file| file.try_lock().ok());
+                read(&*idle.unwrap_or_else(|| lock(&files[next.fetch_add(1, Ordering::Relaxed) % READERS])))
+            }
+        }
+    }
+}
+
 pub(super) struct Blocks {
     role: Arc<Role>,
-    readers: [Mutex<AnyFile>; READERS],
-    next_reader: AtomicUsize,
+    readers: Readers,
+    /// Whether the files bypass the page cache, and so need aligned buffers.
+    is_direct: bool,
     /// `None` if the file is read-only.
     writer: Option<Mutex<AnyFile>>,
     state: Mutex<State>,
@@ -56,7 +85,7 @@ pub(super) struct Blocks {
 struct State {
     length_blocks: u64,
     /// The blocks that the file does not have yet, by their place in the file.
-    pending: BTreeMap<u64, Arc<Block>>,
+    pending: BTreeMap<u64, Arc<[u8]>>,
     /// The checksums of each group that was used.
     sums: BTreeMap<u64, Box<Block>>,
     /// The groups whose checksums have changed since the last sync.
@@ -97,15 +126,16 @@ fn aligned(buffer: &mut Vec<u8>, blocks: usize) -> &mut [u8] {
 impl Blocks {
     pub(super) fn new(
         role: Arc<Role>,
-        readers: [AnyFile; READERS],
+        readers: Readers,
         writer: Option<AnyFile>,
+        is_direct: bool,
     ) -> io::Result<Blocks> {
-        let places = readers[0].length_bytes()? / BLOCK;
+        let places = readers.with(|file| file.length_bytes())? / BLOCK;
         let state = State { length_blocks: places - places.div_ceil(GROUP_BLOCKS + 1), ..State::default() };
         Ok(Blocks {
             role,
-            readers: readers.map(Mutex::new),
-            next_reader: AtomicUsize::new(0),
+            readers,
+            is_direct,
             writer: writer.map(Mutex::new),
             state: Mutex::new(state),
             first_error: OnceLock::new(),
@@ -117,7 +147,7 @@ impl Blocks {
     }
 
     pub(super) fn disk_bytes(&self) -> io::Result<u64> {
-        self.reader().allocated_bytes()
+        self.readers.with(|file| file.allocated_bytes())
     }
 
     /// Remembers the first error that passes.
@@ -127,13 +157,6 @@ impl Blocks {
 
     pub(super) fn first_error(&self) -> Option<io::Error> {
         self.first_error.get().map(|(kind, reason)| io::Error::new(*kind, reason.as_str()))
-    }
-
-    fn reader(&self) -> MutexGuard<'_, AnyFile> {
-        let idle = self.readers.iter().find_map(|reader| reader.try_lock().ok());
-        idle.unwrap_or_else(|| {
-            lock(&self.readers[self.next_reader.fetch_add(1, Ordering::Relaxed) % READERS])
-        })
     }
 
     /// The file to write to, unless it is read-only.
@@ -153,7 +176,7 @@ impl Blocks {
         drop(state);
         let mut buffer = Vec::new();
         let sums = aligned(&mut buffer, 1);
-        match self.reader().read_at(sums_place(group) * BLOCK, sums) {
+        match self.readers.with(|file| file.read_at(sums_place(group) * BLOCK, sums)) {
             // A read-only file does not grow.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => sums.fill(0),
             outcome => outcome?,
@@ -171,13 +194,22 @@ impl Blocks {
         if end > self.length_bytes() {
             return Err(truncated());
         }
+        let is_whole = offset.is_multiple_of(BLOCK) && out.len().is_multiple_of(BLOCK_BYTES);
+        if is_whole && !self.is_direct {
+            return self.read_blocks(offset / BLOCK, out);
+        }
         let (first, mut buffer) = (offset / BLOCK, Vec::new());
         let blocks = aligned(&mut buffer, (end.div_ceil(BLOCK) - first) as usize);
+        self.read_blocks(first, blocks)?;
+        out.copy_from_slice(&blocks[(offset % BLOCK) as usize..][..out.len()]);
+        Ok(())
+    }
+
+    fn read_blocks(&self, first: u64, blocks: &mut [u8]) -> io::Result<()> {
         let mut done = 0;
         while done < blocks.len() {
             done += self.read_run(first + (done / BLOCK_BYTES) as u64, &mut blocks[done..])?;
         }
-        out.copy_from_slice(&blocks[(offset % BLOCK) as usize..][..out.len()]);
         Ok(())
     }
 
@@ -198,7 +230,7 @@ impl Blocks {
         drop(state);
 
         let out = &mut out[..count as usize * BLOCK_BYTES];
-        self.reader().read_at(place(first) * BLOCK, out)?;
+        self.readers.with(|file| file.read_at(place(first) * BLOCK, out))?;
         for ((block, bytes), sum) in (first..).zip(out.chunks_mut(BLOCK_BYTES)).zip(sums.chunks(4)) {
             let is_intact = if block == 0 {
                 let (header, sum) = bytes[..HEADER_SUM_AT + 4].split_at(HEADER_SUM_AT);
@@ -240,7 +272,8 @@ impl Blocks {
         }
         let mut pending = 0;
         for (block, bytes) in (offset / BLOCK..).zip(blocks) {
-            let (group, sum, bytes) = (block / GROUP_BLOCKS, crc32c(bytes).to_le_bytes(), Arc::new(*bytes));
+            let (group, sum, bytes) =
+                (block / GROUP_BLOCKS, crc32c(bytes).to_le_bytes(), Arc::from(&bytes[..]));
             let mut state = self.state_with(group)?;
             state.sums.get_mut(&group).expect("they are loaded")[sum_range(block)].copy_from_slice(&sum);
             state.changed.insert(group);
@@ -287,7 +320,7 @@ impl Blocks {
         let Some(mut file) = self.writer()? else { return Ok(()) };
         let mut state = lock(&self.state);
         for group in std::mem::take(&mut state.changed) {
-            let sums = Arc::new(*state.sums[&group]);
+            let sums = Arc::from(&state.sums[&group][..]);
             state.pending.insert(sums_place(group), sums);
         }
         drop(state);

@@ -9,12 +9,13 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use redb::{
-    BackendError, Database, ReadOnlyTable, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition,
+    BackendError, Database, ReadOnlyTable, ReadableDatabase, ReadableTable, StorageBackend, Table,
+    TableDefinition,
 };
 
 use super::blocks::Blocks;
 use super::store::{Rows, Tree, TreeView, Write, decode_row, encode_row};
-use crate::machine::IndexRow;
+use crate::machine::{IndexRow, after_prefix};
 
 const TABLE: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("rows");
 
@@ -48,26 +49,57 @@ impl BTree {
     fn commit(&self, batch: &[Write]) -> Result<(), redb::Error> {
         let mut transaction = self.database.begin_write()?;
         transaction.set_quick_repair(true);
-        let (mut table, mut value) = (transaction.open_table(TABLE)?, Vec::new());
-        for (key, row) in batch {
-            match row {
-                Some(row) => {
-                    value.clear();
-                    encode_row(row, &mut value);
-                    let old_bytes =
-                        table.insert(key.as_slice(), value.as_slice())?.map(|old| old.value().len());
-                    // redb merges pages only after a removal. Each converted row would keep a page to itself.
-                    if old_bytes.is_some_and(|old_bytes| old_bytes >= value.len() + SHRUNK_BYTES) {
-                        table.remove(key.as_slice())?;
-                        table.insert(key.as_slice(), value.as_slice())?;
-                    }
-                }
-                None => drop(table.remove(key.as_slice())?),
-            }
+        let mut table = transaction.open_table(TABLE)?;
+        for space in batch.chunk_by(|(key, _), (next, _)| key.first() == next.first()) {
+            // Values and events follow all that their space has, and so do the rows of a copy or a rewrite.
+            let end = after_prefix(&space[0].0[..1]);
+            let end = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+            let last = table
+                .range((Bound::Unbounded, end))?
+                .next_back()
+                .transpose()?
+                .map(|(key, _)| key.value().to_vec());
+            let (within, after) =
+                space.split_at(space.partition_point(|(key, _)| Some(key) <= last.as_ref()));
+            change(&mut table, within)?;
+            append(&mut table, end, after)?;
         }
         drop(table);
         Ok(transaction.commit()?)
     }
+}
+
+type OpenTable<'a> = Table<'a, &'static [u8], &'static [u8]>;
+
+fn change(table: &mut OpenTable<'_>, writes: &[Write]) -> Result<(), redb::Error> {
+    let mut value = Vec::new();
+    for (key, row) in writes {
+        let Some(row) = row else {
+            table.remove(key.as_slice())?;
+            continue;
+        };
+        value.clear();
+        encode_row(row, &mut value);
+        let old_bytes = table.insert(key.as_slice(), value.as_slice())?.map(|old| old.value().len());
+        // redb merges pages only after a removal. Each converted row would keep a page to itself.
+        if old_bytes.is_some_and(|old_bytes| old_bytes >= value.len() + SHRUNK_BYTES) {
+            table.remove(key.as_slice())?;
+            table.insert(key.as_slice(), value.as_slice())?;
+        }
+    }
+    Ok(())
+}
+
+/// Writes rows that lie between the last row before `end` and that bound. redb builds their pages once.
+fn append(table: &mut OpenTable<'_>, end: Bound<&[u8]>, writes: &[Write]) -> Result<(), redb::Error> {
+    let (mut cursor, mut value) = (table.upper_bound_mut(end)?, Vec::new());
+    for (key, row) in writes {
+        let Some(row) = row else { continue };
+        value.clear();
+        encode_row(row, &mut value);
+        cursor.insert_before(key.as_slice(), value.as_slice())?;
+    }
+    Ok(cursor.close()?)
 }
 
 impl Tree for BTree {

@@ -90,7 +90,7 @@ impl Options {
 
     /// The size of the changes at which a flush begins, unless another is under way.
     pub(crate) fn flush_bytes(&self) -> u64 {
-        (self.cache_bytes / 16).clamp(1 << 10, 16 << 20)
+        (self.cache_bytes / 8).clamp(1 << 10, 16 << 20)
     }
 
     /// The size of the changes at which entries wait for the flush that is under way.

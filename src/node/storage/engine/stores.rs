@@ -6,7 +6,7 @@ use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use super::blocks::{Blocks, READERS};
+use super::blocks::{Blocks, Readers};
 use super::btree::BTree;
 use super::lsm::Lsm;
 use super::monitor::Monitor;
@@ -77,9 +77,12 @@ impl Stores {
         } else {
             let open =
                 || if self.options.direct_io { self.disk.open_direct(name) } else { self.disk.open(name) };
-            let readers: [_; READERS] = [open()?, open()?, open()?, open()?];
+            let readers = Readers::open(open)?;
             let writer = (!self.is_read_only).then(open).transpose()?;
-            Box::new(BTree::open(Blocks::new(Arc::clone(&role), readers, writer)?, cache_bytes)?)
+            Box::new(BTree::open(
+                Blocks::new(Arc::clone(&role), readers, writer, self.options.direct_io)?,
+                cache_bytes,
+            )?)
         };
         Ok(Arc::new(Store { tree, role }))
     }

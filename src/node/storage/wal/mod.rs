@@ -64,7 +64,7 @@ const CHUNK_BYTES: usize = 1 << 20;
 
 /// The size of one write of zeros. Linux caches a file in folios of that size, and each later write and sync of a
 /// batch visits every block of its folio.
-const ZEROS_BYTES: usize = 32 << 10;
+const ZEROS_BYTES: usize = 4 << 10;
 
 /// The state after all writes so far, except for the entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
