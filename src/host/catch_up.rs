@@ -41,7 +41,7 @@ struct Running {
 
 impl<R: replica::Rules, H: Rules> Host<R, H> {
     fn has_archives(&self) -> bool {
-        self.levels.current.max(self.config.meta_level) >= Level::QUEUES
+        self.levels.current >= Level::QUEUES
     }
 
     /// The disk space that this member's archive may take, unless the feature level has no archives. It is at most the
@@ -173,13 +173,16 @@ mod tests {
     }
 
     /// A follower on disk that appends two entries at a time.
-    fn follower(meta_level: Level) -> Host {
+    fn follower(level: Level) -> Host {
         let genesis = Durable::genesis(LEADER, Configuration::of_voters([LEADER, FOLLOWER]));
         let limits = Limits { append_entries_max: 2, ..Limits::default() };
         let replica = Replica::bootstrap(FOLLOWER, limits, SnapshotPolicy::default(), &genesis);
         let config = Config::new(Timeouts::default(), 1, 7, Metadata::default());
-        let config = Config { is_on_disk: true, archive_bytes: 100, meta_level, ..config };
-        Host::start(Duration::ZERO, config, replica, Roster::default(), &mut Output::default())
+        let config = Config { is_on_disk: true, archive_bytes: 100, ..config };
+        let mut host =
+            Host::start(Duration::ZERO, config, replica, Roster::default(), &mut Output::default());
+        host.levels.current = level;
+        host
     }
 
     fn step(host: &mut Host, input: Input) -> Vec<Seen> {

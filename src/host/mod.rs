@@ -190,8 +190,6 @@ pub struct Config {
     /// The limit on this member's [archive](Host::archive_budget_bytes). With 0, which [`Config::new`] sets, it fetches
     /// no purged entries either.
     pub archive_bytes: u64,
-    /// For a data group, the feature level of the meta group. The group's own level rises only when a command needs it.
-    pub(crate) meta_level: Level,
     /// Whether this member offers to take the place of a dead voter, for as long as it is a learner.
     pub is_spare: bool,
     /// Whether the cluster is sharded. A dead member is then removed only after [`Input::Released`] has named it.
@@ -221,7 +219,6 @@ impl Config {
             retention,
             is_on_disk: false,
             archive_bytes: 0,
-            meta_level: Level::FIRST,
             is_spare: false,
             is_sharded: false,
             region: None,

@@ -155,7 +155,7 @@ impl<R: Rules> Server<R> {
         (config.max_level, config.retention) = (extras.max_level, extras.retention(settings.quota_bytes));
         config.is_on_disk = extras.engine.is_on_disk();
         (config.is_spare, config.is_sharded) = (extras.is_spare, extras.is_sharded);
-        (config.archive_bytes, config.meta_level) = (extras.archive_bytes, extras.meta_level);
+        config.archive_bytes = extras.archive_bytes;
         config.region.clone_from(&extras.region);
         let group = standby.start(config, &process);
         Ok(Server {

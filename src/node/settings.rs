@@ -55,8 +55,6 @@ pub struct Extras {
     keep: Option<Keep>,
     pub(crate) engine: Options,
     pub(crate) archive_bytes: u64,
-    /// For a data group, the feature level of the meta group.
-    pub(crate) meta_level: Level,
     /// Whether the server is one group of a sharded cluster.
     pub(crate) is_sharded: bool,
     pub(crate) is_spare: bool,
@@ -72,7 +70,6 @@ impl Default for Extras {
             keep: None,
             engine: Options::new(EngineKind::Memory),
             archive_bytes: Extras::ARCHIVE_BYTES,
-            meta_level: Level::FIRST,
             is_sharded: false,
             is_spare: false,
             region: None,

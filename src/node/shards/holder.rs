@@ -140,8 +140,6 @@ impl Launcher {
         let mut extras = self.extras.clone().spare(false).max_level(machine::Level::HISTORY.number());
         extras.engine = extras.engine.shared_among(share);
         extras.archive_bytes = extras.archive_bytes.div_ceil(share);
-        extras.meta_level =
-            machine::Meta::of(&shards.meta.view()).map_or(extras.meta_level, |meta| meta.level);
         (settings, extras)
     }
 
