@@ -142,12 +142,12 @@ pub static SCENARIOS: &[Scenario] = &[
     quick("copy-writes", (25_331, 51_362), WRITES),
     quick("copy-faults", (32_386, 85_174), FAULTS),
     quick("copy-crash", (10_890, 29_573), COPY_CRASH),
-    of_values("values", false, (0, 0), VALUES),
-    of_values("values-conversion", false, (0, 0), CONVERSION),
+    of_values("values", false, (3_924, 8_394), VALUES),
+    of_values("values-conversion", false, (11_256, 24_878), CONVERSION),
     of_values(
         "values-deep",
         true,
-        (0, 0),
+        (63_065, 145_651),
         values::Setup { entries: &[&[Large, Leased], ANY, ANY, ANY], ..VALUES },
     ),
     deep(
