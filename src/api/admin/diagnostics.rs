@@ -40,6 +40,11 @@ pub(crate) fn problems(Member { client, links, .. }: &Member, backend: &Backend)
         is_sharded: backend.shards().is_some(),
         engine: Some(client.engine().kind.to_string()),
         used_bytes: Some(client.used_bytes(&client.view())),
+        conversion_needs_bytes: backend
+            .local_groups()
+            .iter()
+            .filter_map(|(_, client)| client.engine_monitor().conversion_needs_bytes())
+            .max(),
         is_disk_full: !client.has_space(),
         stalls: client.stalls().iter().map(ToString::to_string).collect(),
         is_store_full: client.quota_usage() == QuotaUsage::Full,

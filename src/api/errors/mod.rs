@@ -119,10 +119,10 @@ pub(crate) fn write_reply_too_large() -> Status {
 }
 
 /// A request would delete more than one entry can hold in memory. It was not proposed.
-pub(crate) fn deletes_too_much(limit_bytes: u64, remedy: &str) -> Status {
+pub(crate) fn deletes_too_much(limit_bytes: u64, condition: &str, remedy: &str) -> Status {
     Status::resource_exhausted(format!(
         "this request would delete or overwrite more than {} MiB of keys and values, which is the limit of a \
-         member on disk below feature level 3, so nothing was written: {remedy}",
+         member on disk {condition}, so nothing was written: {remedy}",
         limit_bytes >> 20
     ))
 }
@@ -239,7 +239,7 @@ impl From<machine::Refusal> for Status {
             machine::Refusal::InvalidTtl => Status::out_of_range("etcdserver: too large lease TTL"),
             machine::Refusal::TooManyKeys => Status::resource_exhausted(format!(
                 "this request would delete more than {KEYS_MAX} keys, so nothing was written: delete smaller ranges. \
-                 A key counts once for each {KEY_UNIT_BYTES} bytes of its length"
+                 A key above {KEY_UNIT_BYTES} bytes counts as several"
             )),
             machine::Refusal::TooManyBytes => Status::resource_exhausted(format!(
                 "this write would return or copy more than {} MiB, so nothing was written: ask for fewer keys, or \
@@ -248,7 +248,7 @@ impl From<machine::Refusal> for Status {
             )),
             machine::Refusal::LeaseFull => Status::resource_exhausted(format!(
                 "the lease has {KEYS_MAX} keys, which is the limit, so nothing was written: use another lease. \
-                 A key counts once for each {KEY_UNIT_BYTES} bytes of its length"
+                 A key above {KEY_UNIT_BYTES} bytes counts as several"
             )),
         }
     }

@@ -5,35 +5,51 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use crate::apply::Flushable;
-use crate::node::storage::disk::{Disk, require_space};
-use crate::node::storage::engine::{SharedEngine, Stores};
+use crate::node::storage::disk::{Disk, free_bytes};
+use crate::node::storage::engine::{EngineKind, SharedEngine, Stores};
 
-/// A conversion leaves this much space free, or twice the store's size plus `RESERVE_BYTES_MIN` if that is less.
-const RESERVE_BYTES_MAX: u64 = 1 << 30;
-const RESERVE_BYTES_MIN: u64 = 64 << 20;
-
-/// The time between two messages. A shorter conversion logs none.
+/// The time between two messages about the progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The conversion of a smaller store is not worth a message.
+const LOGGED_BYTES_MIN: u64 = 1 << 20;
 
 #[derive(Default)]
 pub(super) struct Conversion {
-    /// When the conversion began, or last logged its progress.
-    since: Option<Instant>,
-    is_logged: bool,
-    is_paused: bool,
+    is_running: bool,
+    /// When the progress was last logged.
+    logged_at: Option<Instant>,
+}
+
+/// How much a store of this size grows at most while it converts, and the space that must stay free for other writes.
+fn space(kind: EngineKind, size_bytes: u64) -> (u64, u64) {
+    const MIB: u64 = 1 << 20;
+    // fjall keeps the old values until a rewrite, and the input of each compaction for a while.
+    let (growth, copies) = match kind {
+        EngineKind::Fjall => (size_bytes + (3 * size_bytes).min(512 * MIB), 3),
+        _ => ((2 * size_bytes).min(256 * MIB), 1),
+    };
+    (growth, (copies * size_bytes + 32 * MIB).min(1024 * MIB))
 }
 
 impl Conversion {
-    /// Whether the next step leaves enough space for the clients' writes.
+    /// Whether the next step may be taken. A conversion begins or resumes only with enough space to end.
     pub(super) fn has_space(&mut self, engine: &SharedEngine, stores: &Stores) -> bool {
-        let needed_bytes = RESERVE_BYTES_MAX.min(2 * engine.size_bytes() + RESERVE_BYTES_MIN);
-        let shortage = stores.disk.path().and_then(|path| require_space(&path, needed_bytes).err());
-        let was_paused = mem::replace(&mut self.is_paused, shortage.is_some());
-        if let Some(error) = shortage.filter(|_| !was_paused) {
-            self.is_logged = true;
-            tracing::warn!("the store keeps its old layout until the disk has more space: {error}");
+        let (growth_bytes, reserve_bytes) = space(stores.options.kind, engine.size_bytes());
+        let wanted_bytes = growth_bytes + reserve_bytes;
+        let free_bytes = stores.disk.path().and_then(|path| free_bytes(&path)).unwrap_or(u64::MAX);
+        self.is_running = free_bytes >= if self.is_running { reserve_bytes } else { wanted_bytes };
+        let needed_bytes = if self.is_running { 0 } else { wanted_bytes };
+        if stores.monitor.conversion_needs_bytes.swap(needed_bytes, Ordering::Relaxed) == 0
+            && !self.is_running
+        {
+            tracing::warn!(
+                "the store keeps its old layout for now: its conversion needs {} MiB of free disk space, and {} MiB are free",
+                needed_bytes.div_ceil(1 << 20),
+                free_bytes >> 20
+            );
         }
-        !self.is_paused
+        self.is_running
     }
 
     /// Takes the engine after a batch.
@@ -41,21 +57,21 @@ impl Conversion {
         let is_converting = engine.awaits_conversion();
         stores.monitor.is_converting.store(is_converting, Ordering::Relaxed);
         if !is_converting {
-            if mem::take(self).is_logged {
-                tracing::info!("the store has its large values apart from its index now");
+            stores.monitor.conversion_needs_bytes.store(0, Ordering::Relaxed);
+            if mem::take(self).logged_at.is_some() {
+                tracing::info!("converted the store: its large values are apart from its index");
             }
-        } else if self.since.get_or_insert_with(Instant::now).elapsed() >= PROGRESS_INTERVAL
-            && !self.is_paused
+        } else if self.is_running
+            && engine.size_bytes() >= LOGGED_BYTES_MIN
+            && self.logged_at.is_none_or(|at| at.elapsed() >= PROGRESS_INTERVAL)
+            // The flush thread reports a store that cannot be read.
+            && let Ok(left) = engine.unconverted_keys()
         {
-            (self.since, self.is_logged) = (None, true);
-            match engine.unconverted_keys() {
-                Ok(0) => tracing::info!("moving large values apart from the index: the history is left"),
-                Ok(left) => tracing::info!(
-                    "moving large values apart from the index: {left} of {} keys and the history are left",
-                    engine.key_count()
-                ),
-                // The flush thread reports a store that cannot be read.
-                Err(_) => {}
+            self.logged_at = Some(Instant::now());
+            let (all, what) = (engine.key_count() as u64, "moving large values apart from the index");
+            match left {
+                0 => tracing::info!("{what}: all live keys are done, and their history follows"),
+                _ => tracing::info!("{what}: {} of {all} live keys are done", all - left),
             }
         }
     }

@@ -464,6 +464,12 @@ impl<R: Rules> Driver<R> {
             };
             if let Fetched::Entries(entries) = &fetched {
                 metrics.activity.fetched_entries.add(entries.len() as u64);
+                if let Some(last) = entries.last() {
+                    tracing::info!(
+                        "catching up from the archive of member {leader:x}: fetched up to entry {}",
+                        last.id.index
+                    );
+                }
             }
             Some(Input::Fetched { leader, after, fetched })
         });

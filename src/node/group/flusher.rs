@@ -101,6 +101,10 @@ impl Flusher {
             if measure_at <= now {
                 measure_at = now + MEASURE_INTERVAL;
                 writer.measure()?;
+                if monitor.conversion_needs_bytes().is_some() {
+                    // This starts a batch, in which the apply thread looks at the free space again.
+                    drop(self.bases.push(writer.base()));
+                }
                 let is_bloated = writer.is_bloated(now - flushed_at >= BLOATED_FOR)?;
                 rewrites.due_at = is_bloated.then(|| rewrites.due_at.unwrap_or(now + BLOATED_FOR));
             }

@@ -159,9 +159,9 @@ impl ClusterState {
                 (before, link) if before == link => continue,
                 (_, Link::Silent) => (Level::WARN, "is not responding"),
                 (_, Link::ReceivingSnapshot) => {
-                    (Level::INFO, "is behind the start of the log; sending it a snapshot")
+                    (Level::INFO, "is behind the start of the log; sending it a snapshot or archived entries")
                 }
-                (Link::ReceivingSnapshot, Link::Healthy) => (Level::INFO, "installed the snapshot"),
+                (Link::ReceivingSnapshot, Link::Healthy) => (Level::INFO, "has reached the log again"),
                 (_, Link::Healthy) => (Level::WARN, "is responding again"),
             };
             lines.push((level, format!("{} {change}", name(id))));
@@ -200,11 +200,14 @@ mod tests {
             (with(state(Some(1), 10, &both), Link::Silent), vec!["n2 is not responding"]),
             (
                 with(state(Some(1), 10, &[(1, true), (2, true), (3, false)]), Link::ReceivingSnapshot),
-                vec!["n3 was added as a learner", "n2 is behind the start of the log; sending it a snapshot"],
+                vec![
+                    "n3 was added as a learner",
+                    "n2 is behind the start of the log; sending it a snapshot or archived entries",
+                ],
             ),
             (
                 with(state(Some(1), 10, &[(1, true), (3, true)]), Link::Healthy),
-                vec!["n3 was promoted to voter", "n2 was removed", "n2 installed the snapshot"],
+                vec!["n3 was promoted to voter", "n2 was removed", "n2 has reached the log again"],
             ),
             (state(Some(1), 12, &[(1, true), (3, true)]), vec!["became leader in term 12"]),
         ];

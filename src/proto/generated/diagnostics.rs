@@ -19,6 +19,8 @@ pub struct Problems {
     pub engine: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(uint64, optional, tag = "30")]
     pub used_bytes: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "31")]
+    pub conversion_needs_bytes: ::core::option::Option<u64>,
     #[prost(bool, tag = "13")]
     pub is_sharded: bool,
     #[prost(btree_map = "uint64, message", tag = "14")]

@@ -280,6 +280,11 @@ fn diagnose(answers: &Answers, reached: &BTreeMap<u64, u64>) -> (Vec<Finding>, b
         let reached = reached.get(&answer.cluster()).copied().unwrap_or_default();
         refused.extend(problems.refused_peers.iter().map(|peer| (peer.member_id, peer)));
         findings.extend(answer.engine().check_quota(address, is_any_on_disk));
+        findings.extend(problems.conversion_needs_bytes.map(|bytes| {
+            let reason = "the store keeps the layout of an older release, so large deletes are refused";
+            let remedy = format!("Make {} MiB of disk space free", bytes.div_ceil(1 << 20));
+            Finding::new(address, Problem::PausedConversion, reason, remedy)
+        }));
         if problems.is_disk_full {
             let reason =
                 "the disk is full: the member serves reads, but gives up leadership or rejects writes";

@@ -61,6 +61,8 @@ pub(crate) enum Problem {
     FullStore,
     /// The store of a member in memory is close to its quota.
     NearlyFullStore,
+    /// The conversion of an older store waits for disk space.
+    PausedConversion,
     /// A snapshot cannot be written, read or received.
     FailedSnapshot,
     /// Two clocks differ, or one has gone back.
@@ -131,6 +133,7 @@ impl fmt::Display for Problem {
             Problem::FullDisk => "full disk",
             Problem::FullStore => "full store",
             Problem::NearlyFullStore => "nearly full store",
+            Problem::PausedConversion => "paused conversion",
             Problem::FailedSnapshot => "failed snapshot",
             Problem::ClockStep => "clock step",
             Problem::LostQuorum => "lost quorum",

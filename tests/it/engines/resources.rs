@@ -133,3 +133,35 @@ fn a_snapshot_that_cannot_fit_waits_for_space() {
 fn a_copy_that_did_not_fit_waits_for_space() {
     a_transfer_waits_for_space("redb");
 }
+
+/// The store is written at level 2, which has the layout of release 0.1.1.
+#[test]
+fn a_conversion_waits_for_space_and_the_member_keeps_serving() {
+    let Some(disk) = SmallDisk::new(700).filter(|_| has_etcdctl()) else {
+        return skip("the test of a full disk needs to mount a small one: run it as root");
+    };
+    let (directory, ballast) = (disk.0.0.join("member"), disk.0.0.join("ballast"));
+    let start = |level| {
+        let flags = ["--engine=redb", "--cache-bytes=16MiB", "--max-level", level];
+        crate::faults::lost_directory::serve(&directory, &flags).expect(WORKS)
+    };
+    let old = start("2");
+    (0..70).for_each(|number| put_large(&old, &format!("large/{number}")));
+    old.stop();
+    fs::write(&ballast, vec![1; 400 << 20]).expect(WORKS);
+
+    let mut member = start("3");
+    member.complains_of("its conversion needs");
+    assert_eq!(metric(&member, "dkv_engine_converting"), 1);
+    let mut doctor = Command::new(env!("CARGO_BIN_EXE_dkv"));
+    let report = doctor.args(["doctor", &member.clients]).output().expect("it runs").stdout;
+    assert!(String::from_utf8_lossy(&report).contains("paused conversion"));
+    assert!(!member.asked(&["del", "large/", "--prefix"]).0);
+    assert!(member.asked(&["del", "large/0"]).0);
+
+    fs::remove_file(ballast).expect(WORKS);
+    // The delete may have to wait for the rest of the conversion.
+    eventually("the delete succeeds", || member.asked(&["del", "large/", "--prefix"]).0);
+    member.complains_of("converted the store");
+    assert_eq!(member.asked(&["get", "", "--prefix"]).1, "");
+}

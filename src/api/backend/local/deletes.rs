@@ -1,7 +1,8 @@
-//! Below feature level 3, limits what one request deletes from a store on disk, before the request is proposed.
+//! Limits what one request deletes from a store that has its values in its index, before the request is proposed.
 //!
-//! Such a store has its values in its rows, and loads every record that an entry deletes or overwrites. It may be much
-//! larger than the memory. From level 3 on the state machine bounds each entry itself.
+//! Below feature level 3, a store on disk loads every record that an entry deletes or overwrites. It may be much larger
+//! than the memory. From level 3 on, such an entry first forces the conversion of the store. That would fill a disk
+//! for whose space the conversion waits.
 //!
 //! Left out: leases that expire, requests to a member in memory, and keys that other clients write between the check and
 //! the entry.
@@ -13,7 +14,7 @@ use crate::api::errors;
 use crate::api::grpc::budget::Share;
 use crate::api::grpc::walk::Walk;
 use crate::kv::KeyRange;
-use crate::machine::{IndexRow, Level, Removal, Tables, Usage};
+use crate::machine::{IndexRow, Level, Removal, Sizes, Tables, Usage};
 
 /// The limit is the size of the cache, but at least this.
 const LIMIT_BYTES_MIN: u64 = 64 << 20;
@@ -32,10 +33,16 @@ impl Local {
         share: &Share,
     ) -> Result<(), Status> {
         let engine = self.member.client.engine();
-        if !engine.is_on_disk() || self.member.client.level() >= Level::QUEUES {
+        let is_paused = self.member.client.engine_monitor().conversion_needs_bytes().is_some();
+        if !engine.is_on_disk() || !is_paused && self.member.client.level() >= Level::QUEUES {
             return Ok(());
         }
-        let (deletion, limit_bytes) = (deletion(), engine.cache_bytes.max(LIMIT_BYTES_MIN));
+        let (limit_bytes, condition) = if is_paused {
+            (Sizes::PRODUCTION.unconverted_bytes_max, "whose store waits for disk space to be converted")
+        } else {
+            (engine.cache_bytes.max(LIMIT_BYTES_MIN), "below feature level 3")
+        };
+        let deletion = deletion();
         let view = match named_keys(&deletion) {
             Some(count) if ((count * share.record_bytes()) as u64) < limit_bytes => return Ok(()),
             Some(_) => self.member.client.view(),
@@ -45,13 +52,17 @@ impl Local {
         if view.usage().live_bytes <= limit_bytes {
             return Ok(());
         }
-        let size = |key: &[u8], row: &IndexRow| Usage::of_key(key.len(), row.value_bytes());
+        let size = |key: &[u8], row: &IndexRow| Usage::of_key(key.len(), row.inline_bytes());
         let check = move |view: &Walk<'_>| match deletion {
             _ if !deletion.exceeds(view, size, limit_bytes)? => Ok(()),
-            Removal::Ranges(_) => Err(errors::deletes_too_much(limit_bytes, "delete smaller ranges")),
-            Removal::Leases(_) => {
-                Err(errors::deletes_too_much(limit_bytes, "delete the lease's keys in smaller ranges first"))
+            Removal::Ranges(_) => {
+                Err(errors::deletes_too_much(limit_bytes, condition, "delete smaller ranges"))
             }
+            Removal::Leases(_) => Err(errors::deletes_too_much(
+                limit_bytes,
+                condition,
+                "delete the lease's keys in smaller ranges first",
+            )),
         };
         share.walk(&view, true, check).await
     }

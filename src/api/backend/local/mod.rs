@@ -1,7 +1,7 @@
 //! The backend of an unsharded cluster, whose members each hold all keys.
 //!
 //! A read uses a view of the store. A write is one log entry, which every member applies. So three guards first
-//! estimate its cost from a view: `visits` its time, `estimate` its response, and below level 3 `deletes` its memory.
+//! estimate its cost from a view: `visits` its time, `estimate` its response, and `deletes` the memory of an old store.
 //!
 //! A put without a lease and a delete are encoded as commands of [level 1](Level) at every level.
 

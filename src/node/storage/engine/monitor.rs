@@ -18,6 +18,8 @@ pub(crate) struct Monitor {
     is_stopping: AtomicBool,
     /// Whether the store has large values in its index that it may store apart.
     pub(crate) is_converting: AtomicBool,
+    /// The free disk space that the conversion waits for, or 0.
+    pub(crate) conversion_needs_bytes: AtomicU64,
     /// The disk space of the live store.
     pub(crate) disk_bytes: AtomicU64,
     /// Its disk space after its last rewrite, in percent of its content.
@@ -41,6 +43,7 @@ impl Default for Monitor {
             is_full: false.into(),
             is_stopping: false.into(),
             is_converting: false.into(),
+            conversion_needs_bytes: 0.into(),
             disk_bytes: 0.into(),
             packed_percent: 0.into(),
             cache_bytes: 0.into(),
@@ -57,6 +60,11 @@ impl Monitor {
     /// Whether a flush waits for disk space.
     pub(crate) fn is_full(&self) -> bool {
         self.is_full.load(Ordering::Relaxed)
+    }
+
+    /// The free disk space that the conversion of the store waits for, if it does.
+    pub(crate) fn conversion_needs_bytes(&self) -> Option<u64> {
+        Some(self.conversion_needs_bytes.load(Ordering::Relaxed)).filter(|bytes| *bytes > 0)
     }
 
     /// Makes long work and waits give up.
