@@ -33,8 +33,11 @@ const GROUP_BLOCKS: u64 = BLOCK / 4;
 const HEADER_LENGTH_AT: usize = 500;
 const HEADER_SUM_AT: usize = 508;
 
-/// How many blocks are collected before they are written.
-const PENDING_BLOCKS_MAX: usize = 1024;
+/// How many blocks are collected before they are written. So few stay in the processor's cache.
+const PENDING_BLOCKS_MAX: usize = 128;
+
+/// The system is told to write a run of this many blocks at once, so that the sync waits for less.
+const EAGER_BLOCKS_MIN: usize = 16;
 
 /// How many threads can read at once from a [`DiskFile`] that cannot be shared.
 const READERS: usize = 4;
@@ -122,6 +125,16 @@ fn aligned(buffer: &mut Vec<u8>, blocks: usize) -> &mut [u8] {
     let start = buffer.as_ptr().addr().wrapping_neg() % BLOCK_BYTES;
     &mut buffer[start..start + blocks * BLOCK_BYTES]
 }
+
+/// Linux answers this advice by writing dirty pages in the background, and keeps them. A failure shows at the sync.
+#[cfg(target_os = "linux")]
+fn begin_writeback(file: &fs::File, offset: u64, length_bytes: usize) {
+    use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
+    _ = posix_fadvise(file, offset as _, length_bytes as _, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
+}
+
+#[cfg(not(target_os = "linux"))]
+fn begin_writeback(_: &fs::File, _: u64, _: usize) {}
 
 impl Blocks {
     pub(super) fn new(
@@ -310,6 +323,10 @@ impl Blocks {
                 .zip(run)
                 .for_each(|(out, (_, block))| out.copy_from_slice(&block[..]));
             self.role.monitor.pulse.during(|| file.write_at(run[0].0 * BLOCK, bytes))?;
+            if let Some(local) = file.as_local().filter(|_| run.len() >= EAGER_BLOCKS_MIN && !self.is_direct)
+            {
+                self.role.monitor.pulse.during(|| begin_writeback(local, run[0].0 * BLOCK, bytes.len()));
+            }
         }
         // Only the holder of the file adds blocks.
         lock(&self.state).pending.clear();
