@@ -19,6 +19,7 @@ use super::history::{Outcome, Recorder};
 use super::members::Generations;
 use super::requests::{endpoint, execute, is_refusal, read_all};
 use crate::cluster::random::Random;
+use crate::machine::Sizes;
 use crate::raft::Bytes;
 use crate::sim::history::{Call, Found, Return, Step};
 
@@ -107,9 +108,11 @@ impl Client {
         (self.number / self.addresses.len()).is_multiple_of(2)
     }
 
+    /// A value that no other put has. Some are padded, so that a member on disk stores them apart from its index.
     fn value(&mut self) -> Bytes {
         self.values += 1;
-        Bytes::from(format!("{}.{}", self.number, self.values).into_bytes())
+        let width = if self.values.is_multiple_of(5) { Sizes::PRODUCTION.apart_bytes_min } else { 0 };
+        Bytes::from(format!("{:width$}", format!("{}.{}", self.number, self.values)).into_bytes())
     }
 
     /// A random key, and the value that this client last saw in it.
