@@ -77,7 +77,11 @@ fn no_reference_dangles_and_no_value_leaks_while_an_old_store_converts() {
             assert_eq!(stored.machine.engine().check_values(), Ok(None), "{kind} {seed}, step {step}");
             assert!(content(&stored.view()) == reference.snapshot(), "{kind} {seed}, step {step}");
         }
+        // A restart loses the steps that were not flushed, so the conversion may have work left.
+        stored.machine.engine_mut().convert(u64::MAX).expect(WORKS);
+        stored.machine.engine_mut().convert(u64::MAX).expect(WORKS);
         assert!(steps > 0 && !stored.view().awaits_conversion(), "{kind} {seed}");
+        assert_eq!(stored.machine.engine().check_values(), Ok(None), "{kind} {seed}");
         assert_eq!(stored.view().usage().live_bytes, reference.engine().usage().live_bytes);
     }
 }
