@@ -8,6 +8,7 @@ use std::time::Duration;
 use dkv::api::messages::{DeleteRangeRequest, PutRequest, RangeRequest, Request, SortOrder};
 use dkv::api::proto::{LeaseGrantRequest, LeaseRevokeRequest};
 use tonic::Code;
+use tonic::transport::Channel;
 
 use super::replies::{Member, ask, assert_refused, prefix, put, txn};
 use crate::directory::Scratch;
@@ -37,17 +38,43 @@ fn streams(scratch: &Scratch, line: &str) {
     assert!((1..(KEYS << 10) * 2 / 3).contains(&peak_kib), "{line}: {peak_kib} KiB");
 }
 
-#[tokio::test]
-async fn requests_on_a_large_store_stream_or_are_refused() {
+fn key(at: usize) -> String {
+    format!("k/{at:03}")
+}
+
+/// A member at this feature level, whose keys all have the lease 7.
+async fn filled(level: &str) -> (Member, Channel) {
     let mut serve = Command::new(env!("CARGO_BIN_EXE_dkv"));
-    serve.arg("serve").args(ENGINE).stderr(Stdio::null());
+    serve.args(["serve", "--max-level", level]).args(ENGINE).stderr(Stdio::null());
     let member = Member::spawn(serve, "");
     let channel = member.connect().await;
     ask(&channel, "Lease/LeaseGrant", &LeaseGrantRequest { ttl: 3600, id: 7 }).await.expect("it is granted");
-    let key = |at: usize| format!("k/{at:03}");
     for at in 0..KEYS {
         ask(&channel, "KV/Put", &PutRequest { lease: 7, ..put(&key(at), MIB) }).await.expect("it is written");
     }
+    (member, channel)
+}
+
+fn delete(until: usize) -> DeleteRangeRequest {
+    DeleteRangeRequest { key: key(0).into(), range_end: key(until).into(), ..DeleteRangeRequest::default() }
+}
+
+#[tokio::test]
+async fn at_level_3_a_large_delete_or_revoke_needs_no_memory_for_values() {
+    let (member, channel) = filled("3").await;
+    let writes = async {
+        let overwrites = txn((0..KEYS / 2).map(|at| Request::Put(put(&key(at), 0))));
+        ask(&channel, "KV/Txn", &overwrites).await.expect("no value is read");
+        ask(&channel, "KV/DeleteRange", &delete(KEYS / 2 + 1)).await.expect("no value is read");
+        ask(&channel, "Lease/LeaseRevoke", &LeaseRevokeRequest { id: 7 }).await.expect("no value is read");
+    };
+    member.within_mib(KEYS / 4, writes).await;
+    assert!(ask(&channel, "KV/Range", &prefix("k")).await.expect("it is empty") < 100);
+}
+
+#[tokio::test]
+async fn requests_on_a_large_store_stream_or_are_refused() {
+    let (member, channel) = filled("2").await;
     let range = async |request: RangeRequest| ask(&channel, "KV/Range", &request).await;
     let exhausted = Code::ResourceExhausted;
 
@@ -60,15 +87,12 @@ async fn requests_on_a_large_store_stream_or_are_refused() {
         range(RangeRequest { keys_only: true, ..sorted.clone() }).await.expect("the list has no values");
         assert_refused(range(sorted).await, exhausted, "at most 128 MiB");
         let keys = txn([Request::Range(RangeRequest { keys_only: true, ..prefix("k") })]);
-        assert_refused(ask(&channel, "KV/Txn", &keys).await, exhausted, "at most 128 MiB");
+        ask(&channel, "KV/Txn", &keys).await.expect("the list has no values");
+        let values = txn([Request::Range(prefix("k"))]);
+        assert_refused(ask(&channel, "KV/Txn", &values).await, exhausted, "at most 128 MiB");
     };
     member.within_mib(KEYS * 2 / 3, reads).await;
 
-    let delete = |until: usize| DeleteRangeRequest {
-        key: key(0).into(),
-        range_end: key(until).into(),
-        ..DeleteRangeRequest::default()
-    };
     let too_much = "more than 64 MiB of keys and values";
     assert_refused(ask(&channel, "KV/DeleteRange", &delete(64)).await, exhausted, too_much);
     assert_refused(
