@@ -194,14 +194,14 @@ async fn a_failed_start_names_its_cause_and_holds_nothing() {
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn a_stopped_member_leaves_no_port_thread_or_file() {
-    const IS_ALONE: &str = "EMBED_TEST_IS_ALONE";
-    if env::var_os(IS_ALONE).is_none() {
+    // Ports are unique only within one process, so this one chooses them.
+    const ADDRESSES: &str = "EMBED_TEST_ADDRESSES";
+    let Ok(addresses) = env::var(ADDRESSES) else {
         let mut test = std::process::Command::new(env::current_exe().expect("the test has a path"));
-        succeed(
-            test.env(IS_ALONE, "1").args(["--nocapture", "a_stopped_member_leaves_no_port_thread_or_file"]),
-        );
+        test.env(ADDRESSES, [free_address(), free_address()].join(","));
+        succeed(test.args(["--nocapture", "a_stopped_member_leaves_no_port_thread_or_file"]));
         return;
-    }
+    };
     let held = || {
         let list = |path| fs::read_dir(path).expect("Linux has it").flatten().map(|entry| entry.path());
         let threads = list("/proc/self/task").flat_map(|task| fs::read_to_string(task.join("comm")));
@@ -210,7 +210,7 @@ async fn a_stopped_member_leaves_no_port_thread_or_file() {
     };
     let scratch = Scratch::new("embed-release");
     let (files, _) = certificates(&scratch);
-    let addresses = [free_address(), free_address()];
+    let addresses = Vec::from_iter(addresses.split(',').map(str::to_owned));
     let new = |name| Builder::new(scratch.0.join(name)).client_url(&addresses[0]).peer_url(&addresses[1]);
     let before = held().len();
     for builder in [
