@@ -17,6 +17,7 @@
 //! | `kv`, `watch`, `lease`, `cluster`, `auth`, `health`, `geo`, `admin` | the other services |
 //! | `backend` | runs an operation in this member's group, or in the groups of a sharded cluster |
 //! | `grpc` | reads requests and sends replies, within deadlines and a budget of memory |
+//! | `observe` | logs requests, and counts them by client |
 //! | `member` | this member's Raft group, the caller, and the guards |
 //! | `errors` | the status of each failure |
 //! | `limits` | the limits that several parts share |
@@ -37,6 +38,7 @@ mod listen;
 mod locks;
 mod maintenance;
 mod member;
+mod observe;
 mod options;
 mod router;
 mod watch;
@@ -51,5 +53,6 @@ pub use self::listen::connections::{Port, serve};
 pub(crate) use self::listen::sockets::Listener;
 pub(crate) use self::listen::workers::Workers;
 pub(crate) use self::listen::{Service, floor};
+pub(crate) use self::observe::{Audit, Observers};
 pub(crate) use self::options::Options;
 pub use self::web::page;

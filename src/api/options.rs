@@ -6,6 +6,8 @@ use std::time::Duration;
 use super::auth::Jwt;
 use super::geo::LinkAccess;
 use super::limits::RequestLimits;
+use super::observe::Observers;
+use crate::node::backups::Backups;
 use crate::node::links::Links;
 use crate::node::shards::Shards;
 use crate::tls::Credentials;
@@ -21,6 +23,8 @@ pub(crate) struct Options {
     /// The TLS files and the user for links to other clusters.
     pub(crate) link_access: LinkAccess,
     pub(crate) limits: RequestLimits,
+    pub(crate) observers: Arc<Observers>,
+    pub(crate) backups: Option<Arc<Backups>>,
     /// The file descriptors that the worker threads use.
     pub(crate) worker_descriptors: u64,
     /// The lifetime of tokens that are not JWTs. The default is five minutes.

@@ -16,9 +16,9 @@ use http::{HeaderMap, Request, Response};
 use tonic::Status;
 use tonic::body::Body;
 
-use super::admin::diagnostics;
 use super::admin::settings::SettingsService;
 use super::admin::shards::ShardsService;
+use super::admin::{breakdown, diagnostics};
 use super::auth::{AuthService, Tokens};
 use super::backend::{Backend, Routing};
 use super::cluster::ClusterService;
@@ -35,8 +35,10 @@ use super::member::caller::Context;
 use super::member::{Member, leadership};
 use super::options::Options;
 use super::watch::WatchService;
+use crate::node::backups::Backups;
 use crate::node::client::Client;
 use crate::proto::Request::{DeleteRange, Put, Txn};
+use crate::proto::dkv::Problems;
 use crate::proto::method;
 
 const DEFAULT_TOKEN_TTL: Duration = Duration::from_secs(300);
@@ -52,7 +54,8 @@ pub(crate) struct Router {
     lease: Arc<LeaseService>,
     pub(crate) locks: Arc<LockService>,
     cluster: ClusterService,
-    maintenance: MaintenanceService,
+    pub(crate) maintenance: MaintenanceService,
+    pub(crate) backups: Option<Arc<Backups>>,
     auth: AuthService,
     shards: ShardsService,
     settings: SettingsService,
@@ -63,7 +66,7 @@ impl Router {
     pub(crate) fn new(client: Client, cluster: u64, options: Options) -> Router {
         let member = Arc::new(Member::new(client, cluster, options.links, options.credentials));
         let backend = Backend::new(member.clone(), options.shards);
-        let intake = Arc::new(Intake::new(options.limits));
+        let intake = Arc::new(Intake::new(options.limits, options.observers));
         let tokens = Tokens::new(options.token_ttl.unwrap_or(DEFAULT_TOKEN_TTL), options.jwt, cluster);
         let watch = Arc::new(WatchService::new(member.clone(), backend.clone(), options.progress_interval));
         let lease = Arc::new(LeaseService::new(member.clone(), backend.clone()));
@@ -86,6 +89,7 @@ impl Router {
             shards: ShardsService { member: member.clone(), backend: backend.clone() },
             settings: SettingsService { member: member.clone(), backend: backend.clone() },
             geo: Arc::new(GeoService::new(member.clone(), backend.clone(), options.link_access)),
+            backups: options.backups,
             watch,
             lease,
             intake,
@@ -137,6 +141,11 @@ impl Router {
             }
             method => Box::pin(self.route_other(method, routing, request)).await,
         }
+    }
+
+    fn problems(&self) -> Problems {
+        let backup_failure = self.backups.as_ref().and_then(|backups| backups.failure());
+        Problems { backup_failure, ..diagnostics::problems(&self.member, &self.backend) }
     }
 
     /// Serves the less frequent methods. They are apart so that they do not enlarge the future of every call.
@@ -222,10 +231,13 @@ impl Router {
             method::shards::CHANGE => intake.unary(request, |message| self.shards.change(message)).await,
             method::settings::LIST => intake.unary(request, |()| self.settings.list()).await,
             method::settings::SET => intake.unary(request, |message| self.settings.set(message)).await,
-            method::diagnostics::PROBLEMS => {
-                intake
-                    .unary(request, |()| async { Ok(diagnostics::problems(&self.member, &self.backend)) })
-                    .await
+            method::diagnostics::PROBLEMS => intake.unary(request, |()| async { Ok(self.problems()) }).await,
+            method::diagnostics::TOP => {
+                let serve = |observers, message, _, writer| breakdown::top(observers, message, writer);
+                streams.server(request, &intake.calls.observers, serve).await
+            }
+            method::diagnostics::SPACE => {
+                intake.stream(request, |message| breakdown::space(&self.member, &self.backend, message)).await
             }
 
             method::geo::LINK => intake.unary(request, |message| self.geo.link(message)).await,

@@ -1,4 +1,4 @@
-//! Lets `DKV_*` variables stand in for the connection flags of the client commands.
+//! Lets the connection flags of the client commands precede the command, or come from `DKV_*` variables.
 //!
 //! A variable becomes an argument, so the flag alone defines what is valid. [`Login`](crate::client::Login) reads the
 //! variables for users and passwords itself, because an error must not repeat their values.
@@ -31,11 +31,20 @@ pub(super) fn trimmed(value: &OsStr) -> Option<OsString> {
 }
 
 /// Parses a command line, with the variables in the place of missing flags. Exits if it is invalid.
-pub(super) fn parse<A: clap::Parser>(mut line: Vec<OsString>) -> A {
-    let root = A::command();
-    let (mut command, mut position) = (&root, 1);
-    while let Some(inner) = line.get(position).and_then(|word| command.find_subcommand(word)) {
-        (command, position) = (inner, position + 1);
+pub(super) fn parse<A: clap::FromArgMatches>(root: &clap::Command, mut line: Vec<OsString>) -> A {
+    let (mut command, mut position, mut leading) = (root, 1, Vec::new());
+    while let Some(word) = line.get(position) {
+        if let Some(inner) = command.find_subcommand(word) {
+            (command, position) = (inner, position + 1);
+        } else if let Some(count) = connection_words(word).filter(|_| command.has_subcommands()) {
+            leading.extend(line.drain(position..line.len().min(position + count)));
+        } else {
+            break;
+        }
+    }
+    // Without a complete command, the error must be about that.
+    if !command.has_subcommands() || !command.is_subcommand_required_set() {
+        line.splice(position..position, leading);
     }
     let takes = |flag: &str| command.get_arguments().any(|known| known.get_long() == Some(flag));
     let mut added = Vec::new();
@@ -48,7 +57,10 @@ pub(super) fn parse<A: clap::Parser>(mut line: Vec<OsString>) -> A {
             added.push(flag);
         }
     }
-    let arguments = A::try_parse_from(line).unwrap_or_else(|error| {
+    let matches = root.clone().try_get_matches_from(line);
+    let arguments =
+        matches.and_then(|matches| A::from_arg_matches(&matches).map_err(|it| it.format(&mut root.clone())));
+    let arguments = arguments.unwrap_or_else(|error| {
         for flag in added.iter().filter(|_| error.use_stderr()) {
             warn(&format_args!("--{flag} comes from {}", variable(flag)));
         }
@@ -58,6 +70,18 @@ pub(super) fn parse<A: clap::Parser>(mut line: Vec<OsString>) -> A {
         warn_of_etcdctl_variables();
     }
     arguments
+}
+
+/// How many words a connection flag or `--json` takes with its value, if `word` is one.
+fn connection_words(word: &OsStr) -> Option<usize> {
+    let word = word.to_string_lossy();
+    let (flag, count) = word.split_once('=').map_or((&*word, 2), |(flag, _)| (flag, 1));
+    let flag = flag.strip_prefix("--")?;
+    if flag == "json" {
+        Some(1)
+    } else {
+        CONNECTIONS[0].iter().chain(&LOGINS[..2]).any(|it| *it == flag).then_some(count)
+    }
 }
 
 fn has_flag(line: &[OsString], flag: &str) -> bool {

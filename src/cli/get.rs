@@ -1,19 +1,33 @@
-//! `dkv get`: prints a key, or all keys with a prefix.
+//! `dkv get`: prints a key, or a range of keys.
 
 use std::process::ExitCode;
 
 use serde::Serialize;
 use tonic::Request;
 
-use super::request::{KeyValueJson, Keys, ShardOption, key_value_lines, revision, run};
+use super::request::{
+    KeyRange, KeyValueJson, RequestOptions, ShardOption, key_line, key_value_lines, revision, run,
+};
 use crate::client::{ClientError, submit};
-use crate::proto::{RangeRequest, RangeResponse, metadata, method};
+use crate::proto::{KeyValue, RangeRequest, RangeResponse, metadata, method};
 use crate::tools::shards::pinned;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Get {
     #[command(flatten)]
-    keys: Keys,
+    keys: KeyRange,
+    /// Print at most this many keys; 0 means all
+    #[arg(long, value_name = "COUNT", default_value_t = 0, value_parser = clap::value_parser!(i64).range(0..))]
+    limit: i64,
+    /// Print only the keys
+    #[arg(long, group = "part")]
+    keys_only: bool,
+    /// Print only the number of keys
+    #[arg(long, group = "part")]
+    count_only: bool,
+    /// Print only the values
+    #[arg(long, group = "part")]
+    print_value_only: bool,
     /// Read the member's local state, which may be stale
     #[arg(long)]
     serializable: bool,
@@ -25,15 +39,21 @@ pub(super) struct Get {
     rev: Option<i64>,
     #[command(flatten)]
     shard: ShardOption,
+    #[command(flatten)]
+    options: RequestOptions,
 }
 
 #[derive(Serialize)]
 struct GetJson<'a> {
     kvs: Vec<KeyValueJson<'a>>,
     revision: Option<i64>,
+    /// The number of keys in the range, and whether --limit has left some out.
+    count: i64,
+    more: bool,
 }
 
-pub(super) fn get(Get { keys, serializable, at_least, rev, shard }: &Get) -> ExitCode {
+pub(super) fn get(get: &Get) -> ExitCode {
+    let Get { keys, serializable, at_least, rev, shard, options, .. } = get;
     run(async {
         let (key, range_end) = keys.range();
         let serializable = *serializable || at_least.is_some();
@@ -42,16 +62,29 @@ pub(super) fn get(Get { keys, serializable, at_least, rev, shard }: &Get) -> Exi
             range_end,
             serializable,
             revision: rev.unwrap_or(0),
+            limit: get.limit,
+            keys_only: get.keys_only,
+            count_only: get.count_only,
             ..RangeRequest::default()
         });
         if let Some(revision) = at_least {
             request.metadata_mut().insert(metadata::MIN_REVISION, (*revision).into());
         }
-        let (members, request) = (&keys.options.endpoints, pinned(request, shard.group()));
+        let (members, request) = (&options.endpoints, pinned(request, shard.group()));
         let found = submit::<RangeRequest, RangeResponse>(members, method::kv::RANGE, request).await?;
-        let lines = found.kvs.iter().map(key_value_lines);
-        let kvs = found.kvs.iter().map(KeyValueJson::from).collect();
-        let object = GetJson { kvs, revision: revision(found.header.as_ref()) };
-        Ok::<_, ClientError>(keys.options.output(&object, lines.collect::<Vec<_>>().concat()))
+        let lines = |kv: &KeyValue| match (get.keys_only, get.print_value_only) {
+            (true, _) => key_line(&kv.key),
+            (_, true) => [&kv.value[..], b"\n"].concat(),
+            _ => key_value_lines(kv),
+        };
+        let RangeResponse { header, kvs, more, count } = &found;
+        let text = if get.count_only {
+            format!("{count}\n").into()
+        } else {
+            Vec::from_iter(kvs.iter().map(lines)).concat()
+        };
+        let kvs = kvs.iter().map(KeyValueJson::from).collect();
+        let object = GetJson { kvs, revision: revision(header.as_ref()), count: *count, more: *more };
+        Ok::<_, ClientError>(options.output(&object, text))
     })
 }

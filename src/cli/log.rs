@@ -20,12 +20,15 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
 
-use super::output::Output;
 use crate::node::metrics::DROPPED_LOG_LINES;
+use crate::node::output::Output;
 use crate::tools::{escape, json};
 
 /// How long an exiting process waits for its last log lines.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How many bytes of lines may wait for the outputs.
+const BUFFER_BYTES: usize = 1 << 20;
 
 #[derive(clap::Args, Debug, Clone)]
 pub(super) struct LogOptions {
@@ -81,7 +84,7 @@ impl LogOptions {
     /// Installs the logger. Each line names the member.
     pub(super) fn install(&self, name: &str) -> io::Result<Logger> {
         let sinks = self.log_outputs.iter().map(|name| open(name)).collect::<io::Result<_>>()?;
-        let output = Output::start(Box::new(Sinks(sinks)), &DROPPED_LOG_LINES)?;
+        let output = Output::start("log", Box::new(Sinks(sinks)), BUFFER_BYTES, &DROPPED_LOG_LINES)?;
         let level = match self.log_level {
             Level::Debug => LevelFilter::DEBUG,
             Level::Info => LevelFilter::INFO,
@@ -149,7 +152,7 @@ where
         SystemTime.format_time(&mut Writer::new(&mut time))?;
         match self.format {
             Format::Text => {
-                let mut line = format!("{time} dkv: {}: ", self.member);
+                let mut line = format!("{time} {} dkv: {}: ", event.metadata().level(), self.member);
                 context.format_fields(Writer::new(&mut line), event)?;
                 writeln!(writer, "{}", escape::line(line))
             }

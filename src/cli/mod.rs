@@ -3,23 +3,28 @@
 //! The status is 0 for success, 1 for a failed operation or check, 2 for invalid arguments and 130 for an
 //! interrupt. `dkv torture` returns 3 if its harness fails.
 
+mod accounts;
 mod bench;
+mod breakdown;
 mod cert;
 mod client_variables;
+mod cluster;
 mod compact;
 mod completions;
 mod config;
 mod del;
 mod demo;
 mod doctor;
+mod du;
 mod entries;
 mod geo;
 mod get;
+mod help;
 mod import;
 mod lease;
 mod log;
+mod maintenance;
 mod member;
-mod output;
 mod put;
 mod recover;
 mod replay;
@@ -34,6 +39,8 @@ mod sim;
 mod snapshot;
 mod snapshot_file;
 mod status;
+mod table;
+mod top;
 mod torture;
 mod txn;
 mod up;
@@ -74,7 +81,7 @@ enum Command {
     Wal(wal::Arguments),
     /// Diagnose a cluster, data directories or certificates, and suggest fixes
     Doctor(doctor::Arguments),
-    /// Save, verify or restore a backup
+    /// Save, list, verify, restore or export backups
     Snapshot(snapshot::Arguments),
     /// Copy a running etcd into a running cluster, and follow it until the switch
     Import(import::Arguments),
@@ -84,7 +91,7 @@ enum Command {
     Replay(replay::Arguments),
     /// Set a key
     Put(put::Put),
-    /// Print a key and its value, or all keys with a prefix
+    /// Print a key and its value, or a range of keys
     Get(get::Get),
     /// Delete a key, or all keys with a prefix
     Del(request::Keys),
@@ -97,7 +104,21 @@ enum Command {
     /// Discard the history before a revision
     Compact(compact::Compact),
     /// Print each endpoint's leader, term, applied index and revision
-    Status(request::RequestOptions),
+    Status(status::Arguments),
+    /// Show the busiest clients and prefixes
+    Top(top::Top),
+    /// Show the keys and bytes of a cluster or a backup by prefix
+    Du(du::Du),
+    /// List or disarm the alarms of all members
+    Alarm(maintenance::Alarm),
+    /// Make members free the disk space of their logs
+    Defrag(maintenance::Defrag),
+    /// Manage users, their passwords and their roles
+    User(accounts::user::Arguments),
+    /// Manage roles and their permissions
+    Role(accounts::role::Arguments),
+    /// Turn authentication on or off
+    Auth(accounts::Arguments),
     /// List, add, promote, remove or update members
     Member(member::Arguments),
     /// Print or change the settings that all members share
@@ -131,7 +152,7 @@ pub fn run() -> ExitCode {
     match &line[..] {
         [program, flags @ ..] if Path::new(program).ends_with("etcd") => run_server(Program::Etcd, flags),
         [_, command, flags @ ..] if command == "serve" => run_server(Program::Dkv, flags),
-        _ => run_command(client_variables::parse::<Arguments>(line).command),
+        _ => run_command(client_variables::parse::<Arguments>(&help::command(), line).command),
     }
 }
 
@@ -166,7 +187,7 @@ fn run_command(command: Command) -> ExitCode {
     }
     match command {
         Command::Up(arguments) => up::run(&arguments),
-        Command::Serve(_) => unreachable!("`run` starts the server without this parser"),
+        Command::Serve(_) => fail(USAGE, &"the flags of the server must follow `serve`"),
         Command::Cert(arguments) => cert::run(&arguments),
         Command::Wal(arguments) => wal::run(&arguments),
         Command::Doctor(arguments) => doctor::run(&arguments),
@@ -182,6 +203,13 @@ fn run_command(command: Command) -> ExitCode {
         Command::Lease(arguments) => lease::lease(&arguments),
         Command::Compact(arguments) => compact::compact(&arguments),
         Command::Status(arguments) => status::status(&arguments),
+        Command::Top(arguments) => top::top(&arguments),
+        Command::Du(arguments) => du::du(&arguments),
+        Command::Alarm(arguments) => maintenance::alarm(&arguments),
+        Command::Defrag(arguments) => maintenance::defrag(&arguments),
+        Command::User(arguments) => accounts::user::user(&arguments),
+        Command::Role(arguments) => accounts::role::role(&arguments),
+        Command::Auth(arguments) => accounts::auth(&arguments),
         Command::Member(arguments) => member::member(&arguments),
         Command::Config(arguments) => config::config(&arguments),
         Command::Geo(arguments) => geo::geo(arguments),

@@ -43,6 +43,33 @@ impl Keys {
     }
 }
 
+/// A key or any range of keys.
+#[derive(clap::Args, Debug)]
+pub(super) struct KeyRange {
+    /// The key, the prefix with --prefix, or the first key of a range
+    key: String,
+    /// The end of the range, which is not part of it
+    range_end: Option<String>,
+    /// Match all keys that start with KEY
+    #[arg(long, conflicts_with = "range_end")]
+    prefix: bool,
+    /// Match KEY and all keys after it
+    #[arg(long, conflicts_with_all = ["range_end", "prefix"])]
+    from_key: bool,
+}
+
+impl KeyRange {
+    /// The start and the end of the key range.
+    pub(super) fn range(&self) -> (Vec<u8>, Vec<u8>) {
+        let key = self.key.as_bytes();
+        match (self.prefix, self.from_key) {
+            (true, _) => prefix_range(key),
+            (_, true) => (prefix_range(key).0, vec![0]),
+            _ => (key.to_vec(), self.range_end.clone().unwrap_or_default().into_bytes()),
+        }
+    }
+}
+
 #[derive(clap::Args, Debug)]
 pub(super) struct ShardOption {
     /// In a sharded cluster, use only this group; each group has its own revisions

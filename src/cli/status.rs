@@ -9,12 +9,30 @@ use serde::Serialize;
 use tokio::task::JoinError;
 
 use super::request::{RequestOptions, leader_id, run};
-use super::{FAILED, geo, warn};
-use crate::client::submit;
+use super::table::{size, table};
+use super::{FAILED, cluster, geo, warn};
+use crate::client::{ClientError, Endpoints, submit};
 use crate::proto::dkv::{ClusterReport, GeoStatus, LinkStatus, ReplicaState};
 use crate::proto::{StatusRequest, StatusResponse, method};
 use crate::tools::escape;
 use crate::tools::shards::list;
+
+#[derive(clap::Args, Debug)]
+pub(super) struct Arguments {
+    /// Ask all members, not only the endpoints, and add their names, roles, sizes and problems
+    #[arg(long)]
+    cluster: bool,
+    #[command(flatten)]
+    options: RequestOptions,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum StatusError {
+    #[error(transparent)]
+    Client(#[from] ClientError),
+    #[error(transparent)]
+    Task(#[from] JoinError),
+}
 
 /// One element of the `--json` output.
 #[derive(Serialize)]
@@ -28,6 +46,13 @@ enum StatusJson<'a> {
         applied: u64,
         revision: i64,
         cluster: String,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        name: Option<&'a String>,
+        learner: bool,
+        size_bytes: i64,
+        size_in_use_bytes: i64,
+        quota_bytes: Option<i64>,
+        problems: &'a [String],
         /// The member's replicas, in a sharded cluster.
         #[serde(skip_serializing_if = "Option::is_none")]
         groups: Option<Vec<&'a ReplicaState>>,
@@ -37,6 +62,8 @@ enum StatusJson<'a> {
     },
     Failed {
         endpoint: &'a str,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        name: Option<&'a String>,
         error: String,
     },
 }
@@ -57,11 +84,60 @@ fn link_tables(linked: &BTreeMap<&String, GeoStatus>) -> String {
         .collect()
 }
 
+/// The quota, if the member has one and reports it.
+fn quota(status: &StatusResponse) -> Option<i64> {
+    Some(status.db_size_quota).filter(|bytes| (1..i64::MAX).contains(bytes))
+}
+
+/// The table of `--cluster`.
+fn member_table(names: &[String], answers: &[(&String, Result<StatusResponse, ClientError>)]) -> String {
+    let rows = names.iter().zip(answers).map(|(name, (address, answer))| {
+        let mut cells: [String; 11] = std::array::from_fn(|_| "-".to_owned());
+        (cells[0], cells[1]) = (name.clone(), (*address).clone());
+        let status = match answer {
+            Ok(status) => status,
+            Err(error) => {
+                cells[10] = error.to_string();
+                return cells;
+            }
+        };
+        let (header, bytes) =
+            (status.header.clone().unwrap_or_default(), |count: i64| size(count.unsigned_abs()));
+        let role = match (status.leader == header.member_id, status.is_learner) {
+            (true, _) => "leader",
+            (_, true) => "learner",
+            _ => "follower",
+        };
+        cells[2..].clone_from_slice(&[
+            format!("{:x}", header.member_id),
+            role.to_owned(),
+            status.raft_term.to_string(),
+            status.raft_applied_index.to_string(),
+            header.revision.to_string(),
+            bytes(status.db_size),
+            bytes(status.db_size_in_use),
+            quota(status).map_or("none".to_owned(), bytes),
+            status.errors.join("; "),
+        ]);
+        cells
+    });
+    let header = [
+        "name", "endpoint", "member", "role", "term", "applied", "revision", "size", "in use", "quota",
+        "problems",
+    ];
+    table(header, rows)
+}
+
 /// Queries all endpoints concurrently. The command fails if any of them does not answer.
-pub(super) fn status(options: &RequestOptions) -> ExitCode {
-    let members = &options.endpoints;
+pub(super) fn status(Arguments { cluster: asks_all, options }: &Arguments) -> ExitCode {
     let mut has_failed = false;
     let printed = run(async {
+        let (mut endpoints, mut names) = (options.endpoints.endpoints.clone(), Vec::new());
+        if *asks_all {
+            let members = cluster::members(&options.endpoints).await?;
+            (endpoints, names) = members.into_iter().map(|member| (member.address, member.name)).unzip();
+        }
+        let members = &Endpoints { endpoints, ..options.endpoints.only("") };
         let mut lines =
             String::from("endpoint               member   leader   term   applied  revision cluster\n");
         let tasks = members.endpoints.iter().map(|address| {
@@ -87,12 +163,12 @@ pub(super) fn status(options: &RequestOptions) -> ExitCode {
             None => Ok(None),
         };
         let (report, mut objects) = (listed.as_ref().ok().and_then(Option::as_ref), Vec::new());
-        for (address, answer) in answers {
+        for (position, (address, answer)) in answers.iter().enumerate() {
+            let name = names.get(position);
             match answer {
-                Ok(StatusResponse {
-                    header, leader, raft_term: term, raft_applied_index: applied, ..
-                }) => {
-                    let header = header.unwrap_or_default();
+                Ok(status) => {
+                    let StatusResponse { leader, raft_term: term, raft_applied_index: applied, .. } = *status;
+                    let header = status.header.clone().unwrap_or_default();
                     let (member, leader) = (format!("{:x}", header.member_id), leader_id(leader));
                     let (revision, leads) = (header.revision, leader.as_deref().unwrap_or("none"));
                     let cluster = format!("{:016x}", header.cluster_id);
@@ -107,16 +183,25 @@ pub(super) fn status(options: &RequestOptions) -> ExitCode {
                         applied,
                         revision,
                         cluster,
+                        name,
+                        learner: status.is_learner,
+                        size_bytes: status.db_size,
+                        size_in_use_bytes: status.db_size_in_use,
+                        quota_bytes: quota(status),
+                        problems: &status.errors,
                         links: linked.get(address).map(|geo| &geo.links),
                         groups: report.map(|report| replicas_of(report, header.member_id)),
                     });
                 }
                 Err(error) => {
                     has_failed = true;
-                    lines.push_str(&format!("{address:<22} {}\n", escape::line(&error)));
-                    objects.push(StatusJson::Failed { endpoint: address, error: error.to_string() });
+                    lines.push_str(&format!("{address:<22} {}\n", escape::line(error)));
+                    objects.push(StatusJson::Failed { endpoint: address, name, error: error.to_string() });
                 }
             }
+        }
+        if *asks_all {
+            lines = member_table(&names, &answers);
         }
         lines.push_str(&link_tables(&linked));
         if let Some(report) = report {
@@ -127,7 +212,7 @@ pub(super) fn status(options: &RequestOptions) -> ExitCode {
             has_failed = true;
             warn(&format_args!("cannot list the data groups: {error}"));
         }
-        Ok::<_, JoinError>(options.output(&objects, lines))
+        Ok::<_, StatusError>(options.output(&objects, lines))
     });
     if has_failed { ExitCode::from(FAILED) } else { printed }
 }

@@ -175,7 +175,12 @@ impl Endpoints {
 }
 
 /// The read-only methods, which are safe to retry at another member.
-const READS: [&str; 11] = [
+const READS: [&str; 16] = [
+    method::auth::AUTH_STATUS,
+    method::auth::USER_GET,
+    method::auth::USER_LIST,
+    method::auth::ROLE_GET,
+    method::auth::ROLE_LIST,
     method::geo::STAMPS,
     method::geo::STATUS,
     method::diagnostics::PROBLEMS,

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use super::config::engine::NoDirectIo;
 use super::config::history::RetentionIsTime;
+use super::config::records::RecordError;
 use super::config::tls::TlsFlagsError;
 use super::initial_cluster::{InitialClusterError, Url};
 use super::join::{self, JoinFlagsError};
@@ -66,6 +67,8 @@ pub(crate) enum ConfigError {
     LinkUser(#[from] UserFileError),
     #[error(transparent)]
     Retention(#[from] RetentionIsTime),
+    #[error(transparent)]
+    Records(#[from] RecordError),
     #[error(transparent)]
     Engine(#[from] NoDirectIo),
     #[error(transparent)]

@@ -9,8 +9,10 @@ use super::config::Config;
 use super::error::ConfigError;
 use super::initial_cluster::id;
 use super::ports::Ports;
+use crate::api::Observers;
 use crate::api::geo::{LinkAccess, UserFile};
 use crate::machine::Level;
+use crate::node::backups::Backups;
 use crate::node::links::Links;
 use crate::node::metadata::Metadata;
 use crate::node::server::{Extras, Settings};
@@ -45,6 +47,8 @@ pub(crate) struct Plan {
     pub(super) credentials: Option<Arc<Credentials>>,
     /// How the member logs in to linked clusters.
     pub(super) link_access: LinkAccess,
+    pub(super) observers: Arc<Observers>,
+    pub(super) backups: Option<Arc<Backups>>,
     /// What the caller should log before the start.
     pub(crate) warnings: BTreeSet<String>,
 }
@@ -68,7 +72,7 @@ impl Plan {
 
         let mut warnings = BTreeSet::from_iter(tls_warnings);
         warnings.extend(peers.warnings.drain(..).chain(clients.warnings.drain(..)));
-        warnings.extend(config.api.warning());
+        warnings.extend(config.api.warning().into_iter().chain(config.records.warning()));
         warnings.extend(config.engine.warning(&extras));
         Ok(Plan {
             settings: settings(&config, &peers, &clients, timeouts, extras.engine.is_on_disk()),
@@ -77,6 +81,8 @@ impl Plan {
                 user: config.geo_user_file.clone().map(UserFile::open).transpose()?,
                 tls: config.credentials.for_links()?,
             },
+            backups: config.records.backups(config.directory())?,
+            observers: config.records.observers(config.name(), &config.directory())?,
             config,
             extras,
             peers,

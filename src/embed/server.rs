@@ -18,7 +18,7 @@ use super::listen::SocketFile;
 use super::plan::{Plan, TRANSFER_ELECTIONS};
 use super::sockets::{ClientSocket, bind_clients, bind_peers};
 use super::urls::ClientUrl;
-use crate::api::{self, Api, Workers};
+use crate::api::{self, Api, Audit, Workers};
 use crate::node::client::Client;
 use crate::node::disk::{Directory, Disk};
 use crate::node::integrity::Checker;
@@ -98,6 +98,7 @@ impl<R: Rules> Server<R> {
 
         let api = Arc::new(new_api(&plan, client.clone(), shards.clone(), &workers));
         forbid_reads_on_this_thread();
+        api.start_backups(&workers);
         let socket_files = accept_clients(sockets, &api, &workers);
         Ok(Server {
             plan,
@@ -141,7 +142,7 @@ impl<R: Rules> Server<R> {
 
     /// Serves until `stop` completes or a group fails. All groups stop together.
     pub(crate) async fn run(self, stop: impl Future<Output = Stop>) -> Result<(), ServeError> {
-        let Plan { settings, extras, config, .. } = self.plan;
+        let Plan { settings, extras, config, observers, .. } = self.plan;
         let (client, election) = (self.first_group.client.clone(), settings.pace.election);
         let (stopping, mut stopped) = watch::channel(false);
         let requested = async {
@@ -177,6 +178,7 @@ impl<R: Rules> Server<R> {
             outcome.map_err(ServeError::GroupStopped)
         };
         let (first, others) = tokio::join!(biased; first_group, data_groups);
+        observers.audit.iter().for_each(Audit::flush);
         first.and(others)
     }
 }
@@ -187,6 +189,8 @@ fn new_api(plan: &Plan, client: Client, shards: Option<Arc<Shards>>, workers: &W
         links: Some(plan.links.clone()),
         credentials: plan.credentials.clone(),
         link_access: plan.link_access.clone(),
+        observers: Arc::clone(&plan.observers),
+        backups: plan.backups.clone(),
         worker_descriptors: workers.descriptors(),
         progress_interval: plan.config.history.progress_interval(),
         ..plan.config.api.clone().options()

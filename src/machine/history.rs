@@ -83,6 +83,25 @@ fn past_key(mut escaped: Vec<u8>, id: ChangeId) -> Key {
     escaped.as_slice().into()
 }
 
+/// The key whose record a row of the `Past` table holds.
+#[cfg(feature = "std")]
+pub(crate) fn key_of_past(row_key: &[u8]) -> Key {
+    unescape(ChangeId::split(row_key).0)
+}
+
+/// The replaced records of the keys with a prefix, as far as they are not compacted.
+#[cfg(feature = "std")]
+pub(crate) fn old_versions(
+    view: &impl Tables,
+    prefix: &[u8],
+) -> Result<impl Iterator<Item = Indexed>, EngineError> {
+    let (meta, escaped) = (Meta::of(view)?, escape(prefix));
+    let from = &escaped[..escaped.len() - 2];
+    let is_kept = move |found: &Indexed| !matches!(found, Ok((key, row)) if is_obsolete::<super::Shipped>(&meta, Table::Past, key, &row.words));
+    let rows = view.past_rows(from.into(), after_prefix(from)).filter(is_kept);
+    Ok(rows.map(|found| found.map(|(key, row)| (key_of_past(&key), row))))
+}
+
 /// What a change did to its key. The numbers are part of the snapshot format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {

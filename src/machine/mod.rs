@@ -73,6 +73,8 @@ pub use self::evaluate::{Halt, evaluate_txn};
 pub(crate) use self::history::{ChangeId, changes};
 pub use self::history::{Event, count_at, range_at, read_at};
 pub(crate) use self::history::{Visit, index_at, returned_keys_max, visits_at};
+#[cfg(feature = "std")]
+pub(crate) use self::history::{key_of_past, old_versions};
 pub use self::index::{IndexRow, Reference};
 pub(crate) use self::index::{Indexed, Value, verdict};
 pub use self::leases::{Lease, LeaseChange, TICK, TTL_SECONDS_MAX};

@@ -6,6 +6,7 @@
 //! |---|---|
 //! | `compat` | released names that dkv no longer uses |
 //! | `integrity` | compares the member's replicas with their peers |
+//! | `backups`, `breakdown`, `output` | scheduled backups; space and load by prefix; the thread that writes a log |
 //! | `shards` | the replicas and the routed requests of a sharded cluster |
 //! | [`server`] | starts and stops one replica |
 //! | `group` | the event loop and the worker threads of one replica |
@@ -32,6 +33,8 @@
 //!
 //! Left out: authentication of peers, unless they use [`tls`](crate::tls).
 
+pub(crate) mod backups;
+pub(crate) mod breakdown;
 pub mod client;
 mod compat;
 mod error;
@@ -41,6 +44,7 @@ pub(crate) mod integrity;
 pub mod membership;
 pub mod metrics;
 pub(crate) mod monitor;
+pub(crate) mod output;
 mod process;
 pub mod quota;
 pub mod recorder;

@@ -29,7 +29,7 @@ pub(crate) enum SuitesError {
 pub(crate) struct Suites(Vec<SupportedCipherSuite>);
 
 #[expect(deprecated, reason = "the replacement needs build tools beyond a compiler")]
-fn provider() -> CryptoProvider {
+pub(crate) fn provider() -> CryptoProvider {
     ring::default_provider()
 }
 

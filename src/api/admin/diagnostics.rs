@@ -50,5 +50,6 @@ pub(crate) fn problems(Member { client, links, .. }: &Member, backend: &Backend)
         is_store_full: client.quota_usage() == QuotaUsage::Full,
         snapshot_faults: client.metrics().snapshot_faults.current(),
         refused_peers: refused_peers.collect(),
+        backup_failure: None,
     }
 }

@@ -13,6 +13,7 @@ use crate::api::errors::auth::{
 };
 use crate::api::grpc::repeated::Bounded;
 use crate::api::member::caller;
+use crate::api::observe::{Described, Subject};
 use crate::auth::{Access, Accounts, AuthError, Change, Command, Need, Permission, Secret, Summary, User};
 use crate::kv::{Revision, View};
 use crate::machine::Outcome;
@@ -60,7 +61,38 @@ impl Bounded for Encoded {
     }
 }
 
+impl Described for Encoded {
+    fn subject(&self, path: &str, _: bool) -> Subject {
+        self.parse_subject(path).unwrap_or_default()
+    }
+}
+
 impl Encoded {
+    fn parse_subject(&self, path: &str) -> Result<Subject, Status> {
+        let (none, is_of_role) = (Subject::NONE, path.contains("/Role"));
+        Ok(match path {
+            method::auth::USER_GRANT_ROLE | method::auth::USER_REVOKE_ROLE => {
+                let proto::AuthUserGrantRoleRequest { user, role } = self.parse()?;
+                none.with(&format!("user {user}, role {role}"))
+            }
+            method::auth::ROLE_GRANT_PERMISSION => {
+                let proto::AuthRoleGrantPermissionRequest { name, perm } = self.parse()?;
+                let Permission { key, range_end, access } =
+                    perm.and_then(of_proto).ok_or_else(no_permission_given)?;
+                Subject::keys(&key, &range_end).with(&format!("role {name}, {access:?}"))
+            }
+            method::auth::ROLE_REVOKE_PERMISSION => {
+                let proto::AuthRoleRevokePermissionRequest { role, key, range_end } = self.parse()?;
+                Subject::keys(&key, &range_end).with(&format!("role {role}"))
+            }
+            // The first field of every other request is a name. This message has no other field, such as a password.
+            _ => match self.parse::<proto::AuthUserGetRequest>()?.name {
+                name if name.is_empty() => none,
+                name => none.with(&format!("{} {name}", if is_of_role { "role" } else { "user" })),
+            },
+        })
+    }
+
     fn of(message: &impl prost::Message) -> Encoded {
         Encoded(message.encode_to_vec())
     }

@@ -12,6 +12,7 @@
 //!
 //! A client that stops reading therefore blocks no other connection.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -97,6 +98,8 @@ impl Budget {
 
 /// What the replies of one connection may use.
 pub(crate) struct Share {
+    /// The client's address, unless it uses a Unix socket.
+    pub(crate) address: Option<SocketAddr>,
     member: Arc<Budget>,
     /// One piece that does not count against the member's budget.
     own_piece: Arc<Semaphore>,
@@ -132,8 +135,14 @@ impl AsRef<[u8]> for Charged {
 }
 
 impl Share {
+    #[cfg(test)]
     pub(crate) fn of(member: &Arc<Budget>) -> Arc<Share> {
+        Share::of_client(member, None)
+    }
+
+    pub(crate) fn of_client(member: &Arc<Budget>, address: Option<SocketAddr>) -> Arc<Share> {
         Arc::new(Share {
+            address,
             member: Arc::clone(member),
             own_piece: semaphore(1),
             pieces: semaphore(CONNECTION_PIECES),

@@ -1,6 +1,6 @@
-//! One gRPC call: its deadline, and its entry in the metrics.
+//! One gRPC call: its deadline and its outcome.
 //!
-//! hyper drops the future of a call that its client cancels. So a call counts its outcome when it is dropped.
+//! hyper drops the future of a call that its client cancels. So a call reports its outcome when it is dropped.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,26 +9,41 @@ use http::Request;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Code, Status};
 
-use super::counters::{Calls, Method};
+use super::budget::Share;
+use super::counters::Calls;
+use super::reply::Reply;
 use super::retries::Retries;
+use super::trace::Trace;
+use crate::api::member::caller;
+use crate::api::observe::{Ending, Origin};
+use crate::proto::method;
 
 pub(crate) struct Call {
-    calls: Arc<Calls>,
-    pub(crate) method: Arc<Method>,
+    pub(crate) trace: Arc<Trace>,
     start: Instant,
     /// The client's `grpc-timeout`.
     timeout: Option<Duration>,
-    code: Option<Code>,
+    /// The status code and the error message.
+    outcome: Option<(Code, String)>,
+    revision: Option<i64>,
     pub(crate) retries: Retries,
 }
 
 impl Call {
-    pub(crate) fn begin<B>(calls: &Arc<Calls>, request: &Request<B>) -> Call {
-        let method = calls.began(request.uri().path());
+    pub(crate) fn begin<B>(calls: &Arc<Calls>, request: &Request<B>, share: &Share, is_unary: bool) -> Call {
+        let (path, origin) =
+            (request.uri().path(), Origin { address: share.address, caller: caller::identified() });
+        let trace = Arc::new(Trace::begin(calls, path, origin, is_unary));
         let timeout = request.headers().get("grpc-timeout");
         let timeout = timeout.and_then(|value| parse_timeout(value.to_str().ok()?));
-        let retries = Retries::of(request.uri().path());
-        Call { retries, calls: Arc::clone(calls), method, start: Instant::now(), timeout, code: None }
+        Call {
+            retries: Retries::of(path),
+            trace,
+            start: Instant::now(),
+            timeout,
+            outcome: None,
+            revision: None,
+        }
     }
 
     /// Runs `work` until the deadline, and [rewords](Retries::reword) its error.
@@ -45,12 +60,19 @@ impl Call {
         if has_passed { Err(deadline_exceeded()) } else { Ok(()) }
     }
 
-    pub(crate) fn count_sent(&self, bytes: usize) {
-        self.calls.sent_bytes.add(bytes as u64);
+    /// Notes the revision of a reply about keys, if the audit log needs it.
+    pub(crate) fn note_revision(&mut self, reply: &Reply) {
+        let path = &self.trace.method.path;
+        if self.trace.is_audited()
+            && (path.starts_with(method::kv::PREFIX) || path == method::lease::LEASE_REVOKE)
+        {
+            self.revision = reply.revision();
+        }
     }
 
-    pub(crate) fn end(mut self, code: Code) {
-        self.code = Some(code);
+    pub(crate) fn end(mut self, error: Option<&Status>) {
+        self.outcome =
+            Some(error.map_or((Code::Ok, String::new()), |it| (it.code(), it.message().to_owned())));
     }
 }
 
@@ -59,7 +81,9 @@ impl Drop for Call {
         // The client's timer starts first, so a call that times out is often cancelled just before the deadline here.
         let timed_out = || self.timeout.is_some_and(|timeout| self.start.elapsed() >= timeout / 10 * 9);
         let cancelled = || if timed_out() { Code::DeadlineExceeded } else { Code::Cancelled };
-        self.method.ended(self.code.unwrap_or_else(cancelled), self.start.elapsed());
+        let (code, error) =
+            self.outcome.as_ref().map_or_else(|| (cancelled(), ""), |(code, error)| (*code, error));
+        self.trace.end(&Ending { code, error, duration: self.start.elapsed(), revision: self.revision });
     }
 }
 

@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use tonic::Code;
 
+use crate::api::observe::Observers;
 use crate::node::metrics::{Counter, Histogram};
 use crate::proto::method;
 
@@ -40,6 +41,7 @@ const METHODS: [&str; 24] = [
 /// The counters of one method.
 #[derive(Debug)]
 pub(crate) struct Method {
+    pub(crate) path: String,
     pub(crate) started: Counter,
     /// Finished calls by status code.
     handled: [Counter; Code::Unauthenticated as usize + 1],
@@ -51,12 +53,17 @@ pub(crate) struct Method {
 
 impl Default for Method {
     fn default() -> Method {
-        let (started, handled, received, sent) = Default::default();
-        Method { started, handled, received, sent, durations: Histogram::new(Duration::from_micros(625), 15) }
+        Method::new("")
     }
 }
 
 impl Method {
+    fn new(path: &str) -> Method {
+        let (started, handled, received, sent) = Default::default();
+        let durations = Histogram::new(Duration::from_micros(625), 15);
+        Method { path: path.to_owned(), started, handled, received, sent, durations }
+    }
+
     /// Counts the end of a call.
     pub(crate) fn ended(&self, code: Code, time: Duration) {
         self.handled[code as usize].add(1);
@@ -93,27 +100,34 @@ pub(crate) struct Calls {
     pub(crate) sent_bytes: Counter,
     /// When the server started.
     pub(crate) start: SystemTime,
+    pub(crate) observers: Arc<Observers>,
 }
 
 impl Default for Calls {
     fn default() -> Calls {
-        Calls {
-            listed: Default::default(),
-            others: Mutex::default(),
-            received_bytes: Counter::default(),
-            sent_bytes: Counter::default(),
-            start: SystemTime::now(),
-        }
+        Calls::new(Arc::default())
     }
 }
 
 impl Calls {
+    pub(crate) fn new(observers: Arc<Observers>) -> Calls {
+        Calls {
+            listed: METHODS.map(|path| Arc::new(Method::new(path))),
+            others: Mutex::default(),
+            received_bytes: Counter::default(),
+            sent_bytes: Counter::default(),
+            start: SystemTime::now(),
+            observers,
+        }
+    }
+
     /// Counts the start of a call. `path` is a served method, such as `/etcdserverpb.KV/Put`.
     pub(crate) fn began(&self, path: &str) -> Arc<Method> {
         let method = match METHODS.iter().position(|listed| *listed == path) {
             Some(at) => Arc::clone(&self.listed[at]),
             None => {
-                Arc::clone(self.others.lock().expect("no holder panics").entry(path.to_owned()).or_default())
+                let mut others = self.others.lock().expect("no holder panics");
+                Arc::clone(others.entry(path.to_owned()).or_insert_with(|| Arc::new(Method::new(path))))
             }
         };
         method.started.add(1);

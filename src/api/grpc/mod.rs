@@ -14,6 +14,7 @@ pub(crate) mod reply;
 pub(crate) mod retries;
 pub(crate) mod sender;
 pub(crate) mod stream;
+pub(crate) mod trace;
 pub(crate) mod walk;
 
 use std::future::Future;
@@ -39,9 +40,11 @@ use self::counters::Calls;
 use self::repeated::Bounded;
 use self::reply::{PREFIX_BYTES, Reply};
 use self::sender::Sender;
+use self::trace::Trace;
 use super::errors;
 use super::limits::RequestLimits;
 use super::member::caller;
+use super::observe::Observers;
 use crate::proto::metadata;
 
 /// What all requests hold together until they are answered.
@@ -79,14 +82,15 @@ pub(crate) struct Intake {
 
 impl Default for Intake {
     fn default() -> Intake {
-        Intake::new(RequestLimits::DEFAULT)
+        Intake::new(RequestLimits::DEFAULT, Arc::default())
     }
 }
 
 impl Intake {
-    pub(crate) fn new(limits: RequestLimits) -> Intake {
+    pub(crate) fn new(limits: RequestLimits, observers: Arc<Observers>) -> Intake {
         let memory = Arc::new(Semaphore::new(REQUESTS_BYTES_MAX));
-        Intake { memory, budget: Arc::new(Budget::new(limits.record_bytes())), calls: Arc::default(), limits }
+        let (budget, calls) = (Arc::new(Budget::new(limits.record_bytes())), Arc::new(Calls::new(observers)));
+        Intake { memory, budget, calls, limits }
     }
 
     pub(crate) fn request_bytes_max(&self) -> usize {
@@ -117,11 +121,12 @@ impl Intake {
         I: Bounded,
         F: Future<Output = Result<Reply, Status>> + Send,
     {
-        let (call, share) = (Call::begin(&self.calls, &request), share(&request));
-        let (body, of_handler) = (request.into_body(), Arc::clone(&share));
+        let share = share(&request);
+        let call = Call::begin(&self.calls, &request, &share, true);
+        let (body, of_handler, trace) = (request.into_body(), Arc::clone(&share), Arc::clone(&call.trace));
         // Each function that took this future by value would copy it, and keep space for the copy.
         let work = pin!(async {
-            let (message, _held) = self.read_in_time(body).await?;
+            let (message, _held) = self.read_in_time(body, &trace).await?;
             handle(message, of_handler).await
         });
         respond(call, share, work).await
@@ -139,9 +144,10 @@ impl Intake {
         O: Message,
         A: FnOnce(Deliver<'_, O>) -> Result<(), Status> + Send + 'static,
     {
-        let (call, share) = (Call::begin(&self.calls, &request), share(&request));
+        let share = share(&request);
+        let call = Call::begin(&self.calls, &request, &share, false);
         let begun = call.run(async {
-            let (message, _held) = self.read_in_time(request.into_body()).await?;
+            let (message, _held) = self.read_in_time(request.into_body(), &call.trace).await?;
             Ok((share.reserve(STREAM_BYTES).await?, begin(message)?))
         });
         let (reservation, produce) = match begun.await {
@@ -160,14 +166,21 @@ impl Intake {
     pub(crate) async fn read_in_time<I: Bounded>(
         &self,
         body: RequestBody,
+        trace: &Trace,
     ) -> Result<(I, OwnedSemaphorePermit), Status> {
-        let read = timeout(REQUEST_TIMEOUT, self.read(body)).await.map_err(|_| errors::request_late())?;
-        let decoded = read.and_then(|(bytes, held)| Ok((message(&bytes)?, held)))?;
+        let read =
+            timeout(REQUEST_TIMEOUT, self.read(body, trace)).await.map_err(|_| errors::request_late())?;
+        let decoded = read.and_then(|(bytes, held)| Ok((message::<I>(&bytes)?, held)))?;
+        trace.describe(&decoded.0);
         caller::admit().await.map(|()| decoded)
     }
 
     /// The bytes of a request, and their part of the memory for requests.
-    async fn read(&self, mut body: RequestBody) -> Result<(Vec<u8>, OwnedSemaphorePermit), Status> {
+    async fn read(
+        &self,
+        mut body: RequestBody,
+        trace: &Trace,
+    ) -> Result<(Vec<u8>, OwnedSemaphorePermit), Status> {
         let mut bytes = Vec::new();
         let mut held = self.hold(0, 0)?;
         while let Some(frame) = body.frame().await {
@@ -180,7 +193,7 @@ impl Intake {
                 return Err(errors::too_large());
             }
         }
-        self.calls.received_bytes.add(bytes.len() as u64);
+        trace.count_received(bytes.len());
         Ok((bytes, held))
     }
 
@@ -197,11 +210,11 @@ impl Intake {
 
 /// Runs a handler until the deadline, and starts the response. This is not generic, so that it is compiled once.
 async fn respond(
-    call: Call,
+    mut call: Call,
     share: Arc<Share>,
     handler: Pin<&mut (dyn Future<Output = Result<Reply, Status>> + Send)>,
 ) -> Response<Body> {
-    match call.run(handler).await.and_then(Reply::framed) {
+    match call.run(handler).await.inspect(|reply| call.note_revision(reply)).and_then(Reply::framed) {
         Ok(reply) => {
             let stamp = reply.stamp.and_then(|stamp| HeaderValue::try_from(stamp.to_string()).ok());
             let mut response = answered(sender::body(reply, share, call));
@@ -227,7 +240,7 @@ pub(crate) async fn drain(mut request: RequestBody) {
 }
 
 pub(crate) fn refused(call: Call, status: Status) -> Response<Body> {
-    call.end(status.code());
+    call.end(Some(&status));
     status.into_http()
 }
 

@@ -11,6 +11,7 @@ use prost::{DecodeError, Message};
 use tonic::Status;
 
 use crate::api::errors;
+use crate::api::observe::Described;
 use crate::kv::{Refusal, TXN_OPS_MAX};
 use crate::proto::{self, Request, RequestOp, TxnRequest, dkv};
 
@@ -29,7 +30,7 @@ const TXN_DEPTH_MAX: usize = TXN_OPS_MAX;
 const PEER_URLS_MAX: usize = 128;
 
 /// A request message.
-pub(crate) trait Bounded: Message + Default {
+pub(crate) trait Bounded: Message + Default + Described {
     /// Decodes the message. A message with repeated fields must override this and limit their elements.
     fn decode_bounded(encoded: &[u8]) -> Result<Self, Status> {
         Self::decode(encoded).map_err(malformed)
@@ -43,6 +44,7 @@ impl Bounded for dkv::GeoStatusRequest {}
 impl Bounded for dkv::NamedValue {}
 impl Bounded for dkv::PullRequest {}
 impl Bounded for dkv::StampsRequest {}
+impl Bounded for dkv::TopRequest {}
 impl Bounded for dkv::UnlinkRequest {}
 impl Bounded for proto::AlarmRequest {}
 impl Bounded for proto::DefragmentRequest {}
@@ -70,6 +72,8 @@ impl Bounded for proto::ResignRequest {}
 impl Bounded for proto::UnlockRequest {}
 // Its only repeated field holds filters, which take four bytes each in memory.
 impl Bounded for proto::WatchRequest {}
+// The same holds for the numbers of groups.
+impl Bounded for dkv::SpaceRequest {}
 
 impl Bounded for proto::MemberAddRequest {
     fn decode_bounded(encoded: &[u8]) -> Result<Self, Status> {

@@ -144,6 +144,14 @@ impl Reply {
         Reply { stamp, ..self }
     }
 
+    /// The revision in the header of one of etcd's replies, before it is [framed](Reply::framed).
+    pub(crate) fn revision(&self) -> Option<i64> {
+        let Some(Part::Encoded(bytes)) = self.parts.front() else { return None };
+        // This message has only a header, and decoding skips the other fields.
+        let header = proto::CompactionResponse::decode(&bytes[..]).ok()?.header?;
+        Some(header.revision).filter(|revision| *revision != 0)
+    }
+
     /// Prepends gRPC's prefix, or refuses a message that is too large.
     pub(crate) fn framed(mut self) -> Result<Reply, Status> {
         if self.length > REPLY_BYTES_MAX {

@@ -34,8 +34,8 @@ pub(crate) fn body(mut reply: Reply, share: Arc<Share>, call: Call) -> Body {
     let first = permit.map(|permit| reply.next_piece().map(|piece| permit.attach(piece)));
     match first {
         Some(Ok(whole)) if reply.remaining() == 0 => {
-            call.count_sent(whole.len());
-            call.end(tonic::Code::Ok);
+            call.trace.count_sent(whole.len());
+            call.end(None);
             whole_body(whole)
         }
         first => {
@@ -113,7 +113,7 @@ impl Sender {
             self.send_piece(permit.attach(piece?)).await?;
         }
         self.is_inside_message = false;
-        self.call.method.sent.add(1);
+        self.call.trace.method.sent.add(1);
         Ok(())
     }
 
@@ -122,7 +122,7 @@ impl Sender {
             yield_now().await;
             return Ok(());
         }
-        self.call.count_sent(piece.len());
+        self.call.trace.count_sent(piece.len());
         let sent = wait(self.channel.send_data(piece), &self.share, &self.call, self.reservation.is_some());
         sent.await?.map_err(|_| errors::request_cancelled())?;
         self.is_inside_message = true;
@@ -133,7 +133,7 @@ impl Sender {
     pub(crate) async fn end(self, outcome: Result<(), Status>) {
         let Sender { mut channel, call, reservation, is_inside_message, .. } = self;
         let status = outcome.err().unwrap_or_else(|| Status::ok(""));
-        call.end(status.code());
+        call.end(Some(&status));
         drop(reservation);
         if is_inside_message {
             channel.abort(reset(status));

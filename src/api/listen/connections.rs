@@ -126,7 +126,7 @@ pub(crate) async fn serve_on(
         spawn(Box::pin(async move {
             let opening = open(socket, ends, credentials.as_deref(), service);
             if let Ok(Ok(opened)) = timeout(BEGINNING_TIMEOUT, opening).await {
-                serve_connection(&server, opened, &api).await;
+                serve_connection(&server, opened, ends, &api).await;
             }
             drop(permit);
         }));
@@ -179,9 +179,14 @@ fn only_http() -> http::Response<Body> {
     Status::unimplemented("this port serves only HTTP: use an address from --listen-client-urls").into_http()
 }
 
-async fn serve_connection(server: &auto::Builder<TokioExecutor>, opened: Opened, api: &Arc<Api>) {
+async fn serve_connection(
+    server: &auto::Builder<TokioExecutor>,
+    opened: Opened,
+    ends: Option<Ends>,
+    api: &Arc<Api>,
+) {
     let Opened { stream, service, uses_tls, name } = opened;
-    let share = Share::of(&api.router.intake.budget);
+    let share = Share::of_client(&api.router.intake.budget, ends.map(|ends| ends.remote));
     let answer = service_fn(|mut request: http::Request<_>| {
         request.extensions_mut().insert(Arc::clone(&share));
         if uses_tls {

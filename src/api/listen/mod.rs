@@ -61,6 +61,14 @@ impl Api {
         Api { router, options, web, connections }
     }
 
+    /// Takes the scheduled backups, if the member has any.
+    pub(crate) fn start_backups(&self, workers: &workers::Workers) {
+        if let Some(backups) = self.router.backups.clone() {
+            let router = Arc::clone(&self.router);
+            workers.spawn(Box::pin(async move { router.maintenance.run_schedule(backups).await }));
+        }
+    }
+
     /// Stops accepting connections and waits for the requests in progress. Clients then use other members.
     pub async fn close(&self) {
         self.router.member.closing.send_replace(true);

@@ -4,6 +4,7 @@
 //! purges its log.
 
 mod alarms;
+mod schedule;
 
 use std::sync::Arc;
 

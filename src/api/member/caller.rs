@@ -58,13 +58,17 @@ pub(crate) fn inherit<F: Future>(work: F) -> impl Future<Output = F::Output> {
 
 /// The caller of the current call.
 pub(crate) fn current() -> Arc<Caller> {
-    CONTEXT.try_with(|context| context.as_ref()?.caller.clone()).ok().flatten().unwrap_or_default()
+    identified().unwrap_or_default()
+}
+
+/// The same, unless the call is anonymous.
+pub(crate) fn identified() -> Option<Arc<Caller>> {
+    CONTEXT.try_with(|context| context.as_ref()?.caller.clone()).ok().flatten()
 }
 
 /// Fails unless `view` allows the current caller what it needs.
 pub(crate) fn require(view: &impl Tables, need: Need<'_>) -> Result<(), Status> {
-    let caller = CONTEXT.try_with(|context| context.as_ref()?.caller.clone()).ok().flatten();
-    Ok(permits::<Shipped>(view, caller.as_deref().unwrap_or(&Caller::Anonymous), need)?)
+    Ok(permits::<Shipped>(view, identified().as_deref().unwrap_or(&Caller::Anonymous), need)?)
 }
 
 /// Checks that the caller may use the method at all. This runs when the request has arrived in full, so a client cannot

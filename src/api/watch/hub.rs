@@ -25,7 +25,7 @@ use super::encode::Encoder;
 use super::fetcher::{Fetched, Fetcher, Source};
 use crate::api::errors;
 use crate::api::member::{Member, caller};
-use crate::auth::{Caller, WatchGuard};
+use crate::auth::{AuthError, Caller, WatchGuard};
 use crate::kv::{EngineError, Revision, View};
 use crate::machine::Event;
 use crate::machine::watch::{
@@ -68,6 +68,8 @@ pub(super) struct Batch {
     pub(super) messages: u64,
     /// The credit that the messages have used.
     pub(super) cost: usize,
+    /// Why a watcher was denied, for the logs.
+    pub(super) denial: Option<AuthError>,
     /// The turns of the requests that the batch answers.
     turns: Vec<OwnedSemaphorePermit>,
     charges: Vec<Charge>,
@@ -77,6 +79,7 @@ impl Batch {
     pub(super) fn append(&mut self, next: Batch) {
         self.parts.extend(next.parts);
         self.cost += next.cost;
+        self.denial = self.denial.or(next.denial);
         self.messages += next.messages;
         self.turns.extend(next.turns);
         self.charges.extend(next.charges);
@@ -397,6 +400,9 @@ impl Worker {
         let Some(batch) = self.batch(message.stream) else { return self.wake(message) };
         batch.cost += message.cost;
         batch.messages += 1;
+        if let Body::Denied(error) | Body::Rejected(Rejection::Denied(error)) = message.body {
+            batch.denial = Some(error);
+        }
         if let Err(status) = encoder.message(message, &mut batch.parts) {
             self.fail(message.stream, status);
         } else if let Body::Events { events, .. } = &message.body {

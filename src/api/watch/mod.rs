@@ -145,6 +145,7 @@ impl WatchService {
             while let Ok(next) = batches.try_recv() {
                 end = next.map(|next| batch.append(next));
             }
+            batch.denial.iter().for_each(|error| writer.trace.report_denial(&(*error).into()));
             self.send_unless_stalled(&mut batch, writer).await?;
             end?;
             credit += batch.cost;

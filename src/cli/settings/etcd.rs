@@ -51,7 +51,7 @@ pub(super) const FLAGS: &[(&str, Treatment)] = &[
          experimental-compact-hash-check-enabled experimental-compact-hash-check-time feature-gates",
         Works,
     ),
-    ("log-level log-format log-outputs logger", Works),
+    ("log-level log-format log-outputs logger experimental-warning-unary-request-duration", Works),
     ("wal-dir", Ignored("the write-ahead log stays in the data directory")),
     (
         "max-snapshots max-wals",
@@ -103,8 +103,8 @@ pub(super) const FLAGS: &[(&str, Treatment)] = &[
         Ignored("dkv does not rotate log files; use journald, or logrotate with copytruncate"),
     ),
     (
-        "experimental-warning-apply-duration experimental-warning-unary-request-duration",
-        Ignored("use --log-level debug to find slow requests"),
+        "experimental-warning-apply-duration",
+        Ignored("use --warning-unary-request-duration to find slow requests"),
     ),
     (
         "enable-pprof experimental-enable-distributed-tracing experimental-distributed-tracing-address \

@@ -9,6 +9,7 @@ mod auto_tls;
 pub(super) mod corruption;
 pub(crate) mod engine;
 pub(super) mod history;
+pub(super) mod records;
 pub(super) mod tls;
 
 use std::path::PathBuf;
@@ -20,6 +21,7 @@ use self::api::ApiFlags;
 use self::corruption::CorruptionFlags;
 use self::engine::EngineFlags;
 use self::history::HistoryFlags;
+use self::records::RecordFlags;
 use self::tls::MemberTls;
 use super::join::JoinFlags;
 use crate::machine::Region;
@@ -104,6 +106,8 @@ pub(crate) struct Config {
     pub(super) geo_user_file: Option<PathBuf>,
     #[command(flatten)]
     pub(super) api: ApiFlags,
+    #[command(flatten)]
+    pub(super) records: RecordFlags,
     /// After quorum is lost, make this the only member of a new cluster; writes that it lacks are lost. Restarts that
     /// keep the flag do not repeat this
     #[arg(long, value_name = "BOOL", action = Set, value_parser = BoolishValueParser::new(), num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true")]

@@ -27,6 +27,9 @@ use crate::raft::NodeId;
 /// How many log lines this process has dropped.
 pub(crate) static DROPPED_LOG_LINES: AtomicU64 = AtomicU64::new(0);
 
+/// The same for audit logs.
+pub(crate) static DROPPED_AUDIT_LINES: AtomicU64 = AtomicU64::new(0);
+
 /// The traffic between this member and one peer.
 #[derive(Debug)]
 pub struct Traffic {

@@ -198,7 +198,7 @@ impl Frame {
         self.decode(file, progress, |more| extract_snapshot(more, (head, keeps), CHUNK_BYTES, put))
     }
 
-    fn decode<T>(
+    pub(crate) fn decode<T>(
         &self,
         file: &impl DiskFile,
         progress: Progress<'_>,

@@ -44,6 +44,8 @@ pub mod geo {
 pub mod diagnostics {
     pub const PREFIX: &str = "/dkv.Diagnostics/";
     pub const PROBLEMS: &str = "/dkv.Diagnostics/Problems";
+    pub const TOP: &str = "/dkv.Diagnostics/Top";
+    pub const SPACE: &str = "/dkv.Diagnostics/Space";
 }
 
 pub mod health {

@@ -313,6 +313,11 @@ fn diagnose(answers: &Answers, reached: &BTreeMap<u64, u64>) -> (Vec<Finding>, b
                           member retries by itself. Do not restart it while its snapshot file is damaged";
             findings.push(Finding::new(address, Problem::FailedSnapshot, fault, remedy));
         }
+        if let Some(failure) = &problems.backup_failure {
+            let remedy =
+                "Check the location in --backup-to, its free space and this member's credentials for it";
+            findings.push(Finding::new(address, Problem::FailedBackup, failure, remedy));
+        }
         if let Some((gap, is_ahead)) = clock {
             let (seconds, way) = (gap.as_secs(), if *is_ahead { "ahead of" } else { "behind" });
             let reason =

@@ -65,6 +65,8 @@ pub(crate) enum Problem {
     PausedConversion,
     /// A snapshot cannot be written, read or received.
     FailedSnapshot,
+    /// The latest scheduled backup failed.
+    FailedBackup,
     /// Two clocks differ, or one has gone back.
     ClockStep,
     /// There is no leader.
@@ -135,6 +137,7 @@ impl fmt::Display for Problem {
             Problem::NearlyFullStore => "nearly full store",
             Problem::PausedConversion => "paused conversion",
             Problem::FailedSnapshot => "failed snapshot",
+            Problem::FailedBackup => "failed backup",
             Problem::ClockStep => "clock step",
             Problem::LostQuorum => "lost quorum",
             Problem::SeveralClusters => "several clusters",

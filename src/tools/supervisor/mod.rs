@@ -44,9 +44,14 @@ pub(super) fn current_exe() -> Result<PathBuf, Error> {
 
 /// The user's settings that members inherit. They tune a member, and do not affect its identity, addresses or TLS.
 const INHERITED: &[&str] = &[
+    "DKV_AUDIT_LOG",
+    "DKV_AUDIT_REQUESTS",
     "DKV_AUTO_COMPACTION",
     "DKV_AUTO_COMPACTION_MODE",
     "DKV_AUTO_COMPACTION_RETENTION",
+    "DKV_BACKUP_INTERVAL",
+    "DKV_BACKUP_KEEP",
+    "DKV_BACKUP_TO",
     "DKV_ELECTION_TIMEOUT",
     "DKV_GEO_USER_FILE",
     "DKV_HEARTBEAT_INTERVAL",
@@ -57,6 +62,7 @@ const INHERITED: &[&str] = &[
     "DKV_RECORD",
     "DKV_RECORD_BYTES",
     "DKV_SNAPSHOT_COUNT",
+    "DKV_WARNING_UNARY_REQUEST_DURATION",
     "DKV_WATCH_PROGRESS_NOTIFY_INTERVAL",
 ];
 

@@ -58,7 +58,7 @@ impl Streams {
     {
         let (intake, service) = (Arc::clone(&self.intake), Arc::clone(service));
         let run = |body, writer: Writer| async move {
-            let (feeder, reader) = reader::new(&intake, Arc::clone(&writer.method));
+            let (feeder, reader) = reader::new(&intake, Arc::clone(&writer.trace));
             tokio::select! {
                 biased;
                 Err(status) = feeder.run(body) => Err(status),
@@ -82,8 +82,8 @@ impl Streams {
         F: Future<Output = Result<(), Status>> + Send + 'static,
     {
         let (intake, service) = (Arc::clone(&self.intake), Arc::clone(service));
-        let run = |body, writer| async move {
-            let (message, memory) = intake.read_in_time(body).await?;
+        let run = |body, writer: Writer| async move {
+            let (message, memory) = intake.read_in_time(body, &writer.trace).await?;
             handle(service, message, memory, writer).await
         };
         self.open(request, Box::new(|body, writer| Box::pin(run(body, writer)))).await
@@ -94,15 +94,15 @@ impl Streams {
         request: Request<RequestBody>,
         run: Box<dyn FnOnce(RequestBody, Writer) -> Handler + Send>,
     ) -> Response<Body> {
-        let (call, share) = (Call::begin(&self.intake.calls, &request), grpc::share(&request));
+        let share = grpc::share(&request);
+        let call = Call::begin(&self.intake.calls, &request, &share, false);
         let Some(slot) = share.stream() else {
             grpc::drain(request.into_body()).await;
             let error = call.retries.reword(errors::too_many());
             return grpc::refused(call, error);
         };
         let requires_leader = leadership::requires_leader(request.headers());
-        let (writer, ending, body) =
-            writer::new(share, slot, Arc::clone(&self.intake.calls), Arc::clone(&call.method));
+        let (writer, ending, body) = writer::new(share, slot, Arc::clone(&call.trace));
         let handler = caller::inherit(run(request.into_body(), writer));
         let member = Arc::clone(&self.member);
         tokio::spawn(async move {
@@ -118,7 +118,7 @@ impl Streams {
                 outcome = call.run(handler) => outcome,
             };
             let status = outcome.err().unwrap_or_else(|| Status::ok(""));
-            call.end(status.code());
+            call.end(Some(&status));
             drop(member);
             ending.send(status).await;
         });

@@ -15,9 +15,9 @@ use tonic::Status;
 
 use crate::api::errors;
 use crate::api::grpc::budget::acquire;
-use crate::api::grpc::counters::Method;
 use crate::api::grpc::repeated::Bounded;
 use crate::api::grpc::reply::PREFIX_BYTES;
+use crate::api::grpc::trace::Trace;
 use crate::api::grpc::{self, Intake, REQUEST_TIMEOUT};
 
 /// The requests that may wait for the handler. A larger request waits alone. The stream ends if a further
@@ -35,18 +35,19 @@ struct Queued {
     _space: OwnedSemaphorePermit,
 }
 
-pub(super) fn new<I>(intake: &Intake, method: Arc<Method>) -> (Feeder<'_>, Reader<I>) {
+pub(super) fn new<I>(intake: &Intake, trace: Arc<Trace>) -> (Feeder<'_>, Reader<I>) {
     let (sender, queue) = mpsc::unbounded_channel();
     let space = Arc::new(Semaphore::new(QUEUE_BYTES));
     (
-        Feeder { intake, method, queue: sender, space, rest: Bytes::new() },
-        Reader { queue, held: None, message: PhantomData },
+        Feeder { intake, trace: Arc::clone(&trace), queue: sender, space, rest: Bytes::new() },
+        Reader { queue, trace, held: None, message: PhantomData },
     )
 }
 
 /// The requests of a stream.
 pub(crate) struct Reader<I> {
     queue: mpsc::UnboundedReceiver<Queued>,
+    trace: Arc<Trace>,
     /// The memory of the latest request, which counts until the handler asks for the next one.
     held: Option<OwnedSemaphorePermit>,
     message: PhantomData<fn() -> I>,
@@ -58,7 +59,9 @@ impl<I: Bounded> Reader<I> {
         self.held = None;
         let Some(request) = self.queue.recv().await else { return Ok(None) };
         self.held = Some(request.held);
-        grpc::message(&request.bytes).map(Some)
+        grpc::message(&request.bytes)
+            .inspect(|message| self.trace.report(message, request.bytes.len()))
+            .map(Some)
     }
 
     /// Takes the memory of the latest request, for a handler that passes the request on.
@@ -70,7 +73,7 @@ impl<I: Bounded> Reader<I> {
 /// Moves messages from a body to a [`Reader`].
 pub(super) struct Feeder<'a> {
     intake: &'a Intake,
-    method: Arc<Method>,
+    trace: Arc<Trace>,
     queue: mpsc::UnboundedSender<Queued>,
     /// The free bytes of the queue.
     space: Arc<Semaphore>,
@@ -84,8 +87,8 @@ impl Feeder<'_> {
         while self.fill(&mut body).await? {
             let read = timeout(REQUEST_TIMEOUT, self.read_message(&mut body));
             let (bytes, held) = read.await.map_err(|_| errors::request_late())??;
-            self.intake.calls.received_bytes.add(bytes.len() as u64);
-            self.method.received.add(1);
+            self.trace.count_received(bytes.len());
+            self.trace.method.received.add(1);
             let space = acquire(&self.space, (bytes.len() + OVERHEAD_BYTES).min(QUEUE_BYTES) as u32);
             let _space = timeout(REQUEST_TIMEOUT, space).await.map_err(|_| errors::too_many())?;
             // A handler that has dropped its reader wants no more requests.

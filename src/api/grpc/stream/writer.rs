@@ -17,9 +17,9 @@ use tonic::{Code, Status};
 
 use crate::api::errors;
 use crate::api::grpc::budget::{PIECE_BYTES, Permit, Share, acquire};
-use crate::api::grpc::counters::{Calls, Method};
 use crate::api::grpc::reply::Reply;
 use crate::api::grpc::sender;
+use crate::api::grpc::trace::Trace;
 
 /// The replies that may wait for the client. A larger reply waits alone.
 const QUEUE_BYTES: usize = PIECE_BYTES;
@@ -39,19 +39,18 @@ enum Item {
     End(Status),
 }
 
-pub(super) fn new(
-    share: Arc<Share>,
-    slot: Permit,
-    calls: Arc<Calls>,
-    method: Arc<Method>,
-) -> (Writer, Ending, Outbox) {
+pub(super) fn new(share: Arc<Share>, slot: Permit, trace: Arc<Trace>) -> (Writer, Ending, Outbox) {
     let (sender, queue) = mpsc::unbounded_channel();
     let unsent =
         Arc::new(Mutex::new(Unsent { queue, current: None, sent_bytes: 0, is_inside_message: false }));
     let ending = Ending { queue: sender, unsent: Arc::downgrade(&unsent) };
-    let writer =
-        Writer { ending: ending.clone(), space: Arc::new(Semaphore::new(QUEUE_BYTES)), share, method };
-    (writer, ending, Outbox { unsent, written: None, calls, _slot: slot })
+    let writer = Writer {
+        ending: ending.clone(),
+        space: Arc::new(Semaphore::new(QUEUE_BYTES)),
+        share,
+        trace: Arc::clone(&trace),
+    };
+    (writer, ending, Outbox { unsent, written: None, trace, _slot: slot })
 }
 
 /// Sends the replies of a stream. Each method waits while the queue is full, and sends nothing if it is
@@ -61,7 +60,7 @@ pub(crate) struct Writer {
     /// The free bytes of the queue.
     space: Arc<Semaphore>,
     share: Arc<Share>,
-    pub(super) method: Arc<Method>,
+    pub(crate) trace: Arc<Trace>,
 }
 
 impl Writer {
@@ -89,7 +88,7 @@ impl Writer {
 
     async fn enqueue(&self, reply: Reply, messages: u64) -> Result<(), Status> {
         let _space = acquire(&self.space, (reply.remaining() + OVERHEAD_BYTES).min(QUEUE_BYTES) as u32).await;
-        self.method.sent.add(messages);
+        self.trace.method.sent.add(messages);
         self.ending.queue.send(Item::Message { reply, _space }).map_err(|_| errors::request_cancelled())
     }
 
@@ -146,7 +145,7 @@ pub(super) struct Outbox {
     unsent: Arc<Mutex<Unsent>>,
     /// Closes when HTTP/2 has written the latest piece.
     written: Option<oneshot::Receiver<()>>,
-    calls: Arc<Calls>,
+    trace: Arc<Trace>,
     _slot: Permit,
 }
 
@@ -217,7 +216,7 @@ impl Body for Outbox {
                 return Poll::Pending;
             }
             Ok(bytes) => {
-                self.calls.sent_bytes.add(bytes.len() as u64);
+                self.trace.count_sent(bytes.len());
                 let (_written, receiver) = oneshot::channel();
                 self.written = Some(receiver);
                 Frame::data(Bytes::from_owner(Piece { bytes, _written }))
@@ -255,7 +254,7 @@ mod tests {
     fn stream() -> (Writer, Ending, Outbox) {
         let share = Share::of(&Arc::default());
         let slot = share.stream().expect("it is the first");
-        new(share, slot, Arc::default(), Arc::default())
+        new(share, slot, Arc::default())
     }
 
     fn now<F: Future>(future: F) -> Option<F::Output> {

@@ -35,9 +35,10 @@ use crate::api::errors::code_name;
 use crate::api::grpc::counters::Calls;
 use crate::api::watch::WatchStats;
 use crate::node::Liveness;
+use crate::node::backups::Backups;
 use crate::node::client::Client;
 use crate::node::links::Links;
-use crate::node::metrics::{Counter, DROPPED_LOG_LINES, Histogram};
+use crate::node::metrics::{Counter, DROPPED_AUDIT_LINES, DROPPED_LOG_LINES, Histogram};
 use crate::node::shards::Shards;
 use crate::proto::ETCD_VERSION;
 use crate::raft::NodeId;
@@ -57,6 +58,7 @@ impl Web {
             watches: self.router.watch.stats(),
             shards: self.router.backend.shards().cloned(),
             links: self.router.member.links.clone(),
+            backups: self.router.backups.clone(),
         };
         let groups = self.router.backend.local_groups();
         let scrape = tokio::task::spawn_blocking(move || {
@@ -101,7 +103,7 @@ fn method_labels(path: &str) -> Labels {
     let (service, method) = path.trim_start_matches('/').split_once('/').unwrap_or_default();
     let kind = match (service, method) {
         ("etcdserverpb.Watch", _) | (_, "LeaseKeepAlive") => "bidi_stream",
-        (_, "Snapshot" | "Watch" | "RangeStream" | "Observe" | "Pull") => "server_stream",
+        (_, "Snapshot" | "Watch" | "RangeStream" | "Observe" | "Pull" | "Top" | "Space") => "server_stream",
         _ => "unary",
     };
     vec![("grpc_type", kind.into()), ("grpc_service", service.into()), ("grpc_method", method.into())]
@@ -164,6 +166,7 @@ struct MemberMetrics {
     watches: WatchStats,
     shards: Option<Arc<Shards>>,
     links: Option<Links>,
+    backups: Option<Arc<Backups>>,
 }
 
 impl fmt::Debug for MemberMetrics {
@@ -180,6 +183,7 @@ impl Collector for MemberMetrics {
         self.leases(out)?;
         self.repair(out)?;
         self.quic(out)?;
+        self.backups(out)?;
         certificates::export(out)?;
         links::export(out, &self.client)?;
         self.shards.iter().try_for_each(|shards| sharding(out, shards, self.client.raft_status().id))?;
@@ -269,6 +273,19 @@ impl MemberMetrics {
         out.counter("dkv_evictions_total", "Dead learners removed.", counts.evictions.get())
     }
 
+    /// Without scheduled backups, all are 0.
+    fn backups(&self, out: &mut Exporter<'_>) -> fmt::Result {
+        let backups = self.backups.as_deref();
+        let interval = backups.map_or(0, |backups| backups.interval.as_secs());
+        out.gauge("dkv_backup_interval_seconds", "The time between scheduled backups.", interval)?;
+        let last =
+            backups.and_then(|backups| backups.last_good()?.duration_since(SystemTime::UNIX_EPOCH).ok());
+        let help = "The time of the latest backup that this member has verified.";
+        out.gauge("dkv_backup_last_success_timestamp_seconds", help, last.unwrap_or_default().as_secs())?;
+        let failures = backups.map_or(0, |backups| backups.failures.get());
+        out.counter("dkv_backup_failures_total", "Failed attempts to take or prune backups.", failures)
+    }
+
     /// Without QUIC, all counters are 0.
     fn quic(&self, out: &mut Exporter<'_>) -> fmt::Result {
         let counts = self.links.as_ref().and_then(Links::quic_counters).map(|all| {
@@ -323,9 +340,11 @@ fn process(out: &mut Exporter<'_>, start: SystemTime) -> fmt::Result {
     let dropped = DROPPED_LOG_LINES.load(Ordering::Relaxed);
     out.counter(
         "dkv_log_lines_dropped_total",
-        "Log lines dropped because standard error did not accept them.",
+        "Log lines dropped because their output did not accept them.",
         dropped,
     )?;
+    let dropped = DROPPED_AUDIT_LINES.load(Ordering::Relaxed);
+    out.counter("dkv_audit_lines_dropped_total", "Lines that the audit log did not accept.", dropped)?;
     if let Ok(usage) = getrusage(UsageWho::RUSAGE_SELF) {
         let micros = usage.user_time().num_microseconds() + usage.system_time().num_microseconds();
         let seconds = Duration::from_micros(micros.unsigned_abs()).as_secs_f64();

@@ -1,0 +1,51 @@
+//! The top-level help, which groups the commands by who uses them.
+
+use std::fmt::Write;
+
+use clap::{Command, CommandFactory};
+
+const GROUPS: [(&str, &str); 6] = [
+    ("Commands to run a cluster", "up serve cert completions"),
+    ("Commands for keys", "put get del txn watch lease"),
+    (
+        "Commands to operate a cluster",
+        "status top du doctor member move-leader config alarm compact defrag shard geo",
+    ),
+    ("Commands for users and roles", "user role auth"),
+    ("Commands to back up, restore and migrate", "snapshot import recover wal"),
+    ("Commands to test dkv", "bench torture sim scenario demo replay workload"),
+];
+
+/// The parser of the whole command line.
+pub(super) fn command() -> Command {
+    let (command, mut listing) = (super::Arguments::command(), String::new());
+    let style = *command.get_styles().get_header();
+    for (heading, names) in GROUPS {
+        _ = writeln!(listing, "{style}{heading}:{style:#}");
+        for name in names.split(' ') {
+            let about = command.find_subcommand(name).and_then(Command::get_about);
+            _ = writeln!(listing, "  {name:<12} {}", about.expect("the command exists and has a summary"));
+        }
+        listing.push('\n');
+    }
+    let footer =
+        "`dkv help COMMAND` describes a command. Connection flags such as --endpoints may also precede it.";
+    command.help_template(format!(
+        "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{listing}{style}Options:{style:#}\n{{options}}\n\n{footer}"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_command_is_in_one_group() {
+        let mut listed = Vec::from_iter(GROUPS.iter().flat_map(|(_, names)| names.split(' ')));
+        let command = command();
+        let mut actual = Vec::from_iter(command.get_subcommands().map(Command::get_name));
+        listed.sort_unstable();
+        actual.sort_unstable();
+        assert_eq!(listed, actual);
+    }
+}

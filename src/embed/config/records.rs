@@ -1,0 +1,84 @@
+//! The flags for what a member records for its operator: slow requests, the audit log and scheduled backups.
+
+use std::io;
+use std::path::{self, Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::api::{Audit, Observers};
+use crate::node::backups::{Backups, Location};
+
+#[derive(clap::Args, Debug, Clone)]
+pub(crate) struct RecordFlags {
+    /// Log a request that takes longer than this; 0 means the default [default: 300ms]
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    warning_unary_request_duration: Option<Duration>,
+    /// Append a JSON line for each request to this file, or write it to stdout or stderr
+    #[arg(long, value_name = "FILE")]
+    audit_log: Option<PathBuf>,
+    /// Which requests --audit-log has: changes and security events, or all
+    #[arg(long, value_name = "KIND", default_value = "changes", value_parser = ["changes", "all"])]
+    audit_requests: String,
+    /// Save backups to this directory or to s3://BUCKET/PREFIX while this member leads; pass it to all members
+    #[arg(long, value_name = "LOCATION")]
+    backup_to: Option<Location>,
+    /// Time between scheduled backups
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = interval)]
+    backup_interval: Duration,
+    /// Number of scheduled backups to keep
+    #[arg(long, value_name = "COUNT", default_value_t = 24, value_parser = clap::value_parser!(u16).range(1..))]
+    backup_keep: u16,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RecordError {
+    #[error("--audit-log {}: {source}", path.display())]
+    Audit { path: PathBuf, source: io::Error },
+    #[error("{0} must be outside the data directory")]
+    InsideDataDirectory(&'static str),
+}
+
+fn interval(text: &str) -> Result<Duration, &'static str> {
+    let is_valid = |time: &Duration| (1..=365 * 86_400).contains(&time.as_secs());
+    humantime::parse_duration(text).ok().filter(is_valid).ok_or("expected a duration from 1s to 365d")
+}
+
+fn require_outside(flag: &'static str, path: &Path, directory: &Path) -> Result<(), RecordError> {
+    match (path::absolute(path), path::absolute(directory)) {
+        (Ok(path), Ok(directory))
+            if path.starts_with(&directory) && !path.iter().any(|part| part == "..") =>
+        {
+            Err(RecordError::InsideDataDirectory(flag))
+        }
+        _ => Ok(()),
+    }
+}
+
+impl RecordFlags {
+    /// Opens the audit log of the member with this name and data directory.
+    pub(crate) fn observers(&self, name: &str, directory: &Path) -> Result<Arc<Observers>, RecordError> {
+        let audit = self.audit_log.as_ref().map(|path| {
+            if !matches!(path.to_str(), Some("stdout" | "stderr")) {
+                require_outside("--audit-log", path, directory)?;
+            }
+            Audit::open(path, name, self.audit_requests == "all")
+                .map_err(|source| RecordError::Audit { path: path.clone(), source })
+        });
+        let slow = self.warning_unary_request_duration.filter(|time| !time.is_zero());
+        Ok(Arc::new(Observers::new(slow, audit.transpose()?)))
+    }
+
+    pub(crate) fn backups(&self, directory: PathBuf) -> Result<Option<Arc<Backups>>, RecordError> {
+        let Some(location) = self.backup_to.clone() else { return Ok(None) };
+        if let Location::Directory(path) = &location {
+            require_outside("--backup-to", path, &directory)?;
+        }
+        Ok(Some(Arc::new(Backups::new(location, self.backup_interval, self.backup_keep.into(), directory))))
+    }
+
+    /// A follower takes no backups, so it would not show this mistake before it leads.
+    pub(crate) fn warning(&self) -> Option<String> {
+        let error = self.backup_to.as_ref()?.open(Arc::default()).err()?;
+        Some(format!("scheduled backups will fail: {error}"))
+    }
+}

@@ -1,0 +1,69 @@
+//! The name of a scheduled backup: `TIME-rREVISION-CLUSTER-DIRECTORY.backup`. Names sort by time.
+
+use std::fmt;
+use std::time::{Duration, SystemTime};
+
+use crate::host::admission::Record;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Name {
+    /// When the backup began, in whole seconds.
+    pub(crate) time: SystemTime,
+    /// It is 0 for a sharded cluster.
+    pub(crate) revision: u64,
+    pub(crate) cluster: u64,
+    /// The random id of the data directory of the member that took it.
+    directory: u64,
+}
+
+impl Name {
+    pub(super) fn new(time: SystemTime, cluster: u64, directory: u64, revision: u64) -> Name {
+        let seconds = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
+        Name { time: SystemTime::UNIX_EPOCH + Duration::from_secs(seconds), revision, cluster, directory }
+    }
+
+    /// Accepts only the exact form that dkv writes, so a copy under a similar name is never pruned.
+    pub(super) fn parse(text: &str) -> Option<Name> {
+        let (time, rest) = text.strip_suffix(".backup")?.split_once("-r")?;
+        let [revision, cluster, directory] = Vec::from_iter(rest.split('-')).try_into().ok()?;
+        let (date, clock) = time.split_once('T')?;
+        let name = Name {
+            time: humantime::parse_rfc3339(&format!("{date}T{}", clock.replace('-', ":"))).ok()?,
+            revision: revision.parse().ok()?,
+            cluster: u64::from_str_radix(cluster, 16).ok()?,
+            directory: u64::from_str_radix(directory, 16).ok()?,
+        };
+        (name.to_string() == text).then_some(name)
+    }
+
+    /// Whether the member with this record, or one of its peers, took the backup.
+    pub(super) fn is_of(&self, Record { identity, start, others }: &Record) -> bool {
+        self.cluster == identity.cluster
+            && others.values().chain([start]).any(|member| member.directory == self.directory)
+    }
+}
+
+impl fmt::Display for Name {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Name { time, revision, cluster, directory } = *self;
+        // Some file systems and tools cannot handle colons.
+        let time = humantime::format_rfc3339_seconds(time).to_string().replace(':', "-");
+        write!(f, "{time}-r{revision}-{cluster:016x}-{directory:016x}.backup")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_exact_form_is_a_name() {
+        let name = Name::new(SystemTime::UNIX_EPOCH + Duration::from_millis(86_461_500), 10, 11, 12);
+        let text = "1970-01-02T00-01-01Z-r12-000000000000000a-000000000000000b.backup";
+        assert_eq!((name.to_string().as_str(), Name::parse(text)), (text, Some(name)));
+        for other in [format!("{text}.part"), format!("keep-{text}"), text.replace("r12", "r012"), "".into()]
+        {
+            assert_eq!(Name::parse(&other), None, "{other}");
+        }
+    }
+}
