@@ -76,6 +76,21 @@ groups:
         annotations:
           summary: A spare has replaced a dead voter. Start a new spare.
 
+      - alert: DkvBackupTooOld
+        expr: >-
+          time() - max by (job) (dkv_backup_last_success_timestamp_seconds{job=~".*dkv.*"})
+          > 2 * max by (job) (dkv_backup_interval_seconds{job=~".*dkv.*"} > 0)
+        for: 15m
+        labels: { severity: critical }
+        annotations:
+          summary: The last good backup is older than two intervals. Run dkv doctor.
+
+      - alert: DkvAuditLinesLost
+        expr: increase(dkv_audit_lines_dropped_total{job=~".*dkv.*"}[10m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: The audit log is full or too slow, and has lost lines.
+
       - alert: DkvLinkDown
         expr: dkv_geo_link_up{job=~".*dkv.*"} == 0
         for: 5m

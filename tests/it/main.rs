@@ -42,6 +42,7 @@ mod membership;
 mod memory;
 mod network;
 mod operations;
+mod operators;
 mod page;
 mod paper;
 mod ports;

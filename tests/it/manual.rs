@@ -52,7 +52,9 @@ fn assert_same_names<'a>(
 /// The entries below a heading in the help of a command such as `dkv member add`, each joined into one line.
 fn help_entries(command: &str, heading: &str) -> Vec<String> {
     let help = succeed(Command::new(env!("CARGO_BIN_EXE_dkv")).args(command.split(' ').skip(1)).arg("-h"));
-    let lines = help.lines().skip_while(|line| *line != heading).skip(1);
+    // The top level has several headings for its commands.
+    let is_heading = |line: &str| line.starts_with(heading.trim_end_matches(':')) && line.ends_with(':');
+    let lines = help.lines().skip_while(|line| !is_heading(line)).filter(|line| !is_heading(line));
     let mut entries: Vec<String> = Vec::new();
     for line in lines.take_while(|line| line.is_empty() || line.starts_with(' ')) {
         match entries.last_mut() {

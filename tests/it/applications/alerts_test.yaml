@@ -43,8 +43,25 @@ tests:
       - { series: 'dkv_tls_expiry_timestamp_seconds{job="dkv",instance="healthy",kind="crl"}', values: 90000+0x40 }
       - { series: 'dkv_tls_expiry_timestamp_seconds{job="dkv",instance="failing",kind="ca"}', values: 90000+0x40 }
       - { series: 'dkv_tls_expiry_timestamp_seconds{job="dkv",instance="failing",kind="crl"}', values: 60+0x40 }
+      - { series: 'dkv_audit_lines_dropped_total{job="dkv",instance="healthy"}', values: 3+0x40 }
+      - { series: 'dkv_audit_lines_dropped_total{job="dkv",instance="failing"}', values: 0+1x40 }
     promql_expr_test:
       - expr: count by (instance) (ALERTS{alertstate="firing"})
         eval_time: 30m
         exp_samples:
-          - { labels: '{instance="failing"}', value: 15 }
+          - { labels: '{instance="failing"}', value: 16 }
+  # This alert is about a whole cluster. Only its leader has a recent time.
+  - interval: 1m
+    input_series:
+      - { series: 'dkv_backup_interval_seconds{job="dkv-healthy"}', values: 300+0x40 }
+      - { series: 'dkv_backup_last_success_timestamp_seconds{job="dkv-healthy",instance="leader"}', values: 0+60x40 }
+      - { series: 'dkv_backup_last_success_timestamp_seconds{job="dkv-healthy",instance="follower"}', values: 0+0x40 }
+      - { series: 'dkv_backup_interval_seconds{job="dkv-unscheduled"}', values: 0+0x40 }
+      - { series: 'dkv_backup_last_success_timestamp_seconds{job="dkv-unscheduled"}', values: 0+0x40 }
+      - { series: 'dkv_backup_interval_seconds{job="dkv-failing"}', values: 300+0x40 }
+      - { series: 'dkv_backup_last_success_timestamp_seconds{job="dkv-failing"}', values: 0+0x40 }
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples:
+          - { labels: '{job="dkv-failing"}', value: 1 }

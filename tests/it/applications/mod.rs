@@ -19,7 +19,7 @@ use crate::ports::skip;
 use crate::programs::on_path;
 
 /// The directory of a tool that `.ci/install` has installed. Reports a skipped test if the tool is missing.
-fn installed(tool: &str) -> Option<PathBuf> {
+pub(crate) fn installed(tool: &str) -> Option<PathBuf> {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join(".tools").join(tool);
     if !directory.join("installed").exists() {
         skip(&format!("an application test needs .tools/{tool}: run .ci/install"));

@@ -33,7 +33,8 @@ fn add_command(dkv: &Program, facts: &mut Facts, command: &str) {
     for entry in headings.flat_map(|heading| entries(&help, heading)).filter(|entry| entry.starts_with('-')) {
         add_flag(facts, &subject, &entry);
     }
-    for entry in entries(&help, "Commands:") {
+    let groups = help.lines().filter(|line| line.starts_with("Commands") && line.ends_with(':'));
+    for entry in groups.flat_map(|heading| entries(&help, heading)) {
         let name = entry.split(' ').next().expect("an entry starts with its name");
         if name != "help" {
             add_command(dkv, facts, &format!("{command} {name}"));

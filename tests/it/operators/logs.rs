@@ -1,0 +1,148 @@
+//! Slow requests, security events and the audit log.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+
+use serde_json::{Value, json};
+
+use super::{Node, dkv, parse};
+use crate::applications::process::{command, eventually, run};
+use crate::browser::request;
+use crate::directory::Scratch;
+
+const ROOT: &str = "--user root:s3cret-1";
+
+fn audit_until(node: &Node, method: &str) -> Vec<Value> {
+    eventually(method, || {
+        let text = fs::read_to_string(node.directory.join("audit.json")).expect("the member has created it");
+        assert!(!text.contains("s3cret"), "{text}");
+        if text.contains(method) && text.ends_with('\n') {
+            Ok(text.lines().map(parse).collect())
+        } else {
+            Err(text)
+        }
+    })
+}
+
+#[test]
+fn slow_requests_are_logged_with_their_key_and_within_a_limit() {
+    let scratch = Scratch::new("slow-requests");
+    let node = Node::start(&scratch.0, "data", "--experimental-warning-unary-request-duration 1ns", &[]);
+    assert!(node.attempt("put a\nWARN\u{1b} s3cret").is_ok());
+    let line = node.logs(&[" WARN dkv: default: slow request ", "KV/Put", "address=\"127.0.0.1:"]);
+    assert!(line.contains(r#"key="a\nWARN\u{1b}""#) && !line.contains("s3cret"), "{line}");
+
+    let (mut calls, count) = (0, |text: &str| text.matches("KV/Range").count());
+    while !node.process.errors().contains("skipped=") {
+        request(node.port, "1.0", "POST", "/v3/kv/range", r#"{"key":"YQ=="}"#).expect("the member answers");
+        calls += 1;
+        std::thread::sleep(std::time::Duration::from_millis(20));
+    }
+    assert!((11..calls).contains(&count(&node.process.errors())), "{calls}: {}", node.process.errors());
+}
+
+#[test]
+fn security_events_are_logged_by_default_without_passwords() {
+    let scratch = Scratch::new("security-events");
+    let node = Node::start(&scratch.0, "data", "", &[]);
+    for line in ["user add root:s3cret-1", "user add app:s3cret-2", "auth enable"] {
+        node.dkv(line);
+    }
+    node.refuses("get k --user app:s3cret-3", "authentication failed");
+    node.refuses("get k --user app:s3cret-2", "permission denied");
+    node.refuses("watch k --user app:s3cret-2", "permission denied");
+    // A flood of one event hides no other.
+    for _ in 0..30 {
+        request(node.port, "1.0", "POST", "/v3/auth/disable", "{}").expect("the member answers");
+    }
+    node.dkv(&format!("auth disable {ROOT}"));
+
+    node.logs(&["WARN", "authentication is off", "user=\"root\""]);
+    node.logs(&["INFO", "Auth/UserAdd", "detail=\"user app\"", "outcome=\"OK\""]);
+    node.logs(&["WARN", "failed login", "detail=\"user app\"", "address=\"127.0.0.1:"]);
+    node.logs(&["WARN", "request denied", "KV/Range", "user=\"app\"", "key=\"k\""]);
+    node.logs(&["WARN", "request denied", "Watch/Watch", "user=\"app\""]);
+    node.logs(&["WARN", "request denied", "Auth/AuthDisable"]);
+    assert!(!node.process.errors().contains("s3cret"));
+}
+
+#[test]
+fn the_audit_log_has_each_change_with_its_keys_and_no_secret() {
+    let scratch = Scratch::new("audit-changes");
+    let node = Node::start(&scratch.0, "data", "--audit-log audit.json", &[]);
+    for line in ["user add root:s3cret-1", "auth enable"] {
+        node.dkv(line);
+    }
+    node.dkv(&format!("put /a/1 s3cret-2 {ROOT}"));
+    node.dkv(&format!("get /a/1 {ROOT}"));
+    assert!(
+        node.pipe(
+            &format!("txn {ROOT}"),
+            b"if\nversion(x) = 0\nthen\nget r\nput w s3cret-3\nelse\ndel d e\n"
+        )
+    );
+    assert!(node.pipe(&format!("txn {ROOT}"), b"then\nget r\n"));
+    node.dkv(&format!("del /a/ --prefix {ROOT}"));
+
+    let lines = audit_until(&node, "KV/DeleteRange");
+    let of_keys = Vec::from_iter(lines.iter().filter(|line| line["method"].to_string().contains("KV/")));
+    let shown = |line: &&Value| {
+        json!(["method", "user", "key", "range_end", "revision", "outcome"].map(|it| &line[it]))
+    };
+    let expected = [
+        json!(["KV/Put", "root", "/a/1", null, 2, "OK"]),
+        json!(["KV/Txn", "root", "w", null, 3, "OK"]),
+        json!(["KV/DeleteRange", "root", "/a/", "/a0", 4, "OK"]),
+    ];
+    assert_eq!(Vec::from_iter(of_keys.iter().map(shown)), expected);
+    assert_eq!(of_keys[1]["others"], json!([{ "op": "delete", "key": "d", "range_end": "e" }]));
+    let put = of_keys[0];
+    assert!(put["address"].as_str().is_some_and(|address| address.starts_with("127.0.0.1:")), "{put}");
+    assert_eq!(put["request_bytes"], 5 + 6 + 10);
+    assert!(put["response_bytes"].as_u64() > Some(5) && put["micros"].as_u64() > Some(0), "{put}");
+    assert_eq!((&lines[0]["method"], &lines[0]["detail"]), (&json!("Auth/UserAdd"), &json!("user root")));
+    let mode = fs::metadata(scratch.0.join("audit.json")).expect("it exists").permissions().mode();
+    assert_eq!(mode & 0o777, 0o600);
+}
+
+#[test]
+fn the_audit_log_can_have_reads_and_watches_too() {
+    let scratch = Scratch::new("audit-all");
+    let node = Node::start(&scratch.0, "data", "--audit-log audit.json --audit-requests all", &[]);
+    request(node.port, "1.0", "POST", "/v3/kv/range", r#"{"key":"/w=="}"#).expect("the member answers");
+    let _watch = crate::applications::process::Process::start("watch", &mut node.command("watch w"));
+    let lines = audit_until(&node, "Watch/Watch");
+    let of = |method: &str| lines.iter().find(|line| line["method"] == method).expect(method);
+    assert_eq!(of("KV/Range")["key"], json!([255]));
+    assert_eq!((&of("Watch/Watch")["key"], &of("Watch/Watch")["outcome"]), (&json!("w"), &json!("Received")));
+}
+
+#[test]
+fn a_full_or_blocked_audit_log_stops_no_request() {
+    let scratch = Scratch::new("audit-full");
+    let node = Node::start(&scratch.0, "full", "--audit-log /dev/full", &[]);
+    node.dkv("put k v");
+    node.logs(&["cannot write the audit log"]);
+    assert_eq!(node.metric("dkv_audit_lines_dropped_total"), 1.0);
+
+    run(command("mkfifo", &scratch.0).arg("fifo")).expect("the directory is writable");
+    let _unread = fs::File::options().read(true).write(true).open(scratch.0.join("fifo")).expect("it exists");
+    let mut node = Node::start(&scratch.0, "blocked", "--audit-log fifo", &[]);
+    // Each line has 128 keys of 1 KiB.
+    let deletes = Vec::from_iter((0..128).map(|number| format!("del {number:01024}\n"))).concat();
+    while node.metric("dkv_audit_lines_dropped_total") == 0.0 {
+        (0..16).for_each(|_| assert!(node.pipe("txn", format!("then\n{deletes}").as_bytes())));
+    }
+    node.process.interrupt();
+    assert!(node.process.wait().success());
+}
+
+#[test]
+fn a_member_refuses_to_record_into_its_data_directory() {
+    let scratch = Scratch::new("record-inside");
+    for flag in ["--audit-log", "--backup-to"] {
+        let error =
+            run(dkv(&scratch.0).args(["serve", "--data-dir", "data", flag, "./data/x"])).expect_err(flag);
+        assert!(error.contains(&format!("{flag} must be outside the data directory")), "{error}");
+    }
+}

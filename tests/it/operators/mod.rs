@@ -1,0 +1,141 @@
+//! What operators use every day: the logs, `dkv top` and `dkv du`, the commands for keys and users, and scheduled backups.
+
+mod backups;
+mod breakdown;
+mod commands;
+mod logs;
+mod s3;
+
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use serde_json::Value;
+
+use crate::applications::process::{Process, command, eventually, run};
+use crate::browser::request;
+use crate::server::free_port;
+
+fn dkv(directory: &Path) -> Command {
+    command(env!("CARGO_BIN_EXE_dkv"), directory)
+}
+
+fn words(line: &str) -> impl Iterator<Item = &str> {
+    line.split(' ').filter(|word| !word.is_empty())
+}
+
+fn parse(json: &str) -> Value {
+    serde_json::from_str(json).unwrap_or_else(|error| panic!("{error}: {json}"))
+}
+
+/// A member that logs to a file.
+struct Node {
+    process: Process,
+    serve: Command,
+    directory: PathBuf,
+    port: u16,
+}
+
+impl Node {
+    /// A cluster of one member, with its data in the subdirectory `name`.
+    fn start(directory: &Path, name: &str, flags: &str, variables: &[(&str, &str)]) -> Node {
+        let flags = format!("--initial-cluster default=127.0.0.1:{} {flags}", free_port());
+        let node = Node::launch(directory, name, &flags, variables);
+        node.await_ready();
+        node
+    }
+
+    /// A cluster of three members.
+    fn cluster(directory: &Path, flags: &str) -> Vec<Node> {
+        Node::cluster_of(directory, &["a", "b", "c"], flags)
+    }
+
+    fn cluster_of(directory: &Path, names: &[&str], flags: &str) -> Vec<Node> {
+        let members =
+            Vec::from_iter(names.iter().map(|name| format!("{name}=127.0.0.1:{}", free_port()))).join(",");
+        let launch = |name| {
+            Node::launch(directory, name, &format!("--name {name} --initial-cluster {members} {flags}"), &[])
+        };
+        let nodes = Vec::from_iter(names.iter().copied().map(launch));
+        nodes.iter().for_each(Node::await_ready);
+        nodes
+    }
+
+    fn launch(directory: &Path, name: &str, flags: &str, variables: &[(&str, &str)]) -> Node {
+        let (mut serve, port) = (dkv(directory), free_port());
+        let line = format!("serve --data-dir {name} --listen-client-urls 127.0.0.1:{port} {flags}");
+        serve.args(words(&line)).envs(variables.iter().copied());
+        Node { process: Process::start(name, &mut serve), serve, directory: directory.to_owned(), port }
+    }
+
+    /// Waits until the member serves reads, and has left feature level 1.
+    fn await_ready(&self) {
+        eventually("a ready member", || match request(self.port, "1.0", "GET", "/readyz", "") {
+            Some((200, _)) if self.metric("dkv_feature_level") >= 3.0 => Ok(()),
+            answer => Err(format!("{answer:?}: {}", self.process.errors())),
+        });
+    }
+
+    /// Kills the member, and starts it again.
+    fn restart(&mut self) {
+        self.process.kill();
+        self.process = Process::start("a restarted member", &mut self.serve);
+        self.await_ready();
+    }
+
+    fn command(&self, line: &str) -> Command {
+        let mut command = dkv(&self.directory);
+        command.arg(format!("--endpoints=127.0.0.1:{}", self.port)).args(words(line));
+        command
+    }
+
+    fn attempt(&self, line: &str) -> Result<String, String> {
+        run(&mut self.command(line))
+    }
+
+    #[track_caller]
+    fn dkv(&self, line: &str) -> String {
+        self.attempt(line).unwrap_or_else(|error| panic!("dkv {line}: {error}"))
+    }
+
+    /// Repeats a command that may meet an election.
+    fn insist(&self, line: &str) -> String {
+        eventually(line, || self.attempt(line))
+    }
+
+    #[track_caller]
+    fn json(&self, line: &str) -> Value {
+        parse(&self.dkv(&format!("{line} --json")))
+    }
+
+    #[track_caller]
+    fn refuses(&self, line: &str, reason: &str) {
+        let error = self.attempt(line).expect_err(line);
+        assert!(error.contains(reason), "dkv {line}: {error}");
+    }
+
+    /// Runs a command with this standard input, and returns whether it succeeded.
+    fn pipe(&self, line: &str, input: &[u8]) -> bool {
+        let mut child =
+            self.command(line).stdin(Stdio::piped()).stdout(Stdio::null()).spawn().expect("dkv runs");
+        child.stdin.take().expect("it is piped").write_all(input).expect("dkv reads its input");
+        child.wait().expect("it is a child").success()
+    }
+
+    /// The first sample of a metric.
+    fn metric(&self, name: &str) -> f64 {
+        let (_, body) = request(self.port, "1.0", "GET", "/metrics", "").expect("the member answers");
+        let sample = body.lines().find(|line| line.split([' ', '{']).next() == Some(name));
+        sample.and_then(|line| line.rsplit(' ').next()?.parse().ok()).unwrap_or_else(|| panic!("no {name}"))
+    }
+
+    /// Waits for a line of the log that has all these parts.
+    #[track_caller]
+    fn logs(&self, parts: &[&str]) -> String {
+        eventually(&format!("a line with {parts:?}"), || {
+            let log = self.process.errors();
+            let found = log.lines().find(|line| parts.iter().all(|part| line.contains(part)));
+            found.map(str::to_owned).ok_or(log.clone())
+        })
+    }
+}
