@@ -9,7 +9,7 @@ use crate::node::SharedEngine;
 /// The highest log index that a bump may reach. The API's revisions are signed 64-bit numbers, so half of them remain.
 const INDEX_MAX: u64 = 1 << 62;
 
-#[derive(clap::Args, Debug)]
+#[derive(clap::Args, Clone, Debug)]
 pub(super) struct RevisionBump {
     /// Add this to the revision, so that no revision that clients have seen is used again. When restoring, pass
     /// the same amount for every member
@@ -31,9 +31,20 @@ pub(super) enum BumpError {
 impl RevisionBump {
     /// Returns the store that the new cluster starts with.
     pub(super) fn apply(&self, state: &SharedEngine) -> Result<SharedEngine, BumpError> {
+        self.apply_at_least(state, 0)
+    }
+
+    /// The same for a cluster that must skip at least `amount_min` revisions.
+    pub(super) fn apply_at_least(
+        &self,
+        state: &SharedEngine,
+        amount_min: u64,
+    ) -> Result<SharedEngine, BumpError> {
+        if self.bump_revision == 0 && self.mark_compacted == Some(true) {
+            return Err(BumpError::NothingToMark);
+        }
         let amount_max = INDEX_MAX.saturating_sub(state.position().applied.index.0);
-        match self.bump_revision {
-            0 if self.mark_compacted == Some(true) => Err(BumpError::NothingToMark),
+        match self.bump_revision.max(amount_min) {
             0 => Ok(state.clone()),
             amount if amount > amount_max => Err(BumpError::TooLarge(amount_max)),
             amount => Ok(state.skipping_revisions(amount)),

@@ -6,11 +6,11 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use crate::codec::Crc32c;
-use crate::kv::{EngineError, Key, KeyRange, KeyValue, Members, Position, Sessions, View};
-use crate::machine::{Row, Shipped, Table, Tables, Usage, write_snapshot};
-use crate::node::SharedEngine;
+use crate::kv::{Engine, EngineError, Key, KeyRange, KeyValue, Members, Position, Sessions, View};
+use crate::machine::{Meta, Row, Shipped, Table, Tables, Usage, write_snapshot};
 use crate::node::backup::{self, Frame, Progress, Summary};
 use crate::node::storage::snapshots::{CHUNK_BYTES, Put};
+use crate::node::{SharedEngine, StoredEngine};
 use crate::tools::etcd::scratch::Scratch;
 use crate::tools::etcd::snapshot::{self as etcd, Converted};
 
@@ -28,7 +28,7 @@ pub(super) fn progress(work: &str) -> impl FnMut(u64, u64) {
     }
 }
 
-/// How to read a snapshot of etcd.
+/// How to read a snapshot of etcd, and where temporary stores go.
 pub(super) struct EtcdOptions<'a> {
     pub(super) skips_hash: bool,
     pub(super) cache_bytes: u64,
@@ -39,7 +39,7 @@ pub(super) struct EtcdOptions<'a> {
 }
 
 impl EtcdOptions<'_> {
-    fn scratch(&self) -> io::Result<Scratch> {
+    pub(super) fn scratch(&self) -> io::Result<Scratch> {
         match Scratch::create(self.scratch_parent) {
             Err(_) if self.may_fall_back => Scratch::create(&std::env::temp_dir()),
             scratch => scratch,
@@ -58,7 +58,15 @@ pub(super) enum SnapshotFile {
         /// Its checksum. etcd's revision does not tell apart two states whose leases or accounts differ.
         checksum: u32,
         converted: Box<Converted>,
+        file: File,
     },
+}
+
+/// All of a file's store, with its history and its leases.
+pub(super) struct WholeStore {
+    pub(super) view: SharedEngine,
+    /// The temporary store of a backup. That of an etcd snapshot belongs to its [`SnapshotFile`].
+    _temporary: Option<(StoredEngine, Scratch)>,
 }
 
 impl SnapshotFile {
@@ -86,14 +94,29 @@ impl SnapshotFile {
             report(done_bytes, length_bytes);
         }))?;
         let summary = Summary { keys: store.key_count(), leases: store.lease_count(), hash, head: store };
-        Ok((SnapshotFile::Etcd { length_bytes, checksum: sum.finish(), converted }, summary))
+        Ok((SnapshotFile::Etcd { length_bytes, checksum: sum.finish(), converted, file }, summary))
     }
 
-    /// Streams the snapshot of the whole store. The caller may have changed the head of `store`.
+    /// Makes the whole store readable in any order. A backup is loaded into a temporary store for that.
+    pub(super) fn load(&self, store: &Summary, options: &EtcdOptions<'_>) -> io::Result<WholeStore> {
+        let SnapshotFile::Backup(file, frame) = self else {
+            return Ok(WholeStore { view: store.head.clone(), _temporary: None });
+        };
+        let (scratch, level) = (options.scratch()?, Meta::of(&store.head)?.level);
+        let loaded = frame.decode(file, &mut progress("loading the backup"), |more| {
+            scratch.store_of_snapshot(options.cache_bytes, level, more)
+        })?;
+        Ok(WholeStore { view: loaded.view(), _temporary: Some((loaded, scratch)) })
+    }
+
+    /// Streams the snapshot of the whole store. The caller may have changed the head of `store`, or replaced it with
+    /// a whole store on disk.
     pub(super) fn rewrite(&self, store: &Summary, progress: Progress<'_>, put: Put<'_>) -> io::Result<()> {
         match self {
-            SnapshotFile::Backup(file, frame) => frame.rewrite(file, store, progress, put),
-            SnapshotFile::Etcd { length_bytes, .. } => write(&store.head, *length_bytes, progress, put),
+            SnapshotFile::Backup(file, frame) if !store.head.is_on_disk() => {
+                frame.rewrite(file, store, progress, put)
+            }
+            _ => write(&store.head, self.length_bytes(store), progress, put),
         }
     }
 
@@ -106,10 +129,18 @@ impl SnapshotFile {
         put: Put<'_>,
     ) -> io::Result<()> {
         match self {
-            SnapshotFile::Backup(file, frame) => frame.extract(file, head, keeps, progress, put),
-            SnapshotFile::Etcd { length_bytes, .. } => {
-                write(&Part { head, keys: &store.head, keeps }, *length_bytes, progress, put)
+            SnapshotFile::Backup(file, frame) if !store.head.is_on_disk() => {
+                frame.extract(file, head, keeps, progress, put)
             }
+            _ => write(&Part { head, keys: &store.head, keeps }, self.length_bytes(store), progress, put),
+        }
+    }
+
+    /// An estimate of the length of the snapshot of a store on disk.
+    fn length_bytes(&self, store: &Summary) -> u64 {
+        match self {
+            SnapshotFile::Backup(..) => store.head.size_bytes(),
+            SnapshotFile::Etcd { length_bytes, .. } => *length_bytes,
         }
     }
 }

@@ -198,6 +198,7 @@ impl Frame {
         self.decode(file, progress, |more| extract_snapshot(more, (head, keeps), CHUNK_BYTES, put))
     }
 
+    /// Passes the pieces of the store's snapshot to `read`.
     pub(crate) fn decode<T>(
         &self,
         file: &impl DiskFile,
@@ -232,6 +233,18 @@ pub(crate) fn check_sha256(file: &impl DiskFile, progress: Progress<'_>) -> io::
     let hashed_bytes = file.length_bytes()?.saturating_sub(HASH_BYTES);
     let mut expected = [0; HASH_BYTES as usize];
     file.read_at(hashed_bytes, &mut expected)?;
+    if sha256(file, hashed_bytes, progress)? != expected {
+        return Err(invalid("the backup is corrupt: SHA-256 mismatch"));
+    }
+    Ok(())
+}
+
+/// The SHA-256 of the start of a file.
+pub(crate) fn sha256(
+    file: &impl DiskFile,
+    hashed_bytes: u64,
+    progress: Progress<'_>,
+) -> io::Result<[u8; HASH_BYTES as usize]> {
     let (mut hash, mut at, mut chunk) = (Sha256::new(), 0, vec![0; CHUNK_BYTES]);
     while at < hashed_bytes {
         let count = (hashed_bytes - at).min(CHUNK_BYTES as u64);
@@ -241,10 +254,7 @@ pub(crate) fn check_sha256(file: &impl DiskFile, progress: Progress<'_>) -> io::
         at += count;
         progress(at, hashed_bytes);
     }
-    if hash.finalize()[..] != expected {
-        return Err(invalid("the backup is corrupt: SHA-256 mismatch"));
-    }
-    Ok(())
+    Ok(hash.finalize().into())
 }
 
 /// Checks a backup's SHA-256, and reads its header and its trailer.

@@ -16,13 +16,13 @@ use std::io;
 use prost::Message;
 
 use super::bolt::{self, Database, corrupt};
-use super::scratch::{self, Scratch};
+use super::scratch::Scratch;
 use crate::auth::{Access, Accounts, Permission, User};
-use crate::kv::{Change, Engine, EngineError, KeyValue, LeaseId, Record, Revision};
+use crate::codec::Crc32c;
+use crate::kv::{Change, Engine, KeyValue, LeaseId, Record, Revision};
 use crate::machine::{Replay, TTL_SECONDS_MAX, commit_rows};
 use crate::node::backup::{Progress, check_sha256, has_sha256};
-use crate::node::disk::Directory;
-use crate::node::{EngineKind, EngineOptions, SharedEngine, StoredEngine};
+use crate::node::{SharedEngine, StoredEngine};
 use crate::proto::{self, StoredLease};
 
 /// The highest revision that is accepted. It leaves half of the API's range to the new cluster.
@@ -60,6 +60,38 @@ pub(crate) fn check_hash(file: &File, progress: Progress<'_>) -> io::Result<()> 
     ))
 }
 
+/// What `etcdutl snapshot status` prints. The JSON keys are that program's.
+#[derive(Debug, Default, serde::Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Status {
+    pub(crate) hash: u32,
+    pub(crate) revision: u64,
+    pub(crate) total_key: u64,
+    pub(crate) total_size: u64,
+}
+
+/// Describes a snapshot as `etcdutl` 3.5 does. The hash and the count cover the rows of all buckets, and the revision is
+/// that of the last row of `key`.
+pub(crate) fn status(file: &File, progress: Progress<'_>) -> io::Result<Status> {
+    let database = Database::open(file)?;
+    let mut status = Status { total_size: database.size_bytes(), ..Status::default() };
+    let (mut sum, mut done_bytes) = (Crc32c::new(), 0);
+    for bucket in database.buckets()? {
+        sum = sum.update(bucket.as_bytes());
+        database.for_each(&bucket, &mut |key, value| {
+            sum = sum.update(key).update(value);
+            status.total_key += 1;
+            if bucket == "key" {
+                status.revision = revision(key)?.0.0;
+            }
+            done_bytes += (key.len() + value.len()) as u64;
+            progress(done_bytes, status.total_size);
+            Ok(())
+        })?;
+    }
+    Ok(Status { hash: sum.finish(), ..status })
+}
+
 /// Reads a snapshot or a bare database into `scratch`. The result depends only on the content of its buckets.
 ///
 /// The first progress is that of reading the file, and the second that of attaching keys to leases.
@@ -69,13 +101,8 @@ pub(crate) fn convert(
     cache_bytes: u64,
     progress: [Progress<'_>; 2],
 ) -> io::Result<Converted> {
-    let failed = |error| scratch::failed(&scratch.path, &error);
-    let options = EngineOptions { cache_bytes, ..EngineOptions::new(EngineKind::Redb) };
-    let empty =
-        Directory::take(&scratch.path).and_then(|disk| StoredEngine::open(disk, options)).map_err(failed)?;
-    let is_engine_error = |error: &io::Error| error.get_ref().is_some_and(|error| error.is::<EngineError>());
-    let (store, detached_keys) = replay(file, empty, progress)
-        .map_err(|error| if is_engine_error(&error) { failed(error) } else { error })?;
+    let (store, detached_keys) =
+        replay(file, scratch.empty_store(cache_bytes)?, progress).map_err(|error| scratch.explain(error))?;
     Ok(Converted { store, detached_keys, _scratch: scratch })
 }
 

@@ -1,4 +1,4 @@
-//! Reads the top-level buckets of a bbolt file, which is etcd's database.
+//! Reads the top-level buckets of a bbolt file, which is etcd's database. [`writer`] creates such a file.
 //!
 //! ```text
 //! page            id:8  kind:2  count:2  overflow pages:4  element…  keys and values
@@ -13,6 +13,8 @@
 //!
 //! The file is not trusted. A walk reads no page twice and passes on no byte twice, so its time is bounded by the
 //! size of the file. It holds one page with its overflow pages, and one bit for each page of the file.
+
+pub(super) mod writer;
 
 use std::fmt::Display;
 use std::io;
@@ -117,6 +119,21 @@ impl<'a> Database<'a> {
                 transaction: number(meta, 48, 8)?,
             })
         }
+    }
+
+    /// The size of all pages.
+    pub(super) fn size_bytes(&self) -> u64 {
+        self.pages * self.page_bytes
+    }
+
+    /// The names of the buckets, in order.
+    pub(super) fn buckets(&self) -> io::Result<Vec<String>> {
+        let mut names = Vec::new();
+        self.walk(self.root, &mut |name, _| {
+            names.push(String::from_utf8(name.to_vec()).map_err(corrupt)?);
+            Ok(())
+        })?;
+        Ok(names)
     }
 
     /// Visits the content of a bucket in the order of its keys. The bucket must exist.
