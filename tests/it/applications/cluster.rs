@@ -1,8 +1,8 @@
 //! Three dkv members with TLS, started with the commands of `docs/operate/kubernetes.md` on loopback addresses.
 
-use std::env;
 use std::path::Path;
 use std::process::Command;
+use std::{env, fs};
 
 use serde_json::Value;
 
@@ -64,6 +64,25 @@ impl Cluster {
                 .expect("dkv restores it");
         }
         self.start_members(Cluster::spawn);
+    }
+
+    /// Replaces the members of dkv with members of etcd that are restored from an export of a backup.
+    pub(super) fn return_to_etcd(&mut self, backup: &str) {
+        self.members.clear();
+        run(self.dkv().args(["snapshot", "export", backup, "exported.db"])).expect("dkv exports it");
+        for (member, name) in NAMES.into_iter().enumerate() {
+            let data_dir = format!("{name}.etcd");
+            fs::remove_dir_all(self.directory().join(&data_dir)).expect("etcd has run here");
+            let line = format!(
+                "snapshot restore exported.db --name {name} --data-dir {data_dir} --initial-cluster {} \
+                 --initial-advertise-peer-urls http://{}:{}",
+                self.initial_cluster("http"),
+                address(member),
+                self.peer_port
+            );
+            run(command("etcdutl", self.directory()).args(line.split(' '))).expect("etcdutl restores it");
+        }
+        self.start_members(Cluster::spawn_etcd);
     }
 
     fn initial_cluster(&self, scheme: &str) -> String {

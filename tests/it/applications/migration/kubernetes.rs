@@ -1,6 +1,6 @@
-//! A Kubernetes control plane runs on etcd, stops, and continues on dkv from etcd's snapshot.
+//! A Kubernetes control plane moves from etcd to dkv through etcd's snapshot, and back through an export.
 //!
-//! The test starts two control planes, so it runs only if `KUBERNETES_MIGRATION` is set, as in `.ci/nightly`.
+//! The test starts three control planes in turn, so it runs only if `KUBERNETES_MIGRATION` is set, as in `.ci/nightly`.
 
 use std::collections::BTreeMap;
 
@@ -44,14 +44,51 @@ fn objects(api: &Api) -> BTreeMap<String, Value> {
     objects
 }
 
+/// Stops the store after a snapshot, and has `replace` start another. Each new member must have the same keys.
+fn switch(cluster: &mut Cluster, file: &str, replace: fn(&mut Cluster, &str)) {
+    let stored = parse(&succeeds(cluster.etcdctl_at(0, "get / --from-key -w json")));
+    succeeds(cluster.etcdctl_at(0, &format!("snapshot save {file}")));
+    replace(cluster, file);
+    for member in 0..3 {
+        let get = format!("get / --from-key -w json --rev {}", stored["header"]["revision"]);
+        assert!(
+            parse(&succeeds(cluster.etcdctl_at(member, &get)))["kvs"] == stored["kvs"],
+            "member {member} differs"
+        );
+    }
+}
+
+/// Every object is unchanged, which includes its `resourceVersion`.
+fn assert_kept(api: &Api, before: &BTreeMap<String, Value>) {
+    let after = objects(api);
+    for (uid, object) in before {
+        assert!(revision(object) > 0, "{object}");
+        assert_eq!(after.get(uid), Some(object));
+    }
+}
+
+fn config_map(api: &Api, name: &str) -> Value {
+    create(api, CONFIG_MAPS, &json!({ "metadata": { "name": name, "labels": { "test": "" } } }))
+}
+
+/// Adds a ConfigMap. One watch from the first of `created` must deliver all later ones, whichever store wrote them.
+fn assert_watch_continues(api: &Api, created: &mut Vec<Value>, name: &str) {
+    let mut watch = api.watch(&format!("{CONFIG_MAPS}?labelSelector=test"), revision(&created[0]));
+    created.push(config_map(api, name));
+    let events = eventually("the events", || {
+        Some(watch.events()).filter(|events| events.len() >= created.len() - 1).ok_or(String::new())
+    });
+    assert_eq!(Vec::from_iter(events.iter().map(|event| event["object"].clone())), created[1..]);
+}
+
 #[test]
-fn a_control_plane_continues_from_the_snapshot_of_etcd() {
+fn a_control_plane_moves_to_dkv_and_back_and_keeps_its_resource_versions() {
     if std::env::var_os("KUBERNETES_MIGRATION").is_none() {
         eprintln!("skipped: set KUBERNETES_MIGRATION=1 to run this nightly test");
         return;
     }
-    let Some(tools) =
-        installed("kubernetes").filter(|_| ["curl", "etcd", "etcdctl"].into_iter().all(has_program))
+    let Some(tools) = installed("kubernetes")
+        .filter(|_| ["curl", "etcd", "etcdctl", "etcdutl"].into_iter().all(has_program))
     else {
         return;
     };
@@ -62,37 +99,26 @@ fn a_control_plane_continues_from_the_snapshot_of_etcd() {
     let controllers = ControlPlane::start_controllers(&bin, &cluster);
     a_deployment_gets_its_pods(&api, "before");
     drop(controllers);
-    let config_map = |api, name| {
-        create(api, CONFIG_MAPS, &json!({ "metadata": { "name": name, "labels": { "test": "" } } }))
-    };
-    let [first, second] = ["first", "second"].map(|name| config_map(&api, name));
-    let before = objects(&api);
-    assert!(before.len() > 150, "only {} objects", before.len());
+    let mut created = Vec::from(["first", "second"].map(|name| config_map(&api, name)));
+    let on_etcd = objects(&api);
+    assert!(on_etcd.len() > 150, "only {} objects", on_etcd.len());
     drop(server);
 
-    let stored = parse(&succeeds(cluster.etcdctl_at(0, "get / --from-key -w json")));
-    succeeds(cluster.etcdctl_at(0, "snapshot save etcd.db"));
-    cluster.restore("etcd.db");
-    for member in 0..3 {
-        let get = format!("get / --from-key -w json --rev {}", stored["header"]["revision"]);
-        assert!(
-            parse(&succeeds(cluster.etcdctl_at(member, &get)))["kvs"] == stored["kvs"],
-            "member {member} differs"
-        );
-    }
-
-    let (api, _server) = ControlPlane::start_api_server(&bin, &cluster, &flags);
-    let after = objects(&api);
-    for (uid, object) in &before {
-        assert_eq!(after.get(uid), Some(object));
-    }
-    // One watch delivers a change that etcd made and one that dkv made.
-    let mut watch = api.watch(&format!("{CONFIG_MAPS}?labelSelector=test"), revision(&first));
-    let third = config_map(&api, "third");
-    let events = eventually("two events", || {
-        Some(watch.events()).filter(|events| events.len() >= 2).ok_or(String::new())
-    });
-    assert_eq!(Vec::from_iter(events.iter().map(|event| &event["object"])), [&second, &third]);
-    let _controllers = ControlPlane::start_controllers(&bin, &cluster);
+    switch(&mut cluster, "etcd.db", Cluster::restore);
+    let (api, server) = ControlPlane::start_api_server(&bin, &cluster, &flags);
+    assert_kept(&api, &on_etcd);
+    assert_watch_continues(&api, &mut created, "third");
+    let controllers = ControlPlane::start_controllers(&bin, &cluster);
     a_deployment_gets_its_pods(&api, "after");
+    drop(controllers);
+    let on_dkv = objects(&api);
+    assert!(on_dkv.len() > on_etcd.len());
+    drop(server);
+
+    switch(&mut cluster, "dkv.backup", Cluster::return_to_etcd);
+    let (api, _server) = ControlPlane::start_api_server(&bin, &cluster, &flags);
+    assert_kept(&api, &on_dkv);
+    assert_watch_continues(&api, &mut created, "fourth");
+    let _controllers = ControlPlane::start_controllers(&bin, &cluster);
+    a_deployment_gets_its_pods(&api, "back");
 }

@@ -1,7 +1,10 @@
 //! Moves data from the `etcd` on the path to dkv, and back.
 
+mod etcdutl;
+mod export;
 mod import;
 mod kubernetes;
+mod rewind;
 mod snapshots;
 
 use std::fs::{self, File};
@@ -18,7 +21,10 @@ use crate::server::free_port;
 
 /// A working directory, unless etcd is missing.
 fn scratch(name: &str) -> Option<Scratch> {
-    (has_program("etcd") && has_program("etcdctl")).then(|| Scratch::new(&format!("migration-{name}")))
+    ["etcd", "etcdctl", "etcdutl"]
+        .into_iter()
+        .all(has_program)
+        .then(|| Scratch::new(&format!("migration-{name}")))
 }
 
 fn program(name: &str, directory: &Path, line: &str) -> Command {
@@ -40,6 +46,27 @@ fn succeeds(mut command: Command) -> String {
 fn fails(mut command: Command, reason: &str) {
     let result = run(&mut command);
     assert!(result.as_ref().is_err_and(|error| error.contains(reason)), "{command:?}: {result:?}");
+}
+
+fn restore(directory: &Path, arguments: &str, name: &str) -> Command {
+    dkv(directory, &format!("snapshot restore {arguments} --data-dir {name} --initial-cluster-token {name}"))
+}
+
+/// The events from a revision on, with their previous values.
+fn events(server: &Server, from: u64) -> Vec<Value> {
+    let line = format!("watch ! ~ --rev {from} --prev-kv -w json");
+    let (watch, last) = (Process::start("the watch", &mut server.etcdctl(&line)), server.revision());
+    eventually("the last event", || {
+        let lists = watch.lines().into_iter().filter_map(|line| parse(&line)["Events"].as_array().cloned());
+        let events = Vec::from_iter(lists.flatten());
+        let is_complete = events.last().is_some_and(|event| event["kv"]["mod_revision"] == last);
+        is_complete.then_some(events).ok_or("it has not arrived".to_owned())
+    })
+}
+
+fn has_temporary_store(directory: &Path) -> bool {
+    let mut entries = fs::read_dir(directory).expect("the directory exists").flatten();
+    entries.any(|entry| entry.file_name().to_string_lossy().starts_with(".dkv-convert-"))
 }
 
 /// A cluster of one member, of etcd or of dkv.
@@ -68,10 +95,21 @@ impl<'a> Server<'a> {
     }
 
     fn dkv(directory: &'a Path, name: &str, credentials: &str) -> Server<'a> {
+        Server::dkv_with(directory, name, "", credentials)
+    }
+
+    /// A new cluster of dkv that has begun its history.
+    fn new_dkv(directory: &'a Path, name: &str) -> Server<'a> {
+        let server = Server::dkv(directory, name, "");
+        eventually("leases", || run(&mut server.etcdctl("lease list")));
+        server
+    }
+
+    fn dkv_with(directory: &'a Path, name: &str, flags: &str, credentials: &str) -> Server<'a> {
         let [address, peer] = [free_port(), free_port()].map(|port| format!("127.0.0.1:{port}"));
         let line = format!(
             "serve --data-dir {name} --listen-client-urls {address} --initial-cluster default={peer} \
-             --initial-cluster-token {name}"
+             --initial-cluster-token {name} {flags}"
         );
         Server::start(dkv(directory, &line), directory, address, credentials)
     }
@@ -108,6 +146,16 @@ impl<'a> Server<'a> {
     #[track_caller]
     fn run(&self, line: &str) -> String {
         succeeds(self.etcdctl(line))
+    }
+
+    /// Runs a command of `dkv` against this server.
+    #[track_caller]
+    fn run_dkv(&self, line: &str) -> String {
+        succeeds(dkv(self.directory, &format!("{line} --endpoints {}", self.address)))
+    }
+
+    fn cluster_id(&self) -> u64 {
+        parse(&self.run("get key -w json"))["header"]["cluster_id"].as_u64().expect("it has an id")
     }
 
     fn run_with_input(&self, line: &str, input: &str) {

@@ -1,30 +1,11 @@
 //! `dkv snapshot restore` and `verify` with etcd's files.
 
 use std::fs;
-use std::path::Path;
 use std::process::{Command, Stdio};
 use std::thread::sleep;
 use std::time::Duration;
 
-use serde_json::Value;
-
-use super::{Process, Server, dkv, eventually, fails, parse, scratch, succeeds};
-
-fn restore(directory: &Path, arguments: &str, name: &str) -> Command {
-    dkv(directory, &format!("snapshot restore {arguments} --data-dir {name} --initial-cluster-token {name}"))
-}
-
-/// The events from a revision on, with their previous values.
-fn events(server: &Server, from: u64) -> Vec<Value> {
-    let line = format!("watch ! ~ --rev {from} --prev-kv -w json");
-    let (watch, last) = (Process::start("the watch", &mut server.etcdctl(&line)), server.revision());
-    eventually("the last event", || {
-        let lists = watch.lines().into_iter().filter_map(|line| parse(&line)["Events"].as_array().cloned());
-        let events = Vec::from_iter(lists.flatten());
-        let is_complete = events.last().is_some_and(|event| event["kv"]["mod_revision"] == last);
-        is_complete.then_some(events).ok_or("it has not arrived".to_owned())
-    })
-}
+use super::{Server, dkv, events, eventually, fails, has_temporary_store, parse, restore, scratch, succeeds};
 
 #[test]
 fn a_restore_keeps_revisions_history_and_leases() {
@@ -162,13 +143,8 @@ fn a_damaged_file_is_refused() {
     assert!(!has_temporary_store(directory));
 }
 
-fn has_temporary_store(directory: &Path) -> bool {
-    let mut entries = fs::read_dir(directory).expect("the directory exists").flatten();
-    entries.any(|entry| entry.file_name().to_string_lossy().starts_with(".dkv-convert-"))
-}
-
 /// Runs a command that must succeed, and returns the peak of its resident memory.
-fn peak_bytes(mut command: Command) -> u64 {
+pub(super) fn peak_bytes(mut command: Command) -> u64 {
     let (mut child, mut peak_kib) = (command.stdout(Stdio::null()).spawn().expect("it starts"), 0);
     loop {
         let status = fs::read_to_string(format!("/proc/{}/status", child.id())).unwrap_or_default();

@@ -1,0 +1,108 @@
+//! dkv under the name `etcdutl`, compared with the real program.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::Path;
+use std::process::Command;
+
+use super::{Server, dkv, fails, parse, program, scratch, succeeds};
+use crate::server::free_port;
+
+/// Runs dkv through a link of this name.
+fn link(name: &str, directory: &Path, line: &str) -> Command {
+    let path = directory.join(name);
+    if !path.exists() {
+        symlink(env!("CARGO_BIN_EXE_dkv"), &path).expect("the directory is writable");
+    }
+    program(&path.to_string_lossy(), directory, line)
+}
+
+/// etcd's releases draw tables in ASCII. Debian builds `etcdutl` with a library that uses box-drawing characters.
+fn in_ascii(text: &str) -> String {
+    text.replace('─', "-").replace('│', "|").replace(|letter: char| !letter.is_ascii(), "+")
+}
+
+#[test]
+fn status_prints_what_the_real_program_prints() {
+    let Some(scratch) = scratch("etcdutl-status") else { return };
+    let (directory, mut etcd) = (&scratch.0, Server::etcd(&scratch.0, "first"));
+    etcd.run("snapshot save empty.db");
+    etcd.fill("key/");
+    etcd.grant(3000);
+    etcd.run_with_input("put large", &"v".repeat(1_200_000));
+    etcd.run("del key/1 --prefix");
+    etcd.run("snapshot save full.db");
+    etcd.process.kill();
+    for file in ["empty.db", "full.db", "first/member/snap/db"] {
+        for line in [
+            "snapshot status FILE",
+            "-w table snapshot status FILE",
+            "snapshot --write-out=json status FILE",
+            "snapshot status -wfields FILE",
+            "snapshot status -w json FILE --write-out simple",
+        ] {
+            let line = line.replace("FILE", file);
+            let expected = in_ascii(&succeeds(program("etcdutl", directory, &line)));
+            assert_eq!(succeeds(link("etcdutl", directory, &line)), expected, "{line}");
+        }
+    }
+
+    let mut damaged = fs::read(directory.join("full.db")).expect("the snapshot exists");
+    *damaged.last_mut().expect("it is not empty") ^= 1;
+    fs::write(directory.join("damaged.db"), damaged).expect("the directory is writable");
+    for (line, reason) in [
+        ("snapshot status damaged.db", "SHA-256 mismatch"),
+        ("snapshot status missing.db", "Error: missing.db: No such file"),
+        ("snapshot status full.db -w protobuf", "simple, table, json, fields"),
+        ("defrag --data-dir first", "no command \"defrag\""),
+        ("snapshot save other.db", "no command \"save\""),
+    ] {
+        fails(link("etcdutl", directory, line), reason);
+    }
+}
+
+#[test]
+fn a_backup_job_checks_and_restores_a_backup_of_dkv() {
+    let Some(scratch) = scratch("etcdutl-job") else { return };
+    let directory = &scratch.0;
+    let [address, peer] = [free_port(), free_port()].map(|port| format!("127.0.0.1:{port}"));
+    let member =
+        format!("--name a --initial-cluster a=http://{peer} --initial-advertise-peer-urls http://{peer}");
+    let start = || {
+        let line = format!("{member} --listen-client-urls http://{address} --listen-peer-urls http://{peer}");
+        Server::start(link("etcd", directory, &line), directory, address.clone(), "")
+    };
+    let first = start();
+    first.fill("key/");
+    first.run("snapshot save dkv.backup");
+    let (keys, cluster_id) = (first.keys(0), first.cluster_id());
+    drop(first);
+
+    let status = parse(&succeeds(link("etcdutl", directory, "snapshot status dkv.backup -w json")));
+    let hash = &parse(&succeeds(dkv(directory, "snapshot verify dkv.backup --json")))["hash"];
+    let size_bytes = directory.join("dkv.backup").metadata().expect("it exists").len();
+    assert_eq!(
+        status,
+        serde_json::json!({ "hash": hash, "revision": 2, "totalKey": 100, "totalSize": size_bytes })
+    );
+
+    let flags = format!(
+        "{member} --skip-hash-check=false --bump-revision 100 --mark-compacted --wal-dir wal \
+         --initial-memory-map-size 1048576"
+    );
+    let restore = || link("etcdutl", directory, &format!("snapshot restore dkv.backup {flags}"));
+    fails(restore(), "a.etcd is not empty");
+    fs::remove_dir_all(directory.join("a.etcd")).expect("the first member has used it");
+    succeeds(dkv(directory, "snapshot export dkv.backup etcd.db"));
+    let real = program("etcdutl", directory, &format!("snapshot restore etcd.db --data-dir real {flags}"));
+    assert_eq!(succeeds(restore()), succeeds(real));
+    let (restored, etcd) =
+        (start(), Server::etcd_with(directory, "http", "--data-dir real --wal-dir wal", ""));
+    for server in [&restored, &etcd] {
+        assert_eq!((server.revision(), &server.keys(0)), (102, &keys));
+    }
+    assert_ne!(restored.cluster_id(), cluster_id);
+
+    succeeds(link("etcdutl", directory, "snapshot restore etcd.db"));
+    assert_eq!(Server::dkv(directory, "default.etcd", "").keys(0), keys);
+}
