@@ -6,8 +6,9 @@ RUN cargo build --release --locked --package dkv --bin dkv
 
 FROM debian:bookworm-slim
 COPY --from=build /source/target/release/dkv /usr/local/bin/dkv
-# Called as etcd, the program is `dkv serve`.
-RUN ln -s dkv /usr/local/bin/etcd && install -d -o 10001 -g 10001 -m 0700 /var/lib/dkv
+# Called as etcd, the program is `dkv serve`. Called as etcdutl, it checks and restores backups.
+RUN ln -s dkv /usr/local/bin/etcd && ln -s dkv /usr/local/bin/etcdutl \
+    && install -d -o 10001 -g 10001 -m 0700 /var/lib/dkv
 USER 10001:10001
 WORKDIR /var/lib/dkv
 VOLUME /var/lib/dkv

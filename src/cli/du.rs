@@ -15,6 +15,7 @@ use super::snapshot_file::{EtcdOptions, SnapshotFile, progress};
 use super::table::{size, table};
 use crate::client::{ClientError, Endpoints};
 use crate::machine::read_items;
+use crate::node::EngineOptions;
 use crate::node::breakdown::Space;
 use crate::proto::dkv::{SpaceRequest, SpaceResponse, SpaceRow};
 use crate::proto::method;
@@ -29,6 +30,9 @@ pub(super) struct Du {
     /// Read this backup or etcd snapshot instead of a cluster; it may be an s3:// URL
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
+    /// Existing directory for a download, or for the temporary store of an etcd snapshot [default: the current one]
+    #[arg(long, value_name = "DIRECTORY", requires = "file")]
+    scratch_dir: Option<PathBuf>,
     /// Order of the rows; total is the bytes of the keys and their history together
     #[arg(long, value_name = "FIGURE", default_value = "total")]
     sort: Order,
@@ -51,8 +55,8 @@ enum Order {
 enum DuError {
     #[error(transparent)]
     Client(#[from] ClientError),
-    #[error("{0}")]
-    File(String),
+    #[error("{}: {source}", path.display())]
+    File { path: PathBuf, source: io::Error },
     #[error("no member that answers has a current replica of data group {0}: see `dkv shard list`")]
     MissingGroup(u32),
 }
@@ -85,7 +89,7 @@ impl<'a> From<&'a SpaceRow> for RowJson<'a> {
 pub(super) fn du(du: &Du) -> ExitCode {
     let mut space = Space::new(du.grouping.grouping());
     // The download of a file has its own runtime.
-    let read = du.file.as_deref().map(|file| add_file(&mut space, file));
+    let read = du.file.as_deref().map(|file| add_file(&mut space, file, du.scratch_dir.as_deref()));
     run(async {
         match read {
             Some(read) => read?,
@@ -95,15 +99,15 @@ pub(super) fn du(du: &Du) -> ExitCode {
     })
 }
 
-fn add_file(space: &mut Space, path: &Path) -> Result<(), DuError> {
+fn add_file(space: &mut Space, path: &Path, scratch_dir: Option<&Path>) -> Result<(), DuError> {
     let options = EtcdOptions {
         skips_hash: false,
-        cache_bytes: 128 << 20,
-        scratch_parent: Path::new("."),
-        may_fall_back: true,
+        cache_bytes: EngineOptions::CACHE_BYTES,
+        scratch_parent: scratch_dir.unwrap_or(Path::new(".")),
+        may_fall_back: scratch_dir.is_none(),
     };
-    let (file, summary) =
-        SnapshotFile::open(path, &options).map_err(|error| DuError::File(error.to_string()))?;
+    let failed = |source| DuError::File { path: path.to_owned(), source };
+    let (file, summary) = SnapshotFile::open(path, &options).map_err(failed)?;
     let added = match &file {
         SnapshotFile::Backup(file, frame) => {
             frame.decode(file, &mut progress("adding up the keys"), |more| {
@@ -115,7 +119,7 @@ fn add_file(space: &mut Space, path: &Path) -> Result<(), DuError> {
         }
         SnapshotFile::Etcd { .. } => space.add_store(&summary.head).map_err(io::Error::from),
     };
-    added.map_err(|error| DuError::File(format!("{}: {error}", path.display())))
+    added.map_err(failed)
 }
 
 impl Du {

@@ -145,12 +145,14 @@ enum Command {
     Completions(completions::Arguments),
 }
 
-/// Runs the command that the process was started with. Under the name `etcd`, that is `dkv serve`.
+/// Runs the command that the process was started with. Under the name `etcd`, that is `dkv serve`. Under the name
+/// `etcdutl`, it checks and restores backups.
 #[must_use]
 pub fn run() -> ExitCode {
     let line: Vec<OsString> = std::env::args_os().collect();
     match &line[..] {
         [program, flags @ ..] if Path::new(program).ends_with("etcd") => run_server(Program::Etcd, flags),
+        [program, flags @ ..] if Path::new(program).ends_with("etcdutl") => snapshot::run_etcdutl(flags),
         [_, command, flags @ ..] if command == "serve" => run_server(Program::Dkv, flags),
         _ => run_command(client_variables::parse::<Arguments>(&help::command(), line).command),
     }

@@ -3,12 +3,15 @@
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::codec::Crc32c;
 use crate::kv::{Engine, EngineError, Key, KeyRange, KeyValue, Members, Position, Sessions, View};
 use crate::machine::{Meta, Row, Shipped, Table, Tables, Usage, write_snapshot};
 use crate::node::backup::{self, Frame, Progress, Summary};
+use crate::node::backups::{Location, Target};
+use crate::node::disk::DiskFile;
 use crate::node::storage::snapshots::{CHUNK_BYTES, Put};
 use crate::node::{SharedEngine, StoredEngine};
 use crate::tools::etcd::scratch::Scratch;
@@ -47,6 +50,34 @@ impl EtcdOptions<'_> {
     }
 }
 
+/// Opens a file. An object in S3 is downloaded once, because every command reads its file several times.
+fn open_or_download(path: &Path, options: &EtcdOptions<'_>) -> io::Result<File> {
+    let not_one = || io::Error::other("this is not one backup: `dkv snapshot list` shows the backups there");
+    let Some(url) = path.to_str().filter(|text| text.contains("://") && !path.exists()) else {
+        return if path.is_dir() { Err(not_one()) } else { File::open(path) };
+    };
+    let (parent, name) = url
+        .rsplit_once('/')
+        .filter(|(parent, name)| !name.is_empty() && !parent.ends_with('/'))
+        .ok_or_else(not_one)?;
+    let target = parent.parse::<Location>().map_err(io::Error::other)?.open(Arc::default())?;
+    let Target::S3(store) = target else { return Err(not_one()) };
+    let (source, mut report) = (store.object(name)?, progress("downloading"));
+    // The file stays readable after its directory is removed.
+    let scratch = options.scratch()?;
+    let mut file = File::create_new(scratch.path.join("download"))?;
+    let (length_bytes, mut chunk) = (source.length_bytes()?, vec![0; CHUNK_BYTES]);
+    for at in (0..length_bytes).step_by(CHUNK_BYTES) {
+        let chunk = &mut chunk[..(length_bytes - at).min(CHUNK_BYTES as u64) as usize];
+        source.read_at(at, chunk)?;
+        file.write_all(chunk).map_err(|error| {
+            io::Error::other(format!("cannot store the download: {error}. Choose another --scratch-dir"))
+        })?;
+        report(at, length_bytes);
+    }
+    Ok(file)
+}
+
 /// A verified file.
 pub(super) enum SnapshotFile {
     /// A backup of dkv, which is read again for each use.
@@ -71,7 +102,7 @@ pub(super) struct WholeStore {
 
 impl SnapshotFile {
     pub(super) fn open(path: &Path, options: &EtcdOptions<'_>) -> io::Result<(SnapshotFile, Summary)> {
-        let file = File::open(path)?;
+        let file = open_or_download(path, options)?;
         if !etcd::is_snapshot(&file) {
             let frame = backup::open(&file, &mut progress("verifying the checksum"))?;
             let summary = frame.summarize(&file, &mut progress("verifying the keys"))?;

@@ -34,9 +34,9 @@ struct Buffer {
 }
 
 impl Output {
-    /// Starts the thread that writes to `sink`. `dropped` counts the lost lines.
+    /// Starts the `thread` that writes to `sink`. `dropped` counts the lost lines.
     pub(crate) fn start(
-        name: &'static str,
+        (thread, name): (&str, &'static str),
         sink: Box<dyn Write + Send>,
         buffer_bytes: usize,
         dropped: &'static AtomicU64,
@@ -44,7 +44,7 @@ impl Output {
         let (buffer, filled, drained) = Default::default();
         let output = Arc::new(Output { name, buffer, buffer_bytes, filled, drained, dropped });
         let writer = Arc::clone(&output);
-        thread::Builder::new().name(name.replace(' ', "-")).spawn(move || writer.drain(sink))?;
+        thread::Builder::new().name(thread.to_owned()).spawn(move || writer.drain(sink))?;
         Ok(output)
     }
 
@@ -169,7 +169,8 @@ mod tests {
         static DROPPED: AtomicU64 = AtomicU64::new(0);
         const LINES: u64 = 4096;
         let (mut reader, writer) = io::pipe().expect("there are descriptors");
-        let output = Output::start("log", Box::new(writer), 1 << 20, &DROPPED).expect("there are threads");
+        let output =
+            Output::start(("stderr", "log"), Box::new(writer), 1 << 20, &DROPPED).expect("there are threads");
         for _ in 0..LINES {
             (&*output).write_all(&[b'x'; 1024]).expect("writes cannot fail");
         }

@@ -84,7 +84,7 @@ impl Audit {
             Some("stderr") => Box::new(io::stderr()),
             _ => Box::new(File::options().append(true).create(true).mode(0o600).open(path)?),
         };
-        let output = Output::start("audit log", sink, BUFFER_BYTES, &DROPPED_AUDIT_LINES)?;
+        let output = Output::start(("audit", "audit log"), sink, BUFFER_BYTES, &DROPPED_AUDIT_LINES)?;
         Ok(Audit { output, member: member.to_owned(), has_all })
     }
 

@@ -13,7 +13,7 @@ use crate::node::backup::Summary;
 
 #[derive(clap::Args, Clone, Debug)]
 pub(super) struct Input {
-    /// A backup of dkv, or a snapshot of etcd. A snapshot of etcd is converted in a temporary store on disk
+    /// A backup of dkv, or a snapshot of etcd, as a path or an s3:// URL. A snapshot of etcd is converted in a temporary store on disk
     pub(super) file: PathBuf,
     /// Do not check the SHA-256 of an etcd snapshot; a copy of etcd's member/snap/db has none
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]

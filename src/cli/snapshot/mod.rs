@@ -1,9 +1,10 @@
-//! `dkv snapshot`: saves, verifies, restores and exports backups. It also reads etcd's snapshots.
+//! `dkv snapshot`: saves, lists, verifies, restores and exports backups. It also reads etcd's snapshots.
 
 mod error;
 mod etcdutl;
 mod export;
 mod input;
+mod list;
 mod passwords;
 mod restore;
 mod rewind;
@@ -27,6 +28,8 @@ pub(super) struct Arguments {
 enum Command {
     /// Save a backup of one member's store; the file appears only once it is complete
     Save(save::Save),
+    /// List the scheduled backups in a directory or a bucket, the oldest first
+    List(list::List),
     /// Check a backup or an etcd snapshot, and print its revision, key count, hash, history and leases
     #[command(alias = "status")]
     Verify(verify::Verify),
@@ -39,6 +42,7 @@ enum Command {
 pub(super) fn run(arguments: &Arguments) -> ExitCode {
     match &arguments.command {
         Command::Save(arguments) => run_request(save::save(arguments)),
+        Command::List(arguments) => list::list(arguments),
         Command::Verify(arguments) => verify::verify(arguments),
         Command::Restore(arguments) => conclude(restore::restore(arguments)),
         Command::Export(arguments) => conclude(export::export(arguments)),

@@ -1,0 +1,65 @@
+//! `dkv snapshot list`: lists the scheduled backups at a location.
+
+use std::fs;
+use std::io;
+use std::process::ExitCode;
+use std::sync::Arc;
+
+use serde::Serialize;
+
+use crate::cli::table::{size, table};
+use crate::cli::{FAILED, fail, print};
+use crate::node::backups::Location;
+use crate::tools::json;
+
+#[derive(clap::Args, Debug)]
+pub(super) struct List {
+    /// The value of --backup-to: a directory, or s3://BUCKET/PREFIX
+    location: Location,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Serialize)]
+struct ListJson {
+    backups: Vec<BackupJson>,
+}
+
+#[derive(Serialize)]
+struct BackupJson {
+    time: String,
+    /// A sharded cluster has none.
+    revision: Option<u64>,
+    size_bytes: u64,
+    cluster: String,
+    file: String,
+}
+
+pub(super) fn list(List { location, json }: &List) -> ExitCode {
+    let backups = match backups(location) {
+        Ok(backups) => backups,
+        Err(error) => return fail(FAILED, &format_args!("{location}: {error}")),
+    };
+    let cells = |BackupJson { time, revision, size_bytes, file, .. }: &BackupJson| {
+        let revision = revision.map_or("-".to_owned(), |revision| revision.to_string());
+        [time.clone(), revision, size(*size_bytes), file.clone()]
+    };
+    let text = table(["time", "revision", "size", "file"], backups.iter().map(cells));
+    print(&if *json { json::line(&ListJson { backups }) } else { text }).err().unwrap_or(ExitCode::SUCCESS)
+}
+
+fn backups(location: &Location) -> io::Result<Vec<BackupJson>> {
+    // For a member, a missing directory is only empty.
+    if let Location::Directory(path) = location {
+        fs::read_dir(path)?;
+    }
+    let backups = location.open(Arc::default())?.list()?.into_iter().map(|(name, size_bytes)| BackupJson {
+        time: humantime::format_rfc3339_seconds(name.time).to_string(),
+        revision: Some(name.revision).filter(|revision| *revision != 0),
+        size_bytes,
+        cluster: format!("{:016x}", name.cluster),
+        file: location.join(&name),
+    });
+    Ok(backups.collect())
+}
