@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 
 use crate::browser::{Browser, Guest, request};
 use crate::ports::skip;
+use crate::release::program::{Program, eventually, http, initial_cluster};
 use crate::server::{Up, free_port};
 
 /// The elements of all members, for scripts.
@@ -25,9 +26,16 @@ fn button(text: &str) -> String {
     format!("//section[@id='stage']//button[.='{text}']")
 }
 
+fn resize(browser: &Browser, width: u32, height: u32) {
+    let screen = json!({ "width": width, "height": height, "deviceScaleFactor": 1.5, "mobile": false });
+    let command = json!({ "cmd": "Emulation.setDeviceMetricsOverride", "params": screen });
+    browser.call("POST", "goog/cdp/execute", &command);
+}
+
 /// Keeps what the browser shows, if this environment variable says where.
 pub(crate) fn take_picture(browser: &Browser, variable: &str) {
     let Some(path) = env::var_os(variable) else { return };
+    browser.run("document.documentElement.style.scrollbarWidth = 'none'");
     browser.await_true("document.getAnimations().length === 0");
     let picture = browser.call("GET", "screenshot", &Value::Null);
     let file = fs::File::create(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
@@ -43,9 +51,7 @@ pub(crate) fn take_picture(browser: &Browser, variable: &str) {
 fn a_person_sees_a_minority_starve_and_all_become_equal() {
     let Some(browser) = Browser::start() else { return };
     let up = Up::start_with("page", &["--demo"]);
-    let screen = json!({ "width": 1240, "height": 640, "deviceScaleFactor": 1.5, "mobile": false });
-    let command = json!({ "cmd": "Emulation.setDeviceMetricsOverride", "params": screen });
-    browser.call("POST", "goog/cdp/execute", &command);
+    resize(&browser, 1240, 625);
     browser.open(&up.page);
     browser.await_true(&format!("{MEMBERS}.length === 3"));
     browser.await_text("All 3 members have the same state.");
@@ -86,6 +92,111 @@ fn a_person_sees_a_minority_starve_and_all_become_equal() {
     browser.open(&format!("http://{}/", up.endpoints[2]));
     browser.await_text("All 3 members have the same state.");
     assert_eq!(browser.run("return document.querySelectorAll('button').length"), json!(0));
+}
+
+/// The row of a member in the table of sizes and loads, for scripts.
+fn row(name: &str) -> String {
+    let rows = "[...document.querySelectorAll('#usage tbody tr')]";
+    format!("{rows}.find((row) => row.querySelector('.figure').textContent === {})", json!(name))
+}
+
+/// Waits until a part of a member's row matches a regular expression.
+fn await_cell(browser: &Browser, name: &str, selector: &str, pattern: &str) {
+    browser
+        .await_true(&format!("{}?.querySelector('{selector}')?.textContent.match(/{pattern}/)", row(name)));
+}
+
+/// The names whose text leaves its own box or crosses another, for scripts.
+const OVERLAPS: &str = "[...document.querySelectorAll('.member h2, #usage th .figure')].filter((name) => {
+    const range = document.createRange();
+    range.selectNodeContents(name);
+    const a = range.getBoundingClientRect();
+    const boxes = [...document.querySelectorAll('.entries, .figures, #usage td')].map((box) => box.getBoundingClientRect());
+    return a.right > name.parentElement.getBoundingClientRect().right + 1
+        || boxes.some((b) => a.left < b.right && b.left < a.right && a.top < b.bottom && b.top < a.bottom);
+})";
+
+#[test]
+fn the_page_shows_sizes_earlier_requests_and_alarms_beside_long_names() {
+    let Some(browser) = Browser::start() else { return };
+    let dkv = Program::current("page-usage");
+    let names = ["a", "b", "<i>c"].map(|start| format!("{start:w<60}"));
+    let cluster = initial_cluster(&names.each_ref().map(|name| (name.as_str(), free_port())));
+    let flags = format!("{cluster} --quota-backend-bytes 65536");
+    let [a, _b, c] = names.each_ref().map(|name| dkv.serve(name, &flags, &[]));
+    let [name_a, name_b, name_c] = &names;
+
+    dkv.retry(&a, "lease grant 3600");
+    let mut watch = http(a.port, "POST /v3/watch", "", r#"{"create_request": {"key": "eA=="}}"#).body;
+    assert!(watch.next().is_some_and(|line| line.contains("created")));
+    let put = format!("put secret-key {} --endpoints {}", "v".repeat(70_000), a.endpoint());
+    eventually("a put that the quota refuses", || {
+        String::from_utf8_lossy(&dkv.run(&put).stderr).contains("database space exceeded").then_some(())
+    });
+    dkv.retry(&a, "get secret-key");
+    // The page opens only after the member has sampled the requests.
+    let status = eventually("a sample of the requests", || {
+        let status: String = http(a.port, "GET /status", "", "").body.collect();
+        let requests = &serde_json::from_str::<Value>(&status).ok()?["requests"];
+        let has_any = |column| requests[column].as_array().into_iter().flatten().any(|count| *count != 0);
+        ["reads", "writes", "failed"].into_iter().all(has_any).then_some(status)
+    });
+    assert!(!status.contains("secret-key"), "{status}");
+
+    browser.open(&format!("http://{}/", a.endpoint()));
+    for name in &names {
+        await_cell(&browser, name, "th", concat!("dkv ", env!("CARGO_PKG_VERSION"), ", level"));
+        await_cell(&browser, name, ".size", r"^68\.\d KiB of 64 KiB1 key68");
+        await_cell(&browser, name, ".alarms", "^NOSPACE$");
+        await_cell(&browser, name, ".leases", "^1$");
+    }
+    await_cell(&browser, name_a, ".watchers", "^1$");
+    await_cell(&browser, name_a, ".requests p:last-child", r"^peak (0\.)?[1-9].*, [1-9]\d* failed$");
+    await_cell(&browser, name_a, ".latency p:last-child", r"^worst p99 .\s[\d.]+\sm?s$");
+    for bar in ["reads", "writes", "failed", "median", "p99"] {
+        browser.await_true(&format!("{}?.querySelector('rect.{bar}')", row(name_a)));
+    }
+    await_cell(&browser, name_b, ".watchers", "^0$");
+    await_cell(&browser, name_b, ".requests p:last-child", "^peak 0.s, 0 failed$");
+
+    drop(c);
+    await_cell(&browser, name_c, ".alarms", "^unreachable$");
+    await_cell(&browser, name_c, ".size", "of 64 KiB");
+    for width in [360, 1000, 1240] {
+        resize(&browser, width, 900);
+        let fits = format!("innerWidth === {width} && document.documentElement.scrollWidth <= {width}");
+        browser.await_true(&format!("{fits} && {OVERLAPS}.length === 0"));
+    }
+    // The check finds a name that is not wrapped.
+    browser.run("document.querySelector('.member h2').style.overflowWrap = 'normal'");
+    browser.await_true(&format!("{OVERLAPS}.length === 1"));
+    assert_eq!(browser.run("return document.querySelectorAll('h2 i, th i, li i').length"), json!(0));
+
+    // The last status of the stopped member stands in for one of release 0.1.1.
+    browser.run(&format!(
+        "return import('/page.js').then(({{ members }}) => {{
+             for (const field of ['version', 'usage', 'requests']) delete members.get({}).status[field];
+         }})",
+        json!(name_c)
+    ));
+    await_cell(&browser, name_c, "th", "dkv 0.1.1 or older");
+    await_cell(&browser, name_c, "td", "does not report");
+}
+
+#[test]
+fn a_sharded_member_shows_the_sum_of_its_replicas() {
+    let Some(browser) = Browser::start() else { return };
+    let dkv = Program::current("page-shards");
+    let flags =
+        format!("{} --shards 2 --quota-backend-bytes 8388608", initial_cluster(&[("a", free_port())]));
+    let member = dkv.serve("a", &flags, &[]);
+    for key in 0..10 {
+        dkv.retry(&member, &format!("put key{key} value"));
+    }
+    browser.open(&format!("http://{}/", member.endpoint()));
+    browser.await_true("document.querySelectorAll('#groups tbody tr').length === 2");
+    await_cell(&browser, "a", ".size", "of 8 MiB10 keys");
+    browser.await_true(&format!("{}?.querySelector('rect.writes')", row("a")));
 }
 
 /// The status of an answer to a request with these fields.

@@ -46,6 +46,7 @@ pub(crate) struct Web {
 
 impl Web {
     pub(crate) fn new(router: Arc<Router>, options: &Options) -> Web {
+        page::sampler::start(&router);
         Web {
             router,
             access: gateway::Access::of(options),

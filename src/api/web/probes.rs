@@ -132,13 +132,10 @@ impl Web {
         json(StatusCode::SERVICE_UNAVAILABLE, &Health { health: "false", reason })
     }
 
-    /// A liveness probe never sees this alarm, because a member cannot restart from a damaged snapshot. A full disk has
-    /// an alarm of its own.
+    /// A liveness probe never sees this alarm, because a member cannot restart from a damaged snapshot.
     fn has_snapshot_alarm(&self, query: &str) -> bool {
-        let is_failing =
-            |client: &Client| client.has_space() && !client.metrics().snapshot_faults.current().is_empty();
         !excludes(query, "SNAPSHOT")
-            && self.router.backend.local_groups().iter().any(|(_, client)| is_failing(client))
+            && self.router.backend.local_groups().iter().any(|(_, client)| client.has_failing_snapshot())
     }
 
     /// Makes the checks that the query does not exclude.

@@ -9,6 +9,7 @@ use super::digest::{Digests, is_too_large_to_hash};
 use crate::kv::View;
 use crate::node::Liveness;
 use crate::node::client::Client;
+use crate::node::metrics::activity::recent::{Requests, Usage};
 use crate::node::quota::QuotaUsage;
 use crate::node::status::Follower;
 use crate::proto::dkv::LinkStatus;
@@ -45,6 +46,10 @@ struct MemberStatus {
     hash: Option<StoreHash>,
     is_too_large_to_hash: bool,
     is_hash_hidden: bool,
+    /// The version of dkv. Release 0.1.1 lacks this field and the following ones.
+    version: &'static str,
+    usage: Option<Usage>,
+    requests: Requests,
 }
 
 #[derive(Serialize)]
@@ -69,6 +74,13 @@ struct FollowerStatus {
 struct StoreHash {
     applied: u64,
     keys: u32,
+}
+
+impl Client {
+    /// Whether this replica has the alarm `SNAPSHOT`. A full disk has an alarm of its own.
+    pub(crate) fn has_failing_snapshot(&self) -> bool {
+        self.has_space() && !self.metrics().snapshot_faults.current().is_empty()
+    }
 }
 
 /// Reports the status of the local member.
@@ -103,6 +115,7 @@ impl Reporter {
             liveness: liveness.get(&member.id).unwrap_or(&Liveness::Unknown).to_string(),
             spare: self.client.is_spare(member.id),
         });
+        let recent = &self.client.metrics().activity.recent;
         let report = MemberStatus {
             members: members.collect(),
             links: self.client.link_statuses(),
@@ -128,6 +141,9 @@ impl Reporter {
             is_store_full: self.client.quota_usage() == QuotaUsage::Full,
             hash: digest.and_then(|(applied, keys)| Some(StoreHash { applied: applied.0, keys: keys? })),
             is_hash_hidden,
+            version: env!("CARGO_PKG_VERSION"),
+            usage: recent.usage(),
+            requests: recent.requests(),
         };
         Some(serde_json::to_value(report).expect("a status is valid JSON"))
     }

@@ -104,6 +104,8 @@ const stage = element('section', '', element('div', '', once, steady, button('Pa
 stage.id = 'stage';
 stage.ariaLabel = 'Break the cluster';
 document.querySelector('main').before(stage);
+// The logs belong next to the buttons.
+document.getElementById('legend').after(document.getElementById('usage'));
 tell('Each member is a real process. Start writing, then partition or kill members.');
 
 /** The member that was killed for good and the spare that should take its vote, until that has happened. */

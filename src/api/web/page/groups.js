@@ -12,7 +12,9 @@ const changes = element('p', 'changes');
 const table = element('table', '', element('thead', '', heading), rows);
 const section = element('section', '', element('h2', '', 'Data groups'), element('div', 'scroll', table), changes);
 section.id = 'groups';
-document.getElementById('faults').after(section, element('h2', '', 'Meta group'));
+const logs = document.getElementById('logs');
+logs.textContent = 'Meta group';
+logs.before(section);
 document.body.classList.add('sharded');
 
 /** The class and the remark of a replica. */

@@ -2,18 +2,19 @@
 //!
 //! | path | response |
 //! |---|---|
-//! | `/` | the page, which loads `/page.css`, `/page.js` and `/icon.svg` |
+//! | `/` | the page, which loads `/page.css`, `/page.js`, `/usage.js` and `/icon.svg` |
 //! | `/events` | server-sent events with each member's status |
 //! | `/status` | this member's status in JSON |
 //! | `/shards` | the data groups of a sharded cluster in JSON, which `/groups.js` adds to the page |
 //!
 //! The browser connects to one member, which polls the others ([`events`]). The page therefore works through
 //! a tunnel to one port, and a slow member does not delay the rest. It is read-only and shows no keys or
-//! values.
+//! values. Each member keeps its own requests of the last minutes (`sampler`).
 //!
 //! Left out: members that join while the page is open. They appear after a reload.
 
 pub mod events;
+pub(super) mod sampler;
 
 use http::{HeaderName, HeaderValue, Response, StatusCode, header};
 use tonic::body::Body;
@@ -51,6 +52,7 @@ pub fn files(path: &str) -> Option<Response<Body>> {
         "/" => file("text/html; charset=utf-8", PAGE),
         "/page.css" => file("text/css; charset=utf-8", include_str!("page.css")),
         "/page.js" => file("text/javascript; charset=utf-8", include_str!("page.js")),
+        "/usage.js" => file("text/javascript; charset=utf-8", include_str!("usage.js")),
         "/icon.svg" => file("image/svg+xml", include_str!("icon.svg")),
         _ => return None,
     })

@@ -12,6 +12,9 @@ const SILENCE_MS = 1500;
 /** As many hashes of a member are kept to be compared. */
 const HASHES_MAX = 100;
 
+/** Longer names get a wider column and a smaller font. */
+const SHORT_NAME_MAX = 10;
+
 /** Terms that follow each other have very different colours. */
 const HUES = [350, 255, 155, 310, 75, 200];
 
@@ -231,6 +234,7 @@ function drawSummary(lead) {
   const faults = all.filter((member) => member.fault && member.fault !== 'is connecting').map((member) => `${member.name} ${member.fault}`);
   reached.filter((member) => member.status.is_store_full).forEach((member) => faults.push(`${member.name} has reached its quota and refuses puts`));
   reached.filter((member) => !member.status.has_room).forEach((member) => faults.push(`${member.name} has a full disk`));
+  reached.filter((member) => member.status.is_corrupt).forEach((member) => faults.push(`${member.name} has data that differs from the majority’s`));
   lead?.status.links?.filter((link) => link.problem).forEach((link) => faults.push(`link ${link.name} for ${link.prefix} is ${link.state}: ${link.problem}`));
   if (!lead && reached.length > 0) faults.unshift(isSharded ? 'the meta group has no leader: the groups cannot change' : 'no leader: writes are blocked');
   const list = find('faults');
@@ -241,7 +245,7 @@ function drawSummary(lead) {
   const equal = hashes.size === 1 && !hashes.has('') && reached.every((member) => member.status.applied === applied);
   const together = reached.filter((member) => lead && member.status.leader === lead.status.id).length;
   const agreement = equal ? `All ${all.length} members have the same state.` : `${together} of ${all.length} members agree on a leader.`;
-  const summary = lead ? `${lead.name} is the leader in term ${lead.status.term}. ${agreement}` : agreement;
+  const summary = lead ? `${lead.name} is the leader in term ${lead.status.term}. ${all.length > 1 ? agreement : 'It is the only member.'}` : agreement;
   say(find('summary'), isSharded ? `Meta group: ${summary}` : summary);
 }
 
@@ -274,7 +278,9 @@ export function connect() {
   events.addEventListener('members', ({ data }) => {
     members.clear();
     find('members').replaceChildren();
-    JSON.parse(data).forEach(show);
+    const names = JSON.parse(data);
+    names.forEach(show);
+    document.body.classList.toggle('long-names', names.some((name) => name.length > SHORT_NAME_MAX));
     document.body.classList.remove('alone');
   });
   events.addEventListener('member', ({ data }) => {

@@ -1,7 +1,10 @@
 //! Counts and times the work of one group, for the dashboards that were written for etcd.
 
+pub(crate) mod recent;
+
 use std::time::Duration;
 
+use self::recent::Recent;
 use super::{Counter, Histogram};
 
 /// etcd counts an apply and a linearizable read as slow from these times on.
@@ -32,6 +35,7 @@ pub(crate) struct Activity {
     /// The answers of `/health`.
     pub(crate) healthy: Counter,
     pub(crate) unhealthy: Counter,
+    pub(crate) recent: Recent,
 }
 
 impl Default for Activity {
@@ -56,6 +60,7 @@ impl Default for Activity {
             lease_ttls: Histogram::new(Duration::from_secs(1), 24),
             healthy: Counter::default(),
             unhealthy: Counter::default(),
+            recent: Recent::default(),
         }
     }
 }
