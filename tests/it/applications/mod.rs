@@ -4,6 +4,7 @@
 
 mod cluster;
 mod control_plane;
+mod dashboard;
 mod deployment;
 mod disturbances;
 mod etcdctl;
