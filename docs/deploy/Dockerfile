@@ -6,6 +6,8 @@ RUN cargo build --release --locked --package dkv --bin dkv
 
 FROM debian:bookworm-slim
 COPY --from=build /source/target/release/dkv /usr/local/bin/dkv
+# Backups to S3 need the public CAs.
+COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 # Called as etcd, the program is `dkv serve`. Called as etcdutl, it checks and restores backups.
 RUN ln -s dkv /usr/local/bin/etcd && ln -s dkv /usr/local/bin/etcdutl \
     && install -d -o 10001 -g 10001 -m 0700 /var/lib/dkv

@@ -25,7 +25,7 @@ use super::cluster::ClusterService;
 use super::geo::GeoService;
 use super::grpc::retries::Retries;
 use super::grpc::stream::Streams;
-use super::grpc::{self, Intake, RequestBody};
+use super::grpc::{Intake, RequestBody};
 use super::health;
 use super::kv::KvService;
 use super::lease::LeaseService;
@@ -123,7 +123,7 @@ impl Router {
     async fn route(&self, request: Request<RequestBody>) -> Response<Body> {
         let uri = request.uri().clone();
         if let Err(error) = self.guard(uri.path(), request.headers()).await {
-            return Box::pin(grpc::refuse(request, error)).await;
+            return Box::pin(self.intake.refuse(request, error)).await;
         }
         let (Router { intake, kv, .. }, routing) = (self, Routing::of(request.headers()));
         match uri.path() {

@@ -121,6 +121,10 @@ impl Calls {
         }
     }
 
+    pub(crate) fn is_listed(path: &str) -> bool {
+        METHODS.contains(&path)
+    }
+
     /// Counts the start of a call. `path` is a served method, such as `/etcdserverpb.KV/Put`.
     pub(crate) fn began(&self, path: &str) -> Arc<Method> {
         let method = match METHODS.iter().position(|listed| *listed == path) {

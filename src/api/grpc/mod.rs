@@ -162,6 +162,15 @@ impl Intake {
         answered(body)
     }
 
+    /// Refuses a call without reading it. The path may be anything, so only the usual methods are counted.
+    pub(crate) async fn refuse(&self, request: Request<RequestBody>, error: Status) -> Response<Body> {
+        let is_counted = Calls::is_listed(request.uri().path());
+        let call = is_counted.then(|| Call::begin(&self.calls, &request, &share(&request), true));
+        drain(request.into_body()).await;
+        call.into_iter().for_each(|call| call.end(Some(&error)));
+        error.into_http()
+    }
+
     /// Reads the only message of a call, and checks that the caller may use the method.
     pub(crate) async fn read_in_time<I: Bounded>(
         &self,
@@ -262,12 +271,6 @@ pub(crate) fn answered(body: Body) -> Response<Body> {
     let mut response = Response::new(body);
     response.headers_mut().insert(http::header::CONTENT_TYPE, CONTENT_TYPE);
     response
-}
-
-/// Refuses a call before it has begun.
-pub(crate) async fn refuse(request: Request<RequestBody>, error: Status) -> Response<Body> {
-    drain(request.into_body()).await;
-    error.into_http()
 }
 
 pub(crate) fn is_grpc<B>(request: &Request<B>) -> bool {

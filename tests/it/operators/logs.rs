@@ -138,6 +138,16 @@ fn a_full_or_blocked_audit_log_stops_no_request() {
 }
 
 #[test]
+fn a_call_that_is_refused_unread_is_counted_and_logged() {
+    let scratch = Scratch::new("audit-unread");
+    let node = Node::start(&scratch.0, "data", "--shards 1 --audit-log audit.json", &[]);
+    node.refuses("lease grant 10", "sharded");
+    assert_eq!(audit_until(&node, "Lease/LeaseGrant")[0]["outcome"], "Unimplemented");
+    let (_, metrics) = request(node.port, "1.0", "GET", "/metrics", "").expect("the member answers");
+    assert!(metrics.contains("grpc_method=\"LeaseGrant\",grpc_code=\"Unimplemented\"} 1\n"), "{metrics}");
+}
+
+#[test]
 fn a_member_refuses_to_record_into_its_data_directory() {
     let scratch = Scratch::new("record-inside");
     for flag in ["--audit-log", "--backup-to"] {
