@@ -48,8 +48,8 @@ impl Seaweed {
         eventually("SeaweedFS", || {
             process.assert_running();
             request(first, "1.1", "GET", "/", "").ok_or("S3 does not answer")?;
-            let created = request(first + 2, "1.1", "POST", "/buckets/bucket/", "");
-            if matches!(created, Some((201, _))) { Ok(()) } else { Err(format!("{created:?}")) }
+            let mut curl = command("curl", directory);
+            run(curl.args(["-fsS", "-X", "POST", &format!("http://127.0.0.1:{}/buckets/bucket/", first + 2)]))
         });
         Some(Seaweed { _process: process, http: first, https: first + 1 })
     }
@@ -109,7 +109,8 @@ fn backups_go_to_a_bucket_over_tls_and_come_back() {
         ("snapshot list s3://missing".to_owned(), 4, "NoSuchBucket"),
     ] {
         let error = offline(&line, count).expect_err(&line);
-        assert!(error.contains(reason) || count == 3 && error.contains("found no CA"), "{line}: {error}");
+        // Without AWS_CA_BUNDLE, a system that has no CAs at all gives another error.
+        assert!(error.contains(reason) || count < 4 && error.contains("found no CA"), "{line}: {error}");
     }
 }
 
