@@ -16,7 +16,7 @@ const INTERVAL: Duration = Duration::from_secs(10);
 /// The two ends of an incoming connection.
 #[derive(Clone, Copy)]
 pub(crate) struct Ends {
-    pub(crate) remote: SocketAddr,
+    remote: SocketAddr,
     port: u16,
 }
 
@@ -32,36 +32,25 @@ impl Ends {
     }
 }
 
-/// Limits the log lines of each kind to a number in each [`INTERVAL`].
-pub(crate) struct Limiter<K> {
-    lines_max: u32,
-    /// When the interval began, how many lines it has had, and how many were skipped since the last line.
-    kinds: BTreeMap<K, (Instant, u32, u64)>,
-}
+/// For each port and remedy: when it was last logged, and how many refusals were not logged since.
+struct Limiter(BTreeMap<(u16, &'static str), (Instant, u64)>);
 
-impl<K: Ord> Limiter<K> {
-    pub(crate) const fn new(lines_max: u32) -> Limiter<K> {
-        Limiter { lines_max, kinds: BTreeMap::new() }
-    }
-
-    /// Returns how many lines were skipped before this one, or `None` if this one must be skipped too.
-    pub(crate) fn admit(&mut self, kind: K, now: Instant) -> Option<u64> {
-        let (start, lines, skipped) = self.kinds.entry(kind).or_insert((now, 0, 0));
-        if now.duration_since(*start) >= INTERVAL {
-            (*start, *lines) = (now, 0);
-        }
-        if *lines == self.lines_max {
+impl Limiter {
+    /// Returns how many refusals went unlogged before this one, or `None` if this one must not be logged either.
+    fn admit(&mut self, key: (u16, &'static str), now: Instant) -> Option<u64> {
+        if let Some((logged, skipped)) = self.0.get_mut(&key)
+            && now.duration_since(*logged) < INTERVAL
+        {
             *skipped += 1;
             return None;
         }
-        *lines += 1;
-        Some(std::mem::take(skipped))
+        Some(self.0.insert(key, (now, 0)).map_or(0, |(_, skipped)| skipped))
     }
 }
 
 /// Logs a refused connection, unless one with the same remedy was logged recently.
 pub(crate) fn log(ends: Option<Ends>, cause: &dyn std::fmt::Display, remedy: &'static str) {
-    static LIMITER: Mutex<Limiter<(u16, &str)>> = Mutex::new(Limiter::new(1));
+    static LIMITER: Mutex<Limiter> = Mutex::new(Limiter(BTreeMap::new()));
     let Some(Ends { remote, port }) = ends else { return };
     let admitted = LIMITER.lock().expect("the lock is not poisoned").admit((port, remedy), Instant::now());
     let more = match admitted {
@@ -164,7 +153,7 @@ mod tests {
 
     #[test]
     fn each_cause_and_port_has_its_own_limit() {
-        let (mut limiter, start) = (Limiter::new(1), Instant::now());
+        let (mut limiter, start) = (Limiter(BTreeMap::new()), Instant::now());
         assert_eq!(limiter.admit((1, "a"), start), Some(0));
         assert_eq!(limiter.admit((1, "a"), start), None);
         assert_eq!(limiter.admit((1, "a"), start + INTERVAL / 2), None);

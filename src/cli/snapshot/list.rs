@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use crate::cli::table::{size, table};
 use crate::cli::{FAILED, fail, print};
-use crate::node::backups::Location;
+use crate::node::backups::{Location, Stored};
 use crate::tools::json;
 
 #[derive(clap::Args, Debug)]
@@ -32,6 +32,7 @@ struct BackupJson {
     /// A sharded cluster has none.
     revision: Option<u64>,
     size_bytes: u64,
+    verified: bool,
     cluster: String,
     file: String,
 }
@@ -41,11 +42,17 @@ pub(super) fn list(List { location, json }: &List) -> ExitCode {
         Ok(backups) => backups,
         Err(error) => return fail(FAILED, &format_args!("{location}: {error}")),
     };
-    let cells = |BackupJson { time, revision, size_bytes, file, .. }: &BackupJson| {
+    let cells = |BackupJson { time, revision, size_bytes, verified, file, .. }: &BackupJson| {
         let revision = revision.map_or("-".to_owned(), |revision| revision.to_string());
-        [time.clone(), revision, size(*size_bytes), file.clone()]
+        [
+            time.clone(),
+            revision,
+            size(*size_bytes),
+            if *verified { "yes" } else { "no" }.to_owned(),
+            file.clone(),
+        ]
     };
-    let text = table(["time", "revision", "size", "file"], backups.iter().map(cells));
+    let text = table(["time", "revision", "size", "verified", "file"], backups.iter().map(cells));
     print(&if *json { json::line(&ListJson { backups }) } else { text }).err().unwrap_or(ExitCode::SUCCESS)
 }
 
@@ -54,12 +61,15 @@ fn backups(location: &Location) -> io::Result<Vec<BackupJson>> {
     if let Location::Directory(path) = location {
         fs::read_dir(path)?;
     }
-    let backups = location.open(Arc::default())?.list()?.into_iter().map(|(name, size_bytes)| BackupJson {
-        time: humantime::format_rfc3339_seconds(name.time).to_string(),
-        revision: Some(name.revision).filter(|revision| *revision != 0),
-        size_bytes,
-        cluster: format!("{:016x}", name.cluster),
-        file: location.join(&name),
-    });
+    let backups = location.open(Arc::default())?.list()?.into_iter().map(
+        |Stored { name, length_bytes, is_verified }| BackupJson {
+            time: humantime::format_rfc3339_seconds(name.time).to_string(),
+            revision: Some(name.revision).filter(|revision| *revision != 0),
+            size_bytes: length_bytes,
+            verified: is_verified,
+            cluster: format!("{:016x}", name.cluster),
+            file: location.join(&name),
+        },
+    );
     Ok(backups.collect())
 }

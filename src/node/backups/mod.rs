@@ -5,7 +5,8 @@
 //! # Invariants
 //!
 //! * A name appears at the target only when its backup is complete.
-//! * A backup is removed only after a newer one has been read back and verified, or if it fails that check itself.
+//! * A backup is removed only if enough newer ones have been read back and verified, or if it fails that check itself.
+//!   A marker beside each backup records its check, because the removal of a bad one may fail too.
 //! * Only backups of this cluster are removed. Two clusters may have the same id, so the name must also have the id of a
 //!   data directory that this member has met.
 
@@ -21,7 +22,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
 pub(crate) use self::name::Name;
-pub(crate) use self::target::{Location, Target};
+pub(crate) use self::target::{Location, Stored, Target};
 use super::instruments::Counter;
 use super::storage::disk::Directory;
 use super::storage::snapshots::Put;
@@ -86,6 +87,9 @@ impl Backups {
         if self.last_good() != Some(latest.time) {
             if let Err(error) = target.verify(&latest.to_string()) {
                 tracing::warn!("cannot verify the backup {}: {error}", self.location.join(&latest));
+                if error.kind() == io::ErrorKind::InvalidData {
+                    drop(target.remove(&latest.marker()));
+                }
                 return Ok(Duration::ZERO);
             }
             *self.last_good.lock().expect("no holder panics") = Some(latest.time);
@@ -112,10 +116,16 @@ impl Backups {
             drop(target.remove(&file));
             return Err(io::Error::other(format!("cannot verify what was stored: {error}")));
         }
+        target.put(&name.marker(), &self.data_directory, |put| put(b"verified\n"))?;
         *self.last_good.lock().expect("no holder panics") = Some(name.time);
         tracing::info!("saved and verified the backup {} ({length_bytes} bytes)", self.location.join(&name));
         let pruned = own(&target, &record).and_then(|all| {
-            expired(&all, &name, self.keep).iter().try_for_each(|old| target.remove(&old.to_string()))
+            expired(&all, &name, self.keep).iter().try_for_each(|old| {
+                if old.is_verified {
+                    target.remove(&old.name.marker())?;
+                }
+                target.remove(&old.name.to_string())
+            })
         });
         let failed = |error| format!("cannot remove old backups from {}: {error}", self.location);
         self.set_failure(pruned.err().map(failed));
@@ -135,19 +145,20 @@ fn stopping() -> io::Error {
 }
 
 /// The backups of this cluster, the oldest first.
-fn own(target: &Target, record: &Record) -> io::Result<Vec<Name>> {
-    Ok(target.list()?.into_iter().map(|(name, _)| name).filter(|name| name.is_of(record)).collect())
+fn own(target: &Target, record: &Record) -> io::Result<Vec<Stored>> {
+    Ok(target.list()?.into_iter().filter(|backup| backup.name.is_of(record)).collect())
 }
 
-/// The latest backup and the time until the next one, unless that is due.
-fn pending(all: &[Name], now: SystemTime, interval: Duration) -> Option<(Name, Duration)> {
-    let latest = all.iter().rfind(|name| name.time <= now + CLOCK_SKEW_MAX)?;
-    Some((*latest, (latest.time + interval).duration_since(now).ok()?))
+/// The latest verified backup and the time until the next one, unless that is due.
+fn pending(all: &[Stored], now: SystemTime, interval: Duration) -> Option<(Name, Duration)> {
+    let latest = all.iter().rfind(|it| it.is_verified && it.name.time <= now + CLOCK_SKEW_MAX)?.name;
+    Some((latest, (latest.time + interval).duration_since(now).ok()?))
 }
 
-/// The backups to remove once `verified` is stored. Later ones neither count nor expire.
-fn expired<'a>(all: &'a [Name], verified: &Name, keep: usize) -> &'a [Name] {
-    &all[..all.partition_point(|name| name < verified).saturating_sub(keep - 1)]
+/// The backups that are older than `keep` verified ones. Those after the `latest` neither count nor expire.
+fn expired<'a>(all: &'a [Stored], latest: &Name, keep: usize) -> &'a [Stored] {
+    let mut counted = (0..all.len()).filter(|at| all[*at].is_verified && all[*at].name <= *latest);
+    &all[..counted.nth_back(keep - 1).unwrap_or(0)]
 }
 
 #[cfg(test)]
@@ -158,14 +169,27 @@ mod tests {
         SystemTime::UNIX_EPOCH + Duration::from_secs(seconds)
     }
 
+    fn stored(seconds: u64, is_verified: bool) -> Stored {
+        Stored { name: Name::new(at(seconds), 1, 2, 3), length_bytes: 0, is_verified }
+    }
+
+    fn wait(all: &[Stored], now: u64) -> Option<u64> {
+        pending(all, at(now), Duration::from_secs(100)).map(|(_, wait)| wait.as_secs())
+    }
+
     #[test]
     fn a_backup_from_a_wrong_clock_neither_stops_the_schedule_nor_displaces_good_ones() {
-        let all = [100, 200, 300, 9000].map(|seconds| Name::new(at(seconds), 1, 2, 3));
-        let wait = |now| pending(&all, at(now), Duration::from_secs(100)).map(|(_, wait)| wait.as_secs());
-        assert_eq!([wait(0), wait(290), wait(350), wait(401)], [None, Some(110), Some(50), None]);
-        assert_eq!(expired(&all, &all[2], 1), &all[..2]);
-        assert_eq!(expired(&all, &all[2], 2), &all[..1]);
-        assert_eq!(expired(&all, &all[2], 3), []);
-        assert_eq!(expired(&all, &all[0], 1), []);
+        let all = [100, 200, 300, 9000].map(|seconds| stored(seconds, true));
+        assert_eq!([0, 290, 350, 401].map(|now| wait(&all, now)), [None, Some(110), Some(50), None]);
+        assert_eq!([1, 2, 3, 4].map(|keep| expired(&all, &all[2].name, keep).len()), [2, 1, 0, 0]);
+        assert_eq!(expired(&all, &all[0].name, 1).len(), 0);
+    }
+
+    #[test]
+    fn an_unverified_backup_neither_postpones_the_next_nor_displaces_good_ones() {
+        let all =
+            [(50, false), (100, true), (200, false), (300, false), (400, true)].map(|it| stored(it.0, it.1));
+        assert_eq!(wait(&all[..4], 310), None);
+        assert_eq!([1, 2, 3].map(|keep| expired(&all, &all[4].name, keep).len()), [4, 1, 0]);
     }
 }

@@ -5,6 +5,8 @@ use std::time::{Duration, SystemTime};
 
 use crate::host::admission::Record;
 
+pub(super) const VERIFIED: &str = ".verified";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Name {
     /// When the backup began, in whole seconds.
@@ -34,6 +36,11 @@ impl Name {
             directory: u64::from_str_radix(directory, 16).ok()?,
         };
         (name.to_string() == text).then_some(name)
+    }
+
+    /// The name of the small file that says that the backup has been verified.
+    pub(super) fn marker(&self) -> String {
+        format!("{self}{VERIFIED}")
     }
 
     /// Whether the member with this record, or one of its peers, took the backup.

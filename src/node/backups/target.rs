@@ -1,5 +1,6 @@
 //! Where backups are kept: a directory, or a prefix in an S3 bucket.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -9,7 +10,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use super::name::Name;
+use super::name::{Name, VERIFIED};
 use super::s3::Store;
 use crate::node::storage::backup;
 use crate::node::storage::disk::{
@@ -85,21 +86,35 @@ impl Location {
     }
 }
 
+/// A scheduled backup at a target.
+pub(crate) struct Stored {
+    pub(crate) name: Name,
+    pub(crate) length_bytes: u64,
+    pub(crate) is_verified: bool,
+}
+
 pub(crate) enum Target {
     Directory(PathBuf),
     S3(Box<Store>),
 }
 
 impl Target {
-    /// The scheduled backups of all clusters with their lengths, the oldest first.
-    pub(crate) fn list(&self) -> io::Result<Vec<(Name, u64)>> {
+    /// The scheduled backups of all clusters, the oldest first.
+    pub(crate) fn list(&self) -> io::Result<Vec<Stored>> {
         let files = match self {
             Target::Directory(path) => files(path)?,
             Target::S3(store) => store.list()?,
         };
-        let mut backups =
-            Vec::from_iter(files.into_iter().filter_map(|(name, bytes)| Some((Name::parse(&name)?, bytes))));
-        backups.sort();
+        let files = BTreeMap::from_iter(files);
+        let mut backups = Vec::from_iter(files.iter().filter_map(|(name, length_bytes)| {
+            let name = Name::parse(name)?;
+            Some(Stored {
+                name,
+                length_bytes: *length_bytes,
+                is_verified: files.contains_key(&name.marker()),
+            })
+        }));
+        backups.sort_by_key(|backup| backup.name);
         Ok(backups)
     }
 
@@ -147,8 +162,8 @@ impl Target {
     /// Removes the files that killed members have left. In a bucket, a lifecycle rule does this.
     pub(super) fn remove_unfinished(&self, is_own: impl Fn(&Name) -> bool) -> io::Result<()> {
         let Target::Directory(path) = self else { return Ok(()) };
-        let is_left =
-            |name: &str| name.strip_suffix(UNFINISHED).and_then(Name::parse).is_some_and(|it| is_own(&it));
+        let backup = |name: &str| Name::parse(name.strip_suffix(UNFINISHED)?.trim_end_matches(VERIFIED));
+        let is_left = |name: &str| backup(name).is_some_and(|name| is_own(&name));
         files(path)?.iter().filter(|(name, _)| is_left(name)).try_for_each(|(name, _)| self.remove(name))
     }
 }

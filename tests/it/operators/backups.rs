@@ -12,7 +12,8 @@ const LAST_SUCCESS: &str = "dkv_backup_last_success_timestamp_seconds";
 
 fn files(directory: &Path) -> BTreeSet<String> {
     let entries = fs::read_dir(directory.join("backups")).into_iter().flatten().flatten();
-    entries.map(|entry| entry.file_name().into_string().expect("it is text")).collect()
+    let names = entries.map(|entry| entry.file_name().into_string().expect("it is text"));
+    names.filter(|name| !name.contains(".verified")).collect()
 }
 
 /// Waits until the directory holds what `is_done` accepts.
@@ -30,7 +31,8 @@ pub(super) fn await_backup(node: &Node, location: &str, revision: u64, variables
         .args(["snapshot", "list", location, "--json"])
         .envs(variables.iter().copied()));
     let listed = parse(&listed.expect("the location is readable"));
-    let latest = listed["backups"].as_array().and_then(|all| all.last()).expect("there is a backup");
+    let latest = listed["backups"].as_array().and_then(|all| all.iter().rfind(|it| it["verified"] == true));
+    let latest = latest.expect("there is a backup");
     assert_eq!(latest["revision"], revision);
     latest["file"].as_str().expect("it is text").to_owned()
 }
@@ -108,6 +110,27 @@ fn a_damaged_backup_does_not_count_as_the_latest() {
     node.restart();
     node.logs(&["cannot verify the backup", "SHA-256 mismatch"]);
     await_backup(&node, "backups", 2, &[]);
+}
+
+#[test]
+fn unverified_backups_displace_no_good_one() {
+    let scratch = Scratch::new("backups-unverified");
+    let mut node = Node::start(&scratch.0, "data", "--backup-to backups --backup-keep 2", &[]);
+    let good = await_backup(&node, "backups", 1, &[]);
+    node.dkv("put k v");
+    // The good backup is old, and two later uploads were interrupted before their checks.
+    let dated =
+        |year: u32| scratch.0.join(format!("backups/{year}-01-01{}", &good["backups/YYYY-MM-DD".len()..]));
+    fs::rename(scratch.0.join(&good), dated(2001)).expect("it exists");
+    fs::rename(scratch.0.join(format!("{good}.verified")), dated(2001).with_extension("backup.verified"))
+        .expect("it exists");
+    for year in [2000, 2002, 2003] {
+        fs::write(dated(year), "damaged").expect("it is writable");
+    }
+    node.restart();
+    await_backup(&node, "backups", 2, &[]);
+    await_files(&scratch.0, |_| !dated(2000).exists());
+    assert!(dated(2001).exists());
 }
 
 #[test]
