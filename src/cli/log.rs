@@ -3,7 +3,6 @@
 //! Left out: rotation of log files.
 
 use std::fmt;
-use std::fs::File;
 use std::io::{self, Write};
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +20,7 @@ use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
 
 use crate::node::metrics::DROPPED_LOG_LINES;
-use crate::node::output::Output;
+use crate::node::output::{Output, open_to_append};
 use crate::tools::{escape, json};
 
 /// How long an exiting process waits for its last log lines.
@@ -113,7 +112,7 @@ fn open(output: &str) -> io::Result<Box<dyn Write + Send>> {
         "stderr" | "default" | "systemd/journal" => Box::new(io::stderr()),
         "stdout" => Box::new(io::stdout()),
         path => {
-            let file = File::options().append(true).create(true).open(path);
+            let file = open_to_append(path.as_ref(), 0o666);
             Box::new(file.map_err(|error| io::Error::new(error.kind(), format!("{path}: {error}")))?)
         }
     })

@@ -2,7 +2,10 @@
 //!
 //! Lines wait in a bounded buffer. Lines that do not fit, or that cannot be written, are dropped and counted.
 
+use std::fs::File;
 use std::io::{self, Write};
+use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
+use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::Duration;
@@ -10,6 +13,13 @@ use std::{mem, thread};
 
 /// A write of up to this size to a pipe is atomic, which keeps the lines of members that share one apart.
 const WRITE_BYTES: usize = 4096;
+
+/// Opens or creates the file of a log. A named pipe is opened for reading too, because the call would otherwise wait for
+/// a reader.
+pub(crate) fn open_to_append(path: &Path, mode: u32) -> io::Result<File> {
+    let is_pipe = path.metadata().is_ok_and(|metadata| metadata.file_type().is_fifo());
+    File::options().read(is_pipe).append(true).create(true).mode(mode).open(path)
+}
 
 /// A buffered destination for lines. Each call of `write` passes one whole line.
 pub(crate) struct Output {

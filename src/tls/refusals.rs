@@ -16,7 +16,7 @@ const INTERVAL: Duration = Duration::from_secs(10);
 /// The two ends of an incoming connection.
 #[derive(Clone, Copy)]
 pub(crate) struct Ends {
-    remote: SocketAddr,
+    pub(crate) remote: SocketAddr,
     port: u16,
 }
 

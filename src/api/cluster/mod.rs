@@ -24,14 +24,14 @@ fn to_proto(Listed { id, note, is_learner }: Listed) -> proto::Member {
     proto::Member { id: id.0, name: note.name, peer_urls, client_urls, is_learner }
 }
 
-/// URLs with a host and a port and nothing after them, each once.
+/// URLs with a host and a port and nothing else, each once.
 fn urls(mut urls: Vec<String>) -> Result<Vec<String>, Status> {
     let is_valid = |url: &String| {
         url.parse::<Uri>().is_ok_and(|uri| {
             let is_known = matches!(uri.scheme_str(), Some("http" | "https"));
             // `Uri` reports a missing path as "/".
             let has_path = uri.path() != "/" || url.ends_with('/');
-            is_known && uri.port_u16().is_some() && !has_path && uri.query().is_none()
+            is_known && uri.port_u16().is_some() && !has_path && uri.query().is_none() && !url.contains('@')
         })
     };
     urls.sort();

@@ -1,8 +1,6 @@
 //! The audit log: one JSON line for each change and each security event, or for every request.
 
-use std::fs::File;
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -13,7 +11,7 @@ use super::request::{Ending, Request};
 use super::subject::Keys;
 use crate::api::errors::code_name;
 use crate::node::metrics::DROPPED_AUDIT_LINES;
-use crate::node::output::Output;
+use crate::node::output::{Output, open_to_append};
 
 /// How many bytes of lines may wait for the file.
 const BUFFER_BYTES: usize = 16 << 20;
@@ -82,7 +80,7 @@ impl Audit {
         let sink: Box<dyn Write + Send> = match path.to_str() {
             Some("stdout") => Box::new(io::stdout()),
             Some("stderr") => Box::new(io::stderr()),
-            _ => Box::new(File::options().append(true).create(true).mode(0o600).open(path)?),
+            _ => Box::new(open_to_append(path, 0o600)?),
         };
         let output = Output::start(("audit", "audit log"), sink, BUFFER_BYTES, &DROPPED_AUDIT_LINES)?;
         Ok(Audit { output, member: member.to_owned(), has_all })
@@ -94,7 +92,7 @@ impl Audit {
         if !(self.has_all || request.is_change() || is_event()) {
             return;
         }
-        let subject = request.subject;
+        let (subject, [detail, error]) = (request.subject, request.texts(ending));
         let line = Line {
             time: humantime::format_rfc3339_micros(SystemTime::now()).to_string(),
             member: &self.member,
@@ -104,12 +102,12 @@ impl Audit {
             first: subject.first.as_ref().map(KeysJson::from),
             others: subject.others.iter().map(KeysJson::from).collect(),
             unlisted: (subject.unlisted > 0).then_some(subject.unlisted),
-            detail: &subject.detail,
+            detail: &detail,
             request_bytes: request.received_bytes,
             response_bytes: request.sent_bytes,
             micros: ending.map_or(0, |ending| ending.duration.as_micros()),
             outcome: ending.map_or("Received", |ending| code_name(ending.code)),
-            error: ending.map_or("", |ending| ending.error),
+            error: &error,
             revision: ending.and_then(|ending| ending.revision),
         };
         let mut bytes = serde_json::to_vec(&line).expect("all keys are strings");

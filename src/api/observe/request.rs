@@ -46,7 +46,7 @@ pub(crate) struct Ending<'a> {
     pub(crate) revision: Option<i64>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy)]
 pub(super) enum SecurityEvent {
     FailedLogin,
     Denied,
@@ -58,6 +58,18 @@ impl Request<'_> {
     /// The service and the method, such as `KV/Put`.
     pub(super) fn method(&self) -> &str {
         self.path.rsplit('.').next().unwrap_or(self.path)
+    }
+
+    /// The detail and the error message, without the passwords that a mistake may have put there.
+    pub(super) fn texts(&self, ending: Option<&Ending<'_>>) -> [String; 2] {
+        let (detail, error) = (&self.subject.detail, ending.map_or("", |ending| ending.error));
+        let has_failed = ending.is_some_and(|ending| ending.code != Code::Ok);
+        let detail = match detail.split_once(':') {
+            // An unknown name may be `NAME:PASSWORD`.
+            Some((name, _)) if has_failed && self.path.starts_with(auth::PREFIX) => format!("{name}:..."),
+            _ => without_credentials(detail),
+        };
+        [detail, without_credentials(error)]
     }
 
     /// Whether the request asks for a change. The renewal of a lease does not count.
@@ -97,4 +109,13 @@ impl Request<'_> {
             _ => self.is_administration().then_some(SecurityEvent::Administration),
         }
     }
+}
+
+/// Hides `NAME:PASSWORD@` in the URLs of a text.
+fn without_credentials(text: &str) -> String {
+    let hide = |word: &str| match word.rsplit_once('@') {
+        Some((login, host)) if login.contains(':') => format!("...@{host}"),
+        _ => word.to_owned(),
+    };
+    text.split_inclusive(' ').map(hide).collect()
 }

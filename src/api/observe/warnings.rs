@@ -2,32 +2,79 @@
 //!
 //! Each combination of event, method and outcome has its own rate limit, so a flood of one hides no other.
 
-use std::sync::Mutex;
-use std::time::{Duration, Instant};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
+use tokio::runtime::Handle;
+use tokio::time::sleep;
 use tonic::Code;
 use tracing::Level;
 
 use super::request::{Ending, Request, SecurityEvent};
 use crate::api::errors::code_name;
 use crate::proto::method::auth;
-use crate::tls::refusals::Limiter;
 
-/// How many lines each combination gets in ten seconds.
-const LINES_PER_INTERVAL: u32 = 10;
+const WINDOW: Duration = Duration::from_secs(10);
+
+/// How many lines a combination gets in one window. Each successful change of users or members matters by itself.
+const LINES_MAX: u64 = 10;
+const CHANGE_LINES_MAX: u64 = 1000;
+
+/// The message, the method and the outcome.
+type Kind = (&'static str, String, &'static str);
+
+/// The number of events in each open window.
+type Counts = Arc<Mutex<BTreeMap<Kind, u64>>>;
 
 pub(super) struct Warnings {
     slow: Duration,
-    limiter: Mutex<Limiter<(&'static str, String, i32)>>,
+    counts: Counts,
+}
+
+/// The time in which the lines of one kind are limited. When it is dropped, it logs how many were skipped.
+struct Window {
+    counts: Counts,
+    kind: Kind,
+    lines_max: u64,
+}
+
+impl Drop for Window {
+    fn drop(&mut self) {
+        let count = self.counts.lock().expect("no holder panics").remove(&self.kind).unwrap_or_default();
+        if count > self.lines_max {
+            let (message, method, outcome) = &self.kind;
+            tracing::warn!(method, outcome, skipped = count - self.lines_max, "too many lines: {message}");
+        }
+    }
 }
 
 impl Warnings {
     pub(super) fn new(slow: Duration) -> Warnings {
-        Warnings { slow, limiter: Mutex::new(Limiter::new(LINES_PER_INTERVAL)) }
+        Warnings { slow, counts: Counts::default() }
+    }
+
+    /// Counts an event, and returns whether it gets a line.
+    fn admit(&self, kind: Kind, lines_max: u64) -> bool {
+        let mut counts = self.counts.lock().expect("no holder panics");
+        let count = *counts.entry(kind.clone()).and_modify(|count| *count += 1).or_insert(1);
+        drop(counts);
+        if count == 1 {
+            let window = Window { counts: Arc::clone(&self.counts), kind, lines_max };
+            // The calls of a stopping member may end outside their runtime.
+            if let Ok(runtime) = Handle::try_current() {
+                runtime.spawn(async move {
+                    sleep(WINDOW).await;
+                    drop(window);
+                });
+            }
+        }
+        count <= lines_max
     }
 
     pub(super) fn ended(&self, request: &Request<'_>, ending: &Ending<'_>) {
-        let (level, message) = match (request.security_event(ending), request.path, ending.code) {
+        let event = request.security_event(ending);
+        let (level, message) = match (event, request.path, ending.code) {
             (Some(SecurityEvent::FailedLogin), ..) => (Level::WARN, "failed login"),
             (Some(SecurityEvent::Denied), ..) => (Level::WARN, "request denied"),
             (Some(_), auth::AUTH_DISABLE, Code::Ok) => (Level::WARN, "authentication is off"),
@@ -36,27 +83,28 @@ impl Warnings {
             (None, ..) if request.is_unary && ending.duration > self.slow => (Level::WARN, "slow request"),
             (None, ..) => return,
         };
-        let kind = (message, request.path.to_owned(), ending.code as i32);
-        let admitted = self.limiter.lock().expect("no holder panics").admit(kind, Instant::now());
-        let Some(skipped) = admitted else { return };
+        let (method, outcome) = (request.method(), code_name(ending.code));
+        let lines_max = if event.is_some() && ending.code == Code::Ok { CHANGE_LINES_MAX } else { LINES_MAX };
+        if !self.admit((message, method.to_owned(), outcome), lines_max) {
+            return;
+        }
         let present = |text: &[u8]| (!text.is_empty()).then(|| String::from_utf8_lossy(text).into_owned());
-        let keys = request.subject.first.as_ref();
+        let (keys, [detail, error]) = (request.subject.first.as_ref(), request.texts(Some(ending)));
         macro_rules! log {
             ($level:expr) => {
                 tracing::event!(
                     $level,
-                    method = request.method(),
+                    method,
                     address = request.origin.address(),
                     user = request.origin.user(),
                     key = keys.and_then(|keys| present(&keys.key)),
                     range_end = keys.and_then(|keys| present(&keys.range_end)),
-                    detail = present(request.subject.detail.as_bytes()),
+                    detail = present(detail.as_bytes()),
                     request_bytes = request.received_bytes,
                     response_bytes = request.sent_bytes,
                     millis = u64::try_from(ending.duration.as_millis()).unwrap_or(u64::MAX),
-                    outcome = code_name(ending.code),
-                    error = present(ending.error.as_bytes()),
-                    skipped = (skipped > 0).then_some(skipped),
+                    outcome,
+                    error = present(error.as_bytes()),
                     "{message}"
                 )
             };

@@ -9,6 +9,7 @@ use super::{Node, dkv, parse};
 use crate::applications::process::{command, eventually, run};
 use crate::browser::request;
 use crate::directory::Scratch;
+use crate::server::free_port;
 
 const ROOT: &str = "--user root:s3cret-1";
 
@@ -32,13 +33,21 @@ fn slow_requests_are_logged_with_their_key_and_within_a_limit() {
     let line = node.logs(&[" WARN dkv: default: slow request ", "KV/Put", "address=\"127.0.0.1:"]);
     assert!(line.contains(r#"key="a\nWARN\u{1b}""#) && !line.contains("s3cret"), "{line}");
 
-    let (mut calls, count) = (0, |text: &str| text.matches("KV/Range").count());
-    while !node.process.errors().contains("skipped=") {
+    for _ in 0..50 {
         request(node.port, "1.0", "POST", "/v3/kv/range", r#"{"key":"YQ=="}"#).expect("the member answers");
-        calls += 1;
-        std::thread::sleep(std::time::Duration::from_millis(20));
     }
-    assert!((11..calls).contains(&count(&node.process.errors())), "{calls}: {}", node.process.errors());
+    // Each request has a line, or is counted when its window ends.
+    eventually("the count of the skipped lines", || {
+        let log = node.process.errors();
+        let lines = Vec::from_iter(log.lines().filter(|line| line.contains("KV/Range")));
+        let count =
+            |line: &&str| line.split_once("skipped=").map_or(Some(1), |(_, count)| count.parse::<u64>().ok());
+        if lines.iter().map(count).sum::<Option<u64>>() == Some(50) && lines.len() < 50 {
+            Ok(())
+        } else {
+            Err(log)
+        }
+    });
 }
 
 #[test]
@@ -51,6 +60,19 @@ fn security_events_are_logged_by_default_without_passwords() {
     node.refuses("get k --user app:s3cret-3", "authentication failed");
     node.refuses("get k --user app:s3cret-2", "permission denied");
     node.refuses("watch k --user app:s3cret-2", "permission denied");
+    // These mistakes put a password where a name or a URL belongs.
+    assert!(!node.pipe(&format!("user passwd app:s3cret-4 {ROOT}"), b"new"));
+    node.refuses(
+        &format!("member add b http://b:s3cret-5@127.0.0.1:{} {ROOT}", free_port()),
+        "URLs are invalid",
+    );
+    node.refuses(
+        &format!("geo link b http://b:s3cret-6@127.0.0.1:{} --prefix /g/ {ROOT}", free_port()),
+        "127.0.0.1",
+    );
+    for number in 0..12 {
+        node.dkv(&format!("role add r{number} {ROOT}"));
+    }
     // A flood of one event hides no other.
     for _ in 0..30 {
         request(node.port, "1.0", "POST", "/v3/auth/disable", "{}").expect("the member answers");
@@ -59,6 +81,8 @@ fn security_events_are_logged_by_default_without_passwords() {
 
     node.logs(&["WARN", "authentication is off", "user=\"root\""]);
     node.logs(&["INFO", "Auth/UserAdd", "detail=\"user app\"", "outcome=\"OK\""]);
+    node.logs(&["INFO", "Auth/RoleAdd", "role r11"]);
+    node.logs(&["INFO", "Geo/Link", "...@127.0.0.1"]);
     node.logs(&["WARN", "failed login", "detail=\"user app\"", "address=\"127.0.0.1:"]);
     node.logs(&["WARN", "request denied", "KV/Range", "user=\"app\"", "key=\"k\""]);
     node.logs(&["WARN", "request denied", "Watch/Watch", "user=\"app\""]);
@@ -126,7 +150,6 @@ fn a_full_or_blocked_audit_log_stops_no_request() {
     assert_eq!(node.metric("dkv_audit_lines_dropped_total"), 1.0);
 
     run(command("mkfifo", &scratch.0).arg("fifo")).expect("the directory is writable");
-    let _unread = fs::File::options().read(true).write(true).open(scratch.0.join("fifo")).expect("it exists");
     let mut node = Node::start(&scratch.0, "blocked", "--audit-log fifo", &[]);
     // Each line has 128 keys of 1 KiB.
     let deletes = Vec::from_iter((0..128).map(|number| format!("del {number:01024}\n"))).concat();
