@@ -57,7 +57,9 @@ where
     let (address, connection) = Reachable::of(members).next().await?;
     let silent = |_| ClientError::Unreachable(vec![(address.clone(), Unreachable::Timeout)]);
     let failed = |status: Status| match status.code() {
-        Code::Unimplemented => members.failed(Status::unimplemented("this command needs dkv 0.1.2 or later")),
+        Code::Unimplemented => members.failed(Status::unimplemented(format!(
+            "{address} does not run dkv 0.1.2 or later, which this command needs"
+        ))),
         _ => members.failed(status),
     };
     let opened = timeout(TIMEOUT, call_streaming::<I, O>(connection, method, Request::new(request))).await;

@@ -47,9 +47,9 @@ pub(super) struct Get {
 struct GetJson<'a> {
     kvs: Vec<KeyValueJson<'a>>,
     revision: Option<i64>,
-    /// The number of keys in the range, and whether --limit has left some out.
-    count: i64,
-    more: bool,
+    /// The number of keys in the range, if not all of them may be listed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    count: Option<i64>,
 }
 
 pub(super) fn get(get: &Get) -> ExitCode {
@@ -77,14 +77,18 @@ pub(super) fn get(get: &Get) -> ExitCode {
             (_, true) => [&kv.value[..], b"\n"].concat(),
             _ => key_value_lines(kv),
         };
-        let RangeResponse { header, kvs, more, count } = &found;
+        let RangeResponse { header, kvs, count, .. } = &found;
         let text = if get.count_only {
             format!("{count}\n").into()
         } else {
             Vec::from_iter(kvs.iter().map(lines)).concat()
         };
         let kvs = kvs.iter().map(KeyValueJson::from).collect();
-        let object = GetJson { kvs, revision: revision(header.as_ref()), count: *count, more: *more };
+        let object = GetJson {
+            kvs,
+            revision: revision(header.as_ref()),
+            count: (get.count_only || get.limit > 0).then_some(*count),
+        };
         Ok::<_, ClientError>(options.output(&object, text))
     })
 }

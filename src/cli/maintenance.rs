@@ -61,7 +61,7 @@ enum DisarmError {
     #[error(transparent)]
     Client(#[from] ClientError),
     #[error(
-        "member {0:x} still has an alarm. NOSPACE ends by itself when there is room: see `dkv du` and `dkv doctor`"
+        "member {0:x} still has an alarm. NOSPACE ends by itself when there is space: see `dkv du` and `dkv doctor`"
     )]
     Remains(u64),
 }

@@ -111,7 +111,7 @@ enum Command {
     Du(du::Du),
     /// List or disarm the alarms of all members
     Alarm(maintenance::Alarm),
-    /// Make members free the disk space of their logs
+    /// Make members free unused disk space in their stores and logs
     Defrag(maintenance::Defrag),
     /// Manage users, their passwords and their roles
     User(accounts::user::Arguments),

@@ -116,8 +116,9 @@ fn member_table(names: &[String], answers: &[(&String, Result<StatusResponse, Cl
             header.revision.to_string(),
             bytes(status.db_size),
             bytes(status.db_size_in_use),
-            quota(status).map_or("none".to_owned(), bytes),
-            status.errors.join("; "),
+            quota(status).map_or("-".to_owned(), bytes),
+            Vec::from_iter(status.errors.iter().map(|it| it.rsplit(" alarm:").next().unwrap_or(it)))
+                .join("; "),
         ]);
         cells
     });
@@ -163,6 +164,13 @@ pub(super) fn status(Arguments { cluster: asks_all, options }: &Arguments) -> Ex
             None => Ok(None),
         };
         let (report, mut objects) = (listed.as_ref().ok().and_then(Option::as_ref), Vec::new());
+        for status in answers.iter_mut().filter_map(|(_, answer)| answer.as_mut().ok()) {
+            let member = status.header.as_ref().map_or(0, |header| header.member_id);
+            for replica in report.into_iter().flat_map(|report| replicas_of(report, member)) {
+                status.db_size += replica.size_bytes.cast_signed();
+                status.db_size_in_use += replica.size_bytes.cast_signed();
+            }
+        }
         for (position, (address, answer)) in answers.iter().enumerate() {
             let name = names.get(position);
             match answer {

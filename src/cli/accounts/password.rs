@@ -48,7 +48,7 @@ fn line() -> io::Result<String> {
     io::stdin().lock().take(LINE_BYTES_MAX + 1).read_line(&mut line)?;
     let password = line.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']);
     if password.is_empty() || line.len() as u64 > LINE_BYTES_MAX {
-        return Err(io::Error::other(format!("expected a line of 1 to {LINE_BYTES_MAX} bytes")));
+        return Err(io::Error::other(format!("the password must be a line of 1 to {LINE_BYTES_MAX} bytes")));
     }
     Ok(password.to_owned())
 }

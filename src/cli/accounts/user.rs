@@ -1,6 +1,5 @@
 //! `dkv user`: manages users and their roles.
 
-use std::io;
 use std::process::ExitCode;
 
 use serde::Serialize;
@@ -115,7 +114,7 @@ pub(in crate::cli) fn user(Arguments { command }: &Arguments) -> ExitCode {
                     format!("user {name} has a new password"),
                 ))
             }
-            Err(error) => unreadable(&error),
+            Err(error) => fail(FAILED, &error),
         },
         Command::GrantRole(WithRole { user: One { name, options }, role }) => {
             let request = proto::AuthUserGrantRoleRequest { user: name.clone(), role: role.clone() };
@@ -138,10 +137,6 @@ pub(in crate::cli) fn user(Arguments { command }: &Arguments) -> ExitCode {
     }
 }
 
-fn unreadable(error: &io::Error) -> ExitCode {
-    fail(FAILED, &format_args!("cannot read the password: {error}"))
-}
-
 fn add(Add { user: One { name, options }, new_user_password, no_password, prompt }: &Add) -> ExitCode {
     let (name, password) = match (new_user_password, name.split_once(':')) {
         _ if *no_password => (name.as_str(), Ok(String::new())),
@@ -150,6 +145,7 @@ fn add(Add { user: One { name, options }, new_user_password, no_password, prompt
         (None, None) => (name.as_str(), prompt.read(name)),
     };
     let request = match password {
+        _ if name.is_empty() => return fail(USAGE, &"the name of the user is empty"),
         Ok(password) if password.is_empty() && !no_password => {
             return fail(USAGE, &"the password is empty: pass one, or --no-password");
         }
@@ -159,7 +155,7 @@ fn add(Add { user: One { name, options }, new_user_password, no_password, prompt
             options: Some(proto::UserAddOptions { no_password: *no_password }),
             ..Default::default()
         },
-        Err(error) => return unreadable(&error),
+        Err(error) => return fail(FAILED, &error),
     };
     run(change(options, method::auth::USER_ADD, request, format!("user {name} added")))
 }

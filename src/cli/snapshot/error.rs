@@ -42,6 +42,8 @@ pub(super) enum SnapshotError {
     AccountsTooLarge(usize),
     #[error("{} exists and is not a regular file", .0.display())]
     NotAFile(PathBuf),
+    #[error("{} is a URL, but this command writes only local files", .0.display())]
+    NotLocal(PathBuf),
     #[error("the member sent nothing for {} seconds", SILENCE_MAX.as_secs())]
     Stalled,
     #[error(
@@ -80,4 +82,8 @@ impl SnapshotError {
 
 pub(super) fn io_error(path: &Path) -> impl Fn(io::Error) -> SnapshotError + Copy {
     move |source| SnapshotError::Io { path: path.to_owned(), source }
+}
+
+pub(super) fn require_local(output: &Path) -> Result<(), SnapshotError> {
+    if output.starts_with("s3:") { Err(SnapshotError::NotLocal(output.to_owned())) } else { Ok(()) }
 }

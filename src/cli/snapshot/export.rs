@@ -4,7 +4,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use super::error::{SnapshotError, io_error};
+use super::error::{SnapshotError, io_error, require_local};
 use super::input::{Input, describe_accounts, oldest_revision, refuse_sharded};
 use super::passwords::PasswordFile;
 use crate::auth::Accounts;
@@ -68,6 +68,7 @@ fn check_output<'a>(
     output: &Path,
     mut inputs: impl Iterator<Item = &'a PathBuf>,
 ) -> Result<(), SnapshotError> {
+    require_local(output)?;
     let old = match output.symlink_metadata() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         old => old.map_err(io_error(output))?,

@@ -24,8 +24,8 @@ pub(super) enum PasswordError {
     #[error("{}, line {line}: {reason}", path.display())]
     Line { path: PathBuf, line: usize, reason: String },
     #[error(
-        "root could not log in to etcd, which cannot check a password that was set in dkv: pass --passwords-file \
-         with a line root:PASSWORD. These users need a new password: {0:?}"
+        "root would be unable to log in to etcd, which cannot check a password that was set in dkv: pass --passwords-file \
+         with a line root:PASSWORD. These users need a new password: {}", .0.join(", ")
     )]
     RootLocked(Vec<String>),
     #[error("cannot hash a password: {0}")]

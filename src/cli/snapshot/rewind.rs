@@ -57,7 +57,7 @@ pub(super) fn rewind(
     };
     let (store, scratch, left_out) = build().map_err(io_error(&input.file))?;
     if left_out > 0 {
-        notes += &format!("Warning: {left_out} keys were left out, because their leases have ended.\n");
+        notes += &format!("Warning: keys whose lease has ended were left out: {left_out}.\n");
     }
     for space in geo::State::of(&summary.head)?.spaces {
         notes += &format!(

@@ -7,7 +7,7 @@ use std::{fs, process};
 use tokio::time::timeout;
 use tonic::Streaming;
 
-use super::error::{SILENCE_MAX, SnapshotError, io_error};
+use super::error::{SILENCE_MAX, SnapshotError, io_error, require_local};
 use super::input::nearest_directory;
 use crate::cli::snapshot_file::{EtcdOptions, SnapshotFile, progress};
 use crate::client::{ClientError, Endpoints, Reachable, TIMEOUT, stream, submit};
@@ -25,6 +25,7 @@ pub(super) struct Save {
 }
 
 pub(super) async fn save(Save { file, endpoints: members }: &Save) -> Result<Vec<u8>, SnapshotError> {
+    require_local(file)?;
     let place = file.display();
     let here = io_error(file);
     let mut writing = file.as_os_str().to_owned();

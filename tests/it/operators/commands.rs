@@ -21,8 +21,8 @@ fn get_reads_ranges_and_parts_of_keys() {
     }
     let page = node.json("get a z --limit 1");
     assert_eq!(
-        (&page["count"], &page["more"], &page["kvs"][0]["key"]),
-        (&json!(3), &json!(true), &json!("a"))
+        (&page["count"], &page["kvs"][1], &page["kvs"][0]["key"]),
+        (&json!(3), &json!(null), &json!("a"))
     );
     node.refuses("get a z --prefix", "cannot be used with");
     node.refuses("get a --keys-only --print-value-only", "cannot be used with");
@@ -59,7 +59,7 @@ fn users_and_roles_can_be_managed_from_start_to_end() {
     let scratch = Scratch::new("accounts");
     let node = Node::start(&scratch.0, "data", "", &[]);
     node.refuses("auth enable", "root user does not exist");
-    node.refuses("user add app", "cannot read the password");
+    node.refuses("user add app", "the password must be a line");
     assert!(node.pipe("user add root --interactive=false", b"r:1\r\n"));
     for line in [
         "user add app --new-user-password a",

@@ -178,10 +178,10 @@ fn users_get_new_passwords_or_are_locked() {
     source.enable_auth();
     source.run("snapshot save dkv.backup");
 
-    fails(dkv(directory, "snapshot export dkv.backup etcd.db"), "root could not log in");
+    fails(dkv(directory, "snapshot export dkv.backup etcd.db"), "root would be unable to log in");
     let write = |text: &str| fs::write(directory.join("passwords"), text).expect("the directory is writable");
     for (text, reason) in [
-        ("reader:hidden", "root could not log in"),
+        ("reader:hidden", "root would be unable to log in"),
         ("root:hidden\n\nhidden:hidden", "line 3: the backup has no such user"),
         ("hidden", "line 1: expected NAME:PASSWORD"),
         ("root:hidden\nroot:hidden", "line 2: line 1 has already set the password of \"root\""),

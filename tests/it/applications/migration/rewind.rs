@@ -51,7 +51,7 @@ fn undoes_a_delete(mut source: Server) {
         let output = rewind(&flags, &name).output().expect("it starts");
         let [report, errors] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
         assert!(output.status.success(), "{errors}");
-        assert_eq!(report.contains("1 keys were left out"), revision == good, "{report}");
+        assert_eq!(report.contains("were left out: 1."), revision == good, "{report}");
         assert_eq!(
             errors.contains(&format!("left out \"brief\", because its lease {ended}")),
             revision == good
