@@ -21,7 +21,9 @@ use crate::node::storage::snapshots::Put;
 /// Marks a file that is still being written.
 const UNFINISHED: &str = ".part";
 
-/// A file is synced after this many bytes. One large sync would delay the syncs of a log on the same disk.
+/// A file on the file system of the data directory is synced after this many bytes, because the syncs of the log wait
+/// behind it. Elsewhere the steps are larger.
+const SHARED_SYNC_BYTES: u64 = 1 << 20;
 const SYNC_BYTES: u64 = 8 << 20;
 
 /// The space that a backup leaves free on the file system of the data directory.
@@ -195,7 +197,7 @@ fn write_file(
         }
         file.write_all(chunk)?;
         length_bytes += chunk.len() as u64;
-        if length_bytes - synced_bytes >= SYNC_BYTES {
+        if length_bytes - synced_bytes >= if is_shared { SHARED_SYNC_BYTES } else { SYNC_BYTES } {
             synced_bytes = length_bytes;
             file.sync_data()?;
         }
