@@ -107,7 +107,7 @@ impl Builder {
             .set(&format!("{prefix}key-file"), files.key)
     }
 
-    fn parse(mut self) -> Result<Config, clap::Error> {
+    pub(super) fn parse(mut self) -> Result<Config, clap::Error> {
         // Each of these determines the peer address.
         if !["initial-advertise-peer-urls", "initial-cluster", "join"]
             .iter()

@@ -55,7 +55,8 @@ impl Member {
         let (stop, stopped) = oneshot::channel();
         let thread =
             thread::Builder::new().name("member".to_owned()).stack_size(STACK_BYTES).spawn(move || {
-                let outcome = run(config, &report, stopped);
+                let plan = Plan::new(config).map_err(|error| Error::new(ErrorKind::Config, error));
+                let outcome = plan.and_then(|plan| run(plan, &report, stopped));
                 report.send_modify(|state| state.outcome = Some(outcome));
             });
         let thread = thread.map_err(|error| Error::new(ErrorKind::Other, error))?;
@@ -121,16 +122,11 @@ impl Drop for Member {
 }
 
 /// The body of the member's thread.
-fn run(
-    config: Config,
-    report: &watch::Sender<State>,
-    mut stop: oneshot::Receiver<Stop>,
-) -> Result<(), Error> {
-    let plan = Plan::new(config).map_err(|error| Error::new(ErrorKind::Config, error))?;
+fn run(plan: Plan, report: &watch::Sender<State>, mut stop: oneshot::Receiver<Stop>) -> Result<(), Error> {
     plan.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     let urls = Urls { client: plan.clients.advertised[0].to_string(), peer: plan.settings.note.told.clone() };
     let path = plan.settings.directory.clone();
-    let (mut holders, mut has_locked) = (Vec::new(), false);
+    let (mut holders, mut has_locked) = (vec![plan.links.holders()], false);
     let serve = async {
         let start = Server::start(plan, |directory| {
             has_locked = true;
@@ -141,7 +137,7 @@ fn run(
             _ = &mut stop => return Ok(()),
         };
         tracing::info!("{} {}", server.name(), server.describe());
-        holders = server.socket_holders();
+        holders.push(server.running_workers());
         report.send_modify(|state| state.urls = Some(urls));
         let (ready, report) = (server.ready(), report.clone());
         tokio::spawn(async move {
@@ -169,4 +165,35 @@ fn await_release(is_in_use: impl Fn() -> bool) -> Result<(), Error> {
         thread::sleep(RELEASE_POLL);
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{env, fs, process};
+
+    use super::*;
+    use crate::embed::Builder;
+
+    #[test]
+    fn a_stop_waits_for_every_thread_that_holds_the_peer_ports() {
+        let directory = env::temp_dir().join(format!("dkv-embed-holders-{}", process::id()));
+        let plan = Plan::new(Builder::new(&directory).parse().expect("the flags are valid"));
+        let plan = plan.expect("the settings are valid");
+        let links = plan.links.clone();
+        let ((report, state), (stop, stopped)) = (watch::channel(State::default()), oneshot::channel());
+        let member = thread::spawn(move || run(plan, &report, stopped));
+        while !state.borrow().is_ready {
+            assert!(!member.is_finished(), "the member has not started");
+            thread::sleep(RELEASE_POLL);
+        }
+        drop(stop);
+        while directory::is_locked(&directory) {
+            thread::sleep(RELEASE_POLL);
+        }
+        thread::sleep(40 * RELEASE_POLL);
+        assert!(!member.is_finished(), "the stop has ended while another thread holds the links");
+        drop(links);
+        member.join().expect("it does not panic").expect("it stops");
+        fs::remove_dir_all(directory).expect("it is free");
+    }
 }

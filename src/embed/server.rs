@@ -3,7 +3,6 @@
 //! The caller dedicates a thread with a [runtime](crate::node::runtime) to this. That thread serves the peers and
 //! accepts clients. The member's tasks end with the runtime, and its other threads end when their queues close.
 
-use std::any::Any;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -133,11 +132,9 @@ impl<R: Rules> Server<R> {
         })
     }
 
-    /// The parts that may hold sockets on other threads for a moment after a stop.
-    pub(super) fn socket_holders(&self) -> Vec<Weak<dyn Any>> {
-        let mut holders: Vec<Weak<dyn Any>> = vec![self.workers.running.clone()];
-        holders.extend(self.shards.iter().map(|shards| Arc::downgrade(shards) as Weak<dyn Any>));
-        holders
+    /// Has a strong reference for each worker thread that may still hold client connections.
+    pub(super) fn running_workers(&self) -> Weak<()> {
+        self.workers.running.clone()
     }
 
     /// Serves until `stop` completes or a group fails. All groups stop together.

@@ -228,7 +228,8 @@ async fn a_stopped_member_leaves_no_port_thread_or_file() {
                 drop(member);
             }
             for address in &addresses {
-                TcpListener::bind(address).and(UdpSocket::bind(address)).expect("the port is free");
+                TcpListener::bind(address).expect("the TCP port is free");
+                UdpSocket::bind(address).expect("the UDP port is free");
             }
         }
         assert!(eventually(async || held().len() <= before).await, "{builder:?} left {:?}", held());

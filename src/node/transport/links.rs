@@ -11,7 +11,7 @@
 use std::future::pending;
 use std::io;
 use std::net::UdpSocket;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -41,6 +41,8 @@ pub struct Links {
     credentials: Option<Arc<Credentials>>,
     quic: Option<Arc<Quic>>,
     more_listeners: Arc<[TcpListener]>,
+    /// Counts the clones. It is the last field, so that each clone drops its sockets first.
+    clones: Arc<()>,
 }
 
 /// An outgoing connection.
@@ -91,7 +93,12 @@ impl Links {
     /// trust.
     #[must_use]
     pub fn new(credentials: Option<Credentials>) -> Links {
-        Links { credentials: credentials.map(Arc::new), quic: None, more_listeners: Arc::default() }
+        Links { credentials: credentials.map(Arc::new), ..Links::default() }
+    }
+
+    /// Has a strong reference for each clone of these links. Any thread with a clone keeps their ports open.
+    pub(crate) fn holders(&self) -> Weak<()> {
+        Arc::downgrade(&self.clones)
     }
 
     /// Accepts peers on these listeners too.
