@@ -4,7 +4,7 @@
 use dkv::codec::to_bytes;
 use dkv::kv::{EngineError, KeyRange, LeaseId, Range, Revision};
 use dkv::machine::watch::{Create, Watchers};
-use dkv::machine::{Lease, Level, Meta, Rules, Settings, Table, Tables, read_at, write_snapshot};
+use dkv::machine::{Lease, Level, Meta, Rules, Settings, Table, Tables, range_at, read_at, write_snapshot};
 
 use super::reference::{IN_MEMORY, Reference};
 use super::subscriber::{Subscriber, Violation, require};
@@ -76,6 +76,13 @@ fn audit_reads(view: &impl Tables, reference: &Reference, keys: &KeyRange) -> Re
     for revision in
         (reference.compacted.map_or(0, |compacted| compacted.0)..=reference.revision().0).map(Revision)
     {
+        // Hashes, exports and rewinds walk the keys this way.
+        let walked = Vec::from_iter(range_at(view, keys, revision).map(|kv| kv.expect(IN_MEMORY)));
+        require!(
+            reads_match,
+            walked == reference.range(keys, revision),
+            "a walk at {revision:?} gives {walked:?}"
+        );
         for range in &ranges {
             let (found, expected) =
                 (read_at(view, range, revision).expect(IN_MEMORY), reference.read(range, revision));

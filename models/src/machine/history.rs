@@ -73,6 +73,7 @@ impl State {
                 let adds_data = text.contains("put") || text.contains("grant");
                 require!(quota_applies, command.may_grow() == adds_data, "the quota applies: {}", !adds_data);
                 let before = first.clone();
+                let old = old.filter(|_| !matches!(outcome, Outcome::Refused(_)));
                 let expected = (old.map_or(reference.revision(), |old| old.revision), outcome);
                 for member in [&mut *first, &mut *second] {
                     let response = script::apply(member, text);
@@ -125,6 +126,10 @@ impl State {
         events(&self.members[member])
     }
 
+    fn refuses(&self, text: &str, refusal: Refusal) -> bool {
+        script::apply(&mut self.members[0].clone(), text).outcome == Outcome::Refused(refusal)
+    }
+
     /// How many changes of the latest revision are deletes.
     fn latest_deletes(&self) -> usize {
         let latest = self.reference.revision();
@@ -174,10 +179,9 @@ impl Model for HistoryModel {
     type Action = Action;
 
     fn init_states(&self) -> Vec<State> {
-        let (reference, members) = (
-            Reference::new(),
-            [(); 2].map(|()| Member::open(ReferenceEngine::with_sizes(sizes(self.logs.sizes)))),
-        );
+        let (mut reference, sizes) = (Reference::new(), sizes(self.logs.sizes));
+        reference.keys_max = sizes.removed_keys_max as usize;
+        let members = [(); 2].map(|()| Member::open(ReferenceEngine::with_sizes(sizes)));
         let mut state = State { reference, members, commands_left: self.logs.length, violation: None };
         state.violation =
             with_bug(self.bug, || audit::<Injected>(state.members[0].engine(), &state.reference, &[])).err();
@@ -251,6 +255,12 @@ impl Model for HistoryModel {
             }),
             Property::sometimes("lease_is_two_ticks_old", |_, state: &State| {
                 state.reference.leases.values().any(|(.., tick)| tick + 2 <= state.reference.ticks)
+            }),
+            Property::sometimes("lease_is_full", |_, state: &State| {
+                state.refuses("put z lease 1", Refusal::LeaseFull)
+            }),
+            Property::sometimes("delete_is_too_large", |_, state: &State| {
+                state.refuses("delete *", Refusal::TooManyKeys)
             }),
             Property::sometimes("has_a_session", |_, state: &State| {
                 state.reference.level == Level::HISTORY

@@ -36,6 +36,10 @@ pub(crate) struct Reference {
     /// The time to live of each lease, the entry of its last renewal, and the lease clock at that entry.
     pub(crate) leases: BTreeMap<LeaseId, (u64, Index, u64)>,
     attached: BTreeMap<Key, LeaseId>,
+    /// The attached keys that were put with their lease at level 3.
+    counted: BTreeSet<Key>,
+    /// From level 3 on, how many short keys an entry may delete and a lease may hold.
+    pub(crate) keys_max: usize,
     pub(crate) settings: Settings,
 }
 
@@ -51,6 +55,8 @@ impl Reference {
             ticks: 0,
             leases: BTreeMap::new(),
             attached: BTreeMap::new(),
+            counted: BTreeSet::new(),
+            keys_max: usize::MAX,
             settings: Settings::default(),
         }
     }
@@ -85,25 +91,40 @@ impl Reference {
     }
 
     pub(crate) fn apply(&mut self, id: EntryId, command: &Command) -> Outcome {
-        let outcome = if let Command::Store(command) = command {
-            Outcome::Store(self.apply_level_1(id, command))
-        } else {
-            let before = self.clone();
-            let outcome = self.execute(id, command).unwrap_or_else(|refusal| {
-                *self = before;
-                Outcome::Refused(refusal)
-            });
+        let before = self.clone();
+        let mut result = match command {
+            Command::Store(command) => Ok(Outcome::Store(self.apply_level_1(id, command))),
+            _ => self.execute(id, command),
+        };
+        // A lease can always end.
+        let is_limited =
+            matches!(command, Command::Store(_) | Command::Txn(_)) && self.level >= Level::QUEUES;
+        if is_limited && self.deletes_since(before.events.len()) > self.keys_max {
+            result = Err(Refusal::TooManyKeys);
+        }
+        let outcome = result.unwrap_or_else(|refusal| {
+            *self = before;
+            Outcome::Refused(refusal)
+        });
+        if self.store.applied() != id {
             self.store.advance(id).expect(IN_MEMORY);
             let mut content = self.store.snapshot().expect(IN_MEMORY);
             content.position.revision = self.revision();
             content.keys = self.range(&KeyRange::all(), self.revision());
             self.store.restore(content).expect(IN_MEMORY);
-            outcome
-        };
+        }
         if self.level == Level::FIRST {
             (self.compacted, self.first_event) = (Some(self.revision()), self.revision().next());
         }
         outcome
+    }
+
+    fn deletes_since(&self, first_event: usize) -> usize {
+        self.events[first_event..].iter().filter(|(_, _, record, _)| record.is_none()).count()
+    }
+
+    fn counted_keys(&self, lease: LeaseId) -> usize {
+        self.counted.iter().filter(|key| self.attached[*key] == lease).count()
     }
 
     /// The events of a command of level 1 are its net changes, in the order of the operations, then of the keys.
@@ -142,6 +163,7 @@ impl Reference {
         }
         if self.attached.get(key) != record.as_ref().map(|record| &record.lease) {
             self.attached.remove(key);
+            self.counted.remove(key);
         }
         let replaced = match record.clone() {
             Some(record) => self.states[at].insert(key.clone(), record),
@@ -166,7 +188,7 @@ impl Reference {
             Command::Put(ref put) => {
                 let txn = Txn { compares: vec![], then: vec![Op::Put(put.clone())], otherwise: vec![] };
                 check_txn(&txn).map_err(Refusal::Store)?;
-                self.check_lease(put.lease)?;
+                self.check_lease(put)?;
                 return Ok(Outcome::Store(kv::Outcome::Put(self.put(put, latest)?)));
             }
             Command::Txn(ref txn) => {
@@ -202,8 +224,14 @@ impl Reference {
                 return Ok(Outcome::Renewed(leases.iter().map(renew).collect()));
             }
             Command::Expire { term, ref leases } => {
+                let first_event = self.events.len();
                 for (lease, renewed) in leases {
-                    if term == id.term && self.leases.get(lease).is_some_and(|found| found.1 == *renewed) {
+                    let deleted = self.deletes_since(first_event);
+                    let fits = deleted == 0
+                        || self.level < Level::QUEUES
+                        || deleted + self.counted_keys(*lease) < self.keys_max;
+                    let is_current = self.leases.get(lease).is_some_and(|found| found.1 == *renewed);
+                    if term == id.term && is_current && fits {
                         self.revoke(*lease);
                     }
                 }
@@ -237,11 +265,16 @@ impl Reference {
         self.leases.remove(&lease);
     }
 
-    fn check_lease(&self, lease: LeaseId) -> Result<(), Refusal> {
-        if lease == LeaseId::NONE || self.leases.contains_key(&lease) {
+    fn check_lease(&self, &Put { ref key, lease, .. }: &Put) -> Result<(), Refusal> {
+        let old = self.range(&KeyRange::One(key.clone()), self.revision()).pop();
+        if lease == LeaseId::NONE {
             Ok(())
-        } else {
+        } else if !self.leases.contains_key(&lease) {
             Err(Refusal::LeaseNotFound)
+        } else if self.counted_keys(lease) >= self.keys_max && old.is_none_or(|kv| kv.record.lease != lease) {
+            Err(Refusal::LeaseFull)
+        } else {
+            Ok(())
         }
     }
 
@@ -288,7 +321,7 @@ impl Reference {
             if is_missing && (put.ignore_value || put.ignore_lease) {
                 return Err(Refusal::Store(kv::Refusal::KeyNotFound));
             }
-            self.check_lease(put.lease)?;
+            self.check_lease(put)?;
         }
         self.path(txn).into_iter().try_for_each(|op| match *op {
             Op::Range(_, Some(revision)) if revision > self.revision() => Err(Refusal::FutureRevision),
@@ -336,6 +369,7 @@ impl Reference {
         };
         self.write(base.next(), &key, Some(record));
         if put.lease != LeaseId::NONE {
+            self.counted.extend((self.level >= Level::QUEUES).then(|| key.clone()));
             self.attached.insert(key, put.lease);
         }
         Ok(PutOutcome { prev_kv: old.filter(|_| put.prev_kv) })

@@ -153,6 +153,22 @@ const LEASE_CLOCK: Logs = Logs {
     ..LEVELS
 };
 
+/// From level 3 on, an entry deletes at most two keys and a lease holds two. Lease 1 has a key from level 2.
+const LIMITS: Logs = Logs {
+    prefix: &["raise", "grant 1", "grant 2", "put a lease 1", "raise 3", "put b lease 1"],
+    alphabet: &[
+        "put [a lease 1|c lease 1|c lease 2|b|b same-lease]",
+        "txn [put c lease 1, put d lease 1|delete a, delete b..]",
+        "[delete *|delete b|old txn delete *|revoke 1]",
+        "expire [1 of 2 2 of 3|2 of 3 1 of 2]",
+    ],
+    length: 3,
+    ranges: &["*"],
+    sizes: |sizes| sizes.removed_keys_max = 2,
+    witnesses: &["lease_is_full", "delete_is_too_large"],
+    ..LEVELS
+};
+
 const SETTINGS: Logs = Logs {
     prefix: &[
         "set open-join on",
@@ -360,6 +376,7 @@ pub static SCENARIOS: &[Scenario] = &[
     quick("old-commands", (670, 2_628), Bounds::History(OLD_COMMANDS)),
     quick("old-leases", (56, 184), Bounds::History(OLD_LEASES)),
     quick("lease-clock", (127, 735), Bounds::History(LEASE_CLOCK)),
+    quick("limits", (646, 2_436), Bounds::History(LIMITS)),
     quick("settings", (361, 1_266), Bounds::History(SETTINGS)),
     quick("watch-streams", (4_351, 11_910), Bounds::Watch(STREAMS)),
     quick("watch-filters", (4_023, 9_701), Bounds::Watch(FILTERS)),

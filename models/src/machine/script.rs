@@ -1,7 +1,7 @@
 //! The notation in which scenarios list commands, and counterexamples show them.
 //!
 //! ```text
-//! command      raise | raise stale | compact REVISION | tick [COUNT] | set NAME VALUE | read-lease | release
+//! command      raise [3|stale] | compact REVISION | tick [COUNT] | set NAME VALUE | read-lease | release
 //!              | grant LEASE [for SECONDS] | revoke LEASE | renew LEASE… | expire (LEASE of INDEX)… [deposed]
 //!              | put… | delete… | new put… | txn TRANSACTION | old put… | old txn TRANSACTION
 //!              | noop | note | open | close SESSION | session SESSION SEQUENCE command
@@ -174,6 +174,7 @@ pub(crate) fn command(text: &str, value: &str) -> Command {
     let digest = members_digest(&Members::default());
     match words[..] {
         ["raise"] => Command::Raise { level: Level::HISTORY, digest },
+        ["raise", "3"] => Command::Raise { level: Level::QUEUES, digest },
         ["raise", "stale"] => Command::Raise { level: Level::HISTORY, digest: !digest },
         ["compact", revision] => Command::Compact(Revision(number(revision))),
         ["grant", id] => Command::Grant { id: lease(id), ttl_seconds: 10 },

@@ -39,7 +39,7 @@ pub enum Write {
     Touch,
     /// Puts a large value in `b`, with a lease.
     Leased,
-    /// Deletes both keys in a transaction of level 1.
+    /// Reads both keys in a transaction of level 1, and deletes them in a nested one.
     DeleteAll,
     /// Puts `a` and deletes it in one transaction.
     PutAndDelete,
@@ -150,7 +150,9 @@ impl Write {
             Write::Touch => Command::Put(Put { ignore_value: true, prev_kv: true, ..Put::new("a", "") }),
             Write::Leased => Command::Put(Put { lease: LEASE, ..large("b") }),
             Write::DeleteAll => {
-                let then = vec![kv::SimpleOp::Delete(Delete::new(KeyRange::all())).into()];
+                let then = vec![kv::SimpleOp::Delete(Delete::new(KeyRange::all()))];
+                let nested = kv::TxnOp::Txn(kv::Txn { compares: vec![], then, otherwise: vec![] });
+                let then = vec![kv::SimpleOp::Range(kv::Range::new(KeyRange::all())).into(), nested];
                 kv::Command::new(kv::Op::Txn(kv::Txn { compares: vec![], then, otherwise: vec![] })).into()
             }
             Write::PutAndDelete => {
