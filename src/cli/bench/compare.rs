@@ -9,7 +9,7 @@ use clap::ValueEnum;
 
 use super::engine::create_directory;
 use crate::api::Workers;
-use crate::cli::{USAGE, fail, print};
+use crate::cli::{FAILED, USAGE, fail, print};
 use crate::embed::config;
 use crate::node::EngineKind;
 use crate::tools::bench::compare::{self, Comparison, Idle, Name, Row, Settings, Spreads, Summary};
@@ -23,6 +23,12 @@ pub(super) struct Arguments {
     /// Engines to compare with etcd, each in its own cluster: memory, redb or fjall
     #[arg(long, value_name = "ENGINE,…", value_delimiter = ',', default_value = "memory", value_parser = config::engine::engine)]
     engine: Vec<EngineKind>,
+    /// Also measure this dkv program, of release 0.1.1 or later
+    #[arg(long, value_name = "FILE")]
+    baseline: Option<PathBuf>,
+    /// Fail if a load needs this many percent more CPU time per request than on the baseline, in the median
+    #[arg(long, value_name = "PERCENT", requires = "baseline")]
+    max_regression: Option<u16>,
     /// Loads to run [default: all]
     #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
     load: Vec<Name>,
@@ -69,10 +75,17 @@ pub(super) async fn run(arguments: &Arguments) -> Result<ExitCode, Error> {
     if svg.as_deref().is_some_and(Path::is_dir) {
         return Ok(fail(USAGE, &"--svg names a directory: give the name of a file"));
     }
+    let baseline = arguments.baseline.as_deref().map(|path| {
+        // A bare name would be looked up in the PATH.
+        fs::canonicalize(path).map_err(|source| Error::File { path: path.to_owned(), source })
+    });
+    let baseline = baseline.transpose()?;
     create_directory(svg.as_deref().and_then(Path::parent))?;
     let (data, engines, duration) =
         (arguments.data.as_deref(), &arguments.engine, Duration::from_secs(seconds));
-    let settings = Settings { data, engines, loads, rounds, duration, value_bytes, keys, rate, threads };
+    let baseline = baseline.as_deref();
+    let settings =
+        Settings { data, engines, baseline, loads, rounds, duration, value_bytes, keys, rate, threads };
     let comparison = &compare::run(&settings).await?;
     let output = if arguments.json { json::line(comparison) } else { text(comparison, arguments) };
     let status = print(&output).err().unwrap_or(ExitCode::SUCCESS);
@@ -80,7 +93,21 @@ pub(super) async fn run(arguments: &Arguments) -> Result<ExitCode, Error> {
         fs::write(path, plot(comparison, seconds))
             .map_err(|source| Error::File { path: path.clone(), source })?;
     }
-    Ok(status)
+    let rows = comparison.loads.iter();
+    let regressed =
+        Vec::from_iter(rows.filter_map(|row| {
+            regression(&title(row), row.gain.as_ref()?.cpu_micros, arguments.max_regression?)
+        }));
+    if regressed.is_empty() {
+        return Ok(status);
+    }
+    Ok(fail(FAILED, &format_args!("more CPU time per request than the baseline: {}", regressed.join("; "))))
+}
+
+/// Describes a load whose median is beyond the limit. `gain` is the baseline's CPU time divided by dkv's.
+fn regression(title: &str, gain: Spread, percent_max: u16) -> Option<String> {
+    let percent = 100.0 / gain.median - 100.0;
+    (percent > percent_max.into()).then(|| format!("{title}: +{percent:.0} %"))
 }
 
 fn conditions(Comparison { cores, sync_ms, rounds, .. }: &Comparison, seconds: u64) -> String {
@@ -117,36 +144,59 @@ fn cells(of: &Spreads) -> [String; 4] {
     [of.per_second, of.p50_ms, of.p99_ms, of.cpu_micros].map(cell)
 }
 
-fn line(name: &str, [rate, p50, p99, cpu]: [String; 4], memory: &str, consensus: &str) -> String {
-    let line = format!("  {name:<10}{rate:<22} {p50:<20} {p99:<20} {cpu:<20}{memory:>5}{consensus:>10}");
+/// The headings of the columns without a range.
+const COUNTS: [&str; 5] = ["switches", "packets", "syncs", "MiB", "consensus"];
+
+fn line(name: &str, [rate, p50, p99, cpu]: [String; 4], counts: [String; COUNTS.len()]) -> String {
+    let mut line = format!("  {name:<11}{rate:<22} {p50:<20} {p99:<20} {cpu:<19}");
+    for (count, heading) in counts.iter().zip(COUNTS) {
+        line += &format!("{count:>width$}", width = heading.len() + 2);
+    }
     format!("{}\n", line.trim_end())
 }
 
 fn system_line(name: &str, Summary { overall, spread, .. }: &Summary) -> String {
     let name = format!("{name}{}", if overall.settled { "" } else { " *" });
+    let [switches, packets, syncs] = [overall.switches, overall.packets, overall.log_syncs]
+        .map(|count| count.map(|count| format!("{count:.2}")).unwrap_or_default());
     let consensus = overall.consensus_percent.map(|percent| format!("{percent:.0} %")).unwrap_or_default();
-    line(&name, cells(spread), &format!("{:.0}", overall.peak_mib), &consensus)
+    line(&name, cells(spread), [switches, packets, syncs, format!("{:.0}", overall.peak_mib), consensus])
 }
 
 fn load_table(rows: &[Row]) -> String {
     let headings = ["requests/s", "p50 ms", "p99 ms", "CPU µs/request"].map(|heading| format!("  {heading}"));
-    let mut text = format!("\n{}", line("", headings, "MiB", "consensus"));
+    let mut text = format!("\n{}", line("", headings, COUNTS.map(str::to_owned)));
     for row in rows {
         text +=
             &format!("{}\n{}{}", title(row), system_line("dkv", &row.dkv), system_line("etcd", &row.etcd));
-        text += &line("advantage", cells(&row.advantage), "", "");
+        text += &line("advantage", cells(&row.advantage), Default::default());
+        if let Some((baseline, gain)) = row.baseline.as_ref().zip(row.gain.as_ref()) {
+            text += &system_line("baseline", baseline);
+            text += &line("gain", cells(gain), Default::default());
+        }
         if let Some((floor, ratio)) = row.floor.as_ref().zip(row.cpu_over_floor) {
             text += &system_line("floor", floor);
-            text += &line("dkv/floor", [String::new(), String::new(), String::new(), cell(ratio)], "", "");
+            text += &line(
+                "dkv/floor",
+                [String::new(), String::new(), String::new(), cell(ratio)],
+                Default::default(),
+            );
         }
     }
     text += "\nadvantage  dkv/etcd for requests/s and etcd/dkv otherwise, round by round; above 1, dkv is better\n\
              CPU, MiB   CPU time of all members, and peak resident memory of the largest\n\
-             consensus  the consensus thread's share of the leader's CPU time\n";
+             switches   context switches of all members per request\n\
+             packets    TCP segments on this machine per request\n\
+             syncs      syncs of all members' logs per request\n\
+             consensus  the share of consensus and peers in the leader's CPU time\n";
+    if rows.iter().any(|row| row.gain.is_some()) {
+        text += "gain       the advantage over the baseline\n";
+    }
     if rows.iter().any(|row| row.floor.is_some()) {
         text += "floor      dkv's server stack without consensus and disk\n";
     }
-    if rows.iter().any(|row| !(row.dkv.overall.settled && row.etcd.overall.settled)) {
+    let mut summaries = rows.iter().flat_map(|row| [&row.dkv, &row.etcd].into_iter().chain(&row.baseline));
+    if summaries.any(|summary| !summary.overall.settled) {
         text += "*          stopped during background work, so the CPU time lacks the rest of that work\n";
     }
     text
@@ -163,10 +213,21 @@ fn text(comparison: &Comparison, Arguments { seconds, value_bytes, keys, .. }: &
         text += &load_table(loads);
     }
     if !idle.is_empty() {
-        text += &format!("\n{:<17}{:<23}% of a core\n", "idle member", "resident MiB");
+        text += &format!("\n{:<22}{:<23}% of a core\n", "idle member", "resident MiB");
     }
     for Idle { system, resident_mib, cpu_percent } in idle {
-        text += &format!("  {system:<13}{:<23}{}\n", cell(*resident_mib), cell(*cpu_percent));
+        text += &format!("  {system:<18}{:<23}{}\n", cell(*resident_mib), cell(*cpu_percent));
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_median_beyond_the_limit_is_a_regression() {
+        let of = |median| regression("puts", Spread { median, min: 0.1, max: 9.0 }, 20);
+        assert_eq!([of(2.0), of(0.9), of(0.8)], [None, None, Some("puts: +25 %".to_owned())]);
+    }
 }

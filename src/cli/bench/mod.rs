@@ -23,7 +23,7 @@ use crate::tools::bench::catch_up::{self, CatchUp};
 use crate::tools::bench::failover::{self, Failover};
 use crate::tools::bench::keys::{self, List};
 use crate::tools::bench::leases::{self, Leases};
-use crate::tools::bench::load::{self, Load, Measurement, Operation};
+use crate::tools::bench::load::{self, Connections, Load, Measurement, Operation};
 use crate::tools::bench::side_by_side::SideBySide;
 use crate::tools::bench::transports::{self, Transports};
 use crate::tools::bench::watch::{self, FanOut};
@@ -96,6 +96,9 @@ struct LoadArguments {
     /// Number of concurrent clients
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..=4096))]
     clients: u16,
+    /// How the clients reach the endpoints
+    #[arg(long, value_enum, default_value_t = Connections::Shared)]
+    connections: Connections,
     /// Duration of the measurement
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=3600))]
     seconds: u64,
@@ -275,8 +278,8 @@ struct LoadReport<'a> {
 }
 
 async fn run_load(operation: Operation, arguments: &LoadArguments) -> Result<ExitCode, Error> {
-    let LoadArguments { clients, seconds, value_bytes, keys, json, ref endpoints } = *arguments;
-    let load = Load { operation, clients, value_bytes, keys };
+    let LoadArguments { clients, connections, seconds, value_bytes, keys, json, ref endpoints } = *arguments;
+    let load = Load { operation, clients, connections, value_bytes, keys };
     let measurement = &load::measure(load, endpoints, Duration::from_secs(seconds)).await?;
     let Measurement { per_second, seconds, p50_ms, p99_ms, p999_ms, max_ms, .. } = measurement;
     let output = if json {
@@ -401,7 +404,8 @@ async fn run_failover(FailoverArguments { rounds, local }: &FailoverArguments) -
 
 async fn run_catch_up(arguments: &CatchUpArguments) -> Result<String, Error> {
     let CatchUpArguments { misses, value_bytes, keys, clients, ref local } = *arguments;
-    let load = Load { operation: Operation::Put, clients, value_bytes, keys };
+    let load =
+        Load { operation: Operation::Put, clients, connections: Connections::Shared, value_bytes, keys };
     let result = catch_up::run(local.setup(), load, misses).await?;
     if local.json {
         return Ok(json::line(&result));

@@ -9,7 +9,7 @@ use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
 use super::cluster::{Cluster, System, wait_for_history};
-use super::load::{Clients, Load, Operation};
+use super::load::{Clients, Connections, Load, Operation};
 use super::rounds::{Spread, order};
 use super::{Error, Setup, request};
 use crate::client::{Endpoints, Login, prefix_range};
@@ -81,7 +81,13 @@ async fn measure(
     operation: Operation,
     duration: Duration,
 ) -> Result<Figures, Error> {
-    let load = Load { operation, clients: CLIENTS, value_bytes: 256, keys: 10_000 };
+    let load = Load {
+        operation,
+        clients: CLIENTS,
+        connections: Connections::Shared,
+        value_bytes: 256,
+        keys: 10_000,
+    };
     let clients = Clients::start(load, members, Duration::ZERO).await?;
     sleep(duration / 4).await;
     let (before, begun) = (clients.completed(), Instant::now());

@@ -5,6 +5,11 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 use std::{fmt, fs, io};
 
+use http::header::HOST;
+use http_body_util::BodyExt;
+use hyper::client::conn::http1::handshake;
+use hyper_util::rt::TokioIo;
+use tokio::net::TcpStream;
 use tokio::time::sleep;
 use tonic::Code;
 use tonic::transport::Channel;
@@ -27,6 +32,8 @@ const POLL: Duration = Duration::from_millis(20);
 /// The subdirectory for the certificates of a cluster.
 const CERTIFICATES: &str = "certs";
 
+const LOG_SYNCS: &str = "etcd_disk_wal_fsync_duration_seconds_count ";
+
 /// The size of a cluster, unless it is sharded.
 pub(crate) const MEMBERS: u16 = 3;
 
@@ -35,6 +42,8 @@ pub(crate) const MEMBERS: u16 = 3;
 pub(crate) enum System {
     Etcd,
     Dkv(EngineKind),
+    /// Another dkv program, which [`Cluster::start_with`] takes.
+    Baseline(EngineKind),
     /// dkv's server stack without consensus and disk. It answers only reads.
     Floor,
     Sharded {
@@ -55,6 +64,8 @@ impl fmt::Display for System {
             System::Floor => f.write_str("floor"),
             System::Dkv(EngineKind::Memory) => f.write_str("dkv"),
             System::Dkv(engine) => write!(f, "dkv on {engine}"),
+            System::Baseline(EngineKind::Memory) => f.write_str("baseline"),
+            System::Baseline(engine) => write!(f, "baseline on {engine}"),
             System::Sharded { groups, .. } => write!(f, "dkv with {groups} groups"),
             System::PeerTls { transport, .. } => write!(f, "dkv over {transport}"),
         }
@@ -62,9 +73,10 @@ impl fmt::Display for System {
 }
 
 impl System {
-    /// Prepares a member whose data is below `directory`.
+    /// Prepares a member whose data is below `directory`. A dkv member runs `program`, or else this one.
     pub(super) fn process(
         self,
+        program: Option<&Path>,
         member: &MemberPorts,
         initial_cluster: &str,
         directory: &Path,
@@ -81,8 +93,11 @@ impl System {
         let data_dir = &directory.join(&member.name);
         let flags = MemberFlags { name: &member.name, client_url, initial_cluster, data_dir };
         let mut process = match self {
-            System::Dkv(engine) | System::Sharded { engine, .. } | System::PeerTls { engine, .. } => {
-                let mut dkv = Process::dkv(&supervisor::current_exe()?, &flags);
+            System::Dkv(engine)
+            | System::Baseline(engine)
+            | System::Sharded { engine, .. }
+            | System::PeerTls { engine, .. } => {
+                let mut dkv = Process::dkv(program.unwrap_or(&supervisor::current_exe()?), &flags);
                 dkv.command().args(["--engine", &engine.to_string()]);
                 if let System::Sharded { groups, .. } = self {
                     dkv.command().args(["--shards", &groups.to_string()]);
@@ -111,6 +126,7 @@ impl System {
 /// A running cluster. Dropping it kills the members and removes their data. Methods identify a member by its position.
 pub(super) struct Cluster {
     pub(super) system: System,
+    program: Option<PathBuf>,
     members: Vec<Process>,
     addresses: Vec<String>,
     directory: PathBuf,
@@ -121,12 +137,13 @@ pub(super) struct Cluster {
 impl Cluster {
     /// Starts the members on free ports from `first_port` on, with their data below `data`.
     pub(super) fn start(system: System, data: &Path, first_port: u16) -> Result<Cluster, Error> {
-        Cluster::start_with(system, data, first_port, false, &[])
+        Cluster::start_with(system, None, data, first_port, false, &[])
     }
 
-    /// Like [`Cluster::start`], with further `flags` for each member.
+    /// Like [`Cluster::start`], with another dkv `program` and further `flags` for each member.
     pub(super) fn start_with(
         system: System,
+        program: Option<&Path>,
         data: &Path,
         first_port: u16,
         is_tls: bool,
@@ -137,7 +154,7 @@ impl Cluster {
         let size = if let System::Sharded { members, .. } = system { members } else { MEMBERS };
         let ports = ports::assign(size, &[], first_port)?;
         let mut cluster = Cluster::empty(system, directory);
-        cluster.is_tls = is_tls;
+        (cluster.program, cluster.is_tls) = (program.map(Path::to_owned), is_tls);
         for member in &ports {
             cluster.add(member, &ports, &flags)?;
         }
@@ -146,7 +163,14 @@ impl Cluster {
 
     /// A cluster whose members will have their data below `directory`.
     pub(super) fn empty(system: System, directory: PathBuf) -> Cluster {
-        Cluster { system, members: Vec::new(), addresses: Vec::new(), directory, is_tls: false }
+        Cluster {
+            system,
+            program: None,
+            members: Vec::new(),
+            addresses: Vec::new(),
+            directory,
+            is_tls: false,
+        }
     }
 
     /// Starts a member with further `flags`. `peers` is its initial cluster.
@@ -160,6 +184,7 @@ impl Cluster {
             if self.is_tls || matches!(self.system, System::PeerTls { .. }) { "https" } else { "http" };
         let peers = peers.iter().map(|peer| format!("{}={scheme}://{}", peer.name, peer.peer_address()));
         let mut process = self.system.process(
+            self.program.as_deref(),
             member,
             &peers.collect::<Vec<_>>().join(","),
             &self.directory,
@@ -192,6 +217,22 @@ impl Cluster {
         let member = &self.members[member];
         let usage = member.id().ok_or_else(|| io::ErrorKind::NotFound.into()).and_then(Usage::of);
         usage.map_err(|source| Error::Usage { name: member.name().to_owned(), source })
+    }
+
+    /// How often the members have synced their logs, by their metrics. It is unknown for the floor and with TLS.
+    pub(super) async fn log_syncs(&self) -> Option<u64> {
+        let mut sum = (!self.is_tls).then_some(0)?;
+        for address in &self.addresses {
+            let stream = TcpStream::connect(address).await.ok()?;
+            let (mut sender, connection) = handshake(TokioIo::new(stream)).await.ok()?;
+            tokio::spawn(connection);
+            let request = http::Request::get("/metrics").header(HOST, address).body(String::new()).ok()?;
+            let body = sender.send_request(request).await.ok()?.collect().await.ok()?.to_bytes();
+            let count = str::from_utf8(&body).ok()?.lines().find_map(|line| line.strip_prefix(LOG_SYNCS))?;
+            // etcd writes large counts with an exponent.
+            sum += count.parse::<f64>().ok()? as u64;
+        }
+        Some(sum)
     }
 
     /// The CPU time of each member during `work`, in seconds.

@@ -47,11 +47,37 @@ pub(crate) enum Operation {
     TwoGroups,
 }
 
+/// How clients reach the members.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Connections {
+    /// Eight clients share a connection to one member
+    Shared,
+    /// Each client has a connection to every member, and uses them in turn
+    Own,
+}
+
+impl Connections {
+    /// How many connections the clients need. They are dealt out to the members in turn.
+    pub(super) fn total(self, clients: usize, members: usize) -> usize {
+        match self {
+            Connections::Shared => clients.div_ceil(CLIENTS_PER_CONNECTION).max(members.min(clients)),
+            Connections::Own => clients * members,
+        }
+    }
+
+    /// How many of those each client takes.
+    pub(super) fn per_client(self, members: usize) -> usize {
+        if self == Connections::Own { members } else { 1 }
+    }
+}
+
 /// What the clients do.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Load {
     pub(crate) operation: Operation,
     pub(crate) clients: u16,
+    pub(crate) connections: Connections,
     pub(crate) value_bytes: u32,
     pub(crate) keys: u64,
 }
@@ -155,21 +181,26 @@ pub(super) trait Requester: Send + 'static {
 
 /// Sends the requests of a [`Load`] for random keys.
 pub(super) struct Client {
-    channel: Connection,
+    /// The connection for the next request comes first.
+    channels: Vec<Connection>,
     load: Load,
     random: Random,
 }
 
 impl Client {
-    pub(super) fn new(channel: Connection, load: Load, seed: u64) -> Client {
-        Client { channel, load, random: Random::new(seed) }
+    pub(super) fn new(mut channels: Vec<Connection>, load: Load, seed: u64) -> Client {
+        // Otherwise all clients would visit the same member at once.
+        let first = seed % channels.len() as u64;
+        channels.rotate_left(first as usize);
+        Client { channels, load, random: Random::new(seed) }
     }
 }
 
 impl Requester for Client {
     async fn request(&mut self) -> Result<(), Status> {
         let Load { operation, keys, value_bytes, .. } = self.load;
-        let (key, channel) = (dataset::key(self.random.below(keys)), self.channel.clone());
+        let (key, channel) = (dataset::key(self.random.below(keys)), self.channels[0].clone());
+        self.channels.rotate_left(1);
         let is_put =
             operation == Operation::Put || operation == Operation::Mixed && self.random.below(10) == 0;
         let put = |key| PutRequest { key, value: vec![b'v'; value_bytes as usize], ..PutRequest::default() };
@@ -220,11 +251,6 @@ async fn repeat(mut client: impl Requester, shared: Arc<Shared>) -> Samples {
     samples
 }
 
-/// The number of connections that `clients` share.
-pub(super) fn connections(clients: usize, members: usize) -> usize {
-    clients.div_ceil(CLIENTS_PER_CONNECTION).max(members.min(clients))
-}
-
 /// Clients that send requests until they are stopped.
 pub(super) struct Clients {
     shared: Arc<Shared>,
@@ -236,13 +262,14 @@ impl Clients {
     pub(super) async fn start(load: Load, members: &Endpoints, warm_up: Duration) -> Result<Clients, Error> {
         let (clients, addresses) = (usize::from(load.clients), &members.endpoints);
         let (mut channels, mut unreachable) = (Vec::new(), BTreeSet::new());
-        for address in addresses.iter().cycle().take(connections(clients, addresses.len())) {
+        for address in addresses.iter().cycle().take(load.connections.total(clients, addresses.len())) {
             let endpoint = members.endpoint(address)?;
             match endpoint.tcp_nodelay(true).connect().await {
                 Ok(channel) => channels.push(members.login.over(address, channel)),
                 Err(_) => drop(unreachable.insert(address.clone())),
             }
         }
+        let per_client = load.connections.per_client(addresses.len() - unreachable.len()).max(1);
         if !unreachable.is_empty() {
             let error = Error::Unreachable { addresses: unreachable.into_iter().collect() };
             if channels.is_empty() {
@@ -255,8 +282,9 @@ impl Clients {
                 .await
                 .map_err(|_| Error::Timeout { what: "the login", timeout: TIMEOUT })??;
         }
-        let channels = (0..).zip(channels.iter().cycle().take(clients));
-        Ok(Clients::spawn(channels.map(|(seed, channel)| Client::new(channel.clone(), load, seed)), warm_up))
+        let mut channels = channels.iter().cycle().cloned();
+        let client = |seed| Client::new(channels.by_ref().take(per_client).collect(), load, seed);
+        Ok(Clients::spawn((0..load.clients.into()).map(client), warm_up))
     }
 
     fn spawn(clients: impl Iterator<Item = impl Requester>, warm_up: Duration) -> Clients {

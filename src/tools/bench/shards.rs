@@ -8,7 +8,7 @@ use serde::Serialize;
 use tokio::time::sleep;
 
 use super::cluster::{Cluster, MEMBERS, System, wait_for_history};
-use super::load::{Clients, Load, Measurement, Operation, measure};
+use super::load::{Clients, Connections, Load, Measurement, Operation, measure};
 use super::{Error, Setup, request};
 use crate::proto::dkv::{Action, ChangeRequest, ChangeResponse, ClusterReport, GroupReport};
 use crate::proto::method;
@@ -61,7 +61,7 @@ pub(crate) struct Size {
 }
 
 fn load(operation: Operation, clients: u16) -> Load {
-    Load { operation, clients, value_bytes: 256, keys: 10_000 }
+    Load { operation, clients, connections: Connections::Shared, value_bytes: 256, keys: 10_000 }
 }
 
 fn checked(measurement: Measurement) -> Result<Measurement, Error> {

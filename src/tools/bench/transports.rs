@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde::Serialize;
 
 use super::cluster::{Cluster, System, wait_for_history};
-use super::load::{Load, Operation, measure};
+use super::load::{Connections, Load, Operation, measure};
 use super::rounds::Spread;
 use super::{Error, Setup};
 use crate::tools::up::data_directory;
@@ -17,7 +17,13 @@ use crate::tools::up::data_directory;
 const FIRST_PORT: u16 = 27_400;
 
 pub(crate) const ROUNDS: usize = 3;
-pub(crate) const LOAD: Load = Load { operation: Operation::Put, clients: 64, value_bytes: 256, keys: 10_000 };
+pub(crate) const LOAD: Load = Load {
+    operation: Operation::Put,
+    clients: 64,
+    connections: Connections::Shared,
+    value_bytes: 256,
+    keys: 10_000,
+};
 
 /// The median put rates.
 #[derive(Serialize)]

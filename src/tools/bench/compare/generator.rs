@@ -1,5 +1,6 @@
 //! Sends the traffic of a plan to one cluster. The code is the same for every system.
 
+use std::iter::repeat_with;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use crate::cluster::random::Random;
 use crate::proto::{PutRequest, PutResponse, method};
 use crate::tools::bench::cluster::{Cluster, MEMBERS};
 use crate::tools::bench::keys::{self, List, Pager};
-use crate::tools::bench::load::{self, Client, Clients, Load, Measurement, Operation, Requester};
+use crate::tools::bench::load::{Client, Clients, Load, Measurement, Operation, Requester};
 use crate::tools::bench::watch::Watchers;
 use crate::tools::bench::{Error, dataset, steady};
 
@@ -43,7 +44,7 @@ impl<'a> Generator<'a> {
     ) -> Result<Generator<'a>, Error> {
         let (members, is_kubernetes) = (usize::from(MEMBERS), plan.traffic == Traffic::Kubernetes);
         let connections =
-            if is_kubernetes { members } else { load::connections(plan.clients.into(), members) };
+            if is_kubernetes { members } else { plan.connections.total(plan.clients.into(), members) };
         let mut channels = Vec::new();
         for number in 0..connections {
             channels.push(cluster.connect((leader + number) % members).await?);
@@ -69,8 +70,8 @@ impl<'a> Generator<'a> {
 
     /// Sends requests for `duration`, and waits for their responses and events. Fails if a request fails.
     pub(super) async fn run(&mut self, duration: Duration) -> Result<Measurement, Error> {
-        let Plan { traffic, clients, keys, value_bytes, .. } = *self.plan;
-        let load = |operation| Load { operation, clients, value_bytes, keys };
+        let Plan { traffic, clients, connections, keys, value_bytes, .. } = *self.plan;
+        let load = |operation| Load { operation, clients, connections, value_bytes, keys };
         let page_keys = PAGE_KEYS.min(PAGE_BYTES / value_bytes.max(1));
         let list = List { keys: self.plan.filled_keys(), page_keys, value_bytes };
         let mut channels = self.channels.iter().cycle();
@@ -78,11 +79,14 @@ impl<'a> Generator<'a> {
         let mut seed = || self.seeds.next_u64();
         let measurement = match traffic {
             Traffic::ClosedLoop(operation) => {
-                Clients::run(clients, duration, || Client::new(channel(), load(operation), seed())).await?
+                let count = connections.per_client(MEMBERS.into());
+                let client =
+                    || Client::new(repeat_with(&mut channel).take(count).collect(), load(operation), seed());
+                Clients::run(clients, duration, client).await?
             }
             Traffic::OpenLoop(rate) => {
                 let send = || {
-                    let mut client = Client::new(channel(), load(Operation::Put), seed());
+                    let mut client = Client::new(vec![channel()], load(Operation::Put), seed());
                     async move { Ok(client.request().await?) }
                 };
                 let wait = async {

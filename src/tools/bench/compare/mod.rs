@@ -44,6 +44,8 @@ pub(crate) struct Settings<'a> {
     pub(crate) data: Option<&'a Path>,
     /// Each engine gets its own cluster.
     pub(crate) engines: &'a [EngineKind],
+    /// Another dkv program, which gets a cluster for each engine too.
+    pub(crate) baseline: Option<&'a Path>,
     pub(crate) loads: &'a [Name],
     pub(crate) rounds: u16,
     /// The duration of each load against each cluster in each round.
@@ -62,6 +64,7 @@ pub(crate) async fn run(settings: &Settings<'_>) -> Result<Comparison, Error> {
     for &engine in settings.engines {
         if !systems.contains(&System::Dkv(engine)) {
             systems.push(System::Dkv(engine));
+            systems.extend(settings.baseline.map(|_| System::Baseline(engine)));
         }
     }
     let data = data_directory(settings.data)?;
@@ -75,7 +78,7 @@ pub(crate) async fn run(settings: &Settings<'_>) -> Result<Comparison, Error> {
 
 struct Bench<'a> {
     settings: &'a Settings<'a>,
-    /// etcd, and then dkv on each engine.
+    /// etcd, and then dkv and the baseline on each engine.
     systems: Vec<System>,
     data: PathBuf,
     etcd_version: String,
@@ -117,7 +120,15 @@ impl Bench<'_> {
     async fn start(&mut self, systems: &[System], plan: Option<&Plan>) -> Result<Vec<Cluster>, Error> {
         let (mut clusters, is_tls) = (Vec::new(), plan.is_some_and(|plan| plan.is_tls));
         for (&system, port) in systems.iter().zip((FIRST_PORT..).step_by(100)) {
-            clusters.push(Cluster::start_with(system, &self.data, port, is_tls, &self.flags(system))?);
+            let program = self.settings.baseline.filter(|_| matches!(system, System::Baseline(_)));
+            clusters.push(Cluster::start_with(
+                system,
+                program,
+                &self.data,
+                port,
+                is_tls,
+                &self.flags(system),
+            )?);
         }
         for cluster in &mut clusters {
             if cluster.system == System::Floor {
@@ -148,7 +159,7 @@ impl Bench<'_> {
             self.progress.suspend(|| eprintln!("dkv: {step} starts with only {filled} of its {keys} keys"));
         }
         let mut systems = self.systems.clone();
-        systems.extend((plan.name == Name::Sget).then_some(System::Floor));
+        systems.extend(matches!(plan.name, Name::Sget | Name::SgetOwn).then_some(System::Floor));
         let (mut results, mut clusters) = (vec![Vec::new(); systems.len()], Vec::new());
         for round in 1..=rounds {
             if clusters.is_empty() {
@@ -174,9 +185,16 @@ impl Bench<'_> {
                 }
             }
         }
-        let (etcd, floor) = (&results[0], results.get(self.systems.len()).map(Vec::as_slice));
+        let of = |system| systems.iter().position(|other| *other == system).map(|at| results[at].as_slice());
         let rows = systems.iter().zip(&results).filter_map(|(system, dkv)| match system {
-            System::Dkv(engine) => Some(Row::new(plan, *engine, dkv, etcd, floor)),
+            System::Dkv(engine) => Some(Row::new(
+                plan,
+                *engine,
+                dkv,
+                &results[0],
+                of(System::Floor),
+                of(System::Baseline(*engine)),
+            )),
             _ => None,
         });
         Ok(rows.collect())

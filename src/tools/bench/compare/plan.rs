@@ -1,6 +1,7 @@
 //! The loads of the comparison, and their sizes.
 
 use super::{Settings, kubernetes};
+use crate::tools::bench::load::Connections;
 use crate::tools::bench::load::Operation::{self, Get, Put, SerializableGet, Txn};
 
 /// The most that is written before a load. Further keys start absent.
@@ -16,6 +17,11 @@ pub(crate) enum Name {
     Get,
     Sget,
     Txn,
+    PutOwn,
+    PutOneOwn,
+    GetOwn,
+    SgetOwn,
+    TxnOwn,
     PutLarge,
     PutTls,
     GetTls,
@@ -47,6 +53,7 @@ pub(super) struct Plan {
     pub(super) title: String,
     pub(super) traffic: Traffic,
     pub(super) clients: u16,
+    pub(super) connections: Connections,
     pub(super) keys: u64,
     pub(super) value_bytes: u32,
     pub(super) is_tls: bool,
@@ -61,11 +68,21 @@ impl Plan {
             title: title.to_owned(),
             traffic,
             clients,
+            connections: Connections::Shared,
             keys,
             value_bytes,
             is_tls: false,
         };
         let closed = |title: &str, operation, clients| plan(title, Traffic::ClosedLoop(operation), clients);
+        let own = |shared: Name| {
+            let plan = Plan::new(shared, settings)?;
+            Some(Plan {
+                name,
+                title: format!("{}, own connections", plan.title),
+                connections: Connections::Own,
+                ..plan
+            })
+        };
         let (fewer, more) = (keys.div_ceil(10), 10 * keys);
         Some(match name {
             Name::Put => closed("puts, 64 clients", Put, 64),
@@ -73,6 +90,11 @@ impl Plan {
             Name::Get => closed("linearizable reads, 64 clients", Get, 64),
             Name::Sget => closed("serializable reads, 64 clients", SerializableGet, 64),
             Name::Txn => closed("transactions, 64 clients", Txn, 64),
+            Name::PutOwn => own(Name::Put)?,
+            Name::PutOneOwn => own(Name::PutOne)?,
+            Name::GetOwn => own(Name::Get)?,
+            Name::SgetOwn => own(Name::Sget)?,
+            Name::TxnOwn => own(Name::Txn)?,
             Name::PutLarge => Plan { keys: fewer, value_bytes: 16 << 10, ..closed("puts, 16 KiB", Put, 64) },
             Name::PutTls => Plan { is_tls: true, ..closed("puts, TLS", Put, 64) },
             Name::GetTls => Plan { is_tls: true, ..closed("linearizable reads, TLS", Get, 64) },

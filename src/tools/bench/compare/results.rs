@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use super::plan::{Name, Plan};
 use crate::node::EngineKind;
-use crate::tools::bench::load::Measurement;
+use crate::tools::bench::load::{Connections, Measurement};
 use crate::tools::bench::rounds::Spread;
 
 #[derive(Serialize)]
@@ -35,16 +35,20 @@ pub(crate) struct Row {
     pub(crate) load: String,
     pub(crate) engine: String,
     clients: u16,
+    connections: Connections,
     keys: u64,
     filled_keys: u32,
     value_bytes: u32,
     pub(crate) dkv: Summary,
     pub(crate) etcd: Summary,
     pub(crate) floor: Option<Summary>,
+    pub(crate) baseline: Option<Summary>,
     /// dkv's median throughput divided by etcd's.
     ratio: f64,
     /// Ratios that are above 1 where dkv is better: dkv's throughput over etcd's, and etcd's costs over dkv's.
     pub(crate) advantage: Spreads,
+    /// The same ratios against the baseline.
+    pub(crate) gain: Option<Spreads>,
     /// dkv's CPU time per request divided by the floor's.
     pub(crate) cpu_over_floor: Option<Spread>,
 }
@@ -56,9 +60,15 @@ pub(crate) struct Round {
     pub(super) measurement: Measurement,
     /// The CPU time of all members per request.
     pub(super) cpu_micros: f64,
+    /// The context switches of all members per request.
+    pub(crate) switches: Option<f64>,
+    /// The TCP segments per request, of all processes on the machine.
+    pub(crate) packets: Option<f64>,
+    /// The syncs of all members' logs per request.
+    pub(crate) log_syncs: Option<f64>,
     /// The peak resident memory of the largest member since its start.
     pub(crate) peak_mib: f64,
-    /// The consensus thread's share of the CPU time of dkv's leader.
+    /// The share of consensus and peers in the CPU time of dkv's leader.
     pub(crate) consensus_percent: Option<f64>,
     /// Whether the members finished their background work. Otherwise `cpu_micros` lacks the rest of it.
     pub(crate) settled: bool,
@@ -82,6 +92,18 @@ pub(crate) struct Spreads {
     pub(crate) cpu_micros: Spread,
 }
 
+impl Spreads {
+    /// The ratios of two systems, which are above 1 where `dkv` is better.
+    fn of_advantage(dkv: &[Round], other: &[Round]) -> Spreads {
+        Spreads {
+            per_second: Spread::of_ratios(dkv, other, |round| round.measurement.per_second),
+            p50_ms: Spread::of_ratios(other, dkv, |round| round.measurement.p50_ms),
+            p99_ms: Spread::of_ratios(other, dkv, |round| round.measurement.p99_ms),
+            cpu_micros: Spread::of_ratios(other, dkv, |round| round.cpu_micros),
+        }
+    }
+}
+
 impl Summary {
     fn new(rounds: &[Round]) -> Summary {
         let of = |figure: fn(&Round) -> f64| Spread::of(rounds.iter().map(figure));
@@ -91,12 +113,17 @@ impl Summary {
             p99_ms: of(|round| round.measurement.p99_ms),
             cpu_micros: of(|round| round.cpu_micros),
         };
-        let shares: Option<Vec<_>> = rounds.iter().map(|round| round.consensus_percent).collect();
+        let median = |figure: fn(&Round) -> Option<f64>| {
+            rounds.iter().map(figure).collect::<Option<Vec<_>>>().map(|values| Spread::of(values).median)
+        };
         let overall = Round {
             measurement: Measurement::median(&Vec::from_iter(rounds.iter().map(|round| &round.measurement))),
             cpu_micros: spread.cpu_micros.median,
             peak_mib: of(|round| round.peak_mib).max,
-            consensus_percent: shares.map(|shares| Spread::of(shares).median),
+            switches: median(|round| round.switches),
+            packets: median(|round| round.packets),
+            log_syncs: median(|round| round.log_syncs),
+            consensus_percent: median(|round| round.consensus_percent),
             settled: rounds.iter().all(|round| round.settled),
         };
         Summary { overall, spread, rounds: rounds.to_vec() }
@@ -110,13 +137,10 @@ impl Row {
         dkv: &[Round],
         etcd: &[Round],
         floor: Option<&[Round]>,
+        baseline: Option<&[Round]>,
     ) -> Row {
-        let advantage = Spreads {
-            per_second: Spread::of_ratios(dkv, etcd, |round| round.measurement.per_second),
-            p50_ms: Spread::of_ratios(etcd, dkv, |round| round.measurement.p50_ms),
-            p99_ms: Spread::of_ratios(etcd, dkv, |round| round.measurement.p99_ms),
-            cpu_micros: Spread::of_ratios(etcd, dkv, |round| round.cpu_micros),
-        };
+        let advantage = Spreads::of_advantage(dkv, etcd);
+        let gain = baseline.map(|baseline| Spreads::of_advantage(dkv, baseline));
         let cpu_over_floor = floor.map(|floor| Spread::of_ratios(dkv, floor, |round| round.cpu_micros));
         let (dkv, etcd) = (Summary::new(dkv), Summary::new(etcd));
         Row {
@@ -124,6 +148,7 @@ impl Row {
             load: plan.title.clone(),
             engine: engine.to_string(),
             clients: plan.clients,
+            connections: plan.connections,
             keys: plan.keys,
             filled_keys: plan.filled_keys(),
             value_bytes: plan.value_bytes,
@@ -131,7 +156,9 @@ impl Row {
             dkv,
             etcd,
             floor: floor.map(Summary::new),
+            baseline: baseline.map(Summary::new),
             advantage,
+            gain,
             cpu_over_floor,
         }
     }

@@ -10,7 +10,7 @@ use super::results::Round;
 use crate::tools::bench::Error;
 use crate::tools::bench::cluster::{Cluster, MEMBERS, System};
 use crate::tools::bench::rounds::Spread;
-use crate::tools::bench::usage::{MIB, Usage};
+use crate::tools::bench::usage::{MIB, Usage, sent_packets};
 
 /// A member is idle if it stays below both limits for one window. The window is longer than etcd's commit interval.
 const WINDOW: Duration = Duration::from_millis(120);
@@ -53,15 +53,26 @@ pub(super) async fn run(
     generator.run((duration / 5).min(Duration::from_secs(1))).await?;
     settle(cluster, SETTLE_MAX).await?;
 
-    let before = usages(cluster)?;
+    let syncs = cluster.log_syncs().await;
+    let (before, packets) = (usages(cluster)?, sent_packets());
     let measurement = generator.run(duration).await?;
+    let packets = packets.zip(sent_packets());
     let settled = settle(cluster, SETTLE_MAX).await?;
     let after = usages(cluster)?;
+    let syncs = syncs.zip(cluster.log_syncs().await);
 
+    let requests = measurement.answered.max(1) as f64;
+    let per_request = |(before, after): (u64, u64)| after.saturating_sub(before) as f64 / requests;
+    let switches = |usages: &[Usage]| usages.iter().map(|usage| usage.switches).sum::<u64>();
+    let switches = cfg!(target_os = "linux").then(|| (switches(&before), switches(&after)));
     let cpu = Vec::from_iter(after.iter().zip(&before).map(|(after, before)| after.cpu - before.cpu));
     let consensus = after[leader].consensus_cpu.zip(before[leader].consensus_cpu);
+    let consensus = consensus.filter(|_| matches!(cluster.system, System::Dkv(_) | System::Baseline(_)));
     Ok(Round {
-        cpu_micros: 1e6 * cpu.iter().sum::<Duration>().as_secs_f64() / measurement.answered.max(1) as f64,
+        cpu_micros: 1e6 * cpu.iter().sum::<Duration>().as_secs_f64() / requests,
+        switches: switches.map(per_request),
+        packets: packets.map(per_request),
+        log_syncs: syncs.map(per_request),
         measurement,
         peak_mib: Spread::of(after.iter().map(|usage| usage.peak_bytes as f64 / MIB)).max,
         consensus_percent: consensus

@@ -60,7 +60,7 @@ impl Member {
             cluster.iter().map(|member| format!("{}={}", member.name, peer_url(member))).collect();
         let (name, client_url) = (&ports.name, &format!("http://{}", ports.client_address()));
         let (directory, log) = (scratch.path.join(name), scratch.path.join(format!("{name}.log")));
-        let mut process = system.process(ports, &peers.join(","), &scratch.path, false)?;
+        let mut process = system.process(None, ports, &peers.join(","), &scratch.path, false)?;
         let command = process.command();
         command
             .args(["--initial-cluster-state", if cluster.len() == 1 { "new" } else { "existing" }])
