@@ -62,13 +62,13 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        step: [tests, coverage, widen, random-walks, simulation-conformance, etcd, auth, disturbances, patroni, torture, engines, shards, shard-torture, repair-torture, links, region-torture, kubernetes-on-disk, migration, upgrade, package, example, large, planted, mutants, reach, mutant-sample]
+        step: [tests, coverage, widen, random-walks, simulation-conformance, etcd, auth, disturbances, patroni, torture, engines, shards, shard-torture, repair-torture, links, region-torture, kubernetes-on-disk, migration, upgrade, cpu, package, example, large, planted, mutants, reach, mutant-sample]
     env:
       DKV_SEED: ${{ needs.seed.outputs.seed }}
     steps:
       - uses: actions/checkout@v4
         with:
-          # The steps mutants and upgrade need earlier commits.
+          # The steps mutants, upgrade and cpu need earlier commits.
           fetch-depth: 0
       - run: sudo .ci/install-patroni
         if: matrix.step == 'patroni'

@@ -2,7 +2,9 @@
 
 use std::io::Write;
 use std::process::{self, Command, Output, Stdio};
-use std::{env, fs};
+use std::sync::Mutex;
+use std::time::Duration;
+use std::{env, fs, thread};
 
 use serde_json::{Value, json};
 
@@ -78,16 +80,20 @@ fn etcdctl_finds_every_member_by_one() {
     }
 }
 
+/// Two comparisons would race for the same ports.
+static COMPARISON_PORTS: Mutex<()> = Mutex::new(());
+
 #[test]
 fn one_command_compares_dkv_with_etcd() {
     if on_path("etcd").arg("--version").stdout(Stdio::null()).status().is_err() {
         return skip("the test of the comparison with etcd needs `etcd`");
     }
+    let _ports = COMPARISON_PORTS.lock();
     let data = env::temp_dir().join(format!("dkv-compare-{}", process::id()));
     let mut compare = on_path(env!("CARGO_BIN_EXE_dkv"));
     let plot = data.join("plot.svg");
     compare.args(["bench", "compare", "--seconds=1", "--rounds=1", "--keys=600", "--rate=100", "--json"]);
-    let names = size("put,sget", "put,put-one,get,sget,txn,put-tls,kubernetes,put-rate");
+    let names = size("put,sget", "put,put-one,get,sget,txn,get-own,put-tls,kubernetes,put-rate");
     compare.args(["--load", names, "--svg"]).arg(&plot).arg("--data").arg(&data);
     let report: Value = serde_json::from_str(&succeed(&mut compare)).expect("it is JSON");
     crate::release::assert_keys_remain("bench-compare", &report);
@@ -109,4 +115,78 @@ fn one_command_compares_dkv_with_etcd() {
     fs::remove_file(plot).expect("the plot exists");
     // Nothing is left behind, or this fails.
     fs::remove_dir(&data).unwrap_or_else(|error| panic!("{}: {error}", data.display()));
+}
+
+#[test]
+fn the_comparison_counts_the_work_of_a_baseline_too() {
+    if on_path("etcd").arg("--version").stdout(Stdio::null()).status().is_err() {
+        return skip("the test of the comparison with a baseline needs `etcd`");
+    }
+    let _ports = COMPARISON_PORTS.lock();
+    let (data, dkv) =
+        (env::temp_dir().join(format!("dkv-baseline-{}", process::id())), env!("CARGO_BIN_EXE_dkv"));
+    let mut compare = on_path(dkv);
+    compare.args([
+        "bench",
+        "compare",
+        "--seconds=1",
+        "--rounds=1",
+        "--keys=10",
+        "--load=put-one-own",
+        "--json",
+    ]);
+    compare.args(["--baseline", dkv, "--max-regression=10000", "--data"]).arg(&data);
+    let report: Value = serde_json::from_str(&succeed(&mut compare)).expect("it is JSON");
+    let load = &report["loads"][0];
+    let figure = |system: &str, name: &str| load[system][name].as_f64().expect("it is a number");
+    assert_eq!(load["connections"], "own");
+    for system in ["dkv", "etcd", "baseline"] {
+        // A put is synced by a majority, and a lone client's put shares no sync, packet or wake-up.
+        assert!(
+            ["log_syncs", "packets", "switches"].iter().all(|name| figure(system, name) >= 2.0),
+            "{load}"
+        );
+    }
+    let gain = load["gain"]["cpu_micros"]["median"].as_f64().expect("it is a number");
+    assert!((gain - figure("baseline", "cpu_micros") / figure("dkv", "cpu_micros")).abs() < 1e-6, "{load}");
+    fs::remove_dir(&data).unwrap_or_else(|error| panic!("{}: {error}", data.display()));
+}
+
+/// A stopped process gets the signal together with a tick of its progress. Half of the runs lost it then.
+#[test]
+fn a_load_stops_at_ctrl_c() {
+    let up = Up::start("interrupted-load");
+    let loads = [(); 6].map(|()| {
+        let mut load = Command::new(env!("CARGO_BIN_EXE_dkv"));
+        load.args([
+            "bench",
+            "sget",
+            "--clients=1",
+            "--seconds=90",
+            "--json",
+            "--endpoints",
+            &up.endpoints[0],
+        ]);
+        load.stdout(Stdio::piped()).spawn().expect("the binary starts")
+    });
+    for load in &loads {
+        let catches_interrupts = || {
+            let status = fs::read_to_string(format!("/proc/{}/status", load.id())).expect("it runs");
+            let caught =
+                status.lines().find_map(|line| line.strip_prefix("SigCgt:")).expect("Linux lists them");
+            u64::from_str_radix(caught.trim(), 16).expect("it is a mask") & 2 != 0
+        };
+        while !catches_interrupts() {
+            thread::sleep(Duration::from_millis(10));
+        }
+    }
+    for (signal, pause_ms) in [("-STOP", 1100), ("-INT", 0), ("-CONT", 0)] {
+        succeed(Command::new("kill").arg(signal).args(loads.iter().map(|load| load.id().to_string())));
+        thread::sleep(Duration::from_millis(pause_ms));
+    }
+    for load in loads {
+        let report: Value =
+            serde_json::from_slice(&load.wait_with_output().expect("it ends").stdout).expect("it is JSON");
+        assert!(report["seconds"].as_f64() < Some(89.0), "the load ran to its end: {report}");
+    }
 }

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::io::IsTerminal;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -337,10 +338,12 @@ pub(crate) async fn measure(
     let clients = Clients::start(load, members, WARM_UP).await?;
     let end = clients.shared.begin + duration;
     let shows_progress = std::io::stderr().is_terminal();
+    // A listener that is made anew would miss a signal that arrives with a tick.
+    let mut interrupted = pin!(tokio::signal::ctrl_c());
     while Instant::now() < end {
         tokio::select! {
             () = sleep(Duration::from_secs(1).min(end.saturating_duration_since(Instant::now()))) => {}
-            _ = tokio::signal::ctrl_c() => break,
+            _ = &mut interrupted => break,
         }
         if shows_progress {
             eprint!("\r{} requests completed ", clients.completed());

@@ -88,7 +88,8 @@ impl Bench<'_> {
     pub(super) async fn update(&self, revisions: Revisions) -> Result<Work, Error> {
         let (member, revisions) = (&self.members[0], Arc::new(Mutex::new(revisions)));
         let watcher = Watchers::one(member.connect(), PREFIX).await?;
-        let channels = Vec::from_iter((0..load::connections(CLIENTS.into(), 1)).map(|_| member.connect()));
+        let channels =
+            Vec::from_iter((0..load::Connections::Shared.total(CLIENTS.into(), 1)).map(|_| member.connect()));
         let (mut number, mut seeds) = (0, Random::new(u64::MAX - 1));
         let updater = || {
             number += 1;
