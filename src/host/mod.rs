@@ -11,6 +11,7 @@
 //! | when a request is batched, tried again or given up | `requests` |
 //! | how many writes a follower forwards at a time | `forwards` |
 //! | which reads share a ReadIndex, and when it is repeated | `reads` |
+//! | when a leader tells a follower of a commit | `announcements` |
 //! | when a leader reads without a quorum, and how long its successor waits | `read_lease` |
 //! | in which region the leader and a new voter should be | `placement` |
 //! | what a member refuses while disks are full | `full_disk` |
@@ -47,6 +48,7 @@
 
 pub(crate) mod address;
 pub mod admission;
+mod announcements;
 mod backoff;
 mod catch_up;
 mod changes;
@@ -86,6 +88,7 @@ use alloc::vec::Vec;
 use core::marker::PhantomData;
 use core::time::Duration;
 
+use self::announcements::{Announcements, may_commit};
 use self::catch_up::CatchUp;
 use self::chores::Chores;
 use self::compaction::Compaction;
@@ -198,6 +201,8 @@ pub struct Config {
     pub region: Option<Region>,
     /// What the previous run on this log has saved. With it, the host's time must start at zero.
     pub(crate) timers: SavedTimers,
+    /// How long a leader may wait for an append that tells a follower of a commit. [`Config::new`] sets zero.
+    pub(crate) commit_delay: Duration,
     pub(crate) thresholds: Thresholds,
 }
 
@@ -223,6 +228,7 @@ impl Config {
             is_sharded: false,
             region: None,
             timers: SavedTimers::default(),
+            commit_delay: Duration::ZERO,
             thresholds: Thresholds::default(),
         }
     }
@@ -251,6 +257,7 @@ pub struct Host<R = Raft, H = Shipped> {
     ids: RequestIds,
     requests: Requests,
     reads: Reads,
+    announcements: Announcements,
     procedures: Procedures,
     full_disk: FullDisk,
     watchdog: Watchdog,
@@ -306,6 +313,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             awaited: None,
             requests: Requests::default(),
             reads: Reads::default(),
+            announcements: Announcements::default(),
             procedures: Procedures::default(),
             full_disk: FullDisk::default(),
             watchdog: Watchdog::default(),
@@ -314,7 +322,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         let node = host.replica.node();
         let unapplied = node.log().entries().filter(|entry| entry.id.index > node.applied_index());
         host.read_lease.receive::<H>(now, unapplied);
-        host.pass_on(effects, out);
+        host.pass_on(effects, false, out);
         // A sole voter has no leader to wait for.
         let configuration = host.node().configuration();
         if !host.node().is_leader()
@@ -337,7 +345,12 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     /// When the host needs an [`Input::Tick`] next.
     #[must_use]
     pub fn deadline(&self) -> Option<Duration> {
-        let own = [self.requests.deadline(), self.read_deadline(), self.procedures.deadline()];
+        let own = [
+            self.requests.deadline(),
+            self.read_deadline(),
+            self.procedures.deadline(),
+            self.announcement_deadline(),
+        ];
         self.timers
             .into_iter()
             .chain(own)
@@ -438,6 +451,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         }
         self.expire_requests(out);
         self.check_read(out);
+        self.release_announcements(out);
     }
 
     /// Does everything that the last input made possible. An outcome can queue further requests, so this loops.
@@ -468,15 +482,16 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             return;
         }
         self.snapshots.observe(&input);
+        let may_commit = may_commit(&input);
         let effects = out.record(input, |input| self.replica.step(input));
-        self.pass_on(effects, out);
+        self.pass_on(effects, may_commit, out);
         if let Some(last) = self.snapshots.take_removal::<H>(self.node().applied_index()) {
             out.effects.push(Effect::Snapshot(SnapshotWork::RemoveBefore(last)));
         }
     }
 
     /// Translates the effects of one replica step, keeping their order.
-    fn pass_on(&mut self, effects: ReplicaEffects, out: &mut Output) {
+    fn pass_on(&mut self, effects: ReplicaEffects, may_commit: bool, out: &mut Output) {
         if !self.node().is_leader() {
             self.read_lease.forget_own();
             self.read_lease.receive::<H>(self.now, effects.write.iter().flat_map(|write| &write.entries));
@@ -488,14 +503,14 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         for envelope in effects.messages {
             match envelope.message {
                 Message::InstallSnapshot { .. } => self.send_chunk(envelope, out),
-                _ => out.effects.push(Effect::Send(Packet::Raft { envelope, chunk: None })),
+                _ => self.send_or_hold(Packet::Raft { envelope, chunk: None }, may_commit, out),
             }
         }
         for (to, forward) in effects.forwards {
             if let Forward::Propose { request, term, .. } = &forward {
                 self.requests.forwarded(*request, *term);
             }
-            out.effects.push(Effect::Send(Packet::Forward { from: self.node().id(), to, forward }));
+            self.send_or_hold(Packet::Forward { from: self.node().id(), to, forward }, false, out);
         }
         let stage = effects.stage.map(|(stage, chunk)| SnapshotWork::Stage(stage, chunk));
         let install = effects.install.filter(|snapshot| !is_checkpoint(snapshot)).map(SnapshotWork::Install);

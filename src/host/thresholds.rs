@@ -13,6 +13,8 @@ pub(crate) struct Thresholds {
     pub(crate) kept_bytes: u64,
     /// How many no-ops are proposed at once. A follower forwards each in a packet of its own.
     pub(crate) no_ops_per_batch: u64,
+    /// After a commit that no append has followed, at most this many are announced at once.
+    pub(crate) announcement_pause_max: u32,
     /// While the report of a snapshot is withheld, the log may grow by this much, or by twice the snapshot. A follower
     /// that needs more is slower than the writes, and the log is in memory.
     pub(crate) withheld_log_bytes: u64,
@@ -28,6 +30,7 @@ impl Default for Thresholds {
             shrunk_bytes: 16 << 20,
             kept_bytes: 4 << 20,
             no_ops_per_batch: 256,
+            announcement_pause_max: 256,
             withheld_log_bytes: 256 << 20,
             withheld_log_bytes_on_disk: 64 << 20,
         }

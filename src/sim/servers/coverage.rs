@@ -73,6 +73,7 @@ situations! {
     OneWayPartition "one_way_partitions" "One direction of one link was cut."
     MembersChanged "membership_changes" "A configuration was committed."
     ReadsShared "shared_reads" "Several reads of one turn got one reply."
+    CommitHeld "held_commits" "A leader waited for an append to tell a follower of a commit."
     KeysCompared "corruption_checks" "A corruption check ended without an alarm."
     CorruptionFound "corruptions_found" "A corruption check found a changed key."
     RenewalRepeated "renewals_repeated" "A batch of keep-alives was proposed again."

@@ -2,6 +2,7 @@
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
+use core::time::Duration;
 
 use crate::host::{Retention, Thresholds, Timeouts};
 use crate::machine::{Level, Sizes};
@@ -77,6 +78,8 @@ pub struct Settings {
     pub is_recorded: bool,
     /// The size limits of every state machine.
     pub sizes: Sizes,
+    /// How long a leader may wait for an append that tells a follower of a commit.
+    pub(super) commit_delay: Duration,
     /// The thresholds of every host and apply loop.
     pub(super) thresholds: Thresholds,
     /// The members that advertise another peer URL than at their first start.
@@ -108,6 +111,7 @@ impl Settings {
             is_data_group: false,
             is_recorded: false,
             sizes: Sizes::PRODUCTION,
+            commit_delay: Duration::ZERO,
             thresholds: Thresholds::default(),
             peer_urls: BTreeMap::new(),
         }

@@ -1,12 +1,15 @@
-//! Regression tests for bugs of the host.
+//! Scripted runs of the host: regressions, and decisions that no property of the simulation judges.
+
+use core::time::Duration;
 
 use super::{Action, Call, Cluster, Release, Settings, Worker};
-use crate::host::{MembershipError, Reply, Shipped, Timeouts};
+use crate::host::{MembershipError, Reply, Shipped, Ticket, Timeouts};
 use crate::machine::ReferenceEngine;
 use crate::raft::NodeId;
 
 const LEADER: NodeId = NodeId(1);
 const FOLLOWER: NodeId = NodeId(2);
+const COMMIT_DELAY: Duration = Duration::from_millis(1);
 
 type Servers = Cluster<ReferenceEngine, Shipped>;
 
@@ -204,4 +207,79 @@ fn a_joining_member_does_not_take_a_refused_removal_for_a_removal() {
     drain(&mut cluster, |_| false);
     assert_eq!(cluster.take_replies()[0], (1, Ok(Reply::Rejected(MembershipError::TooFewStarted))));
     assert_eq!((cluster.unrest(), cluster.configured().count()), (None, 2));
+}
+
+/// A cluster whose leader tries to hold its next announcement to each follower.
+fn holding(pause_max: u32) -> Servers {
+    let mut settings = Settings::new(3);
+    (settings.commit_delay, settings.thresholds.announcement_pause_max) = (COMMIT_DELAY, pause_max);
+    let mut cluster = Servers::new(settings, ReferenceEngine::default(), 1);
+    drain(&mut cluster, |_| false);
+    // An append follows each of these, so the pause shrinks to nothing.
+    (0..2 * pause_max).for_each(|ticket| _ = lag_after(&mut cluster, LEADER, ticket.into(), Call::Write));
+    cluster
+}
+
+/// Completes a request while no time passes. Returns how many commits each follower has not heard of.
+fn lag_after(cluster: &mut Servers, at: NodeId, ticket: Ticket, call: Call) -> [u64; 2] {
+    cluster.perform(Action::Call(at, ticket, call));
+    drain(cluster, |_| false);
+    assert!(matches!(cluster.take_replies()[..], [(_, Ok(_))]), "the request waits for a timer");
+    lag(cluster)
+}
+
+fn lag(cluster: &Servers) -> [u64; 2] {
+    let commit = |id| cluster.host(id).expect("it runs").replica().node().commit_index().0;
+    [FOLLOWER, NodeId(3)].map(|id| commit(LEADER) - commit(id))
+}
+
+fn pass_commit_delay(cluster: &mut Servers) {
+    cluster.perform(Action::Elapse(LEADER, COMMIT_DELAY));
+    drain(cluster, |_| false);
+}
+
+#[test]
+fn a_follower_hears_of_a_commit_with_the_next_append_or_after_the_delay() {
+    let mut cluster = holding(4);
+    for ticket in 100..103 {
+        assert_eq!(lag_after(&mut cluster, LEADER, ticket, Call::Write), [1, 1]);
+    }
+    pass_commit_delay(&mut cluster);
+    assert_eq!((lag(&cluster), cluster.violation()), ([0, 0], None));
+}
+
+#[test]
+fn no_write_or_linearizable_read_waits_for_a_held_commit() {
+    let mut cluster = holding(4);
+    assert_eq!(lag_after(&mut cluster, FOLLOWER, 100, Call::Write), [0, 1]);
+    assert_eq!(lag_after(&mut cluster, NodeId(3), 101, Call::Read), [0, 0]);
+}
+
+/// The follower gets the leader's answer before the leader knows that it has the entry.
+#[test]
+fn a_slow_follower_hears_at_once_of_a_commit_that_its_client_waits_for() {
+    for at in [FOLLOWER, LEADER] {
+        let (mut cluster, is_slow) =
+            (holding(4), |action: &Action| *action == Action::Work(FOLLOWER, Worker::Log));
+        cluster.perform(Action::Call(at, 100, Call::Write));
+        drain(&mut cluster, is_slow);
+        if at == LEADER {
+            cluster.perform(Action::Call(FOLLOWER, 101, Call::Read));
+            drain(&mut cluster, is_slow);
+        }
+        assert_eq!(cluster.open_requests(), 1);
+        drain(&mut cluster, |_| false);
+        assert_eq!((cluster.open_requests(), cluster.violation()), (0, None));
+    }
+}
+
+#[test]
+fn a_leader_rarely_holds_commits_that_no_append_follows() {
+    let mut cluster = holding(16);
+    let held = (0..60).filter(|number| {
+        let is_held = lag_after(&mut cluster, LEADER, 100 + number, Call::Write) != [0, 0];
+        pass_commit_delay(&mut cluster);
+        is_held
+    });
+    assert_eq!(Vec::from_iter(held), [0, 1, 3, 12, 29, 46]);
 }

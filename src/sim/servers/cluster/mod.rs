@@ -427,9 +427,11 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         let protected = process.protected_snapshot(&input);
         process.observer.watch(process.clock, process.host.replica().node(), &input);
         let (is_request, transfers) = (matches!(input, Input::Requests(_)), process.transfers());
+        let was_holding = process.host.announcement_deadline().is_some();
         let effects = process.step(input)?;
         process.check_transfer(protected)?;
         process.check_next_chunks(&transfers, &effects)?;
+        let begins_to_hold = !was_holding && process.host.announcement_deadline().is_some();
         if is_request && effects.iter().any(|effect| matches!(effect, Effect::ReadServed { by_lease: true }))
         {
             let term = process.host.replica().node().term();
@@ -437,6 +439,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
                 format!("{id} reads from a lease, although its term {term} has committed none")
             })?;
         }
+        self.checker.seen.extend(begins_to_hold.then_some(Situation::CommitHeld));
         self.execute(id, effects)
     }
 

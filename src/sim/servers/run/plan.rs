@@ -372,9 +372,11 @@ fn draw_limits(random: &mut Random, settings: &mut Settings) {
         shrunk_bytes: tiny(random, thresholds.shrunk_bytes, &[1000]),
         kept_bytes: tiny(random, thresholds.kept_bytes, &[1]),
         no_ops_per_batch: tiny(random, thresholds.no_ops_per_batch, &[1, 2]),
+        announcement_pause_max: tiny(random, thresholds.announcement_pause_max, &[1, 2]),
         withheld_log_bytes: tiny(random, thresholds.withheld_log_bytes, &[1]),
         withheld_log_bytes_on_disk: tiny(random, thresholds.withheld_log_bytes_on_disk, &[1]),
     };
+    settings.commit_delay = Duration::from_millis(*random.pick(&[1, 1, 30]));
     settings.snapshots.every_entries = *random.pick(&[0, 2, 5, 20]);
     settings.snapshots.keep_entries = *random.pick(&[0, 0, 3, 100]);
     settings.snapshots.by_size = random.chance(200);

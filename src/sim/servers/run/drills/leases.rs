@@ -28,6 +28,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
     pub(super) fn time_leases(&mut self) -> Result {
         self.revoke_leases()?;
         let (long, short, at) = (self.grant(4)?, self.grant(3)?, self.any_voter());
+        // The API catches up before it asks the host about leases.
+        self.call(at, Call::Read)?;
         self.expect(at, Call::ListLeases, 0, Ok(Reply::Leases(vec![lease_of(short), lease_of(long)])))?;
         self.wait(SECOND);
         let remaining = self.remaining(at, short)?;

@@ -231,6 +231,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
 
     /// Requires every watch to reach the latest revision.
     fn catch_up_watches(&mut self) {
+        self.await_announcements();
         let members: Vec<NodeId> = self.cluster.configured().collect();
         let view = self.cluster.reference();
         for _ in

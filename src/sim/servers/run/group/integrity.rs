@@ -152,6 +152,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
 
     /// Requires a check in a quiescent group to reach a verdict.
     pub(super) fn probe_comparisons(&mut self) {
+        self.await_announcements();
         let members: Vec<NodeId> = self.cluster.configured().collect();
         let voters = self.configuration().unwrap_or_default().voters;
         let Some(id) = self.pick(&members).filter(|_| voters.iter().all(|id| members.contains(id))) else {

@@ -54,6 +54,19 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         }
     }
 
+    /// Lets time pass until no leader holds a commit back. Checks that need every follower up to date begin with this.
+    pub(super) fn await_announcements(&mut self) {
+        for _ in 0..RECOVERY_HEARTBEATS_MAX {
+            if self.cluster.members().filter_map(|id| self.cluster.host(id)?.announcement_deadline()).count()
+                == 0
+            {
+                return;
+            }
+            self.pass(self.cluster.settings().commit_delay);
+        }
+        self.fail_progress("a leader keeps holding a commit back".into());
+    }
+
     /// Lets one heartbeat interval pass.
     pub(in crate::sim::servers::run) fn beat(&mut self) {
         self.pass(TIMEOUTS.heartbeat);

@@ -1,0 +1,128 @@
+//! Decides when a leader tells a follower of a commit.
+//!
+//! The replica announces each commit to an idle follower with a heartbeat. In a stream of writes, the next append brings
+//! the same news a moment later. So the host holds the heartbeat for up to [`Config::commit_delay`](super::Config), and
+//! drops it if an append follows. To the protocol, that is a late or a lost packet.
+//!
+//! A heartbeat is not held if the follower waits for it on behalf of a write, a linearizable read or a membership change. A
+//! watcher may wait too, and the leader does not know that. So holding is tried less often whenever no append has
+//! followed.
+
+use alloc::collections::BTreeMap;
+use core::time::Duration;
+
+use super::{Effect, Host, Output, Packet, ReplicaInput, Rules};
+use crate::raft::{Index, Message, NodeId};
+use crate::replica::{self, Forward};
+
+/// A failure multiplies the pause by this, and a success halves it. Holding thus goes on if three in four succeed.
+const PAUSE_FACTOR: u32 = 8;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Announcements(BTreeMap<NodeId, Follower>);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+struct Follower {
+    /// The heartbeat that is held, and until when.
+    held: Option<(Packet, Duration)>,
+    /// The highest commit that the follower was told of.
+    told: Index,
+    /// The highest entry that it must apply before it can pass an answer on to its client.
+    awaited: Index,
+    /// How many announcements are sent at once after the next failure.
+    pause: u32,
+    /// How many are left of the current pause.
+    paused: u32,
+}
+
+impl Follower {
+    /// Sends a packet, after the held heartbeat unless the packet replaces that.
+    fn send(&mut self, packet: Packet, out: &mut Output) {
+        match &packet {
+            Packet::Raft { envelope, .. } => match &envelope.message {
+                Message::AppendEntries { prev, entries, leader_commit } => {
+                    self.told = self.told.max(prev.index.plus(entries.len() as u64).min(*leader_commit));
+                    if self.held.take().is_some() {
+                        self.pause /= 2;
+                    }
+                }
+                Message::Heartbeat { commit, .. } => (self.told, self.held) = (self.told.max(*commit), None),
+                Message::ReadIndexResponse { index: Some(index), .. } => {
+                    self.awaited = self.awaited.max(*index)
+                }
+                _ => {}
+            },
+            Packet::Forward { forward: Forward::Answer { outcome: Ok((id, _)), .. }, .. } => {
+                self.awaited = self.awaited.max(id.index);
+            }
+            Packet::Forward { .. } => {}
+        }
+        self.release(out);
+        out.effects.push(Effect::Send(packet));
+    }
+
+    fn release(&mut self, out: &mut Output) {
+        if let Some((heartbeat, _)) = self.held.take() {
+            self.send(heartbeat, out);
+        }
+    }
+}
+
+/// Whether the heartbeats that this input causes may be announcements.
+pub(super) fn may_commit(input: &ReplicaInput) -> bool {
+    match input {
+        ReplicaInput::Packet(Packet::Raft { envelope, .. }) => {
+            matches!(envelope.message, Message::AppendAccepted { .. })
+        }
+        input => matches!(input, ReplicaInput::Persisted(_)),
+    }
+}
+
+impl<R: replica::Rules, H: Rules> Host<R, H> {
+    pub(crate) fn announcement_deadline(&self) -> Option<Duration> {
+        self.announcements.0.values().filter_map(|follower| Some(follower.held.as_ref()?.1)).min()
+    }
+
+    /// Sends a packet of the replica, or holds it if it is an announcement that can wait.
+    pub(super) fn send_or_hold(&mut self, packet: Packet, may_commit: bool, out: &mut Output) {
+        let (to, delay, replica) = (packet.to(), self.config.commit_delay, &self.replica);
+        if delay.is_zero() || !replica.node().is_leader() {
+            return out.effects.push(Effect::Send(packet));
+        }
+        let pause = self.config.thresholds.announcement_pause_max;
+        let follower = self.announcements.0.entry(to).or_insert(Follower {
+            pause,
+            paused: pause,
+            ..Follower::default()
+        });
+        if may_commit
+            && matches!(&packet, Packet::Raft { envelope, .. } if matches!(envelope.message, Message::Heartbeat { .. }))
+        {
+            let can_wait = || {
+                follower.awaited.max(replica.node().log().configuration().0) <= follower.told
+                    && replica.node().open_reads().1.is_empty()
+                    && replica.waiting().all(|(origin, _)| origin != to)
+            };
+            if follower.paused == 0 && can_wait() {
+                let until = follower.held.take().map_or(self.now + delay, |(_, until)| until);
+                follower.held = Some((packet, until));
+                return;
+            }
+            follower.paused = follower.paused.saturating_sub(1);
+        }
+        follower.send(packet, out);
+    }
+
+    /// Sends the announcements that no append has followed in time.
+    pub(super) fn release_announcements(&mut self, out: &mut Output) {
+        let pause_max = self.config.thresholds.announcement_pause_max;
+        self.announcements.0.retain(|id, follower| {
+            if follower.held.as_ref().is_some_and(|(_, until)| *until <= self.now) {
+                follower.release(out);
+                follower.paused = follower.pause;
+                follower.pause = (PAUSE_FACTOR * follower.pause).clamp(1, pause_max);
+            }
+            follower.held.is_some() || self.replica.node().configuration().contains(*id)
+        });
+    }
+}
