@@ -133,7 +133,7 @@ fn run(plan: Plan, report: &watch::Sender<State>, mut stop: oneshot::Receiver<St
             directory
         });
         let server = tokio::select! {
-            started = start => started?.with_consensus_thread(),
+            started = start => started?.with_own_task(),
             _ = &mut stop => return Ok(()),
         };
         tracing::info!("{} {}", server.name(), server.describe());

@@ -1,7 +1,7 @@
 //! Assembles a member from its plan, and runs it until it stops.
 //!
-//! The caller dedicates a thread with a [runtime](crate::node::runtime) to this. That thread serves the peers and
-//! accepts clients. The member's tasks end with the runtime, and its other threads end when their queues close.
+//! The caller dedicates a thread with a [runtime](crate::node::runtime) to this. That thread runs the event loop of
+//! each group, serves the peers and accepts clients. The member's tasks end with the runtime, and its other threads end when their queues close.
 
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
@@ -58,9 +58,9 @@ pub(crate) struct Server<R> {
 }
 
 impl Server<Raft> {
-    /// Gives the event loop a thread of its own.
-    pub(crate) fn with_consensus_thread(self) -> Server<Raft> {
-        Server { first_group: self.first_group.with_consensus_thread(), ..self }
+    /// Gives the event loop a task of its own.
+    pub(crate) fn with_own_task(self) -> Server<Raft> {
+        Server { first_group: self.first_group.with_own_task(), ..self }
     }
 }
 

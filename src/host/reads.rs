@@ -46,6 +46,12 @@ impl Reads {
 }
 
 impl<R: replica::Rules, H: Rules> Host<R, H> {
+    /// Whether a read that arrives now must wait for the end of the open batch.
+    #[cfg(feature = "std")]
+    pub(crate) fn is_reading(&self) -> bool {
+        !self.reads.is_idle()
+    }
+
     pub(super) fn read_deadline(&self) -> Option<Duration> {
         self.reads.current.map(|current| current.deadline.min(current.check_at))
     }

@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::io;
+use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tracing::Level;
 
@@ -13,13 +15,12 @@ use super::client::Client;
 pub use super::error::ServerError;
 use super::group::driver::Driver;
 use super::group::guard::{CHECK_INTERVAL, Guard};
-use super::group::thread::ConsensusThread;
 use super::group::{self, Restored};
 use super::membership::admission::{self, AdmissionFiles, Command};
 use super::membership::wait_for_removal;
 use super::monitor::{event_log, warnings};
 use super::process::{Event, Process};
-use super::runtime::{Home, next_tick, random};
+use super::runtime::{next_tick, random};
 pub use super::settings::{Extras, Keep, Settings};
 use super::storage::disk::{Directory, Disk};
 use super::storage::pulse::{Pulse, Pulsing};
@@ -37,6 +38,9 @@ use crate::shard::served_slots;
 
 /// How often the positions that peers have acknowledged are saved.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long a commit may wait for the next append. Timers fire up to a millisecond late.
+const COMMIT_DELAY: Duration = Duration::from_millis(1);
 
 /// How long a stopping server waits for the error of a worker, and for its last save.
 const SHUTDOWN_WAIT: Duration = Duration::from_secs(1);
@@ -56,12 +60,14 @@ pub struct Server<R = Raft> {
     linger: Duration,
 }
 
-type Spawn<R> = fn(Driver<R>) -> io::Result<ConsensusThread>;
+/// Starts the task of an event loop. Dropping the set stops it.
+type Spawn<R> = fn(Driver<R>) -> JoinSet<()>;
 
 impl Server {
-    /// Gives the event loop a thread of its own. Other rules need not be `Send`, so they cannot have one.
-    pub(crate) fn with_consensus_thread(self) -> Server {
-        Server { spawn: Some(ConsensusThread::spawn), ..self }
+    /// Gives the event loop a task of its own, so that a turn polls nothing else. Other rules need not be `Send`, so they
+    /// cannot have one.
+    pub(crate) fn with_own_task(self) -> Server {
+        Server { spawn: Some(|driver| JoinSet::from_iter([driver.run()])), ..self }
     }
 
     /// Opens or creates the data directory, starts the worker threads, and asks the peers for admission. Call
@@ -156,6 +162,7 @@ impl<R: Rules> Server<R> {
         config.is_on_disk = extras.engine.is_on_disk();
         (config.is_spare, config.is_sharded) = (extras.is_spare, extras.is_sharded);
         config.archive_bytes = extras.archive_bytes;
+        config.commit_delay = COMMIT_DELAY;
         config.region.clone_from(&extras.region);
         let group = standby.start(config, &process);
         Ok(Server {
@@ -190,15 +197,17 @@ impl<R: Rules> Server<R> {
         shutdown: impl Future<Output = ()>,
     ) -> Result<(), ServerError> {
         let Server { client, group, spawn, mut events, admission, guard, withdrawals, linger } = self;
-        let (mut thread, driver) = match spawn {
-            Some(spawn) => (Some(spawn(group)?), None),
-            None => (None, Some(group)),
+        let (mut task, driver) = match spawn {
+            Some(spawn) => (spawn(group), None),
+            None => (JoinSet::new(), Some(group)),
         };
         let group = async {
-            if let Some(thread) = &mut thread {
-                thread.ended().await;
-            } else if let Some(driver) = driver {
-                driver.run(Home::current()).await;
+            if let Some(driver) = driver {
+                driver.run().await;
+            } else if let Some(Err(error)) = task.join_next().await
+                && let Ok(panic) = error.try_into_panic()
+            {
+                resume_unwind(panic);
             }
         };
         let ended = tokio::select! {
@@ -221,9 +230,7 @@ impl<R: Rules> Server<R> {
                 Err(ServerError::Removed)
             }
         };
-        if let Some(thread) = thread {
-            thread.stop().await;
-        }
+        task.shutdown().await;
         // The group has stopped, so nothing relies on what peers acknowledge after this.
         drop(timeout(SHUTDOWN_WAIT, admission::ask(&admission, Command::SavePositions)).await);
         if let Err(ServerError::Refused { .. }) = ended {

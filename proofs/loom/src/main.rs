@@ -85,6 +85,8 @@ const CASES: &[Case] = &[
     holds("quiet-push-delays-nobody", part(1, 1), quiet_push_delays_nobody::<Strict>),
     holds("relays-carry-requests", server(2), relays_carry_requests::<Strict>),
     holds("relay-loses-nothing", part(1, 1), relay_loses_nothing::<Strict>),
+    holds("reads-wait-for-a-turn", server(2), reads_wait_for_a_turn::<Strict>),
+    fails("stays-deaf", DEADLOCK, server(2), reads_wait_for_a_turn::<KeepsTheFirstWaker>),
     fails("counts-later", "spread unevenly", part(2, 1), pool_balances::<CountsLater>),
     fails("defers-the-only-waker", DEADLOCK, part(1, 1), quiet_push_delays_nobody::<DefersTheOnlyWaker>),
     fails("defers-forever", DEADLOCK, server(1), relays_carry_requests::<DefersForever>),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use crate::engine::{Load, thread};
-use crate::handoff::{Rules, Wakeups, answer_under, block_on, pool, queue_under, relay};
+use crate::handoff::{Responder, Rules, Wakeups, answer_under, block_on, pool, queue_under, relay};
 
 /// Concurrent jobs are spread evenly, each arrives once, and a finished job frees its place.
 pub(crate) fn pool_balances<R: Rules>(load: Load) {
@@ -91,4 +91,30 @@ pub(crate) fn relay_loses_nothing<R: Rules>(_load: Load) {
     drop(relay.pass(responder.answer_quietly(7)));
     assert_eq!(client.join().expect("it does not panic"), Ok(7));
     assert_eq!(worker.join().expect("it does not panic"), Poll::Pending);
+}
+
+/// An event loop ignores new reads while its ReadIndex is under way. It takes them when the answer wakes it, and listens
+/// for them again once it is idle.
+pub(crate) fn reads_wait_for_a_turn<R: Rules>(load: Load) {
+    let ((read, mut reads), (ask, mut questions)) =
+        (queue_under::<_, R>(load.clients), queue_under::<_, R>(1));
+    let peer = thread::spawn(move || {
+        let mut batch: Vec<Responder<(), R>> = Vec::new();
+        while block_on(questions.take(&mut batch)).is_ok() {
+            batch.drain(..).for_each(|question| question.answer(()));
+        }
+    });
+    let worker =
+        thread::spawn(move || (0..load.clients).for_each(|id| read.push(id).expect("there is room")));
+    let (mut batch, mut served) = (Vec::new(), Vec::new());
+    while !batch.is_empty() || block_on(reads.take(&mut batch)).is_ok() {
+        let (question, confirmed) = answer_under::<_, R>();
+        assert!(ask.push(question).is_ok(), "one question is open at a time");
+        block_on(confirmed).expect("the peer answers");
+        served.append(&mut batch);
+        _ = reads.poll_take(&mut Context::from_waker(Waker::noop()), &mut batch);
+    }
+    assert!(served.into_iter().eq(0..load.clients), "a read was lost");
+    drop(ask);
+    [peer, worker].into_iter().for_each(|thread| thread.join().expect("it does not panic"));
 }

@@ -40,11 +40,11 @@ pub(super) struct Arguments {
 
 /// Runs a member until it is stopped, or until it must not go on.
 pub(super) fn run(program: Program, flags: &[OsString]) -> ExitCode {
-    serve_as::<Raft, _>(program, flags, |directory| directory, Server::with_consensus_thread)
+    serve_as::<Raft, _>(program, flags, |directory| directory, Server::with_own_task)
 }
 
 /// Runs a member as `dkv serve` does, and returns its exit status. Tests inject bugs through the rules `R`, and faults
-/// through `disk`. The event loop runs on the calling thread.
+/// through `disk`.
 pub fn serve_by<R: Rules, D>(arguments: Vec<OsString>, disk: impl FnOnce(Directory) -> D) -> ExitCode
 where
     D: Disk<File: Send> + Send + Sync + 'static,

@@ -51,6 +51,8 @@ const SHARDED_POLL_FACTOR: u32 = 5;
 #[derive(Clone)]
 pub struct Client {
     pub(super) calls: Sender<Call>,
+    /// Linearizable reads, which do not always wake the event loop.
+    pub(super) reads: Sender<Call>,
     pub(super) published: Arc<Published>,
     pub(super) store: Arc<StoreHandle>,
     pub(super) config: Arc<Config>,
@@ -198,13 +200,14 @@ impl Client {
 
     fn enqueue(&self, request: Request) -> impl Future<Output = Outcome> + use<> {
         let (responder, outcome) = answer();
-        let queued =
-            self.calls.push_quietly(Call::Request(request, Waiter::new(responder))).map(wake_soon).map_err(
-                |refused| match refused {
-                    Refused::Full(_) => Failure::Refused(Refusal::Busy),
-                    Refused::Closed(_) => Failure::Refused(Refusal::NotLeader { hint: None }),
-                },
-            );
+        let calls = if request == Request::Read { &self.reads } else { &self.calls };
+        let queued = calls
+            .push_quietly(Call::Request(request, Waiter::new(responder)))
+            .map(wake_soon)
+            .map_err(|refused| match refused {
+                Refused::Full(_) => Failure::Refused(Refusal::Busy),
+                Refused::Closed(_) => Failure::Refused(Refusal::NotLeader { hint: None }),
+            });
         async move {
             queued?;
             outcome.await.unwrap_or(Err(Failure::Unknown))

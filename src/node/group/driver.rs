@@ -2,19 +2,21 @@
 //!
 //! The loop never waits for a disk or a peer. The [log writer](super::log_writer), the [apply thread](super::apply) and
 //! the [snapshot worker](super::snapshot_worker) run on their own threads and report back through one queue. Each turn
-//! takes everything that waits: reports first, then packets, then due timers, then client requests as one batch.
+//! takes everything that waits: reads first, then reports, packets, due timers, and the other requests as one batch.
 //! It then publishes its status, carries out the effects of the whole turn, and wakes the threads that got work.
+//!
+//! While a ReadIndex is under way, a new read has to wait for the next one. So it does not wake the loop. The turn that
+//! ends the ReadIndex takes it, and does so first, so that it joins the next batch before that begins.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::mem::take;
 use std::pin::pin;
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use tokio::task::coop::consume_budget;
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::{JoinSet, spawn_blocking, yield_now};
 use tokio::time::{Instant, sleep_until};
 
 use super::Running;
@@ -39,7 +41,6 @@ use crate::node::membership::liveness::SharedVerdicts;
 use crate::node::metrics::Metrics;
 use crate::node::process::{Event, Process};
 use crate::node::recorder::Recorder;
-use crate::node::runtime::Home;
 use crate::node::status::{Stall, Status};
 use crate::node::storage::fetch::{Fetch, decode_entries};
 use crate::node::storage::pulse::Pulse;
@@ -57,6 +58,7 @@ pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 /// The loop's ends of its channels.
 pub(super) struct Channels {
     pub(super) calls: Receiver<Call>,
+    pub(super) reads: Receiver<Call>,
     pub(super) reports: Receiver<Input>,
     pub(super) packets: Receiver<Packet>,
     /// The feature level that each peer names when it connects.
@@ -96,8 +98,6 @@ pub(crate) struct Driver<R> {
     recorder: Recorder,
     metrics: Arc<Metrics>,
     waiters: Waiters<Waiter>,
-    /// The thread of the transport.
-    transport: Home,
     /// Effects whose answers come from the transport or the admission thread.
     outstanding: JoinSet<Option<Input>>,
     /// When the oldest unanswered heartbeat went to each peer, for the round-trip metric.
@@ -138,7 +138,6 @@ impl<R: Rules> Driver<R> {
             recorder,
             metrics,
             waiters: Waiters::default(),
-            transport: Home::current(),
             outstanding: JoinSet::new(),
             heartbeats: BTreeMap::new(),
             last_heartbeat: None,
@@ -160,10 +159,9 @@ impl<R: Rules> Driver<R> {
     }
 
     /// Runs until the worker threads are gone.
-    pub(in crate::node) async fn run(mut self, transport: Home) {
-        self.transport = transport;
+    pub(in crate::node) async fn run(mut self) {
         let (mut calls, mut reports, mut packets) = (Vec::new(), Vec::new(), Vec::new());
-        let mut levels = Vec::new();
+        let (mut levels, mut reads) = (Vec::new(), Vec::new());
         let mut timer = pin!(sleep_until(self.sample_at));
         loop {
             let sample_by = self.sample_at + self.channels.sample_slack;
@@ -172,6 +170,7 @@ impl<R: Rules> Driver<R> {
             if wake_at < timer.deadline() || timer.is_elapsed() {
                 timer.as_mut().reset(wake_at);
             }
+            let (is_reading, mut has_waited) = (self.host.is_reading(), false);
             let workers_are_gone = poll_fn(|context| {
                 if let Poll::Ready(Err(_)) = self.channels.reports.poll_take(context, &mut reports) {
                     return Poll::Ready(true);
@@ -185,16 +184,29 @@ impl<R: Rules> Driver<R> {
                     self.channels.packets.poll_take(context, &mut packets) == Poll::Ready(Ok(())),
                     self.channels.named_levels.poll_take(context, &mut levels) == Poll::Ready(Ok(())),
                     self.channels.calls.poll_take(context, &mut calls) == Poll::Ready(Ok(())),
+                    !is_reading && self.channels.reads.poll_take(context, &mut reads) == Poll::Ready(Ok(())),
                     timer.as_mut().poll(context).is_ready(),
                 ];
-                if woken.contains(&true) { Poll::Ready(false) } else { Poll::Pending }
+                if woken.contains(&true) {
+                    return Poll::Ready(false);
+                }
+                has_waited = true;
+                Poll::Pending
             });
             if workers_are_gone.await {
                 return;
             }
+            if !has_waited {
+                // A busy loop never waits, but the transport shares its thread.
+                yield_now().await;
+            }
+            if is_reading {
+                _ = self.channels.reads.poll_take(&mut Context::from_waker(Waker::noop()), &mut reads);
+            }
             self.follow_disk();
             let has_sampled = self.sample_threads();
             self.cancel_abandoned();
+            self.submit(&mut reads);
             reports.drain(..).for_each(|report| self.step(report));
             self.backlog.applied(self.host.replica().node().applied_index());
             levels.drain(..).for_each(|(peer, level)| self.step(Input::PeerLevel(peer, level)));
@@ -210,8 +222,6 @@ impl<R: Rules> Driver<R> {
                 self.tend_log();
                 self.channels.timers.save(self.host.saved_timers(), &self.channels.process);
             }
-            // A busy loop never waits, but it must notice a shutdown.
-            consume_budget().await;
         }
     }
 
@@ -314,8 +324,6 @@ impl<R: Rules> Driver<R> {
     /// Carries out the effects in order. A push fails only if its worker is gone, and then the server is stopping.
     fn execute(&mut self) {
         let (mut effects, mut wakeups) = (take(&mut self.output.effects), Wakeups::default());
-        // The peers are woken first, because their answers take the longest.
-        let mut sends = Wakeups::default();
         // Whether the lease served the read whose reply comes next.
         let mut by_lease = None;
         for effect in drain_effects(&mut effects) {
@@ -348,7 +356,7 @@ impl<R: Rules> Driver<R> {
                             self.metrics.activity.late_heartbeats.add(1);
                         }
                     }
-                    peers.send(packet).into_iter().for_each(|it| sends.add(self.transport.share(it)));
+                    peers.send(packet);
                 }
                 Effect::Snapshot(work) => drop(snapshots.push(match work {
                     SnapshotWork::Send(envelope) => {
@@ -415,7 +423,6 @@ impl<R: Rules> Driver<R> {
                 }
             }
         }
-        drop((sends, wakeups));
         self.output.effects = effects;
     }
 

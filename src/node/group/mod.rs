@@ -25,7 +25,6 @@ pub(super) mod guard;
 mod log_writer;
 mod memory;
 mod snapshot_worker;
-pub(super) mod thread;
 mod timers;
 
 use std::collections::BTreeMap;
@@ -69,7 +68,7 @@ use crate::raft::{Bytes, Configuration, Durable, Limits, Node, SnapshotMeta};
 use crate::replica::{Replica, Rules};
 use crate::state_machine::{Response, StateMachine};
 
-/// How many client requests may wait for the event loop. More are refused.
+/// How many reads may wait for the event loop, and how many other requests. More are refused.
 const WAITING_REQUESTS_MAX: usize = 1 << 14;
 
 /// How many packets may wait for the event loop. The transport then stops reading.
@@ -297,10 +296,12 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
         })?;
 
         let (call, calls) = queue(WAITING_REQUESTS_MAX);
+        let (read, reads) = queue(WAITING_REQUESTS_MAX);
         let (status, latest_status) = watch(0, Arc::new(RaftStatus::of(node)));
         let (stalls, latest_stalls) = watch(0, Vec::new());
         let client = Client {
             calls: call,
+            reads: read,
             published: Arc::new(Published {
                 view,
                 roster: latest_roster,
@@ -331,6 +332,7 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
         let peers = Peers::new(new_queues);
         let channels = Channels {
             calls,
+            reads,
             reports,
             packets,
             named_levels,

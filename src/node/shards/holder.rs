@@ -221,7 +221,7 @@ impl Held {
         Some(async move {
             let (log, shutdown) =
                 (|level, line: &str| launcher.log(group, level, line), async { drop(stop.changed().await) });
-            let ended = server.with_consensus_thread().try_run(log, shutdown).await;
+            let ended = server.with_own_task().try_run(log, shutdown).await;
             shards.replicas.write().expect("no holder panics").remove(&group);
             (group, ended)
         })

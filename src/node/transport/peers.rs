@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::handoff::{Receiver, Sender, Wakeup, queue};
+use crate::handoff::{Receiver, Sender, queue};
 use crate::host::{FORWARDS_MAX, Packet};
 use crate::raft::NodeId;
 use crate::replica::Forward;
@@ -58,8 +58,8 @@ impl Peers {
         Peers { queues: BTreeMap::new(), outgoing }
     }
 
-    /// Queues a packet, or drops it.
-    pub(crate) fn send(&mut self, packet: Packet) -> Option<Wakeup> {
+    /// Queues a packet, or drops it. Returns whether it was queued.
+    pub(crate) fn send(&mut self, packet: Packet) -> bool {
         let (lane, bytes) = match &packet {
             Packet::Forward { forward: Forward::Answer { outcome: Ok((_, response)), .. }, .. } => {
                 let bytes = response.size_bytes();
@@ -74,12 +74,12 @@ impl Peers {
         if queue.forward_bytes > 0 && queue.packets.waiting() == 0 {
             queue.forward_bytes = 0;
         }
-        if bytes > 0 && queue.forward_bytes >= WAITING_BYTES_MAX {
-            return None;
+        let has_room = bytes == 0 || queue.forward_bytes < WAITING_BYTES_MAX;
+        let is_queued = has_room && queue.packets.push(packet).is_ok();
+        if is_queued {
+            queue.forward_bytes += bytes;
         }
-        let wakeup = queue.packets.push_quietly(packet).ok()?;
-        queue.forward_bytes += bytes;
-        Some(wakeup)
+        is_queued
     }
 
     /// The queue to a peer.
@@ -116,7 +116,7 @@ mod tests {
                 command: Bytes::from(vec![0; size]),
             };
             let packet = Packet::Forward { from: NodeId(1), to: NodeId(2), forward };
-            let mut fill = || std::iter::from_fn(|| peers.send(packet.clone())).count();
+            let mut fill = || (0..).take_while(|_| peers.send(packet.clone())).count();
             assert_eq!(fill(), expected);
             block_on(opened.take(&mut lanes)).expect("the lanes are open");
             block_on(lanes[0].packets.take(&mut Vec::new())).expect("packets wait");

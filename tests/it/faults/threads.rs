@@ -54,7 +54,6 @@ async fn a_write_on_one_worker_is_visible_on_every_other() {
         workers.len() == WORKERS && workers.iter().all(|count| *count > 20),
         "a worker was idle: {workers:?}"
     );
-    assert_eq!(sleeps(&member, "consensus").len(), 1);
 }
 
 /// `dkv doctor` silently skips its comparison of clocks without this header.

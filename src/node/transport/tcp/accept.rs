@@ -21,7 +21,6 @@ use crate::node::membership::admission::{self, Command};
 use crate::node::membership::wait_for_removal;
 use crate::node::metrics::Metrics;
 use crate::node::monitor::report::Reporter;
-use crate::node::runtime::wake_soon;
 use crate::node::transport::addresses::Advertised;
 use crate::node::transport::frame::{FRAME_HEADER_BYTES, position};
 use crate::node::transport::handshake::{Hello, Verdict, check_level, common_version};
@@ -254,7 +253,7 @@ impl Acceptor {
                 acknowledge(LogPosition::of_sender(envelope));
             }
             // The forwards of many followers can fill the queue. They then wait at their senders.
-            while let Err(Refused::Full(refused)) = self.incoming.push_quietly(packet).map(wake_soon) {
+            while let Err(Refused::Full(refused)) = self.incoming.push(packet) {
                 packet = refused;
                 sleep(FULL_QUEUE_PAUSE).await;
             }
