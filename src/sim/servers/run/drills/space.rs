@@ -131,7 +131,12 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
         self.call(at, Call::Resize(if is_large { 2 * size_bytes + 2000 } else { size_bytes / 4 }))?;
         let written = self.node(at)?.applied_index();
         self.call(at, Call::Resize(0))?;
-        self.compact()?;
+        self.call(self.leader()?, Call::Compact(self.revision()))?;
+        // All members must begin to wait at once, although the leader may hold the commit back.
+        for id in self.cluster.configured().collect::<Vec<_>>() {
+            self.call(id, Call::Read)?;
+        }
+        self.settle()?;
 
         let has_snapshot =
             |drill: &Self| drill.node(at).is_ok_and(|node| node.log().snapshot().last != before);
