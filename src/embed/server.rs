@@ -1,7 +1,8 @@
 //! Assembles a member from its plan, and runs it until it stops.
 //!
 //! The caller dedicates a thread with a [runtime](crate::node::runtime) to this. That thread runs the event loop of
-//! each group, serves the peers and accepts clients. The member's tasks end with the runtime, and its other threads end when their queues close.
+//! each group, serves the peers and accepts clients. The member's tasks end with the runtime, and its other threads
+//! end when their queues close.
 
 use std::pin::Pin;
 use std::sync::{Arc, Weak};

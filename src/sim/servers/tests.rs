@@ -1,4 +1,4 @@
-//! Scripted runs of the host: regressions, and decisions that no property of the simulation judges.
+//! Scripted runs of the host: regressions, and decisions that no property of the simulation checks.
 
 use core::time::Duration;
 
