@@ -536,9 +536,9 @@ fn versions(answered: &[(&String, &Answer)]) -> Option<Finding> {
     let versions: BTreeSet<&str> =
         answered.iter().map(|(_, answer)| answer.status.version.as_str()).collect();
     let list: Vec<_> = versions.into_iter().collect();
-    let reason = format!("the members report different API versions: {}", list.join(" and "));
+    let reason = format!("the members run different releases, which serve etcd's API {}", list.join(" and "));
     let remedy = "Finish the upgrade: bring all members to the same version, one at a time";
-    (list.len() > 1).then(|| Finding::new("the cluster", Problem::VersionMismatch, reason, remedy))
+    (list.len() > 1).then(|| Finding::new("the cluster", Problem::MixedReleases, reason, remedy))
 }
 
 #[cfg(test)]
@@ -573,6 +573,14 @@ mod tests {
         assert_eq!(found(&one, &answer(1, 10, 1, 0)), [Some(Problem::ReplicasDiffer), None]);
         assert_eq!(found(&one, &answer(1, 11, 4, 8)), [Some(Problem::ReplicasDiffer), None]);
         assert_eq!(found(&one, &answer(2, 10, 1, 0)), [None, Some(Problem::SeveralClusters)]);
+    }
+
+    #[test]
+    fn different_releases_do_not_fail_the_check_between_the_steps_of_an_upgrade() {
+        let (place, mut old) = (String::new(), answer(1, 10, 4, 7));
+        old.status.version = "3.5.13".to_owned();
+        let finding = versions(&[(&place, &old), (&place, &answer(1, 10, 4, 7))]).expect("it is reported");
+        assert!(finding.problem.is_harmless());
     }
 
     #[test]

@@ -89,8 +89,10 @@ pub(crate) enum Problem {
     StuckMove,
     /// A transaction over several groups keeps its locks or its record.
     StuckTransaction,
-    /// Programs or files are of different versions.
+    /// A file is of another version than this program.
     VersionMismatch,
+    /// Members run different releases, as they do during an upgrade.
+    MixedReleases,
     /// A certificate has expired.
     ExpiredCertificate,
     /// A certificate expires soon.
@@ -118,8 +120,8 @@ impl Problem {
 
     /// Whether the cluster works, but its settings deserve a look.
     pub(crate) fn is_warning(self) -> bool {
-        use Problem::{CriticalRegion, MissingReplica, NoSpare, OpenJoin, OpenPeerPort};
-        matches!(self, NoSpare | OpenJoin | OpenPeerPort | CriticalRegion | MissingReplica)
+        use Problem::{CriticalRegion, MissingReplica, MixedReleases, NoSpare, OpenJoin, OpenPeerPort};
+        matches!(self, NoSpare | OpenJoin | OpenPeerPort | CriticalRegion | MissingReplica | MixedReleases)
     }
 }
 
@@ -148,7 +150,7 @@ impl fmt::Display for Problem {
             Problem::FailingReplica => "failing replica",
             Problem::StuckMove => "stuck move",
             Problem::StuckTransaction => "stuck transaction",
-            Problem::VersionMismatch => "version mismatch",
+            Problem::VersionMismatch | Problem::MixedReleases => "version mismatch",
             Problem::ExpiredCertificate => "expired certificate",
             Problem::ExpiringCertificate => "expiring certificate",
             Problem::UnusableCertificate => "unusable certificate",

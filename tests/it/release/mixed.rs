@@ -117,6 +117,9 @@ fn a_cluster_with_users_has_one_hash_whichever_release_leads() {
         cluster.write_everywhere(round);
         cluster.assert_equal_hashes("", NAMES.len());
     }
+    // The steps of an upgrade wait for this after each member.
+    let doctor = format!("doctor --user root:root-password {}", cluster.members[0].endpoint());
+    eventually(&doctor, || cluster.programs[1].run(&doctor).status.success().then_some(()));
 }
 
 #[test]
