@@ -152,6 +152,23 @@ fn the_comparison_counts_the_work_of_a_baseline_too() {
     fs::remove_dir(&data).unwrap_or_else(|error| panic!("{}: {error}", data.display()));
 }
 
+/// A script must be able to tell a mistake from a regression, whose exit code is 1.
+#[test]
+fn a_comparison_that_cannot_check_for_a_regression_is_a_usage_error() {
+    let dkv = env!("CARGO_BIN_EXE_dkv");
+    for (baseline, load, reason) in [
+        ("no-such-file", "put", "No such file"),
+        (".", "put", "not a dkv program"),
+        ("/bin/true", "put", "not a dkv program"),
+        (dkv, "idle", "other than idle"),
+    ] {
+        let arguments = ["bench", "compare", "--max-regression=0", "--baseline", baseline, "--load", load];
+        let output = on_path(dkv).args(arguments).output().expect("dkv runs");
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.code() == Some(2) && error.contains(reason), "{baseline}: {error}");
+    }
+}
+
 /// A stopped process gets the signal together with a tick of its progress. Half of the runs lost it then.
 #[test]
 fn a_load_stops_at_ctrl_c() {

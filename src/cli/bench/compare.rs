@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 use std::time::Duration;
 
 use clap::ValueEnum;
@@ -24,9 +24,10 @@ pub(super) struct Arguments {
     #[arg(long, value_name = "ENGINE,…", value_delimiter = ',', default_value = "memory", value_parser = config::engine::engine)]
     engine: Vec<EngineKind>,
     /// Also measure this dkv program, of release 0.1.1 or later
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = dkv_program)]
     baseline: Option<PathBuf>,
-    /// Fail if a load needs this many percent more CPU time per request than on the baseline, in the median
+    /// Fail if a load needs this many percent more CPU time per request than on the baseline, in the median; a whole
+    /// number
     #[arg(long, value_name = "PERCENT", requires = "baseline")]
     max_regression: Option<u16>,
     /// Loads to run [default: all]
@@ -64,6 +65,16 @@ pub(super) struct Arguments {
     json: bool,
 }
 
+/// Checks that `path` names a dkv program. The result is absolute, because a bare name would be looked up in the PATH.
+fn dkv_program(path: &str) -> Result<PathBuf, String> {
+    let program = fs::canonicalize(path).map_err(|error| error.to_string())?;
+    let version = Command::new(&program).arg("--version").output();
+    if !version.is_ok_and(|version| version.stdout.starts_with(b"dkv ")) {
+        return Err("this is not a dkv program that can run here".to_owned());
+    }
+    Ok(program)
+}
+
 pub(super) async fn run(arguments: &Arguments) -> Result<ExitCode, Error> {
     let Arguments { rounds, seconds, value_bytes, keys, rate, threads, ref svg, .. } = *arguments;
     let chosen = if arguments.puts_only { &[Name::Put, Name::PutOne] } else { &arguments.load[..] };
@@ -72,18 +83,19 @@ pub(super) async fn run(arguments: &Arguments) -> Result<ExitCode, Error> {
     if svg.is_some() && loads == &[Name::Idle] {
         return Ok(fail(USAGE, &"--svg draws ratios per request: add a load other than idle"));
     }
+    if arguments.max_regression.is_some() && loads == &[Name::Idle] {
+        return Ok(fail(
+            USAGE,
+            &"--max-regression compares CPU time per request: add a load other than idle",
+        ));
+    }
     if svg.as_deref().is_some_and(Path::is_dir) {
         return Ok(fail(USAGE, &"--svg names a directory: give the name of a file"));
     }
-    let baseline = arguments.baseline.as_deref().map(|path| {
-        // A bare name would be looked up in the PATH.
-        fs::canonicalize(path).map_err(|source| Error::File { path: path.to_owned(), source })
-    });
-    let baseline = baseline.transpose()?;
     create_directory(svg.as_deref().and_then(Path::parent))?;
     let (data, engines, duration) =
         (arguments.data.as_deref(), &arguments.engine, Duration::from_secs(seconds));
-    let baseline = baseline.as_deref();
+    let baseline = arguments.baseline.as_deref();
     let settings =
         Settings { data, engines, baseline, loads, rounds, duration, value_bytes, keys, rate, threads };
     let comparison = &compare::run(&settings).await?;
