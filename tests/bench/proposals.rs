@@ -6,7 +6,7 @@
 //! random keys. The commands are built before the clock starts.
 //!
 //! `cargo bench --bench proposals` prints the table. `-- 4` stops at 10⁴ keys, and `-- 6 6` runs only 10⁶.
-//! The results are in `docs/internals/performance.md`.
+//! It measures `kv::BTreeEngine`, which servers do not use.
 
 use std::time::{Duration, Instant};
 

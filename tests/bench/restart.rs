@@ -4,8 +4,7 @@
 //! it and waits for a linearizable read. Then `dkv bench` overwrites keys until the log is nearly as large as
 //! the snapshot, and the member is killed and restarted. Memory is reported only on Linux.
 //!
-//! Run it with `cargo bench --bench restart`. Set `DKV=target/release/dkv` to measure another binary. The
-//! results are in `docs/internals/performance.md`.
+//! Run it with `cargo bench --bench restart`. Set `DKV=target/release/dkv` to measure another binary.
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
