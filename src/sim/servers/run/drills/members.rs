@@ -63,6 +63,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
             _ => return Err(format!("the additions of {urls:?} end with {outcomes:?}")),
         };
         require!(self.listed(at, new)?.is_learner, "{new} votes before it has started");
+        // `at` may not have heard yet of the entries that the competing request has committed.
+        self.call(at, Call::Read)?;
         for (call, error) in [
             (Call::Add { url, is_learner }, UrlExists),
             (Call::SetUrl(at, url), UrlExists),
