@@ -106,13 +106,11 @@ fn target_table(targets: &[Target]) -> String {
     if targets.is_empty() {
         return String::new();
     }
-    let mut text = format!("{:<26}{:>8}{:>8}\n", "Target", "ms", "limit");
+    let mut text = format!("{:<26}{:>8}{:>8}\n", "Measurement", "ms", "bound");
     for Target { name, measured_ms, limit_ms, met, detail } in targets {
         let [measured, limit] = [*measured_ms, *limit_ms].map(Some).map(rounded);
-        text += &format!(
-            "{name:<26}{measured:>8}{limit:>8}  {:<8}{detail}\n",
-            if *met { "met" } else { "MISSED" }
-        );
+        text +=
+            &format!("{name:<26}{measured:>8}{limit:>8}  {:<8}{detail}\n", if *met { "ok" } else { "SLOW" });
     }
     text + "\n"
 }

@@ -88,7 +88,7 @@ pub(crate) struct Report {
     pub(crate) targets: Vec<Target>,
 }
 
-/// A figure and the limit that dkv aims to stay within.
+/// A figure and its expected bound. The field names are released JSON keys.
 #[derive(Serialize)]
 pub(crate) struct Target {
     pub(crate) name: String,
