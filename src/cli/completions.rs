@@ -6,7 +6,7 @@ use clap::{Args, CommandFactory};
 use clap_complete::{Shell, generate};
 
 #[derive(Args, Debug)]
-#[command(after_help = "To try it in bash: source <(dkv completions bash)")]
+#[command(after_help = "To try it in bash: `source <(dkv completions bash)`")]
 pub(super) struct Arguments {
     /// The shell that will load the script
     shell: Shell,

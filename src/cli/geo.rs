@@ -36,6 +36,7 @@ enum Command {
         options: RequestOptions,
     },
     /// Print the replicated prefixes, and each link's state, lag and conflicts
+    #[command(after_long_help = include_str!("help/geo-status.md"))]
     Status {
         /// Also hash the keys and values of each prefix, to compare them between clusters
         #[arg(long)]

@@ -16,8 +16,6 @@ use crate::tools::json;
 const INTERRUPTED: u8 = 130;
 
 #[derive(clap::Args, Debug)]
-#[command(after_help = "Keys, values and leases are copied. Revisions, history, users and roles are not: \
-                        `dkv snapshot restore` keeps them, and Kubernetes needs that.")]
 pub(super) struct Arguments {
     /// Client addresses of the source cluster [env: DKV_FROM]
     #[arg(long, value_name = "ADDRESS,…", value_delimiter = ',', required = true)]

@@ -71,6 +71,7 @@ struct Arguments {
 #[derive(Subcommand, Debug)]
 enum Command {
     /// Run a local cluster, with one process for each member
+    #[command(after_long_help = include_str!("help/up.md"))]
     Up(up::Arguments),
     /// Run one member of a cluster
     #[command(mut_args = serve::help::common_first, after_help = serve::help::FOOTER)]
@@ -78,16 +79,21 @@ enum Command {
     /// Issue TLS certificates for members and clients
     Cert(cert::Arguments),
     /// Verify, print or repair a member's write-ahead log
+    #[command(after_long_help = include_str!("help/wal.md"))]
     Wal(wal::Arguments),
     /// Diagnose a cluster, data directories or certificates, and suggest fixes
+    #[command(after_long_help = include_str!("help/doctor.md"))]
     Doctor(doctor::Arguments),
     /// Save, list, verify, restore or export backups
+    #[command(after_long_help = include_str!("help/snapshot.md"))]
     Snapshot(snapshot::Arguments),
     /// Copy a running etcd into a running cluster, and follow it until the switch
+    #[command(after_help = include_str!("help/import.md"))]
     Import(import::Arguments),
     /// Create a new cluster from one surviving member after quorum is lost
     Recover(recover::Arguments),
     /// Replay and check recordings made with `dkv serve --record`
+    #[command(after_long_help = include_str!("help/replay.md"))]
     Replay(replay::Arguments),
     /// Set a key
     Put(put::Put),
@@ -96,18 +102,23 @@ enum Command {
     /// Delete a key, or all keys with a prefix
     Del(request::Keys),
     /// Run an atomic if/then/else transaction
+    #[command(after_help = include_str!("help/txn.md"))]
     Txn(txn::Arguments),
     /// Print the changes of a key, or of all keys with a prefix, as they happen
+    #[command(after_long_help = include_str!("help/watch.md"))]
     Watch(watch::Watch),
     /// Grant, renew, inspect or revoke leases, which delete their keys when they expire
+    #[command(after_long_help = include_str!("help/lease.md"))]
     Lease(lease::Arguments),
     /// Discard the history before a revision
     Compact(compact::Compact),
     /// Print each endpoint's leader, term, applied index and revision
     Status(status::Arguments),
     /// Show the busiest clients and prefixes
+    #[command(after_long_help = include_str!("help/top.md"))]
     Top(top::Top),
     /// Show the keys and bytes of a cluster or a backup by prefix
+    #[command(after_long_help = include_str!("help/du.md"))]
     Du(du::Du),
     /// List or disarm the alarms of all members
     Alarm(maintenance::Alarm),
@@ -120,24 +131,29 @@ enum Command {
     /// Turn authentication on or off
     Auth(accounts::Arguments),
     /// List, add, promote, remove or update members
+    #[command(after_long_help = include_str!("help/member.md"))]
     Member(member::Arguments),
     /// Print or change the settings that all members share
     Config(config::Arguments),
     /// Replicate prefixes between clusters
     Geo(geo::Arguments),
     /// List, add, remove or move the groups of a sharded cluster
+    #[command(after_long_help = include_str!("help/shard.md"))]
     Shard(shard::Arguments),
     /// Transfer leadership to another member
     MoveLeader(member::MoveLeader),
     /// Measure the throughput and latency of a dkv or etcd cluster
+    #[command(after_long_help = include_str!("help/bench.md"))]
     Bench(bench::Arguments),
     /// Inject faults into a local cluster and check the client history for linearizability
+    #[command(after_long_help = include_str!("help/torture.md"))]
     Torture(torture::Arguments),
     /// Show five simulated replicas going through partitions and an election
     Demo(demo::Arguments),
     /// Run scripted scenarios on a simulated cluster and check their expectations
     Scenario(scenario::Arguments),
     /// Run deterministic simulations with fault injection, or replay one seed
+    #[command(after_long_help = include_str!("help/sim.md"))]
     Sim(sim::Arguments),
     /// Run a deterministic workload and print the SHA-256 of the resulting snapshot
     Workload(workload::Arguments),

@@ -29,11 +29,6 @@ use crate::proto::{
 use crate::tools::json;
 
 #[derive(clap::Args, Debug)]
-#[command(after_help = "Example: dkv txn if 'version(lock) = 0' then 'put lock me' else 'get lock'\n
-Conditions:  value(KEY) OP TEXT, version(KEY) OP NUMBER, create(KEY) OP NUMBER, mod(KEY) OP NUMBER
-             OP is =, !=, < or >
-Operations:  get KEY [END], put KEY VALUE, del KEY [END]
-             get and del accept --prefix instead of END")]
 pub(super) struct Arguments {
     /// Conditions after `if`, operations after `then` and `else`, one per argument [default: standard input]
     #[arg(value_name = "LINE")]

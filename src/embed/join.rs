@@ -23,13 +23,13 @@ pub(super) struct JoinFlags {
     /// Peer addresses of members; a new process asks them to add it, and needs no --initial-cluster
     #[arg(long, value_name = "ADDRESS,…", value_delimiter = ',', conflicts_with = "initial_cluster")]
     join: Vec<String>,
-    /// Bootstrap a cluster of this many members; --join lists the same addresses, one for each, on all of them
+    /// Bootstrap a cluster of this many members, at most 9; --join lists the same addresses, one for each, on all of them
     #[arg(long, value_name = "MEMBERS", value_parser = clap::value_parser!(u8).range(1..=i64::from(SEEDS_MAX)))]
     bootstrap_expect: Option<u8>,
     /// With --join, stay a learner
     #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true", value_name = "BOOL")]
     learner: bool,
-    /// Stay a learner until the leader needs a replacement for a dead voter
+    /// Stay a learner until the leader needs a replacement for a dead voter; pass it at every start
     #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true", value_name = "BOOL")]
     pub(super) spare: bool,
 }

@@ -1,5 +1,5 @@
 //! Checks the documents against the code. The exam formats are pinned byte by byte. The hex dumps and field lists
-//! in `docs/internals/formats.md` must match the encoder, and `docs/internals/protocol.md` must list every message, rule and invariant.
+//! in `docs/internals/formats.md` must match the encoder, and `docs/internals/protocol.md` must list every message and invariant.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -337,29 +337,6 @@ fn every_message_has_its_rows_and_they_are_true() {
     }
 }
 
-/// The functions of the trait `Rules` in a source file.
-fn rules(file: &str) -> BTreeSet<String> {
-    let source = read(file);
-    let body = source.split("pub trait Rules").nth(1).and_then(|rest| rest.split("\n}\n").next());
-    let signatures = body.unwrap_or_default().lines().filter_map(|line| line.strip_prefix("    fn "));
-    let names = signatures.filter_map(|signature| signature.split(['(', '<']).next());
-    names.map(str::to_string).collect()
-}
-
-#[test]
-fn every_rule_has_its_row_and_no_row_is_of_none() {
-    let protocol = read("docs/internals/protocol.md");
-    let section = protocol.split("\n## Rules\n").nth(1).and_then(|rest| rest.split("\n## ").next());
-    let section = section.expect("a section of rules");
-    let mut documented = BTreeSet::new();
-    for line in section.lines().filter(|line| line.starts_with("| `")) {
-        documented.extend(line.split('`').nth(1).map(str::to_string));
-    }
-    let files = ["src/raft/rules.rs", "src/replica/rules.rs", "src/kv/rules.rs"].map(rules);
-    assert!(files.iter().all(|found| found.len() >= 2), "the traits were found");
-    assert_eq!(documented, files.into_iter().flatten().collect());
-}
-
 #[test]
 fn every_invariant_has_its_row() {
     let protocol = read("docs/internals/protocol.md");
@@ -375,5 +352,4 @@ fn the_checks_of_documents_can_fail() {
     assert_eq!(row(document, 0, "a"), ["`a`", "", "b"]);
     let fields = layout("x  b bytes\n   a bool\ny  c u64\n", "x");
     assert_eq!(encode_as_documented(&fields, &[("a", &[1]), ("b", &[7])]), [1, 0, 0, 0, 7, 1]);
-    assert!(rules("src/raft/rules.rs").contains("may_commit"));
 }

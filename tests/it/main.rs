@@ -68,5 +68,6 @@ mod tidy;
 mod tls_flags;
 mod torture;
 mod transports;
+mod tutorial;
 mod values;
 mod watch;

@@ -1,13 +1,23 @@
-//! The reference tables of the manual list exactly the flags, commands, metrics and gRPC methods that dkv has.
+//! The manual lists exactly the metrics and gRPC methods that dkv has, and names only commands and flags that exist.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::process::Command;
+use std::path::Path;
+use std::{env, fs};
 
 use crate::browser::request;
 use crate::directory::Scratch;
 use crate::formats::read;
 use crate::member::Serve;
-use crate::server::{free_port, succeed};
+use crate::release::program::eventually;
+use crate::server::free_port;
+
+/// Fails if a generated page is stale. With `UPDATE_GOLDENS` set, rewrites the page instead.
+pub(crate) fn assert_generated(path: &str, page: &str) {
+    if env::var_os("UPDATE_GOLDENS").is_some() {
+        fs::write(Path::new(env!("CARGO_MANIFEST_DIR")).join(path), page).expect("the page is writable");
+    }
+    assert!(read(path) == page, "{path} is stale: its first line has the command that rewrites it");
+}
 
 /// The text of a page between a `##` heading and the next one.
 fn section(page: &str, heading: &str) -> String {
@@ -49,116 +59,104 @@ fn assert_same_names<'a>(
     assert!(missing.is_empty() && unknown.is_empty(), "{page} lacks {missing:?}, and dkv lacks {unknown:?}");
 }
 
-/// The entries below a heading in the help of a command such as `dkv member add`, each joined into one line.
-fn help_entries(command: &str, heading: &str) -> Vec<String> {
-    let help = succeed(Command::new(env!("CARGO_BIN_EXE_dkv")).args(command.split(' ').skip(1)).arg("-h"));
-    // The top level has several headings for its commands.
-    let is_heading = |line: &str| line.starts_with(heading.trim_end_matches(':')) && line.ends_with(':');
-    let lines = help.lines().skip_while(|line| !is_heading(line)).filter(|line| !is_heading(line));
-    let mut entries: Vec<String> = Vec::new();
-    for line in lines.take_while(|line| line.is_empty() || line.starts_with(' ')) {
-        match entries.last_mut() {
-            Some(entry) if line.is_empty() || line.starts_with("        ") => entry.push_str(line),
-            _ => entries.push(line.trim().to_owned()),
-        }
-    }
-    entries
-}
-
-/// The flags of a command, with their defaults. A default that the help describes in words is `None`.
-fn flags(command: &str) -> BTreeMap<String, Option<String>> {
-    let entries = help_entries(command, "Options:");
-    let flags = entries.iter().filter_map(|entry| {
-        let name = entry.split([' ', '[']).find(|word| word.starts_with("--"))?;
-        let default = entry.rsplit_once("[default: ").and_then(|(_, rest)| rest.split(']').next());
-        Some((name.to_owned(), default.filter(|value| !value.contains(' ')).map(str::to_owned)))
-    });
-    flags.filter(|(name, _)| name != "--help").collect()
-}
-
-/// The commands at or below `command` that have no subcommands.
-fn leaf_commands(command: &str) -> Vec<String> {
-    let entries = help_entries(command, "Commands:");
-    if entries.is_empty() {
-        return vec![command.to_owned()];
-    }
-    let names = entries.iter().filter_map(|entry| entry.split(' ').next()).filter(|name| *name != "help");
-    names.flat_map(|name| leaf_commands(&format!("{command} {name}"))).collect()
-}
-
-#[test]
-fn the_configuration_page_has_every_flag_with_its_default() {
-    let text = section("reference/configuration.md", "Flags");
-    let (documented, actual) = (table(&text), flags("dkv serve"));
-    assert_same_names("configuration.md", documented.keys().copied(), actual.keys().map(String::as_str));
-    for (flag, default) in &actual {
-        let cell = documented[flag.as_str()];
-        match default {
-            Some(default) => assert_eq!(code_spans(cell).next(), Some(default.as_str()), "{flag}"),
-            None => assert!(cell.contains(' ') || cell == "none", "the help of {flag} has no default {cell}"),
-        }
-    }
-}
-
-#[test]
-fn the_command_page_has_every_command_and_only_real_flags() {
-    let text = read("docs/reference/cli.md");
-    let mut documented = Vec::new();
-    for row in rows(&text) {
-        for usage in code_spans(row[0]).filter(|usage| usage.starts_with("dkv ")) {
-            let words = usage.split(' ').take_while(|word| word.starts_with(char::is_lowercase));
-            let command = words.collect::<Vec<_>>().join(" ");
-            let flags = flags(&command);
-            for flag in code_spans(row[1]).filter(|span| span.starts_with("--")) {
-                assert!(flags.contains_key(flag), "{command} has no flag {flag}");
-            }
-            documented.push(command);
-        }
-    }
-    let mut actual = leaf_commands("dkv");
-    // This command has subcommands, but also runs without one.
-    actual.push("dkv sim".to_owned());
-    assert_same_names("cli.md", documented.iter().map(String::as_str), actual.iter().map(String::as_str));
-
-    let text = section("reference/cli.md", "Run members");
-    let usages = table(&text).into_keys().filter(|usage| usage.starts_with("--"));
-    let documented = usages.filter_map(|usage| usage.split(' ').next());
-    assert_same_names("cli.md", documented, flags("dkv up").keys().map(String::as_str));
-}
-
-#[test]
-fn the_monitoring_page_has_every_metric_with_its_type() {
-    let (scratch, port) = (Scratch::new("manual-metrics"), free_port());
+/// The type and the help of each metric of a single member that leads.
+fn metrics(name: &str, flags: &[&str]) -> BTreeMap<String, (String, String)> {
+    let (scratch, port) = (Scratch::new(name), free_port());
     let cluster = format!("default=127.0.0.1:{}", free_port());
-    let member = Serve::start(&scratch.0.join("member"), port, &["--initial-cluster", &cluster]);
+    let member =
+        Serve::start(&scratch.0.join("member"), port, &[&["--initial-cluster", &cluster], flags].concat());
     let member = member.unwrap_or_else(|(status, log)| panic!("{status}: {log}"));
-    // Only a leader has all metrics.
-    assert!((0..5).any(|_| member.asked(&["put", "key", "value"]).0), "the member did not become the leader");
+    eventually("a write", || member.asked(&["put", "key", "value"]).0.then_some(()));
     let (_, body) = request(port, "1.0", "GET", "/metrics", "").expect("the member serves its metrics");
-    let actual: BTreeMap<_, _> =
-        body.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' ')).collect();
+    let lines = |prefix| body.lines().filter_map(move |line| line.strip_prefix(prefix)?.split_once(' '));
+    let both = lines("# TYPE ").zip(lines("# HELP "));
+    both.map(|((name, kind), (_, help))| (name.to_owned(), (kind.to_owned(), help.to_owned()))).collect()
+}
 
-    let text = section("operate/monitoring.md", "Metrics");
-    let mut documented = table(&text);
-    if cfg!(not(target_os = "linux")) {
-        documented.retain(|name, _| {
-            ![
-                "process_resident_memory_bytes",
-                "process_virtual_memory_bytes",
-                "process_open_fds",
-                "os_fd_used",
-            ]
-            .contains(name)
-        });
-    }
-    assert_same_names("monitoring.md", documented.keys().copied(), actual.keys().copied());
-    assert_eq!(documented, actual);
+/// Only Linux has all metrics of the process.
+#[cfg(target_os = "linux")]
+#[test]
+fn the_page_of_metrics_is_current() {
+    let (unsharded, mut sharded) =
+        (metrics("manual-metrics", &[]), metrics("manual-shards", &["--shards", "1"]));
+    let absent = unsharded.keys().filter(|name| !sharded.contains_key(*name));
+    let absent = Vec::from_iter(absent.map(|name| format!("`{name}`"))).join(", ");
+    sharded.retain(|name, _| !unsharded.contains_key(name));
+    let [all, added] = [&unsharded, &sharded].map(|metrics| {
+        let rows = metrics.iter().map(|(name, (kind, help))| format!("| `{name}` | {kind} | {help} |\n"));
+        format!("| Metric | Type | Meaning |\n|---|---|---|\n{}", rows.collect::<String>())
+    });
+    let page = format!(
+        "<!-- Generated from the /metrics of two members by `UPDATE_GOLDENS=1 cargo test --test it manual::`. -->
 
-    let alerts = section("operate/monitoring.md", "Alerts");
-    let words = alerts.split(|character: char| !character.is_alphanumeric() && character != '_');
+# Metrics
+
+[Monitoring](../operate/monitoring.md) says how to scrape these metrics, and which ones to alert on. A metric has etcd's
+name if it has the same meaning. Labels give member ids in hexadecimal.
+
+Every member counts the keys, leases and merges that it applies, so do not add those counters across members.
+
+{all}
+## Sharded clusters
+
+The metrics of Raft, the store, the engine, the disk and the peers appear once for each replica on the member, with the
+label `group`. Group 0 is the meta group. `To` and `From` are ids within the group.
+
+A sharded member lacks {absent}. It adds:
+
+{added}"
+    );
+    assert_generated("docs/reference/metrics.md", &page);
+
+    let monitoring = read("docs/operate/monitoring.md");
+    let words = monitoring.split(|character: char| !character.is_alphanumeric() && character != '_');
     for name in words.filter(|word| word.starts_with("etcd_") || word.starts_with("dkv_")) {
-        assert!(actual.contains_key(name), "an alert uses the unknown metric {name}");
+        assert!(
+            unsharded.contains_key(name) || sharded.contains_key(name),
+            "the metric {name} does not exist"
+        );
     }
+}
+
+/// The uses of `dkv` in a text that name a command or a flag which the generated reference lacks.
+fn unknown_commands(text: &str, reference: &str) -> Vec<String> {
+    let section = |command: &str| reference.split(&format!("\n### {command}\n")).nth(1)?.split("\n##").next();
+    let connection = reference.split("\n## ").nth(1).expect("the connection flags come first");
+    let text = text.replace("\\\n", " ");
+    let spans = text.lines().flat_map(|line| code_spans(line).chain([line.trim().trim_start_matches("$ ")]));
+    let is_unknown = |usage: &&str| {
+        let words =
+            Vec::from_iter(usage.split_whitespace().take_while(|word| !["#", "&&", "|"].contains(word)));
+        let known = (2..=3).rev().find_map(|count| section(&words.get(..count)?.join(" ")));
+        let flags = || words.iter().filter(|word| word.starts_with("--") && **word != "--help");
+        let has = |text: &str, flag: &str| {
+            ["`", " ", "["].iter().any(|end| text.contains(&format!("| `{flag}{end}")))
+        };
+        match known {
+            Some(known) => flags().any(|flag| !has(known, flag) && !has(connection, flag)),
+            // Prose may start with the name too.
+            None => words[1].starts_with(char::is_lowercase) && flags().next().is_some(),
+        }
+    };
+    spans.filter(|span| span.starts_with("dkv ")).filter(is_unknown).map(str::to_owned).collect()
+}
+
+#[test]
+fn the_manual_uses_only_commands_and_flags_that_exist() {
+    let reference = read("docs/reference/commands.md");
+    let mut unknown = unknown_commands(&read("README.md"), &reference);
+    for folder in ["start", "operate", "scale", "reference", "internals", "deploy"] {
+        let pages = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs").join(folder));
+        for page in pages.expect("the folder exists").flatten().map(|entry| entry.path()) {
+            if page.extension().is_some_and(|extension| extension == "md") {
+                unknown.extend(unknown_commands(&fs::read_to_string(page).expect("it is text"), &reference));
+            }
+        }
+    }
+    assert!(unknown.is_empty(), "{unknown:#?}");
+    let sample =
+        "Run `dkv get a --json`, `dkv get a --lease 1` or `dkv fetch --json`.\ndkv member add \\\n --spare";
+    assert_eq!(unknown_commands(sample, &reference).len(), 3);
 }
 
 /// The server has no reflection service, so this test looks for the constant of each method in the router's source.

@@ -1,167 +1,217 @@
-//! Runs the shell recipes of `docs/operate/operations.md` and `docs/operate/recovery.md`.
+//! Runs the shell recipes of the pages in `docs/operate` on the cluster of `deploy.md`, with TLS.
 //!
-//! A recipe is a shell block that follows `<!-- recipe: NAME -->`. The tests change only its addresses, which become
-//! loopback addresses, and its directories, which move into one scratch directory per machine.
+//! A recipe is a block that follows `<!-- recipe: NAME -->`. The tests change only its addresses, which become loopback
+//! addresses, and its paths, which move into a scratch directory.
 
+use std::env;
 use std::fs::{self, File};
-use std::process::{Command, Output};
-use std::thread;
-use std::time::Duration;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use crate::directory::{Scratch, copy};
 use crate::formats::read;
 use crate::member::Serve;
-use crate::release::program::{eventually, wait_while};
-use crate::server::{Up, free_port};
+use crate::release::program::eventually;
+use crate::server::{free_port, succeed};
 
-/// Three machines, simulated by loopback addresses.
-struct Machines {
-    scratch: Scratch,
-    clients: u16,
-    peers: u16,
+/// The lines of a recipe, without the indentation that it has in a list.
+pub(crate) fn recipe(name: &str) -> String {
+    let pages = ["deploy", "members", "backups", "recovery", "kubernetes"];
+    let text = pages.map(|page| read(&format!("docs/operate/{page}.md"))).concat();
+    let (_, rest) =
+        text.split_once(&format!("<!-- recipe: {name} -->\n")).expect("the manual has the recipe");
+    let indentation = rest.len() - rest.trim_start().len();
+    let lines = rest.lines().skip(1).map(|line| &line[indentation..]);
+    Vec::from_iter(lines.take_while(|line| *line != "```")).join("\n")
 }
 
-/// The member on each machine. Its name is also that of the machine's directory.
-const NAMES: [&str; 3] = ["a", "b", "c"];
+/// A value of `PATH` in which `dkv` is the program under test.
+pub(crate) fn path_with_dkv() -> String {
+    let programs = Path::new(env!("CARGO_BIN_EXE_dkv")).parent().expect("the program is in a directory");
+    format!("{}:{}", programs.display(), env::var("PATH").unwrap_or_default())
+}
+
+/// The member on each machine.
+const NAMES: [&str; 4] = ["a", "b", "c", "d"];
+
+/// Machines with loopback addresses. They share a directory, with `NAME.toml` and `NAME.dkv` for each member.
+pub(crate) struct Machines {
+    pub(crate) scratch: Scratch,
+    pub(crate) client_port: u16,
+    pub(crate) peer_port: u16,
+    engine: String,
+}
 
 impl Machines {
-    /// The command that runs a recipe on one machine.
-    fn shell(&self, recipe: &str, machine: usize) -> Command {
-        let text = read("docs/operate/operations.md") + &read("docs/operate/recovery.md");
-        let (_, rest) =
-            text.split_once(&format!("<!-- recipe: {recipe} -->\n```sh")).expect("the manual has the recipe");
-        let script = rest.split("```").next().expect("it has an end");
-        let home = self.scratch.0.join(NAMES[machine]);
-        fs::create_dir_all(&home).expect("there is room");
-        let place = home.to_str().expect("it is text");
-        let script = script
-            .replace("10.0.0.", "127.0.0.")
-            .replace(":2379", &format!(":{}", self.clients))
-            .replace(":2380", &format!(":{}", self.peers))
-            .replace("/var/lib", place)
-            // Killing the shell must kill the member.
-            .replace("\ndkv serve", "\nexec dkv serve");
-        let programs =
-            std::path::Path::new(env!("CARGO_BIN_EXE_dkv")).parent().expect("it is in a directory");
+    /// Creates the certificates and the configuration files of three members.
+    pub(crate) fn configure(name: &str, engine: &str) -> Machines {
+        Machines::configure_with_ports(name, engine, free_port(), free_port())
+    }
+
+    pub(crate) fn configure_with_ports(
+        name: &str,
+        engine: &str,
+        client_port: u16,
+        peer_port: u16,
+    ) -> Machines {
+        let machines =
+            Machines { scratch: Scratch::new(name), client_port, peer_port, engine: engine.to_owned() };
+        machines.run("certificates", 0);
+        for machine in 0..3 {
+            machines.run("configure", machine);
+        }
+        machines
+    }
+
+    /// A text of the manual, with the addresses and paths of these machines.
+    fn localize(&self, text: &str) -> String {
+        text.replace("10.0.0.", "127.0.0.")
+            .replace(":2379", &format!(":{}", self.client_port))
+            .replace(":2380", &format!(":{}", self.peer_port))
+            .replace("/var/lib/dkv", "$NAME.dkv")
+            .replace("/etc/dkv.toml", "$NAME.toml")
+            .replace("/etc/dkv/", "certs/")
+            .replace("/etc/kubernetes/pki/dkv/", "certs/")
+    }
+
+    fn shell(&self, script: &str, machine: usize) -> Command {
         let mut shell = Command::new("sh");
-        shell.args(["-e", "-c", &script]).current_dir(&home);
-        shell.env("PATH", format!("{}:{}", programs.display(), std::env::var("PATH").unwrap_or_default()));
+        shell.args(["-e", "-c", &self.localize(script)]).current_dir(&self.scratch.0);
+        shell.env("PATH", path_with_dkv());
         shell.env("NAME", NAMES[machine]).env("ADDRESS", format!("127.0.0.{}", machine + 1));
+        shell.env("ENGINE", &self.engine);
         shell
     }
 
-    /// Runs a recipe that ends by itself.
-    fn run(&self, recipe: &str) -> (Output, String) {
-        let output = self.shell(recipe, 0).output().expect("there is a shell");
-        let said = [&output.stdout[..], &output.stderr].concat();
-        (output, String::from_utf8_lossy(&said).into_owned())
+    /// Runs a recipe on a member's machine.
+    pub(crate) fn run(&self, name: &str, machine: usize) -> String {
+        succeed(&mut self.shell(&recipe(name), machine))
     }
 
-    /// Runs a recipe that starts a member.
-    fn serve(&self, recipe: &str, machine: usize) -> Serve {
-        let answer = self.scratch.0.join("yes");
-        fs::write(&answer, "yes\n").expect("there is room");
-        let mut shell = self.shell(recipe, machine);
-        shell.stdin(File::open(answer).expect("it is there"));
-        let clients = format!("127.0.0.{}:{}", machine + 1, self.clients);
-        Serve::begin(&mut shell, clients).unwrap_or_else(|(_, said)| panic!("{recipe}: {said}"))
+    /// The arguments of a recipe that is one command, for a member's machine.
+    pub(crate) fn arguments(&self, name: &str, machine: usize) -> Vec<String> {
+        let line = self.localize(&recipe(name)).replace("$NAME", NAMES[machine]);
+        line.split_whitespace().skip(1).filter(|word| *word != "\\").map(str::to_owned).collect()
     }
 
-    /// Adds a fourth member, starts it with the command that `member add` prints, and removes it.
-    fn joins_and_leaves(&self, member: &Serve) {
-        let (output, said) = self.run("add");
-        assert!(output.status.success(), "{said}");
-        let start = said.lines().find_map(|line| line.trim().strip_prefix("dkv serve "));
-        let start = start.unwrap_or_else(|| panic!("{said}")).replace(":2379", &format!(":{}", self.clients));
-        let mut serve = Command::new(env!("CARGO_BIN_EXE_dkv"));
-        serve.arg("serve").args(start.split(' ')).current_dir(&self.scratch.0);
-        let joined = Serve::begin(&mut serve, format!("127.0.0.4:{}", self.clients));
-        let joined = joined.unwrap_or_else(|(_, said)| panic!("{start}: {said}"));
+    fn start(&self, machine: usize) -> Serve {
+        let mut dkv = Command::new(env!("CARGO_BIN_EXE_dkv"));
+        dkv.args(self.arguments("start", machine)).current_dir(&self.scratch.0);
+        let clients = format!("127.0.0.{}:{}", machine + 1, self.client_port);
+        Serve::begin(&mut dkv, clients).unwrap_or_else(|(_, log)| panic!("{log}"))
+    }
+
+    /// Runs a script on the operator's machine. Returns whether it succeeded, and all its output.
+    fn operate(&self, script: &str) -> (bool, String) {
+        let output =
+            self.shell(&format!("{}\n{script}", recipe("connect")), 0).output().expect("there is a shell");
+        (
+            output.status.success(),
+            String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned(),
+        )
+    }
+
+    /// Repeats a script until it succeeds with output that contains this text.
+    fn await_output(&self, script: &str, expected: &str) {
+        eventually(&format!("{expected:?} from {script}"), || {
+            let (succeeded, output) = self.operate(script);
+            (succeeded && output.contains(expected)).then_some(())
+        });
+    }
+
+    fn await_voters(&self, count: usize) {
+        eventually("the voters", || {
+            let (_, members) = self.operate("dkv member list --json");
+            (members.matches(r#""learner":false"#).count() == count).then_some(())
+        });
+    }
+
+    fn data(&self, machine: usize) -> PathBuf {
+        self.scratch.0.join(format!("{}.dkv", NAMES[machine]))
+    }
+
+    /// Follows "Add a member" for `d`, in a cluster that has this many voters afterwards.
+    fn add_member(&self, voters: usize) -> Serve {
+        let (succeeded, output) = self.operate(&recipe("add"));
+        assert!(succeeded, "{output}");
+        let configure = recipe("configure").replace("3:2380\"", "3:2380,d=https://10.0.0.4:2380\"");
+        succeed(&mut self.shell(&configure, 3));
+        self.run("existing", 3);
+        let member = self.start(3);
+        self.await_voters(voters);
         // The member publishes its name after it has joined.
-        wait_while(|| !member.asked(&["member", "list", "--json"]).1.contains(r#""name":"d""#));
-        let (output, said) = self.run("remove");
-        assert!(output.status.success(), "{said}");
-        let (status, said) = joined.ended();
-        assert!(
-            status.code() == Some(1) && said.contains("this member was removed from the cluster"),
-            "{said}"
-        );
+        self.await_output("dkv member list --json", r#""name":"d""#);
+        member
     }
 }
 
-fn puts(member: &Serve, value: &str) {
-    assert!((0..5).any(|_| member.asked(&["put", "key", value]).0), "{value}");
-}
-
 #[test]
-fn a_cluster_is_started_and_a_lost_member_is_replaced() {
-    let machines =
-        Machines { scratch: Scratch::new("recipes-replace"), clients: free_port(), peers: free_port() };
-    let [a, _b, c] = [0, 1, 2].map(|machine| machines.serve("start", machine));
-    puts(&c, "before");
+fn a_cluster_is_deployed_and_a_lost_member_is_replaced() {
+    let machines = Machines::configure("recipes-replace", "disk");
+    let [_a, _b, c] = [0, 1, 2].map(|machine| machines.start(machine));
+    machines.await_output(&recipe("doctor"), "\nNo action is needed.\n");
+    machines.await_output("dkv put key before", "OK");
     drop(c);
-    fs::remove_dir_all(machines.scratch.0.join("c/dkv")).expect("the member has a data directory");
+    fs::remove_dir_all(machines.data(2)).expect("the member has a data directory");
     // This write waits for a new leader, if the lost member was the leader.
-    puts(&a, "after");
-    let (output, said) = machines.run("replace");
-    assert!(output.status.success(), "{said}");
+    machines.await_output("dkv put key after", "OK");
 
-    let c = machines.serve("rejoin", 2);
-    assert!((0..5).any(|_| c.asked(&["get", "key"]) == (true, "key\nafter\n".to_owned())));
-    let all_vote = |_| {
-        thread::sleep(Duration::from_millis(50));
-        a.asked(&["member", "list", "--json"]).1.matches(r#""learner":false"#).count() == 3
-    };
-    assert!((0..600).any(all_vote), "the new member was not promoted");
+    let (succeeded, output) = machines.operate(&recipe("replace"));
+    assert!(succeeded, "{output}");
+    machines.run("existing", 2);
+    let _c = machines.start(2);
+    machines.await_voters(3);
+    machines.await_output("dkv get key --serializable --endpoints 10.0.0.3:2379", "key\nafter\n");
+    machines.await_output(&recipe("doctor"), "\nNo action is needed.\n");
+
+    let d = machines.add_member(4);
+    let (succeeded, output) = machines.operate(&recipe("remove"));
+    assert!(succeeded, "{output}");
+    let (status, log) = d.ended();
+    assert!(status.code() == Some(1) && log.contains("this member was removed from the cluster"), "{log}");
 }
 
 #[test]
-fn a_cluster_is_saved_restored_and_begun_anew_by_the_book() {
-    let mut machines = Machines { scratch: Scratch::new("recipes"), clients: 0, peers: free_port() };
-    let up = Up::start("recipes-first");
-    up.dkv(&["put", "key", "saved"]);
-    up.dkv(&["get", "key"]);
-    machines.clients = up.endpoints[0].rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port");
+fn a_cluster_is_backed_up_restored_and_recovered_from_one_member() {
+    let machines = Machines::configure("recipes-restore", "memory");
+    let members = [0, 1, 2].map(|machine| machines.start(machine));
+    machines.await_output("dkv put key saved", "OK");
     // The member that is backed up may apply the write later than the leader.
-    eventually("the write is applied", || {
-        up.dkv(&["get", "key", "--serializable"]).contains("saved").then_some(())
-    });
-    let (output, said) = machines.run("backup");
-    assert!(output.status.success() && said.contains("monday.backup is valid"), "{said}");
-    drop(up);
+    machines.await_output("dkv get key --serializable", "saved");
+    machines.await_output(&recipe("backup"), "monday.backup is valid");
+    machines.await_output("dkv put key lost", "OK");
+    drop(members);
 
-    machines.clients = free_port();
-    let home = |machine: usize| machines.scratch.0.join(NAMES[machine]);
-    let backup = home(0).join("monday.backup");
-    for machine in [1, 2] {
-        fs::create_dir_all(home(machine)).expect("there is room");
-        fs::copy(&backup, home(machine).join("monday.backup")).expect("it is there");
-    }
-    let members = [0, 1, 2].map(|machine| machines.serve("restore", machine));
-    assert!((0..5).any(|_| members[1].asked(&["get", "key"]) == (true, "key\nsaved\n".to_owned())));
-    let (output, said) = machines.run("doctor");
-    assert!(output.status.success() && said.ends_with("\nNo action is needed.\n"), "{said}");
-    assert!((0..50).any(|_| machines.run("move-leader").0.status.success()));
-    machines.joins_and_leaves(&members[0]);
-    let refused = machines.shell("restore", 0).output().expect("there is a shell");
+    let refused = machines.shell(&recipe("restore"), 0).output().expect("there is a shell");
     assert!(String::from_utf8_lossy(&refused.stderr).contains("is not empty (it contains"), "{refused:?}");
-    puts(&members[0], "later");
-    assert!((0..5).any(|_| members[2].asked(&["get", "key"]) == (true, "key\nlater\n".to_owned())));
+    for machine in 0..3 {
+        fs::remove_dir_all(machines.data(machine)).expect("the member has a data directory");
+        machines.run("restore", machine);
+    }
+    let [a, b, c] = [0, 1, 2].map(|machine| machines.start(machine));
+    machines.await_output("dkv get key", "key\nsaved\n");
+    machines.await_output(&recipe("doctor"), "\nNo action is needed.\n");
+    machines.await_output("dkv put key later", "OK");
+    machines.await_output("dkv get key --endpoints 10.0.0.3:2379", "key\nlater\n");
 
-    let [a, b, c] = members;
     drop((b, c));
-    let (output, said) = machines.run("doctor");
-    assert!(output.status.code() == Some(1) && said.contains("lost quorum"), "{said}");
+    let (succeeded, output) = machines.operate(&recipe("doctor"));
+    assert!(!succeeded && output.contains("lost quorum"), "{output}");
     drop(a);
-    copy(&home(2).join("dkv"), &home(2).join("copy"));
-    let c = machines.serve("recover", 2);
-    assert!((0..5).any(|_| c.asked(&["get", "key"]) == (true, "key\nlater\n".to_owned())));
-    puts(&c, "alone");
+    let (before, answer) = (machines.scratch.0.join("before"), machines.scratch.0.join("answer"));
+    copy(&machines.data(2), &before);
+    fs::write(&answer, "yes\n").expect("there is space");
+    succeed(machines.shell(&recipe("recover"), 2).stdin(File::open(answer).expect("the file exists")));
+    let _c = machines.start(2);
+    machines.await_output("dkv get key", "key\nlater\n");
+    machines.await_output("dkv put key alone", "OK");
     // The old files are kept unchanged, except for the empty lock file.
-    for entry in fs::read_dir(home(2).join("copy")).expect("it is there").flatten() {
-        let kept = home(2).join("dkv/before-recovery").join(entry.file_name());
+    for entry in fs::read_dir(before).expect("the copy exists").flatten() {
+        let kept = machines.data(2).join("before-recovery").join(entry.file_name());
         if entry.file_name() != "lock" {
             assert!(fs::read(entry.path()).ok() == fs::read(&kept).ok(), "{}", kept.display());
         }
     }
+    let _d = machines.add_member(2);
+    machines.await_output("dkv get key --endpoints 10.0.0.4:2379", "key\nalone\n");
 }

@@ -1,4 +1,4 @@
-//! Regression tests for bugs that code review and targeted experiments found. See `docs/internals/bugs-found.md`.
+//! Regression tests for bugs that code review and targeted experiments found. See `tests/bugs-found.md`.
 
 use dkv::cluster::random::Random;
 use dkv::cluster::{Cluster, Options, Outcome, Shipped};

@@ -3,7 +3,7 @@
 //! Every mutant needs a build, so the core and its quick tests form one crate that recompiles incrementally. The
 //! models and the command line are omitted because they are slow to build. The feature `thorough` adds slower tests
 //! for mutants that survive the quick ones. `stages` runs the tests, and `run` drives cargo-mutants.
-//! `docs/internals/verification.md` lists the equivalent mutants.
+//! `tests/README.md` lists the equivalent mutants.
 #![allow(
     dead_code,
     missing_docs,

@@ -307,6 +307,41 @@ fn a_person_sees_actors_take_a_step_that_the_abstract_cluster_does_not_have() {
     browser.await_text("commits a value that no majority holds");
 }
 
+/// The command, the clicks and the expected texts come from the page.
+#[test]
+fn the_steps_of_the_tutorial_lead_to_the_bug() {
+    let page = include_str!("../../../docs/start/tutorial.md");
+    let arguments = |command: &str| {
+        let (_, rest) =
+            page.split_once(&format!("cargo model {command} ")).expect("the page has the command");
+        Vec::from_iter(rest.split(['\n', '`']).next().unwrap_or_default().split(' '))
+    };
+    let replay =
+        Command::new(env!("CARGO_BIN_EXE_dkv-models")).arg("replay").args(arguments("replay")).output();
+    assert!(replay.expect("the program starts").status.success());
+
+    let _alone = alone();
+    let Some(browser) = Browser::start() else { return };
+    let (_guest, port, choices) = explore_with(&arguments("explore"), BUG);
+    browser.open(&format!("http://localhost:{port}/#/steps/{}", choices.join("/")));
+    let steps = ["\n1. ", "\n2. ", "\n3. "].map(|number| {
+        let (_, rest) = page.split_once(number).expect("the page has the step");
+        let lines = rest.lines().enumerate().take_while(|(at, line)| *at == 0 || line.starts_with(' '));
+        lines.map(|(_, line)| line).collect::<String>()
+    });
+    for step in steps {
+        let spans = Vec::from_iter(step.split('`').skip(1).step_by(2));
+        if let Some(heading) = step.split("**").nth(1) {
+            let list = format!("//h2[.='{heading}']/following-sibling::*[self::ul or self::ol][1]");
+            let link = format!("({list}//a[contains(., '{}')])[1]", spans[0]);
+            browser.await_true(&format!("document.evaluate(\"{link}\", document).iterateNext() !== null"));
+            browser.click(&link);
+        }
+        browser.await_text(spans.last().expect("the step names what it shows"));
+    }
+    browser.await_true("!document.body.innerText.includes('VIOLATED later')");
+}
+
 #[test]
 fn a_person_sees_a_bug_in_a_browser() {
     let _alone = alone();

@@ -49,7 +49,7 @@ pub(super) struct Arguments {
     /// Puts per second while the second member catches up
     #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     rate: u32,
-    /// Size of the range that one request of the phase shrink deletes; at most 32MiB, the limit of a member on disk
+    /// Size of the range that one request of the phase shrink deletes; at most 32MiB
     #[arg(long, value_name = "SIZE", default_value = "4MiB", value_parser = delete_size)]
     delete_bytes: u64,
     /// The disk space has settled when it has not changed for this long; also the longest wait for background work after a phase

@@ -52,6 +52,7 @@ enum Command {
     /// Measure a mix of 10% puts and 90% linearizable reads
     Mixed(LoadArguments),
     /// Start three etcd members and three dkv members on this machine, and run the same loads against both
+    #[command(after_long_help = include_str!("../help/bench-compare.md"))]
     Compare(compare::Arguments),
     /// Answer reads without consensus and disk, until standard input ends
     #[command(hide = true)]
@@ -69,6 +70,7 @@ enum Command {
     /// Restart a lagging follower of a local cluster, and measure the throughput while it catches up
     CatchUp(CatchUpArguments),
     /// Fill a member with more data than it has memory; measure updates, lists, restarts, catch-up and shrinking, also beside etcd
+    #[command(after_long_help = include_str!("../help/bench-large.md"))]
     Large(large::Arguments),
     /// Measure the engines without a server: level 0, the block cache, Bloom filters, flushes, and all side by side
     Engine(engine::Arguments),
@@ -77,6 +79,7 @@ enum Command {
     /// Measure the put rate of local clusters whose members use QUIC, against TCP with TLS
     Transports(TransportsArguments),
     /// Measure local clusters with delays between three regions: latency by layout, lease reads, failover and links
+    #[command(after_long_help = include_str!("../help/bench-regions.md"))]
     Regions(regions::Arguments),
     /// Measure the throughput and CPU time of local clusters with authentication, against those without
     Auth(auth::Arguments),

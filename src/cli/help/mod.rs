@@ -1,4 +1,10 @@
 //! The top-level help, which groups the commands by who uses them.
+//!
+//! The Markdown files beside this one are the notes that `--help` prints after a command's flags. The manual shows
+//! them too, so they use only paragraphs and lists.
+
+#[cfg(test)]
+mod reference;
 
 use std::fmt::Write;
 

@@ -70,8 +70,10 @@ enum Command {
     /// Simulate with the real write-ahead log, and check its content after every crash
     Logs(logs::Arguments),
     /// Simulate whole servers, each seed with its own combination of features and size limits
+    #[command(after_long_help = include_str!("../help/sim-servers.md"))]
     Servers(servers::Arguments),
     /// Simulate sharded clusters, and check their transactions for anomalies while slots move
+    #[command(after_long_help = include_str!("../help/sim-shards.md"))]
     Shards(servers::PresetArguments),
     /// Simulate three linked clusters, cut regions off, and check that they converge
     Links(servers::PresetArguments),

@@ -36,6 +36,7 @@ enum Command {
     /// Create a data directory for a new cluster from a backup or an etcd snapshot; run it once for each member
     Restore(restore::Restore),
     /// Convert a backup into a snapshot that etcd can restore, with its revisions, history, leases, users and roles
+    #[command(after_long_help = include_str!("../help/snapshot-export.md"))]
     Export(export::Export),
 }
 

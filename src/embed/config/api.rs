@@ -26,10 +26,10 @@ pub(crate) struct ApiFlags {
     /// Limit on the concurrent calls of one connection; 0 and values above 8192 mean 8192
     #[arg(long, value_name = "COUNT", default_value_t = DEFAULT.calls)]
     max_concurrent_streams: u32,
-    /// Ping a client that has been silent for this long; 0 means never [default: 1m]
+    /// Ping a client that has been silent for this long; at least 1s, and 0 means never [default: 1m]
     #[arg(long, value_name = "DURATION", value_parser = keepalive)]
     grpc_keepalive_interval: Option<Duration>,
-    /// Close a connection that does not answer a ping within this time; 0 means never [default: 20s]
+    /// Close a connection that does not answer a ping within this time; at least 1s, and 0 means never [default: 20s]
     #[arg(long, value_name = "DURATION", value_parser = keepalive)]
     grpc_keepalive_timeout: Option<Duration>,
     /// Kind of authentication tokens: simple, or jwt,sign-method=METHOD,priv-key=FILE

@@ -13,7 +13,7 @@ pub(crate) struct HistoryFlags {
     /// history, watches and leases, and 2 one to 0.1.1 [default: the latest level]
     #[arg(long, value_name = "LEVEL", value_parser = clap::value_parser!(u8).range(1..))]
     max_level: Option<u8>,
-    /// Compact the history when it takes a quarter of the quota (size), or never for its size (off)
+    /// Compact the history when it takes too much of the quota or the memory (size), or never for its size (off)
     #[arg(long, value_name = "POLICY", default_value = "size", value_parser = ["size", "off"])]
     auto_compaction: String,
     /// Whether --auto-compaction-retention is a time (periodic) or a number of revisions (revision)

@@ -35,10 +35,10 @@ pub(crate) struct Config {
     /// Name of this member; with --join, an unnamed one is called member-ID [default: default]
     #[arg(long, value_parser = member_name)]
     pub(super) name: Option<String>,
-    /// Region of this member, such as eu: 1 to 32 characters from a-z, 0-9 and -
+    /// Region of this member, such as eu: 1 to 32 characters from a-z, 0-9 and -; pass it at every start
     #[arg(long, value_name = "NAME")]
     pub(super) region: Option<Region>,
-    /// Data directory [default: NAME.dkv]
+    /// Data directory, which is created with mode 0700 [default: NAME.dkv]
     #[arg(long, value_name = "DIRECTORY")]
     pub(super) data_dir: Option<PathBuf>,
     /// Names and peer addresses of all members; pass the same list to every member of a new cluster [default:
@@ -63,10 +63,10 @@ pub(crate) struct Config {
     /// Addresses that serve clients only over HTTP; --listen-client-urls then serves only gRPC
     #[arg(long, value_name = "ADDRESS,…", value_delimiter = ',')]
     pub(super) listen_client_http_urls: Vec<String>,
-    /// Client addresses to publish in the member list [default: same as --listen-client-urls]
+    /// Client addresses to publish in the member list; set this if you listen on 0.0.0.0 [default: same as --listen-client-urls]
     #[arg(long, value_name = "ADDRESS,…", value_delimiter = ',')]
     pub(super) advertise_client_urls: Vec<String>,
-    /// Addresses to listen on for peers [default: this member's address in --initial-cluster]
+    /// Addresses to listen on for peers; QUIC uses the first [default: this member's address in --initial-cluster]
     #[arg(long, value_name = "ADDRESS,…", value_delimiter = ',')]
     pub(super) listen_peer_urls: Vec<String>,
     /// This member's peer address; optional, and must match its entry in --initial-cluster if it has one
@@ -75,18 +75,18 @@ pub(crate) struct Config {
     /// Transport between members; quic needs peer certificates, and falls back to TCP for a peer without it
     #[arg(long, value_name = "TRANSPORT", default_value = "tcp", value_parser = ["tcp", "quic"])]
     pub(super) peer_transport: String,
-    /// Time between the leader's heartbeats, in milliseconds
+    /// Time between the leader's heartbeats, in milliseconds; use the same value on all members
     #[arg(long, value_name = "MS", default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..=60_000))]
     pub(super) heartbeat_interval: u64,
-    /// Election timeout, in milliseconds; at least five times --heartbeat-interval
+    /// Election timeout, in milliseconds; at least five times --heartbeat-interval; use the same value on all members
     #[arg(long, value_name = "MS", default_value_t = 1000, value_parser = clap::value_parser!(u64).range(5..=600_000))]
     pub(super) election_timeout: u64,
     /// Take a snapshot after this many log entries or 64 MiB of them, once they are as large as the previous
     /// snapshot; on disk, take a checkpoint after this many or 32 MiB
     #[arg(long, value_name = "ENTRIES", default_value_t = 100_000)]
     pub(super) snapshot_count: u64,
-    /// Reject puts when keys and values take more than this; -1 means no limit, and 0 a third of the memory that the
-    /// process may use, or no limit for an engine on disk
+    /// Reject puts when keys, values, leases and history take more than this; -1 means no limit, and 0 a third of the
+    /// memory that the process may use, or no limit for an engine on disk
     #[arg(long, value_name = "BYTES", default_value_t = 0, allow_negative_numbers = true)]
     pub(super) quota_backend_bytes: i128,
     /// Additional addresses that serve only metrics, health checks and the status page; plain HTTP unless the

@@ -22,10 +22,10 @@ pub(crate) struct RecordFlags {
     /// Save backups to this directory or to s3://BUCKET/PREFIX while this member leads; pass it to all members
     #[arg(long, value_name = "LOCATION")]
     backup_to: Option<Location>,
-    /// Time between scheduled backups
+    /// Time between scheduled backups, from 1s to 365d
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = interval)]
     backup_interval: Duration,
-    /// Number of scheduled backups to keep
+    /// Number of scheduled backups to keep, from 1 to 65535
     #[arg(long, value_name = "COUNT", default_value_t = 24, value_parser = clap::value_parser!(u16).range(1..))]
     backup_keep: u16,
 }

@@ -67,7 +67,7 @@ impl fmt::Display for Transaction {
 /// A violation, with its proof.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Anomaly {
-    /// Such as `G1a`, `lost-append` or `G-single-realtime`. `docs/internals/testing.md` lists the names.
+    /// Such as `G1a`, `lost-append` or `G-single-realtime`. `dkv sim shards --help` lists the names.
     pub name: &'static str,
     /// The evidence, for people.
     pub witness: String,

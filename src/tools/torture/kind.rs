@@ -61,7 +61,7 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    /// Whether this fault triggers a known bug of release 0.1.0 (`docs/internals/bugs-found.md`).
+    /// Whether this fault triggers a known bug of release 0.1.0 (`tests/bugs-found.md`).
     pub(super) fn breaks_first_release(self) -> bool {
         matches!(self, Kind::Stall | Kind::DamageSnapshot | Kind::BlockSnapshot | Kind::CrossAddresses)
     }

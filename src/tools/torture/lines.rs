@@ -1,4 +1,4 @@
-//! The JSON lines of `history.jsonl` (`docs/internals/formats.md`, "Torture history").
+//! The JSON lines of `history.jsonl` (see `dkv torture --help`).
 
 use std::borrow::Cow;
 

@@ -1,4 +1,4 @@
-//! Three dkv members with TLS, started with the commands of `docs/operate/kubernetes.md` on loopback addresses.
+//! Three dkv members with TLS, started with the commands of `docs/operate/deploy.md` and `kubernetes.md` on loopback addresses.
 
 use std::path::Path;
 use std::process::Command;
@@ -7,9 +7,7 @@ use std::{env, fs};
 use serde_json::Value;
 
 use super::process::{Process, command, eventually, run};
-use crate::directory::Scratch;
-use crate::formats::read;
-use crate::server::free_port;
+use crate::recipes::Machines;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
@@ -19,9 +17,7 @@ const ENGINE: &str = "APPLICATIONS_ENGINE";
 pub(super) struct Cluster {
     // The members come first, so that they are dropped while their logs exist.
     members: Vec<Process>,
-    scratch: Scratch,
-    client_port: u16,
-    peer_port: u16,
+    machines: Machines,
 }
 
 impl Cluster {
@@ -36,10 +32,12 @@ impl Cluster {
     }
 
     fn start_with(name: &str, spawn: fn(&Cluster, usize) -> Process) -> Cluster {
-        let scratch = Scratch::new(&format!("applications-{name}"));
-        let mut cluster =
-            Cluster { members: Vec::new(), scratch, client_port: free_port(), peer_port: free_port() };
-        run(cluster.dkv().args(cluster.recipe("certificates"))).expect("dkv creates the certificates");
+        let engine = env::var(ENGINE).unwrap_or_else(|_| "memory".to_owned());
+        let machines = Machines::configure(&format!("applications-{name}"), &engine);
+        for member in 0..NAMES.len() {
+            machines.run("progress", member);
+        }
+        let mut cluster = Cluster { members: Vec::new(), machines };
         cluster.start_members(spawn);
         cluster
     }
@@ -78,7 +76,7 @@ impl Cluster {
                  --initial-advertise-peer-urls http://{}:{}",
                 self.initial_cluster("http"),
                 address(member),
-                self.peer_port
+                self.machines.peer_port
             );
             run(command("etcdutl", self.directory()).args(line.split(' '))).expect("etcdutl restores it");
         }
@@ -87,13 +85,15 @@ impl Cluster {
 
     fn initial_cluster(&self, scheme: &str) -> String {
         [0, 1, 2]
-            .map(|member| format!("{}={scheme}://{}:{}", NAMES[member], address(member), self.peer_port))
+            .map(|member| {
+                format!("{}={scheme}://{}:{}", NAMES[member], address(member), self.machines.peer_port)
+            })
             .join(",")
     }
 
     fn spawn_etcd(&self, member: usize) -> Process {
         let (name, client) = (NAMES[member], self.endpoint(member));
-        let peer = format!("http://{}:{}", address(member), self.peer_port);
+        let peer = format!("http://{}:{}", address(member), self.machines.peer_port);
         let flags = format!(
             "--name {name} --listen-client-urls https://{client} --advertise-client-urls https://{client} \
              --listen-peer-urls {peer} --initial-advertise-peer-urls {peer} --initial-cluster {} \
@@ -105,21 +105,16 @@ impl Cluster {
 
     /// The working directory of the members and their clients. It contains `certs`.
     pub(super) fn directory(&self) -> &Path {
-        &self.scratch.0
+        &self.machines.scratch.0
     }
 
     pub(super) fn endpoint(&self, member: usize) -> String {
-        format!("{}:{}", address(member), self.client_port)
+        format!("{}:{}", address(member), self.machines.client_port)
     }
 
     /// The arguments of a command on the page, with this cluster's addresses.
     pub(super) fn recipe(&self, name: &str) -> Vec<String> {
-        let text = recipe(name)
-            .replace("10.0.0.", "127.0.0.")
-            .replace(":2379", &format!(":{}", self.client_port))
-            .replace(":2380", &format!(":{}", self.peer_port))
-            .replace("/var/lib/dkv", "$NAME.dkv");
-        text.split_whitespace().skip(1).filter(|word| *word != "\\").map(str::to_owned).collect()
+        self.machines.arguments(name, 0)
     }
 
     fn dkv(&self) -> Command {
@@ -127,13 +122,11 @@ impl Cluster {
     }
 
     fn spawn(&self, member: usize) -> Process {
-        let expand =
-            |word: String| word.replace("$NAME", NAMES[member]).replace("$ADDRESS", &address(member));
-        let arguments = self.recipe("member").into_iter().map(expand);
+        let arguments = self.machines.arguments("start", member);
         let mut dkv = self.dkv();
-        if let Some(engine) = env::var_os(ENGINE) {
+        if env::var_os(ENGINE).is_some() {
             // These make reads from disk and checkpoints frequent.
-            dkv.env("DKV_ENGINE", engine).env("DKV_CACHE_BYTES", "1MiB").env("DKV_SNAPSHOT_COUNT", "100");
+            dkv.env("DKV_CACHE_BYTES", "1MiB").env("DKV_SNAPSHOT_COUNT", "100");
         }
         Process::start(&format!("member {}", NAMES[member]), dkv.args(arguments))
     }
@@ -171,13 +164,6 @@ impl Cluster {
         etcdctl.args(["--dial-timeout=30s", "--command-timeout=30s"]).args(arguments.split(' '));
         etcdctl
     }
-}
-
-/// A block of the page.
-pub(super) fn recipe(name: &str) -> String {
-    let page = read("docs/operate/kubernetes.md");
-    let (_, rest) = page.split_once(&format!("<!-- recipe: {name} -->\n```")).expect("the page has it");
-    Vec::from_iter(rest.lines().skip(1).take_while(|line| *line != "```")).join("\n")
 }
 
 fn address(member: usize) -> String {

@@ -9,10 +9,10 @@ use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 use std::process::Command;
 
-use super::cluster::recipe;
 use super::process::{Process, command, eventually, run};
 use super::{has_program, installed};
 use crate::directory::Scratch;
+use crate::recipes::{Machines, recipe};
 
 /// An address that is reserved for documentation.
 const ADDRESS: &str = "192.0.2.1";
@@ -75,25 +75,18 @@ impl Node {
 #[test]
 fn the_preflight_accepts_dkv_as_an_external_etcd() {
     let Some(node) = Node::start("kubeadm-external") else { return };
-    let recipe = |name| recipe(name).replace("10.0.0.", "127.0.0.");
-    let dkv = |line: String| {
+    let machines = Machines::configure_with_ports("kubeadm-members", "memory", 2379, 2380);
+    let mut members = [0, 1, 2].map(|machine| {
         let mut dkv = node.command(env!("CARGO_BIN_EXE_dkv"));
-        dkv.args(line.split_whitespace().skip(1).filter(|word| *word != "\\"));
-        dkv
-    };
-    run(&mut dkv(recipe("certificates"))).expect("dkv creates the certificates");
-    let mut members = [("a", "127.0.0.1"), ("b", "127.0.0.2"), ("c", "127.0.0.3")].map(|(name, address)| {
-        let line = recipe("member")
-            .replace("/var/lib/dkv", name)
-            .replace("$NAME", name)
-            .replace("$ADDRESS", address);
-        Process::start(name, &mut dkv(line))
+        dkv.args(machines.arguments("start", machine)).current_dir(&machines.scratch.0);
+        Process::start(&format!("member {machine}"), &mut dkv)
     });
     for member in &mut members {
         member.wait_for_lines(1);
     }
-    let certificates = node.scratch.0.join("certs");
-    node.configure(&recipe("kubeadm").replace("/etc/kubernetes/pki/dkv", &certificates.to_string_lossy()));
+    let certificates = machines.scratch.0.join("certs");
+    let configuration = recipe("kubeadm").replace("10.0.0.", "127.0.0.");
+    node.configure(&configuration.replace("/etc/kubernetes/pki/dkv", &certificates.to_string_lossy()));
 
     // This machine is not a Kubernetes node, so failed checks become warnings. A dry run pulls no images.
     let preflight = || {

@@ -20,6 +20,7 @@ use crate::browser::request;
 use crate::directory::Scratch;
 use crate::etcd::{REFERENCE, etcd_version};
 use crate::formats::read;
+use crate::manual::assert_generated;
 use crate::member::Serve;
 use crate::ports::skip;
 use crate::programs::on_path;
@@ -99,13 +100,37 @@ fn the_table_agrees_with_the_help_and_the_manual() {
         };
         rows.push(format!("| `--{}` | {effect} |", names.replace(' ', "`, `--")));
     }
+    let mut gates = Vec::new();
     for (gate, flag) in GATES {
         assert!(treatment(flag).is_some(), "{flag}");
-        rows.push(format!("| `{gate}` | `--{flag}` |"));
+        gates.push(format!("| `{gate}` | `--{flag}` |"));
     }
-    let page = read("docs/reference/etcd-flags.md");
-    let documented = page.lines().filter(|line| line.starts_with("| `"));
-    assert!(documented.eq(&rows), "etcd-flags.md must have these rows:\n{}", rows.join("\n"));
+    let (rows, gates) = (rows.join("\n"), gates.join("\n"));
+    let page = format!(
+        "<!-- Generated from the table of flags by `UPDATE_GOLDENS=1 cargo test --test it etcd_flags`. -->
+
+# etcd's flags
+
+`dkv serve` takes etcd's command line, its `ETCD_*` variables and its YAML file. The table has every flag in the help of
+etcd 3.4 and 3.5.30. It also has flags of 3.6, which were not compared with a running etcd. The prefix `experimental-` is
+optional. A few flags that work [behave differently](etcd-differences.md).
+
+A notice is one warning in the log at startup, and the flag has no other effect. A refused flag stops the member with
+status 2, unless its value is empty. A flag about security either works or is refused.
+
+| Flags | In dkv |
+|---|---|
+{rows}
+
+These gates in `--feature-gates=GATE=true,…` stand for flags. Any other gate, and any unknown setting that starts with
+`experimental-`, gets a notice. It is refused if its name suggests security, as with `auth`, `cert` or `tls`.
+
+| Gate | Flag |
+|---|---|
+{gates}
+"
+    );
+    assert_generated("docs/reference/etcd-flags.md", &page);
 }
 
 #[test]

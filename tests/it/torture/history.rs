@@ -1,4 +1,4 @@
-//! Parses the history file of `dkv torture`, using only its description in `docs/internals/formats.md`.
+//! Parses the history file of `dkv torture`, using only its description in `dkv torture --help`.
 
 use std::fs;
 use std::path::Path;

@@ -18,7 +18,11 @@ pub(super) fn of_group(out: &mut Exporter<'_>, client: &Client) -> fmt::Result {
         ("etcd_server_slow_apply_total", "Batches of entries that took over 100 ms.", &work.slow_applies),
         ("etcd_server_slow_read_indexes_total", "Reads that waited over 500 ms.", &work.slow_reads),
         ("etcd_server_read_indexes_failed_total", "Reads that no leader confirmed.", &work.failed_reads),
-        ("etcd_server_heartbeat_send_failures_total", "Late heartbeats.", &work.late_heartbeats),
+        (
+            "etcd_server_heartbeat_send_failures_total",
+            "Heartbeats that were late by more than their interval.",
+            &work.late_heartbeats,
+        ),
     ] {
         out.counter(name, help, counter.get())?;
     }
@@ -33,14 +37,26 @@ pub(super) fn of_group(out: &mut Exporter<'_>, client: &Client) -> fmt::Result {
     for (name, help, times) in [
         ("etcd_server_apply_duration_seconds", "The time to apply one batch.", &metrics.applies),
         ("etcd_disk_wal_write_duration_seconds", "The time of one write to the log.", &work.log_writes),
-        ("etcd_debugging_snap_save_total_duration_seconds", "Snapshot files written.", &work.snapshot_writes),
-        ("etcd_snap_db_fsync_duration_seconds", "Received snapshots synced.", &work.snapshot_installs),
+        (
+            "etcd_debugging_snap_save_total_duration_seconds",
+            "The time to write a snapshot file.",
+            &work.snapshot_writes,
+        ),
+        (
+            "etcd_snap_db_fsync_duration_seconds",
+            "The time to verify and sync a received snapshot.",
+            &work.snapshot_installs,
+        ),
         (
             "etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds",
-            "Steps of compactions.",
+            "The time of one step of a compaction, in which entries wait.",
             &work.sweep_steps,
         ),
-        ("etcd_debugging_lease_ttl_total", "The TTLs of granted leases.", &work.lease_ttls),
+        (
+            "etcd_debugging_lease_ttl_total",
+            "The TTLs of the leases granted through this member.",
+            &work.lease_ttls,
+        ),
     ] {
         out.histograms(name, help, vec![(Labels::new(), times)])?;
     }
@@ -55,8 +71,18 @@ fn connections(out: &mut Exporter<'_>, client: &Client) -> fmt::Result {
         ((labels.clone(), u64::from(history.is_up)), (labels, history.losses))
     });
     let (active, losses) = peers.unzip();
-    out.family(MetricType::Gauge, "etcd_network_active_peers", "Whether a peer is connected.", active)?;
-    out.family(MetricType::Counter, "etcd_network_disconnected_peers_total", "Lost connections.", losses)
+    out.family(
+        MetricType::Gauge,
+        "etcd_network_active_peers",
+        "Whether the peer (Remote) accepts this member's connections.",
+        active,
+    )?;
+    out.family(
+        MetricType::Counter,
+        "etcd_network_disconnected_peers_total",
+        "Times that the peer (Remote) stopped accepting connections.",
+        losses,
+    )
 }
 
 pub(super) fn of_calls(out: &mut Exporter<'_>, calls: &Calls) -> fmt::Result {
@@ -97,7 +123,11 @@ pub(super) fn of_calls(out: &mut Exporter<'_>, calls: &Calls) -> fmt::Result {
     }
     let labelled = || methods.iter().map(|(path, method)| (method_labels(path), method));
     let durations = labelled().map(|(labels, method)| (labels, &method.durations));
-    out.histograms("grpc_server_handling_seconds", "The time of a call.", durations.collect())?;
+    out.histograms(
+        "grpc_server_handling_seconds",
+        "The time of a call, in buckets that double from 0.625 ms.",
+        durations.collect(),
+    )?;
     let is = |labels: &Labels, kind: &str| labels[0].1 == kind;
     let messages = labelled().map(|(labels, method)| {
         let received = if is(&labels, "bidi_stream") { &method.received } else { &method.started };

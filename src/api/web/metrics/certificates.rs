@@ -20,7 +20,7 @@ pub(super) fn export(out: &mut Exporter<'_>) -> fmt::Result {
     out.family(
         Gauge,
         "dkv_tls_expiry_timestamp_seconds",
-        "The earliest expiry in a TLS file.",
+        "The earliest expiry in each TLS file in use, by file and kind: certificate, ca or crl.",
         samples.collect(),
     )
 }

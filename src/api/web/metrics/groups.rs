@@ -44,7 +44,11 @@ impl GroupMetrics {
         let (status, metrics) = (self.client.raft_status(), self.client.metrics());
         let (id, leader) = (status.id, status.leader);
         out.counter("dkv_lease_reads_total", "Reads served from the read lease.", metrics.lease_reads.get())?;
-        out.counter("dkv_quorum_reads_total", "Other linearizable reads.", metrics.quorum_reads.get())?;
+        out.counter(
+            "dkv_quorum_reads_total",
+            "Linearizable reads that were not served from the read lease.",
+            metrics.quorum_reads.get(),
+        )?;
         out.gauge("etcd_server_has_leader", "Whether a leader is known.", u64::from(leader.is_some()))?;
         out.gauge(
             "etcd_server_is_leader",
@@ -74,20 +78,24 @@ impl GroupMetrics {
         let revision = view.position().revision;
         out.gauge("etcd_debugging_mvcc_current_revision", "The revision of the store.", revision.0)?;
         let [size, size_in_use] = db_sizes(client.engine_monitor(), &view);
-        out.gauge("etcd_mvcc_db_total_size_in_bytes", "The memory or disk space of the store.", size)?;
-        let help = "The content of the store, with its history.";
+        out.gauge("etcd_mvcc_db_total_size_in_bytes", "The space of the store in memory or on disk.", size)?;
+        let help = "The content of the store, with its history. Padding counts if it takes over a third of a rewritten store.";
         out.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", help, size_in_use)?;
-        out.gauge("etcd_server_quota_backend_bytes", "The quota for the store.", client.quota_bytes())?;
+        out.gauge(
+            "etcd_server_quota_backend_bytes",
+            "The quota for the store, or 2^63 - 1 without one.",
+            client.quota_bytes(),
+        )?;
         out.gauge(
             "dkv_disk_has_room",
-            "Whether the disk has free space for writes.",
+            "Whether the disk has free space for writes and snapshots.",
             u64::from(client.has_space()),
         )?;
         let failures = client.metrics().snapshot_faults.counts();
         out.family(
             MetricType::Counter,
             "dkv_snapshot_failures_total",
-            "Failures to write, read, receive or send a snapshot.",
+            "Failures of snapshots, by operation: write, read, receive or send.",
             failures.map(|(operation, count)| (vec![("operation", operation.to_owned())], count)).into(),
         )?;
         out.histograms(
@@ -99,12 +107,24 @@ impl GroupMetrics {
 
     fn engine(&self, out: &mut Exporter<'_>) -> fmt::Result {
         let (kind, monitor) = (self.client.engine().kind, self.client.engine_monitor());
-        out.info("dkv_engine_info", "The storage engine.", vec![("engine", kind.to_string())])?;
+        out.info(
+            "dkv_engine_info",
+            "The storage engine, in the label engine.",
+            vec![("engine", kind.to_string())],
+        )?;
         let disk_bytes = monitor.disk_bytes.load(Ordering::Relaxed);
-        out.gauge("dkv_engine_disk_bytes", "The disk space of the store.", disk_bytes)?;
+        out.gauge("dkv_engine_disk_bytes", "The disk space of the store, or 0 in memory.", disk_bytes)?;
         let [hits, misses] = monitor.cache_reads.each_ref().map(|count| count.load(Ordering::Relaxed));
-        out.counter("dkv_engine_cache_hits_total", "Blocks read from the store's cache.", hits)?;
-        out.counter("dkv_engine_cache_misses_total", "Blocks read from the store's files.", misses)?;
+        out.counter(
+            "dkv_engine_cache_hits_total",
+            "Blocks read from the store's cache. A rewrite or a copy resets it.",
+            hits,
+        )?;
+        out.counter(
+            "dkv_engine_cache_misses_total",
+            "Blocks read from the store's files. A rewrite or a copy resets it.",
+            misses,
+        )?;
         let unflushed = self.client.view().unflushed_bytes();
         out.gauge("dkv_engine_unflushed_bytes", "Changes that wait for the next flush.", unflushed)?;
         let flushes = vec![(Labels::new(), &monitor.flushes)];
@@ -123,7 +143,7 @@ impl GroupMetrics {
         )?;
         out.counter(
             "dkv_engine_flush_waits_total",
-            "Times that entries waited for a flush.",
+            "Times that entries waited for a flush, because the disk is slower than the writes.",
             monitor.waits.get(),
         )?;
         out.counter("dkv_engine_rewrites_total", "Rewrites of the store.", monitor.rewrites.get())?;
@@ -153,7 +173,11 @@ impl GroupMetrics {
         out.gauge("dkv_max_feature_level", "The highest feature level that this member agrees to.", highest)?;
         out.gauge("etcd_debugging_mvcc_keys_total", "Live keys.", view.key_count() as u64)?;
         let compacted = meta.compacted.map_or(0, |revision| revision.0);
-        out.gauge("etcd_debugging_mvcc_compact_revision", "The revision of the last compaction.", compacted)?;
+        out.gauge(
+            "etcd_debugging_mvcc_compact_revision",
+            "The revision of the last compaction, or 0. At feature level 1, the revision of the store.",
+            compacted,
+        )?;
         out.gauge("dkv_history_bytes", "The size of the history.", view.usage().history_bytes)
     }
 
@@ -162,20 +186,20 @@ impl GroupMetrics {
         out.family(
             MetricType::Counter,
             "etcd_network_peer_sent_bytes_total",
-            "Bytes sent to a peer.",
+            "Bytes sent to a peer (To).",
             traffic.iter().map(|(id, peer)| (member_label("To", *id), peer.sent_bytes.get())).collect(),
         )?;
         out.family(
             MetricType::Counter,
             "etcd_network_peer_received_bytes_total",
-            "Bytes received from a peer.",
+            "Bytes received from a peer (From).",
             traffic.iter().map(|(id, peer)| (member_label("From", *id), peer.received_bytes.get())).collect(),
         )?;
         let others = status.configuration.members().filter(|id| *id != status.id);
         out.family(
             MetricType::Counter,
             "etcd_network_peer_sent_failures_total",
-            "Failed attempts to reach a peer.",
+            "Failed attempts to reach a peer (To).",
             others
                 .map(|id| (member_label("To", id), self.client.metrics().connection_to(id).failed_attempts))
                 .collect(),
@@ -186,13 +210,13 @@ impl GroupMetrics {
             out.family(
                 MetricType::Gauge,
                 "dkv_peer_answers",
-                "Whether a peer is responding. Only the leader reports this.",
+                "Whether a peer (To) is responding. Only the leader reports this.",
                 peers.map(|id| (member_label("To", id), u64::from(!is_silent(id)))).collect(),
             )?;
         }
         out.histograms(
             "etcd_network_peer_round_trip_time_seconds",
-            "Heartbeat round-trip times, measured by the leader.",
+            "Heartbeat round trips to a peer (To), measured by the leader.",
             traffic.iter().map(|(id, peer)| (member_label("To", *id), &peer.round_trips)).collect(),
         )
     }
@@ -212,7 +236,11 @@ pub(super) fn sharding(out: &mut Exporter<'_>, shards: &Shards, member: NodeId) 
         out.family(MetricType::Gauge, "dkv_shard_slots", "The slots of a group.", slots.collect())?;
         let running = shards.replicas();
         let stopped = map.groups_at(member).filter(|group| !running.contains_key(group)).count();
-        out.gauge("dkv_shard_replicas_stopped", "Replicas of this member that do not run.", stopped as u64)?;
+        out.gauge(
+            "dkv_shard_replicas_stopped",
+            "Replicas that this member should run, and does not.",
+            stopped as u64,
+        )?;
     }
     let states = shards.local_states();
     let mut of_replicas = |name, help, value: fn(&ReplicaState) -> u64| {

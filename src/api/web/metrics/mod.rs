@@ -197,13 +197,13 @@ impl Collector for MemberMetrics {
 impl MemberMetrics {
     fn identity(&self, out: &mut Exporter<'_>) -> fmt::Result {
         let id = member_label("server_id", self.client.raft_status().id);
-        out.info("etcd_server_id", "The id of this member.", id)?;
+        out.info("etcd_server_id", "The id of this member, in hexadecimal in the label server_id.", id)?;
         let version = vec![("server_version", ETCD_VERSION.into())];
-        out.info("etcd_server_version", "The etcd API version that this member serves.", version)?;
+        out.info("etcd_server_version", "The etcd API version, in the label server_version.", version)?;
         let (minor, _) = ETCD_VERSION.rsplit_once('.').expect("a version has three numbers");
         out.info(
             "etcd_cluster_version",
-            "The etcd API version of the cluster.",
+            "The first two numbers of the etcd API version, in the label cluster_version.",
             vec![("cluster_version", minor.into())],
         )?;
         out.gauge(
@@ -211,18 +211,26 @@ impl MemberMetrics {
             "The revision of the users and roles.",
             self.client.accounts().revision + 1,
         )?;
-        out.info("dkv_build_info", "The version of dkv.", vec![("version", env!("CARGO_PKG_VERSION").into())])
+        out.info(
+            "dkv_build_info",
+            "The version of dkv, in the label version.",
+            vec![("version", env!("CARGO_PKG_VERSION").into())],
+        )
     }
 
     fn watches(&self, out: &mut Exporter<'_>) -> fmt::Result {
         if self.shards.is_some() {
-            return out.gauge("etcd_debugging_mvcc_watcher_total", "Watchers.", self.watches.watchers);
+            return out.gauge(
+                "etcd_debugging_mvcc_watcher_total",
+                "Watchers, including those of waiting locks and elections.",
+                self.watches.watchers,
+            );
         }
         let WatchStats { streams, watchers, slow_watchers, events_total } = self.watches;
         out.gauge("etcd_debugging_mvcc_watch_stream_total", "Open watch streams.", streams)?;
         out.gauge("etcd_debugging_mvcc_watcher_total", "Watchers.", watchers)?;
         out.gauge("etcd_debugging_mvcc_slow_watcher_total", "Watchers that are catching up.", slow_watchers)?;
-        out.counter("etcd_debugging_mvcc_events_total", "Events sent to watchers.", events_total)
+        out.counter("etcd_debugging_mvcc_events_total", "Events sent, once for each watcher.", events_total)
     }
 
     fn leases(&self, out: &mut Exporter<'_>) -> fmt::Result {
@@ -249,7 +257,7 @@ impl MemberMetrics {
         out.family(
             MetricType::Gauge,
             "dkv_gossip_members",
-            "Members by their state in gossip.",
+            "Members by their state in gossip: alive, suspect, dead or unknown.",
             states.into(),
         )?;
         out.counter("dkv_gossip_sent_bytes_total", "Bytes of gossip sent.", counts.gossip_sent_bytes.get())?;
@@ -269,18 +277,30 @@ impl MemberMetrics {
             "Failed checks of /health.",
             counts.activity.unhealthy.get(),
         )?;
-        out.counter("dkv_replacements_total", "Dead voters replaced by spares.", counts.replacements.get())?;
-        out.counter("dkv_evictions_total", "Dead learners removed.", counts.evictions.get())
+        out.counter(
+            "dkv_replacements_total",
+            "Dead voters that this member replaced as leader.",
+            counts.replacements.get(),
+        )?;
+        out.counter(
+            "dkv_evictions_total",
+            "Dead learners that this member removed as leader.",
+            counts.evictions.get(),
+        )
     }
 
     /// Without scheduled backups, all are 0.
     fn backups(&self, out: &mut Exporter<'_>) -> fmt::Result {
         let backups = self.backups.as_deref();
         let interval = backups.map_or(0, |backups| backups.interval.as_secs());
-        out.gauge("dkv_backup_interval_seconds", "The time between scheduled backups.", interval)?;
+        out.gauge(
+            "dkv_backup_interval_seconds",
+            "The time between scheduled backups, or 0 without them.",
+            interval,
+        )?;
         let last =
             backups.and_then(|backups| backups.last_good()?.duration_since(SystemTime::UNIX_EPOCH).ok());
-        let help = "The time of the latest backup that this member has verified.";
+        let help = "The time of the latest scheduled backup that this member has verified as leader, or 0.";
         out.gauge("dkv_backup_last_success_timestamp_seconds", help, last.unwrap_or_default().as_secs())?;
         let failures = backups.map_or(0, |backups| backups.failures.get());
         out.counter("dkv_backup_failures_total", "Failed attempts to take or prune backups.", failures)
@@ -298,10 +318,14 @@ impl MemberMetrics {
         out.family(
             MetricType::Counter,
             "dkv_quic_dropped_datagrams_total",
-            "Datagrams dropped.",
+            "Datagrams dropped, by reason: stray (of no connection), oversized or foreign (not QUIC version 1).",
             dropped.into(),
         )?;
-        out.counter("dkv_quic_failed_handshakes_total", "QUIC handshakes that failed.", failed_handshakes)?;
+        out.counter(
+            "dkv_quic_failed_handshakes_total",
+            "Incoming QUIC connections that were refused, or did not complete their handshake.",
+            failed_handshakes,
+        )?;
         out.counter("dkv_quic_fallbacks_total", "Fallbacks from QUIC to TCP.", fallbacks)
     }
 
@@ -329,7 +353,7 @@ impl MemberMetrics {
         out.family(
             MetricType::Counter,
             "grpc_server_handled_total",
-            "Calls finished, by status code.",
+            "Calls finished, by grpc_code. An abandoned call is Canceled or DeadlineExceeded.",
             handled,
         )
     }

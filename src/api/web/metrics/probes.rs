@@ -37,7 +37,17 @@ impl Probes {
             }
             latest.push((labels, u64::from(results.passes)));
         }
-        out.family(MetricType::Gauge, "etcd_server_healthcheck", "The latest result of a check.", latest)?;
-        out.family(MetricType::Counter, "etcd_server_healthchecks_total", "Results of checks.", totals)
+        out.family(
+            MetricType::Gauge,
+            "etcd_server_healthcheck",
+            "The latest result of a check of /livez or /readyz, by type and name.",
+            latest,
+        )?;
+        out.family(
+            MetricType::Counter,
+            "etcd_server_healthchecks_total",
+            "Results of the checks of /livez and /readyz, by type, name and status.",
+            totals,
+        )
     }
 }

@@ -1,4 +1,4 @@
-//! The server's storage engines. [`checkpoint`](crate::checkpoint) has their decisions, and `docs/operate/engines.md` their formats.
+//! The server's storage engines. [`checkpoint`](crate::checkpoint) has their decisions, and `docs/internals/storage.md` their formats.
 //!
 //! ```text
 //! SharedEngine = layers in memory ──flush──► Writer ──► Store ──► btree (redb) ──► blocks ──► one file

@@ -1,4 +1,4 @@
-//! The line of a transaction in the `history.jsonl` of a sharded run (`docs/internals/testing.md`, "Sharded clusters").
+//! The line of a transaction in the `history.jsonl` of a sharded run (see `dkv torture --help`).
 
 use std::time::Duration;
 
