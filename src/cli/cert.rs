@@ -10,8 +10,8 @@ use crate::tools::certificates::{AUTHORITY, CLIENTS, DAYS, Holder, file, make, o
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Arguments {
-    /// Each member's name, with the host names and IP addresses for its certificate; or user:NAME for a
-    /// client certificate that names a user
+    /// Each member's name, with the host names and IP addresses for its certificate; user:NAME for a client
+    /// certificate that names a user; or client, to issue the default client certificate again
     #[arg(required = true, value_name = "NAME=HOST,…")]
     members: Vec<String>,
     /// Directory for the certificates and keys; a CA is created there if it has none
@@ -25,7 +25,7 @@ pub(super) struct Arguments {
 /// Why a `NAME=HOST,…` argument is invalid.
 #[derive(Debug, thiserror::Error)]
 enum ArgumentError {
-    #[error("{0:?} is not NAME=HOST,… or user:NAME")]
+    #[error("{0:?} is not NAME=HOST,…, user:NAME or {CLIENTS}")]
     Syntax(String),
     #[error(
         "invalid name {0:?}: it is used as a file name, so it must not be empty, start with a \
@@ -47,6 +47,9 @@ fn check_name(name: &str) -> Result<(), ArgumentError> {
 }
 
 fn holder(text: &str) -> Result<Holder, ArgumentError> {
+    if text == CLIENTS {
+        return Ok((CLIENTS.to_owned(), Vec::new()));
+    }
     if let Some(user) = text.strip_prefix("user:").filter(|user| !user.contains('=')) {
         return check_name(user).map(|()| (user.to_owned(), Vec::new()));
     }
@@ -93,9 +96,12 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
     });
     for (name, _) in users {
         let [certificate, key] = ["crt", "key"].map(|kind| file(directory, name, kind).display().to_string());
-        text += &format!(
-            "With --client-cert-auth, the user {name} connects with --cert {certificate} --key {key}\n"
-        );
+        let who = if name == CLIENTS {
+            "A client".to_owned()
+        } else {
+            format!("With --client-cert-auth, the user {name}")
+        };
+        text += &format!("{who} connects with --cert {certificate} --key {key}\n");
     }
     print(&text).map_or_else(|ended| ended, |()| ExitCode::SUCCESS)
 }

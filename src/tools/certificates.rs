@@ -44,7 +44,7 @@ pub(crate) enum Error {
     Io { path: PathBuf, source: io::Error },
 }
 
-/// A member's name and its hosts, or a user's name and no hosts.
+/// A member's name and its hosts, or the name of a user or of the default client, and no hosts.
 pub(crate) type Holder = (String, Vec<String>);
 
 pub(crate) fn file(directory: &Path, name: &str, kind: &str) -> PathBuf {
@@ -100,7 +100,7 @@ pub(crate) fn make(directory: &Path, members: &[Holder], days: u32) -> Result<()
             if hosts.is_empty() { &[ClientAuth] } else { &[ServerAuth, ClientAuth] };
         issued.push(issue(&issuer, name, hosts, usages, days)?);
     }
-    if !exists(directory, CLIENTS) {
+    if !exists(directory, CLIENTS) && members.iter().all(|(name, _)| name != CLIENTS) {
         issued.push(issue(&issuer, CLIENTS, &[], &[ClientAuth], days)?);
     }
     fs::create_dir_all(directory).map_err(|source| Error::Io { path: directory.to_owned(), source })?;

@@ -211,6 +211,12 @@ fn certificates_are_made_once() {
     assert!(!directory.join("b.crt").exists(), "it is all or nothing");
     succeed(&mut cert(&["b=10.0.0.2"]));
     assert_eq!(["ca.crt", "ca.key", "client.crt", "a.crt"].map(content), before);
+    refused(&mut cert(&["client"]), "is not overwritten");
+    for name in ["client.crt", "client.key"] {
+        fs::remove_file(directory.join(name)).expect("the file exists");
+    }
+    assert!(succeed(&mut cert(&["client"])).starts_with("A client connects with"));
+    assert!(content("client.crt") != before[2] && content("ca.crt") == before[0]);
     for key in ["ca.key", "a.key", "b.key", "client.key"] {
         let mode = fs::metadata(directory.join(key)).expect("it is there").permissions().mode();
         assert_eq!(mode & 0o777, 0o600, "{key}");
