@@ -325,6 +325,10 @@ async fn add(Add { name, address, clients, learner, cluster }: &Add) -> Result<V
         credentials("", running.iter().flat_map(|member| &member.client_urls)),
     );
     let peer_url = peer_url(address, &running)?;
+    // The default engine may not hold the data of a cluster on disk. etcd and release 0.1.0 lack the method.
+    let problems = submit::<_, Problems>(&cluster.endpoints, method::diagnostics::PROBLEMS, ()).await;
+    let engine = problems.unwrap_or_default().engine.filter(|engine| engine != "memory");
+    let engine = engine.map_or(String::new(), |engine| format!(" --engine {}", shell_word(&engine)));
     let request = MemberAddRequest { peer_urls: vec![peer_url.clone()], is_learner: *learner };
     let added: MemberAddResponse = submit(&cluster.endpoints, method::cluster::MEMBER_ADD, request).await?;
     let member = added.member.ok_or(MemberCommandError::IncompleteResponse)?;
@@ -336,7 +340,7 @@ async fn add(Add { name, address, clients, learner, cluster }: &Add) -> Result<V
     let clients = shell_word(&clients);
     let start = format!(
         "dkv serve --name {name} --data-dir {name}.dkv --initial-cluster-state existing --initial-cluster {places} \
-         --listen-client-urls {clients}{for_clients}{for_members}"
+         --listen-client-urls {clients}{engine}{for_clients}{for_members}"
     );
     let then = if *learner {
         "It stays a learner until you run `dkv member promote`"

@@ -73,6 +73,13 @@ async fn join(plan: &mut Plan, disk: &Directory, listener: &TcpListener) -> Resu
     let Plan { settings, peers, links, config, .. } = plan;
     let directory = settings.directory.clone();
     if let Some(joining) = &peers.joining {
+        // The cluster would add this member, and could then never reach it.
+        let address = &joining.own.address;
+        if let Some(file) =
+            config.credentials.peer_certificate_without(address).filter(|_| !joining.bootstraps)
+        {
+            return Err(ServeError::UncertifiedAddress { file: file.to_owned(), address: address.clone() });
+        }
         let entered = joining.enter(settings, links, listener, disk, config.shards).await;
         return entered.map_err(|source| ServeError::Enter { directory, source });
     }

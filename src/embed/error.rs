@@ -118,6 +118,9 @@ pub(crate) enum ServeError {
     Join { directory: PathBuf, name: String, reasons: JoinError },
     #[error("{}: {source}", directory.display())]
     Enter { directory: PathBuf, source: join::JoinError },
+    #[error("{} is not valid for the peer address {address}, so the cluster could not reach this member: set \
+             --initial-advertise-peer-urls to an address that the certificate names", file.display())]
+    UncertifiedAddress { file: PathBuf, address: String },
     #[error("{}: --force-new-cluster: {source}", directory.display())]
     Force { directory: PathBuf, source: RecoverError },
     #[error("stopping: {0}")]
@@ -143,7 +146,9 @@ impl ServeError {
             _ => ErrorKind::Other,
         };
         match self {
-            Self::MissingInitialCluster(_) | Self::NotSharded(_) => ErrorKind::Config,
+            Self::MissingInitialCluster(_) | Self::NotSharded(_) | Self::UncertifiedAddress { .. } => {
+                ErrorKind::Config
+            }
             Self::Listen { .. } | Self::ListenUdp { .. } => ErrorKind::Listen,
             Self::Open { source, .. } if source.kind() == io::ErrorKind::WouldBlock => ErrorKind::Locked,
             Self::Open { source, .. } => {

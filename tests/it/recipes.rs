@@ -6,7 +6,7 @@
 use std::env;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, ExitStatus};
 
 use crate::directory::{Scratch, copy};
 use crate::formats::read;
@@ -95,10 +95,14 @@ impl Machines {
     }
 
     fn start(&self, machine: usize) -> Serve {
+        self.start_with(&self.arguments("start", machine), machine).unwrap_or_else(|(_, log)| panic!("{log}"))
+    }
+
+    fn start_with(&self, arguments: &[String], machine: usize) -> Result<Serve, (ExitStatus, String)> {
         let mut dkv = Command::new(env!("CARGO_BIN_EXE_dkv"));
-        dkv.args(self.arguments("start", machine)).current_dir(&self.scratch.0);
+        dkv.args(arguments).current_dir(&self.scratch.0);
         let clients = format!("127.0.0.{}:{}", machine + 1, self.client_port);
-        Serve::begin(&mut dkv, clients).unwrap_or_else(|(_, log)| panic!("{log}"))
+        Serve::begin(&mut dkv, clients)
     }
 
     /// Runs a script on the operator's machine. Returns whether it succeeded, and all its output.
@@ -130,15 +134,15 @@ impl Machines {
         self.scratch.0.join(format!("{}.dkv", NAMES[machine]))
     }
 
-    /// Follows "Add a member" for `d`, in a cluster that has this many voters afterwards.
-    fn add_member(&self, voters: usize) -> Serve {
+    /// Follows "Add a member" for `d`, as the fourth voter.
+    fn add_member(&self) -> Serve {
         let (succeeded, output) = self.operate(&recipe("add"));
         assert!(succeeded, "{output}");
         let configure = recipe("configure").replace("3:2380\"", "3:2380,d=https://10.0.0.4:2380\"");
         succeed(&mut self.shell(&configure, 3));
         self.run("existing", 3);
         let member = self.start(3);
-        self.await_voters(voters);
+        self.await_voters(4);
         // The member publishes its name after it has joined.
         self.await_output("dkv member list --json", r#""name":"d""#);
         member
@@ -157,14 +161,14 @@ fn a_cluster_is_deployed_and_a_lost_member_is_replaced() {
     machines.await_output("dkv put key after", "OK");
 
     let (succeeded, output) = machines.operate(&recipe("replace"));
-    assert!(succeeded, "{output}");
+    assert!(succeeded && output.contains(" --engine redb "), "{output}");
     machines.run("existing", 2);
     let _c = machines.start(2);
     machines.await_voters(3);
     machines.await_output("dkv get key --serializable --endpoints 10.0.0.3:2379", "key\nafter\n");
     machines.await_output(&recipe("doctor"), "\nNo action is needed.\n");
 
-    let d = machines.add_member(4);
+    let d = machines.add_member();
     let (succeeded, output) = machines.operate(&recipe("remove"));
     assert!(succeeded, "{output}");
     let (status, log) = d.ended();
@@ -212,6 +216,34 @@ fn a_cluster_is_backed_up_restored_and_recovered_from_one_member() {
             assert!(fs::read(entry.path()).ok() == fs::read(&kept).ok(), "{}", kept.display());
         }
     }
-    let _d = machines.add_member(2);
-    machines.await_output("dkv get key --endpoints 10.0.0.4:2379", "key\nalone\n");
+    fs::remove_dir_all(machines.data(0)).expect("the member has a data directory");
+    let (succeeded, output) = machines.operate(&recipe("regrow"));
+    assert!(succeeded && !output.contains("--engine"), "{output}");
+    machines.run("existing", 0);
+    let _a = machines.start(0);
+    machines.await_voters(2);
+    machines.await_output("dkv get key --serializable --endpoints 10.0.0.1:2379", "key\nalone\n");
+}
+
+#[test]
+fn a_spare_joins_only_at_an_address_that_its_certificate_names() {
+    let machines = Machines::configure("recipes-join", "memory");
+    let _members = [0, 1, 2].map(|machine| machines.start(machine));
+    machines.await_output("dkv cert d=10.0.0.4", "");
+    machines.await_output("dkv put key value", "OK");
+    let configure = recipe("configure");
+    let lines = configure.lines().filter(|line| !line.starts_with("initial-cluster ="));
+    succeed(&mut machines.shell(&Vec::from_iter(lines).join("\n"), 3));
+
+    // Without its last flag, the process would advertise 127.0.0.1.
+    let arguments = machines.arguments("join", 3);
+    let Err((_, log)) = machines.start_with(&arguments[..arguments.len() - 2], 3) else {
+        panic!("it has joined")
+    };
+    assert!(log.contains("d.crt is not valid for the peer address 127.0.0.1:"), "{log}");
+    assert_eq!(machines.operate("dkv member list --json").1.matches(r#""learner":"#).count(), 3);
+
+    let _spare = machines.start_with(&arguments, 3).unwrap_or_else(|(_, log)| panic!("{log}"));
+    machines.await_output("dkv get key --serializable --endpoints 10.0.0.4:2379", "key\nvalue\n");
+    machines.await_output("dkv member list", " spare ");
 }

@@ -173,6 +173,14 @@ fn allowed_hosts(hosts: &[String]) -> Result<AllowedNames, TlsFlagsError> {
 }
 
 impl MemberTls {
+    /// The peer certificate, if peers would refuse it when they dial this address.
+    pub(crate) fn peer_certificate_without(&self, address: &str) -> Option<&Path> {
+        let (file, host) = (self.peer_cert_file.as_deref()?, tls::host(address)?);
+        let is_refused =
+            !self.peer_auto_tls && !tls::names_host(tls::certificates(file).ok()?.first()?, &host);
+        is_refused.then_some(file)
+    }
+
     /// Checks how the flags combine, and puts self-signed certificates in the place of missing ones. Call this first.
     /// Returns warnings.
     pub(crate) fn prepare(

@@ -17,7 +17,7 @@ pub(super) fn examine(
         && !spares.any(|(id, spare)| spare.liveness == Liveness::Alive.to_string() || answers(*id))
     {
         let reason = "auto-replace is on, but no spare is alive, so a dead voter would not be replaced";
-        let remedy = "Start a spare with `dkv serve --join ADDRESS --spare`";
+        let remedy = "Start a spare: run `dkv serve` with the usual settings, and `--join ADDRESS --spare` in place of --initial-cluster";
         findings.push(Finding::new("the cluster", Problem::NoSpare, reason, remedy));
     }
     let mut peer_urls = members.iter().flat_map(|member| &member.peer_urls);
