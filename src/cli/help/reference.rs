@@ -68,6 +68,9 @@ fn row(argument: &Arg) -> String {
             };
         }
     }
+    if argument.is_required_set() {
+        default = "required".to_owned();
+    }
     format!("| {} | {default} | {meaning} |\n", escape(&format!("`{argument}`")))
 }
 

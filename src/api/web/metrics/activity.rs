@@ -141,5 +141,10 @@ pub(super) fn of_calls(out: &mut Exporter<'_>, calls: &Calls) -> fmt::Result {
         let of_kind = labelled().filter(|(labels, _)| labels[0].1.ends_with(kind));
         (vec![("type", kind.to_owned())], of_kind.map(|(_, method)| method.started.get()).sum::<u64>())
     });
-    out.family(MetricType::Counter, "etcd_server_client_requests_total", "Calls started.", requests.into())
+    out.family(
+        MetricType::Counter,
+        "etcd_server_client_requests_total",
+        "Calls started, by type.",
+        requests.into(),
+    )
 }

@@ -50,7 +50,7 @@ pub(super) fn export(out: &mut Exporter<'_>, client: &Client) -> fmt::Result {
     out.family(
         Gauge,
         "dkv_geo_link_up",
-        "Whether a link is neither broken nor held. Only the leader reports this.",
+        "Whether a link is neither broken nor held, by link and prefix. Only the leader reports this.",
         up,
     )?;
     let lags = links.iter().filter_map(|link| Some((labels(link), link.lag_ms? as f64 / 1e3)));

@@ -341,7 +341,12 @@ impl MemberMetrics {
         let methods = calls.methods();
         let started =
             methods.iter().map(|(path, method)| (method_labels(path), method.started.get())).collect();
-        out.family(MetricType::Counter, "grpc_server_started_total", "Calls started.", started)?;
+        out.family(
+            MetricType::Counter,
+            "grpc_server_started_total",
+            "Calls started, by grpc_type, grpc_service and grpc_method.",
+            started,
+        )?;
         let mut handled = Vec::new();
         for (path, method) in &methods {
             for (code, count) in method.handled(path) {
@@ -353,7 +358,7 @@ impl MemberMetrics {
         out.family(
             MetricType::Counter,
             "grpc_server_handled_total",
-            "Calls finished, by grpc_code. An abandoned call is Canceled or DeadlineExceeded.",
+            "Calls finished, also by grpc_code. An abandoned call is Canceled or DeadlineExceeded.",
             handled,
         )
     }
