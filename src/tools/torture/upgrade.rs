@@ -51,7 +51,11 @@ impl OldRelease {
 
     /// The highest feature level that the release supports.
     fn level(&self) -> u8 {
-        if self.is_first() { 1 } else { 2 }
+        match self.version.as_str() {
+            "0.1.0" => 1,
+            "0.1.1" => 2,
+            _ => 3,
+        }
     }
 
     /// Whether the release has no known bug that this fault triggers.
@@ -139,5 +143,17 @@ impl Nemesis<'_> {
         }
         recorder.fault(Kind::SwitchRelease.name(), what, from);
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn members_are_held_at_the_level_of_the_old_release() {
+        let level =
+            |version: &str| OldRelease { program: PathBuf::new(), version: version.to_owned() }.level();
+        assert_eq!(["0.1.0", "0.1.1", "0.1.2"].map(level), [1, 2, 3]);
     }
 }
