@@ -1,9 +1,10 @@
 //! The thread that writes the live store: flushes, and between them the steps of a rewrite.
 
+use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::task::{Context, Waker};
+use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use crate::checkpoint::FlushId;
@@ -44,8 +45,10 @@ pub(super) struct Flusher {
 #[derive(Default)]
 struct Rewrites {
     due_at: Option<Instant>,
-    /// The requests that wait for the flushes which were queued before them.
+    /// The requests that wait for the jobs which were queued before them.
     asked: Vec<Responder<bool>>,
+    /// Those jobs. Later ones stay in the queue, so that a stream of flushes cannot delay a request for ever.
+    earlier_jobs: VecDeque<Job>,
     /// The requests that the running rewrite answers.
     served: Vec<Responder<bool>>,
     /// The requests whose rewrite is complete. They are answered once its old store is removed.
@@ -72,11 +75,16 @@ impl Flusher {
         writer.go_live();
         self.source.follow(&writer, None);
         loop {
-            if !writer.is_rewriting() && rewrites.served.is_empty() {
-                _ = self.defragments.poll_take(&mut Context::from_waker(Waker::noop()), &mut rewrites.asked);
+            // A running rewrite may have copied what a new request wants freed.
+            if !writer.is_rewriting() {
+                rewrites.take_requests(&mut self.defragments, jobs);
             }
-            let has_work = writer.is_rewriting() || !rewrites.asked.is_empty();
-            match jobs.recv_timeout(if has_work { Duration::ZERO } else { POLL_INTERVAL }) {
+            let has_work = writer.is_rewriting() || !rewrites.served.is_empty();
+            let job = match rewrites.earlier_jobs.pop_front() {
+                Some(job) => Ok(job),
+                None => jobs.recv_timeout(if has_work { Duration::ZERO } else { POLL_INTERVAL }),
+            };
+            match job {
                 Ok(Job::Flush(flush)) => {
                     let begun = Instant::now();
                     let batch = writer.write(flush, true)?;
@@ -92,8 +100,7 @@ impl Flusher {
                     writer.go_live();
                     self.source.follow(&writer, None);
                 }
-                Err(RecvTimeoutError::Timeout) if writer.is_rewriting() => {}
-                Err(RecvTimeoutError::Timeout) => rewrites.served.append(&mut rewrites.asked),
+                Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
             }
             writer.check_reads()?;
@@ -138,6 +145,19 @@ impl Flusher {
 }
 
 impl Rewrites {
+    /// Takes new requests if none is under way. Serves them once the jobs before them are done.
+    fn take_requests(&mut self, requests: &mut Receiver<Responder<bool>>, jobs: &mpsc::Receiver<Job>) {
+        if self.asked.is_empty() && self.served.is_empty() {
+            let taken = requests.poll_take(&mut Context::from_waker(Waker::noop()), &mut self.asked);
+            if taken == Poll::Ready(Ok(())) {
+                self.earlier_jobs.extend(jobs.try_iter());
+            }
+        }
+        if self.earlier_jobs.is_empty() {
+            self.served.append(&mut self.asked);
+        }
+    }
+
     /// Ends a rewrite for which the disk has no space. Passes any other error on.
     fn give_up(&mut self, writer: &mut Writer, error: io::Error) -> io::Result<()> {
         if !is_full(&error) {
