@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::head::{Head, Origin};
+use super::layer::change_bytes;
 use super::shared::{Flush, SharedEngine};
 use super::store::{Base, Store, Write, writes_before};
 use super::stores::Stores;
@@ -40,6 +41,8 @@ pub(crate) struct Writer {
     rewrite: Option<(Arc<Store>, Vec<u8>)>,
     /// The most content that the store has had during that rewrite.
     rewritten_bytes: u64,
+    /// What flushes have written to the part that is not yet copied, since the last step of that rewrite.
+    added_bytes: u64,
 }
 
 impl Writer {
@@ -61,6 +64,7 @@ impl Writer {
             head,
             rewrite: None,
             rewritten_bytes: 0,
+            added_bytes: 0,
         })
     }
 
@@ -155,8 +159,13 @@ impl Writer {
     }
 
     /// Repeats the batch of a flush in the new store of a rewrite.
-    pub(crate) fn follow(&self, batch: &[Write]) -> io::Result<()> {
-        self.rewrite.as_ref().map_or(Ok(()), |(new, rest)| new.write(writes_before(batch, Some(rest))))
+    pub(crate) fn follow(&mut self, batch: &[Write]) -> io::Result<()> {
+        let Some((new, rest)) = &self.rewrite else { return Ok(()) };
+        let copied = writes_before(batch, Some(rest));
+        new.write(copied)?;
+        let uncopied = &batch[copied.len()..];
+        self.added_bytes += uncopied.iter().map(|(key, row)| change_bytes(key, row.as_ref())).sum::<u64>();
+        Ok(())
     }
 
     /// Begins or continues a rewrite. When it is complete, returns the old store, which views may still use.
@@ -167,7 +176,9 @@ impl Writer {
             Some(rewrite) => rewrite,
             none => none.insert((self.stores.create()?, Vec::new())),
         };
-        let (piece, rest) = self.base.piece(from.clone(), None, self.stores.options.flush_bytes())?;
+        // A step copies more than the flushes before it have added. Otherwise steady writes would outrun the rewrite.
+        let step_bytes = self.stores.options.flush_bytes() + std::mem::take(&mut self.added_bytes);
+        let (piece, rest) = self.base.piece(from.clone(), None, step_bytes)?;
         new.write(&piece)?;
         if let Some(rest) = rest {
             *from = rest;
@@ -277,6 +288,27 @@ mod tests {
         let found = machine.snapshot().expect_err("the cache is smaller than the store");
         writer.go_live();
         assert_eq!(writer.check_reads().expect_err("a read has failed").to_string(), found.reason);
+    }
+
+    #[test]
+    fn a_rewrite_ends_although_each_flush_appends_more_than_a_step() {
+        let (stores, StoredEngine { engine, writer, .. }) = open(&SimulatedDisk::new(), &Durable::empty());
+        let mut machine = Machine::<SharedEngine>::open(engine);
+        let mut writer = writer.expect("it is on disk");
+        let value = vec![0; stores.options.flush_bytes() as usize];
+        let mut append_and_step = |_| {
+            for _ in 0..4 {
+                let index = machine.applied().index.0 + 1;
+                let put = Command::new(Op::Put(Put::new(index.to_be_bytes().to_vec(), value.clone())));
+                machine.apply(id(index), &to_bytes(&put).into()).expect("the disk works");
+            }
+            let flush = machine.engine_mut().freeze(false, &mut Vec::new());
+            let batch = writer.write(flush, true).expect("the disk works");
+            machine.engine_mut().flushed(writer.base(), &mut Vec::new());
+            writer.follow(&batch).expect("the disk works");
+            writer.rewrite().expect("the disk works")
+        };
+        assert!((0..20).find_map(&mut append_and_step).is_some());
     }
 
     #[test]
