@@ -8,27 +8,38 @@ use std::hash::{DefaultHasher, Hasher};
 use std::path::Path;
 use std::{env, fs, io};
 
-/// What the models' library does not compile: the server, and the binary, which adds its own files to the digest.
-const OUTSIDE_THE_MODELS: &[&str] = &[
-    "src/api",
-    "src/cli",
-    "src/client",
-    "src/handoff",
-    "src/main.rs",
-    "src/node",
-    "src/tls",
-    "src/tools",
-    "models/src/cli",
-    "models/src/main.rs",
+/// What the models compile of `dkv`: the modules that need no `std`. The `tidy` test compares this with `lib.rs`.
+const PURE_MODULES: &[&str] = &[
+    "src/apply",
+    "src/auth",
+    "src/checkpoint",
+    "src/cluster",
+    "src/codec",
+    "src/geo",
+    "src/host",
+    "src/kv",
+    "src/lib.rs",
+    "src/machine",
+    "src/raft",
+    "src/random.rs",
+    "src/recording",
+    "src/replica",
+    "src/shard",
+    "src/sim",
+    "src/state_machine",
 ];
+
+/// The models' binary, which adds its own files to the digest.
+const MODELS_BINARY: &[&str] = &["models/src/cli", "models/src/main.rs"];
 
 fn main() -> io::Result<()> {
     let mut inputs = ["Cargo.toml", "Cargo.lock"].map(str::to_owned).to_vec();
     if env::var("CARGO_PKG_NAME").is_ok_and(|name| name == "dkv-models") {
         env::set_current_dir("..")?;
         inputs.extend(["models/Cargo.toml", "models/counts.txt"].map(str::to_owned));
-        inputs.extend(entries("src")?.into_iter().chain(entries("models/src")?));
-        inputs.retain(|input| !OUTSIDE_THE_MODELS.contains(&input.as_str()));
+        inputs.extend(PURE_MODULES.iter().copied().map(str::to_owned));
+        inputs.extend(entries("models/src")?);
+        inputs.retain(|input| !MODELS_BINARY.contains(&input.as_str()));
     } else if env::var_os("CARGO_FEATURE_STD").is_some() {
         inputs.push("src".to_owned());
     } else {
