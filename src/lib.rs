@@ -72,6 +72,8 @@ pub mod sim;
 #[doc(hidden)]
 pub mod state_machine;
 #[cfg(feature = "std")]
+mod threads;
+#[cfg(feature = "std")]
 pub mod tls;
 #[cfg(feature = "std")]
 mod tools;

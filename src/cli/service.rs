@@ -7,7 +7,7 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use std::{env, io, process, thread};
+use std::{env, io, process};
 
 use tokio::io::AsyncReadExt;
 use tokio::signal::unix::{SignalKind, signal};
@@ -16,6 +16,8 @@ use tokio::sync::watch;
 use super::FAILED;
 use super::log::Logger;
 use crate::embed::Stop;
+use crate::node::runtime;
+use crate::threads;
 
 /// How long a server may take to stop, in addition to the time for a leadership transfer and open requests.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
@@ -32,7 +34,7 @@ pub(super) struct Signals {
 impl Signals {
     /// Installs the signal handlers. A serving member gets `grace` more time after SIGTERM.
     pub(super) fn install(until_input_ends: bool, grace: Duration, logger: Logger) -> io::Result<Signals> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let runtime = runtime::new()?;
         let (mut terminate, mut interrupt) = {
             let _context = runtime.enter();
             (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?)
@@ -59,7 +61,7 @@ impl Signals {
                 process::exit(FAILED.into());
             }
         };
-        thread::Builder::new().name("signals".to_owned()).spawn(move || {
+        threads::spawn("signals", move || {
             runtime.block_on(receive);
             // A read of standard input cannot be cancelled.
             runtime.shutdown_background();

@@ -15,6 +15,7 @@ use crate::node::server::ServerError;
 use crate::node::shards::GroupError;
 use crate::node::transport::rpc::JoinError;
 use crate::shard::ChangeError;
+use crate::threads::Panic;
 
 /// Why a member did not start, or has stopped by itself. The message names settings by their flags.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -42,6 +43,8 @@ pub enum ErrorKind {
     Removed,
     /// Any other failure. A later release may give it a kind of its own.
     Other,
+    /// A thread or task of the member panicked. That is a bug in dkv. The member can be started again.
+    Panicked,
 }
 
 impl Error {
@@ -127,6 +130,8 @@ pub(crate) enum ServeError {
     Stopped(ServerError),
     #[error("stopping: {0}")]
     GroupStopped(GroupError),
+    #[error("stopping: {0}")]
+    Panicked(#[from] Panic),
     #[error("{}: the cluster is not sharded, so omit --shards. To shard its keys, restore a backup with \
              `dkv snapshot restore --shards`", .0.display())]
     NotSharded(PathBuf),
@@ -164,6 +169,7 @@ impl ServeError {
             Self::GroupStopped(error) => std::error::Error::source(error)
                 .and_then(|cause| cause.downcast_ref())
                 .map_or(ErrorKind::Other, of_node),
+            Self::Panicked(_) => ErrorKind::Panicked,
             Self::Runtime(_) | Self::Workers(_) => ErrorKind::Other,
         }
     }

@@ -10,13 +10,11 @@ use tokio::sync::{oneshot, watch};
 
 use super::config::Config;
 use super::directory;
-use super::error::{Error, ErrorKind};
+use super::error::{Error, ErrorKind, ServeError};
 use super::plan::Plan;
 use super::server::{Server, Stop};
 use crate::node::runtime;
-
-/// As much as the main thread of `dkv serve` has.
-const STACK_BYTES: usize = 8 << 20;
+use crate::threads::{self, Panic, Supervisor};
 
 /// How long a stopped member waits for its other threads, which a stalled disk may block.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -53,12 +51,13 @@ impl Member {
     pub(super) async fn start(config: Config) -> Result<Member, Error> {
         let (report, state) = watch::channel(State::default());
         let (stop, stopped) = oneshot::channel();
-        let thread =
-            thread::Builder::new().name("member".to_owned()).stack_size(STACK_BYTES).spawn(move || {
-                let plan = Plan::new(config).map_err(|error| Error::new(ErrorKind::Config, error));
-                let outcome = plan.and_then(|plan| run(plan, &report, stopped));
-                report.send_modify(|state| state.outcome = Some(outcome));
-            });
+        let thread = threads::spawn_with_large_stack("member", move || {
+            // Making the plan starts the first threads.
+            let supervisor = Supervisor::of_this_thread();
+            let plan = Plan::new(config).map_err(|error| Error::new(ErrorKind::Config, error));
+            let outcome = plan.and_then(|plan| run(plan, &supervisor, &report, stopped));
+            report.send_modify(|state| state.outcome = Some(outcome));
+        });
         let thread = thread.map_err(|error| Error::new(ErrorKind::Other, error))?;
         // The handle exists before the first wait, so that a cancelled start stops the thread.
         let mut member = Member { urls: Urls::default(), state, stop: Some(stop), thread: Some(thread) };
@@ -88,7 +87,8 @@ impl Member {
         self.wait_for(|state| state.is_ready).await.map(drop)
     }
 
-    /// Waits until the member stops by itself, for example because its disk failed or it was removed.
+    /// Waits until the member stops by itself, for example because its disk failed, it was removed, or one of its
+    /// threads panicked.
     pub async fn failed(&self) -> Error {
         self.wait_for(|_| false).await.expect_err("only a failure ends a member that was not asked to stop")
     }
@@ -108,7 +108,7 @@ impl Member {
     async fn wait_for(&self, holds: fn(&State) -> bool) -> Result<State, Error> {
         let mut states = self.state.clone();
         let state = states.wait_for(|state| state.outcome.is_some() || holds(state)).await;
-        let state = state.map_err(|_| Error::new(ErrorKind::Other, "the member's thread panicked"))?;
+        let state = state.map_err(|_| Error::new(ErrorKind::Panicked, Panic::unseen()))?;
         state.outcome.clone().transpose()?;
         Ok(state.clone())
     }
@@ -122,7 +122,12 @@ impl Drop for Member {
 }
 
 /// The body of the member's thread.
-fn run(plan: Plan, report: &watch::Sender<State>, mut stop: oneshot::Receiver<Stop>) -> Result<(), Error> {
+fn run(
+    plan: Plan,
+    supervisor: &Supervisor,
+    report: &watch::Sender<State>,
+    mut stop: oneshot::Receiver<Stop>,
+) -> Result<(), Error> {
     plan.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     let urls = Urls { client: plan.clients.advertised[0].to_string(), peer: plan.settings.note.told.clone() };
     let path = plan.settings.directory.clone();
@@ -147,7 +152,8 @@ fn run(plan: Plan, report: &watch::Sender<State>, mut stop: oneshot::Receiver<St
         server.run(async { stop.await.unwrap_or(Stop::Immediate) }).await
     };
     let runtime = runtime::new().map_err(|error| Error::new(ErrorKind::Other, error))?;
-    let outcome = runtime::run(runtime, serve).map_err(|error| Error::new(error.kind(), error));
+    let outcome: Result<(), ServeError> = runtime::run(runtime, async { supervisor.run(serve).await? });
+    let outcome = outcome.map_err(|error| Error::new(error.kind(), error));
     let released = await_release(|| {
         holders.iter().any(|holder| holder.strong_count() > 0) || has_locked && directory::is_locked(&path)
     });
@@ -181,7 +187,7 @@ mod tests {
         let plan = plan.expect("the settings are valid");
         let links = plan.links.clone();
         let ((report, state), (stop, stopped)) = (watch::channel(State::default()), oneshot::channel());
-        let member = thread::spawn(move || run(plan, &report, stopped));
+        let member = thread::spawn(move || run(plan, &Supervisor::of_this_thread(), &report, stopped));
         while !state.borrow().is_ready {
             assert!(!member.is_finished(), "the member has not started");
             thread::sleep(RELEASE_POLL);

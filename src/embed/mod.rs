@@ -16,6 +16,9 @@
 //! installs no signal handler, prints nothing and never exits the process. It logs through `tracing`, and raises the
 //! soft limit on open files to the hard limit.
 //!
+//! A panic in one of its threads or tasks stops the member, and [`Member::failed`] returns it. For that, the first member
+//! installs a panic hook, which passes every panic on to the program's own hook.
+//!
 //! # How a member starts
 //!
 //! | step | modules | what happens |

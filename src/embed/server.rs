@@ -18,7 +18,7 @@ use super::listen::SocketFile;
 use super::plan::{Plan, TRANSFER_ELECTIONS};
 use super::sockets::{ClientSocket, bind_clients, bind_peers};
 use super::urls::ClientUrl;
-use crate::api::{self, Api, Audit, Workers};
+use crate::api::{self, Api, Audit, Observers, Workers};
 use crate::node::client::Client;
 use crate::node::disk::{Directory, Disk};
 use crate::node::integrity::Checker;
@@ -142,6 +142,7 @@ impl<R: Rules> Server<R> {
     pub(crate) async fn run(self, stop: impl Future<Output = Stop>) -> Result<(), ServeError> {
         let Plan { settings, extras, config, observers, .. } = self.plan;
         let (client, election) = (self.first_group.client.clone(), settings.pace.election);
+        let _audit = FlushAudit(observers);
         let (stopping, mut stopped) = watch::channel(false);
         let requested = async {
             if stop.await == Stop::Graceful {
@@ -176,8 +177,16 @@ impl<R: Rules> Server<R> {
             outcome.map_err(ServeError::GroupStopped)
         };
         let (first, others) = tokio::join!(biased; first_group, data_groups);
-        observers.audit.iter().for_each(Audit::flush);
         first.and(others)
+    }
+}
+
+/// Writes the last lines of the audit log when the member ends, even if a panic ends it.
+struct FlushAudit(Arc<Observers>);
+
+impl Drop for FlushAudit {
+    fn drop(&mut self) {
+        self.0.audit.iter().for_each(Audit::flush);
     }
 }
 

@@ -4,12 +4,14 @@
 
 use std::fs::File;
 use std::io::{self, Write};
+use std::mem;
 use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::Duration;
-use std::{mem, thread};
+
+use crate::threads;
 
 /// A write of up to this size to a pipe is atomic, which keeps the lines of members that share one apart.
 const WRITE_BYTES: usize = 4096;
@@ -54,7 +56,7 @@ impl Output {
         let (buffer, filled, drained) = Default::default();
         let output = Arc::new(Output { name, buffer, buffer_bytes, filled, drained, dropped });
         let writer = Arc::clone(&output);
-        thread::Builder::new().name(thread.to_owned()).spawn(move || writer.drain(sink))?;
+        threads::spawn(thread, move || writer.drain(sink))?;
         Ok(output)
     }
 

@@ -1,13 +1,14 @@
 //! What all Raft groups of one server process share: metrics, and the channel for events that concern the process.
 
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::thread;
 
 use super::error::ServerError;
 use super::metrics::Metrics;
 use crate::handoff::Sender;
 use crate::raft::NodeId;
+use crate::threads;
 
 /// Something that a task or thread reports to the [`Server`](super::server::Server).
 pub(crate) enum Event {
@@ -32,17 +33,20 @@ impl Process {
         drop(self.events.push(event));
     }
 
-    /// Starts a worker thread. If it fails, the server stops.
+    /// Starts a worker thread. If it fails or panics, the server stops.
     pub(crate) fn spawn(
         &self,
         name: &str,
         work: impl FnOnce() -> Result<(), ServerError> + Send + 'static,
     ) -> io::Result<()> {
         let process = self.clone();
-        let run = move || work().unwrap_or_else(|error| process.report(Event::Stop(error)));
-        thread::Builder::new()
-            .name(name.to_owned())
-            .spawn(Box::new(run) as Box<dyn FnOnce() + Send>)
-            .map(drop)
+        let run = move || {
+            // A server that runs on its owner's runtime has no supervisor to notice a panic.
+            let outcome = catch_unwind(AssertUnwindSafe(work)).unwrap_or(Err(ServerError::WorkerEnded));
+            if let Err(error) = outcome {
+                process.report(Event::Stop(error));
+            }
+        };
+        threads::spawn(name, run).map(drop)
     }
 }

@@ -27,6 +27,7 @@ use crate::node::process::{Event, Process};
 use crate::node::storage::disk::create_for_owner;
 use crate::raft::{Bytes, Durable, Message, Payload};
 use crate::replica::{Forward, Packet, Request};
+use crate::threads;
 
 /// Before the thread looks again.
 const PAUSE: Duration = Duration::from_millis(10);
@@ -119,7 +120,7 @@ impl Recorder {
         let (to_write, handed) = queue(2);
         let (progress, written) = watch(0, ());
         let Settings { file, bytes_max } = settings.clone();
-        let thread = thread::Builder::new().name("recorder".to_owned()).spawn(move || {
+        let thread = threads::spawn("recorder", move || {
             if let Err(reason) = record(&file, bytes_max, (&start, disk), handed, progress) {
                 let place = file.display();
                 server.report(Event::Warning(format!(

@@ -10,14 +10,15 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::time::{Instant, sleep_until};
 
 use crate::handoff::{Relay, Wakeup, relay};
+use crate::threads;
 
 thread_local! {
     static RELAY: OnceCell<Relay> = const { OnceCell::new() };
 }
 
-/// A runtime with sockets and timers, for one thread.
+/// A runtime with sockets and timers, for one thread. Its threads for blocking work get the caller's supervisor.
 pub(crate) fn new() -> io::Result<Runtime> {
-    Builder::new_current_thread().enable_all().build()
+    Builder::new_current_thread().enable_all().on_thread_start(threads::inheritance()).build()
 }
 
 /// Runs `work` on this thread, beside a relay. Then drops all other tasks.

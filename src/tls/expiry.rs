@@ -3,15 +3,16 @@
 //! The dates are those of the contents in use. A renewed file that cannot be loaded therefore hides nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, Weak, mpsc};
 use std::time::{Duration, Instant};
-use std::{io, thread};
 
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use x509_parser::time::ASN1Time;
 
 use super::files::{certificates, stamp};
+use crate::threads;
 
 const DAY: Duration = Duration::from_secs(86_400);
 
@@ -128,5 +129,5 @@ pub(crate) fn watch(link_files: Vec<(PathBuf, Kind)>) -> io::Result<mpsc::Sender
             }
         }
     };
-    thread::Builder::new().name("expiry".to_owned()).spawn(check).map(|_| stop)
+    threads::spawn("expiry", check).map(|_| stop)
 }

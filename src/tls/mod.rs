@@ -20,7 +20,6 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Mutex};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -37,6 +36,8 @@ pub(crate) use self::names::{AllowedNames, ClientName, names_host};
 pub(crate) use self::policy::Policy;
 use self::refusals::Ends;
 use self::turns::in_turns;
+
+use crate::threads;
 
 /// How often the files are examined for a change.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -167,10 +168,7 @@ impl Credentials {
                 }
             }
         };
-        thread::Builder::new()
-            .name("certificates".to_owned())
-            .spawn(reload)
-            .map_err(CredentialsError::Thread)?;
+        threads::spawn("certificates", reload).map_err(CredentialsError::Thread)?;
         Ok(Credentials { certificate, names_users, allows_plain_text: false, loaded, _stop: stop })
     }
 
@@ -306,7 +304,7 @@ mod tests {
         for _ in 0..2 {
             let start = Instant::now();
             while credentials.loaded.lock().expect("the lock is not poisoned").1 <= start {
-                thread::sleep(Duration::from_millis(1));
+                std::thread::sleep(Duration::from_millis(1));
             }
         }
     }

@@ -11,9 +11,7 @@ use super::descriptors::raise_descriptor_limit;
 use crate::handoff::{Inbox, Pool, pool};
 use crate::node::runtime;
 use crate::node::storage::engine::forbid_reads_on_this_thread;
-
-/// Nested transactions need as much stack as a main thread has.
-const STACK_BYTES: usize = 8 << 20;
+use crate::threads;
 
 /// The file descriptors of one runtime.
 const DESCRIPTORS_PER_WORKER: u64 = 4;
@@ -48,13 +46,11 @@ impl Workers {
         let running = Arc::new(());
         for (number, inbox) in inboxes.into_iter().enumerate() {
             let (runtime, running) = (runtime::new()?, Arc::clone(&running));
-            thread::Builder::new().name(format!("worker-{number}")).stack_size(STACK_BYTES).spawn(
-                move || {
-                    forbid_reads_on_this_thread();
-                    runtime::run(runtime, work(inbox));
-                    drop(running);
-                },
-            )?;
+            threads::spawn_with_large_stack(&format!("worker-{number}"), move || {
+                forbid_reads_on_this_thread();
+                runtime::run(runtime, work(inbox));
+                drop(running);
+            })?;
         }
         Ok(Workers { pool, count, running: Arc::downgrade(&running) })
     }

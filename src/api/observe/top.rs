@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use tokio::time::sleep;
@@ -45,7 +45,8 @@ impl Drop for Slot<'_> {
 
 impl Samples {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<usize, Sample>> {
-        self.running.lock().expect("no holder panics")
+        // A `Slot` locks this during unwinding, where a second panic would abort the process.
+        self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Counts for `duration`.

@@ -3,7 +3,7 @@
 //! Each combination of event, method and outcome has its own rate limit, so a flood of one hides no other.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::runtime::Handle;
@@ -41,7 +41,9 @@ struct Window {
 
 impl Drop for Window {
     fn drop(&mut self) {
-        let count = self.counts.lock().expect("no holder panics").remove(&self.kind).unwrap_or_default();
+        // A second panic during unwinding would abort the process.
+        let count = self.counts.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.kind);
+        let count = count.unwrap_or_default();
         if count > self.lines_max {
             let (message, method, outcome) = &self.kind;
             tracing::warn!(method, outcome, skipped = count - self.lines_max, "too many lines: {message}");

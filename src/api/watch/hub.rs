@@ -6,11 +6,11 @@
 //! with the first stream, and ends with the API or the server.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
-use std::{io, thread};
 
 use prost::bytes::Bytes;
 use tokio::runtime;
@@ -32,6 +32,7 @@ use crate::machine::watch::{
     Body, Create, Message, Rejection, StreamId, WatchId, Watchers, is_cured_by_login,
 };
 use crate::node::SharedEngine;
+use crate::threads;
 
 /// A stream starts with this credit. Each create request adds as much, up to [`CREDIT_BYTES_MAX`], so that the
 /// watchers of a stream can share one reading of their events.
@@ -162,8 +163,9 @@ impl Hub {
             started: Instant::now(),
         };
         let work = worker.run(inbox, self.progress_interval);
-        thread::Builder::new().name("watch".to_owned()).spawn(move || {
-            let runtime = runtime::Builder::new_current_thread().enable_time().build();
+        threads::spawn("watch", move || {
+            let mut builder = runtime::Builder::new_current_thread();
+            let runtime = builder.enable_time().on_thread_start(threads::inheritance()).build();
             runtime.expect("a runtime without I/O needs no resources").block_on(work);
         })?;
         Ok(commands)

@@ -18,8 +18,12 @@ use crate::node::disk::{Directory, Disk};
 use crate::node::runtime;
 use crate::raft::Raft;
 use crate::replica::Rules;
+use crate::threads::Supervisor;
 use crate::tools::escape;
 use crate::tools::supervisor::Event;
+
+/// The exit status after a panic. Rust uses it for a panic of the main thread.
+const PANICKED: u8 = 101;
 
 /// How long a stopping member waits for standard output to accept its startup line.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -72,6 +76,8 @@ where
         };
     // A member that replaces etcd must find etcd's directory and refuse it, and not start empty beside it.
     let member = if program == Program::Etcd { member.with_etcd_directory() } else { member };
+    // Making the plan starts the first threads.
+    let supervisor = Supervisor::of_process();
     let plan = match Plan::new(member) {
         Ok(plan) => plan,
         Err(error) => return fail(USAGE, &origins.locate(&error)),
@@ -97,11 +103,15 @@ where
             .map_err(ServeError::Runtime)?;
         let process = Process { program, signals, logs_json: log.is_json(), until_input_ends };
         let start = async { Server::start(plan, disk).await.map(place_consensus) };
-        runtime::run(runtime, process.serve(start))
+        runtime::run(runtime, async { supervisor.run(process.serve(start)).await? })
     });
     let Err(error) = outcome else { return ExitCode::SUCCESS };
     if let ServeError::Listen { address, .. } | ServeError::ListenUdp { address, .. } = &error {
         Event::ListenFailed { address: address.clone() }.report();
+    }
+    if let ServeError::Panicked(_) = error {
+        tracing::error!("{error}");
+        return ExitCode::from(PANICKED);
     }
     let was_running = matches!(error, ServeError::Stopped(_) | ServeError::GroupStopped(_));
     tracing::error!("{}", if was_running { error.to_string() } else { origins.locate(&error) });

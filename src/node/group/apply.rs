@@ -3,7 +3,6 @@
 use std::future::poll_fn;
 use std::sync::{Arc, mpsc};
 use std::task::Poll;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use super::conversion::Conversion;
@@ -26,6 +25,7 @@ use crate::node::storage::pulse::Pulse;
 use crate::node::storage::snapshots::Snapshots;
 use crate::raft::{Bytes, Configuration, Entry, EntryId, Index, Payload, SnapshotMeta};
 use crate::state_machine::Response;
+use crate::threads;
 
 /// How many changes one step of the sweep removes. Entries wait meanwhile, for a few milliseconds.
 const SWEEP_CHANGES: usize = 4096;
@@ -123,7 +123,7 @@ impl<D: Disk, F: DiskFile> Applier<D, F> {
         apply.engine_mut().changed = Default::default();
         if let Some(unused) = apply.engine_mut().switch_maps() {
             // Freeing the nodes here would delay the next entries. That happens only if no thread can start.
-            drop(thread::Builder::new().name("free".to_owned()).spawn(move || drop(unused)));
+            drop(threads::spawn("free", move || drop(unused)));
         }
         Ok(())
     }

@@ -13,6 +13,7 @@ use crate::kv::View;
 use crate::node::client::Client;
 use crate::node::storage::backup;
 use crate::raft::Index;
+use crate::threads;
 
 /// The thread idles this many times as long as it worked, so it uses at most a twentieth of a core.
 const IDLE_FACTOR: u32 = 19;
@@ -62,8 +63,7 @@ impl Digests {
     pub fn start(client: Client) -> Digests {
         let (requests, queued) = queue(1);
         let (publisher, latest) = watch(Index::ZERO, None);
-        let thread = thread::Builder::new().name("digest".to_owned());
-        drop(thread.spawn(move || run(&client, queued, publisher)));
+        drop(threads::spawn("digest", move || run(&client, queued, publisher)));
         Digests { requests, latest }
     }
 
