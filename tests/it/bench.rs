@@ -8,6 +8,7 @@ use std::sync::{Mutex, PoisonError};
 
 use serde_json::Value;
 
+use crate::programs::{kill, program};
 use crate::server::{free_port, succeed};
 
 /// Runs of `dkv bench large` would race for the same ports.
@@ -85,7 +86,7 @@ fn the_large_benchmark_compares_each_engine_with_etcd() {
     if crate::etcd::etcd_version().is_none() {
         return;
     }
-    let mut dkv = crate::programs::on_path(env!("CARGO_BIN_EXE_dkv"));
+    let mut dkv = program(env!("CARGO_BIN_EXE_dkv"));
     let arguments = format!("{KUBERNETES} --etcd --engine redb,fjall --settle-seconds 1 --json");
     let report = json(&bench(&arguments, |plain| succeed(dkv.args(plain.get_args()))));
     let systems = list(&report["systems"]);
@@ -138,7 +139,7 @@ fn an_interrupted_large_benchmark_removes_its_data() {
         let mut lines =
             BufReader::new(child.stdout.take().expect("it is piped")).lines().map_while(Result::ok);
         assert!(lines.any(|line| line.contains("data MiB")));
-        succeed(Command::new("kill").args(["-INT", &child.id().to_string()]));
+        succeed(kill().args(["-INT", &child.id().to_string()]));
         child.wait().expect("it is a child")
     });
     assert_eq!(status.code(), Some(130));

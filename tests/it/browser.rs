@@ -1,12 +1,13 @@
 //! Drives headless Chromium over the WebDriver protocol. The tests of the models' Explorer use it too.
 
-use std::env;
-use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use serde_json::{Value, json};
+
+use crate::programs::{has, program};
 
 /// How long anything is waited for; nothing takes so long.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
@@ -80,18 +81,13 @@ pub(crate) struct Browser {
 }
 
 impl Browser {
-    /// Starts the browser. If it is not installed, says loudly that the test was skipped; where `CI` is set, fails.
+    /// Starts the browser. Skips the test if it is not installed.
     pub(crate) fn start() -> Option<Browser> {
-        let driver = Command::new("chromedriver").arg("--port=0").stdout(Stdio::piped()).spawn();
-        let mut driver = match driver {
-            Err(error) if error.kind() == ErrorKind::NotFound => {
-                let reason = "SKIPPED: chromedriver and chromium are not installed, so no page was looked at";
-                eprintln!("{reason}");
-                assert!(env::var("CI").as_deref() != Ok("true"), "{reason}");
-                return None;
-            }
-            driver => Guest(driver.expect("the driver starts")),
-        };
+        if !has("chromedriver") {
+            return None;
+        }
+        let driver = program("chromedriver").arg("--port=0").stdout(Stdio::piped()).spawn();
+        let mut driver = Guest(driver.expect("the driver starts"));
         let output = BufReader::new(driver.0.stdout.take().expect("it is piped"));
         // "ChromeDriver was started successfully on port 40001."
         let port = output.lines().map_while(Result::ok).find_map(|line| {

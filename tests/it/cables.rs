@@ -6,7 +6,6 @@
 //!
 //! Not covered: one-way links, packet loss and delay. The proxies cover those.
 
-use std::io::{self, Write as _};
 use std::process::{self, Command};
 use std::time::{Duration, Instant};
 
@@ -14,7 +13,7 @@ use serde_json::Value;
 
 use crate::directory::Scratch;
 use crate::member::Serve;
-use crate::ports::skip;
+use crate::programs::{has, program, skip_even_in_ci};
 use crate::server::succeed;
 
 const MEMBERS: [&str; 3] = ["a", "b", "c"];
@@ -30,13 +29,13 @@ fn namespace(place: &str) -> String {
 
 /// `dkv`, run at a place.
 fn dkv(place: &str, arguments: &[&str]) -> Command {
-    let mut command = Command::new("ip");
+    let mut command = program("ip");
     command.args(["netns", "exec", &namespace(place), env!("CARGO_BIN_EXE_dkv")]).args(arguments);
     command
 }
 
 fn ip(place: &str, arguments: &str) {
-    succeed(Command::new("ip").args(["-n", &namespace(place)]).args(arguments.split(' ')));
+    succeed(program("ip").args(["-n", &namespace(place)]).args(arguments.split(' ')));
 }
 
 fn address(member: usize) -> String {
@@ -46,14 +45,12 @@ fn address(member: usize) -> String {
 impl Network {
     /// Nothing where this is not allowed.
     fn new() -> Option<Network> {
-        let add = |place: &str| Command::new("ip").args(["netns", "add", &namespace(place)]).output();
-        let Ok(added) = add(CLIENTS) else {
-            skip("the test of pulled cables needs ip: install iproute2");
+        if !has("ip") {
             return None;
-        };
-        if !added.status.success() {
-            writeln!(io::stderr(), "SKIPPED: the test of pulled cables may make no network here")
-                .expect("standard error is open");
+        }
+        let add = |place: &str| program("ip").args(["netns", "add", &namespace(place)]).output();
+        if !add(CLIENTS).expect("ip runs").status.success() {
+            skip_even_in_ci("needs the right to add network namespaces");
             return None;
         }
         let network = Network;
@@ -83,7 +80,7 @@ impl Network {
 impl Drop for Network {
     fn drop(&mut self) {
         for place in MEMBERS.iter().chain([&CLIENTS]) {
-            drop(Command::new("ip").args(["netns", "del", &namespace(place)]).output());
+            drop(program("ip").args(["netns", "del", &namespace(place)]).output());
         }
     }
 }

@@ -9,8 +9,7 @@ use std::{env, fs, thread};
 use serde_json::{Value, json};
 
 use crate::cases::size;
-use crate::ports::skip;
-use crate::programs::on_path;
+use crate::programs::{has, kill, program};
 use crate::release::program::wait_while;
 use crate::server::{Up, cluster_ports, succeed};
 
@@ -51,11 +50,11 @@ fn transactions_can_be_typed() {
 /// Members know where clients find the others, also after they came back elsewhere.
 #[test]
 fn etcdctl_finds_every_member_by_one() {
-    if on_path("etcdctl").arg("version").stdout(Stdio::null()).status().is_err() {
-        return skip("the test of clusters that etcd's client finds needs `etcdctl`");
+    if !has("etcdctl") {
+        return;
     }
     let etcdctl = |endpoint: &str, arguments: &[&str]| {
-        let mut etcdctl = on_path("etcdctl");
+        let mut etcdctl = program("etcdctl");
         succeed(etcdctl.env("ETCDCTL_API", "3").args(["--endpoints", endpoint]).args(arguments))
     };
     let mut up = Up::start("members");
@@ -85,12 +84,12 @@ static COMPARISON_PORTS: Mutex<()> = Mutex::new(());
 
 #[test]
 fn one_command_compares_dkv_with_etcd() {
-    if on_path("etcd").arg("--version").stdout(Stdio::null()).status().is_err() {
-        return skip("the test of the comparison with etcd needs `etcd`");
+    if !has("etcd") {
+        return;
     }
     let _ports = COMPARISON_PORTS.lock();
     let data = env::temp_dir().join(format!("dkv-compare-{}", process::id()));
-    let mut compare = on_path(env!("CARGO_BIN_EXE_dkv"));
+    let mut compare = program(env!("CARGO_BIN_EXE_dkv"));
     let plot = data.join("plot.svg");
     compare.args(["bench", "compare", "--seconds=1", "--rounds=1", "--keys=600", "--rate=100", "--json"]);
     let names = size("put,sget", "put,put-one,get,sget,txn,get-own,put-tls,kubernetes,put-rate");
@@ -119,13 +118,13 @@ fn one_command_compares_dkv_with_etcd() {
 
 #[test]
 fn the_comparison_counts_the_work_of_a_baseline_too() {
-    if on_path("etcd").arg("--version").stdout(Stdio::null()).status().is_err() {
-        return skip("the test of the comparison with a baseline needs `etcd`");
+    if !has("etcd") {
+        return;
     }
     let _ports = COMPARISON_PORTS.lock();
     let (data, dkv) =
         (env::temp_dir().join(format!("dkv-baseline-{}", process::id())), env!("CARGO_BIN_EXE_dkv"));
-    let mut compare = on_path(dkv);
+    let mut compare = program(dkv);
     compare.args([
         "bench",
         "compare",
@@ -163,7 +162,7 @@ fn a_comparison_that_cannot_check_for_a_regression_is_a_usage_error() {
         (dkv, "idle", "other than idle"),
     ] {
         let arguments = ["bench", "compare", "--max-regression=0", "--baseline", baseline, "--load", load];
-        let output = on_path(dkv).args(arguments).output().expect("dkv runs");
+        let output = program(dkv).args(arguments).output().expect("dkv runs");
         let error = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.code() == Some(2) && error.contains(reason), "{baseline}: {error}");
     }
@@ -198,7 +197,7 @@ fn a_load_stops_at_ctrl_c() {
         }
     }
     for (signal, pause_ms) in [("-STOP", 1100), ("-INT", 0), ("-CONT", 0)] {
-        succeed(Command::new("kill").arg(signal).args(loads.iter().map(|load| load.id().to_string())));
+        succeed(kill().arg(signal).args(loads.iter().map(|load| load.id().to_string())));
         thread::sleep(Duration::from_millis(pause_ms));
     }
     for load in loads {

@@ -8,7 +8,7 @@ use std::process::Stdio;
 
 use crate::browser::Guest;
 use crate::joining::Process;
-use crate::programs::on_path;
+use crate::programs::{has, program};
 use crate::release::program::{Program, eventually, http, initial_cluster};
 use crate::tls_flags::{await_log, ports, trio};
 
@@ -101,13 +101,13 @@ fn the_member_that_differs_raises_the_alarm_and_stops_serving() {
     let doctor = dkv.run(&format!("doctor 127.0.0.1:{}", c.client));
     assert!(String::from_utf8_lossy(&doctor.stdout).contains("alarm CORRUPT"), "{doctor:?}");
 
-    if on_path("etcdctl").arg("version").output().is_err() {
-        return crate::ports::skip("etcdctl is not installed");
+    if !has("etcdctl") {
+        return;
     }
     let endpoints = format!("--endpoints=127.0.0.1:{},127.0.0.1:{}", a.client, b.client);
     let await_output = |arguments: [&str; 2], text| {
         eventually(text, || {
-            let output = on_path("etcdctl").arg(&endpoints).args(arguments).output().ok()?;
+            let output = program("etcdctl").arg(&endpoints).args(arguments).output().ok()?;
             String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).contains(text).then_some(())
         });
     };

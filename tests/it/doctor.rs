@@ -13,11 +13,11 @@ use serde_json::Value;
 
 use crate::browser::request;
 use crate::directory::{Scratch, batches, change, copy, write_committed};
-use crate::member::{PATIENT, Serve, SmallDisk};
-use crate::ports::skip;
-use crate::programs::on_path;
+use crate::member::{PATIENT, Serve};
+use crate::programs::{has, program};
 use crate::release::program::eventually;
 use crate::server::{free_port, succeed};
+use crate::small_disk::SmallDisk;
 
 /// What the doctor says of these places: each problem with where it is, and whether all is well.
 fn doctor(arguments: &[&str]) -> (Vec<[String; 3]>, bool) {
@@ -256,7 +256,7 @@ fn the_directory_of_a_removed_member_is_recognized() {
 #[test]
 fn a_full_disk_is_found_by_its_member_and_by_its_directory() {
     let Some(disk) = SmallDisk::new(52) else {
-        return skip("the test of the doctor with a full disk needs to mount a small one: run it as root");
+        return;
     };
     let (directory, ballast) = (disk.0.0.join("member"), disk.0.0.join("ballast"));
     let peers = format!("default=127.0.0.1:{}", free_port());
@@ -279,7 +279,7 @@ fn a_full_disk_is_found_by_its_member_and_by_its_directory() {
 #[test]
 fn one_full_disk_of_three_stops_nobody() {
     let Some(disk) = SmallDisk::new(52) else {
-        return skip("the test of one full disk among three needs to mount a small one: run it as root");
+        return;
     };
     let (cluster, ballast) = (Cluster::new("doctor-one-full"), disk.0.0.join("ballast"));
     let kept = disk.0.0.join("member");
@@ -305,12 +305,12 @@ fn one_full_disk_of_three_stops_nobody() {
     members.iter().for_each(put);
     assert!(!members[1].asked(&["move-leader", "a"]).0, "it could write nothing");
     members.iter().for_each(put);
-    let mut etcdctl = on_path("etcdctl");
-    etcdctl.env("ETCDCTL_API", "3").args(["--endpoints", &members[1].clients, "alarm", "list"]);
-    match etcdctl.output() {
-        Ok(listed) => assert_eq!(String::from_utf8_lossy(&listed.stdout).trim(), "memberID:1 alarm:NOSPACE"),
-        Err(_) => skip("that alarms are listed everywhere is shown with `etcdctl`"),
+    if !has("etcdctl") {
+        return;
     }
+    let mut etcdctl = program("etcdctl");
+    etcdctl.env("ETCDCTL_API", "3").args(["--endpoints", &members[1].clients, "alarm", "list"]);
+    assert_eq!(succeed(&mut etcdctl).trim(), "memberID:1 alarm:NOSPACE");
 }
 
 #[test]

@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::directory::Scratch;
 use crate::faults::restore::succeeds;
-use crate::programs::on_path;
+use crate::programs::{has, program};
 use crate::server::{free_port, succeed};
 
 const LIMIT: Duration = Duration::from_secs(60);
@@ -31,7 +31,7 @@ async fn start(builder: Builder) -> Member {
 }
 
 fn command(member: &Member, line: &str) -> Command {
-    let mut command = Command::from(on_path("etcdctl"));
+    let mut command = Command::from(program("etcdctl"));
     command.args(["--endpoints", member.client_url(), "--dial-timeout=20s", "--command-timeout=20s"]);
     command.env("ETCDCTL_API", "3").args(line.split(' ')).kill_on_drop(true);
     command
@@ -84,6 +84,9 @@ fn free_address() -> String {
 
 #[tokio::test]
 async fn a_watcher_sees_a_put_and_the_end_of_its_lease() {
+    if !has("etcdctl") {
+        return;
+    }
     let scratch = Scratch::new("embed-lease");
     let member = start(Builder::new(&scratch.0)).await;
     let granted = etcdctl(&member, "lease grant 600").await;
@@ -96,6 +99,9 @@ async fn a_watcher_sees_a_put_and_the_end_of_its_lease() {
 
 #[tokio::test]
 async fn users_must_log_in() {
+    if !has("etcdctl") {
+        return;
+    }
     let scratch = Scratch::new("embed-users");
     let member = start(Builder::new(&scratch.0)).await;
     for line in ["user add root:secret", "role add root", "user grant-role root root", "auth enable"] {
@@ -107,6 +113,9 @@ async fn users_must_log_in() {
 
 #[tokio::test]
 async fn a_member_joins_over_tls_and_learns_of_its_removal() {
+    if !has("etcdctl") {
+        return;
+    }
     let scratch = Scratch::new("embed-tls");
     let (files, flags) = certificates(&scratch);
     let builder = |name| {
@@ -131,6 +140,9 @@ async fn a_member_joins_over_tls_and_learns_of_its_removal() {
 
 #[tokio::test]
 async fn a_member_restarts_on_other_ports_with_each_engine() {
+    if !has("etcdctl") {
+        return;
+    }
     for engine in [EngineKind::Memory, EngineKind::Redb, EngineKind::Fjall] {
         let scratch = Scratch::new("embed-restart");
         let member = start(Builder::new(&scratch.0).engine(engine)).await;
@@ -149,6 +161,9 @@ async fn a_member_restarts_on_other_ports_with_each_engine() {
 
 #[tokio::test]
 async fn three_members_outlive_the_stop_of_each() {
+    if !has("etcdctl") {
+        return;
+    }
     let scratch = Scratch::new("embed-three");
     let cluster = ["a", "b", "c"].map(|name| (name, free_address()));
     let builder = |name: &str| Builder::new(scratch.0.join(name)).name(name).initial_cluster(cluster.clone());
@@ -194,6 +209,9 @@ async fn a_failed_start_names_its_cause_and_holds_nothing() {
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn a_stopped_member_leaves_no_port_thread_or_file() {
+    if !has("etcdctl") {
+        return;
+    }
     // Ports are unique only within one process, so this one chooses them.
     const ADDRESSES: &str = "EMBED_TEST_ADDRESSES";
     let Ok(addresses) = env::var(ADDRESSES) else {

@@ -1,7 +1,6 @@
 //! `--auth-token jwt,…` on real members, with keys from OpenSSL.
 
 use std::fs;
-use std::process::Command;
 use std::time::SystemTime;
 
 use base64::prelude::*;
@@ -9,6 +8,7 @@ use ring::hmac;
 use serde_json::{Value, json};
 
 use crate::authentication::{PASSWORD, call, change, denies, enable, key, login};
+use crate::programs::{has, program};
 use crate::release::program::{Member, Program, eventually, initial_cluster};
 use crate::server::{free_port, succeed};
 
@@ -78,12 +78,12 @@ fn a_token_holds_for_its_algorithm_cluster_password_and_time() {
 
 #[test]
 fn keys_of_openssl_sign_and_verify() {
-    if Command::new("openssl").arg("version").output().is_err() {
-        return crate::ports::skip("openssl is not installed");
+    if !has("openssl") {
+        return;
     }
     let (dkv, peers) = (Program::current("jwt-keys"), initial_cluster(&[("a", free_port())]));
     let openssl =
-        |line: &str| _ = succeed(Command::new("openssl").args(line.split(' ')).current_dir(dkv.path("")));
+        |line: &str| _ = succeed(program("openssl").args(line.split(' ')).current_dir(dkv.path("")));
     [
         "genrsa -out rsa 2048",
         "pkey -in rsa -traditional -out rsa1",

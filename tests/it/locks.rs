@@ -17,8 +17,7 @@ use tonic::{Code, Status};
 
 use crate::doctor::Cluster;
 use crate::member::Serve;
-use crate::ports::skip;
-use crate::programs::on_path;
+use crate::programs::{has, program};
 use crate::watch::client::{Call, Connection, TIMEOUT, WATCHERS, assert_fails, await_metric, single_member};
 
 const LOCK: &str = "/v3lockpb.Lock/Lock";
@@ -141,13 +140,13 @@ async fn a_stopping_member_ends_its_waiters_and_gives_up_their_keys() {
 
 #[tokio::test]
 async fn etcdctl_and_the_service_exclude_each_other() {
-    if on_path("etcdctl").arg("version").stdout(Stdio::null()).status().is_err() {
-        return skip("the test of `etcdctl lock` needs `etcdctl`");
+    if !has("etcdctl") {
+        return;
     }
     let (_cluster, member) = single_member("lock-etcdctl", &[]);
     let connection = connect(&member, &[1]).await;
     acquired(lock(&connection, 1).await).await;
-    let mut etcdctl = on_path("etcdctl");
+    let mut etcdctl = program("etcdctl");
     etcdctl.args(["--endpoints", &member.clients, "lock", "name"]).stdout(Stdio::piped());
     let mut etcdctl = etcdctl.spawn().expect("etcdctl starts");
     await_metric(&member, WATCHERS, |count| count == 1).await;

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::applications::has_program;
 use crate::applications::process::{Process, command, eventually, run};
 use crate::directory::Scratch;
+use crate::programs::has;
 use crate::server::{cluster_ports, free_port};
 
 /// The password of all users. No output may contain it.
@@ -20,7 +20,7 @@ struct Shell(Scratch);
 
 impl Shell {
     fn new(name: &str) -> Option<Shell> {
-        has_program("etcdctl").then(|| Shell(Scratch::new(&format!("logins-{name}"))))
+        has("etcdctl").then(|| Shell(Scratch::new(&format!("logins-{name}"))))
     }
 
     fn dkv(&self, line: &str) -> Command {

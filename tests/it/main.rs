@@ -63,6 +63,7 @@ mod shard_changes;
 mod shard_commands;
 mod shards;
 mod sim_command;
+mod small_disk;
 mod store_values;
 mod tidy;
 mod tls_flags;

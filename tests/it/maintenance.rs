@@ -1,20 +1,19 @@
 //! Tests maintenance requests with `etcdctl` and `dkv`, and reads that require a minimum revision.
 
 use std::fs;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use serde_json::Value;
 
 use crate::directory::Scratch;
-use crate::ports::skip;
-use crate::programs::on_path;
+use crate::programs::{has, program};
 use crate::release::program::wait_while;
 use crate::server::{Up, succeed};
 
 #[test]
 fn etcdctl_looks_after_members() {
-    if on_path("etcdctl").arg("version").stdout(Stdio::null()).status().is_err() {
-        return skip("the test of etcd's client for operators needs `etcdctl`");
+    if !has("etcdctl") {
+        return;
     }
     let (up, scratch) = (Up::start("operator"), Scratch::new("operator-files"));
     let says = |arguments: &[&str]| {
@@ -51,7 +50,7 @@ fn etcdctl_looks_after_members() {
 
     let file = scratch.0.join("backup");
     let path = file.to_str().expect("it is text");
-    let mut etcdctl = on_path("etcdctl");
+    let mut etcdctl = program("etcdctl");
     let saved =
         etcdctl.env("ETCDCTL_API", "3").args(["--endpoints", &up.endpoints[1], "snapshot", "save", path]);
     let saved = saved.output().expect("it runs");

@@ -7,7 +7,6 @@ use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex};
 use std::thread;
@@ -19,8 +18,9 @@ use dkv::raft::NodeId;
 
 use crate::directory::{Scratch, copy};
 use crate::doctor::Cluster;
-use crate::ports::skip;
+use crate::programs::kill;
 use crate::server::{free_port, succeed};
+use crate::small_disk::SmallDisk;
 
 /// For a member that is to be refused: it asks the others before it takes part, and waits for busy ones as long as for an election.
 pub(crate) const PATIENT: [&str; 2] = ["--election-timeout", "30000"];
@@ -93,7 +93,7 @@ impl Serve {
 
     /// Sends its process a signal, by the name that `kill` has for it.
     pub(crate) fn signal(&self, name: &str) {
-        succeed(Command::new("kill").arg(name).arg(self.program.id().to_string()));
+        succeed(kill().arg(name).arg(self.program.id().to_string()));
     }
 
     /// Stops it as its operator would.
@@ -495,31 +495,10 @@ fn a_member_reads_its_settings_from_a_file() {
     assert!(status.code() == Some(2) && said.starts_with(&expected), "{status}: {said}");
 }
 
-/// A small file system in memory, unmounted when this goes.
-pub(crate) struct SmallDisk(pub(crate) Scratch);
-
-impl SmallDisk {
-    pub(crate) fn new(megabytes: u32) -> Option<SmallDisk> {
-        // Several tests have one at the same time.
-        static NUMBER: AtomicU32 = AtomicU32::new(0);
-        let place = Scratch::new(&format!("small-{}", NUMBER.fetch_add(1, Ordering::Relaxed)));
-        let size = format!("size={megabytes}m");
-        let mut mount = Command::new("mount");
-        let mounted = mount.args(["-t", "tmpfs", "-o", &size, "dkv-test"]).arg(&place.0).output();
-        mounted.is_ok_and(|output| output.status.success()).then_some(SmallDisk(place))
-    }
-}
-
-impl Drop for SmallDisk {
-    fn drop(&mut self) {
-        drop(Command::new("umount").arg("--lazy").arg(&self.0.0).status());
-    }
-}
-
 #[test]
 fn a_full_disk_refuses_writes_at_once_and_takes_them_when_there_is_room() {
     let Some(disk) = SmallDisk::new(52) else {
-        return skip("the test of a full disk needs to mount a small one: run it as root");
+        return;
     };
     // There is room for three segments of the log, and then for two.
     let (directory, ballast) = (disk.0.0.join("member"), disk.0.0.join("ballast"));
@@ -593,7 +572,7 @@ fn a_recording_ends_where_it_must_and_the_member_goes_on() {
     assert!((500_000..1_000_100).contains(&length), "{length}");
 
     let Some(disk) = SmallDisk::new(1) else {
-        return skip("the test of a recording on a full disk needs to mount a small one: run it as root");
+        return;
     };
     let said = recorded("records-on-a-small-disk", free_port(), &disk.0.0.join("it"), &[]);
     assert!(said.contains("disk was full or failed"), "{said}");

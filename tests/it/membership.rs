@@ -15,8 +15,7 @@ use tonic::transport::Endpoint;
 use crate::directory::Scratch;
 use crate::etcd::call;
 use crate::member::Serve;
-use crate::ports::skip;
-use crate::programs::on_path;
+use crate::programs::{has, program};
 use crate::release::program::{eventually, wait_while};
 use crate::server::free_port;
 use crate::server::succeed;
@@ -269,12 +268,12 @@ fn a_member_whose_directory_is_lost_is_replaced() {
 /// As its documentation has it; what is refused is refused in etcd's words.
 #[test]
 fn etcdctl_changes_the_members() {
-    if on_path("etcdctl").arg("version").stdout(Stdio::null()).status().is_err() {
-        return skip("the test of changes of members with etcd's client needs `etcdctl`");
+    if !has("etcdctl") {
+        return;
     }
     let mut cluster = Cluster::start("etcdctl-members");
     let etcdctl = |cluster: &Cluster, arguments: &[&str]| -> Output {
-        let mut etcdctl = on_path("etcdctl");
+        let mut etcdctl = program("etcdctl");
         etcdctl.env("ETCDCTL_API", "3").args(["--endpoints", &cluster.endpoints()]).args(arguments);
         etcdctl.output().unwrap_or_else(|error| panic!("etcdctl: {error}"))
     };
@@ -339,12 +338,12 @@ fn etcdctl_changes_the_members() {
 /// The same commands for another cluster.
 #[test]
 fn members_of_etcd_are_changed_as_well() {
-    if on_path("etcd").arg("--version").stdout(Stdio::null()).status().is_err() {
-        return skip("the test of changes of etcd's members needs `etcd`");
+    if !has("etcd") {
+        return;
     }
     let (scratch, clients) = (Scratch::new("members-of-etcd"), format!("127.0.0.1:{}", free_port()));
     let (client_url, peer_url) = (format!("http://{clients}"), format!("http://127.0.0.1:{}", free_port()));
-    let mut etcd = on_path("etcd");
+    let mut etcd = program("etcd");
     etcd.args(["--name=one", &format!("--initial-cluster=one={peer_url}"), "--data-dir"]).arg(&scratch.0);
     etcd.args(["--listen-client-urls", &client_url, "--advertise-client-urls", &client_url]);
     etcd.args(["--listen-peer-urls", &peer_url, "--initial-advertise-peer-urls", &peer_url]);

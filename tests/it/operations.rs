@@ -11,8 +11,7 @@ use std::process::{Child, Command, Stdio};
 use serde_json::Value;
 
 use crate::etcd::servers::{new_directory, wait_for, wait_for_line};
-use crate::ports::skip;
-use crate::programs::on_path;
+use crate::programs::{has, program};
 use crate::server::free_port;
 use crate::server::{Up, succeed};
 
@@ -83,11 +82,9 @@ fn a_cluster_speaks_tls_with_clients_that_have_a_certificate() {
     let (status, told) = get(member, "/health", "");
     assert!(status == 400 && told.contains("this port requires TLS"), "{told}");
 
-    if Command::new("curl").arg("--version").stdout(Stdio::null()).status().is_err() {
-        skip("the test of probes over TLS needs `curl`");
-    } else {
+    if has("curl") {
         let curl = |arguments: &[String]| {
-            let mut curl = Command::new("curl");
+            let mut curl = program("curl");
             curl.args(["--silent", "--show-error", "--fail-with-body"])
                 .arg(format!("https://{member}/readyz"));
             curl.args(arguments);
@@ -96,8 +93,8 @@ fn a_cluster_speaks_tls_with_clients_that_have_a_certificate() {
         assert_eq!(succeed(&mut curl(&up.credentials)), "ok\n");
         refused(&mut curl(authority), "curl: ");
     }
-    if on_path("etcdctl").arg("version").stdout(Stdio::null()).status().is_err() {
-        return skip("the test of etcd's client over TLS needs `etcdctl`");
+    if !has("etcdctl") {
+        return;
     }
     let output = up.etcdctl(&["get", "secret"]);
     assert_eq!(String::from_utf8_lossy(&output.stdout), "secret\n1\n", "{output:?}");

@@ -4,13 +4,13 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::{env, fs};
 
 use serde_json::{Value, json};
 
 use crate::browser::{Browser, Guest, request};
-use crate::ports::skip;
+use crate::programs::{has, program};
 use crate::release::program::{Program, eventually, http, initial_cluster};
 use crate::server::{Up, free_port};
 
@@ -39,7 +39,7 @@ pub(crate) fn take_picture(browser: &Browser, variable: &str) {
     browser.await_true("document.getAnimations().length === 0");
     let picture = browser.call("GET", "screenshot", &Value::Null);
     let file = fs::File::create(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
-    let decoder = Command::new("base64").arg("--decode").stdin(Stdio::piped()).stdout(file).spawn();
+    let decoder = program("base64").arg("--decode").stdin(Stdio::piped()).stdout(file).spawn();
     let mut decoder = decoder.unwrap_or_else(|error| panic!("base64: {error}"));
     let mut input = decoder.stdin.take().expect("it is piped");
     input.write_all(picture.as_str().expect("it is text").as_bytes()).expect("it is read");
@@ -245,12 +245,12 @@ fn nobody_else_breaks_the_cluster() {
 /// Members show each other their certificates, so one of them tells of all.
 #[test]
 fn one_member_tells_of_all_over_tls() {
-    if Command::new("curl").arg("--version").stdout(Stdio::null()).status().is_err() {
-        return skip("the test of the page over TLS needs `curl`");
+    if !has("curl") {
+        return;
     }
     let up = Up::start_with("page-tls", &["--tls"]);
     assert!(up.page.starts_with("https://"), "{}", up.page);
-    let mut curl = Command::new("curl");
+    let mut curl = program("curl");
     curl.args(["--silent", "--no-buffer"]).arg(format!("{}events", up.page)).args(&up.credentials);
     let mut curl = Guest(curl.stdout(Stdio::piped()).spawn().expect("it starts"));
     let events = BufReader::new(curl.0.stdout.take().expect("it is piped"));

@@ -5,16 +5,20 @@
 //! `tests/ports/README.md`.
 
 use std::ffi::OsStr;
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
-use std::{env, fs, io};
+use std::{env, fs};
+
+use crate::programs::{has, has_all, program, skip};
 
 #[test]
 fn go_leaves_the_same_bytes() {
+    if !has("go") {
+        return;
+    }
     let build = build_dir("go");
     let go = |arguments: &[&OsStr]| {
-        let mut command = Command::new("go");
+        let mut command = program("go");
         command.args(arguments).current_dir(sources("go"));
         // Nothing of the user's own Go settings, caches and version control, and nothing from the network.
         command.env("GOCACHE", build.join("cache")).env("GOPATH", build.join("path"));
@@ -22,9 +26,6 @@ fn go_leaves_the_same_bytes() {
         command.env("GOPROXY", "off").env("GOTOOLCHAIN", "local").env("CGO_ENABLED", "0");
         command
     };
-    if !succeeds(go(&["version".as_ref()])) {
-        return skip("the Go port needs the command `go`");
-    }
     let workload = build.join("workload");
     must_succeed(go(&["vet".as_ref(), "./...".as_ref()]));
     must_succeed(go(&["test".as_ref(), "./...".as_ref()]));
@@ -34,15 +35,16 @@ fn go_leaves_the_same_bytes() {
 
 #[test]
 fn cpp_leaves_the_same_bytes() {
-    let build = build_dir("cpp");
-    let mut make_version = Command::new("make");
-    make_version.arg("--version");
-    let mut preprocess = Command::new("g++");
-    preprocess.args(["-std=c++20", "-E", "-x", "c++", "-include", "openssl/evp.h", "-"]);
-    if !succeeds(make_version) || !succeeds(preprocess) {
-        return skip("the C++ port needs `make`, a `g++` that knows C++20, and the headers of OpenSSL");
+    if !has_all(&["make", "g++"]) {
+        return;
     }
-    let mut make = Command::new("make");
+    let build = build_dir("cpp");
+    let mut preprocess = program("g++");
+    preprocess.args(["-std=c++20", "-E", "-x", "c++", "-include", "openssl/evp.h", "-"]);
+    if !succeeds(preprocess) {
+        return skip("needs a `g++` that knows C++20, and the headers of OpenSSL");
+    }
+    let mut make = program("make");
     make.args(["--silent", "--jobs=2", "all", "test"]).current_dir(sources("cpp"));
     make.arg(format!("BUILD={}", build.display()));
     must_succeed(make);
@@ -104,7 +106,7 @@ impl Workload {
 
 fn compare_with(port: &Path, build: &Path) {
     let programs =
-        || [(dkv_workload(), build.join("dkv.snapshot")), (Command::new(port), build.join("port.snapshot"))];
+        || [(dkv_workload(), build.join("dkv.snapshot")), (program(port), build.join("port.snapshot"))];
     for workload in workloads() {
         let arguments = workload.arguments();
         let [ours, theirs] = programs().map(|(mut command, file)| {
@@ -162,11 +164,4 @@ fn must_succeed(mut command: Command) -> Output {
         panic!("{command:?} failed, {}\n{stdout}{stderr}", output.status);
     }
     output
-}
-
-/// Says so past the test harness, which shows nothing that a passing test prints. In CI a missing tool is a
-/// failure: the comparison must not fall silent there.
-pub(crate) fn skip(reason: &str) {
-    assert!(env::var("CI").as_deref() != Ok("true"), "{reason}");
-    writeln!(io::stderr(), "SKIPPED: {reason}").expect("standard error is open");
 }

@@ -11,6 +11,7 @@ use std::process::{Command, ExitStatus};
 use crate::directory::{Scratch, copy};
 use crate::formats::read;
 use crate::member::Serve;
+use crate::programs::program;
 use crate::release::program::eventually;
 use crate::server::{free_port, succeed};
 
@@ -75,7 +76,7 @@ impl Machines {
     }
 
     fn shell(&self, script: &str, machine: usize) -> Command {
-        let mut shell = Command::new("sh");
+        let mut shell = program("sh");
         shell.args(["-e", "-c", &self.localize(script)]).current_dir(&self.scratch.0);
         shell.env("PATH", path_with_dkv());
         shell.env("NAME", NAMES[machine]).env("ADDRESS", format!("127.0.0.{}", machine + 1));

@@ -26,6 +26,7 @@ use dkv::replica::{self, Replica, Request, SnapshotPolicy};
 
 use crate::directory::Scratch;
 use crate::formats::{self, dump};
+use crate::programs::kill;
 use crate::release::program::wait_while;
 use crate::server::{Up, succeed};
 
@@ -282,7 +283,7 @@ fn members_that_were_killed_under_load_are_replayed_and_other_rules_are_told() {
         up.dkv(&["put", "during", &"v".repeat(2000)]);
         fs::metadata(place("n1.rec")).is_ok_and(|file| file.len() < 100_000)
     });
-    succeed(Command::new("kill").arg("-KILL").arg(&up.members[0].process));
+    succeed(kill().arg("-KILL").arg(&up.members[0].process));
     load.wait().expect("it ends by itself");
     up.started();
     assert_eq!(up.dkv(&["put", "after", "it"]), "OK\n");

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use crate::directory::Scratch;
+use crate::programs::kill;
 use crate::server::{cluster_ports, succeed};
 
 fn dkv(line: &str) -> Command {
@@ -91,7 +92,7 @@ fn regions_replicate_stop_and_restart() {
             eventually(&global, || has(there, &global).then_some(()));
             assert!(has(here, &local) && !has(there, &local));
         }
-        succeed(Command::new("sh").args(["-c", &format!("kill {}", up.0.id())]));
+        succeed(kill().arg(up.0.id().to_string()));
         assert_eq!(up.exit_code(), Some(0));
         assert!(TcpStream::connect(eu).is_err() && TcpStream::connect(us).is_err());
     }

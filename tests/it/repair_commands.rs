@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use crate::browser::{Browser, request};
 use crate::directory::Scratch;
 use crate::member::Serve;
+use crate::programs::kill;
 use crate::server::{Up, free_port, succeed};
 
 /// Repeats `look` until it returns `expected`.
@@ -129,7 +130,7 @@ fn a_local_cluster_on_quic_replaces_a_member_and_restarts() {
     });
     up.dkv(&["put", "key", "value"]);
 
-    succeed(Command::new("kill").args(["-STOP", &up.members[2].process]));
+    succeed(kill().args(["-STOP", &up.members[2].process]));
     assert!(up.line(|line| line.contains("was removed")).starts_with("n3 "));
     await_value(&json!([alive("n1", false), alive("n2", false), alive("n4", false)]), || list(&up));
 

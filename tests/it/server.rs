@@ -9,8 +9,7 @@ use std::process::{Child, ChildStdout, Command, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::{env, fs, process};
 
-use crate::ports::skip;
-use crate::programs::on_path;
+use crate::programs::{has, kill, program};
 use crate::release::program::{Program, initial_cluster, start, wait_while};
 
 /// `dkv up`, until it is dropped.
@@ -139,7 +138,7 @@ impl Up {
     }
 
     pub(crate) fn etcdctl(&self, arguments: &[&str]) -> Output {
-        let mut etcdctl = on_path("etcdctl");
+        let mut etcdctl = program("etcdctl");
         etcdctl.env("ETCDCTL_API", "3").args(["--endpoints", &self.endpoints.join(",")]);
         etcdctl.args(&self.credentials).args(arguments);
         etcdctl.output().unwrap_or_else(|error| panic!("etcdctl: {error}"))
@@ -193,7 +192,7 @@ fn what_was_acknowledged_survives_the_death_of_every_member() {
     for round in 0..3 {
         let value = format!("before death {round}");
         assert_eq!(up.dkv(&["put", "life", &value]), "OK\n");
-        succeed(Command::new("kill").arg("-KILL").args(up.members.iter().map(|member| &member.process)));
+        succeed(kill().arg("-KILL").args(up.members.iter().map(|member| &member.process)));
         up.all_start();
         assert_eq!(up.dkv(&["get", "life"]), format!("life\n{value}\n"));
     }
@@ -243,8 +242,8 @@ fn a_cluster_on_one_machine_is_not_mistaken_for_another() {
 
 #[test]
 fn etcdctl_works_as_it_is() {
-    if on_path("etcdctl").arg("version").stdout(Stdio::null()).status().is_err() {
-        return skip("the test of etcd's client needs `etcdctl`");
+    if !has("etcdctl") {
+        return;
     }
     let up = Up::start("etcdctl");
     let says = |arguments: &[&str], expected: &str| {
@@ -267,7 +266,7 @@ fn etcdctl_works_as_it_is() {
     says(&["role", "add", "app"], "Role app created\n");
     says(&["role", "list"], "app\n");
 
-    let mut txn = on_path("etcdctl");
+    let mut txn = program("etcdctl");
     txn.env("ETCDCTL_API", "3").args(["--endpoints", &up.endpoints[2], "txn"]);
     let mut txn =
         txn.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap_or_else(|error| panic!("{error}"));

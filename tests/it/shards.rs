@@ -13,13 +13,12 @@ use tonic::transport::Endpoint;
 use crate::browser::Guest;
 use crate::etcd::call;
 use crate::leases::Cluster;
-use crate::ports::skip;
-use crate::programs::on_path;
+use crate::programs::{has, program};
 use crate::release::program::{Member, Program, eventually, initial_cluster};
 use crate::server::free_port;
 
 fn etcdctl(member: &Member, line: &str) -> Command {
-    let mut command = on_path("etcdctl");
+    let mut command = program("etcdctl");
     command.env("ETCDCTL_API", "3").args(["--endpoints", &member.endpoint(), "--command-timeout=60s"]);
     command.args(line.split(' ')).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     command
@@ -36,8 +35,8 @@ fn words(member: &Member, line: &str, input: &str) -> Result<String, String> {
 
 #[test]
 fn etcdctl_works_across_groups_and_is_told_what_does_not() {
-    if on_path("etcdctl").arg("--help").output().is_err() {
-        return skip("this test needs `etcdctl`");
+    if !has("etcdctl") {
+        return;
     }
     let cluster = Cluster::start("shards-etcdctl", 1, "--shards 4");
     let run = |line: &str| words(cluster.member(0), line, "");

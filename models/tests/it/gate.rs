@@ -24,6 +24,8 @@ use dkv_models::suite::{Order, auxiliary, check_all};
 use serde_json::Value;
 use stateright::{Checker as _, Model as _};
 
+use crate::programs::kill;
+
 fn run<P: Subject>(name: &str) -> Report {
     check::<P>(&named(name).expect("a configuration of that name"), None)
 }
@@ -253,7 +255,7 @@ fn an_interrupted_run_reports_what_it_had_seen() {
     let line = progress.next().expect("it tells how far it is").expect("in text");
     // What waits is told only if something does at that moment.
     assert!(line.contains(" states of 26.9 M") && line.contains("depth"), "{line}");
-    let interrupt = Command::new("kill").args(["-INT", &running.id().to_string()]).status();
+    let interrupt = kill().args(["-INT", &running.id().to_string()]).status();
     assert!(interrupt.expect("there is a kill").success());
     let output = running.wait_with_output().expect("it ends");
     assert_eq!(output.status.code(), Some(3));

@@ -27,6 +27,8 @@ mod memo;
 mod mistakes;
 mod old_paths;
 mod paths;
+#[path = "../../../tests/it/programs.rs"]
+mod programs;
 mod quorum;
 mod recorded;
 mod reference;

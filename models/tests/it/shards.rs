@@ -10,6 +10,8 @@ use dkv::sim::shard::Shard;
 use dkv_models::configurations::{Set, of_set};
 use serde_json::{Value, json};
 
+use crate::programs::kill;
+
 const CHECK: &str = "check --config quick-swap --config quick-lost-again --config quick-window --config tree \
                      --config quick-late-append";
 const TINY_CHECK: &str = "check --config quick-swap --config quick-lost-again";
@@ -168,8 +170,8 @@ fn a_stopped_run_leaves_no_report_that_passes() {
         // The table's head is printed after the interrupt handler is installed.
         let mut out = BufReader::new(child.stdout.take().expect("it is piped"));
         out.read_line(&mut String::new()).expect("the output is readable");
-        let kill = Command::new("sh").args(["-c", &format!("kill {signal} {}", child.id())]).status();
-        assert!(kill.expect("the shell starts").success());
+        let killed = kill().arg(signal).arg(child.id().to_string()).status();
+        assert!(killed.expect("the shell starts").success());
         child.wait().expect("it ends");
         folder.assert_refused("merge 1", status, reason);
     }

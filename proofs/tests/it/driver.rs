@@ -12,6 +12,7 @@ use dkv_proofs::prove::{Settings, Verdict, prove};
 use dkv_proofs::solver::Solver;
 use dkv_proofs::spec::Spec;
 
+use crate::programs::kill;
 use crate::{solver, threads};
 
 /// A counter that never falls, with an invariant that can be wrong.
@@ -42,7 +43,7 @@ fn verdicts(spec: &Spec, settings: &Settings) -> Vec<(String, Verdict)> {
 
 #[test]
 fn a_wrong_invariant_is_refuted_by_name() {
-    let Some(solver) = solver("a_wrong_invariant_is_refuted_by_name") else { return };
+    let Some(solver) = solver() else { return };
     let spec = toy("(invariant low ((a N)) (=> (at a) (= a zero)))").expect("well formed");
     let found = verdicts(&spec, &settings(solver, Hints::default()));
     let wrong: Vec<_> = found.iter().filter(|(_, verdict)| *verdict != Verdict::Proved).collect();
@@ -51,7 +52,7 @@ fn a_wrong_invariant_is_refuted_by_name() {
 
 #[test]
 fn hints_cannot_hide_a_failure_or_make_one() {
-    let Some(solver) = solver("hints_cannot_hide_a_failure_or_make_one") else { return };
+    let Some(solver) = solver() else { return };
     let mut hints = Hints::default();
     for goal in ["raise low", "raise one", "init low"] {
         hints.insert(goal.to_string(), ["nonsense".to_string()].into());
@@ -209,7 +210,7 @@ fn an_interrupt_ends_it_with_a_status_of_its_own() {
     while !marker.exists() {
         std::thread::sleep(Duration::from_millis(20));
     }
-    let killed = Command::new("kill").args(["-INT", &child.id().to_string()]).status().expect("kill runs");
+    let killed = kill().args(["-INT", &child.id().to_string()]).status().expect("kill runs");
     assert!(killed.success());
     assert_eq!(child.wait().expect("it ends").code(), Some(3));
 }

@@ -19,7 +19,7 @@ fn list() -> Vec<Execution> {
 
 #[test]
 fn executions_lead_from_the_beginning_to_a_broken_promise() {
-    let Some(solver) = solver("executions_lead_from_the_beginning_to_a_broken_promise") else { return };
+    let Some(solver) = solver() else { return };
     let (spec, list) = (spec_of(Theory::Protocol), list());
     let teeth = Teeth::read(&Theory::Protocol.teeth_file(), &spec).expect("the list is well formed");
     let stop = AtomicBool::new(false);
@@ -41,7 +41,7 @@ fn executions_lead_from_the_beginning_to_a_broken_promise() {
 /// The same steps break nothing where the action is not weakened.
 #[test]
 fn no_execution_breaks_the_protocol_as_it_is() {
-    let Some(solver) = solver("no_execution_breaks_the_protocol_as_it_is") else { return };
+    let Some(solver) = solver() else { return };
     let (spec, list, stop) = (spec_of(Theory::Protocol), list(), AtomicBool::new(false));
     for (execution, found) in
         on_all(&list, |execution| (execution, execution.find_with(&spec, &solver, &stop)))

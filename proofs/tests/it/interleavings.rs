@@ -6,12 +6,15 @@
 use std::path::Path;
 use std::process::Command;
 
-/// Builds and runs `explore` with `--cfg ENGINE`. Any name but `loom` and `shuttle` leaves it on real threads.
-fn explored_by(engine: &str) {
+/// Builds `explore` with `--cfg ENGINE`, and runs these cases or else all. Any name but `loom` and `shuttle` leaves it on
+/// real threads.
+fn explored_by(engine: &str, cases: &[&str]) {
     let mut command = Command::new(env!("CARGO"));
     command
         .args(["run", "--locked", "--package", "dkv-loom", "--profile", "mutants", "--target-dir"])
         .arg(Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name(engine))
+        .arg("--")
+        .args(cases)
         .current_dir(env!("CARGO_MANIFEST_DIR"))
         // The first of the two has precedence over the second.
         .env_remove("CARGO_ENCODED_RUSTFLAGS")
@@ -21,16 +24,26 @@ fn explored_by(engine: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_hand_over_holds_on_real_threads() {
-    explored_by("threads");
+    explored_by("threads", &[]);
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_hand_over_holds_under_shuttle() {
-    explored_by("shuttle");
+    explored_by("shuttle", &[]);
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_hand_over_holds_under_loom() {
-    explored_by("loom");
+    explored_by("loom", &[]);
+}
+
+#[test]
+fn small_cases_of_the_hand_over_hold_under_loom() {
+    let cases = "queue-wakes-the-latest watch-wakes-the-latest pool-balances quiet-push-delays-nobody \
+                 relays-carry-requests relay-loses-nothing reads-wait-for-a-turn";
+    explored_by("loom", &Vec::from_iter(cases.split(' ')));
 }

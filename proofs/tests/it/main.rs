@@ -5,12 +5,13 @@
 mod driver;
 mod executions;
 mod interleavings;
+#[path = "../../../tests/it/programs.rs"]
+mod programs;
 mod proof;
 mod quorums;
 mod teeth;
 mod ties;
 
-use std::io::Write as _;
 use std::num::NonZeroUsize;
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -24,17 +25,12 @@ fn spec_of(theory: Theory) -> Spec {
     theory.read().expect("the spec is well formed")
 }
 
-/// The solver, or none after saying so.
-fn solver(test: &str) -> Option<Solver> {
-    match Solver::open(Path::new(&Solver::named_by_environment())) {
-        Ok(solver) => Some(solver),
-        Err(error) if std::env::var_os("CI").is_some() => panic!("{test} cannot run: {error}"),
-        Err(error) => {
-            // Past the capture of the test's output, so that it is seen.
-            let _ = writeln!(std::io::stderr(), "\nSKIPPED: {test}: NOTHING WAS PROVED: {error}\n");
-            None
-        }
-    }
+/// The solver. Skips the test if there is none.
+fn solver() -> Option<Solver> {
+    let solver = Solver::open(Path::new(&Solver::named_by_environment()));
+    solver
+        .inspect_err(|error| programs::skip(&format!("needs a solver, so NOTHING WAS PROVED: {error}")))
+        .ok()
 }
 
 fn threads() -> NonZeroUsize {

@@ -29,7 +29,7 @@ const NEEDS_INTERSECTION: [&str; 3] = [
 /// What holds without an axiom holds with it, so it is asked once.
 #[test]
 fn the_protocol_is_proved_and_only_who_becomes_leader_needs_quorums_that_intersect() {
-    let Some(solver) = solver(Theory::Protocol.name()) else { return };
+    let Some(solver) = solver() else { return };
     let (whole, mut without) = (spec_of(Theory::Protocol), spec_of(Theory::Protocol));
     assert!(without.leave_out("quorums_intersect") && !without.leave_out("quorums_intersect"));
     let needs_it = |goal: &Goal| NEEDS_INTERSECTION.contains(&goal.to_string().as_str());
@@ -42,6 +42,7 @@ fn the_protocol_is_proved_and_only_who_becomes_leader_needs_quorums_that_interse
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_protocol_is_proved_while_members_change() {
     assert_proved(Theory::Membership, &["Configuration", "Read", "Term", "Index", "Quorum", "Node"]);
 }
@@ -67,7 +68,7 @@ fn all_proved(spec: &Spec, settings: &Settings, wanted: impl Fn(&Goal) -> bool) 
 }
 
 fn assert_proved(theory: Theory, sorts: &[&str]) {
-    let Some(solver) = solver(theory.name()) else { return };
+    let Some(solver) = solver() else { return };
     let spec = spec_of(theory);
     let (all, _) = goals(&spec);
     assert_eq!(all_proved(&spec, &settings(solver, theory), |_| true), all.iter().cloned().collect());

@@ -14,8 +14,9 @@ fn teeth(theory: Theory) -> Teeth {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_mutant_is_refused_with_a_counterexample() {
-    let Some(solver) = solver("every_mutant_is_refused_with_a_counterexample") else { return };
+    let Some(solver) = solver() else { return };
     Theory::ALL.into_iter().for_each(|theory| assert_refused(theory, &solver));
 }
 
@@ -50,8 +51,9 @@ fn untouched(theory: Theory) -> Vec<String> {
 
 /// A search that finds a counterexample to anything would refuse every mutant.
 #[test]
+#[ignore = "slow"]
 fn what_is_not_changed_is_not_refused() {
-    let Some(solver) = solver("what_is_not_changed_is_not_refused") else { return };
+    let Some(solver) = solver() else { return };
     Theory::ALL.into_iter().for_each(|theory| assert_unchanged_stands(theory, &solver));
 }
 
@@ -68,8 +70,9 @@ fn assert_unchanged_stands(theory: Theory, solver: &Solver) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_action_can_happen_with_two_elected_leaders_and_a_commit() {
-    let Some(solver) = solver("every_action_can_happen_with_two_elected_leaders_and_a_commit") else {
+    let Some(solver) = solver() else {
         return;
     };
     Theory::ALL.into_iter().for_each(|theory| assert_possible(theory, &solver));

@@ -6,9 +6,9 @@ use std::fs;
 use serde_json::{Value, json};
 
 use super::cluster::parse;
-use super::installed;
 use super::process::{command, run};
 use crate::formats::read;
+use crate::programs::installed;
 use crate::release::program::{Program, eventually, http, initial_cluster};
 use crate::server::free_port;
 

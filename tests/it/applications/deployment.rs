@@ -9,9 +9,9 @@ use yaml_rust2::{Yaml, YamlLoader};
 use super::cluster::Cluster;
 use super::control_plane::ControlPlane;
 use super::process::{Process, command, eventually, run};
-use super::{has_program, installed};
 use crate::directory::Scratch;
 use crate::formats::read;
+use crate::programs::{has, installed};
 use crate::server::free_port;
 
 const DKV: &str = env!("CARGO_BIN_EXE_dkv");
@@ -45,7 +45,7 @@ fn text(value: &Value) -> &str {
 
 #[test]
 fn systemd_accepts_the_unit() {
-    if !has_program("systemd-analyze") {
+    if !has("systemd-analyze") {
         return;
     }
     let scratch = Scratch::new("deployment-unit");
@@ -76,8 +76,7 @@ fn the_dockerfile_has_the_rust_version_of_the_crate() {
 
 #[test]
 fn kubernetes_creates_restricted_pods_under_the_disruption_budget() {
-    let Some(tools) = installed("kubernetes").filter(|_| has_program("curl") && has_program("etcdctl"))
-    else {
+    let Some(tools) = installed("kubernetes").filter(|_| has("curl") && has("etcdctl")) else {
         return;
     };
     let cluster = Cluster::start("deployment");
@@ -108,7 +107,7 @@ fn kubernetes_creates_restricted_pods_under_the_disruption_budget() {
 /// Each pod is a process with a loopback address of its own.
 #[test]
 fn members_with_the_pods_arguments_pass_the_probes_and_export_the_alerts_metrics() {
-    if !has_program("curl") {
+    if !has("curl") {
         return;
     }
     let (scratch, ports) = (Scratch::new("deployment-pods"), [free_port(), free_port(), free_port()]);
@@ -183,6 +182,9 @@ fn the_alerts_fire_only_for_a_failing_member() {
 
 #[test]
 fn bash_completes_commands_and_flags() {
+    if !has("bash") {
+        return;
+    }
     let script = r#"source <("$0" completions bash); COMP_WORDS=(dkv "$@"); COMP_CWORD=$#
         _dkv dkv "${COMP_WORDS[-1]}" "${COMP_WORDS[-2]}"; echo -n "${COMPREPLY[@]}""#;
     for (typed, expected) in

@@ -5,15 +5,15 @@
 use std::time::{Duration, Instant};
 
 use super::cluster::{Cluster, parse};
-use super::has_program;
 use super::process::{Process, eventually, run};
+use crate::programs::has;
 
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 const FUTURE: &str = "etcdserver: mvcc: required revision is a future revision";
 const NO_LEASE: &str = "etcdserver: requested lease not found";
 
 fn start(name: &str) -> Option<Cluster> {
-    has_program("etcdctl").then(|| Cluster::start(name))
+    has("etcdctl").then(|| Cluster::start(name))
 }
 
 impl Cluster {

@@ -4,14 +4,13 @@
 
 use std::ffi::OsStr;
 use std::fs;
-use std::io::{self, Write};
 use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 use std::process::Command;
 
 use super::process::{Process, command, eventually, run};
-use super::{has_program, installed};
 use crate::directory::Scratch;
+use crate::programs::{has, has_all, installed, skip_even_in_ci};
 use crate::recipes::{Machines, recipe};
 
 /// An address that is reserved for documentation.
@@ -28,12 +27,13 @@ struct Node {
 impl Node {
     fn start(name: &str) -> Option<Node> {
         let kubeadm = installed("kubernetes")?.join("bin/kubeadm");
+        if !has_all(&["unshare", "nsenter", "ip"]) {
+            return None;
+        }
         let scratch = Scratch::new(name);
         let network = format!("ip link set lo up && ip address add {ADDRESS}/32 dev lo");
         if let Err(error) = run(command("unshare", &scratch.0).args(["-rn", "sh", "-c", &network])) {
-            // No installation can grant this right, so CI may lack it too.
-            writeln!(io::stderr(), "SKIPPED: the kubeadm tests need a network namespace: {error}")
-                .expect("standard error is open");
+            skip_even_in_ci(&format!("needs a network namespace: {error}"));
             return None;
         }
         let hold = format!("{network} && echo $$ && exec sleep 900");
@@ -106,7 +106,7 @@ fn the_preflight_accepts_dkv_as_an_external_etcd() {
 
 #[test]
 fn dkv_starts_with_the_command_line_of_kubeadm() {
-    let Some(node) = Node::start("kubeadm").filter(|_| has_program("etcdctl")) else { return };
+    let Some(node) = Node::start("kubeadm").filter(|_| has("etcdctl")) else { return };
     let root = &node.scratch.0;
     node.configure(&format!(
         "apiVersion: kubeadm.k8s.io/v1beta4\nkind: ClusterConfiguration\netcd: {{local: {{dataDir: '{}/data'}}}}",

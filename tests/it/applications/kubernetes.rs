@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::cluster::Cluster;
 use super::control_plane::{Api, ControlPlane, EVENT_TTL, Watch, revision};
 use super::process::{Process, TIMEOUT, eventually, run};
-use super::{has_program, installed};
+use crate::programs::{has, installed};
 
 pub(super) const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
@@ -19,8 +19,7 @@ const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 
 #[test]
 fn kubernetes_runs_on_three_members() {
-    let Some(tools) = installed("kubernetes").filter(|_| has_program("curl") && has_program("etcdctl"))
-    else {
+    let Some(tools) = installed("kubernetes").filter(|_| has("curl") && has("etcdctl")) else {
         return;
     };
     let mut cluster = Cluster::start("kubernetes");

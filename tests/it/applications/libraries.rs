@@ -5,7 +5,7 @@ use std::process::Command;
 
 use super::cluster::Cluster;
 use super::process::{Process, command};
-use super::{has_program, installed};
+use crate::programs::{has, installed};
 
 /// Runs a program against a follower, which has to forward its writes and keep-alives.
 fn passes_all_checks(cluster: &Cluster, interpreter: &mut Command, program: &str) {
@@ -19,7 +19,7 @@ fn passes_all_checks(cluster: &Cluster, interpreter: &mut Command, program: &str
 
 #[test]
 fn a_python_library_works() {
-    let Some(python) = installed("python").filter(|_| has_program("etcdctl")) else { return };
+    let Some(python) = installed("python").filter(|_| has("etcdctl")) else { return };
     let cluster = Cluster::start("python");
     let mut python = command(python.join("bin/python"), cluster.directory());
     passes_all_checks(&cluster, &mut python, "pyetcd_client.py");
@@ -27,7 +27,7 @@ fn a_python_library_works() {
 
 #[test]
 fn a_node_library_works() {
-    let Some(packages) = installed("node").filter(|_| has_program("node") && has_program("etcdctl")) else {
+    let Some(packages) = installed("node").filter(|_| has("node") && has("etcdctl")) else {
         return;
     };
     let cluster = Cluster::start("node");

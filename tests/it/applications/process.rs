@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::programs::search_path;
+use crate::programs::{kill, program_that_ends_with_the_test, search_path};
 
 /// How long a test waits for one condition. Only a failing test waits this long.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(180);
@@ -32,10 +32,11 @@ pub(crate) fn eventually<T>(goal: &str, mut attempt: impl FnMut() -> Result<T, S
 
 /// A command that runs in `directory` and inherits only `PATH`, so no proxy or cluster setting reaches it.
 ///
-/// The kernel kills the process when the thread that started it ends, even if the test itself is killed.
+/// The process ends with the thread that started it, even if the test itself is killed.
+#[track_caller]
 pub(crate) fn command(program: impl AsRef<OsStr>, directory: &Path) -> Command {
-    let mut command = Command::new("setpriv");
-    command.args(["--pdeathsig", "KILL"]).arg(program).current_dir(directory).stdin(Stdio::null());
+    let mut command = program_that_ends_with_the_test(program);
+    command.current_dir(directory).stdin(Stdio::null());
     command.env_clear().env("PATH", search_path());
     command
 }
@@ -108,7 +109,7 @@ impl Process {
 
     /// Does what Ctrl-C does.
     pub(crate) fn interrupt(&self) {
-        run(Command::new("kill").args(["-INT", &self.child.id().to_string()])).expect("the process exists");
+        run(kill().args(["-INT", &self.child.id().to_string()])).expect("the process exists");
     }
 
     pub(crate) fn kill(&mut self) {

@@ -10,7 +10,7 @@ use dkv::raft::{Bytes, Configuration};
 
 use super::{KINDS, Place, Stored, WORKS, content, delete, options, put, scratch};
 use crate::machine::{apply, raise};
-use crate::ports::skip;
+use crate::programs::skip;
 
 /// Engines that apply the same log as the reference engine.
 struct Engines {
@@ -159,7 +159,7 @@ fn redb_works_with_direct_io() {
         Err(error)
             if error.kind() == io::ErrorKind::InvalidInput && error.to_string().contains("direct I/O") =>
         {
-            skip("the test of direct I/O needs a temporary directory whose file system supports it");
+            skip("needs a temporary directory whose file system supports direct I/O");
         }
         stored => values_of_all_sizes(Engines::of(vec![stored.expect(WORKS)])),
     }

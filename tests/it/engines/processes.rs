@@ -12,8 +12,9 @@ use super::running::eventually;
 use super::servers::CONVERSIONS;
 use super::{WORKS, names, scratch, store_name};
 use crate::faults::lost_directory::serve;
-use crate::faults::snapshots::{defragment, has_etcdctl, put_large};
+use crate::faults::snapshots::{defragment, put_large};
 use crate::member::Serve;
+use crate::programs::has;
 use crate::server::free_port;
 
 fn flags(kind: EngineKind) -> [String; 3] {
@@ -78,7 +79,7 @@ fn allocated_bytes(path: &Path) -> u64 {
 
 #[test]
 fn defragmenting_shrinks_a_store_after_deletes() {
-    if !has_etcdctl() {
+    if !has("etcdctl") {
         return;
     }
     for kind in [Redb, Fjall] {

@@ -9,14 +9,15 @@ use super::{WORKS, scratch};
 use crate::doctor::Cluster;
 use crate::engine_tools::metric;
 use crate::faults::limits::connect_http2;
-use crate::faults::snapshots::{defragment, has_etcdctl, put_large};
-use crate::member::{Serve, SmallDisk};
-use crate::ports::skip;
+use crate::faults::snapshots::{defragment, put_large};
+use crate::member::Serve;
+use crate::programs::{has, program};
 use crate::server::free_port;
+use crate::small_disk::SmallDisk;
 
 /// The command `dkv` under an open-file limit.
 fn limited(open_files: u32) -> Command {
-    let mut dkv = Command::new("sh");
+    let mut dkv = program("sh");
     dkv.args(["-c", &format!("ulimit -n {open_files} && exec \"$@\""), "sh", env!("CARGO_BIN_EXE_dkv")]);
     dkv
 }
@@ -30,7 +31,7 @@ fn start(open_files: u32, directory: &Path, flags: &[&str]) -> Result<Serve, Str
 
 #[test]
 fn fjall_may_have_more_tables_than_the_process_may_open() {
-    if !has_etcdctl() {
+    if !has("etcdctl") {
         return;
     }
     let (scratch, value) = (scratch(), "v".repeat(70_000));
@@ -84,8 +85,8 @@ fn a_lack_of_descriptors_is_not_taken_for_damage() {
 }
 
 fn a_transfer_waits_for_space(engine: &str) {
-    let Some(disk) = SmallDisk::new(80).filter(|_| has_etcdctl()) else {
-        return skip("the test of a full disk needs to mount a small one: run it as root");
+    let Some(disk) = SmallDisk::new(80).filter(|_| has("etcdctl")) else {
+        return;
     };
     let cluster = Cluster::new(&format!("no-space-{engine}"));
     let flags = ["--engine", engine, "--snapshot-count=2"];
@@ -137,8 +138,8 @@ fn a_copy_that_did_not_fit_waits_for_space() {
 /// The store is written at level 2, which has the layout of release 0.1.1.
 #[test]
 fn a_conversion_waits_for_space_and_the_member_keeps_serving() {
-    let Some(disk) = SmallDisk::new(700).filter(|_| has_etcdctl()) else {
-        return skip("the test of a full disk needs to mount a small one: run it as root");
+    let Some(disk) = SmallDisk::new(700).filter(|_| has("etcdctl")) else {
+        return;
     };
     let (directory, ballast) = (disk.0.0.join("member"), disk.0.0.join("ballast"));
     let start = |level| {

@@ -10,7 +10,7 @@ use dkv::node::transport::Faults;
 use super::running::{Running, Site, assert_has, eventually, extras, key, settings};
 use super::{Stored, WORKS, delete, names, put, scratch, store_name};
 use crate::machine::raise;
-use crate::ports::skip;
+use crate::programs::skip;
 use crate::server::free_port;
 
 /// How many system calls this thread has made to read.
@@ -22,7 +22,7 @@ fn reads() -> Option<u64> {
 #[test]
 fn a_read_passes_no_tombstones_outside_its_range() {
     if reads().is_none() {
-        return skip("the test of tombstones needs /proc/thread-self/io");
+        return skip("needs /proc/thread-self/io");
     }
     // There are too few flushes for a compaction.
     let mut stored = Stored::new(Fjall, 256 << 20);

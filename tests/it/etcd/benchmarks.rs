@@ -6,13 +6,13 @@ use serde_json::Value;
 
 use super::etcd_version;
 use super::servers::new_directory;
-use crate::programs::on_path;
+use crate::programs::program;
 use crate::server::succeed;
 
 /// Runs a benchmark, checks that it leaves no data, and returns its output.
 fn bench(arguments: &str) -> String {
     let data = new_directory("bench");
-    let mut dkv = on_path(env!("CARGO_BIN_EXE_dkv"));
+    let mut dkv = program(env!("CARGO_BIN_EXE_dkv"));
     let output = succeed(dkv.arg("bench").args(arguments.split(' ')).arg("--data").arg(&data));
     fs::remove_dir(&data).unwrap_or_else(|error| panic!("{}: {error}", data.display()));
     output

@@ -41,8 +41,7 @@ use self::requests::{COMPACTED, NEGATIVE};
 pub(crate) use self::servers::call;
 use self::steps::{Step, case};
 use crate::cases::{config, size};
-use crate::ports::skip;
-use crate::programs::on_path;
+use crate::programs::{has, program, skip};
 
 /// The steps of a long run. `.ci/nightly` runs 200,000.
 const OPERATIONS: usize = 20_000;
@@ -61,10 +60,10 @@ pub(crate) const REFERENCE: Version = [3, 5, 30];
 
 /// The version of the installed etcd. Skips the test if there is none.
 pub(crate) fn etcd_version() -> Option<Version> {
-    let Ok(output) = on_path("etcd").arg("--version").output() else {
-        skip("the comparison with etcd needs `etcd`");
+    if !has("etcd") {
         return None;
-    };
+    }
+    let output = program("etcd").arg("--version").output().expect("etcd runs");
     let text = String::from_utf8_lossy(&output.stdout);
     let mut numbers = text.split(|c: char| !c.is_ascii_digit()).filter_map(|number| number.parse().ok());
     Some([(); 3].map(|()| numbers.next().unwrap_or_else(|| panic!("no version in {text:?}"))))
@@ -78,7 +77,7 @@ pub(crate) fn comparable_etcd() -> Option<Version> {
     }
     let [found, needed] =
         [version, REFERENCE].map(|[major, minor, patch]| format!("{major}.{minor}.{patch}"));
-    skip(&format!("a comparison needs etcd {needed} or a later patch, not {found}: run .ci/install"));
+    skip(&format!("needs etcd {needed} or a later patch, not {found}: run .ci/install"));
     None
 }
 

@@ -14,7 +14,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Status, Streaming};
 use tonic_prost::ProstCodec;
 
-use crate::programs::on_path;
+use crate::programs::program;
 use crate::server::free_port;
 
 /// A server that runs until it is dropped.
@@ -55,7 +55,7 @@ impl Server {
         let (clients, peers) = (free_port(), free_port());
         let directory = new_directory("etcd");
         let [clients_url, peers_url] = [clients, peers].map(|port| format!("http://127.0.0.1:{port}"));
-        let mut etcd = on_path("etcd");
+        let mut etcd = program("etcd");
         etcd.args(["--name", "one", "--initial-cluster", &format!("one={peers_url}"), "--data-dir"]);
         etcd.arg(&directory).args([
             "--listen-client-urls",
@@ -120,7 +120,7 @@ pub(crate) async fn call<I: Message + 'static, O: Message + Default + 'static>(
     unary(&channel, &format!("/etcdserverpb.KV/{method}"), request).await
 }
 
-pub(super) async fn unary<I: Message + 'static, O: Message + Default + 'static>(
+pub(crate) async fn unary<I: Message + 'static, O: Message + Default + 'static>(
     channel: &Channel,
     path: &str,
     request: I,

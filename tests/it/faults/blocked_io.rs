@@ -14,6 +14,7 @@ use dkv::raft::Raft;
 
 use super::settings::{dkv, free_address, serve};
 use crate::directory::Scratch;
+use crate::programs::{kill, program};
 use crate::server::succeed;
 
 /// Turns a hang into a failure. It is no bound on the member's speed.
@@ -37,7 +38,7 @@ impl Running {
 
     fn terminate(mut self) -> ExitStatus {
         const POLL: Duration = Duration::from_millis(20);
-        succeed(Command::new("kill").args(["-TERM", &self.0.id().to_string()]));
+        succeed(kill().args(["-TERM", &self.0.id().to_string()]));
         let exit = (0..HANG.as_millis() / POLL.as_millis()).find_map(|_| {
             thread::sleep(POLL);
             self.0.try_wait().expect("it is a child")
@@ -99,7 +100,7 @@ fn lost_log_lines_are_counted() {
 #[test]
 fn a_member_whose_recording_hangs_serves_and_stops() {
     let (scratch, clients) = (Scratch::new("stuck-recording"), free_address());
-    succeed(Command::new("mkfifo").arg(scratch.0.join("stuck")));
+    succeed(program("mkfifo").arg(scratch.0.join("stuck")));
     let mut command = serve(&scratch.0, &clients, &free_address());
     let member = Running::start(command.arg("--record=stuck").stdout(Stdio::null()), &scratch.0);
     put(&clients);

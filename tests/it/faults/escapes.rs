@@ -1,12 +1,12 @@
 //! Control characters in outside text reach neither a log nor a terminal.
 
 use std::fs;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use serde_json::Value;
 
 use super::settings::free_address;
-use crate::ports::skip;
+use crate::programs::{has, program};
 use crate::release::program::{Program, eventually};
 use crate::server::succeed;
 
@@ -49,10 +49,10 @@ fn keys_and_values_are_exact_in_a_pipe_and_escaped_on_a_terminal() {
     let member = dkv.serve("a", &format!("--initial-advertise-peer-urls {}", free_address()), &[]);
     dkv.retry(&member, &format!("put '{TEXT}' 'one\ntwo\u{7}'"));
     assert_eq!(dkv.retry(&member, "get é --prefix"), format!("{TEXT}\none\ntwo\u{7}\n").as_bytes());
-    if Command::new("script").arg("--version").output().is_err() {
-        return skip("the test of terminals needs `script` from util-linux");
+    if !has("script") {
+        return;
     }
     let get = format!("'{}' get é --prefix --endpoints {}", env!("CARGO_BIN_EXE_dkv"), member.endpoint());
-    let shown = succeed(Command::new("script").args(["-qec", &get, "/dev/null"]).stdin(Stdio::null()));
+    let shown = succeed(program("script").args(["-qec", &get, "/dev/null"]).stdin(Stdio::null()));
     assert_eq!(Vec::from_iter(shown.lines()), [ESCAPED, "one", r"two\u0007"]);
 }

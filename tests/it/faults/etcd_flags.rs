@@ -22,8 +22,7 @@ use crate::etcd::{REFERENCE, etcd_version};
 use crate::formats::read;
 use crate::manual::assert_generated;
 use crate::member::Serve;
-use crate::ports::skip;
-use crate::programs::on_path;
+use crate::programs::{has, program};
 use crate::server::{free_port, succeed};
 
 fn flags_in(help: &str) -> Vec<&str> {
@@ -36,7 +35,7 @@ fn as_etcd(directory: &Path) -> Command {
     if !link.exists() {
         symlink(env!("CARGO_BIN_EXE_dkv"), &link).expect("the directory is writable");
     }
-    let mut command = Command::new(link);
+    let mut command = program(link);
     // Cargo passes a `DKV_*` variable of the build script to tests, and a member logs unknown ones.
     command.current_dir(directory).env_clear();
     command
@@ -61,7 +60,7 @@ fn answer(member: &Serve, line: &str) -> String {
 #[test]
 fn the_table_has_every_flag_of_etcd_and_ignores_none_about_security() {
     let Some(version) = etcd_version() else { return };
-    let output = on_path("etcd").arg("--help").output().expect("etcd runs");
+    let output = program("etcd").arg("--help").output().expect("etcd runs");
     let help = String::from_utf8([output.stdout, output.stderr].concat()).expect("it is text");
     assert!(flags_in(&help).len() > 70, "{help}");
     for section in help.split("\n\n") {
@@ -219,8 +218,8 @@ fn a_link_named_etcd_takes_the_spellings_of_etcd() {
 
 #[test]
 fn clients_connect_over_unix_sockets() {
-    if on_path("etcdctl").arg("version").output().is_err() {
-        return skip("the test of Unix sockets needs `etcdctl`: run .ci/install");
+    if !has("etcdctl") {
+        return;
     }
     let (scratch, peers) = (Scratch::new("unix-sockets"), free_address());
     make_certificates(&scratch.0);
@@ -234,7 +233,7 @@ fn clients_connect_over_unix_sockets() {
     }
     let etcdctl = |line: &str| {
         let patient = ["--dial-timeout=60s", "--command-timeout=60s"];
-        succeed(on_path("etcdctl").args(patient).args(line.split(' ')).current_dir(&scratch.0))
+        succeed(program("etcdctl").args(patient).args(line.split(' ')).current_dir(&scratch.0))
     };
     assert_eq!(etcdctl("--endpoints=unix://plain:0 put k v"), "OK\n");
     assert_eq!(etcdctl("--endpoints=unixs://127.0.0.1:0 --cacert=certs/ca.crt get k"), "k\nv\n");

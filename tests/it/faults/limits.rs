@@ -3,7 +3,6 @@
 use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::process::Command;
 use std::time::Duration;
 
 use dkv::api::messages::{
@@ -18,6 +17,7 @@ use tonic::body::Body;
 
 use super::replies::{Member, ask, assert_refused, begin, drain, fill, http_request, prefix, put, txn};
 use crate::etcd::servers::new_directory;
+use crate::programs::program;
 use crate::server::free_port;
 
 fn count(name: &str) -> Request {
@@ -188,7 +188,7 @@ pub(crate) fn connect_http2(address: &str) -> Option<TcpStream> {
 fn metrics_ports_have_their_own_connection_limit_and_refusals_are_logged() {
     let (logs, metrics) = (new_directory("limits"), format!("127.0.0.1:{}", free_port()));
     fs::create_dir_all(&logs).expect("the directory is created");
-    let mut dkv = Command::new("sh");
+    let mut dkv = program("sh");
     dkv.args(["-c", "ulimit -n 400 && exec \"$@\"", "sh", env!("CARGO_BIN_EXE_dkv"), "serve"]);
     dkv.arg(format!("--listen-metrics-urls=http://{metrics}"));
     dkv.stderr(File::create(logs.join("stderr")).expect("the file is created"));

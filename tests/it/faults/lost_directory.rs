@@ -3,13 +3,12 @@
 use std::fs;
 use std::net::TcpStream;
 use std::path::Path;
-use std::process::Command;
 use std::thread::sleep;
 use std::time::Duration;
 
 use crate::directory::{Scratch, copy};
 use crate::member::Serve;
-use crate::ports::skip;
+use crate::programs::{has_all, program, skip};
 use crate::server::free_port;
 
 const SEGMENT: &str = "log-00000000000000000001";
@@ -107,15 +106,17 @@ fn a_mount_over_the_directory_stops_the_member() {
     struct Unmount<'a>(&'a Path);
     impl Drop for Unmount<'_> {
         fn drop(&mut self) {
-            drop(Command::new("umount").arg("--lazy").arg(self.0).status());
+            drop(program("umount").arg("--lazy").arg(self.0).status());
         }
+    }
+    if !has_all(&["mount", "umount"]) {
+        return;
     }
     let scratch = Scratch::new("lost-mount");
     let member = serve(&scratch.0, &[]).expect("the member starts");
-    let mount =
-        Command::new("mount").args(["-t", "tmpfs", "-o", "size=1m", "dkv-test"]).arg(&scratch.0).output();
+    let mount = program("mount").args(["-t", "tmpfs", "-o", "size=1m", "dkv-test"]).arg(&scratch.0).output();
     if !mount.is_ok_and(|output| output.status.success()) {
-        return skip("the test of a mount over a data directory needs root");
+        return skip("needs root, to mount over a data directory");
     }
     let _unmount = Unmount(&scratch.0);
     let log = failure(member);

@@ -25,6 +25,7 @@ use tonic::{Code, Status};
 
 use crate::etcd::call;
 use crate::etcd::servers::{new_directory, wait_for};
+use crate::programs::kill;
 use crate::server::{free_port, succeed};
 
 const MIB: usize = 1 << 20;
@@ -79,7 +80,7 @@ impl Member {
     }
 
     fn signal(&self, name: &str) {
-        succeed(Command::new("kill").args([name, &self.process.id().to_string()]));
+        succeed(kill().args([name, &self.process.id().to_string()]));
     }
 
     /// The sum of the samples whose line contains all of `parts`, if there are any.

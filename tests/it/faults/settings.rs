@@ -6,6 +6,7 @@ use std::process::{Command, Stdio};
 
 use crate::directory::Scratch;
 use crate::member::Serve;
+use crate::programs::kill;
 use crate::server::{free_port, succeed};
 
 pub(super) fn dkv() -> Command {
@@ -100,7 +101,7 @@ fn members_of_a_local_cluster_ignore_the_variables_of_another_server() {
     let mut up = up.stdout(Stdio::piped()).spawn().expect("dkv runs");
     let mut lines = BufReader::new(up.stdout.take().expect("it is piped")).lines().map_while(Result::ok);
     let serves = lines.any(|line| line.contains("etcdctl --endpoints"));
-    succeed(Command::new("kill").args(["-INT", &up.id().to_string()]));
+    succeed(kill().args(["-INT", &up.id().to_string()]));
     up.wait().expect("it is a child");
     assert!(serves);
 }

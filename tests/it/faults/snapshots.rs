@@ -12,19 +12,10 @@ use std::time::Duration;
 use crate::directory::Scratch;
 use crate::doctor::Cluster;
 use crate::member::Serve;
-use crate::ports::skip;
-use crate::programs::on_path;
+use crate::programs::{has, program};
 use crate::server::free_port;
 
 const ALL: [usize; 3] = [0, 1, 2];
-
-pub(crate) fn has_etcdctl() -> bool {
-    let is_there = on_path("etcdctl").arg("version").stdout(Stdio::null()).status().is_ok();
-    if !is_there {
-        skip("the tests of defragmentation need `etcdctl`");
-    }
-    is_there
-}
 
 pub(super) fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     let attempt = |_| holds() || (sleep(Duration::from_millis(100)), false).1;
@@ -33,7 +24,7 @@ pub(super) fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
 
 pub(crate) fn defragment(member: &Serve) -> Output {
     let arguments = ["--command-timeout=120s", "--endpoints", &member.clients, "defrag"];
-    on_path("etcdctl").env("ETCDCTL_API", "3").args(arguments).output().expect("it runs")
+    program("etcdctl").env("ETCDCTL_API", "3").args(arguments).output().expect("it runs")
 }
 
 /// Puts a value of one megabyte.
@@ -96,7 +87,7 @@ fn has_caught_up(member: &Serve) -> bool {
 
 /// No client writes after the damage, so the leader has nothing new to take a snapshot of.
 fn a_leader_replaces_its_snapshot(name: &str, damage: fn(&Path), reason: &str) {
-    if !has_etcdctl() {
+    if !has("etcdctl") {
         return;
     }
     let cluster = Cluster::new(name);
@@ -140,7 +131,7 @@ fn a_missing_snapshot_is_replaced() {
 
 #[test]
 fn a_lost_snapshot_is_written_again_before_any_peer_needs_it() {
-    if !has_etcdctl() {
+    if !has("etcdctl") {
         return;
     }
     let scratch = Scratch::new("snapshot-lost");
@@ -164,7 +155,7 @@ fn a_lost_snapshot_is_written_again_before_any_peer_needs_it() {
 
 #[test]
 fn a_member_that_cannot_store_a_snapshot_says_so_and_recovers() {
-    if !has_etcdctl() {
+    if !has("etcdctl") {
         return;
     }
     let cluster = Cluster::new("snapshot-unstorable");
@@ -189,7 +180,7 @@ fn a_member_that_cannot_store_a_snapshot_says_so_and_recovers() {
 
 #[test]
 fn a_member_that_cannot_write_a_snapshot_says_so_and_recovers() {
-    if !has_etcdctl() {
+    if !has("etcdctl") {
         return;
     }
     let scratch = Scratch::new("snapshot-unwritable");

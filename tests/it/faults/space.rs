@@ -6,9 +6,10 @@ use std::path::Path;
 use serde_json::Value;
 
 use super::lost_directory::serve;
-use super::snapshots::{defragment, eventually, has_etcdctl, put_large, single_member};
+use super::snapshots::{defragment, eventually, put_large, single_member};
 use crate::directory::Scratch;
 use crate::member::Serve;
+use crate::programs::has;
 
 /// Two log segments, a spare one, and a small snapshot.
 const SMALL_BYTES: u64 = 52 << 20;
@@ -59,7 +60,7 @@ fn the_disk_follows(name: &str, flags: &[&str], after_delete: fn(&Serve)) {
 /// The store is compacted so often that it never shrinks by much, so only the request frees the log.
 #[test]
 fn defragmenting_returns_when_the_space_is_free() {
-    if !has_etcdctl() {
+    if !has("etcdctl") {
         return;
     }
     let scratch = Scratch::new("space-defragment");

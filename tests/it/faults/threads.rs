@@ -1,7 +1,7 @@
 //! Clients on different worker threads see one store, and `--threads` refuses what cannot work.
 
 use std::fs;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use dkv::api::messages::{PutRequest, PutResponse, RangeRequest, RangeResponse};
 use tokio::task::JoinSet;
@@ -12,6 +12,7 @@ use super::replies::Member;
 use super::settings::{dkv, free_address, serve};
 use crate::directory::Scratch;
 use crate::etcd::call;
+use crate::programs::program;
 
 const WORKERS: usize = 5;
 
@@ -74,7 +75,7 @@ fn impossible_thread_counts_are_refused_before_anything_is_written() {
     for (threads, code, reason) in [("0", 2, "1..=256"), ("257", 2, "1..=256"), ("17", 1, "limit allows 16")]
     {
         let member = serve(&scratch.0, &free_address(), &free_address());
-        let mut shell = Command::new("sh");
+        let mut shell = program("sh");
         shell
             .args(["-c", "ulimit -n 256 && exec \"$@\"", "sh"])
             .arg(member.get_program())

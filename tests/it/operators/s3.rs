@@ -10,10 +10,10 @@ use std::thread;
 
 use super::backups::await_backup;
 use super::{Node, dkv, parse, words};
-use crate::applications::installed;
 use crate::applications::process::{Process, command, eventually, run};
 use crate::browser::request;
 use crate::directory::Scratch;
+use crate::programs::{has, installed};
 use crate::server::cluster_ports;
 
 const SECRET: &str = "s3cret+/key";
@@ -27,7 +27,7 @@ struct Seaweed {
 impl Seaweed {
     /// Starts a store with the bucket `bucket`. Its CA is `certs/ca.crt`.
     fn start(directory: &Path) -> Option<Seaweed> {
-        let (tool, first) = (installed("seaweedfs")?, cluster_ports());
+        let (tool, first) = (installed("seaweedfs").filter(|_| has("curl"))?, cluster_ports());
         run(dkv(directory).args(["cert", "s3=127.0.0.1"])).expect("the directory is writable");
         let identity = serde_json::json!({ "identities": [{
             "name": "dkv",

@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use super::fixtures::{V0_1_0, V0_1_1};
 use super::program::{eventually, initial_cluster};
@@ -11,6 +11,7 @@ use super::survey::{Facts, assert_covers};
 use super::{json, read, text};
 use crate::browser::Guest;
 use crate::directory::copy;
+use crate::programs::kill;
 use crate::server::{free_port, succeed};
 
 #[test]
@@ -222,7 +223,7 @@ fn the_simulation_keeps_its_output() {
             let caught = status.lines().find_map(|line| line.strip_prefix("SigCgt:"))?;
             u64::from_str_radix(caught.trim(), 16).ok().filter(|signals| signals & 0b10 != 0)
         });
-        succeed(Command::new("kill").args(["-INT", &id]));
+        succeed(kill().args(["-INT", &id]));
         let code = sim.0.wait().expect("it was started").code();
         facts.add("sim (interrupted)", &format!("exit code {}", code.unwrap_or(-1)));
     });

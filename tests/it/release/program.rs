@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use crate::browser::{Guest, PATIENCE};
 use crate::directory::Scratch;
+use crate::programs::program;
 use crate::server::free_port;
 
 /// A binary and its working directory.
@@ -42,7 +43,7 @@ impl Program {
 
     /// A command line, split as by a shell that knows only spaces and single quotes.
     pub(crate) fn command(&self, line: &str) -> Command {
-        let mut command = Command::new(&self.binary);
+        let mut command = program(&self.binary);
         for (position, part) in line.split('\'').enumerate() {
             if position % 2 == 0 {
                 command.args(part.split_whitespace());

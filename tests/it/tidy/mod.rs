@@ -2,6 +2,7 @@
 //! last tests check that these checks can fail.
 
 mod imports;
+mod processes;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,7 +14,8 @@ use self::imports::Graph;
 const ARROWS: &[(&str, &str)] = &[
     ("random", ""),
     ("handoff", "host"),
-    ("tls", ""),
+    ("threads", ""),
+    ("tls", "threads"),
     ("proto", ""),
     ("raft", ""),
     ("kv", "raft"),
@@ -32,18 +34,21 @@ const ARROWS: &[(&str, &str)] = &[
     ("recording", "raft kv codec replica cluster"),
     (
         "node",
-        "raft kv codec machine state_machine shard geo auth checkpoint replica host apply handoff tls proto",
+        "raft kv codec machine state_machine shard geo auth checkpoint replica host apply handoff tls proto threads",
     ),
-    ("api", "raft kv codec machine state_machine shard geo auth replica node handoff tls proto client"),
+    (
+        "api",
+        "raft kv codec machine state_machine shard geo auth replica node handoff tls proto client threads",
+    ),
     ("client", "tls proto"),
-    ("embed", "raft kv machine shard replica node api client tls"),
+    ("embed", "raft kv machine shard replica node api client tls threads"),
     (
         "tools",
         "embed raft kv codec machine checkpoint replica host cluster sim node api tls proto client shard geo auth",
     ),
     (
         "cli",
-        "embed raft kv codec machine state_machine checkpoint replica cluster sim recording node api tls proto client tools shard geo auth",
+        "embed raft kv codec machine state_machine checkpoint replica cluster sim recording node api tls proto client tools shard geo auth threads",
     ),
 ];
 
@@ -74,6 +79,7 @@ const SHELL: &[&str] = &[
     "src/node/",
     "src/api/",
     "src/tls/",
+    "src/threads.rs",
     "src/build.rs",
     "src/main.rs",
     "src/lib.rs",
@@ -91,6 +97,9 @@ const LONG_FILES: &[(&str, usize)] = &[];
 /// Names that say nothing about what they hold, and leftovers.
 const BANNED_NAMES: &[&str] = &["util", "utils", "helper", "helpers", "manager", "misc", "common", "core"];
 const BANNED_TEXT: &[&str] = &["TODO", "FIXME", "XXX", "HACK", "#[ignore", "should_panic"];
+
+/// Moves a test from `cargo test` to `.ci/run`. No test may be ignored for another reason.
+const SLOW: &str = "#[ignore = \"slow\"]";
 
 fn root() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
@@ -276,6 +285,7 @@ fn names_say_what_they_hold() {
         if name == "tests/it/tidy/mod.rs" {
             continue;
         }
+        let text = text.replace(SLOW, "");
         for word in BANNED_TEXT {
             assert!(!text.contains(word), "{name} contains {word:?}");
         }
@@ -411,6 +421,34 @@ fn mutants_are_of_what_exists() {
     assert!(read("tests/mutants/Cargo.toml").contains("name = \"dkv-mutants\""));
     assert!(listed(&workspace, "members").contains(&"tests/mutants".to_string()));
     assert!(settings.contains("profile = \"mutants\"") && workspace.contains("[profile.mutants]"));
+}
+
+#[test]
+fn the_workflow_runs_every_step_of_the_nightly() {
+    let read = |name: &str| fs::read_to_string(root().join(name)).unwrap_or_else(|e| panic!("{name}: {e}"));
+    let script = read(".ci/nightly");
+    let workflow = read(".github/workflows/nightly.yml");
+    for start in ["shardable=(", "all=(\"${shardable[@]}\" "] {
+        let steps = script.lines().find_map(|line| line.strip_prefix(start)?.strip_suffix(')')).expect(start);
+        assert!(workflow.contains(&format!("step: [{}]", steps.replace(' ', ", "))), "{steps}");
+    }
+}
+
+/// A module that the list lacks could change without changing the digest of the models' reports.
+#[test]
+fn the_digest_of_the_models_names_every_pure_module() {
+    let read = |name: &str| fs::read_to_string(root().join(name)).unwrap_or_else(|e| panic!("{name}: {e}"));
+    let mut pure = vec!["src/lib.rs".to_owned()];
+    for item in read("src/lib.rs").split(";\n").filter(|item| !item.contains("#[cfg(feature = \"std\")]")) {
+        let last_line = item.lines().last().unwrap_or_default();
+        if let Some(module) = last_line.trim_start_matches("pub ").strip_prefix("mod ") {
+            let is_folder = root().join("src").join(module).is_dir();
+            pure.push(if is_folder { format!("src/{module}") } else { format!("src/{module}.rs") });
+        }
+    }
+    pure.sort();
+    let script = read("src/build.rs").replace("= &[", "= [");
+    assert_eq!(listed(&script, "PURE_MODULES: &[&str]"), pure);
 }
 
 #[test]

@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
+use std::process::ExitCode;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 use std::{env, fs, io, thread};
@@ -17,6 +17,7 @@ use dkv::node::disk::{Directory, Disk, DiskFile};
 use dkv::raft::Raft;
 
 use super::bugs::{Bug, Injected, inject_everywhere};
+use crate::programs;
 
 /// The mistake, and the arguments of a member that is to have it.
 const MISTAKE: &str = "PLANTED_MISTAKE";
@@ -37,7 +38,7 @@ pub(super) fn program_with(mistake: &str, folder: &Path) -> PathBuf {
 pub(super) fn script(program: &Path, line: &str) -> PathBuf {
     let text = format!("#!/bin/sh\n{line}\n");
     // Written by somebody else: as long as any process has it open to be written, it cannot be started.
-    let mut write = Command::new("sh");
+    let mut write = programs::program("sh");
     write.args(["-c", "printf %s \"$1\" > \"$0\" && chmod +x \"$0\""]).arg(program).arg(text);
     assert!(write.status().is_ok_and(|status| status.success()), "{write:?}");
     program.to_owned()

@@ -20,6 +20,7 @@ use serde_json::Value;
 use self::mistaken::{program_with, script};
 use crate::directory::Scratch;
 use crate::linearizability::porcupine_refuses;
+use crate::programs::skip;
 
 /// Tortures a cluster, and returns the status and what was printed.
 fn torture(out: &Path, arguments: &[&str]) -> (Option<i32>, Value) {
@@ -104,7 +105,7 @@ fn storage_and_address_faults_are_injected_and_survived() {
         let (status, summary) = torture(&scratch.0.join("out"), &arguments);
         assert_eq!(status, Some(0), "{summary}");
         match summary["skipped"].as_str() {
-            Some(reason) => crate::ports::skip(reason),
+            Some(reason) => skip(&format!("needs all its faults: {reason}")),
             None => assert!(summary["faults"][fault].as_u64() > Some(0), "{summary}"),
         }
         let history = fs::read_to_string(scratch.0.join("out/history.jsonl")).expect("there is a history");

@@ -13,9 +13,9 @@ use std::{env, thread};
 use self::Step::*;
 use self::clients::{Client, Clients, KEY, LEASE_TTL, Losses};
 use self::members::{Members, Setup, System, TOKEN_TTL};
-use super::installed;
 use super::process::Process;
 use crate::etcd::comparable_etcd;
+use crate::programs::{has, installed};
 
 /// The clients that one race can cost etcd: a leader, its successor and their observer.
 const MAX_LOSSES_OF_ETCD: usize = 3;
@@ -109,6 +109,9 @@ fn losses(system: System, setup: Setup, steps: &[Step], python: &Path) -> Losses
 
 fn compare(setup: Setup, steps: &[Step]) {
     let Some(tools) = comparable_etcd().and_then(|_| installed("python")) else { return };
+    if !has("etcdctl") {
+        return;
+    }
     let python = &tools.join("bin/python");
     let [etcd, dkv] = thread::scope(|scope| {
         [System::Etcd, System::Dkv]

@@ -11,6 +11,7 @@ use super::{
     Server, dkv, events, eventually, fails, has_temporary_store, parse, program, restore, run, scratch,
     succeeds,
 };
+use crate::programs::{has, kill};
 
 /// Exports a backup of `source` to `NAME.db`, and starts etcd from it. Also returns what the export has printed.
 fn move_to_etcd<'a>(source: &Server<'a>, name: &str, flags: &str) -> (Server<'a>, String) {
@@ -221,7 +222,7 @@ fn users_get_new_passwords_or_are_locked() {
             r#"-s http://{}/v3/auth/authenticate -d {{"name":"locked","password":""}}"#,
             copy.address
         );
-        if super::has_program("curl") {
+        if has("curl") {
             assert!(succeeds(program("curl", directory, &login)).contains("authentication failed"));
         }
         copy.run_with_input("--user root:secret user passwd locked --interactive=false", "new\n");
@@ -298,7 +299,7 @@ fn a_larger_backup_needs_no_more_memory_and_an_interrupt_leaves_nothing() {
     eventually("the temporary directory", || {
         has_temporary_store(directory).then_some(()).ok_or("it is missing".to_owned())
     });
-    succeeds(program("kill", directory, &format!("-INT {}", child.id())));
+    run(kill().arg("-INT").arg(child.id().to_string())).expect("the process exists");
     assert_eq!(child.wait().expect("it is a child").code(), Some(130));
     assert!(!has_temporary_store(directory) && !directory.join("stopped.db").exists());
 }

@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 use super::super::cluster::Cluster;
 use super::super::control_plane::{Api, ControlPlane, revision};
 use super::super::kubernetes::{CONFIG_MAPS, a_deployment_gets_its_pods, create};
-use super::super::{has_program, installed};
 use super::{eventually, parse, succeeds};
+use crate::programs::{has_all, installed};
 
 fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
@@ -87,8 +87,7 @@ fn a_control_plane_moves_to_dkv_and_back_and_keeps_its_resource_versions() {
         eprintln!("skipped: set KUBERNETES_MIGRATION=1 to run this nightly test");
         return;
     }
-    let Some(tools) = installed("kubernetes")
-        .filter(|_| ["curl", "etcd", "etcdctl", "etcdutl"].into_iter().all(has_program))
+    let Some(tools) = installed("kubernetes").filter(|_| has_all(&["curl", "etcd", "etcdctl", "etcdutl"]))
     else {
         return;
     };

@@ -14,17 +14,14 @@ use std::process::Command;
 use serde_json::Value;
 
 use super::cluster::parse;
-use super::has_program;
 use super::process::{Process, command, eventually, run};
 use crate::directory::Scratch;
+use crate::programs::has_all;
 use crate::server::free_port;
 
 /// A working directory, unless etcd is missing.
 fn scratch(name: &str) -> Option<Scratch> {
-    ["etcd", "etcdctl", "etcdutl"]
-        .into_iter()
-        .all(has_program)
-        .then(|| Scratch::new(&format!("migration-{name}")))
+    has_all(&["etcd", "etcdctl", "etcdutl"]).then(|| Scratch::new(&format!("migration-{name}")))
 }
 
 fn program(name: &str, directory: &Path, line: &str) -> Command {

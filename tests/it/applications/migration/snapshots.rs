@@ -6,6 +6,8 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use super::{Server, dkv, events, eventually, fails, has_temporary_store, parse, restore, scratch, succeeds};
+use crate::applications::process::run;
+use crate::programs::kill;
 
 #[test]
 fn a_restore_keeps_revisions_history_and_leases() {
@@ -183,7 +185,7 @@ fn a_larger_snapshot_needs_no_more_memory_and_leaves_no_temporary_store() {
     eventually("the temporary store", || {
         has_temporary_store(directory).then_some(()).ok_or("it is missing".to_owned())
     });
-    succeeds(super::program("kill", directory, &format!("-INT {}", child.id())));
+    run(kill().arg("-INT").arg(child.id().to_string())).expect("the process exists");
     assert_eq!(child.wait().expect("it is a child").code(), Some(130));
     assert!(!has_temporary_store(directory) && !directory.join("stopped").exists());
 }

@@ -1,0 +1,250 @@
+//! A panic in any thread or task stops the member. `dkv serve` then exits, and an embedded member tells its owner.
+//!
+//! A `tracing` subscriber injects the panics, so the server has no code for that. The subscriber and the panic hook are
+//! global, so each test runs itself in a process of its own.
+
+use std::io::Write;
+use std::net::TcpStream;
+use std::path::Path;
+use std::process::{Command, ExitCode};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+use std::{env, fmt, panic, thread};
+
+use dkv::embed::{Builder, Error, ErrorKind};
+use dkv::raft::Raft;
+use tokio::time::{sleep, timeout};
+use tracing::field::Field;
+use tracing::{Event, Level, Subscriber};
+use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
+use tracing_subscriber::util::SubscriberInitExt;
+
+use super::settings::{dkv, free_address, make_certificates};
+use crate::directory::Scratch;
+use crate::server::succeed;
+
+const LIMIT: Duration = Duration::from_secs(120);
+
+/// The client address, the peer address and the number of the victim, in the test's own process.
+const SETUP: &str = "PANIC_TEST_SETUP";
+
+const INJECTED: &str = "an injected panic";
+
+/// What panics when a thread logs a message.
+#[derive(Clone, Copy, Debug)]
+enum Part {
+    Thread,
+    /// A new task on the thread's runtime, whose handle is dropped.
+    Task,
+    /// A new job in that runtime's blocking pool.
+    Job,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Victim {
+    /// The start of the thread's name.
+    thread: &'static str,
+    message: &'static str,
+    part: Part,
+}
+
+/// One victim for each kind of worker that every member has.
+fn victims() -> Vec<Victim> {
+    let threads = "worker- log apply flush copy snapshots preallocator admission timers directory memory watch audit \
+                   certificates expiry digest recorder";
+    let mut victims = Vec::from_iter(threads.split(' ').map(at_its_start));
+    victims.push(Victim { thread: "flush", message: "rewrote the store", part: Part::Thread });
+    for part in [Part::Thread, Part::Task, Part::Job] {
+        victims.push(Victim { thread: "", message: "serves clients on", part });
+        victims.push(Victim { thread: "worker-", message: "request", part });
+    }
+    victims
+}
+
+fn at_its_start(thread: &'static str) -> Victim {
+    Victim { thread, message: "the thread has started", part: Part::Thread }
+}
+
+static VICTIM: Mutex<Option<Victim>> = Mutex::new(None);
+
+fn choose(victim: Option<Victim>) {
+    *VICTIM.lock().expect("no holder panics") = victim;
+}
+
+/// Kills the victim, and prints errors in place of the member's logger.
+struct Killer;
+
+impl<S: Subscriber> Layer<S> for Killer {
+    fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
+        if !event.metadata().target().starts_with("dkv") {
+            return;
+        }
+        let mut message = String::new();
+        event.record(&mut |field: &Field, value: &dyn fmt::Debug| {
+            if field.name() == "message" {
+                message = format!("{value:?}");
+            }
+        });
+        if *event.metadata().level() == Level::ERROR {
+            println!("{message}");
+        }
+        let Some(victim) = *VICTIM.lock().expect("no holder panics") else { return };
+        let is_on_thread = thread::current().name().is_some_and(|name| name.starts_with(victim.thread));
+        if is_on_thread && message.contains(victim.message) {
+            match victim.part {
+                Part::Thread => panic!("{INJECTED}"),
+                Part::Task => drop(tokio::spawn(async { panic!("{INJECTED}") })),
+                Part::Job => drop(tokio::task::spawn_blocking(|| panic!("{INJECTED}"))),
+            }
+        }
+    }
+}
+
+/// The flags of a member that has every kind of thread.
+fn flags<'a>(clients: &'a str, peers: &'a str) -> [(&'static str, &'a str); 9] {
+    [
+        ("listen-client-urls", clients),
+        ("initial-advertise-peer-urls", peers),
+        ("engine", "redb"),
+        ("threads", "1"),
+        ("audit-log", "audit"),
+        ("record", "recording"),
+        ("peer-cert-file", "certs/a.crt"),
+        ("peer-key-file", "certs/a.key"),
+        ("peer-trusted-ca-file", "certs/ca.crt"),
+    ]
+}
+
+/// Sends the requests that start the threads which run on demand. Closing the connections cancels them.
+fn disturb(address: &str) -> Vec<TcpStream> {
+    let requests = [
+        ("lease/grant", r#"{"TTL": 600}"#),
+        ("watch", r#"{"create_request": {"key": "YQ=="}}"#),
+        ("maintenance/defragment", "{}"),
+    ];
+    let send = |(path, body): (&str, &str)| {
+        let request =
+            format!("POST /v3/{path} HTTP/1.1\r\nHost: a\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+        let mut connection = TcpStream::connect(address).ok()?;
+        connection.write_all(request.as_bytes()).ok().map(|()| connection)
+    };
+    requests.into_iter().filter_map(send).collect()
+}
+
+/// Disturbs a member until the [`LIMIT`], and then fails. The member may not be listening yet.
+async fn keep_disturbing(address: &str) -> ! {
+    let mut connections = Vec::new();
+    let mut pause = Duration::from_millis(20);
+    while pause < LIMIT {
+        connections.extend(disturb(address));
+        sleep(pause).await;
+        pause += pause / 2;
+    }
+    panic!("the member has not stopped");
+}
+
+/// Runs the current test again in `directory`, and returns its output. The test must pass.
+fn run_in_own_process(directory: &Path, victim: usize) -> String {
+    let mut test = Command::new(env::current_exe().expect("the test has a path"));
+    test.args(["--exact", "--nocapture", thread::current().name().expect("a test's thread has its name")]);
+    // Ports are unique only within one process, so this one chooses them.
+    test.env(SETUP, format!("{} {} {victim}", free_address(), free_address()));
+    let output = succeed(test.current_dir(directory));
+    assert!(output.contains(" 1 passed;"), "{output}");
+    output
+}
+
+/// In the test's own process, installs the subscriber and returns the parts of [`SETUP`].
+fn set_up_own_process() -> Option<(String, String, usize)> {
+    let setup = env::var(SETUP).ok()?;
+    let [clients, peers, victim] = Vec::from_iter(setup.split(' ')).try_into().expect("it has three parts");
+    tracing_subscriber::registry().with(Killer).init();
+    Some((clients.to_owned(), peers.to_owned(), victim.parse().expect("it is a number")))
+}
+
+#[test]
+fn serve_exits_when_any_worker_panics() {
+    let mut victims = victims();
+    victims.extend(["stderr", "signals"].map(at_its_start));
+    let Some((clients, peers, number)) = set_up_own_process() else {
+        let scratch = Scratch::new("panics-serve");
+        make_certificates(&scratch.0);
+        for (number, victim) in victims.iter().enumerate() {
+            let output = run_in_own_process(&scratch.0, number);
+            let is_reported = |line: &str| line.contains("stopping: thread '") && line.contains(INJECTED);
+            assert!(output.lines().any(is_reported), "{victim:?}: {output}");
+        }
+        return;
+    };
+    choose(Some(victims[number]));
+    let flags = flags(&clients, &peers).map(|(flag, value)| format!("--{flag}={value}"));
+    let arguments = flags.into_iter().chain(["--log-format=json".to_owned()]).map(Into::into).collect();
+    thread::spawn(move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
+        runtime.expect("a runtime starts").block_on(keep_disturbing(&clients))
+    });
+    let status = dkv::cli::serve_by::<Raft, _>(arguments, |directory| directory);
+    assert_eq!(status, ExitCode::from(101));
+}
+
+/// Starts a member, and returns the error with which it stops. It may stop before it has started.
+async fn failure(builder: &Builder, clients: &str) -> Error {
+    let member = match builder.clone().start().await {
+        Ok(member) => member,
+        Err(error) => return error,
+    };
+    tokio::select! {
+        error = member.failed() => error,
+        never = keep_disturbing(clients) => never,
+    }
+}
+
+fn put(url: &str) {
+    assert_eq!(succeed(dkv().args(["put", "k", "v", "--endpoints", url])), "OK\n");
+}
+
+#[tokio::test]
+async fn an_embedded_member_reports_any_panic_and_spares_its_process() {
+    let Some((clients, peers, _)) = set_up_own_process() else {
+        let scratch = Scratch::new("panics-embed");
+        make_certificates(&scratch.0);
+        run_in_own_process(&scratch.0, 0);
+        return;
+    };
+    let bystander = Builder::new("bystander").start().await.expect("it starts");
+    timeout(LIMIT, bystander.ready()).await.expect("it has a quorum").expect("it runs");
+    let set = |builder: Builder, (flag, value)| builder.set(flag, value);
+    let builder = flags(&clients, &peers).into_iter().fold(Builder::new("data"), set);
+
+    // Each start shows that the member before it has freed its ports and its directory.
+    for victim in victims() {
+        choose(Some(victim));
+        let error = failure(&builder, &clients).await;
+        assert_eq!(error.kind(), ErrorKind::Panicked, "{victim:?}: {error}");
+        assert!(error.to_string().contains(INJECTED), "{victim:?}: {error}");
+    }
+
+    // The program replaces the panic hook while a member runs. Both must learn of the next panic.
+    static SEEN: AtomicUsize = AtomicUsize::new(0);
+    choose(None);
+    let member = builder.start().await.expect("it starts");
+    timeout(LIMIT, member.ready()).await.expect("it has a quorum").expect("it runs");
+    put(member.client_url());
+    panic::set_hook(Box::new(|info| {
+        SEEN.fetch_add(1, Ordering::Relaxed);
+        eprintln!("{info}");
+    }));
+    choose(Some(Victim { thread: "worker-", message: "request", part: Part::Task }));
+    tokio::select! {
+        error = member.failed() => assert_eq!(error.kind(), ErrorKind::Panicked),
+        never = keep_disturbing(&clients) => never,
+    }
+    choose(None);
+    assert!(SEEN.load(Ordering::Relaxed) > 0);
+
+    // Neither those panics nor one of the program's own thread concern another member.
+    thread::spawn(|| panic!("the program's own panic")).join().expect_err("it panics");
+    put(bystander.client_url());
+    bystander.stop().await.expect("it has not failed");
+}

@@ -1,0 +1,71 @@
+//! Checks that tests start programs only through `programs.rs`, and that a member starts only supervised threads.
+
+use super::{files, library};
+
+/// The folders of all tests that `cargo test` runs.
+const TESTS: &[&str] = &["tests/it", "models/tests", "proofs/tests", "proofs/conformance/tests"];
+
+/// The code that runs in a member.
+const MEMBER: &[&str] = &[
+    "src/api/",
+    "src/cli/log.rs",
+    "src/cli/serve/",
+    "src/cli/service.rs",
+    "src/embed/",
+    "src/node/",
+    "src/tls/",
+];
+
+/// The lines that create a `process::Command` for anything but cargo, a program that it has built, or the test itself.
+fn unchecked_programs(text: &str) -> Vec<&str> {
+    let is_import =
+        |line: &&str| line.starts_with("use std::process::") || line.starts_with("use tokio::process::");
+    // The state machine has a `Command` too.
+    let imports_command = text.lines().filter(is_import).any(|line| line.contains("Command"));
+    let is_unchecked = |line: &&str| {
+        let Some((before, argument)) = line.split_once("Command::new(") else { return false };
+        let is_process = before.ends_with("process::") || (imports_command && !before.ends_with("::"));
+        is_process && !argument.starts_with("env!(\"CARGO") && !argument.starts_with("env::current_exe()")
+    };
+    text.lines().filter(is_unchecked).map(str::trim).collect()
+}
+
+#[test]
+fn tests_start_other_programs_in_one_way() {
+    for (name, text) in files(TESTS, "rs") {
+        if !["tests/it/programs.rs", "tests/it/tidy/processes.rs"].contains(&name.as_str()) {
+            let lines = unchecked_programs(&text);
+            assert!(lines.is_empty(), "{name} must use tests/it/programs.rs: {lines:#?}");
+        }
+    }
+}
+
+/// The lines that start a thread, or a runtime's threads, without a supervisor.
+fn unsupervised_threads(text: &str) -> Vec<&str> {
+    let shipped = text.split("#[cfg(test)]").next().unwrap_or_default();
+    let mut starts = vec!["thread::spawn", "thread::Builder", "thread::scope"];
+    if !shipped.contains(".on_thread_start(threads::inheritance())") {
+        starts.extend(["new_current_thread", "new_multi_thread"]);
+    }
+    shipped.lines().filter(|line| starts.iter().any(|start| line.contains(start))).map(str::trim).collect()
+}
+
+#[test]
+fn a_member_starts_only_supervised_threads() {
+    for (name, text) in library("src") {
+        if MEMBER.iter().any(|prefix| name.starts_with(prefix)) {
+            let lines = unsupervised_threads(&text);
+            assert!(lines.is_empty(), "{name} must use src/threads.rs: {lines:#?}");
+        }
+    }
+}
+
+#[test]
+fn the_checks_can_fail_on_programs_and_threads() {
+    let imported = "use std::process::{Child, Command};\nCommand::new(name)\nkv::Command::new(op)";
+    assert_eq!(unchecked_programs(imported), ["Command::new(name)"]);
+    assert_eq!(unchecked_programs("std::process::Command::new(\"etcd\")").len(), 1);
+    assert!(unchecked_programs("Command::new(op)\nprocess::Command::new(env!(\"CARGO\"))").is_empty());
+    assert_eq!(unsupervised_threads("thread::spawn(f)\nBuilder::new_current_thread()").len(), 2);
+    assert!(unsupervised_threads("threads::spawn(name, f)\n#[cfg(test)]\nthread::spawn(f)").is_empty());
+}
