@@ -15,24 +15,48 @@
 extern crate alloc;
 extern crate self as dkv;
 
+#[cfg(feature = "thorough")]
+#[path = "../../src/apply/mod.rs"]
+pub mod apply;
+#[cfg(feature = "thorough")]
+#[path = "../../src/auth/mod.rs"]
+pub mod auth;
+#[cfg(feature = "thorough")]
+#[path = "../../src/checkpoint/mod.rs"]
+pub mod checkpoint;
 #[path = "../../src/cluster/mod.rs"]
 pub mod cluster;
 #[path = "../../src/codec/mod.rs"]
 pub mod codec;
 #[cfg(feature = "thorough")]
+#[path = "../../src/geo/mod.rs"]
+pub mod geo;
+#[cfg(feature = "thorough")]
 #[path = "../../src/host/mod.rs"]
 pub mod host;
 #[path = "../../src/kv/mod.rs"]
 pub mod kv;
+#[cfg(feature = "thorough")]
+#[path = "../../src/machine/mod.rs"]
+pub mod machine;
 #[path = "../../src/raft/mod.rs"]
 pub mod raft;
 #[path = "../../src/random.rs"]
 mod random;
+#[cfg(feature = "thorough")]
+#[path = "../../src/recording/mod.rs"]
+pub mod recording;
 #[path = "../../src/replica/mod.rs"]
 pub mod replica;
 #[cfg(feature = "thorough")]
+#[path = "../../src/shard/mod.rs"]
+pub mod shard;
+#[cfg(feature = "thorough")]
 #[path = "../../src/sim/mod.rs"]
 pub mod sim;
+#[cfg(feature = "thorough")]
+#[path = "../../src/state_machine/mod.rs"]
+pub mod state_machine;
 
 #[path = "../it/cases.rs"]
 mod cases;
