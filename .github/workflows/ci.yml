@@ -5,10 +5,12 @@ permissions:
 jobs:
   gate:
     runs-on: ubuntu-latest
-    timeout-minutes: 60
+    # .ci/install needs Debian. Some tests mount file systems, trace processes or create network namespaces.
+    container:
+      image: rust:1.95-bookworm
+      options: --init --privileged
+    timeout-minutes: 90
     steps:
       - uses: actions/checkout@v4
-      - uses: ./.github/actions/etcd
-      - uses: mamba-org/setup-micromamba@v2
-      - run: sudo env "PATH=$PATH" .ci/install
+      - uses: ./.github/actions/install
       - run: .ci/run

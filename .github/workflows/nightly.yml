@@ -15,9 +15,13 @@ jobs:
       - id: choose
         run: echo "seed=$(date -u +%Y%m%d)000000" >>"$GITHUB_OUTPUT"
 
+  # The containers are those of ci.yml.
   sharded:
     needs: seed
     runs-on: ubuntu-latest
+    container:
+      image: rust:1.95-bookworm
+      options: --init --privileged
     timeout-minutes: 360
     strategy:
       fail-fast: false
@@ -29,8 +33,7 @@ jobs:
       DKV_SHARD: ${{ matrix.shard }}/4
     steps:
       - uses: actions/checkout@v4
-      - uses: mamba-org/setup-micromamba@v2
-      - run: sudo env "PATH=$PATH" .ci/install
+      - uses: ./.github/actions/install
       - run: .ci/nightly ${{ matrix.step }}
       - uses: actions/upload-artifact@v4
         if: ${{ !cancelled() }}
@@ -43,6 +46,9 @@ jobs:
     needs: sharded
     if: ${{ !cancelled() }}
     runs-on: ubuntu-latest
+    container:
+      image: rust:1.95-bookworm
+      options: --init --privileged
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
@@ -51,18 +57,20 @@ jobs:
           pattern: reports-*
           path: target/reports
           merge-multiple: true
-      - uses: mamba-org/setup-micromamba@v2
-      - run: sudo env "PATH=$PATH" .ci/install
+      - uses: ./.github/actions/install
       - run: .ci/nightly merge
 
   unsharded:
     needs: seed
     runs-on: ubuntu-latest
+    container:
+      image: rust:1.95-bookworm
+      options: --init --privileged
     timeout-minutes: 360
     strategy:
       fail-fast: false
       matrix:
-        step: [tests, coverage, widen, random-walks, simulation-conformance, etcd, auth, disturbances, patroni, torture, engines, shards, shard-torture, repair-torture, links, region-torture, kubernetes-on-disk, migration, upgrade, cpu, package, example, large, planted, mutants, reach, mutant-sample]
+        step: [tests, without-tools, coverage, widen, random-walks, simulation-conformance, etcd, auth, disturbances, patroni, torture, engines, shards, shard-torture, repair-torture, links, region-torture, kubernetes-on-disk, migration, upgrade, cpu, package, example, large, planted, mutants, reach, mutant-sample]
     env:
       DKV_SEED: ${{ needs.seed.outputs.seed }}
     steps:
@@ -70,9 +78,5 @@ jobs:
         with:
           # The steps mutants, upgrade and cpu need earlier commits.
           fetch-depth: 0
-      - run: sudo .ci/install-patroni
-        if: matrix.step == 'patroni'
-      - uses: ./.github/actions/etcd
-      - uses: mamba-org/setup-micromamba@v2
-      - run: sudo env "PATH=$PATH" .ci/install
+      - uses: ./.github/actions/install
       - run: .ci/nightly ${{ matrix.step }}
