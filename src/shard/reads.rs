@@ -109,12 +109,12 @@ fn events<R: Rules>(
 
 fn describe(view: &impl Tables) -> Result<Reply, Stop> {
     let ownership = Ownership::of(view)?.ok_or(Reply::NotOwner)?;
-    let count = |prefix| state::rows_of(view, prefix).count() as u64;
+    let count = |prefix| state::rows_of(view, prefix).try_fold(0, |count, found| found.map(|_| count + 1));
     Ok(Reply::Summary(Summary {
         revision: view.position().revision,
         slots: ownership.served(),
-        locks: count(LOCK),
-        records: count(RECORD),
+        locks: count(LOCK)?,
+        records: count(RECORD)?,
         received_keys: ownership.incoming.map_or(0, |incoming| incoming.received_keys),
     }))
 }
