@@ -31,7 +31,7 @@ fn key_and_end(text: &str) -> (Bytes, Bytes) {
 }
 
 /// Returns `None` if the text is not in this notation.
-pub(super) fn parse(text: &str) -> Option<Command> {
+pub(crate) fn parse(text: &str) -> Option<Command> {
     let words = Vec::from_iter(text.split(' '));
     let (caller, words) = if words[0] == "by" { (words[1], &words[2..]) } else { (ROOT, &words[..]) };
     let secret = |text: &str| Secret::from(text.as_bytes());

@@ -21,7 +21,9 @@ mod watching;
 
 use self::accounts::AccountsModel;
 use self::bugs::AuthBug;
+pub(crate) use self::changes::parse as parse_change;
 use self::model::AuthModel;
+pub(crate) use self::probes::prepare;
 use self::scenarios::Bounds;
 pub use self::scenarios::{SCENARIOS, Scenario};
 use crate::checker::exhaust::watched;

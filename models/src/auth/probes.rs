@@ -2,8 +2,8 @@
 
 use dkv::auth::{self, Access, Accounts, Caller, Need, ROOT, permits};
 use dkv::codec::{from_bytes, to_bytes};
-use dkv::kv::{self, Delete, KeyRange, LeaseId, View};
-use dkv::machine::{self, Halt, Op, ReferenceEngine, Refusal, Txn};
+use dkv::kv::{self, Batch, Delete, KeyRange, LeaseId, View};
+use dkv::machine::{self, Halt, Op, ReferenceEngine, Refusal, TableEngine, Txn};
 use dkv::raft::{Bytes, Entry, Index, NodeId, Payload};
 use dkv::shard::{
     self, Coordinator, Cursor, Map, Next, Part, Procedure, Query, Reply, Request, SLOTS, Slots, TxnId,
@@ -71,7 +71,7 @@ pub(super) fn secret(key: &str) -> String {
 }
 
 /// A `Prepare` of a transaction over all slots. Its lock never fails, because it is queued after a conflict.
-pub(super) fn prepare(txn: &Txn, nonce: u64) -> (TxnId, Part) {
+pub(crate) fn prepare(txn: &Txn, nonce: u64) -> (TxnId, Part) {
     let map = Map::new(2, &[NodeId(1)]).expect("the map is valid");
     let step = Coordinator::<Shipped>::new(script::txn("delete *", ""), nonce).step(&map, Vec::new());
     let Next::Round(mut calls) = step.next else { panic!("a coordinator starts with a round") };
@@ -246,7 +246,19 @@ pub(super) struct Audit<'a> {
 }
 
 impl Audit<'_> {
+    /// A restore and an import write the accounts into an empty store as these rows.
+    fn rows(&self) -> Result<(), Anomaly> {
+        let accounts = self.reference.accounts();
+        let mut store = ReferenceEngine::default();
+        let batch = Batch { changes: [], sessions: Vec::new(), note: None, position: store.position() };
+        store.commit_all(batch, accounts.to_rows()).expect(IN_MEMORY);
+        let found = Accounts::of(&store).expect(IN_MEMORY);
+        ensure!(accounts_match, found == *accounts, "the rows of {accounts:?} give {found:?}");
+        Ok(())
+    }
+
     pub(super) fn run(&self, probes: Probes, requests: &Requests) -> Result<(), Anomaly> {
+        self.rows()?;
         let issued = self.reference.accounts().summary.version;
         let user = Caller::Token { user: "app".to_owned(), issued };
         match probes {

@@ -4,7 +4,8 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `history`, `counts`, `watch`, `fed`, `admission` | the models |
+//! | `history`, `counts`, `watch`, `fed`, `admission`, `entries` | the models |
+//! | `failing`, `released` | an engine that fails; the released functions that apply an entry |
 //! | `scenarios`, `script` | their bounds, and the notation of commands |
 //! | `checks` | what these models share with those of shards, links and authorization |
 //! | `stores` | the stores that the watch model reads |
@@ -16,9 +17,12 @@ mod audit;
 pub mod bugs;
 mod checks;
 mod counts;
+mod entries;
+mod failing;
 mod fed;
 mod history;
 mod reference;
+mod released;
 mod reports;
 mod scenarios;
 pub(crate) mod script;
@@ -30,6 +34,7 @@ use self::admission::AdmissionModel;
 use self::bugs::MachineBug;
 pub(crate) use self::checks::{checked, ensure, invariants, shown, sizes};
 use self::counts::CountsModel;
+use self::entries::EntriesModel;
 use self::fed::FedModel;
 use self::history::HistoryModel;
 pub(crate) use self::reference::IN_MEMORY;
@@ -63,6 +68,7 @@ impl Scenario {
             }),
             Bounds::Watch(setup) => watched(name, expected, None, watch, &|| WatchModel::new(setup, bug)),
             Bounds::Fed(setup) => watched(name, expected, None, watch, &|| FedModel::new(setup, bug)),
+            Bounds::Entries(setup) => watched(name, expected, None, watch, &|| EntriesModel::new(setup)),
             Bounds::Admission(length) => {
                 watched(name, expected, None, watch, &|| AdmissionModel::new(*length))
             }

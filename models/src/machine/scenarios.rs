@@ -5,7 +5,7 @@ use dkv::sim::variants::assert_all;
 
 use super::history::Logs;
 use super::watch::{Budget, Setup};
-use super::{fed, script};
+use super::{entries, fed, script};
 
 #[derive(Debug)]
 pub(super) enum Bounds {
@@ -16,6 +16,7 @@ pub(super) enum Bounds {
     Fed(fed::Setup),
     /// The number of requests.
     Admission(u8),
+    Entries(entries::Setup),
 }
 
 /// One of the models with its bounds.
@@ -338,6 +339,53 @@ const FED_TURNS: fed::Setup = fed::Setup {
     ..FED_CREDIT
 };
 
+/// The store starts at level 1.
+const ENTRIES_OF_KEYS: entries::Setup = entries::Setup {
+    prefix: &["put a", "old txn if a version=1 then put b", "empty", "raise 3", "grant 1", "put b lease 1"],
+    alphabet: &[
+        "[empty|put a|delete * prev|put c lease 2|revoke 1|renew 1|expire 1 of 5|compact 4|tick|set open-join on]",
+        "txn if * version>0 then put a prev, get * at 4, get * count else put b lease 1",
+        "old txn if a version=1 then delete b, get *",
+    ],
+    length: 2,
+    witnesses: &["entry_is_refused"],
+};
+
+const ENTRIES_OF_USERS: entries::Setup = entries::Setup {
+    prefix: &[
+        "raise",
+        "grant 1",
+        "add-user [root|app]",
+        "grant-role root root",
+        "add-role r",
+        "grant-role app r",
+    ],
+    alphabet: &[
+        "[enable|allow r rw a|delete-role r|put a]",
+        "as app [put a lease 1|txn get a, delete b|revoke 1]",
+    ],
+    length: 3,
+    witnesses: &["entry_is_denied"],
+};
+
+const ENTRIES_OF_LINKS: entries::Setup = entries::Setup {
+    prefix: &["raise", "put /a", "identify", "link", "tidy"],
+    alphabet: &["merge", "tidy", "stamped [put /a|put /b|delete /a|put c]"],
+    length: 2,
+    witnesses: &["write_is_stamped", "merge_has_conflict"],
+};
+
+const ENTRIES_OF_SHARDS: entries::Setup = entries::Setup {
+    prefix: &["found", "run put a, put b"],
+    alphabet: &[
+        "run [put a|if a version=1 then delete * prev]",
+        "prepare if a version=1 then put b",
+        "abort",
+    ],
+    length: 3,
+    witnesses: &["request_meets_lock"],
+};
+
 /// Panics unless the logs have every kind of command, operation and setting.
 pub(super) fn assert_complete() {
     let logs = SCENARIOS
@@ -387,6 +435,10 @@ pub static SCENARIOS: &[Scenario] = &[
     quick("fed-denials", (3_043, 6_158), Bounds::Fed(FED_DENIALS)),
     quick("fed-lag", (1_178, 4_065), Bounds::Fed(FED_LAG)),
     quick("fed-turns", (992, 1_885), Bounds::Fed(FED_TURNS)),
+    quick("entries-keys", (71, 132), Bounds::Entries(ENTRIES_OF_KEYS)),
+    quick("entries-users", (209, 315), Bounds::Entries(ENTRIES_OF_USERS)),
+    quick("entries-links", (42, 42), Bounds::Entries(ENTRIES_OF_LINKS)),
+    quick("entries-shards", (43, 64), Bounds::Entries(ENTRIES_OF_SHARDS)),
     deep("history-deep", (11_278, 36_038), Bounds::History(Logs { length: 5, ..HISTORY })),
     deep("leases-deep", (3_862, 13_314), Bounds::History(Logs { length: 4, ..LEASES })),
     deep("counts-deep", (4_980, 44_820), Bounds::Counts(9)),
