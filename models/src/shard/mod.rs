@@ -10,6 +10,7 @@
 //! | `task` | a procedure, and the calls of its current round |
 //! | `history` | what the clients ask and learn, and the comparison with one store |
 //! | `requests` | a model without races, which has many more kinds of request |
+//! | `stale` | its requests that allow a stale read |
 //! | `map`, `slots` | a model of the changes of the map; the checks of slots |
 //! | `control`, `control_scenarios` | a model of the members that create, move and delete replicas; its bounds |
 //! | `display` | states and actions as text |
@@ -26,6 +27,7 @@ mod model;
 mod requests;
 mod scenarios;
 mod slots;
+mod stale;
 mod task;
 
 use self::bugs::ShardBug;

@@ -17,6 +17,7 @@ use stateright::{Model, Property};
 use super::bugs::{Injected, ShardBug, with_bug};
 use super::cluster::{Cluster, DATA_GROUPS, Steps};
 use super::history::{IN_MEMORY, apply, content, parse, raised, without_revisions};
+use super::stale::{self, Replicas};
 use super::task::{Progress, Task};
 use crate::checker::exhaust::{Counters, Explored, witnesses};
 use crate::machine::{Violation, checked, ensure, invariants, script, sizes};
@@ -34,6 +35,8 @@ pub(super) struct Setup {
     pub(super) moves: &'static [(&'static [&'static str], GroupId)],
     /// How often a group may compact, and restart from its snapshot.
     pub(super) compactions: u8,
+    /// Whether each group has a replica that stops applying entries, at any one moment.
+    pub(super) has_lag: bool,
     pub(super) probes: &'static [&'static str],
     pub(super) sizes: fn(&mut Sizes),
     pub(super) witnesses: &'static [&'static str],
@@ -48,6 +51,9 @@ pub(super) struct State {
     /// One store that has had the same writes.
     reference: Machine,
     mover: Option<Task>,
+    lagging: Option<Replicas>,
+    /// The witnesses that the stale reads of this state have shown.
+    shown: Vec<&'static str>,
     past: BTreeMap<(GroupId, Revision), Moment>,
     /// How many writes, moves and compactions have begun.
     begun: [usize; 3],
@@ -66,6 +72,7 @@ pub(super) enum Action {
     BeginMove(&'static [&'static str], GroupId),
     MoverCalls,
     CompactAndRestart(GroupId),
+    Lag,
 }
 
 impl State {
@@ -80,6 +87,10 @@ impl State {
             ..=self.cluster.group(group).revision().0)
             .map(Revision);
         revisions.all(|revision| slots.without(&self.moment(group, revision).0).is_empty())
+    }
+
+    fn replicas(&self) -> Replicas {
+        Replicas { cluster: self.cluster.clone(), reference: self.reference.clone() }
     }
 
     fn observe(&mut self) {
@@ -358,6 +369,14 @@ impl RequestsModel {
         checked.map_err(|broken| Anomaly { name: broken.property, witness: broken.detail })
     }
 
+    /// Runs each probe as a request that allows a stale read. Returns the witnesses that they show.
+    fn check_stale_reads(&self, state: &State) -> Result<Vec<&'static str>, Anomaly> {
+        let Some(lagging) = &state.lagging else { return Ok(Vec::new()) };
+        let present = state.replicas();
+        let check = |probe| stale::check(probe, (&present, lagging), state.is_switching(), &self.steps);
+        self.probes.iter().filter_map(|probe| check(probe).transpose()).collect()
+    }
+
     /// Returns whether the action had an effect.
     fn perform(&self, state: &mut State, action: Action) -> Result<bool, Anomaly> {
         match action {
@@ -395,8 +414,10 @@ impl RequestsModel {
                 );
                 state.cluster.restart(group, &self.steps);
             }
+            Action::Lag => state.lagging = Some(state.replicas()),
         }
         state.observe();
+        state.shown = self.check_stale_reads(state)?;
         self.audits.of(&(&state.cluster, &state.reference, &state.past), || self.audit(state)).map(|()| true)
     }
 }
@@ -411,8 +432,16 @@ impl Model for RequestsModel {
             .data_groups()
             .map(|(id, group)| ((id, Revision(0)), (group.served.clone(), Vec::new())))
             .collect();
-        let mut state =
-            State { cluster, reference: raised(), mover: None, past, begun: [0; 3], violation: None };
+        let mut state = State {
+            cluster,
+            reference: raised(),
+            mover: None,
+            lagging: None,
+            shown: Vec::new(),
+            past,
+            begun: [0; 3],
+            violation: None,
+        };
         let run = || {
             for text in self.setup.prefix {
                 self.execute(&mut state, text, &parse(text, VALUE))?;
@@ -438,6 +467,7 @@ impl Model for RequestsModel {
                 .filter(|_| compactions < self.setup.compactions.into())
                 .map(Action::CompactAndRestart),
         );
+        actions.extend((self.setup.has_lag && state.lagging.is_none()).then_some(Action::Lag));
     }
 
     fn next_state(&self, state: &State, action: Action) -> Option<State> {
@@ -466,10 +496,14 @@ impl Model for RequestsModel {
             Property::sometimes("copy_starts_again", |_, state| {
                 imports(state, |page| page.to == shard::Cursor::Start)
             }),
+            Property::sometimes("read_is_stale", |_, state: &State| state.shown.contains(&"read_is_stale")),
+            Property::sometimes("stale_read_is_repeated", |_, state: &State| {
+                state.shown.contains(&"stale_read_is_repeated")
+            }),
         ];
         let invariants = invariants! {
             answers_match all_or_nothing errors_have_no_effect no_acknowledged_write_lost past_reads_match events_match
-            sizes_are_limited one_owner revisions_grow fair_run_ends_clean no_panic
+            stale_reads_match sizes_are_limited one_owner revisions_grow fair_run_ends_clean no_panic
         };
         invariants.into_iter().chain(witnesses(all, self.setup.witnesses)).collect()
     }

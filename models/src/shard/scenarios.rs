@@ -273,6 +273,7 @@ const ALL_REQUESTS: requests::Setup = requests::Setup {
     writes: &[],
     moves: &[(&["a"], GroupId(2))],
     compactions: 0,
+    has_lag: false,
     probes: &[
         "get [a|*|a..c|b..|{a}..{a~|{a}..{y|c..a][| limit 1| count]",
         "get * [keys|limit 2|limit 5|at 2]",
@@ -308,6 +309,16 @@ const PAST: requests::Setup = requests::Setup {
     probes: &["get *"],
     sizes: |sizes| sizes.event_bytes = 1,
     witnesses: &["everything_completes", "page_has_two_keys"],
+    ..ALL_REQUESTS
+};
+
+/// Replicas fall behind at any step of a move. Those of the target may then not serve the slot yet.
+const STALE_READS: requests::Setup = requests::Setup {
+    prefix: &["put a, put b, put x"],
+    writes: &["put a, put x", "delete a"],
+    has_lag: true,
+    probes: &["get [a|x|*]", "get a, get [b|x]", "if a version=1 then get a else put a"],
+    witnesses: &["everything_completes", "read_is_stale", "stale_read_is_repeated"],
     ..ALL_REQUESTS
 };
 
@@ -391,6 +402,7 @@ pub static SCENARIOS: &[Scenario] = &[
     alone("all-requests", (15, 14), Bounds::Requests(ALL_REQUESTS)),
     alone("full-pages", (2_410, 3_034), Bounds::Requests(FULL_PAGES)),
     alone("past-reads", (766, 831), Bounds::Requests(PAST)),
+    alone("stale-reads", (1_171, 1_382), Bounds::Requests(STALE_READS)),
     alone("map-slots", (1_250, 1_275), Bounds::Map(MAP_SLOTS)),
     alone("map-replicas", (1_317, 1_837), Bounds::Map(MAP_REPLICAS)),
     deep(

@@ -33,6 +33,10 @@ pub(super) fn check_sets() -> Result<(), Anomaly> {
             ensure!(slots_match, is_right, "{left} and {right} give {found:?}");
         }
     }
+    for text in ["", "a", "2-1", "1-", "1,", "4096", "0-4096"] {
+        let found = text.parse::<Slots>();
+        ensure!(slots_match, found.is_err(), "{text:?} is read as {found:?}");
+    }
     Ok(())
 }
 
