@@ -104,6 +104,7 @@ const ANY: &[Write] = &[Large, Small, Touch, Leased, DeleteAll, PutAndDelete, Re
 /// A new store takes every short log.
 const VALUES: values::Setup = values::Setup {
     prefix: &[Raise],
+    is_older: false,
     entries: &[&[Large, Leased], ANY, ANY],
     restarts: 1,
     witnesses: &["reference_in_history", "all_values_freed"],
@@ -112,9 +113,19 @@ const VALUES: values::Setup = values::Setup {
 /// A store of level 2 converts while entries change its rows on both sides of the cursor.
 const CONVERSION: values::Setup = values::Setup {
     prefix: &[Large, Leased, Large],
+    is_older: false,
     entries: &[&[Large, Raise], &[Raise, DeleteAll, Touch], &[Revoke, Small, Compact]],
     restarts: 1,
     witnesses: &["half_converted", "reference_in_history"],
+};
+
+/// An entry must wait for the whole conversion, and the conversion for flushes.
+const WAITS: values::Setup = values::Setup {
+    prefix: &[Large, Leased, Large, Large],
+    is_older: true,
+    entries: &[&[Raise], &[DeleteAll, Small], &[Large]],
+    restarts: 1,
+    witnesses: &["conversion_waits", "half_converted"],
 };
 
 const fn of_values(
@@ -144,6 +155,7 @@ pub static SCENARIOS: &[Scenario] = &[
     quick("copy-crash", (10_890, 29_573), COPY_CRASH),
     of_values("values", false, (3_924, 8_394), VALUES),
     of_values("values-conversion", false, (11_256, 24_878), CONVERSION),
+    of_values("values-waits", false, (1_180, 1_772), WAITS),
     of_values(
         "values-deep",
         true,

@@ -13,6 +13,8 @@ use crate::checker::exhaust::{Counters, Explored, witnesses};
 pub(super) struct Setup {
     /// The writes that the store has from level 2.
     pub(super) prefix: &'static [Write],
+    /// Whether the store is [from an older release](ValueStore::of_older_release).
+    pub(super) is_older: bool,
     /// The choices for each further entry.
     pub(super) entries: &'static [&'static [Write]],
     /// How many crashes and copies there may be.
@@ -38,7 +40,8 @@ impl Model for ValuesModel {
     type Action = Step;
 
     fn init_states(&self) -> Vec<State> {
-        vec![State { store: ValueStore::after(self.setup.prefix), entries: 0, restarts: 0 }]
+        let open = if self.setup.is_older { ValueStore::of_older_release } else { ValueStore::after };
+        vec![State { store: open(self.setup.prefix), entries: 0, restarts: 0 }]
     }
 
     fn actions(&self, state: &State, actions: &mut Vec<Step>) {
@@ -81,10 +84,15 @@ impl Model for ValuesModel {
             Property::always("reads_match", |model: &ValuesModel, State { store, .. }: &State| {
                 with_bug(model.bug, || store.check_references().is_some() || store.check_content().is_none())
             }),
+            Property::always("waits_are_kept", |_, state: &State| state.store.check_waits().is_none()),
+            Property::always("corruption_is_found", |_, State { store, .. }: &State| {
+                store.check_corruptions().is_none() || store.check_references().is_some()
+            }),
         ];
         let all = vec![
             Property::sometimes("reference_in_history", |_, state: &State| state.store.has_moved_reference()),
             Property::sometimes("half_converted", |_, state: &State| state.store.is_half_converted()),
+            Property::sometimes("conversion_waits", |_, state: &State| state.store.is_conversion_waiting()),
             Property::sometimes("all_values_freed", |_, state: &State| state.store.has_freed_all()),
         ];
         invariants.into_iter().chain(witnesses(all, self.setup.witnesses)).collect()
@@ -99,6 +107,12 @@ impl Explored for ValuesModel {
     }
 
     fn wrong(&self, State { store, .. }: &State) -> Option<String> {
-        with_bug(self.bug, || store.check_references().or_else(|| store.check_content()))
+        with_bug(self.bug, || {
+            store
+                .check_references()
+                .or_else(|| store.check_content())
+                .or_else(|| store.check_waits())
+                .or_else(|| store.check_corruptions())
+        })
     }
 }

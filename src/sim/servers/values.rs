@@ -10,8 +10,8 @@ use alloc::vec::Vec;
 use alloc::{format, vec};
 
 use super::engine::{Content, Engine, Flush, IN_MEMORY, content, meta};
-use crate::apply::{ApplyLoop, Executor, Flushable};
-use crate::checkpoint::values::Space;
+use crate::apply::{ApplyLoop, BACKLOG_FLUSHES, Executor, Flushable};
+use crate::checkpoint::values::{Space, Values, value_key};
 use crate::checkpoint::{FlushId, Rules};
 use crate::codec::kv::ApplyError;
 use crate::codec::to_bytes;
@@ -24,6 +24,12 @@ use crate::state_machine::{Response, Shipped, StateMachine};
 
 /// A flush is never due by its size, and a step of a conversion takes one row.
 const FLUSH_BYTES: u64 = 1000;
+
+/// One step of a conversion fills the backlog behind a flush of this size.
+const SMALL_FLUSH_BYTES: u64 = 50;
+
+/// What a step of a conversion can add to the backlog: one row and one value.
+const CONVERSION_STEP_BYTES_MAX: u64 = 400;
 
 const LEASE: LeaseId = LeaseId(1);
 
@@ -77,10 +83,13 @@ pub struct ValueStore<R> {
     apply: ApplyLoop<Engine<ReferenceEngine, R>>,
     shell: Shell,
     store: Arc<Content>,
+    flush_bytes: u64,
     flushed: u64,
     /// The entries that the store lacks.
     log: Vec<Entry<Bytes>>,
     reference: StateMachine,
+    /// Whether a conversion has gone on although the backlog was full.
+    has_overrun: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -177,6 +186,16 @@ impl<R: Rules> ValueStore<R> {
     /// A store of level 2 after these writes, which has all values in its rows.
     #[must_use]
     pub fn after(writes: &[Write]) -> Self {
+        Self::new(writes, None, FLUSH_BYTES)
+    }
+
+    /// The same store from a release that recorded nothing about its values. Its member flushes after every change.
+    #[must_use]
+    pub fn of_older_release(writes: &[Write]) -> Self {
+        Self::new(writes, Some(Values::unconverted()), SMALL_FLUSH_BYTES)
+    }
+
+    fn new(writes: &[Write], values: Option<Values>, flush_bytes: u64) -> Self {
         let mut reference = StateMachine::open(ReferenceEngine::with_sizes(sizes()));
         for command in [raise(Level::HISTORY), Command::Grant { id: LEASE, ttl_seconds: 1 }] {
             reference.apply(&next_entry(&reference, &command)).expect(IN_MEMORY);
@@ -184,18 +203,32 @@ impl<R: Rules> ValueStore<R> {
         for write in writes {
             reference.apply(&next_entry(&reference, &write.command(reference.engine()))).expect(IN_MEMORY);
         }
-        let store = Arc::new(Content::of(reference.engine()));
-        let (apply, shell) = (Self::open(&store), Shell::default());
-        ValueStore { apply, shell, store, flushed: 0, log: Vec::new(), reference }
+        let mut store = Content::of(reference.engine());
+        store.head.values = values.unwrap_or(store.head.values);
+        let store = Arc::new(store);
+        let apply = Self::open(&store, flush_bytes);
+        ValueStore {
+            apply,
+            shell: Shell::default(),
+            store,
+            flush_bytes,
+            flushed: 0,
+            log: Vec::new(),
+            reference,
+            has_overrun: false,
+        }
     }
 
-    fn open(store: &Arc<Content>) -> ApplyLoop<Engine<ReferenceEngine, R>> {
-        let empty = Engine::empty(ReferenceEngine::default(), sizes());
+    fn open(store: &Arc<Content>, flush_bytes: u64) -> ApplyLoop<Engine<ReferenceEngine, R>> {
         ApplyLoop::new(
-            StateMachine::open(Engine::on_disk(&empty, Arc::clone(store), 0)),
+            StateMachine::open(Self::engine_over(Arc::clone(store))),
             Roster::default(),
-            FLUSH_BYTES,
+            flush_bytes,
         )
+    }
+
+    fn engine_over(store: Arc<Content>) -> Engine<ReferenceEngine, R> {
+        Engine::on_disk(&Engine::empty(ReferenceEngine::default(), sizes()), store, 0)
     }
 
     fn engine(&self) -> &Engine<ReferenceEngine, R> {
@@ -254,14 +287,23 @@ impl<R: Rules> ValueStore<R> {
                     copy.receive::<R>(&rows, &self.store.head);
                     self.store = Arc::new(copy);
                 }
-                (self.apply, self.flushed) = (Self::open(&self.store), 0);
+                self.apply = Self::open(&self.store, self.flush_bytes);
+                self.flushed = 0;
                 self.shell.flushes.clear();
                 self.apply.push(entries(self.log.clone(), None));
             }
         }
+        let applied = self.apply.machine().applied();
+        let backlog_bytes = self.engine().backlog_bytes();
         if let Err(error) = self.apply.run(&mut self.shell) {
             self.shell.wrong_response = Some(format!("the member stops: {error}"));
         }
+        // If an entry waits and none was applied, only the conversion can have added to the backlog.
+        let limit_bytes =
+            backlog_bytes.max(Some(BACKLOG_FLUSHES * self.flush_bytes + CONVERSION_STEP_BYTES_MAX));
+        self.has_overrun |= !self.is_idle()
+            && self.apply.machine().applied() == applied
+            && self.engine().backlog_bytes() > limit_bytes;
     }
 
     /// The store as it will be when all changes are flushed.
@@ -289,6 +331,59 @@ impl<R: Rules> ValueStore<R> {
         let difference =
             || (self.is_idle() && differs()).then(|| "the content differs from the reference".into());
         self.shell.wrong_response.clone().or_else(difference)
+    }
+
+    /// What is wrong with the waits of the apply loop.
+    #[must_use]
+    pub fn check_waits(&self) -> Option<String> {
+        if self.has_overrun {
+            return Some("the conversion goes on although the backlog is full".into());
+        }
+        (!self.is_idle() && self.shell.flushes.is_empty()).then(|| "an entry waits, but for no flush".into())
+    }
+
+    /// Corrupts the store on disk in several ways, and returns one that its check or a read does not report as such.
+    /// The references must be intact.
+    #[must_use]
+    pub fn check_corruptions(&self) -> Option<String> {
+        let corrupted = |change: &dyn Fn(&mut Content)| {
+            let mut store = Content::clone(&self.store);
+            change(&mut store);
+            store
+        };
+        let (key, row, reference) =
+            self.store.rows.iter().find_map(|(key, row)| Some((key, row, row.reference()?)))?;
+        let without_value = corrupted(&|store| _ = store.rows.remove(&(Space::Values, value_key(reference))));
+        if Self::engine_over(Arc::new(without_value.clone())).value(reference).is_ok() {
+            return Some("a value that is missing can be read".into());
+        }
+        let cases = [
+            ("which is missing", without_value),
+            ("no row names", corrupted(&|store| _ = store.rows.remove(key))),
+            ("two rows", corrupted(&|store| _ = store.rows.insert((Space::Live, "c".into()), row.clone()))),
+            (
+                "feature level",
+                corrupted(&|store| store.rows.retain(|key, _| key.0 != Space::Table(Table::Meta))),
+            ),
+            ("may be taken", corrupted(&|store| store.head.values.next = reference.id)),
+        ];
+        cases.into_iter().find_map(|(expected, store)| {
+            let found = store.check_values();
+            let is_reported = found.as_ref().is_some_and(|found| found.contains(expected));
+            (!is_reported).then(|| format!("the check of a corrupt store gives {found:?}, not {expected:?}"))
+        })
+    }
+
+    /// Whether an entry waits for a conversion, which in turn waits for a flush.
+    #[must_use]
+    pub fn is_conversion_waiting(&self) -> bool {
+        let head = |flush: &Flush| (flush.head.position, flush.head.values.clone());
+        let latest = head(&self.engine().clone().freeze(false, &mut Vec::new()));
+        // Since the last flush began, the cursor has moved and no entry was applied.
+        let has_converted = |(position, values)| position == latest.0 && values != latest.1;
+        !self.is_idle()
+            && self.engine().awaits_conversion()
+            && self.shell.flushes.back().map(head).is_some_and(has_converted)
     }
 
     /// Whether the store on disk has a row in the history that names a value.
