@@ -15,16 +15,16 @@ mod seeds;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dkv::host::{CLOCK_DRIFT_PERCENT, Outcome, Reply, Ticket};
+use dkv::host::{CLOCK_DRIFT_PERCENT, Outcome, Reply, Ticket, Timeouts};
 use dkv::machine::ReferenceEngine;
 use dkv::raft::Refusal;
 use dkv::replica::Failure;
-use dkv::sim::servers::{self, Action, Interval, Situation};
+use dkv::sim::servers::{self, Action, Call, Interval, Situation};
 use dkv::state_machine::RuleSet;
 use stateright::{Model, Property};
 
 use self::bugs::{HostBug, Injected, with_bug};
-use self::scenarios::{FAST_CLOCKS, Step, Subject};
+use self::scenarios::{ELECTION, FAST_CLOCKS, HEARTBEAT, Step, Subject};
 pub use self::scenarios::{SCENARIOS, Scenario};
 use crate::checker::exhaust::{Counters, Explored, watched};
 use crate::checker::report::Report;
@@ -97,11 +97,25 @@ impl HostModel {
                 Some(Step::Time(real)) => {
                     FAST_CLOCKS.map(|fast| Action::Pass(Interval::new(*real, drift, fast))).to_vec()
                 }
-                Some(Step::WhenIdle(_)) | None => Vec::new(),
+                Some(Step::FailoverDelay(id, lease)) if is_idle => {
+                    vec![Action::Elapse(*id, Timeouts::new(HEARTBEAT, ELECTION).failover_delay(*lease))]
+                }
+                Some(Step::WhenIdle(_) | Step::FailoverDelay(..)) | None => Vec::new(),
             };
             choices.into_iter().map(move |action| (action, Some(number)))
         });
         actions.into_iter().map(|action| (action, None)).chain(scripted).collect()
+    }
+
+    /// A defragment that is under way at a host which does not say so. Its purge would free no disk space.
+    fn hidden_defragment(&self, state: &State) -> Option<Ticket> {
+        let sequences = self.scenario.sequences.iter().zip(&state.done);
+        sequences.flat_map(|(steps, done)| &steps[..*done]).find_map(|step| {
+            let (Step::Now(action) | Step::WhenIdle(action)) = step else { return None };
+            let Action::Call(id, ticket, Call::Defragment) = *action else { return None };
+            let is_open = !state.replies.contains_key(&ticket);
+            (is_open && !state.cluster.host(id)?.is_compacting()).then_some(ticket)
+        })
     }
 
     fn step(&self, state: &State, (action, sequence): Move) -> State {
@@ -123,6 +137,9 @@ impl HostModel {
         {}
         next.replies.extend(cluster.take_replies());
         next.seen.extend(cluster.take_situations());
+        if let Some(ticket) = self.hidden_defragment(&next) {
+            next.cluster.fail_progress(format!("request {ticket} is open, but its member does not compact"));
+        }
         let Scenario { must_succeed, must_lack_space, .. } = self.scenario;
         let failed = must_succeed.iter().find(|ticket| !next.has_succeeded(**ticket));
         if let Some(ticket) = failed.or(must_lack_space.iter().find(|ticket| !next.lacked_space(**ticket)))

@@ -12,7 +12,8 @@ use dkv::host::{MembershipError, Reply, Ticket};
 use dkv::raft::NodeId;
 use dkv::replica::Failure;
 use dkv::sim::servers::Action::{
-    Call, Copy, Crash, Cut, DiskFull, Elapse, RunOldRelease, Start, StartEmpty, StartFromCopy,
+    Call, Copy, Crash, Cut, DiskFull, Elapse, FailSnapshotWrites, RunOldRelease, Start, StartEmpty,
+    StartFromCopy,
 };
 use dkv::sim::servers::Call::{AddLearner, AddVoter, Defragment, Read, Remove, Transfer, Write};
 use dkv::sim::servers::{self, Action, Release, Settings, Worker};
@@ -29,8 +30,8 @@ const C: NodeId = NodeId(3);
 /// The random number of the first start. Later starts use lower ones.
 const FIRST_SEED: u64 = 1 << 62;
 
-const HEARTBEAT: Duration = Duration::from_millis(100);
-const ELECTION: Duration = Duration::from_secs(1);
+pub(super) const HEARTBEAT: Duration = Duration::from_millis(100);
+pub(super) const ELECTION: Duration = Duration::from_secs(1);
 /// The longest election timeout.
 const TIMEOUT: Duration = Duration::from_secs(2);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
@@ -46,6 +47,8 @@ pub(super) enum Step {
     WhenIdle(Action),
     /// This much real time passes, at any moment. The clock of `A` is slow and the others are fast, or the reverse.
     Time(Duration),
+    /// When idle, the clock of a member advances by the delay that a read lease of this duration may cause.
+    FailoverDelay(NodeId, Duration),
 }
 
 const TICK_A: Step = WhenIdle(Elapse(A, HEARTBEAT));
@@ -132,7 +135,7 @@ const DEFAULT: Scenario = Scenario {
 };
 
 /// All scenarios.
-pub static SCENARIOS: [Scenario; 51] = [
+pub static SCENARIOS: [Scenario; 53] = [
     Scenario {
         name: "host-restart",
         pinned: (16_985, 33_960),
@@ -327,6 +330,39 @@ pub static SCENARIOS: [Scenario; 51] = [
         ..DEFAULT
     },
     Scenario {
+        name: "host-overtaken-snapshot",
+        pinned: (73, 101),
+        reason: "a learner fails to write a snapshot, installs a later one, and is asked for another at any moment",
+        members: 1,
+        setup: &[(Call(A, 9, AddLearner), 0), (Start(B, 7), 3)],
+        // The clock of the learner stands still, so it never tries the failed write again.
+        sequences: &[&[
+            Now(FailSnapshotWrites(B, true)),
+            WhenIdle(Call(B, 2, Defragment)),
+            WhenIdle(FailSnapshotWrites(B, false)),
+            WhenIdle(Cut((A, B), true)),
+            WhenIdle(Call(A, 3, Write)),
+            WhenIdle(Elapse(A, REQUEST_TIMEOUT)),
+            WhenIdle(Call(A, 4, Defragment)),
+            WhenIdle(Cut((A, B), false)),
+            TICK_A,
+            TICK_A,
+            TICK_A,
+            Now(Call(A, 5, Write)),
+            Now(Call(B, 1, Defragment)),
+        ]],
+        slow_workers: &[(B, Worker::Snapshots)],
+        must_succeed: &[1, 3, 4, 5],
+        must_lack_space: &[2],
+        witness: ("own_snapshot_follows", |state| {
+            let snapshot =
+                |id| state.cluster.host(id).map(|host| host.replica().node().log().snapshot().last);
+            let is_done = state.cluster.host(B).is_some_and(|host| !host.is_compacting());
+            state.has_succeeded(1) && is_done && snapshot(B) > snapshot(A)
+        }),
+        ..DEFAULT
+    },
+    Scenario {
         name: "host-stale-directory",
         pinned: (886, 1_922),
         reason: "a member starts from a copy made at any moment, from an empty directory, and from its own",
@@ -402,6 +438,7 @@ pub static SCENARIOS: [Scenario; 51] = [
     regions::WRITES,
     regions::RESTART,
     regions::SNAPSHOT,
+    regions::FAILOVER,
     regions::TRANSFER,
     regions::LATE_TRANSFER,
     regions::LEADER,

@@ -9,7 +9,7 @@ use dkv::sim::servers::Action::{Call, Crash, Cut, Elapse, Hint, Start, Work};
 use dkv::sim::servers::Call::{AddLearner, Defragment, LeaderRegion, Read, ReadLease, Transfer, Write};
 use dkv::sim::servers::{Action, Release, Situation, Worker};
 
-use super::Step::{Now, Time, WhenIdle};
+use super::Step::{FailoverDelay, Now, Time, WhenIdle};
 use super::repairs::{E, ESTABLISH, F, REPLACEMENT, WAIT_A};
 use super::{A, B, C, DEFAULT, ELECTION, HEARTBEAT, Scenario, State, Step, TICK_A};
 
@@ -137,6 +137,25 @@ pub(super) const SNAPSHOT: Scenario = Scenario {
     ],
     slow_workers: &[(B, Worker::Apply)],
     hung_workers: &[(B, Worker::Apply)],
+    ..LEASED
+};
+
+/// A failover without a lease takes at least one election timeout. The stated delay on top of that must suffice.
+pub(super) const FAILOVER: Scenario = Scenario {
+    name: "host-read-lease-delay",
+    pinned: (52, 59),
+    reason: "the holder crashes, and its successor commits after the delay that the operator is told",
+    prelude: &[Call(A, 8, Read), Crash(A, 0), Crash(C, 0), Start(C, 6)],
+    sequences: &[&[
+        FailoverDelay(B, Duration::from_secs(5)),
+        Now(Call(B, 1, Write)),
+        WhenIdle(Elapse(B, ELECTION)),
+    ]],
+    must_succeed: &[1],
+    witness: ("successor_waits", |state| {
+        let is_idle = state.cluster.next_in_order().is_none();
+        state.done[0] == 2 && is_idle && state.cluster.leader() == Some(B) && !state.has_succeeded(1)
+    }),
     ..LEASED
 };
 
