@@ -82,15 +82,22 @@ fn search(
     modules: &'static str,
     check: impl Fn(&Watch) -> Report + 'static,
 ) -> Checker {
-    let run = move |watch: &Watch| match check(watch).verdict {
+    let run = move |watch: &Watch| outcome(check(watch));
+    Checker { name: format!("{model}:{scenario}"), modules, run: Box::new(run) }
+}
+
+fn outcome(Report { verdict, distinct_states, transitions, .. }: Report) -> Outcome {
+    match verdict {
         Verdict::Holds => ("passed", String::new()),
         Verdict::Violated { broken, .. } if broken.property == NO_PANIC => ("panic", broken.detail),
         Verdict::Violated { broken, .. } => ("violated", broken.property.to_owned()),
         Verdict::Vacuous(unseen) => ("witness", unseen.join(", ")),
-        Verdict::Changed { .. } => ("count", "other counts than the pinned ones".to_owned()),
+        Verdict::Changed { .. } => (
+            "count",
+            format!("{distinct_states} states and {transitions} transitions are not the pinned counts"),
+        ),
         Verdict::Truncated => ("count", "too many states for the time limit".to_owned()),
-    };
-    Checker { name: format!("{model}:{scenario}"), modules, run: Box::new(run) }
+    }
 }
 
 /// One checker for each batch of seeds. `simulate` returns the property that a seed violates.
