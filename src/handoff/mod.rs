@@ -47,7 +47,7 @@
 //! Each operation is a short critical section under one lock. It takes constant time, except that a watch
 //! keeps its waiters in a sorted map and a pool compares all its workers.
 //! Under a lock, the only foreign code that runs is `Clone` and `Ord`.
-//! There are no atomics. `cargo test -p dkv-proofs interleavings` explores the interleavings.
+//! There are no atomics. `cargo it interleavings` explores the interleavings.
 //!
 //! # Other shared state
 //!

@@ -1,6 +1,6 @@
 //! Tests the status page and the buttons of `dkv up --demo` in a browser.
 //!
-//! `DKV_SCREENSHOT=docs/examples/page.png cargo test --test it page` takes the README's screenshot.
+//! `DKV_SCREENSHOT=docs/examples/page.png cargo it page` takes the README's screenshot.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;

@@ -1,7 +1,7 @@
 //! The simulation detects each bug of [`dkv_models::bugs`] within a bounded number of seeds. Known misses are
 //! listed with their reasons.
 //!
-//! `SURVEY_SEEDS=20000 cargo test --release -p dkv-models convictions -- --nocapture` searches that many
+//! `SURVEY_SEEDS=20000 cargo test --release -p dkv-models convictions -- --include-ignored --nocapture` searches that many
 //! seeds for every bug, and prints the first failing seed, the time taken and the violation.
 
 use std::ops::Range;

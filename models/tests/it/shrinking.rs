@@ -1,7 +1,7 @@
 //! Tests the shrinking of simulation failures, using injected bugs.
 //!
 //! Each test tries seeds until a run fails. The shrunk run must be short and fail in the same way. As a
-//! scenario, it must fail with the bug and pass without it. `cargo test --test it shrinking -- --nocapture`
+//! scenario, it must fail with the bug and pass without it. `cargo it shrinking --nocapture`
 //! prints the scenarios.
 //!
 //! Not covered: whether the simulation finds every injected bug.

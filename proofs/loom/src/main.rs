@@ -1,7 +1,7 @@
 //! `explore`: checks the thread interleavings of `dkv::handoff`, and that each injected bug is detected.
 //!
 //! The build selects the engine: `--cfg loom`, `--cfg shuttle`, or real threads otherwise.
-//! `cargo test -p dkv-proofs interleavings` runs all three engines.
+//! `cargo it interleavings` runs all three engines.
 //! Each case runs in its own process, because loom aborts on a deadlock. `explore CASE` runs one case directly.
 
 extern crate alloc;
