@@ -36,6 +36,8 @@ fn a_member_keeps_its_routes_metrics_and_log_keys() {
         // The JSON log also shows that the environment and the file still configure a member.
         fs::write(dkv.path("a.toml"), "log-level = \"debug\"\n").expect("the directory is writable");
         let flags = format!("{cluster} --config-file a.toml --listen-metrics-urls 127.0.0.1:{metrics}");
+        // Every request is slow, so the log has the keys of that warning on any machine.
+        let flags = format!("{flags} --warning-unary-request-duration 1ns");
         let a = dkv.serve("a", &flags, &[("DKV_LOG_FORMAT", "json")]);
         let b = dkv.serve("b", &cluster, &[]);
         for line in ["move-leader a", "put key value", "get key", "del key", "status", "member list"] {
@@ -45,7 +47,9 @@ fn a_member_keeps_its_routes_metrics_and_log_keys() {
             let status: String = http(a.port, "GET /status", "", "").body.collect();
             json(status.as_bytes())["hash"].is_object().then_some(())
         });
-        for request in [PROBES, PAGE, &["GET /status", "HEAD /livez", "POST /health"]].concat() {
+        for request in
+            [PROBES, PAGE, &["GET /usage.js", "GET /status", "HEAD /livez", "POST /health"]].concat()
+        {
             add_response(facts, request, http(a.port, request, "", ""));
         }
         for request in PROBES {
@@ -116,7 +120,7 @@ fn survey_demo(dkv: &Program, facts: &mut Facts) {
     let faults = r#"{"apart": [], "down": [], "slow": ["n1"]}"#;
     add_response(facts, "PUT /faults", http(port, "PUT /faults", &authorization, faults));
     add_response(facts, "PUT /faults (no secret)", http(port, "PUT /faults", "", faults));
-    for request in [PAGE, &["GET /demo.css", "GET /demo.js", "GET /faults"]].concat() {
+    for request in [PAGE, &["GET /usage.js", "GET /demo.css", "GET /demo.js", "GET /faults"]].concat() {
         add_response(facts, request, http(port, request, "", ""));
     }
     add_events(facts, "GET /events", http(port, "GET /events", "", ""), "status");

@@ -15,11 +15,26 @@ pub(super) struct Release(pub(super) &'static str);
 
 pub(super) const V0_1_0: Release = Release("0.1.0");
 pub(super) const V0_1_1: Release = Release("0.1.1");
+pub(super) const V0_1_2: Release = Release("0.1.2");
 
 /// All releases, oldest first.
-pub(super) const RELEASES: [Release; 2] = [V0_1_0, V0_1_1];
+pub(super) const RELEASES: [Release; 3] = [V0_1_0, V0_1_1, V0_1_2];
+
+/// The releases that have this feature level, and so have fixtures of its features.
+pub(super) fn releases_with_level(level: u8) -> impl Iterator<Item = Release> {
+    RELEASES.into_iter().filter(move |release| release.level() >= level)
+}
 
 impl Release {
+    /// The highest feature level of the release. Its fixtures are at that level.
+    pub(super) fn level(self) -> u8 {
+        match self {
+            V0_1_0 => 1,
+            V0_1_1 => 2,
+            _ => 3,
+        }
+    }
+
     pub(super) fn fixture(self, name: &str) -> PathBuf {
         Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(self.0).join(name)
     }
@@ -35,7 +50,7 @@ impl Release {
     }
 
     /// Recreates the content of a folder in the working directory, byte for byte. `sizes.json` lists its files
-    /// and directories. The stored files lack their trailing zeros, and the runs of zeros in `holes.json`.
+    /// and directories. The stored files lack their trailing zeros, and the runs of one byte in `holes.json`.
     pub(super) fn unpack(self, folder: &str, dkv: &Program) {
         let folder = self.fixture(folder);
         let sizes = json(&read(&folder.join("sizes.json")));
@@ -57,6 +72,9 @@ fn write_sparse(path: &Path, mut content: &[u8], holes: &Value, size: u64) -> st
         let [start, end] = [0, 1].map(|at| hole[at].as_u64().expect("a hole has two offsets"));
         let (before, after) = content.split_at((start - offset) as usize);
         file.write_all_at(before, offset)?;
+        if let Some(byte) = hole[2].as_u64() {
+            file.write_all_at(&vec![byte as u8; (end - start) as usize], start)?;
+        }
         (content, offset) = (after, end);
     }
     file.write_all_at(content, offset)?;

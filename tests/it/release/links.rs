@@ -1,5 +1,5 @@
-//! Linked clusters of 0.1.1 resume their link, and their backups restore. Links also keep their commands'
-//! output and their metrics.
+//! The linked clusters of each release resume their link, and their backups restore. Links also keep their
+//! commands' output and their metrics.
 
 use std::env;
 use std::fs::File;
@@ -7,7 +7,7 @@ use std::fs::File;
 use serde_json::Value;
 
 use super::endpoints::add_metrics;
-use super::fixtures::V0_1_1;
+use super::fixtures::{Release, releases_with_level};
 use super::program::{Member, Program, eventually, http, initial_cluster};
 use super::stored::{all_keys, restore};
 use super::survey::assert_covers;
@@ -40,10 +40,16 @@ fn link(dkv: &Program, members: &[Member; 2]) -> [Vec<u8>; 2] {
 }
 
 /// Asserts that the clusters merge their old writes, and that new writes replace them in both directions.
-fn assert_converge(dkv: &Program, members: &[Member; 2]) {
+fn assert_converge(dkv: &Program, members: &[Member; 2], release: Release) {
+    // From level 3 on, each cluster also wrote a large value while they were apart.
+    let large = NAMES.map(|name| (format!("global/large-{name}"), format!("{name:.<512}")));
     for (name, member) in NAMES.iter().zip(members) {
         let mut wanted = MERGED.map(|(key, value)| (format!("global/{key}"), value)).to_vec();
         wanted.push(("local".to_owned(), name));
+        if release.level() >= 3 {
+            wanted.extend(large.iter().map(|(key, value)| (key.clone(), value.as_str())));
+            wanted.sort();
+        }
         eventually(&format!("{name} has {wanted:?}"), || {
             let keys = all_keys(dkv, member);
             let found =
@@ -66,11 +72,16 @@ fn the_link_resumes_at_its_cursor() {
     let path = env::temp_dir().join("dkv-release-links.lock");
     let lock = File::open(&path).or_else(|_| File::create(&path)).expect("the directory is writable");
     lock.lock().expect("the file system has locks");
+    releases_with_level(2).for_each(assert_resumes);
+}
 
-    let (dkv, expected) = (Program::current("link-resumes"), V0_1_1.expected()["links"].take());
-    V0_1_1.unpack("links", &dkv);
+fn assert_resumes(release: Release) {
+    let dkv = Program::current("link-resumes");
+    let expected = release.expected()["links"].take();
+    release.unpack("links", &dkv);
     let start = |name| {
-        let (cluster, engine) = (initial_cluster(&[(name, free_port())]), V0_1_1.engine_flag(name));
+        let cluster = initial_cluster(&[(name, free_port())]);
+        let engine = release.engine_flag(name);
         let listen = format!("--listen-client-urls {}", text(&expected[name]["client_address"]));
         dkv.serve(name, &format!("{cluster} --initial-cluster-token {name} {engine} {listen}"), &[])
     };
@@ -80,7 +91,7 @@ fn the_link_resumes_at_its_cursor() {
         assert_includes(&link_status(&dkv, &alone), &expected[name]["link"], name);
     }
     let members = NAMES.map(start);
-    assert_converge(&dkv, &members);
+    assert_converge(&dkv, &members, release);
     for (name, member) in NAMES.iter().zip(&members) {
         let state_merges = &expected[name]["link"]["state_merges"];
         assert_eq!(&link_status(&dkv, member)["state_merges"], state_merges, "{name} has lost its cursor");
@@ -89,15 +100,18 @@ fn the_link_resumes_at_its_cursor() {
 
 #[test]
 fn the_backups_keep_their_stamps_and_tombstones() {
-    let (dkv, expected) = (Program::current("links-backups"), V0_1_1.expected()["links"].take());
-    V0_1_1.unpack("links", &dkv);
-    let members = NAMES.map(|name| {
-        let member = restore(&dkv, &expected[name]["backup"], &format!("new-{name}"), "", "memory");
-        assert_includes(&all_keys(&dkv, &member), &expected[name]["keys"], name);
-        member
-    });
-    link(&dkv, &members);
-    assert_converge(&dkv, &members);
+    for release in releases_with_level(2) {
+        let dkv = Program::current("links-backups");
+        let expected = release.expected()["links"].take();
+        release.unpack("links", &dkv);
+        let members = NAMES.map(|name| {
+            let member = restore(&dkv, &expected[name]["backup"], &format!("new-{name}"), "", "memory");
+            assert_includes(&all_keys(&dkv, &member), &expected[name]["keys"], name);
+            member
+        });
+        link(&dkv, &members);
+        assert_converge(&dkv, &members, release);
+    }
 }
 
 #[test]

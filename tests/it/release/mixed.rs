@@ -1,15 +1,17 @@
 //! Members of two releases serve one cluster with users, and end with equal hashes.
 //!
-//! `DKV_OLD_RELEASE` names the program of every second member, and `.ci/nightly upgrade` sets it. Without it, all
-//! members run this build.
+//! `DKV_OLD_RELEASE` names the program of every second member, which must be release 0.1.1 or later.
+//! `.ci/nightly upgrade` sets it. Without it, all members run this build.
 
 use std::collections::BTreeSet;
 use std::env;
 use std::path::Path;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use dkv::machine::Level;
 use serde_json::{Value, json};
 
+use super::fixtures::RELEASES;
 use super::gateway::{Logins, call};
 use super::program::{Member, Program, eventually, http, initial_cluster};
 use super::{get_json, items, json};
@@ -36,13 +38,27 @@ fn succeed(member: &Member, headers: &str, path: &str, request: &Value) -> Value
     response
 }
 
+/// The highest feature level of a program, which is a release or this build.
+fn level_of(program: &Program) -> u8 {
+    let version = program.succeed("--version");
+    let release = RELEASES.into_iter().find(|release| version == format!("dkv {}\n", release.0).as_bytes());
+    release.map_or(Level::LATEST.number(), |release| release.level())
+}
+
 impl Mixed {
     /// Starts a cluster in which the user `app` may use the prefix `app/`.
     fn start(name: &str, flags: &str) -> Mixed {
         let old = env::var("DKV_OLD_RELEASE").unwrap_or(env!("CARGO_BIN_EXE_dkv").to_owned());
         let programs = [Program::at(Path::new(&old), &format!("{name}-old")), Program::current(name)];
         let flags = format!("{} {flags}", initial_cluster(&NAMES.map(|name| (name, free_port()))));
-        let members = std::array::from_fn(|at| programs[at % 2].serve(NAMES[at], &flags, &[]));
+        let members: [Member; 4] = std::array::from_fn(|at| programs[at % 2].serve(NAMES[at], &flags, &[]));
+        // The writes must use the formats of the highest level that both releases have.
+        let level = level_of(&programs[0]);
+        for member in &members {
+            eventually("the old release's level", || {
+                (get_json(member, "/status")["level"] == level).then_some(())
+            });
+        }
         programs[1].retry(&members[1], "config set open-join off");
         let permission = json!({"permType": "READWRITE", "key": bytes("app/"), "range_end": bytes("app0")});
         let mut changes = Vec::new();

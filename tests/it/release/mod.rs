@@ -1,6 +1,7 @@
 //! Compatibility with every release. `docs/reference/library.md` states the promise that these tests enforce, and
 //! `tests/fixtures/VERSION/README.md` describes their input.
 
+mod accounts;
 mod api;
 mod commands;
 mod endpoints;
@@ -8,11 +9,14 @@ mod fixtures;
 mod gateway;
 mod links;
 mod mixed;
+mod operations;
 mod outputs;
 mod peers;
 pub(crate) mod program;
+mod schedule;
 mod shards;
 pub(crate) mod stored;
+mod stores;
 mod survey;
 
 use std::fs;
@@ -43,6 +47,13 @@ pub(crate) fn items(value: &Value) -> &[Value] {
 fn get_json(member: &Member, route: &str) -> Value {
     let get = || Some(http(member.port, &format!("GET {route}"), "", "")).filter(|got| got.status == "200");
     json(eventually(route, get).body.collect::<String>().as_bytes())
+}
+
+/// The value of a metric without labels.
+fn metric(member: &Member, name: &str) -> f64 {
+    let mut lines = http(member.port, "GET /metrics", "", "").body;
+    let value = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok());
+    value.unwrap_or_else(|| panic!("the member has no metric {name}"))
 }
 
 /// Asserts that `found` equals `expected`, except that objects may have more keys.

@@ -1,29 +1,36 @@
-//! A sharded cluster of 0.1.1 finishes the move during which it was killed, and its backup restores. Sharded
-//! clusters also keep their commands' output, their routes and their metrics.
+//! The sharded cluster of each release finishes the move during which it was killed, and its backup restores.
+//! Sharded clusters also keep their commands' output, their routes and their metrics.
+
+use std::thread;
 
 use serde_json::Value;
 
 use super::endpoints::{add_metrics, add_response};
-use super::fixtures::V0_1_1;
+use super::fixtures::{Release, V0_1_1, releases_with_level};
 use super::gateway::assert_answers_and_disable_auth;
 use super::program::{Member, Program, eventually, http, initial_cluster};
 use super::stored::{all_keys, restore};
-use super::survey::assert_covers;
+use super::survey::{assert_covers, assert_keys_remain};
 use super::{assert_includes, get_json, items, json, text};
 use crate::server::free_port;
 
 const NAMES: [&str; 3] = ["s1", "s2", "s3"];
 
-/// `expected.json` omits the value of this key, which is this many zeros.
+/// `expected.json` omits the value of each key that ends like this one, which is this many zeros.
 const LARGE_KEY: &str = "key/30-large";
 const LARGE_BYTES: usize = 512 << 10;
 
-/// Starts the killed members. Their old quota was [`LARGE_BYTES`], under which the move cannot go on.
-fn start(dkv: &Program, quota: usize, level: u8) -> [Member; 3] {
-    V0_1_1.unpack("shards", dkv);
+/// The quota of the killed members, under which the move cannot go on.
+fn old_quota(release: Release) -> usize {
+    release.expected()["shards"]["quota_bytes"].as_u64().map_or(LARGE_BYTES, |bytes| bytes as usize)
+}
+
+/// Starts the killed members.
+fn start(dkv: &Program, release: Release, quota: usize, level: u8) -> [Member; 3] {
+    release.unpack("shards", dkv);
     let cluster = initial_cluster(&NAMES.map(|name| (name, free_port())));
     let flags = format!("{cluster} --quota-backend-bytes {quota} --max-level {level}");
-    NAMES.map(|name| dkv.serve(name, &format!("{flags} {}", V0_1_1.engine_flag(name)), &[]))
+    NAMES.map(|name| dkv.serve(name, &format!("{flags} {}", release.engine_flag(name)), &[]))
 }
 
 /// Waits until the report of `/shards` passes a check.
@@ -36,14 +43,19 @@ fn wait_for(member: &Member, what: &str, check: impl Fn(&Value) -> bool) -> Valu
 fn assert_has_the_keys(dkv: &Program, member: &Member, kvs: &Value) {
     let found = all_keys(dkv, member)["kvs"].take();
     assert_includes(&found, kvs, "kvs");
-    let large = items(&found).iter().find(|kv| kv["key"] == LARGE_KEY).expect("the keys are as expected");
-    assert!(text(&large["value"]) == "\0".repeat(LARGE_BYTES), "the large value differs");
+    let large = Vec::from_iter(items(&found).iter().filter(|kv| text(&kv["key"]).ends_with("-large")));
+    assert_eq!(large[0]["key"], LARGE_KEY);
+    for kv in large {
+        assert!(text(&kv["value"]) == "\0".repeat(LARGE_BYTES), "the value of {} differs", kv["key"]);
+    }
 }
 
+/// Only level 2 lets a move wait for space without a time limit.
 #[test]
 fn the_replicas_remember_how_far_the_move_came() {
     assert_covers("move", |dkv, facts| {
-        let (members, expected) = (start(dkv, LARGE_BYTES, 2), V0_1_1.expected()["shards"].take());
+        let members = start(dkv, V0_1_1, old_quota(V0_1_1), 2);
+        let expected = V0_1_1.expected()["shards"].take();
         let report = wait_for(&members[0], "the partial copy", |report| {
             let target =
                 items(&report["groups"]).iter().find(|group| group["group"] == expected["move"]["to"]);
@@ -60,8 +72,13 @@ fn the_replicas_remember_how_far_the_move_came() {
 
 #[test]
 fn the_move_finishes_with_all_keys() {
-    let (dkv, expected) = (Program::current("move-finishes"), V0_1_1.expected()["shards"].take());
-    let members = start(&dkv, 0, 3);
+    releases_with_level(2).for_each(assert_move_finishes);
+}
+
+fn assert_move_finishes(release: Release) {
+    let dkv = Program::current("move-finishes");
+    let expected = release.expected()["shards"].take();
+    let members = start(&dkv, release, 0, 3);
     let mut kvs = items(&expected["kvs"]).to_vec();
     kvs.retain(|kv| kv["key"] != expected["deleted"]);
     wait_for(&members[0], "the end of the move, with each key on three replicas", |report| {
@@ -80,11 +97,22 @@ fn the_move_finishes_with_all_keys() {
 
 #[test]
 fn the_move_is_undone_if_it_still_does_not_fit() {
-    let (dkv, expected) = (Program::current("move-undone"), V0_1_1.expected()["shards"].take());
-    let members = start(&dkv, LARGE_BYTES, 3);
-    wait_for(&members[0], "the end of the move", |report| {
+    // Each cluster waits five seconds for space, so they wait together.
+    thread::scope(|scope| {
+        for release in releases_with_level(2) {
+            scope.spawn(move || assert_move_is_undone(release));
+        }
+    });
+}
+
+fn assert_move_is_undone(release: Release) {
+    let dkv = Program::current(&format!("move-undone-{}", release.0));
+    let expected = release.expected()["shards"].take();
+    let members = start(&dkv, release, old_quota(release), 3);
+    let report = wait_for(&members[0], "the end of the move", |report| {
         items(&report["moves"]).is_empty() && report["cancellation"]["is_automatic"] == true
     });
+    assert_keys_remain("cancellation", &report["cancellation"]);
     assert_answers_and_disable_auth(&members, &expected);
     let kept = items(&expected["kvs"]).iter().filter(|kv| kv["key"] != expected["deleted"]);
     assert_has_the_keys(&dkv, &members[0], &kept.cloned().collect());
@@ -92,12 +120,15 @@ fn the_move_is_undone_if_it_still_does_not_fit() {
 
 #[test]
 fn the_backup_restores_with_and_without_shards() {
-    let (dkv, expected) = (Program::current("shards-backup"), V0_1_1.expected()["shards"].take());
-    V0_1_1.unpack("shards", &dkv);
-    for (name, flags) in [("plain", ""), ("sharded", "--shards 2")] {
-        let members = [restore(&dkv, &expected["backup"], name, flags, "memory")];
-        assert_answers_and_disable_auth(&members, &expected);
-        assert_has_the_keys(&dkv, &members[0], &expected["kvs"]);
+    for release in releases_with_level(2) {
+        let dkv = Program::current("shards-backup");
+        let expected = release.expected()["shards"].take();
+        release.unpack("shards", &dkv);
+        for (name, flags) in [("plain", ""), ("sharded", "--shards 2")] {
+            let members = [restore(&dkv, &expected["backup"], name, flags, "memory")];
+            assert_answers_and_disable_auth(&members, &expected);
+            assert_has_the_keys(&dkv, &members[0], &expected["kvs"]);
+        }
     }
 }
 
@@ -130,6 +161,7 @@ fn a_sharded_cluster_keeps_its_output_and_metrics() {
                 ("shard rebalance", "shard rebalance --json"),
                 ("shard move", "shard move --slots 0-9 --to 2 --no-wait --json"),
                 ("shard wait", "shard wait --json"),
+                ("shard cancel", "shard cancel --json"),
                 ("shard remove (no such group)", "shard remove 9 --json"),
                 ("shard remove", "shard remove 1 --json"),
                 ("shard add", "shard add --no-wait --json"),

@@ -4,7 +4,7 @@ use std::fs;
 
 use serde_json::Value;
 
-use super::fixtures::{RELEASES, Release, V0_1_0, V0_1_1};
+use super::fixtures::{RELEASES, Release, V0_1_0, releases_with_level};
 use super::gateway::{assert_answers_and_disable_auth, hash_as_root};
 use super::program::{Member, Program, eventually, initial_cluster};
 use super::{assert_includes, get_json, items, json, text};
@@ -79,6 +79,8 @@ fn each_killed_member_has_its_keys_without_a_quorum() {
                 };
                 (hash == expected["backup"]["hash"]).then_some(())
             });
+            // A member without a quorum cannot have raised its level.
+            assert_eq!(get_json(&member, "/status")["level"], release.level(), "{name} of {}", release.0);
             if release == V0_1_0 {
                 let keys = json(&dkv.retry(&member, "get '' --prefix --json --serializable"));
                 assert_includes(&keys, &expected["keys"], name);
@@ -108,7 +110,8 @@ fn the_killed_members_restart_as_a_cluster() {
 
 #[test]
 fn the_backups_restore() {
-    for (release, engine) in [(V0_1_0, "memory"), (V0_1_1, "memory"), (V0_1_1, "redb"), (V0_1_1, "fjall")] {
+    let on_disk = releases_with_level(2).flat_map(|release| [(release, "redb"), (release, "fjall")]);
+    for (release, engine) in RELEASES.map(|release| (release, "memory")).into_iter().chain(on_disk) {
         let dkv = Program::current("backup");
         fs::copy(release.fixture("backup"), dkv.path("backup")).expect("the directory is writable");
         let member = restore(&dkv, &release.expected()["backup"], "new", "", engine);

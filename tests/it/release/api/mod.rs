@@ -1,10 +1,11 @@
 //! A program written against the public Rust API of each release. The test is that it compiles.
 //!
-//! The files were generated once from the releases' rustdoc output, and they are frozen. A compile error
-//! here means that a change breaks programs written for a release: fix the change, not these files.
+//! The files list what each release exported, and they are frozen. A compile error here means that a change breaks
+//! programs written for a release: fix the change, not these files.
 //!
-//! The files `*_0_1_1.rs` pin what 0.1.1 added to the supported modules of `docs/reference/library.md`, and to the types
-//! that their signatures reach. The other files pin every public item of 0.1.0, hidden or not.
+//! The files `*_0_1_1.rs` and `*_0_1_2.rs` pin what those releases added to the supported modules of
+//! `docs/reference/library.md`, and to the types that their signatures reach. The other files pin every public item of
+//! 0.1.0, hidden or not.
 //!
 //! | function | what it pins |
 //! |---|---|
@@ -37,6 +38,8 @@ mod etcd_messages;
 mod handoff;
 #[rustfmt::skip]
 mod items_0_1_1;
+#[rustfmt::skip]
+mod items_0_1_2;
 #[rustfmt::skip]
 mod kv_commands;
 #[rustfmt::skip]
