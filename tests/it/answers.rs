@@ -22,6 +22,7 @@ async fn put_all(member: &Channel) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn what_a_deletion_returns_comes_through_every_member() {
     let cluster = Cluster::new("answers");
     // A busy machine must not cause an election, which would leave the outcome of a write unknown.

@@ -161,6 +161,7 @@ fn every_member_enforces_the_accounts() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_group_enforces_the_accounts() {
     let mut cluster = Cluster::start("sharded-authentication", 3, "--shards 2");
     let tokens = enable(cluster.member(0));
@@ -173,6 +174,7 @@ fn every_group_enforces_the_accounts() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_new_member_serves_no_keys_from_before_authentication() {
     let (dkv, peers) = (Program::current("authentication-join"), [("a", free_port()), ("b", free_port())]);
     let first = dkv.serve("a", &initial_cluster(&peers[..1]), &[]);

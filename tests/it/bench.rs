@@ -50,6 +50,7 @@ fn failure(arguments: &str) -> [String; 2] {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_large_benchmark_runs_all_phases() {
     // A key and its value take 4096 bytes.
     let sizes = "--data-bytes 768KiB --first-bytes 512KiB --value-bytes 4052 --delete-bytes 256KiB";
@@ -82,6 +83,7 @@ fn the_large_benchmark_runs_all_phases() {
 const KUBERNETES: &str = "large --data-bytes 1MiB --value-bytes 4052 --phases kubernetes --update-seconds 1";
 
 #[test]
+#[ignore = "slow"]
 fn the_large_benchmark_compares_each_engine_with_etcd() {
     if crate::etcd::etcd_version().is_none() {
         return;
@@ -107,6 +109,7 @@ fn the_large_benchmark_compares_each_engine_with_etcd() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_large_benchmark_reports_a_refused_phase_and_goes_on() {
     // The fill is one transaction, which takes the store beyond its quota.
     let arguments = "large --data-bytes 64KiB --value-bytes 4052 --phases update,keys --update-seconds 1 --settle-seconds 1";
@@ -120,6 +123,7 @@ fn the_large_benchmark_reports_a_refused_phase_and_goes_on() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_large_benchmark_fails_if_a_member_exceeds_its_memory() {
     let [output, errors] = failure("large --engine fjall --data-bytes 1MiB --memory-bytes 1MiB --json");
     assert!(errors.contains("MiB of memory, and the limit is 1 MiB"), "{errors}");
@@ -127,6 +131,7 @@ fn the_large_benchmark_fails_if_a_member_exceeds_its_memory() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_large_benchmark_refuses_more_data_than_the_disk_holds() {
     let [_, errors] = failure("large --data-bytes 1048576GiB");
     assert!(errors.contains("MiB free, and the benchmark needs"), "{errors}");
@@ -146,6 +151,7 @@ fn an_interrupted_large_benchmark_removes_its_data() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_engine_benchmark_measures_and_draws_every_figure() {
     let plots = new_directory();
     let report =

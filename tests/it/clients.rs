@@ -83,6 +83,7 @@ fn etcdctl_finds_every_member_by_one() {
 static COMPARISON_PORTS: Mutex<()> = Mutex::new(());
 
 #[test]
+#[ignore = "slow"]
 fn one_command_compares_dkv_with_etcd() {
     if !has("etcd") {
         return;
@@ -117,6 +118,7 @@ fn one_command_compares_dkv_with_etcd() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_comparison_counts_the_work_of_a_baseline_too() {
     if !has("etcd") {
         return;

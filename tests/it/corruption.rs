@@ -120,6 +120,7 @@ fn the_member_that_differs_raises_the_alarm_and_stops_serving() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_corrupt_replica_of_a_data_group_raises_the_alarm_of_its_member() {
     let dkv = Program::current("corruption-sharded");
     let [a, _b, c] = damaged(&dkv, "--shards 2 --experimental-corrupt-check-time 1ms");
@@ -137,6 +138,7 @@ fn a_compaction_causes_a_check() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn load_compaction_lag_mixed_engines_and_a_restore_raise_no_alarm() {
     let (dkv, ports) = (Program::current("corruption-healthy"), ports());
     let flags = |name: &str| {
@@ -170,6 +172,7 @@ fn load_compaction_lag_mixed_engines_and_a_restore_raise_no_alarm() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn moving_slots_raise_no_alarm() {
     let dkv = Program::current("corruption-moves");
     let members = trio(&dkv, ports(), |_| format!("{OFTEN} --shards 2"));

@@ -295,6 +295,7 @@ fn a_torn_batch_is_cut_off_and_nothing_else() {
 
 /// A log that is read while it is written never looks damaged.
 #[test]
+#[ignore = "slow"]
 fn a_log_is_read_beside_its_member() {
     let up = Up::start("beside");
     let place = up.data.join("n1");

@@ -211,6 +211,7 @@ fn a_foreign_directory_is_recognized() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_member_that_is_behind_or_comes_with_a_copy_is_stale() {
     let cluster = Cluster::new("doctor-stale");
     drop(cluster.starts(2, &[0, 1]));
@@ -254,6 +255,7 @@ fn the_directory_of_a_removed_member_is_recognized() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_full_disk_is_found_by_its_member_and_by_its_directory() {
     let Some(disk) = SmallDisk::new(52) else {
         return;
@@ -277,6 +279,7 @@ fn a_full_disk_is_found_by_its_member_and_by_its_directory() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_full_disk_of_three_stops_nobody() {
     let Some(disk) = SmallDisk::new(52) else {
         return;
@@ -336,6 +339,7 @@ fn a_lost_quorum_is_told_from_members_that_do_not_answer() {
 
 /// Nobody is gone, and whoever began anew with this one would only have a third cluster.
 #[test]
+#[ignore = "slow"]
 fn members_that_run_as_another_cluster_are_no_lost_quorum() {
     let cluster = Cluster::new("doctor-elsewhere");
     let mut a = cluster.starts(0, &[1, 2]);

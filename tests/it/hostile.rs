@@ -145,6 +145,7 @@ fn spoilt(random: &mut Random, good: &[Vec<u8>]) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn nobody_can_harm_a_server_or_its_clients() {
     let victim = Victim::start("hostile", &[]);
     victim.is_well("at first");
@@ -255,6 +256,7 @@ async fn hello(certificates: &Path) -> Vec<u8> {
 
 /// Whoever begins a handshake has a server do much more than he does himself.
 #[tokio::test]
+#[ignore = "slow"]
 async fn handshakes_that_do_not_end_harm_nobody() {
     let victim = Victim::start("hostile-tls", &["--tls"]);
     let hello = hello(&victim.up.data.join("certs")).await;

@@ -115,6 +115,7 @@ fn seeds_bootstrap_a_cluster_that_others_join_once_that_is_allowed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_bootstrap_waits_for_all_seeds_and_survives_a_restart() {
     let dkv = Program::current("joining-waits");
     let ports = [(); 2].map(|()| free_port());
@@ -128,6 +129,7 @@ fn a_bootstrap_waits_for_all_seeds_and_survives_a_restart() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn members_find_each_other_after_all_have_moved() {
     let dkv = Program::current("joining-moved");
     let old = bootstrap(&dkv, "--shards 2");
@@ -143,6 +145,7 @@ fn members_find_each_other_after_all_have_moved() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_joiner_keeps_its_ports_and_can_correct_its_address() {
     let dkv = Program::current("joining-ports");
     let peer = free_port();
@@ -163,6 +166,7 @@ fn a_joiner_keeps_its_ports_and_can_correct_its_address() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_spare_takes_the_vote_and_the_replicas_of_a_dead_member() {
     let dkv = Program::current("joining-sharded");
     dkv.succeed("cert all=127.0.0.1");

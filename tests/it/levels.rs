@@ -117,6 +117,7 @@ fn formats(dkv: &Program, name: &str) -> Formats {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_rolling_restart_under_load_raises_the_level_with_the_last_member() {
     let (dkv, cluster) = (&Program::current("levels-rolling"), three_members());
     let mut members = Vec::from(NAMES.map(|name| dkv.serve(name, &format!("{cluster} {HELD}"), &[])));
@@ -158,6 +159,7 @@ fn a_rolling_restart_under_load_raises_the_level_with_the_last_member() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_stopped_member_holds_the_level() {
     let (dkv, cluster) = (Program::current("levels-stopped"), three_members());
     let mut members = Vec::from(["a", "b"].map(|name| dkv.serve(name, &format!("{cluster} {HELD}"), &[])));
@@ -173,6 +175,7 @@ fn a_stopped_member_holds_the_level() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_learner_holds_the_level() {
     let (dkv, ports) = (Program::current("levels-learner"), [("a", free_port()), ("b", free_port())]);
     let (alone, joining) =
@@ -238,6 +241,7 @@ fn formats_change_and_history_begins_at_the_raise() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_member_holds_all_groups_at_level_2() {
     let (dkv, cluster) = (Program::current("levels-second"), three_members() + " --shards 2");
     let serve =

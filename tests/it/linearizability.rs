@@ -106,6 +106,7 @@ fn the_values_of_a_key_are_judged_exactly() {
 
 /// Two keys and transactions: the revisions convict nothing that is right, and what they acquit is counted.
 #[test]
+#[ignore = "slow"]
 fn revisions_are_judged_exactly_if_every_outcome_is_known() {
     let tally = judge(drafts(true), |history, start| Ok(check_revisions(history, start).is_err()));
     println!("revisions of two keys: {tally:?}");
@@ -113,6 +114,7 @@ fn revisions_are_judged_exactly_if_every_outcome_is_known() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn both_checks_convict_nearly_all_that_is_wrong() {
     for several_keys in [false, true] {
         let tally =

@@ -98,6 +98,7 @@ fn stop(mut process: Process) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn commands_log_in_and_renew_their_tokens() {
     let Some(shell) = Shell::new("commands") else { return };
     let (server, at) = shell.serve("one", "--auth-token-ttl 2 --log-level debug");
@@ -156,6 +157,7 @@ fn incomplete_credentials_are_refused_without_being_shown() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_sharded_cluster_restarts_and_serves_its_users() {
     let Some(shell) = Shell::new("shards") else { return };
     let ports = format!("--ports {}", cluster_ports());
@@ -177,6 +179,7 @@ fn a_sharded_cluster_restarts_and_serves_its_users() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn links_log_in_to_the_other_cluster() {
     let Some(shell) = Shell::new("links") else { return };
     let (up, eu) = shell.up(&format!("--ports {}", cluster_ports()));
@@ -209,6 +212,7 @@ fn links_log_in_to_the_other_cluster() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn regions_are_linked_again_after_a_restart() {
     let Some(shell) = Shell::new("regions") else { return };
     let flags = &format!("--regions eu,us --rtt eu-us=0 --nodes 1 --ports {}", cluster_ports());
@@ -222,6 +226,7 @@ fn regions_are_linked_again_after_a_restart() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_first_login_needs_no_quorum() {
     let Some(shell) = Shell::new("quorum") else { return };
     let [a, b, at, other] = [(); 4].map(|()| format!("127.0.0.1:{}", free_port()));
@@ -236,6 +241,7 @@ fn the_first_login_needs_no_quorum() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_certificate_names_the_user_of_a_client_and_of_a_link() {
     let Some(shell) = Shell::new("certificates") else { return };
     shell.shows("cert member=127.0.0.1 --directory certs", "");

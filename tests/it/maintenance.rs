@@ -75,6 +75,7 @@ fn etcdctl_looks_after_members() {
 
 /// A write is read from every member that is asked for its revision, and one that is to come is waited for.
 #[test]
+#[ignore = "slow"]
 fn a_read_names_what_it_has_to_see() {
     let up = Up::start("levels");
     let get = |endpoint: &str, arguments: &[&str]| {

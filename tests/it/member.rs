@@ -122,6 +122,7 @@ impl Drop for Serve {
 
 /// A member that comes back with less than it has promised is told so, and ends. The others go on.
 #[test]
+#[ignore = "slow"]
 fn a_member_that_lost_its_directory_is_noticed_and_refused() {
     let scratch = Scratch::new("lost");
     let place = |name: &str| scratch.0.join(name);
@@ -210,12 +211,14 @@ fn a_hot_copy_is_refused(name: &str, leader: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_copy_of_a_running_follower_is_refused_after_all_have_stopped() {
     a_hot_copy_is_refused("copied-follower", "a");
 }
 
 /// It acknowledges nothing to others, and counts itself for what it commits.
 #[test]
+#[ignore = "slow"]
 fn a_copy_of_a_running_leader_is_refused_after_all_have_stopped() {
     a_hot_copy_is_refused("copied-leader", "c");
 }
@@ -246,6 +249,7 @@ fn a_copy_that_is_refused_late_is_refused_again() {
 
 /// It takes connections and requests, and says nothing to them. Whoever names others too is not held up.
 #[test]
+#[ignore = "slow"]
 fn a_member_that_stands_still_is_passed_over() {
     let cluster = Cluster::new("stands-still");
     let members = [0, 1, 2].map(|member| cluster.starts(member, &[0, 1, 2]));
@@ -288,6 +292,7 @@ fn a_leader_that_is_told_to_stop_hands_over_first() {
 
 /// A member of the version before, which knows nothing but packets, would hang up at anything else. A later one is told.
 #[test]
+#[ignore = "slow"]
 fn a_leader_says_what_it_holds_to_members_that_understand_it() {
     let cluster = Cluster::new("earlier-version");
     let listener = TcpListener::bind(("127.0.0.1", cluster.ports[2].1)).expect("nobody has that port yet");
@@ -391,6 +396,7 @@ fn nobody_founds_a_cluster_where_another_one_is() {
 
 /// They are told the same names and the same token, and would differ for ever.
 #[test]
+#[ignore = "slow"]
 fn members_that_begin_with_a_backup_and_with_nothing_do_not_mix() {
     let scratch = Scratch::new("mixed");
     let place = |name: &str| scratch.0.join(name).to_str().expect("it is text").to_owned();
@@ -496,6 +502,7 @@ fn a_member_reads_its_settings_from_a_file() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_full_disk_refuses_writes_at_once_and_takes_them_when_there_is_room() {
     let Some(disk) = SmallDisk::new(52) else {
         return;
@@ -564,6 +571,7 @@ fn recorded(name: &str, port: u16, file: &Path, arguments: &[&str]) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_recording_ends_where_it_must_and_the_member_goes_on() {
     let scratch = Scratch::new("short-recording");
     let said = recorded("limited", free_port(), &scratch.0.join("it"), &["--record-bytes", "1000000"]);

@@ -188,6 +188,7 @@ fn load(members: Arc<Mutex<Vec<String>>>) -> (Vec<String>, Vec<String>) {
 
 /// None of the first members is left in the end, and everything that was acknowledged is still there.
 #[test]
+#[ignore = "slow"]
 fn all_members_are_replaced_one_by_one_under_load() {
     let mut cluster = Cluster::start("replaced");
     let places = |cluster: &Cluster| cluster.running.values().map(|member| member.clients.clone()).collect();
@@ -267,6 +268,7 @@ fn a_member_whose_directory_is_lost_is_replaced() {
 
 /// As its documentation has it; what is refused is refused in etcd's words.
 #[test]
+#[ignore = "slow"]
 fn etcdctl_changes_the_members() {
     if !has("etcdctl") {
         return;

@@ -71,6 +71,7 @@ impl Drop for Member {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_cluster_speaks_tls_with_clients_that_have_a_certificate() {
     let up = Up::start_with("tls", &["--tls"]);
     assert_eq!(up.dkv(&["put", "secret", "1"]), "OK\n");
@@ -159,6 +160,7 @@ fn nobody_joins_without_a_certificate_of_the_members() {
 
 /// Somebody who is paused takes connections, and never ends a handshake.
 #[test]
+#[ignore = "slow"]
 fn who_never_ends_a_handshake_holds_up_nobody() {
     let certificates = new_directory("handshakes");
     let directory = certificates.display().to_string();

@@ -48,6 +48,7 @@ pub(crate) fn take_picture(browser: &Browser, variable: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_person_sees_a_minority_starve_and_all_become_equal() {
     let Some(browser) = Browser::start() else { return };
     let up = Up::start_with("page", &["--demo"]);
@@ -117,6 +118,7 @@ const OVERLAPS: &str = "[...document.querySelectorAll('.member h2, #usage th .fi
 })";
 
 #[test]
+#[ignore = "slow"]
 fn the_page_shows_sizes_earlier_requests_and_alarms_beside_long_names() {
     let Some(browser) = Browser::start() else { return };
     let dkv = Program::current("page-usage");

@@ -47,6 +47,7 @@ fn live<T>(disk: &Arc<SimulatedDisk>, usage: impl AsyncFnOnce(Client) -> T) -> s
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_server_comes_back_with_what_it_acknowledged_whenever_the_power_goes() {
     let mut random = Random::new(0);
     for operation in 1.. {

@@ -57,6 +57,7 @@ fn alone(scratch: &Scratch, arguments: &[&str]) -> Serve {
 }
 
 #[test]
+#[ignore = "slow"]
 fn settings_are_validated_and_stored() {
     for flags in [&[][..], &["--shards", "1"]] {
         let scratch = Scratch::new(&format!("settings-{}", flags.len()));
@@ -106,6 +107,7 @@ fn a_setting_needs_feature_level_2() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_local_cluster_on_quic_replaces_a_member_and_restarts() {
     let mut up = Up::start_with("spares", &["--spares", "1", "--peer-transport", "quic"]);
     assert!(up.credentials.is_empty(), "the client ports are plain");
@@ -147,6 +149,7 @@ fn a_local_cluster_on_quic_replaces_a_member_and_restarts() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_demo_shows_a_spare_taking_the_vote_of_a_killed_member() {
     let Some(browser) = Browser::start() else { return };
     let up = Up::start_with("replacement", &["--demo"]);

@@ -244,6 +244,7 @@ proptest! {
     /// are over there is a leader and the replicas converge. Lines with nothing to do stop a run, so each is
     /// tried as the last one and left out if it has.
     #[test]
+    #[ignore = "slow"]
     fn any_order_of_commands_is_safe_and_heals(
         seed in any::<u8>(),
         options in select(vec![

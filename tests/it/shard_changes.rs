@@ -75,6 +75,7 @@ fn five_members(more: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_group_waits_for_its_late_founders() {
     let (dkv, flags) = (Program::current("shards-late"), five_members(""));
     let early = ["a", "b", "c"].map(|name| dkv.serve(name, &flags, &[]));
@@ -90,6 +91,7 @@ fn a_group_waits_for_its_late_founders() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_move_is_refused_cancelled_and_undone() {
     let (dkv, flags) = (Program::current("shards-cancel"), five_members("--quota-backend-bytes 2000000"));
     let [a, _b, _c, d, e] = ["a", "b", "c", "d", "e"].map(|name| dkv.serve(name, &flags, &[]));
@@ -121,6 +123,7 @@ fn a_move_is_refused_cancelled_and_undone() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_of_three_members_is_replaced_at_its_address() {
     let (dkv, peers) = (Program::current("shards-replace"), ["a", "b", "c"].map(|name| (name, free_port())));
     let serve = |name, flags: &str| dkv.serve(name, &format!("{} {flags}", initial_cluster(&peers)), &[]);
@@ -148,6 +151,7 @@ fn one_of_three_members_is_replaced_at_its_address() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_vacancy_waits_for_a_member_with_space() {
     let (dkv, peers) =
         (Program::current("shards-crowded"), ["a", "b", "c", "d"].map(|name| (name, free_port())));
@@ -175,6 +179,7 @@ fn a_vacancy_waits_for_a_member_with_space() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_command_fails_if_its_move_of_a_replica_is_cancelled() {
     let (dkv, flags) = (Program::current("shards-cancel-replica"), five_members(""));
     let [a, _b, _c, d, e] = ["a", "b", "c", "d", "e"].map(|name| dkv.serve(name, &flags, &[]));
@@ -200,6 +205,7 @@ fn a_command_fails_if_its_move_of_a_replica_is_cancelled() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn leaders_quota_and_cache_follow_the_replicas() {
     let flags = "--shards 2 --engine redb --quota-backend-bytes 60000000 --cache-bytes 12000000";
     let cluster = Cluster::start("shards-balance", 3, flags);

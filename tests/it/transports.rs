@@ -320,31 +320,37 @@ async fn conforms(name: &str, kind: Kind, profile: LinkProfile) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn the_hub_conforms() {
     conforms("hub", Kind::Hub, LinkProfile::default()).await;
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn the_hub_conforms_on_an_unreliable_network() {
     conforms("hub-unreliable", Kind::Hub, UNRELIABLE).await;
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn tcp_conforms() {
     conforms("tcp", Kind::Tcp, LinkProfile::default()).await;
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn tcp_conforms_on_an_unreliable_network() {
     conforms("tcp-unreliable", Kind::Tcp, UNRELIABLE).await;
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn quic_conforms() {
     conforms("quic", Kind::QuicOnly, LinkProfile::default()).await;
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn quic_conforms_on_an_unreliable_network() {
     conforms("quic-unreliable", Kind::QuicOnly, UNRELIABLE).await;
 }

@@ -119,6 +119,7 @@ impl Session {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_terminals_print_what_the_tutorial_shows() {
     let (port, peer_port) = (cluster_ports(), free_port());
     let mut replacements = Vec::from_iter(

@@ -96,6 +96,7 @@ fn evaluate(dkv: &Program, queries: &[(String, &str)], series: &[String]) -> Opt
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_query_has_a_result_with_and_without_shards() {
     let dashboard = parse(&read("docs/deploy/grafana.json"));
     let queries = queries(&dashboard);

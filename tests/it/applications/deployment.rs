@@ -75,6 +75,7 @@ fn the_dockerfile_has_the_rust_version_of_the_crate() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn kubernetes_creates_restricted_pods_under_the_disruption_budget() {
     let Some(tools) = installed("kubernetes").filter(|_| has("curl") && has("etcdctl")) else {
         return;

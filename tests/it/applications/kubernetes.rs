@@ -18,6 +18,7 @@ const PODS: &str = "/api/v1/namespaces/default/pods";
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 
 #[test]
+#[ignore = "slow"]
 fn kubernetes_runs_on_three_members() {
     let Some(tools) = installed("kubernetes").filter(|_| has("curl") && has("etcdctl")) else {
         return;

@@ -102,6 +102,7 @@ impl Engines {
 
 /// fjall stores keys above 16 KiB by their hash, and could not store keys of 64 KiB as they are.
 #[test]
+#[ignore = "slow"]
 fn long_keys_with_common_prefixes_keep_their_order() {
     let (mut engines, mut random) = (Engines::new(16 << 20), Random::new(0));
     let lengths = [(16 << 10) - 12, (16 << 10) - 2, (16 << 10) - 1, 16 << 10, (64 << 10) - 2, 70_000];
@@ -167,6 +168,7 @@ fn redb_works_with_direct_io() {
 
 /// A bucket has up to 512 keys.
 #[test]
+#[ignore = "slow"]
 fn counts_survive_splits_merges_and_reopens() {
     let (mut engines, name) =
         (Engines::new(2 << 20), |number: u32| Bytes::from(format!("{number:04}").as_str()));

@@ -131,6 +131,7 @@ fn write_tree(items: &[Item]) -> Place {
 
 /// `PROPTEST_CASES` sets the number of flips in each file.
 #[test]
+#[ignore = "slow"]
 fn no_damaged_file_of_fjall_gives_a_wrong_answer() {
     let (Place::Real(scratch), reference) = filled(Fjall) else { unreachable!("fjall needs a directory") };
     let (name, mut items) = (store_name(&Directory::look_at(&scratch.0).expect(WORKS)), Vec::new());

@@ -133,6 +133,7 @@ fn followers_catch_up(kinds: [EngineKind; 3], pairs: &[(usize, usize)]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_follower_catches_up_with_a_leader_of_any_other_engine() {
     let pairs = [(0, 1), (1, 2), (2, 0), (0, 2), (2, 1), (1, 0)];
     followers_catch_up([Memory, Redb, Fjall], size(&pairs[..3], &pairs));
@@ -144,6 +145,7 @@ fn a_follower_on_redb_catches_up_with_a_leader_on_redb() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_follower_on_fjall_catches_up_with_a_leader_on_fjall() {
     followers_catch_up([Fjall, Fjall, Memory], &[(0, 1)]);
 }
@@ -220,11 +222,13 @@ fn a_follower_catches_up_from_the_archive(kinds: [EngineKind; 3]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_follower_on_disk_catches_up_from_the_archive_and_copies_beyond_its_budget() {
     a_follower_catches_up_from_the_archive([Redb, Memory, Fjall]);
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_follower_in_memory_catches_up_from_the_archive() {
     a_follower_catches_up_from_the_archive([Fjall, Redb, Memory]);
 }

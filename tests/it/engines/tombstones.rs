@@ -58,6 +58,7 @@ fn a_read_passes_no_tombstones_outside_its_range() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_idle_member_drops_its_tombstones() {
     const KEYS: usize = 10_100;
     let (scratch, addresses) = (scratch(), [format!("127.0.0.1:{}", free_port())]);

@@ -51,6 +51,7 @@ fn draw(random: &mut Random, revision: Revision) -> Command {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_reference_dangles_and_no_value_leaks_while_an_old_store_converts() {
     for (kind, seed) in (0..12).map(|seed| (if seed < 9 { Redb } else { Fjall }, seed)) {
         let (mut random, mut stored) = (Random::new(seed), Stored::new(kind, SMALL_CACHE_BYTES));

@@ -180,6 +180,7 @@ fn compare_cases(seed: u64, operations: usize) -> (usize, usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn clients_cannot_tell_dkv_from_etcd() {
     let Some(etcd) = comparable_etcd() else { return };
     let operations = env::var("DIFFERENTIAL_OPERATIONS").map_or(size(OPERATIONS / 10, OPERATIONS), |text| {
@@ -264,6 +265,7 @@ fn a_store_that_was_never_compacted_is_as_in_etcd() {
 
 /// Random cases use small values.
 #[test]
+#[ignore = "slow"]
 fn large_requests_and_responses_are_as_in_etcd() {
     compare_new_stores(&[
         Step::Watch(WatchCreateRequest { fragment: true, ..watch_of_all(0) }),

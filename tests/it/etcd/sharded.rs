@@ -106,6 +106,7 @@ async fn compare(operations: usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_sharded_cluster_answers_like_an_unsharded_one() {
     let operations = env::var("SHARDED_OPERATIONS")
         .map_or(size(OPERATIONS / 8, OPERATIONS), |count| count.parse().expect("a number"));

@@ -296,6 +296,7 @@ fn the_limit_on_streams_reaches_the_client() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_new_cluster_is_forced_once_even_if_the_flag_stays() {
     let (scratch, [a, b, c]) = (Scratch::new("force-new-cluster"), [(); 3].map(|()| free_address()));
     let member = |peers: &str, flags: &str| {

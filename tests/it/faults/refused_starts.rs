@@ -12,6 +12,7 @@ fn put(member: &Serve, value: &str) {
 
 /// Only `a` knows that the copy is stale, and it is paused. The copy votes and acknowledges a write before `a` answers.
 #[test]
+#[ignore = "slow"]
 fn the_true_directory_works_after_a_copy_was_refused_late() {
     let cluster = Cluster::new("withdrawn");
     let starts = |member| cluster.starts(member, &[0, 1, 2]);

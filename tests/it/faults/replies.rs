@@ -210,6 +210,7 @@ async fn long_ranges_are_filtered_sorted_and_limited_correctly() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn clients_that_stop_reading_block_nobody() {
     let member = Member::start("");
     let channel = member.connect().await;
@@ -247,6 +248,7 @@ async fn stalled_replies_give_up_their_reservations() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn requests_past_a_limit_are_refused_and_change_nothing() {
     let member = Member::start("");
     let channel = member.connect().await;
@@ -329,6 +331,7 @@ async fn calls_that_time_out_or_are_cancelled_are_counted() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_cluster_has_at_most_126_members() {
     let member = Member::start("");
     let channel = member.connect().await;

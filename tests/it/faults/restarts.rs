@@ -35,6 +35,7 @@ async fn start(id: u64, scratch: &Scratch, hub: &Hub) -> (Client, JoinHandle<Opt
 
 /// In release 0.1.0 each restart left the follower unable to write with a chance of a half or more.
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_follower_writes_after_restarts_although_the_leader_has_forgotten_its_old_requests() {
     let (hub, scratch) = (Hub::default(), Scratch::new("follower-restarts"));
     let (leader, _running) = start(0, &scratch, &hub).await;

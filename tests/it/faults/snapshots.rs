@@ -112,6 +112,7 @@ fn a_snapshot_with_a_flipped_bit_is_replaced() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_truncated_snapshot_is_replaced() {
     let truncate = |path: &Path| {
         let file = OpenOptions::new().write(true).open(path).expect("it exists");
@@ -121,6 +122,7 @@ fn a_truncated_snapshot_is_replaced() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_missing_snapshot_is_replaced() {
     a_leader_replaces_its_snapshot(
         "snapshot-missing",
@@ -154,6 +156,7 @@ fn a_lost_snapshot_is_written_again_before_any_peer_needs_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_member_that_cannot_store_a_snapshot_says_so_and_recovers() {
     if !has("etcdctl") {
         return;

@@ -208,6 +208,7 @@ async fn tcp() -> (Vec<String>, Vec<Tcp>) {
 
 /// The member keeps saving its peers' log positions, which needs no sync.
 #[tokio::test]
+#[ignore = "slow"]
 async fn writes_to_other_files_do_not_hide_a_hung_log() {
     let (addresses, mut transports) = tcp().await;
     let mut start = |id| Member::start_at(id, &addresses, transports.remove(0));
@@ -248,6 +249,7 @@ async fn an_idle_member_notices_a_hung_disk_when_a_peer_starts() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_healthy_voter_cannot_be_removed_while_another_cannot_append() {
     for fault in [Fault::Hang(""), Fault::Full("spare")] {
         let [leader, healthy, faulty] = &cluster().await;

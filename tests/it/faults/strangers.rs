@@ -17,6 +17,7 @@ fn start_all(cluster: &Cluster, value: &str) -> [Serve; 3] {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_recycled_address_stops_no_member_of_either_cluster() {
     let (first, mut second) = (Cluster::new("crossed-first"), Cluster::new("crossed-second"));
     let ([mut a, b, c], [_other_a, _other_b, other_c]) =

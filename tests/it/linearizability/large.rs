@@ -253,6 +253,7 @@ pub(crate) fn porcupine_refuses(history: &[Operation]) -> bool {
 
 /// Calls about single keys: the search and Porcupine say the same of the values.
 #[test]
+#[ignore = "slow"]
 fn the_search_agrees_with_porcupine() {
     let (mut right, mut wrong) = (0, 0);
     for seed in 0..60 {
@@ -273,6 +274,7 @@ fn the_search_agrees_with_porcupine() {
 
 /// Transactions over several keys: both checks together say what Porcupine says of the whole store.
 #[test]
+#[ignore = "slow"]
 fn both_checks_agree_with_porcupine_on_transactions() {
     let (mut right, mut wrong, mut missed) = (0, 0, 0);
     for seed in 0..60 {

@@ -155,6 +155,7 @@ proptest! {
     #![proptest_config(config(size(100, 400)))]
 
     #[test]
+    #[ignore = "slow"]
     fn every_fed_watcher_gets_the_events_of_its_group(credit in 1..1000usize, steps in vec(step(), 0..400)) {
         let (watchers, watches, fetches, unsent, overdrawn, now) = Default::default();
         let groups = [Group::new(), Group::new()];

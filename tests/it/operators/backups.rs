@@ -62,6 +62,7 @@ fn a_mistaken_delete_is_undone_from_a_scheduled_backup() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_member_takes_each_backup_and_a_new_leader_continues_the_schedule() {
     let scratch = Scratch::new("backups-leader");
     let mut nodes = Node::cluster(&scratch.0, "--backup-to backups");

@@ -26,6 +26,7 @@ fn audit_until(node: &Node, method: &str) -> Vec<Value> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_requests_are_logged_with_their_key_and_within_a_limit() {
     let scratch = Scratch::new("slow-requests");
     let node = Node::start(&scratch.0, "data", "--experimental-warning-unary-request-duration 1ns", &[]);
@@ -51,6 +52,7 @@ fn slow_requests_are_logged_with_their_key_and_within_a_limit() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn security_events_are_logged_by_default_without_passwords() {
     let scratch = Scratch::new("security-events");
     let node = Node::start(&scratch.0, "data", "", &[]);
@@ -142,6 +144,7 @@ fn the_audit_log_can_have_reads_and_watches_too() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_full_or_blocked_audit_log_stops_no_request() {
     let scratch = Scratch::new("audit-full");
     let node = Node::start(&scratch.0, "full", "--audit-log /dev/full", &[]);

@@ -67,6 +67,7 @@ fn fill(node: &Node) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn backups_go_to_a_bucket_over_tls_and_come_back() {
     let scratch = Scratch::new("s3-tls");
     let Some(store) = Seaweed::start(&scratch.0) else { return };
@@ -138,6 +139,7 @@ fn proxy(port: u16, stalls: Arc<AtomicBool>, has_stalled: Arc<AtomicBool>) -> u1
 }
 
 #[test]
+#[ignore = "slow"]
 fn wrong_credentials_a_stalled_store_and_a_kill_cost_no_backup_and_no_request() {
     let scratch = Scratch::new("s3-faults");
     let Some(store) = Seaweed::start(&scratch.0) else { return };

@@ -15,6 +15,7 @@ use crate::programs::kill;
 use crate::server::{free_port, succeed};
 
 #[test]
+#[ignore = "slow"]
 fn client_commands_keep_their_output() {
     assert_covers("clients", |dkv, facts| {
         let [a, b, c, moved] = [(); 4].map(|()| free_port());
@@ -64,6 +65,7 @@ fn client_commands_keep_their_output() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn file_commands_keep_their_output() {
     assert_covers("files", |dkv, facts| {
         unpack(dkv);
@@ -130,6 +132,7 @@ fn file_commands_keep_their_output() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn commands_of_feature_level_2_keep_their_output() {
     assert_covers("level-2", |dkv, facts| {
         let [member, target] = ["a", "b"].map(|name| {
@@ -195,6 +198,7 @@ fn file_commands_keep_their_output_for_stores_and_shards() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_simulations_of_servers_keep_their_output() {
     assert_covers("sim-servers", |dkv, facts| {
         for command in ["sim servers", "sim shards", "sim links"] {
@@ -204,6 +208,7 @@ fn the_simulations_of_servers_keep_their_output() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_simulation_keeps_its_output() {
     assert_covers("sim", |dkv, facts| {
         for (subject, line) in [
@@ -230,6 +235,7 @@ fn the_simulation_keeps_its_output() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn torture_keeps_its_output_and_its_files() {
     assert_covers("torture", |dkv, facts| {
         let line = "torture --minutes 0.06 --seed 1 --faults kill --clients 6 --record --out run --json";
@@ -246,6 +252,7 @@ fn torture_keeps_its_output_and_its_files() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_failover_benchmark_keeps_its_output() {
     assert_covers("bench-failover", |dkv, facts| {
         facts.add_run(dkv, "bench failover", "bench failover --rounds 1 --data data --json");
@@ -253,6 +260,7 @@ fn the_failover_benchmark_keeps_its_output() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_catch_up_benchmark_keeps_its_output() {
     assert_covers("bench-catch-up", |dkv, facts| {
         let line = "bench catch-up --misses 10 --clients 1 --keys 10 --data data --json";

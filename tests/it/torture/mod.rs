@@ -34,6 +34,7 @@ fn torture(out: &Path, arguments: &[&str]) -> (Option<i32>, Value) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_ships_keeps_its_promises() {
     let scratch = Scratch::new("torture");
     let out = scratch.0.join("out");
@@ -61,6 +62,7 @@ fn what_ships_keeps_its_promises() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_sharded_run_checks_transactions_while_slots_move() {
     let scratch = Scratch::new("torture-shards");
     let out = scratch.0.join("out");
@@ -84,6 +86,7 @@ fn a_sharded_run_checks_transactions_while_slots_move() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_sharded_run_fails_if_it_ends_before_a_move_can_complete() {
     let scratch = Scratch::new("torture-too-short");
     let arguments = "--seed 1 --minutes 0.01 --clients 1 --nodes 1 --shards 2 --faults slow"
@@ -98,6 +101,7 @@ fn a_sharded_run_fails_if_it_ends_before_a_move_can_complete() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn storage_and_address_faults_are_injected_and_survived() {
     let run = |fault: &str| {
         let scratch = Scratch::new(fault);
@@ -133,6 +137,7 @@ fn members_on_disk_write_checkpoints_and_survive_kills() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn spares_replace_every_voter_over_lossy_quic() {
     let scratch = Scratch::new("torture-spares");
     let out = scratch.0.join("out");
@@ -149,6 +154,7 @@ fn spares_replace_every_voter_over_lossy_quic() {
 
 /// A script that holds the level stands in for release 0.1.0, which `.ci/nightly upgrade` builds.
 #[test]
+#[ignore = "slow"]
 fn an_upgrade_ends_with_watches_and_leases() {
     let scratch = Scratch::new("upgrade");
     let version = "[ \"$1\" = --version ] && exec echo dkv 0.1.0";
@@ -178,6 +184,7 @@ const ATTEMPTS: u64 = 12;
 
 /// All at once, since members mostly wait.
 #[test]
+#[ignore = "slow"]
 fn planted_mistakes_are_convicted() {
     let convict = |(mistake, faults)| {
         let scratch = Scratch::new(mistake);

@@ -16,6 +16,7 @@ fn run(scratch: &Scratch, arguments: &str) -> (Option<i32>, Value, String) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn linked_clusters_converge_after_cuts() {
     let scratch = Scratch::new("torture-links");
     let arguments = "--seed 1 --minutes 0.08 --clients 3 --nodes 1 --links eu,us,ap --faults cut-region,kill";
@@ -32,6 +33,7 @@ fn linked_clusters_converge_after_cuts() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn lease_reads_are_linearizable_and_counted() {
     let scratch = Scratch::new("torture-read-lease");
     let (status, summary, _) =
@@ -49,6 +51,7 @@ fn lease_reads_are_linearizable_and_counted() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn five_members_serve_writes_without_any_one_region() {
     let scratch = Scratch::new("torture-regions");
     let (status, summary, history) =

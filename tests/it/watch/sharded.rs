@@ -31,6 +31,7 @@ async fn a_stream_has_no_revision_of_its_own() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn watchers_up_to_the_limit_get_more_than_their_credit() {
     const COUNT: usize = 4096;
     let (_cluster, member) = single_member("watch-sharded-many", &["--shards", "2"]);

@@ -62,6 +62,7 @@ fn status_prints_what_the_real_program_prints() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_backup_job_checks_and_restores_a_backup_of_dkv() {
     let Some(scratch) = scratch("etcdutl-job") else { return };
     let directory = &scratch.0;

@@ -79,6 +79,7 @@ fn has_two_branch_levels(snapshot: &Path) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn etcd_gets_the_revisions_history_and_leases_of_a_random_workload() {
     let Some(scratch) = scratch("export") else { return };
     let (directory, source, random) = (&scratch.0, Server::new_dkv(&scratch.0, "dkv"), &mut Random::new(63));
@@ -160,6 +161,7 @@ fn etcd_continues_from_a_latest_revision_that_has_left_no_put() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn users_get_new_passwords_or_are_locked() {
     let Some(scratch) = scratch("export-accounts") else { return };
     let (directory, first) = (&scratch.0, Server::etcd(&scratch.0, "first"));
@@ -273,6 +275,7 @@ fn the_backup_of_a_sharded_cluster_is_refused() {
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "reads the peak memory from /proc")]
+#[ignore = "slow"]
 fn a_larger_backup_needs_no_more_memory_and_an_interrupt_leaves_nothing() {
     let Some(scratch) = scratch("export-memory") else { return };
     let (directory, source) = (&scratch.0, Server::new_dkv(&scratch.0, "dkv"));

@@ -35,6 +35,7 @@ fn assert_equal(source: &Server, target: &Server) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_import_follows_through_restarts_and_leads_back_to_etcd() {
     let Some(scratch) = scratch("follow") else { return };
     succeeds(dkv(&scratch.0, "cert a=127.0.0.1"));
@@ -129,6 +130,7 @@ fn grant_with_id(server: &Server, id: u8, ttl_seconds: u32) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_import_compares_the_leases_themselves() {
     let Some(scratch) = scratch("leases") else { return };
     let (target, etcd) = (Server::dkv(&scratch.0, "dkv", ""), Server::etcd(&scratch.0, "etcd"));

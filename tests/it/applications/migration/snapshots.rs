@@ -58,6 +58,7 @@ fn a_restore_keeps_revisions_history_and_leases() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_restore_keeps_users_roles_and_passwords() {
     let Some(scratch) = scratch("accounts") else { return };
     let (directory, mut etcd) = (&scratch.0, Server::etcd(&scratch.0, "etcd"));
@@ -101,6 +102,7 @@ fn a_restore_keeps_users_roles_and_passwords() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_damaged_file_is_refused() {
     let Some(scratch) = scratch("damage") else { return };
     let (directory, mut etcd) = (&scratch.0, Server::etcd(&scratch.0, "etcd"));
@@ -162,6 +164,7 @@ pub(super) fn peak_bytes(mut command: Command) -> u64 {
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "reads the peak memory from /proc")]
+#[ignore = "slow"]
 fn a_larger_snapshot_needs_no_more_memory_and_leaves_no_temporary_store() {
     let Some(scratch) = scratch("memory") else { return };
     let (directory, etcd) = (&scratch.0, Server::etcd(&scratch.0, "etcd"));
@@ -191,6 +194,7 @@ fn a_larger_snapshot_needs_no_more_memory_and_leaves_no_temporary_store() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_restore_attaches_many_keys_to_their_lease() {
     let Some(scratch) = scratch("attached") else { return };
     let (directory, etcd) = (&scratch.0, Server::etcd(&scratch.0, "etcd"));

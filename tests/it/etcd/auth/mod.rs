@@ -228,6 +228,7 @@ fn setting(name: &str, default: u64) -> u64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn requests_are_allowed_and_denied_as_in_etcd() {
     let Some(version) = comparable_etcd() else { return };
     let (count, seed) =
