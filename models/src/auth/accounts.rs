@@ -1,7 +1,7 @@
 //! The model of accounts: every short sequence over an alphabet of steps, compared with the
 //! [reference](dkv::sim::permissions). In each state it tries all [probes](super::probes) of its scenario.
 //!
-//! A step is a [change](super::changes), or one of these:
+//! A step is a [change](account_changes), or one of these:
 //!
 //! | step | meaning |
 //! |---|---|
@@ -27,12 +27,12 @@ use dkv::state_machine::{Proposal, Response};
 use stateright::{Model, Property};
 
 use super::bugs::{AuthBug, with_bug};
-use super::changes;
-use super::probes::{Audit, Machine, Probes, Requests, check_unchanged, prepare, secret};
+use super::probes::{Audit, Machine, Probes, Requests, check_unchanged, secret};
 use super::watching::Watching;
 use crate::checker::exhaust::{Counters, Explored, witnesses};
+use crate::machine::prepared::prepare;
 use crate::machine::script::{self, number};
-use crate::machine::{IN_MEMORY, Violation, checked, ensure, invariants, shown, sizes};
+use crate::machine::{IN_MEMORY, Violation, account_changes, checked, ensure, invariants, shown, sizes};
 use crate::support::cache::Remembered;
 
 #[derive(Debug)]
@@ -143,7 +143,7 @@ impl State {
             ["deliver"] => self.shown = self.watching.deliver(&audit)?,
             ["prepare" | "abort" | "watch", ..] => {}
             _ => {
-                let command = changes::parse(step).unwrap_or_else(|| panic!("unknown step {step:?}"));
+                let command = account_changes::parse(step).unwrap_or_else(|| panic!("unknown step {step:?}"));
                 self.shown = match self.apply(&command.to_entry())?.0 {
                     Err(AuthError::InvalidChange) => Some("change_is_invalid"),
                     Err(AuthError::TooLarge) => Some("change_is_too_large"),
@@ -178,7 +178,7 @@ impl AccountsModel {
     pub(super) fn new(setup: &'static Setup, bug: Option<AuthBug>) -> AccountsModel {
         let (mut meta_group, mut copies) = (Permissions::default(), vec![Accounts::default()]);
         let raised = dkv::sim::links::Region::raised();
-        for command in setup.meta_group.iter().filter_map(|text| changes::parse(text)) {
+        for command in setup.meta_group.iter().filter_map(|text| account_changes::parse(text)) {
             meta_group.apply(raised.machine().engine(), &command.to_entry()).expect("the change is valid");
             copies.push(meta_group.accounts().clone());
         }

@@ -5,14 +5,13 @@
 //! | file | content |
 //! |---|---|
 //! | `model`, `requests` | one user writes and watches, while root changes that user's role and password |
-//! | `accounts`, `changes` | every short sequence of changes, compared with a naive reference |
+//! | `accounts` | every short sequence of changes, compared with a naive reference |
 //! | `probes`, `watching` | the requests and the watchers that meet each state of those sequences |
 //! | `scenarios` | the bounds of both models |
 //! | [`bugs`] | the injected bugs |
 
 mod accounts;
 pub mod bugs;
-mod changes;
 mod model;
 mod probes;
 mod requests;
@@ -21,9 +20,7 @@ mod watching;
 
 use self::accounts::AccountsModel;
 use self::bugs::AuthBug;
-pub(crate) use self::changes::parse as parse_change;
 use self::model::AuthModel;
-pub(crate) use self::probes::prepare;
 use self::scenarios::Bounds;
 pub use self::scenarios::{SCENARIOS, Scenario};
 use crate::checker::exhaust::watched;

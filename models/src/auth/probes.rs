@@ -4,10 +4,8 @@ use dkv::auth::{self, Access, Accounts, Caller, Need, ROOT, permits};
 use dkv::codec::{from_bytes, to_bytes};
 use dkv::kv::{self, Batch, Delete, KeyRange, LeaseId, View};
 use dkv::machine::{self, Halt, Op, ReferenceEngine, Refusal, TableEngine, Txn};
-use dkv::raft::{Bytes, Entry, Index, NodeId, Payload};
-use dkv::shard::{
-    self, Coordinator, Cursor, Map, Next, Part, Procedure, Query, Reply, Request, SLOTS, Slots, TxnId,
-};
+use dkv::raft::{Bytes, Entry, Index, Payload};
+use dkv::shard::{self, Cursor, Query, Reply, SLOTS, Slots};
 use dkv::sim::isolation::Anomaly;
 use dkv::sim::permissions::{Decision, Permissions, check_decision, decision_of};
 use dkv::sim::variants::assert_all;
@@ -15,6 +13,7 @@ use dkv::state_machine::{Proposal, RuleSet, StateMachine, authorize_entry, need_
 use dkv::{geo, shard::Shipped};
 
 use super::bugs::Injected;
+use crate::machine::prepared::prepare;
 use crate::machine::{IN_MEMORY, ensure, script};
 
 pub(super) type Machine = StateMachine<ReferenceEngine, RuleSet<Injected, Injected>>;
@@ -68,19 +67,6 @@ const COMMANDS: &[&str] = &[
 /// The value of a key. A response that holds these bytes has revealed it.
 pub(super) fn secret(key: &str) -> String {
     format!("secret of {key}.")
-}
-
-/// A `Prepare` of a transaction over all slots. Its lock never fails, because it is queued after a conflict.
-pub(crate) fn prepare(txn: &Txn, nonce: u64) -> (TxnId, Part) {
-    let map = Map::new(2, &[NodeId(1)]).expect("the map is valid");
-    let step = Coordinator::<Shipped>::new(script::txn("delete *", ""), nonce).step(&map, Vec::new());
-    let Next::Round(mut calls) = step.next else { panic!("a coordinator starts with a round") };
-    let Request::Propose(shard::Command::Prepare { txn: id, mut part, .. }) = calls.remove(0).1 else {
-        panic!("a write over two groups starts with a lock")
-    };
-    part.scope.slots = Slots::range(0..SLOTS);
-    (part.compares, part.ops) = (txn.compares.clone(), [&txn.then[..], &txn.otherwise].concat());
-    (id, part)
 }
 
 fn decision(result: Result<(), Halt>) -> Decision {

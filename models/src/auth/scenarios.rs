@@ -4,10 +4,9 @@ use dkv::auth::Command;
 use dkv::sim::variants::assert_all;
 
 use super::accounts::Setup;
-use super::changes;
 use super::model::{Budget, Races};
 use super::probes::Probes;
-use crate::machine::script;
+use crate::machine::{account_changes, script};
 
 #[derive(Debug)]
 pub(super) enum Bounds {
@@ -246,7 +245,7 @@ pub(super) fn assert_complete() {
         .iter()
         .filter_map(|it| if let Bounds::Accounts(it) = &it.bounds { Some(it.alphabet) } else { None });
     let commands =
-        Vec::from_iter(alphabets.flat_map(script::expand).filter_map(|text| changes::parse(&text)));
+        Vec::from_iter(alphabets.flat_map(script::expand).filter_map(|text| account_changes::parse(&text)));
     assert_all(
         commands
             .iter()

@@ -69,7 +69,7 @@ pub(crate) struct Selection {
     /// Run only this configuration. Repeatable.
     #[arg(long = "config", value_name = "NAME", value_parser = names::exhaustible)]
     configurations: Vec<&'static str>,
-    /// Run the quick set, which `cargo test` also runs. The default is the CI set.
+    /// Run the quick set, which a slow test also runs. The default is the CI set.
     #[arg(long, conflicts_with_all = ["deep", "configurations"])]
     quick: bool,
     /// Run the deep set: the CI set and the largest configurations.

@@ -3,7 +3,7 @@
 //! Each entry also goes through the apply loop over an engine that [fails](super::failing) at each access in turn, and
 //! through the [released functions](super::released). Each state then meets reads over that engine.
 //!
-//! A step is a command of [`script`], a change of the accounts as in the auth model, or one of these:
+//! A step is a command of [`script`], a [change of the accounts](account_changes), or one of these:
 //!
 //! | step | meaning |
 //! |---|---|
@@ -29,9 +29,10 @@ use dkv::sim::links::{PREFIX, Region, Writes, write};
 use dkv::state_machine::{Response, StateMachine};
 use stateright::{Model, Property};
 
+use super::account_changes;
 use super::failing::{FailingEngine, check_failures};
+use super::prepared::prepare;
 use super::{IN_MEMORY, Violation, checked, ensure, invariants, released, script, shown, witnesses};
-use crate::auth::{parse_change, prepare};
 use crate::checker::exhaust::{Counters, Explored};
 
 const IDENTIFY: geo::Command = geo::Command::Identify(1);
@@ -271,7 +272,7 @@ impl EntriesModel {
                 Input::Shard(shard::Command::Prepare { txn, part, is_read_only: false })
             }
             ("abort", _) => Input::Shard(shard::Command::Abort(lock("get a").0)),
-            _ => match parse_change(text) {
+            _ => match account_changes::parse(text) {
                 Some(change) => Input::Encoded(change.to_entry()),
                 None => Input::Machine(script::command(text, &value)),
             },

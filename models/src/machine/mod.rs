@@ -7,11 +7,13 @@
 //! | `history`, `counts`, `watch`, `fed`, `admission`, `entries` | the models |
 //! | `failing`, `released` | an engine that fails; the released functions that apply an entry |
 //! | `scenarios`, `script` | their bounds, and the notation of commands |
+//! | `account_changes`, `prepared` | the notation of changes of the accounts; the request that takes a lock |
 //! | `checks` | what these models share with those of shards, links and authorization |
 //! | `stores` | the stores that the watch model reads |
 //! | `reference`, `audit`, `reports`, `subscriber` | the reference, and the comparisons of a store and of a watch with it |
 //! | [`bugs`] | the injected bugs |
 
+pub(crate) mod account_changes;
 mod admission;
 mod audit;
 pub mod bugs;
@@ -21,6 +23,7 @@ mod entries;
 mod failing;
 mod fed;
 mod history;
+pub(crate) mod prepared;
 mod reference;
 mod released;
 mod reports;

@@ -11,7 +11,7 @@
 //!
 //! A tree is identified by its history, because its shape is not part of its value.
 //!
-//! Left out: arbitrary keys, which `cargo test --test it tree::` samples at random.
+//! Left out: arbitrary keys, which `cargo it tree::` samples at random.
 
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};

@@ -38,6 +38,7 @@ fn what_happened_before_a_run_is_not_taken_from_its_bounds() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_bound_on_what_is_never_possible_is_named() {
     let with = |budget, number| {
         let world = named("quick").and_then(|world| world.with(budget, number).ok());

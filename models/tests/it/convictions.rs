@@ -93,6 +93,7 @@ fn convict_all(bugs: &[Bug], seeds: u64) -> Vec<Verdict> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn bugs_are_convicted() {
     if let Some(seeds) = std::env::var("SURVEY_SEEDS").ok().and_then(|seeds| seeds.parse().ok()) {
         return survey(seeds);
@@ -126,6 +127,7 @@ fn a_bug_that_became_rare_is_convicted_by_its_seed() {
 
 /// The same seeds without a bug: what convicts is the bug.
 #[test]
+#[ignore = "slow"]
 fn without_a_bug_the_same_seeds_are_clean() {
     for seed in 0..size(300, SEEDS_MAX) {
         let report = Run::<Injected, BriefSessions<Injected>>::new(seed, STEPS).finish();

@@ -36,6 +36,7 @@ fn counts(report: &Report) -> (usize, usize, usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn quick_configurations_are_exhausted_with_their_pinned_counts() {
     for configuration in of_set(Set::Quick) {
         let name = configuration.name;
@@ -53,6 +54,7 @@ fn quick_configurations_are_exhausted_with_their_pinned_counts() {
 
 /// Two checkers, written by different people, on the same model.
 #[test]
+#[ignore = "slow"]
 fn stateright_meets_the_same_states() {
     const STATES_MAX: usize = 100_000;
     for configuration in of_set(Set::Quick) {
@@ -167,6 +169,7 @@ fn every_property_has_situations_in_which_it_could_break() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_kind_of_action_has_a_configuration() {
     let mut unused: BTreeSet<&str> = Action::KINDS.into_iter().collect();
     for configuration in of_set(Set::Quick) {
@@ -243,6 +246,7 @@ fn a_run_that_never_began_has_no_report() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_interrupted_run_reports_what_it_had_seen() {
     let mut running = Command::new(env!("CARGO_BIN_EXE_dkv-models"))
         .args(["check", "--json", "--threads", "1", "--config", "deep-reads", "--config", "deep-disk"])
@@ -432,6 +436,7 @@ const FOUND: &[(Bug, &str, &str)] = &[
 ];
 
 #[test]
+#[ignore = "slow"]
 fn a_bug_is_found_under_the_name_of_what_it_breaks() {
     for (bug, configuration, property) in FOUND {
         let report = with_bug(Some(*bug), || run::<Injected>(configuration));

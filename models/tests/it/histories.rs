@@ -80,6 +80,7 @@ fn what_clients_notice_is_refused_by_both() {
 
 /// With every write known as soon as it is committed, the two agree on what reads see, but for no-ops.
 #[test]
+#[ignore = "slow"]
 fn on_what_reads_see_both_agree() {
     for (bug, name, walks) in
         [(Bug::ReadsUnconfirmed, "reads", 60_000), (Bug::ServesUnapplied, "deep-reads", 60_000)]

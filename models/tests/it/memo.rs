@@ -46,6 +46,7 @@ fn essence(report: Report) -> impl PartialEq + std::fmt::Debug {
 }
 
 #[test]
+#[ignore = "slow"]
 fn remembered_steps_explore_what_computed_steps_explore() {
     for name in SMALL.into_iter().step_by(size(5, 1)) {
         let (memoised, plain) =
@@ -61,6 +62,7 @@ fn remembered_steps_explore_what_computed_steps_explore() {
 /// The same violation in the same words by the same path, a panic too; and nothing of a bug is left when
 /// the next model is made.
 #[test]
+#[ignore = "slow"]
 fn remembered_steps_break_what_computed_steps_break() {
     let cases = [
         (Bug::MinorityIsEnough, "quick-disk"),

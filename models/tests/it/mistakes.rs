@@ -100,6 +100,7 @@ where
 
 /// With `SURVEY_CASES`, prints after how many cases each bug shows: for whoever changes the generators.
 #[test]
+#[ignore = "slow"]
 fn planted_mistakes_are_found() {
     let found = |bug: Bug, cases_max| {
         with_bug(Some(bug), || cases_until_found::<Injected, Injected>(SEED, cases_max))

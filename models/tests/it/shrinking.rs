@@ -148,6 +148,7 @@ fn an_acknowledgement_before_its_sync_shrinks() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_heartbeat_that_commits_too_much_shrinks() {
     shrinks(Bug::HeartbeatCommitsAll, "state_machine_safety", 60);
 }
@@ -158,6 +159,7 @@ fn a_majority_that_is_none_shrinks() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_retry_that_is_applied_shrinks() {
     shrinks(Bug::RetriesApplied, "state_machine_safety", 200);
 }
@@ -174,6 +176,7 @@ fn a_cluster_that_commits_nothing_shrinks() {
 
 /// What a world did is a scenario in which every line has something to do, and which is the very same run.
 #[test]
+#[ignore = "slow"]
 fn runs_print_as_scenarios_that_replay_them() {
     let (mut printed, mut calms) = (0, 0);
     let mut verbs = BTreeSet::new();

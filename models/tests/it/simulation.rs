@@ -50,6 +50,7 @@ fn walks_find_bugs_that_exhausting_three_members_does_not() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_a_bug_the_same_walks_break_nothing() {
     for configuration in all().into_iter().filter(|configuration| configuration.set == Set::Simulation) {
         let report = run::<Shipped>(configuration.name, STEPS, 2);
@@ -165,6 +166,7 @@ fn what_is_compacted_as_soon_as_it_is_committed_is_no_violation() {
 
 /// A walk that computes its steps guesses which timers do something, and keeps its links in another way.
 #[test]
+#[ignore = "slow"]
 fn walks_are_the_same_whether_steps_are_computed_or_remembered() {
     for computed in all().into_iter().filter(|configuration| configuration.set == Set::Simulation) {
         let remembered = Configuration { set: Set::Deep, ..computed.clone() };

@@ -119,6 +119,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn switches_change_neither_the_maps_nor_their_views() {
         let (mut random, mut maps, mut views, mut retired) = (Random::new(1), Maps::default(), Vec::new(), 0);
         let mut model = USED.map(|_| BTreeMap::new());

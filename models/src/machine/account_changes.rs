@@ -13,7 +13,7 @@ use dkv::auth::{Access, Caller, Change, Command, Permission, ROOT, Secret};
 use dkv::kv::KeyRange;
 use dkv::raft::Bytes;
 
-use crate::machine::script;
+use super::script;
 
 fn name(text: &str) -> String {
     match text.strip_prefix("long-") {

@@ -1,0 +1,20 @@
+//! Builds the first request of a transaction across groups, for models that have only one group.
+
+use dkv::machine::Txn;
+use dkv::raft::NodeId;
+use dkv::shard::{self, Coordinator, Map, Next, Part, Procedure, Request, SLOTS, Shipped, Slots, TxnId};
+
+use super::script;
+
+/// A `Prepare` of a transaction over all slots. Its lock never fails, because it is queued after a conflict.
+pub(crate) fn prepare(txn: &Txn, nonce: u64) -> (TxnId, Part) {
+    let map = Map::new(2, &[NodeId(1)]).expect("the map is valid");
+    let step = Coordinator::<Shipped>::new(script::txn("delete *", ""), nonce).step(&map, Vec::new());
+    let Next::Round(mut calls) = step.next else { panic!("a coordinator starts with a round") };
+    let Request::Propose(shard::Command::Prepare { txn: id, mut part, .. }) = calls.remove(0).1 else {
+        panic!("a write over two groups starts with a lock")
+    };
+    part.scope.slots = Slots::range(0..SLOTS);
+    (part.compares, part.ops) = (txn.compares.clone(), [&txn.then[..], &txn.otherwise].concat());
+    (id, part)
+}
