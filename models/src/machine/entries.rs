@@ -21,18 +21,20 @@ use dkv::geo;
 use dkv::host::metadata::Roster;
 use dkv::host::{self, ApplyWork};
 use dkv::kv::{EngineError, Key, KeyRange, Revision, View};
-use dkv::machine::{self, Meta, Outcome, ReferenceEngine, Refusal, Table, Tables, range_at};
-use dkv::raft::{Bytes, Configuration, Entry, Payload, SnapshotMeta};
+use dkv::machine::{Meta, Outcome, ReferenceEngine, Refusal, Table, Tables, range_at};
+use dkv::raft::{Bytes, Configuration, Entry, SnapshotMeta};
 use dkv::shard::{self, Cursor, Part, Query, SLOTS, Slots, TxnId};
 use dkv::sim::isolation::Anomaly;
 use dkv::sim::links::{PREFIX, Region, Writes, write};
 use dkv::state_machine::{Response, StateMachine};
 use stateright::{Model, Property};
 
-use super::account_changes;
+use super::entry::{Applied, Input};
 use super::failing::{FailingEngine, check_failures};
 use super::prepared::prepare;
-use super::{IN_MEMORY, Violation, checked, ensure, invariants, released, script, shown, witnesses};
+use super::{
+    IN_MEMORY, Violation, account_changes, checked, ensure, invariants, released, script, shown, witnesses,
+};
 use crate::checker::exhaust::{Counters, Explored};
 
 const IDENTIFY: geo::Command = geo::Command::Identify(1);
@@ -45,32 +47,6 @@ pub(super) struct Setup {
     /// How many steps of the alphabet follow.
     pub(super) length: u8,
     pub(super) witnesses: &'static [&'static str],
-}
-
-/// The content of an entry.
-pub(super) enum Input {
-    Empty,
-    Machine(machine::Command),
-    Shard(shard::Command),
-    Encoded(Vec<u8>),
-}
-
-impl Input {
-    fn payload(&self) -> Payload<Bytes> {
-        match self {
-            Input::Empty => Payload::Noop,
-            Input::Machine(command) => Payload::Command(to_bytes(command).into()),
-            Input::Shard(command) => Payload::Command(command.to_entry().into()),
-            Input::Encoded(bytes) => Payload::Command(bytes.clone().into()),
-        }
-    }
-}
-
-/// The result of an entry.
-#[derive(Debug, PartialEq)]
-pub(super) struct Applied {
-    pub(super) response: Option<Response>,
-    pub(super) engine: ReferenceEngine,
 }
 
 /// The executor of an apply loop that loads a store, and then applies one entry.

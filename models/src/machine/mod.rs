@@ -5,7 +5,7 @@
 //! | file | content |
 //! |---|---|
 //! | `history`, `counts`, `watch`, `fed`, `admission`, `entries` | the models |
-//! | `failing`, `released` | an engine that fails; the released functions that apply an entry |
+//! | `entry`, `failing`, `released` | one step of `entries`; an engine that fails; the released functions that apply an entry |
 //! | `scenarios`, `script` | their bounds, and the notation of commands |
 //! | `account_changes`, `prepared` | the notation of changes of the accounts; the request that takes a lock |
 //! | `checks` | what these models share with those of shards, links and authorization |
@@ -20,6 +20,7 @@ pub mod bugs;
 mod checks;
 mod counts;
 mod entries;
+mod entry;
 mod failing;
 mod fed;
 mod history;

@@ -7,7 +7,7 @@ use dkv::sim::isolation::Anomaly;
 use dkv::state_machine::{Proposal, Response};
 use dkv::{auth, geo, shard};
 
-use super::entries::{Applied, Input};
+use super::entry::{Applied, Input};
 use super::{IN_MEMORY, ensure};
 
 /// Whether a released function has returned the response of the state machine. It leaves the reply of a part encoded.

@@ -342,30 +342,36 @@ impl<R: Rules> ValueStore<R> {
         (!self.is_idle() && self.shell.flushes.is_empty()).then(|| "an entry waits, but for no flush".into())
     }
 
+    /// A changed copy of the store on disk.
+    fn corrupted(&self, change: impl FnOnce(&mut Content)) -> Content {
+        let mut store = Content::clone(&self.store);
+        change(&mut store);
+        store
+    }
+
     /// Corrupts the store on disk in several ways, and returns one that its check or a read does not report as such.
     /// The references must be intact.
     #[must_use]
     pub fn check_corruptions(&self) -> Option<String> {
-        let corrupted = |change: &dyn Fn(&mut Content)| {
-            let mut store = Content::clone(&self.store);
-            change(&mut store);
-            store
-        };
         let (key, row, reference) =
             self.store.rows.iter().find_map(|(key, row)| Some((key, row, row.reference()?)))?;
-        let without_value = corrupted(&|store| _ = store.rows.remove(&(Space::Values, value_key(reference))));
+        let without_value =
+            self.corrupted(|store| _ = store.rows.remove(&(Space::Values, value_key(reference))));
         if Self::engine_over(Arc::new(without_value.clone())).value(reference).is_ok() {
             return Some("a value that is missing can be read".into());
         }
         let cases = [
             ("which is missing", without_value),
-            ("no row names", corrupted(&|store| _ = store.rows.remove(key))),
-            ("two rows", corrupted(&|store| _ = store.rows.insert((Space::Live, "c".into()), row.clone()))),
+            ("no row names", self.corrupted(|store| _ = store.rows.remove(key))),
+            (
+                "two rows",
+                self.corrupted(|store| _ = store.rows.insert((Space::Live, "c".into()), row.clone())),
+            ),
             (
                 "feature level",
-                corrupted(&|store| store.rows.retain(|key, _| key.0 != Space::Table(Table::Meta))),
+                self.corrupted(|store| store.rows.retain(|key, _| key.0 != Space::Table(Table::Meta))),
             ),
-            ("may be taken", corrupted(&|store| store.head.values.next = reference.id)),
+            ("may be taken", self.corrupted(|store| store.head.values.next = reference.id)),
         ];
         cases.into_iter().find_map(|(expected, store)| {
             let found = store.check_values();
