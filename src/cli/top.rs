@@ -14,6 +14,7 @@ use super::request::{RequestOptions, TextOrBytes, block_on};
 use super::table::{size, table};
 use super::{FAILED, fail, print, warn};
 use crate::node::breakdown::{Figures, Load, Tally};
+use crate::node::durations::parse_duration;
 use crate::proto::dkv::{LoadRow, TopRequest, TopResponse};
 use crate::proto::method;
 use crate::tools::escape;
@@ -50,7 +51,7 @@ enum Order {
 
 fn interval(text: &str) -> Result<Duration, &'static str> {
     let is_valid = |time: &Duration| (100..=60_000).contains(&time.as_millis());
-    humantime::parse_duration(text).ok().filter(is_valid).ok_or("expected a duration from 100ms to 1m")
+    parse_duration(text).ok().filter(is_valid).ok_or("expected a duration from 100ms to 1m")
 }
 
 #[derive(Serialize)]

@@ -11,6 +11,7 @@ use super::{FAILED, USAGE, fail, fail_with_report, print};
 use crate::embed::config::engine;
 use crate::machine::Region;
 use crate::node::EngineKind;
+use crate::node::durations::parse_duration;
 use crate::tools::json;
 use crate::tools::supervisor::Engines;
 use crate::tools::torture::{self, INTERRUPTED, Kind, Layout, Options, Spares, Summary};
@@ -100,7 +101,7 @@ fn minutes(text: &str) -> Result<f64, &'static str> {
 }
 
 fn read_lease(text: &str) -> Result<Duration, &'static str> {
-    let lease = humantime::parse_duration(text).ok().filter(|lease| (50..=5000).contains(&lease.as_millis()));
+    let lease = parse_duration(text).ok().filter(|lease| (50..=5000).contains(&lease.as_millis()));
     lease.ok_or("must be a duration from 50ms to 5s")
 }
 

@@ -17,7 +17,7 @@
 //! | `process` | starts threads, and carries their errors to the server |
 //! | [`metrics`], [`quota`], [`status`] | the figures that a server reports |
 //! | `storage` | the write-ahead log, the engines, snapshots and other files of a data directory |
-//! | `error`, `instruments`, `runtime` | why a server stops; counters and histograms; the runtime of a thread |
+//! | `durations`, `error`, `instruments`, `runtime` | the parser of durations; why a server stops; counters and histograms; the runtime of a thread |
 //!
 //! The host decides about requests, timers, membership and snapshots. This module carries out its effects, and itself
 //! decides only local matters such as the quota, queue limits, reconnects and when the server stops. Threads and tasks
@@ -37,6 +37,7 @@ pub(crate) mod backups;
 pub(crate) mod breakdown;
 pub mod client;
 mod compat;
+pub(crate) mod durations;
 mod error;
 mod group;
 mod instruments;

@@ -57,6 +57,20 @@ fn alone(scratch: &Scratch, arguments: &[&str]) -> Serve {
 }
 
 #[test]
+fn a_duration_that_overflows_is_refused() {
+    let scratch = Scratch::new("settings-overflow");
+    let member = alone(&scratch, &[]);
+    for setting in ["dead-after", "read-lease"] {
+        let is_refused = || {
+            let (is_done, output) = member.asked(&["config", "set", setting, "18446744073709551615s1000ms"]);
+            json!(!is_done && output.contains("invalid value"))
+        };
+        await_value(&json!(true), is_refused);
+    }
+    member.stop();
+}
+
+#[test]
 #[ignore = "slow"]
 fn settings_are_validated_and_stored() {
     for flags in [&[][..], &["--shards", "1"]] {

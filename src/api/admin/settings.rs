@@ -11,6 +11,7 @@ use tonic::Status;
 use crate::api::backend::Backend;
 use crate::api::member::Member;
 use crate::machine::{Command, READ_LEASE_MAX, Region, Setting, Settings};
+use crate::node::durations::parse_duration;
 use crate::proto::dkv::{NamedValue, SetResponse, SettingList};
 use crate::proto::sentences::unknown_setting;
 
@@ -41,7 +42,7 @@ const TABLE: [Row; 5] = [
         name: "dead-after",
         expected: "a duration from 1s to 365d, such as 30s or 5m",
         parse: |text| {
-            let duration = humantime::parse_duration(text).ok()?;
+            let duration = parse_duration(text).ok()?;
             let is_valid = (DEAD_AFTER_MIN..=DEAD_AFTER_MAX).contains(&duration);
             is_valid.then_some(Setting::DeadAfterMillis(duration.as_millis() as u64))
         },
@@ -68,7 +69,7 @@ const TABLE: [Row; 5] = [
             if text == "off" {
                 return Some(Setting::ReadLeaseMillis(0));
             }
-            let duration = humantime::parse_duration(text).ok()?;
+            let duration = parse_duration(text).ok()?;
             let is_valid = (READ_LEASE_MIN..=READ_LEASE_MAX).contains(&duration);
             is_valid.then_some(Setting::ReadLeaseMillis(duration.as_millis() as u32))
         },

@@ -23,6 +23,7 @@ use x509_parser::der_parser::asn1_rs::{Any, BitString, FromDer};
 use x509_parser::pem::Pem;
 use x509_parser::x509::SubjectPublicKeyInfo;
 
+use crate::node::durations::parse_duration;
 use crate::tls::{read_file, read_pem};
 
 const METHODS: &str = "HS256, HS384, HS512, RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384 or EdDSA";
@@ -107,7 +108,7 @@ impl Jwt {
             }
         }
         let option = |name: &str| options.get(name).copied().filter(|value| !value.is_empty());
-        let ttl = option("ttl").map_or(Ok(DEFAULT_TTL), humantime::parse_duration);
+        let ttl = option("ttl").map_or(Ok(DEFAULT_TTL), parse_duration);
         let ttl = ttl.ok().filter(|ttl| ttl.as_secs() > 0).ok_or(JwtError::Ttl)?;
         let method = option("sign-method").ok_or(JwtError::Method)?;
         let keys = Keys::read(method, option("priv-key"), option("pub-key"))?;

@@ -9,6 +9,7 @@ use clap::builder::{BoolishValueParser, RangedU64ValueParser};
 
 use crate::api::{Jwt, Options, RequestLimits, Workers};
 use crate::kv::check::TXN_OPS_CEILING;
+use crate::node::durations::parse_duration;
 
 const DEFAULT: RequestLimits = RequestLimits::DEFAULT;
 
@@ -63,7 +64,7 @@ fn up_to(ceiling: usize) -> RangedU64ValueParser<usize> {
 
 fn keepalive(text: &str) -> Result<Duration, &'static str> {
     let is_valid = |time: &Duration| time.is_zero() || (1..=365 * 86_400).contains(&time.as_secs());
-    humantime::parse_duration(text).ok().filter(is_valid).ok_or("expected 0, or a duration from 1s to 365d")
+    parse_duration(text).ok().filter(is_valid).ok_or("expected 0, or a duration from 1s to 365d")
 }
 
 impl ApiFlags {

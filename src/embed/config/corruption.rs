@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::ArgAction::Set;
 use clap::builder::BoolishValueParser;
 
+use crate::node::durations::parse_duration;
 use crate::node::integrity::Checks;
 
 #[derive(clap::Args, Debug, Clone)]
@@ -13,13 +14,13 @@ pub(crate) struct CorruptionFlags {
     #[arg(long, value_name = "BOOL", action = Set, value_parser = BoolishValueParser::new(), num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true")]
     initial_corrupt_check: bool,
     /// Time between comparisons of this member's keys with its peers'; 0s means never
-    #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = parse_duration)]
     corrupt_check_time: Duration,
     /// Compare this member's keys with its peers' after a compaction
     #[arg(long, value_name = "BOOL", action = Set, value_parser = BoolishValueParser::new(), num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true")]
     compact_hash_check_enabled: bool,
     /// Shortest time between a comparison and one that follows a compaction
-    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = parse_duration)]
     compact_hash_check_time: Duration,
 }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::node::durations::parse_duration;
 use crate::node::server::{Extras, Keep};
 
 /// The shortest interval between progress notifications, as in etcd.
@@ -48,12 +49,12 @@ pub(crate) struct RetentionIsTime(Duration);
 fn retention(text: &str) -> Result<Retention, &'static str> {
     let number = text.parse().map(Retention::Number);
     number
-        .or_else(|_| humantime::parse_duration(text).map(Retention::Time))
+        .or_else(|_| parse_duration(text).map(Retention::Time))
         .map_err(|_| "expected a duration such as 30m or 1h30m, or a whole number of hours or revisions")
 }
 
 fn progress_interval(text: &str) -> Result<Duration, &'static str> {
-    let interval = humantime::parse_duration(text).ok();
+    let interval = parse_duration(text).ok();
     interval
         .filter(|interval| interval.is_zero() || *interval >= PROGRESS_INTERVAL_MIN)
         .ok_or("expected a duration of at least 100ms, such as 5s")

@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use crate::api::{Audit, Observers};
 use crate::node::backups::{Backups, Location};
+use crate::node::durations::parse_duration;
 
 #[derive(clap::Args, Debug, Clone)]
 pub(crate) struct RecordFlags {
     /// Log a request that takes longer than this; 0 means the default [default: 300ms]
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     warning_unary_request_duration: Option<Duration>,
     /// Append a JSON line for each request to this file, or write it to stdout or stderr
     #[arg(long, value_name = "FILE")]
@@ -40,7 +41,7 @@ pub(crate) enum RecordError {
 
 fn interval(text: &str) -> Result<Duration, &'static str> {
     let is_valid = |time: &Duration| (1..=365 * 86_400).contains(&time.as_secs());
-    humantime::parse_duration(text).ok().filter(is_valid).ok_or("expected a duration from 1s to 365d")
+    parse_duration(text).ok().filter(is_valid).ok_or("expected a duration from 1s to 365d")
 }
 
 fn require_outside(flag: &'static str, path: &Path, directory: &Path) -> Result<(), RecordError> {

@@ -241,6 +241,13 @@ fn dkv_calls_no_released_forwarder() {
 }
 
 #[test]
+fn durations_are_parsed_in_one_place() {
+    for (name, text) in library("src") {
+        assert_eq!(text.contains("humantime::parse_duration"), name == "src/node/durations.rs", "{name}");
+    }
+}
+
+#[test]
 fn the_core_reaches_for_nothing_impure() {
     for (name, text) in files(&["src"], "rs")
         .iter()
