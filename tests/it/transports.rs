@@ -332,7 +332,6 @@ async fn the_hub_conforms_on_an_unreliable_network() {
 }
 
 #[tokio::test]
-#[ignore = "slow"]
 async fn tcp_conforms() {
     conforms("tcp", Kind::Tcp, LinkProfile::default()).await;
 }

@@ -67,7 +67,6 @@ fn fill(node: &Node) {
 }
 
 #[test]
-#[ignore = "slow"]
 fn backups_go_to_a_bucket_over_tls_and_come_back() {
     let scratch = Scratch::new("s3-tls");
     let Some(store) = Seaweed::start(&scratch.0) else { return };
