@@ -5,14 +5,15 @@
 //! ```
 //!
 //! Three members of each build run under Valgrind's callgrind. One client sends the leader a fixed number of requests,
-//! one at a time, so the work does not depend on the machine's speed or load. A count covers all threads of all members.
+//! one at a time, so the work hardly depends on the machine's speed or load. A count covers all threads of all members,
+//! less what they would have used idly in the same time.
 //!
 //! Left out: the kernel, cache misses, and the gain from batches. `dkv bench compare --baseline` measures those in CPU
 //! time, which needs a quiet machine.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitCode, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{env, fs, process};
 
 use dkv::api::messages::{
@@ -39,6 +40,9 @@ const REQUESTS: usize = 1000;
 const KEYS: usize = 100;
 const WATCHERS: usize = 10;
 const ENGINES: [&str; 2] = ["memory", "redb"];
+
+/// How long the idle cost of a cluster is measured.
+const IDLE_TIME: Duration = Duration::from_secs(3);
 
 /// The first of six ports.
 const PORT: u16 = 28_800;
@@ -75,7 +79,7 @@ impl Cluster {
         let peers = [0, 1, 2].map(|number| format!("m{number}=127.0.0.1:{}", PORT + 3 + number)).join(",");
         for number in 0..3 {
             let mut member = Command::new("valgrind");
-            member.args(["--quiet", "--tool=callgrind", "--dump-line=no", "--fair-sched=yes"]);
+            member.args(["--quiet", "--tool=callgrind", "--fair-sched=yes"]);
             member.arg(format!("--callgrind-out-file=m{number}.counts")).arg(program);
             member.args([
                 "serve",
@@ -87,7 +91,7 @@ impl Cluster {
             ]);
             member.args(["--name", &format!("m{number}"), "--initial-cluster", &peers]);
             member.arg(format!("--listen-client-urls=127.0.0.1:{}", PORT + number));
-            // Timers cost instructions in proportion to the duration of a load, so they should be rare.
+            // Under Valgrind, the default timeouts could cause an election.
             member.args(["--heartbeat-interval=1000", "--election-timeout=5000"]);
             member.current_dir(&cluster.directory).stdin(Stdio::piped()).stdout(Stdio::null());
             cluster.members.push(member.spawn().map_err(|error| format!("cannot run valgrind: {error}"))?);
@@ -205,6 +209,11 @@ async fn measure(program: &Path, engine: &str, requests: usize) -> Result<Vec<f6
     for number in 0..KEYS {
         send(&leader, Load::Put, number).await?;
     }
+    // Timers run for as long as a load takes, which is longer on a busy machine.
+    cluster.take_count()?;
+    let idle_since = Instant::now();
+    sleep(IDLE_TIME).await;
+    let idle_per_second = cluster.take_count()? as f64 / idle_since.elapsed().as_secs_f64();
     let mut costs = Vec::new();
     for load in LOADS {
         let mut watchers = Vec::new();
@@ -212,13 +221,16 @@ async fn measure(program: &Path, engine: &str, requests: usize) -> Result<Vec<f6
             watchers.push(watch(&leader).await?);
         }
         cluster.take_count()?;
+        let begun = Instant::now();
         for number in 0..requests {
             send(&leader, load, number).await?;
             for watcher in &mut watchers {
                 watcher.message().await?.ok_or("a watch has ended")?;
             }
         }
-        costs.push(cluster.take_count()? as f64 / requests as f64);
+        let total = cluster.take_count()? as f64;
+        let idle = idle_per_second * begun.elapsed().as_secs_f64();
+        costs.push((total - idle) / requests as f64);
     }
     Ok(costs)
 }
