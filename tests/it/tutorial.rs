@@ -99,12 +99,15 @@ impl Session {
             Some(line) => {
                 let is_running = terminal.process.as_mut().is_some_and(|process| process.status().is_none());
                 assert!(!is_running, "terminal {number} is busy before {line}");
+                terminal.is_long = LONG_COMMANDS.iter().any(|long| line.starts_with(long));
+                // A long command replaces the shell, so that an interrupt reaches it. A short one may be built into the
+                // shell, as `kill` is, and `exec` would look for a program instead.
+                let prefix = if terminal.is_long { "exec " } else { "" };
+                let script = format!("{}{prefix}{line}", terminal.exports);
                 let mut shell = command("sh", &self.scratch.0);
-                // The command replaces the shell, so that an interrupt reaches it.
-                shell.args(["-c", &format!("{}exec {line}", terminal.exports)]).env("PATH", path_with_dkv());
+                shell.args(["-c", &script]).env("PATH", path_with_dkv());
                 // On a busy machine, the default would cause elections that the page does not have.
                 shell.env("DKV_ELECTION_TIMEOUT", "2500");
-                terminal.is_long = LONG_COMMANDS.iter().any(|long| line.starts_with(long));
                 (terminal.process, terminal.expected) =
                     (Some(Process::start(&line, &mut shell)), String::new());
             }
