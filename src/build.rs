@@ -47,7 +47,8 @@ fn main() -> io::Result<()> {
         println!("cargo::rerun-if-changed=src/build.rs");
         return Ok(());
     }
-    let (root, mut hasher) = (env::current_dir()?, DefaultHasher::new());
+    let root = env::current_dir()?;
+    let mut hasher = DefaultHasher::new();
     // A vendored copy may have no lock file.
     for input in inputs.iter().filter(|input| Path::new(input).exists()) {
         println!("cargo::rerun-if-changed={}", root.join(input).display());

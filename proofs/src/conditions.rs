@@ -121,7 +121,8 @@ impl Condition {
 /// Goals to be proved, and those that hold by frame.
 #[must_use]
 pub fn goals(spec: &Spec) -> (Vec<Goal>, Vec<Goal>) {
-    let (mut goals, mut frames) = (Vec::new(), Vec::new());
+    let mut goals = Vec::new();
+    let mut frames = Vec::new();
     goals.extend(spec.invariants.iter().map(|invariant| Goal::Init(invariant.name.clone())));
     for action in &spec.actions {
         let name = || action.name.clone();
@@ -191,7 +192,8 @@ pub fn condition(spec: &Spec, goal: &Goal, hypotheses: Option<&BTreeSet<String>>
     let condition = Condition { declarations: Vec::new(), updates: HashMap::new(), assertions: Vec::new() };
     let mut builder = Builder { spec, hypotheses, condition };
     builder.vocabulary();
-    let (one_state, no_values) = (Values::new(), Values::new());
+    let one_state = Values::new();
+    let no_values = Values::new();
     let find = |formulas: &[Named], name: &str| {
         formulas.iter().find(|formula| formula.name == name).cloned().expect("the goal is of this spec")
     };

@@ -343,7 +343,8 @@ impl<'a> Instance<'a> {
                 or(parts)
             }
             ("=", [left, right]) if self.is_formula(left, scope) => {
-                let (left, right) = (self.formula(left, scope, post), self.formula(right, scope, post));
+                let left = self.formula(left, scope, post);
+                let right = self.formula(right, scope, post);
                 match (left.as_str(), right.as_str()) {
                     ("true", _) => right,
                     (_, "true") => left,
@@ -353,7 +354,8 @@ impl<'a> Instance<'a> {
                 }
             }
             ("=", [left, right]) => {
-                let (left, right) = (self.choices(left, scope, post), self.choices(right, scope, post));
+                let left = self.choices(left, scope, post);
+                let right = self.choices(right, scope, post);
                 let pairs = left.iter().flat_map(|left| right.iter().map(move |right| (left, right)));
                 let equal = pairs.filter(|((_, left), (_, right))| left == right);
                 or(equal

@@ -188,7 +188,8 @@ fn run(arguments: &Arguments, stop: &AtomicBool) -> Result<u8, String> {
 /// The theories that the arguments are about: all, or those that know a name that is given.
 fn theories(arguments: &Arguments) -> Result<Vec<(Theory, Spec)>, String> {
     let (names, what) = arguments.names();
-    let (mut wanted, mut unknown) = (Vec::new(), names.to_vec());
+    let mut wanted = Vec::new();
+    let mut unknown = names.to_vec();
     let asked = Theory::ALL.into_iter().filter(|one| arguments.theory().is_none_or(|only| only == *one));
     for theory in asked {
         let mut spec = theory.read()?;
@@ -260,8 +261,8 @@ fn run_theory(
             run_searches("mutants refused", &all, names, search, how.json, threads, stop)
         }
         Some(Command::Executions { names, .. }) => {
-            let (teeth, list) =
-                (Teeth::read(&theory.teeth_file(), spec)?, executions::read(&executions_file())?);
+            let teeth = Teeth::read(&theory.teeth_file(), spec)?;
+            let list = executions::read(&executions_file())?;
             let all: Vec<&str> = list.iter().map(|execution| execution.mutant.as_str()).collect();
             let search = |name: &str| -> Result<String, String> {
                 let execution = list.iter().find(|execution| execution.mutant == name).ok_or("unknown")?;
@@ -295,7 +296,8 @@ fn run_proof(
     let settings = Settings { solver, seed: arguments.seed, threads, hints, record: arguments.record };
     let wanted =
         |goal: &Goal| arguments.only.is_empty() || arguments.only.iter().any(|name| is_named(goal, name));
-    let (progress, unanswered) = (Progress::default(), AtomicUsize::new(0));
+    let progress = Progress::default();
+    let unanswered = AtomicUsize::new(0);
     let seen = |outcome: &Outcome, done: usize, all: usize| {
         // Who waits need not wait for the end to hear of it.
         match &outcome.verdict {
@@ -418,7 +420,8 @@ fn run_searches(
             let Some(name) = wanted.get(at).filter(|_| !stop.load(Ordering::Relaxed)) else { break };
             progress.is_at(format_args!("{} of {}  {name}", at + 1, wanted.len()));
             let begun = Instant::now();
-            let (result, seconds) = (search(name), begun.elapsed().as_secs_f64());
+            let result = search(name);
+            let seconds = begun.elapsed().as_secs_f64();
             let text = match &result {
                 Ok(model) => format!("{name} ({seconds:.1} s)\n{model}"),
                 Err(error) => format!("NOT FOUND: {name}: {error}\n"),

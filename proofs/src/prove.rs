@@ -196,7 +196,8 @@ pub fn prove(
     let (mut goals, mut by_frame) = goals(spec);
     goals.retain(&wanted);
     by_frame.retain(&wanted);
-    let (next, done) = (AtomicUsize::new(0), Mutex::new((Vec::new(), Edges::new())));
+    let next = AtomicUsize::new(0);
+    let done = Mutex::new((Vec::new(), Edges::new()));
     thread::scope(|scope| {
         for _ in 0..settings.threads.get() {
             scope.spawn(|| {
@@ -223,7 +224,8 @@ pub fn prove(
     let mut outcomes: Vec<Outcome> = outcomes.into_iter().map(|(_, outcome)| outcome).collect();
     if let Some(at) = not_begun {
         // Not begun is not proved.
-        let (goal, verdict) = (goals[at].clone(), Verdict::Interrupted);
+        let goal = goals[at].clone();
+        let verdict = Verdict::Interrupted;
         outcomes.push(Outcome { goal, verdict, seconds: 0.0, attempts: 0, core: None });
     }
     let conditions = goals.len();

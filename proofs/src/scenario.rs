@@ -125,7 +125,8 @@ impl Story {
                 self.line(&format!("sync {node}"));
             }
             "crash" => {
-                let (node, left) = (node()?, step.value("w")?);
+                let node = node()?;
+                let left = step.value("w")?;
                 let waiting = self.unsynced.remove(&node).unwrap_or_default();
                 let kept = waiting.iter().position(|write| *write == left).map_or(0, |at| at + 1);
                 self.line(&format!("crash {node} keep={kept}\nrestart {node}"));

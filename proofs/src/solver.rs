@@ -146,7 +146,8 @@ impl Solver {
         let Ok(Some(output)) = self.run(&text, all, seed, stop) else { return proved };
         // Between the statistics of the question before and the end of its own there must be this one word: after an error, such as
         // that nothing is forgotten, it would prove nothing.
-        let (mut said, mut ended) = (Vec::new(), None);
+        let mut said = Vec::new();
+        let mut ended = None;
         for line in output.lines().map(str::trim) {
             if let Some(number) = line.strip_prefix(END).and_then(|number| number.parse::<usize>().ok()) {
                 ended = Some(number);
@@ -159,7 +160,8 @@ impl Solver {
                     *seconds = taken;
                 }
                 if line.ends_with(')') {
-                    (said, ended) = (Vec::new(), None);
+                    said = Vec::new();
+                    ended = None;
                 }
             } else {
                 said.push(line);
@@ -172,7 +174,8 @@ impl Solver {
         let mut command = self.command(seconds, seed);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
         let mut child = command.spawn()?;
-        let (mut input, mut output) = (child.stdin.take(), child.stdout.take());
+        let mut input = child.stdin.take();
+        let mut output = child.stdout.take();
         let text = text.to_string();
         let (done, finished) = mpsc::channel();
         thread::spawn(move || {

@@ -125,7 +125,8 @@ impl Router {
         if let Err(error) = self.guard(uri.path(), request.headers()).await {
             return Box::pin(self.intake.refuse(request, error)).await;
         }
-        let (Router { intake, kv, .. }, routing) = (self, Routing::of(request.headers()));
+        let Router { intake, kv, .. } = self;
+        let routing = Routing::of(request.headers());
         match uri.path() {
             method::kv::RANGE => {
                 intake.reply(request, |message, share| kv.range(message, routing, share)).await

@@ -232,7 +232,8 @@ impl<E: Flushable, R: Rules> ApplyLoop<E, R> {
         snapshot: &SnapshotMeta,
         executor: &mut X,
     ) -> Result<Option<Wait>, X::Error> {
-        let (last, applied) = (snapshot.last, self.machine.applied());
+        let last = snapshot.last;
+        let applied = self.machine.applied();
         assert!(
             last.index >= applied.index,
             "cannot load a snapshot at {last}: {applied} is already applied"

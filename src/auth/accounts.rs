@@ -147,7 +147,8 @@ impl Summary {
     }
 
     pub(super) fn end_tokens(&mut self) {
-        (self.tokens_since, self.token_key) = (self.version, Secret::default());
+        self.tokens_since = self.version;
+        self.token_key = Secret::default();
     }
 }
 

@@ -69,7 +69,8 @@ impl Accounts {
 
     /// Returns whether etcd raises its auth revision for this change.
     fn apply(&mut self, change: &Change) -> Result<bool, AuthError> {
-        let (version, is_enabled) = (self.summary.version, self.summary.is_enabled);
+        let version = self.summary.version;
+        let is_enabled = self.summary.is_enabled;
         let spares_root = |hits_root: bool| require(!(is_enabled && hits_root), AuthError::InvalidChange);
         match change {
             Change::Enable => {

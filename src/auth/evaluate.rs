@@ -54,7 +54,8 @@ pub(crate) fn evaluate<R: Rules>(
 }
 
 fn copy(view: &impl Tables, index: Index, accounts: &Accounts) -> Result<(Option<Index>, Effects), Halt> {
-    let (mut rows, mut copied) = (Vec::new(), view.row(Table::Meta, COPIED)?.unwrap_or_default());
+    let mut rows = Vec::new();
+    let mut copied = view.row(Table::Meta, COPIED)?.unwrap_or_default();
     if accounts.summary.version > Summary::of(view)?.version {
         copied = Row { words: [index.0, 0, 0, 0], ..Row::default() };
         rows = accounts.rows_over(&Accounts::of(view)?);

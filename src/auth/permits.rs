@@ -54,7 +54,8 @@ impl From<AuthError> for Halt {
 /// Decides a request. It is allowed if authentication is off in `view`, or if the caller has the role `root`.
 pub fn permits<R: Rules>(view: &impl Tables, caller: &Caller, need: Need<'_>) -> Result<(), Halt> {
     let Some(rights) = Rights::of::<R>(view, caller)? else { return Ok(()) };
-    let (check, name) = (Check { view, rights, rules: PhantomData::<R> }, caller.user().unwrap_or_default());
+    let check = Check { view, rights, rules: PhantomData::<R> };
+    let name = caller.user().unwrap_or_default();
     match need {
         Need::Root => require(false),
         Need::User => Ok(()),

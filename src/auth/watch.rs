@@ -45,13 +45,14 @@ impl<R: Rules> WatchGuard<R> {
     pub fn create(
         &self,
         watchers: &mut Watchers<impl machine::Rules>,
-        (stream, create): (StreamId, Create),
+        stream: StreamId,
+        create: Create,
         view: &impl Tables,
         out: &mut Vec<Message>,
     ) -> Result<(), EngineError> {
         match self.denial(stream, &create.selector.keys, view) {
             Some(error) => watchers.reject(stream, Rejection::Denied(error), view, out),
-            None => watchers.create(stream, create, (view, view.position().revision), out)?,
+            None => watchers.create(stream, create, view, view.position().revision, out)?,
         }
         Ok(())
     }

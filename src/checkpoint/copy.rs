@@ -92,7 +92,8 @@ impl<F: Clone, R: Rules> Donor<F, R> {
 
     /// Decides what to send to a recipient.
     pub fn answer<K>(&mut self, to: NodeId, cursor: Option<Cursor<K>>) -> Answer<K, F> {
-        let (latest, oldest) = (self.latest, self.oldest());
+        let latest = self.latest;
+        let oldest = self.oldest();
         let cursor = cursor.filter(|Cursor { flush, .. }| {
             flush.lineage == latest.lineage
                 && flush.number <= latest.number
@@ -154,6 +155,6 @@ impl<K: Clone, R: Rules> Recipient<K, R> {
     /// Takes the cursor after an answer. Returns whether the answer must go into an empty store.
     pub fn advance(&mut self, cursor: Cursor<K>, is_start: bool) -> bool {
         let is_first = self.cursor.replace(cursor).is_none();
-        is_first || is_start && R::restart_empties_copy()
+        is_first || (is_start && R::restart_empties_copy())
     }
 }

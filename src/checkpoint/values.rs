@@ -120,7 +120,8 @@ pub fn separates<R: Rules>(engine: &impl Spaces, level: Level) -> bool {
 pub fn place<R: Rules>(
     engine: &mut impl Spaces,
     separates: bool,
-    (space, key): (Space, &Key),
+    space: Space,
+    key: &Key,
     row: IndexRow,
 ) -> IndexRow {
     if !engine.is_on_disk() || !space.has_records() {
@@ -160,7 +161,7 @@ pub fn commit<R: Rules>(
         Change::Delete(key) => (Space::Live, key, None),
     });
     for (space, key, row) in rows.chain(changes) {
-        match (space, row.map(|row| place::<R>(engine, separates, (space, &key), row))) {
+        match (space, row.map(|row| place::<R>(engine, separates, space, &key, row))) {
             (Space::Table(Table::Events | Table::Past), Some(row)) => engine.add(space, key, row),
             (_, row) => {
                 let Some(old) = engine.set(space, key, row)?.and_then(|old| old.reference()) else {
@@ -181,17 +182,18 @@ pub fn commit<R: Rules>(
 /// The store cannot be read.
 pub fn convert<R: Rules>(engine: &mut impl Spaces, bytes_max: u64) -> Result<(), EngineError> {
     let Some((space, from)) = engine.values().unconverted.take() else { return Ok(()) };
-    let limits = (engine.sizes().apart_bytes_min, bytes_max);
+    let apart_bytes_min = engine.sizes().apart_bytes_min;
     let mut large = Vec::new();
     let rest = if space == Space::Live {
         let keys = KeyRange::From(from.as_slice().into());
-        let next = find_large(engine.index_range(&keys), limits, &mut large)?;
+        let next = find_large(engine.index_range(&keys), apart_bytes_min, bytes_max, &mut large)?;
         next.map(|key| (space, key)).or_else(|| R::converts_history().then(|| (PAST, "".into())))
     } else {
-        find_large(engine.past_rows(from, None), limits, &mut large)?.map(|key| (space, key))
+        find_large(engine.past_rows(from, None), apart_bytes_min, bytes_max, &mut large)?
+            .map(|key| (space, key))
     };
     for (key, row) in large {
-        let row = place::<R>(engine, true, (space, &key), row);
+        let row = place::<R>(engine, true, space, &key, row);
         engine.set(space, key, Some(row))?;
     }
     engine.values().unconverted = rest;
@@ -201,7 +203,8 @@ pub fn convert<R: Rules>(engine: &mut impl Spaces, bytes_max: u64) -> Result<(),
 /// Collects the rows with a large value until it has read enough. Returns the key of the next row, if one is left.
 fn find_large(
     rows: impl Iterator<Item = Indexed>,
-    (apart_bytes_min, bytes_max): (usize, u64),
+    apart_bytes_min: usize,
+    bytes_max: u64,
     large: &mut Vec<(Key, IndexRow)>,
 ) -> Result<Option<Key>, EngineError> {
     let mut read_bytes = 0;
@@ -223,9 +226,12 @@ fn find_large(
 pub fn check<E>(
     rows: impl Iterator<Item = Result<(Space, Key, IndexRow), E>>,
     values: &Values,
-    (level, apart_bytes_min): (Level, usize),
+    level: Level,
+    apart_bytes_min: usize,
 ) -> Result<Option<alloc::string::String>, E> {
-    let (mut named, mut stored, mut seen) = (Vec::new(), Vec::new(), values.clone());
+    let mut named = Vec::new();
+    let mut stored = Vec::new();
+    let mut seen = values.clone();
     for found in rows {
         let (space, key, row) = found?;
         seen.note::<super::Shipped>(space, &key, &row, apart_bytes_min);

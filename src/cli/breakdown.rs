@@ -46,7 +46,8 @@ impl GroupingFlags {
 /// a result.
 pub(super) async fn ask<I, O, T>(
     members: &Endpoints,
-    (method, request): (&'static str, I),
+    method: &'static str,
+    request: I,
     delay: Duration,
     mut finish: impl FnMut(O) -> Option<T>,
 ) -> Result<T, ClientError>

@@ -32,10 +32,13 @@ pub(super) fn trimmed(value: &OsStr) -> Option<OsString> {
 
 /// Parses a command line, with the variables in the place of missing flags. Exits if it is invalid.
 pub(super) fn parse<A: clap::FromArgMatches>(root: &clap::Command, mut line: Vec<OsString>) -> A {
-    let (mut command, mut position, mut leading) = (root, 1, Vec::new());
+    let mut command = root;
+    let mut position = 1;
+    let mut leading = Vec::new();
     while let Some(word) = line.get(position) {
         if let Some(inner) = command.find_subcommand(word) {
-            (command, position) = (inner, position + 1);
+            command = inner;
+            position += 1;
         } else if let Some(count) = connection_words(word).filter(|_| command.has_subcommands()) {
             leading.extend(line.drain(position..line.len().min(position + count)));
         } else {
@@ -94,7 +97,7 @@ fn warn_of_etcdctl_variables() {
     for (name, value) in env::vars_os() {
         let Some(name) = name.to_str().and_then(|name| name.strip_prefix("ETCDCTL_")) else { continue };
         let own = format!("DKV_{name}");
-        if value.is_empty() || name == "API" && value == "3" {
+        if value.is_empty() || (name == "API" && value == "3") {
             continue;
         }
         if !contains(&own) {

@@ -125,7 +125,8 @@ fn add_file(space: &mut Space, path: &Path, scratch_dir: Option<&Path>) -> Resul
 impl Du {
     /// One member has all keys, unless the cluster is sharded.
     async fn add_cluster(&self, space: &mut Space) -> Result<(), DuError> {
-        let (given, mut counted) = (&self.options.endpoints, Vec::new());
+        let given = &self.options.endpoints;
+        let mut counted = Vec::new();
         let mut missing = self.add_member(given, space, &mut counted).await?;
         if !missing.is_empty() {
             for member in cluster::members(given).await? {
@@ -156,7 +157,7 @@ impl Du {
             }
             response.total.is_some().then_some(response)
         };
-        let response = ask(member, (method::diagnostics::SPACE, request), Duration::ZERO, finish).await?;
+        let response = ask(member, method::diagnostics::SPACE, request, Duration::ZERO, finish).await?;
         space.add_response(&response);
         counted.extend(response.counted_groups);
         Ok(response.missing_groups)

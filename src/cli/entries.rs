@@ -183,7 +183,9 @@ fn delete(keys: &KeyRange) -> String {
 }
 
 fn transaction<O>(txn: &Txn<O>) -> String {
-    let (compares, then, otherwise) = (txn.compares.len(), txn.then.len(), txn.otherwise.len());
+    let compares = txn.compares.len();
+    let then = txn.then.len();
+    let otherwise = txn.otherwise.len();
     format!("transaction: {compares} conditions, {then} then operations, {otherwise} else operations")
 }
 

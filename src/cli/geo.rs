@@ -148,7 +148,8 @@ pub(super) fn link_table(links: &[LinkStatus]) -> String {
         "link       prefix           state      lag        merged    conflicts overwritten urls\n".to_owned();
     for LinkStatus { name, prefix, urls, state, problem, lag_ms, merged, conflicts, overwritten, .. } in links
     {
-        let (prefix, urls) = (prefix.escape_debug().to_string(), urls.join(","));
+        let prefix = prefix.escape_debug().to_string();
+        let urls = urls.join(",");
         let [name, state, urls] = [name, state, &urls].map(escape::line);
         let lag = lag_ms.map_or_else(|| "unknown".to_owned(), |lag| format!("{lag} ms"));
         text.push_str(&format!(

@@ -70,7 +70,8 @@ pub(super) fn get(get: &Get) -> ExitCode {
         if let Some(revision) = at_least {
             request.metadata_mut().insert(metadata::MIN_REVISION, (*revision).into());
         }
-        let (members, request) = (&options.endpoints, pinned(request, shard.group()));
+        let members = &options.endpoints;
+        let request = pinned(request, shard.group());
         let found = submit::<RangeRequest, RangeResponse>(members, method::kv::RANGE, request).await?;
         let lines = |kv: &KeyValue| match (get.keys_only, get.print_value_only) {
             (true, _) => key_line(&kv.key),

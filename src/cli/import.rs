@@ -67,8 +67,9 @@ pub(super) fn run(arguments: Arguments) -> ExitCode {
     }
     let credentials = ClientTls::of(arguments.from_cacert, arguments.from_cert, arguments.from_key);
     let source = &Endpoints { endpoints: arguments.from, credentials, login };
-    let (should_finish, has_copied, last) =
-        (&Cell::new(arguments.once), Cell::new(false), RefCell::new(None));
+    let should_finish = &Cell::new(arguments.once);
+    let has_copied = Cell::new(false);
+    let last = RefCell::new(None);
     let report = &|progress: Progress| {
         if matches!(progress, Progress::Following { .. } | Progress::CaughtUp { .. }) {
             has_copied.set(true);
@@ -93,7 +94,8 @@ pub(super) fn run(arguments: Arguments) -> ExitCode {
 
 /// The first signal after the copy asks the import to finish. Returns at any other signal.
 async fn aborted(has_copied: &Cell<bool>, should_finish: &Cell<bool>) -> io::Result<()> {
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
     loop {
         tokio::select! {
             _ = interrupt.recv() => {}

@@ -143,7 +143,8 @@ async fn list(options: &RequestOptions) -> Output {
 async fn keep_alive(&One { id, ref options }: &One, once: bool) -> ExitCode {
     let mut failover = Failover::new(&options.endpoints);
     // The time for one attempt, and the time until which the lease certainly lives.
-    let (mut limit, mut lives_until) = (TIMEOUT, None::<Instant>);
+    let mut limit = TIMEOUT;
+    let mut lives_until = None::<Instant>;
     loop {
         let sent = Instant::now();
         let left = lives_until.map_or(limit, |end| end.saturating_duration_since(sent));
@@ -162,7 +163,8 @@ async fn keep_alive(&One { id, ref options }: &One, once: bool) -> ExitCode {
                 }
                 // Renewing early does no harm, and this keeps the sums in range.
                 let ttl = Duration::from_secs(u32::try_from(ttl).unwrap_or(u32::MAX).into());
-                (limit, lives_until) = (TIMEOUT.min(ttl / RENEWALS_PER_TTL), Some(sent + ttl));
+                limit = TIMEOUT.min(ttl / RENEWALS_PER_TTL);
+                lives_until = Some(sent + ttl);
                 sleep_until(sent + ttl / RENEWALS_PER_TTL).await;
             }
             Err(error) => match failover.recover(error).await {

@@ -84,7 +84,7 @@ impl LogOptions {
     pub(super) fn install(&self, name: &str) -> io::Result<Logger> {
         let sinks = self.log_outputs.iter().map(|name| open(name)).collect::<io::Result<_>>()?;
         let output =
-            Output::start(("stderr", "log"), Box::new(Sinks(sinks)), BUFFER_BYTES, &DROPPED_LOG_LINES)?;
+            Output::start("stderr", "log", Box::new(Sinks(sinks)), BUFFER_BYTES, &DROPPED_LOG_LINES)?;
         let level = match self.log_level {
             Level::Debug => LevelFilter::DEBUG,
             Level::Info => LevelFilter::INFO,

@@ -83,7 +83,8 @@ async fn list(members: &Endpoints) -> Result<Vec<AlarmMember>, ClientError> {
 
 /// Prints the alarms that have ended.
 async fn disarm(options: &RequestOptions) -> Result<Vec<u8>, DisarmError> {
-    let (members, action) = (&options.endpoints, AlarmAction::Deactivate.into());
+    let members = &options.endpoints;
+    let action = AlarmAction::Deactivate.into();
     let before = list(members).await?;
     for &AlarmMember { member_id, alarm } in &before {
         let request = AlarmRequest { action, member_id, alarm };
@@ -113,7 +114,8 @@ fn render(alarms: &[AlarmMember], options: &RequestOptions) -> Vec<u8> {
 /// Defragments one member after the other, and goes on after a failure.
 pub(super) fn defrag(Defrag { cluster, options }: &Defrag) -> ExitCode {
     block_on(async {
-        let (mut addresses, mut status) = (options.endpoints.endpoints.clone(), ExitCode::SUCCESS);
+        let mut addresses = options.endpoints.endpoints.clone();
+        let mut status = ExitCode::SUCCESS;
         if *cluster {
             match cluster::members(&options.endpoints).await {
                 Ok(members) => addresses = members.into_iter().map(|member| member.address).collect(),
@@ -125,8 +127,8 @@ pub(super) fn defrag(Defrag { cluster, options }: &Defrag) -> ExitCode {
                 defragment(&options.endpoints.only(endpoint)).await.err().map(|error| error.to_string());
             let mut text = format!("defragmented {endpoint}\n");
             if let Some(error) = &error {
-                (text, status) =
-                    (String::new(), fail(FAILED, &format_args!("cannot defragment {endpoint}: {error}")));
+                text = String::new();
+                status = fail(FAILED, &format_args!("cannot defragment {endpoint}: {error}"));
             }
             if let Err(status) = print(&options.output(&DefragJson { endpoint, error }, text)) {
                 return status;

@@ -259,7 +259,8 @@ async fn list(cluster: &Cluster) -> Result<Vec<u8>, MemberCommandError> {
         submit::<_, Problems>(&cluster.endpoints, method::diagnostics::PROBLEMS, ())
     );
     // etcd and release 0.1.0 lack the method.
-    let (states, unknown) = (problems.unwrap_or_default().members, Liveness::Unknown.to_string());
+    let states = problems.unwrap_or_default().members;
+    let unknown = Liveness::Unknown.to_string();
     let liveness =
         |member: &Member| states.get(&member.id).map_or(&unknown, |state| &state.liveness).as_str();
     let is_spare =
@@ -285,8 +286,11 @@ async fn list(cluster: &Cluster) -> Result<Vec<u8>, MemberCommandError> {
     );
     for member in &members {
         let unstarted = if member.name.is_empty() { "unstarted" } else { &member.name };
-        let (id, role, liveness) = (hex_id(member), role(member), liveness(member));
-        let (peers, clients) = (member.peer_urls.join(","), member.client_urls.join(","));
+        let id = hex_id(member);
+        let role = role(member);
+        let liveness = liveness(member);
+        let peers = member.peer_urls.join(",");
+        let clients = member.client_urls.join(",");
         let region = column(region(member).unwrap_or("-"));
         let [unstarted, peers, clients, region, liveness] =
             [unstarted, &peers, &clients, &region, liveness].map(escape::line);
@@ -320,10 +324,8 @@ async fn add(Add { name, address, clients, learner, cluster }: &Add) -> Result<V
     if running.iter().any(|member| member.name == *name) {
         return Err(MemberCommandError::NameTaken(name.clone()));
     }
-    let (for_members, for_clients) = (
-        credentials("peer-", running.iter().flat_map(|member| &member.peer_urls)),
-        credentials("", running.iter().flat_map(|member| &member.client_urls)),
-    );
+    let for_members = credentials("peer-", running.iter().flat_map(|member| &member.peer_urls));
+    let for_clients = credentials("", running.iter().flat_map(|member| &member.client_urls));
     let peer_url = peer_url(address, &running)?;
     // The default engine may not hold the data of a cluster on disk. etcd and release 0.1.0 lack the method.
     let problems = submit::<_, Problems>(&cluster.endpoints, method::diagnostics::PROBLEMS, ()).await;

@@ -122,7 +122,8 @@ fn recover(arguments: &Arguments) -> Result<(), CommandError> {
     // The old store must be closed before another gets its name.
     drop((state, remains));
     record_engine(disk, kind)?;
-    let (place, kept) = (path.display(), kept.display());
+    let place = path.display();
+    let kept = kept.display();
     print(&format!(
         "\nDone. The old data directory is preserved in {kept}. Start the new cluster with:\n  dkv serve \
          --name {name} --data-dir {place}{engine} --initial-cluster {name}=ADDRESS --initial-cluster-token {token}\n"

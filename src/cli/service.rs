@@ -82,7 +82,8 @@ impl Signals {
 }
 
 async fn input_ends() {
-    let (mut input, mut bytes) = (tokio::io::stdin(), [0; 64]);
+    let mut input = tokio::io::stdin();
+    let mut bytes = [0; 64];
     while input.read(&mut bytes).await.is_ok_and(|count| count > 0) {}
 }
 

@@ -157,15 +157,16 @@ async fn list(key: Option<&str>, options: &RequestOptions) -> Result<Vec<u8>, Li
     let slot = slot_of(key.as_bytes());
     let has_slot = |slots: &str| slots.parse().is_ok_and(|slots: Slots| slots.contains(slot));
     let owner = report.groups.iter().find(|group| has_slot(&group.slots)).ok_or(ListError::NoOwner(slot))?;
-    let (group, replicas) =
-        (owner.group, Vec::from_iter(owner.replicas.iter().map(|replica| replica.label())));
+    let group = owner.group;
+    let replicas = Vec::from_iter(owner.replicas.iter().map(|replica| replica.label()));
     let text = format!("slot {slot}, group {group}, on {}\n", replicas.join(", "));
     Ok(options.output(&KeyJson { key, slot, group, replicas }, text))
 }
 
 /// Submits `action`, if there is one, and then waits.
 async fn change(action: Option<Action>, options: &RequestOptions, waits: bool) -> ExitCode {
-    let (members, is_new) = (&options.endpoints, action.is_some());
+    let members = &options.endpoints;
+    let is_new = action.is_some();
     let is_cancel = action == Some(Action::Cancel(()));
     let moves_slots = !is_cancel && !matches!(action, Some(Action::MoveReplica(_)));
     let accepted = match action {

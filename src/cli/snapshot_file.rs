@@ -62,11 +62,13 @@ fn open_or_download(path: &Path, options: &EtcdOptions<'_>) -> io::Result<File> 
         .ok_or_else(not_one)?;
     let target = parent.parse::<Location>().map_err(io::Error::other)?.open(Arc::default())?;
     let Target::S3(store) = target else { return Err(not_one()) };
-    let (source, mut report) = (store.object(name)?, progress("downloading"));
+    let source = store.object(name)?;
+    let mut report = progress("downloading");
     // The file stays readable after its directory is removed.
     let scratch = options.scratch()?;
     let mut file = File::create_new(scratch.path.join("download"))?;
-    let (length_bytes, mut chunk) = (source.length_bytes()?, vec![0; CHUNK_BYTES]);
+    let length_bytes = source.length_bytes()?;
+    let mut chunk = vec![0; CHUNK_BYTES];
     for at in (0..length_bytes).step_by(CHUNK_BYTES) {
         let chunk = &mut chunk[..(length_bytes - at).min(CHUNK_BYTES as u64) as usize];
         source.read_at(at, chunk)?;
@@ -114,12 +116,17 @@ impl SnapshotFile {
         let passes: [Progress<'_>; 2] =
             [&mut progress("reading etcd's revisions"), &mut progress("attaching keys to leases")];
         let converted = Box::new(etcd::convert(&file, options.scratch()?, options.cache_bytes, passes)?);
-        let (store, mut length_bytes, mut sum) = (converted.view(), 0, Crc32c::new());
+        let store = converted.view();
+        let mut length_bytes = 0;
+        let mut sum = Crc32c::new();
         write(&store, store.size_bytes(), &mut progress("checksumming the store"), &mut |chunk| {
-            (length_bytes, sum) = (length_bytes + chunk.len() as u64, sum.update(chunk));
+            length_bytes += chunk.len() as u64;
+            sum = sum.update(chunk);
             Ok(())
         })?;
-        let (all, mut report, mut done_bytes) = (KeyRange::all(), progress("hashing the keys"), 0);
+        let all = KeyRange::all();
+        let mut report = progress("hashing the keys");
+        let mut done_bytes = 0;
         let hash = backup::hash_of(store.range(&all).inspect(|kv| {
             done_bytes += kv.as_ref().map_or(0, |kv| kv.key.len() + kv.record.value.len()) as u64;
             report(done_bytes, length_bytes);
@@ -133,7 +140,8 @@ impl SnapshotFile {
         let SnapshotFile::Backup(file, frame) = self else {
             return Ok(WholeStore { view: store.head.clone(), _temporary: None });
         };
-        let (scratch, level) = (options.scratch()?, Meta::of(&store.head)?.level);
+        let scratch = options.scratch()?;
+        let level = Meta::of(&store.head)?.level;
         let loaded = frame.decode(file, &mut progress("loading the backup"), |more| {
             scratch.store_of_snapshot(options.cache_bytes, level, more)
         })?;
@@ -155,7 +163,8 @@ impl SnapshotFile {
     pub(super) fn extract(
         &self,
         store: &Summary,
-        (head, keeps): (&SharedEngine, &dyn Fn(&Key) -> bool),
+        head: &SharedEngine,
+        keeps: &dyn Fn(&Key) -> bool,
         progress: Progress<'_>,
         put: Put<'_>,
     ) -> io::Result<()> {

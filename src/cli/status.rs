@@ -101,8 +101,8 @@ fn member_table(names: &[String], answers: &[(&String, Result<StatusResponse, Cl
                 return cells;
             }
         };
-        let (header, bytes) =
-            (status.header.clone().unwrap_or_default(), |count: i64| size(count.unsigned_abs()));
+        let header = status.header.clone().unwrap_or_default();
+        let bytes = |count: i64| size(count.unsigned_abs());
         let role = match (status.leader == header.member_id, status.is_learner) {
             (true, _) => "leader",
             (_, true) => "learner",
@@ -133,7 +133,8 @@ fn member_table(names: &[String], answers: &[(&String, Result<StatusResponse, Cl
 pub(super) fn status(Arguments { cluster: asks_all, options }: &Arguments) -> ExitCode {
     let mut has_failed = false;
     let printed = run(async {
-        let (mut endpoints, mut names) = (options.endpoints.endpoints.clone(), Vec::new());
+        let mut endpoints = options.endpoints.endpoints.clone();
+        let mut names = Vec::new();
         if *asks_all {
             let members = cluster::members(&options.endpoints).await?;
             (endpoints, names) = members.into_iter().map(|member| (member.address, member.name)).unzip();
@@ -150,7 +151,8 @@ pub(super) fn status(Arguments { cluster: asks_all, options }: &Arguments) -> Ex
                 (status, geo.filter(|geo| !geo.links.is_empty()))
             })
         });
-        let (mut answers, mut linked) = (Vec::new(), BTreeMap::new());
+        let mut answers = Vec::new();
+        let mut linked = BTreeMap::new();
         for (address, task) in members.endpoints.iter().zip(tasks.collect::<Vec<_>>()) {
             let (status, geo) = task.await?;
             answers.push((address, status));
@@ -163,7 +165,8 @@ pub(super) fn status(Arguments { cluster: asks_all, options }: &Arguments) -> Ex
             Some((address, _)) => list(&members.only(address)).await,
             None => Ok(None),
         };
-        let (report, mut objects) = (listed.as_ref().ok().and_then(Option::as_ref), Vec::new());
+        let report = listed.as_ref().ok().and_then(Option::as_ref);
+        let mut objects = Vec::new();
         for status in answers.iter_mut().filter_map(|(_, answer)| answer.as_mut().ok()) {
             let member = status.header.as_ref().map_or(0, |header| header.member_id);
             for replica in report.into_iter().flat_map(|report| replicas_of(report, member)) {
@@ -177,8 +180,10 @@ pub(super) fn status(Arguments { cluster: asks_all, options }: &Arguments) -> Ex
                 Ok(status) => {
                     let StatusResponse { leader, raft_term: term, raft_applied_index: applied, .. } = *status;
                     let header = status.header.clone().unwrap_or_default();
-                    let (member, leader) = (format!("{:x}", header.member_id), leader_id(leader));
-                    let (revision, leads) = (header.revision, leader.as_deref().unwrap_or("none"));
+                    let member = format!("{:x}", header.member_id);
+                    let leader = leader_id(leader);
+                    let revision = header.revision;
+                    let leads = leader.as_deref().unwrap_or("none");
                     let cluster = format!("{:016x}", header.cluster_id);
                     lines.push_str(&format!(
                         "{address:<22} {member:<8} {leads:<8} {term:<6} {applied:<8} {revision:<8} {cluster}\n"

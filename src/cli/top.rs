@@ -81,7 +81,8 @@ struct RowJson<'a> {
 impl<'a> From<&'a LoadRow> for RowJson<'a> {
     fn from(row: &'a LoadRow) -> RowJson<'a> {
         let LoadRow { requests, writes, errors, received_bytes, sent_bytes, micros, .. } = *row;
-        let (name, example) = (TextOrBytes::of(&row.name), TextOrBytes::of(row.example.trim_ascii_end()));
+        let name = TextOrBytes::of(&row.name);
+        let example = TextOrBytes::of(row.example.trim_ascii_end());
         let user = Some(row.user.as_str()).filter(|user| !user.is_empty());
         RowJson { name, user, requests, writes, errors, received_bytes, sent_bytes, micros, example }
     }
@@ -115,18 +116,21 @@ pub(super) fn top(top: &Top) -> ExitCode {
 impl Top {
     /// Samples all members at once. Also returns a message for each one that fails.
     async fn sample(&self, members: &[Reached]) -> (Vec<TopResponse>, Vec<String>) {
-        let (interval, grouping) = (self.interval, Some(self.grouping.grouping()));
+        let interval = self.interval;
+        let grouping = Some(self.grouping.grouping());
         let request = TopRequest { millis: interval.as_millis() as u32, grouping };
         let calls = members.iter().map(|Reached { name, address }| {
-            let (name, member, request) =
-                (name.clone(), self.options.endpoints.only(address), request.clone());
+            let name = name.clone();
+            let member = self.options.endpoints.only(address);
+            let request = request.clone();
             async move {
                 let sample =
-                    ask(&member, (method::diagnostics::TOP, request), interval, Some::<TopResponse>).await;
+                    ask(&member, method::diagnostics::TOP, request, interval, Some::<TopResponse>).await;
                 sample.map_err(|error| format!("member {name} is not counted: {error}"))
             }
         });
-        let (mut samples, mut failures) = (Vec::new(), Vec::new());
+        let mut samples = Vec::new();
+        let mut failures = Vec::new();
         for outcome in calls.collect::<JoinSet<_>>().join_all().await {
             match outcome {
                 Ok(sample) => samples.push(sample),
@@ -153,7 +157,8 @@ impl Top {
         let prefixes = self.merge(samples, |sample| &sample.prefixes);
         let mut total = Load::default();
         samples.iter().flat_map(|sample| sample.total.clone()).for_each(|row| total.add(&row.into()));
-        let (total, members) = (LoadRow { example: Vec::new(), ..total.row }, samples.len());
+        let total = LoadRow { example: Vec::new(), ..total.row };
+        let members = samples.len();
         let seconds = samples.iter().map(|sample| sample.micros as f64 / 1e6).sum::<f64>() / members as f64;
         let approximate = samples.iter().any(|sample| sample.is_approximate);
 

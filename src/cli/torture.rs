@@ -112,7 +112,8 @@ impl Arguments {
 
     /// Explains what is wrong with `--links`, or with the faults for `--links` and `--regions`.
     fn region_conflict(&self) -> Option<String> {
-        let (clusters, distinct) = (self.links.len(), self.links.iter().collect::<BTreeSet<_>>().len());
+        let clusters = self.links.len();
+        let distinct = self.links.iter().collect::<BTreeSet<_>>().len();
         if clusters == 1 || clusters > 5 || distinct < clusters {
             Some("--links needs 2 to 5 different names, such as eu,us,ap".to_owned())
         } else if usize::from(self.clients) < clusters {
@@ -127,7 +128,8 @@ impl Arguments {
 
     /// Explains why the flags cannot be used together.
     fn conflict(&self) -> Option<String> {
-        let (is_quic, has_spares) = (self.peer_transport == PeerTransport::Quic, self.spares.is_some());
+        let is_quic = self.peer_transport == PeerTransport::Quic;
+        let has_spares = self.spares.is_some();
         if let Some(kind) = self.faults.iter().find(|kind| self.shards.is_some() && kind.needs_one_group()) {
             Some(format!("the fault {kind} cannot be used with --shards"))
         } else if self.faults.contains(&Kind::Wipe) && (self.shards.is_none() || self.nodes < 3) {

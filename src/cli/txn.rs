@@ -103,7 +103,8 @@ enum Part {
 }
 
 fn parse<'a>(lines: impl Iterator<Item = &'a str>) -> Result<TxnRequest, SyntaxError> {
-    let (mut txn, mut part) = (TxnRequest::default(), Part::If);
+    let mut txn = TxnRequest::default();
+    let mut part = Part::If;
     for line in lines.map(str::trim) {
         let (word, rest) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
         let line = match (word, part) {
@@ -144,7 +145,8 @@ fn word(line: &mut &str, end: char) -> Result<Vec<u8>, SyntaxError> {
         *line = rest;
         return Ok(word.as_bytes().to_vec());
     };
-    let (mut word, mut characters) = (Vec::new(), whole[1..].char_indices());
+    let mut word = Vec::new();
+    let mut characters = whole[1..].char_indices();
     while let Some((at, character)) = characters.next() {
         match character {
             _ if character == quote => {
@@ -206,12 +208,14 @@ fn condition(line: &str) -> Result<Compare, SyntaxError> {
         "mod" | "m" => (CompareTarget::Mod, TargetUnion::ModRevision(number()?)),
         _ => return Err(wrong()),
     };
-    let (result, target) = (result.into(), target.into());
+    let result = result.into();
+    let target = target.into();
     Ok(Compare { result, target, key, target_union: Some(operand), range_end: Vec::new() })
 }
 
 fn operation(line: &str) -> Result<RequestOp, SyntaxError> {
-    let (mut words, mut rest) = (Vec::new(), line);
+    let mut words = Vec::new();
+    let mut rest = line;
     while !rest.trim_start().is_empty() {
         words.push(word(&mut rest, ' ')?);
     }
@@ -224,7 +228,8 @@ fn operation(line: &str) -> Result<RequestOp, SyntaxError> {
     };
     let request = match (words[0], keys) {
         (b"put", _) if words.len() == 3 => {
-            let (key, value) = (words[1].to_vec(), words[2].to_vec());
+            let key = words[1].to_vec();
+            let value = words[2].to_vec();
             Request::Put(PutRequest { key, value, ..PutRequest::default() })
         }
         (b"get", Some((key, range_end))) => {

@@ -212,13 +212,19 @@ fn verify(Place { directory: path, json }: &Place) -> Result<(), Ended> {
     let disk = directory(path)?;
     let content = retry_until_stable(|| read(&disk))?;
     if content.member.is_none() && !is_unused(&disk)? {
-        let (file, reason) = ("member".to_owned(), member::GONE.to_owned());
+        let file = "member".to_owned();
+        let reason = member::GONE.to_owned();
         let damage = Corruption { kind: Kind::Missing, file, offset_bytes: 0, reason, remedy: REPLACE };
         return Err(OpenError::Damaged(damage).into());
     }
     let unusable = |damage: StoreDamage| io::Error::other(format!("{}. {}", damage.reason, damage.remedy()));
-    let store = (inspect::engine(&disk)?, inspect::verify_store(path, &content)?.map_err(unusable)?);
-    let text = if *json { json::line(&content.json(path, store)) } else { content.to_text(path, store) };
+    let engine = inspect::engine(&disk)?;
+    let store = inspect::verify_store(path, &content)?.map_err(unusable)?;
+    let text = if *json {
+        json::line(&content.json(path, engine, store))
+    } else {
+        content.to_text(path, engine, store)
+    };
     Ok(print(&text)?)
 }
 
@@ -228,7 +234,7 @@ impl Content {
         self.durable.entries.front().zip(self.durable.entries.back())
     }
 
-    fn json(&self, path: &Path, (engine, store): (EngineKind, StoreState)) -> VerifyJson {
+    fn json(&self, path: &Path, engine: EngineKind, store: StoreState) -> VerifyJson {
         let Content { member, log, durable, committed } = self;
         VerifyJson {
             directory: path.display().to_string(),
@@ -252,7 +258,7 @@ impl Content {
         }
     }
 
-    fn to_text(&self, path: &Path, (engine, store): (EngineKind, StoreState)) -> String {
+    fn to_text(&self, path: &Path, engine: EngineKind, store: StoreState) -> String {
         let Content { member, log, durable, committed } = self;
         let mut text = format!("{} is valid\n", path.display());
         let mut line = |name: &str, value: String| text.push_str(&format!("  {name:<9} {value}\n"));
@@ -286,7 +292,8 @@ impl Content {
 fn dump(Place { directory: path, json }: &Place) -> Result<(), Ended> {
     let disk = directory(path)?;
     let mut out = io::BufWriter::new(io::stdout().lock());
-    let (mut printed, mut written) = (0, Ok(()));
+    let mut printed = 0;
+    let mut written = Ok(());
     let outcome = retry_until_stable(|| {
         wal::inspect(&disk, |batch| {
             // What was printed before the log was read anew stays true.
@@ -381,7 +388,9 @@ fn repair(Repair { place: Place { directory: path, json }, dry_run }: &Repair) -
     let looked_at = directory(path)?;
     let disk = if *dry_run { looked_at } else { Directory::take(path)? };
     let Content { log, .. } = retry_until_stable(|| read(&disk))?;
-    let (file, at, batch) = (log.last_file(), log.end_bytes, log.next_batch);
+    let file = log.last_file();
+    let at = log.end_bytes;
+    let batch = log.next_batch;
     let cut = log.is_torn.then(|| CutJson { file: &file, offset_bytes: at, batch });
     let what = format!("the incomplete batch {batch} at byte {at} of {file}, which was never acknowledged");
     let place = path.display();

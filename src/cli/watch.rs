@@ -71,7 +71,8 @@ pub(super) fn watch(arguments: Watch) -> ExitCode {
     let watch: &'static Watch = Box::leak(Box::new(arguments));
     block_on(async {
         let mut failover = Failover::new(&watch.keys.options.endpoints);
-        let (group, next) = (watch.shard.group(), watch.rev.unwrap_or(0));
+        let group = watch.shard.group();
+        let next = watch.rev.unwrap_or(0);
         if group.is_none() && next == 0 {
             match list_groups(&mut failover).await {
                 Ok(Some(report)) => return watch.merge(failover, &report).await,
@@ -101,7 +102,9 @@ impl Watch {
     async fn merge(&'static self, mut failover: Failover<'static>, first: &ClusterReport) -> ExitCode {
         let mut tasks = JoinSet::new();
         let numbers = |report: &ClusterReport| Vec::from_iter(report.groups.iter().map(|group| group.group));
-        let (mut added, mut next, mut highest) = (numbers(first), 0, 0);
+        let mut added = numbers(first);
+        let mut next = 0;
+        let mut highest = 0;
         loop {
             for group in added {
                 highest = highest.max(group);
@@ -130,7 +133,8 @@ impl Watch {
                 },
             };
             // Groups get ascending numbers. One that has come and gone in between must be reported too.
-            (added, next) = ((highest + 1..=latest).collect(), 1);
+            added = (highest + 1..=latest).collect();
+            next = 1;
         }
     }
 
@@ -174,7 +178,8 @@ impl Watch {
         failover: &mut Failover<'_>,
         cursor: &mut Cursor,
     ) -> Result<ExitCode, ClientError> {
-        let ((key, range_end), members) = (self.keys.range(), &self.keys.options.endpoints);
+        let (key, range_end) = self.keys.range();
+        let members = &self.keys.options.endpoints;
         let create = WatchCreateRequest {
             key,
             range_end,
@@ -218,7 +223,8 @@ impl Watch {
 
     /// An event as `etcdctl watch` prints it, or in JSON.
     fn output(&self, event: &Event, group: Option<u32>) -> Vec<u8> {
-        let (kv, prev_kv) = (event.kv.as_ref(), event.prev_kv.as_ref());
+        let kv = event.kv.as_ref();
+        let prev_kv = event.prev_kv.as_ref();
         let r#type = if event.r#type() == EventType::Delete { "delete" } else { "put" };
         let mut text = format!("{}\n", r#type.to_uppercase()).into_bytes();
         for kv in prev_kv.into_iter().chain(kv) {

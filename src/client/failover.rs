@@ -37,7 +37,8 @@ pub(crate) struct Failover<'a> {
 
 impl<'a> Failover<'a> {
     pub(crate) fn new(members: &'a Endpoints) -> Failover<'a> {
-        let (unreachable, deadline) = (Some(Vec::new()), Instant::now() + TIMEOUT);
+        let unreachable = Some(Vec::new());
+        let deadline = Instant::now() + TIMEOUT;
         Failover { members, current: 0, channel: None, failures: 0, unreachable, deadline }
     }
 
@@ -60,7 +61,8 @@ impl<'a> Failover<'a> {
 
     /// Uses the next member from now on.
     pub(crate) fn rotate(&mut self) {
-        (self.current, self.channel) = ((self.current + 1) % self.members.endpoints.len(), None);
+        self.current = (self.current + 1) % self.members.endpoints.len();
+        self.channel = None;
     }
 
     /// The address of the current member.
@@ -91,7 +93,8 @@ impl<'a> Failover<'a> {
 
     /// Records that the current member serves the command.
     pub(crate) fn succeeded(&mut self) {
-        (self.failures, self.unreachable) = (0, None);
+        self.failures = 0;
+        self.unreachable = None;
     }
 
     /// Moves on to the next member. Returns the error if it begins an outage, for a message to the user.

@@ -68,7 +68,8 @@ impl Login {
     }
 
     pub(crate) fn new(name: &str, password: &str) -> Login {
-        let (name, password) = (name.to_owned(), password.to_owned());
+        let name = name.to_owned();
+        let password = password.to_owned();
         Login(Some(Arc::new(Account { name, password, sessions: Mutex::default() })))
     }
 

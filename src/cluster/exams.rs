@@ -130,7 +130,8 @@ pub fn try_integer_snapshot<P: Policies, K: Rules>(
     let live = live_keys(member)?;
     out.extend_from_slice(&count(live.len())?);
     for (key, value) in live {
-        let (key, value) = (integer_of_key(&key), integer_of_value(&value));
+        let key = integer_of_key(&key);
+        let value = integer_of_value(&value);
         let (key, value) = key.zip(value).ok_or(ExamError::NotAnInteger)?;
         out.extend_from_slice(&key.to_le_bytes());
         out.extend_from_slice(&value.to_le_bytes());

@@ -389,7 +389,8 @@ pub fn applies_only_durable<C: Command, R: Rules>(
     if apply.is_empty() {
         return Ok(());
     }
-    let (id, term) = (node.id(), node.term());
+    let id = node.id();
+    let term = node.term();
     ensure(apply.to <= disk.last().index, Invariant::StateMachineSafety, || {
         format!("{id} applied index {}, but its durable log ends at {}", apply.to, disk.last())
     })?;
@@ -453,13 +454,15 @@ mod tests {
 
     #[test]
     fn a_disk_that_still_has_what_was_replaced_is_not_enough() {
-        let (leader, follower) = (NodeId(0), NodeId(1));
+        let leader = NodeId(0);
+        let follower = NodeId(1);
         let disk_with = |term| Durable::<u8> {
             hard_state: HardState { term: Term(3), voted_for: None },
             entries: [Entry { id: EntryId::new(Term(term), Index(1)), payload: Payload::Noop }].into(),
             ..Durable::genesis(leader, Configuration::of_voters([leader, follower]))
         };
-        let (replaced, written) = (disk_with(1), disk_with(2));
+        let replaced = disk_with(1);
+        let written = disk_with(2);
         let (node, _) = Node::<u8>::restore(follower, Limits::default(), &written, Index::ZERO);
         let broken = |verdict: Verdict| verdict.err().map(|violation| violation.invariant);
 

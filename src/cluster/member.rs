@@ -236,7 +236,8 @@ impl<M: StateMachine, P: Policies> Member<M, P> {
             self.disk.stage(&stage, &chunk);
         }
         if let Some(snapshot) = effects.install.take() {
-            let (file, last) = (self.disk.verify(&snapshot), snapshot.last);
+            let file = self.disk.verify(&snapshot);
+            let last = snapshot.last;
             let report =
                 if file.is_some() { Input::SnapshotInstalled(last) } else { Input::SnapshotRejected(last) };
             self.report_file(file, report, reports);
@@ -339,7 +340,8 @@ impl<M: StateMachine, P: Policies> Member<M, P> {
         let last = self.machine.applied();
         let state = self.machine.snapshot().map_err(MemberError::Machine)?;
         let file = codec::packet::snapshot_file(last, configuration, &state);
-        let (size_bytes, checksum) = (file.len() as u64, crc32c(&file));
+        let size_bytes = file.len() as u64;
+        let checksum = crc32c(&file);
         Ok(((last, Bytes::from(file)), Input::SnapshotWritten { last, size_bytes, checksum }))
     }
 

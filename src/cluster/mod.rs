@@ -267,7 +267,8 @@ impl<M: StateMachine, P: Policies> Cluster<M, P> {
         for id in founding.voters {
             let mut member = cluster.new_member(genesis.clone());
             member.disk.begin_generation();
-            let (limits, snapshots) = (cluster.options.limits, cluster.options.snapshots);
+            let limits = cluster.options.limits;
+            let snapshots = cluster.options.snapshots;
             let effects = member.found(id, limits, snapshots);
             cluster.members.insert(id, member);
             cluster.started(id, effects);

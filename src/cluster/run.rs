@@ -217,7 +217,8 @@ impl<M: StateMachine, P: Policies> Cluster<M, P> {
         let Some(replica) = self.members.get_mut(&id).and_then(|member| member.replica.as_mut()) else {
             return;
         };
-        let (event, before) = (Event::of(&input), Before::of(replica, &input));
+        let event = Event::of(&input);
+        let before = Before::of(replica, &input);
         let effects = replica.step(input);
         self.carry_out(id, &event, &before, effects, reports);
     }
@@ -248,7 +249,9 @@ impl<M: StateMachine, P: Policies> Cluster<M, P> {
             let real_ms = duration_ms * REAL_TIME_PERMILLE / member.clock_permille;
             member.deadlines_ms[timer as usize] = Some(self.time_ms + real_ms);
         }
-        let (links, buffer, codec) = (&mut self.links, &mut self.buffer, self.options.codec);
+        let links = &mut self.links;
+        let buffer = &mut self.buffer;
+        let codec = self.options.codec;
         member.execute(id, &mut effects, reports, |packet| {
             let link = (id, packet.to());
             let packet = if codec { through_codec(&packet, buffer) } else { packet };

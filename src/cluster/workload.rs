@@ -168,7 +168,9 @@ impl Workload {
     }
 
     fn inject(&self, i: u64, cluster: &mut Cluster<Store>) {
-        let (quarter, half, three_quarters) = (self.ops / 4, self.ops / 2, self.ops * 3 / 4);
+        let quarter = self.ops / 4;
+        let half = self.ops / 2;
+        let three_quarters = self.ops * 3 / 4;
         match self.scenario {
             Scenario::Default | Scenario::Normal => {}
             Scenario::Partition => {
@@ -193,7 +195,9 @@ impl Workload {
 
     /// The next operation; always draws three words.
     fn operation(&self, generator: &mut Generator) -> Command {
-        let (r1, r2, r3) = (generator.next_u64(), generator.next_u64(), generator.next_u64());
+        let r1 = generator.next_u64();
+        let r2 = generator.next_u64();
+        let r3 = generator.next_u64();
         let (key, value) = match self.scenario {
             Scenario::Default | Scenario::Partition => {
                 (Bytes::from(format!("k{}", r2 % self.keys).into_bytes()), r3 % 10_000)

@@ -346,7 +346,8 @@ fn put_of<'a, B>(
     reader: &mut Reader<'a>,
     blob: impl Fn(&mut Reader<'a>) -> Result<B, DecodeError>,
 ) -> Result<Put<B>, DecodeError> {
-    let (key, value) = (blob(reader)?, blob(reader)?);
+    let key = blob(reader)?;
+    let value = blob(reader)?;
     let lease = LeaseId::decode(reader)?;
     let [ignore_value, ignore_lease, prev_kv] = flags(reader)?;
     Ok(Put { key, value, lease, ignore_value, ignore_lease, prev_kv })
@@ -362,7 +363,8 @@ impl Wire for Range {
     }
 
     fn decode(reader: &mut Reader<'_>) -> Result<Range, DecodeError> {
-        let (keys, limit) = (KeyRange::decode(reader)?, reader.u64()?);
+        let keys = KeyRange::decode(reader)?;
+        let limit = reader.u64()?;
         let [count_only, keys_only] = flags(reader)?;
         Ok(Range { keys, limit, count_only, keys_only })
     }
@@ -427,7 +429,8 @@ pub fn write_snapshot<R: Rules, E: From<EngineError>>(
     piece_bytes: usize,
     mut take: impl FnMut(&[u8]) -> Result<(), E>,
 ) -> Result<(), E> {
-    let (all, mut piece) = (KeyRange::all(), Vec::new());
+    let all = KeyRange::all();
+    let mut piece = Vec::new();
     let sessions = R::snapshot_sessions(view.sessions());
     put_snapshot_head(view.position(), &sessions, view.members(), view.range(&all).count(), &mut piece);
     for kv in view.range(&all) {
@@ -528,10 +531,12 @@ pub fn read_snapshot<E: From<DecodeError>>(
 
 /// The member metadata.
 pub(crate) fn notes(reader: &mut Reader<'_>) -> Result<Members, DecodeError> {
-    let (mut members, mut last) = (Members::default(), None);
+    let mut members = Members::default();
+    let mut last = None;
     for _ in 0..reader.counted(NodeId::MIN_BYTES + Bytes::MIN_BYTES)? {
         let offset = reader.offset();
-        let (member, note) = (NodeId::decode(reader)?, Bytes::decode(reader)?);
+        let member = NodeId::decode(reader)?;
+        let note = Bytes::decode(reader)?;
         if last >= Some(member) {
             return Err(DecodeError::new(offset, "member ids in the snapshot are not strictly ascending"));
         }
@@ -552,7 +557,8 @@ pub(crate) fn sessions(reader: &mut Reader<'_>, position: Position) -> Result<Se
     let applied = position.applied.index;
     for _ in 0..reader.counted(ClientId::MIN_BYTES + Session::MIN_BYTES)? {
         let offset = reader.offset();
-        let (client, session) = (ClientId::decode(reader)?, Session::decode(reader)?);
+        let client = ClientId::decode(reader)?;
+        let session = Session::decode(reader)?;
         if last >= Some(client) {
             return Err(DecodeError::new(offset, "snapshot sessions are not strictly ascending"));
         }

@@ -30,7 +30,8 @@ impl<C: Command + Wire, A: Wire> Wire for Packet<C, A> {
 
     fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         if reader.tag(2)? == 1 {
-            let (from, to) = (NodeId::decode(reader)?, NodeId::decode(reader)?);
+            let from = NodeId::decode(reader)?;
+            let to = NodeId::decode(reader)?;
             if from == to {
                 return Err(reader.error("a forward addressed to its own sender"));
             }

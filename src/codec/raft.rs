@@ -423,7 +423,8 @@ impl<C: Wire> Wire for Message<C> {
             REQUEST_VOTE => Message::RequestVote { last_log: position(reader)?, transfer: reader.bool()? },
             REQUEST_VOTE_RESPONSE => Message::RequestVoteResponse { granted: reader.bool()? },
             APPEND_ENTRIES => {
-                let (prev, leader_commit) = (position(reader)?, index(reader)?);
+                let prev = position(reader)?;
+                let leader_commit = index(reader)?;
                 Message::AppendEntries { prev, entries: decode_run(prev, reader)?, leader_commit }
             }
             APPEND_ACCEPTED => Message::AppendAccepted { matched: index(reader)? },
@@ -468,7 +469,8 @@ fn decode_chunk<C>(reader: &mut Reader<'_>) -> Result<Message<C>, DecodeError> {
     let snapshot = SnapshotMeta::decode(reader)?;
     require(snapshot.last != EntryId::ZERO, start, "a chunk of a snapshot at index 0")?;
     let start = reader.offset();
-    let (offset, length) = (reader.u64()?, reader.u32()?);
+    let offset = reader.u64()?;
+    let length = reader.u32()?;
     let end = offset.checked_add(u64::from(length));
     let is_inside = end.is_some_and(|end| end <= snapshot.size_bytes);
     require(is_inside, start, "a chunk beyond the end of its snapshot")?;

@@ -283,7 +283,8 @@ mod tests {
             disk.entries.push_back(Entry { id: EntryId::new(Term(1), Index(index)), payload });
         }
         for piece_bytes in [1, 40, 10_000] {
-            let (mut whole, mut pieces) = (Vec::new(), 0);
+            let mut whole = Vec::new();
+            let mut pieces = 0;
             let written: Result<(), ()> = write_durable(&disk, piece_bytes, |piece| {
                 whole.extend_from_slice(piece);
                 pieces += 1;

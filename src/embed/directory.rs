@@ -83,7 +83,8 @@ async fn join(plan: &mut Plan, disk: &Directory, listener: &TcpListener) -> Resu
         let entered = joining.enter(settings, links, listener, disk, config.shards).await;
         return entered.map_err(|source| ServeError::Enter { directory, source });
     }
-    let (name, own) = (&settings.note.name, &settings.note.told);
+    let name = &settings.note.name;
+    let own = &settings.note.told;
     let others = settings.addresses.iter().filter(|(other, _)| *other != name);
     let others: Vec<_> = others.map(|(_, address)| address.clone()).collect();
     let (Introduction { identity, members }, is_sharded) =

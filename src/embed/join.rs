@@ -146,8 +146,8 @@ fn default_name(id: NodeId) -> String {
 /// Makes the settings those of the initial member with this number.
 fn found(settings: &mut Settings, number: u64, list: Vec<Candidate>) {
     let own = list.iter().position(|candidate| candidate.number == number).expect("it recorded itself");
-    (settings.identity, settings.is_founder) =
-        (Identity { cluster: cluster_id(&list), member: id(own) }, true);
+    settings.identity = Identity { cluster: cluster_id(&list), member: id(own) };
+    settings.is_founder = true;
     let member = |(at, Candidate { name, url, .. }): (usize, Candidate)| {
         let name = if name.is_empty() { default_name(id(at)) } else { name };
         (id(at), Metadata { name, peer_urls: vec![url.clone()], told: url, ..Metadata::default() })
@@ -209,7 +209,7 @@ impl Joining {
         let ballot = self.remember(disk)?;
         let is_sharded = if self.bootstraps
             && let Some((number, list)) =
-                discovery::bootstrap((links, listener), (disk, ballot), application.clone(), terms).await?
+                discovery::bootstrap(links, listener, disk, ballot, application.clone(), terms).await?
         {
             found(settings, number, list);
             shards.is_some()
@@ -220,7 +220,8 @@ impl Joining {
             }
             let joined = discovery::join(links, &others, application, 2 * settings.pace.patience).await?;
             let (Introduction { identity, members }, is_sharded) = joined;
-            (settings.identity, settings.members) = (identity, members);
+            settings.identity = identity;
+            settings.members = members;
             is_sharded
         };
         self.name(settings);

@@ -63,7 +63,8 @@ fn bind_literal(address: SocketAddr, configured: &[SocketAddr]) -> io::Result<Tc
 fn bind_resolved(mut addresses: Vec<SocketAddr>, configured: &[SocketAddr]) -> io::Result<Vec<TcpListener>> {
     addresses.sort();
     addresses.dedup();
-    let (mut listeners, mut skipped) = (Vec::new(), io::ErrorKind::AddrInUse.into());
+    let mut listeners = Vec::new();
+    let mut skipped = io::ErrorKind::AddrInUse.into();
     for address in addresses.into_iter().filter(|address| !configured.contains(address)) {
         match bind_literal(address, configured) {
             Ok(listener) => listeners.push(listener),

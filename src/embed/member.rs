@@ -131,7 +131,8 @@ fn run(
     plan.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     let urls = Urls { client: plan.clients.advertised[0].to_string(), peer: plan.settings.note.told.clone() };
     let path = plan.settings.directory.clone();
-    let (mut holders, mut has_locked) = (vec![plan.links.holders()], false);
+    let mut holders = vec![plan.links.holders()];
+    let mut has_locked = false;
     let serve = async {
         let start = Server::start(plan, |directory| {
             has_locked = true;
@@ -144,7 +145,8 @@ fn run(
         tracing::info!("{} {}", server.name(), server.describe());
         holders.push(server.running_workers());
         report.send_modify(|state| state.urls = Some(urls));
-        let (ready, report) = (server.ready(), report.clone());
+        let ready = server.ready();
+        let report = report.clone();
         tokio::spawn(async move {
             ready.await;
             report.send_modify(|state| state.is_ready = true);
@@ -155,7 +157,7 @@ fn run(
     let outcome: Result<(), ServeError> = runtime::run(runtime, async { supervisor.run(serve).await? });
     let outcome = outcome.map_err(|error| Error::new(error.kind(), error));
     let released = await_release(|| {
-        holders.iter().any(|holder| holder.strong_count() > 0) || has_locked && directory::is_locked(&path)
+        holders.iter().any(|holder| holder.strong_count() > 0) || (has_locked && directory::is_locked(&path))
     });
     outcome.and(released)
 }
@@ -186,7 +188,8 @@ mod tests {
         let plan = Plan::new(Builder::new(&directory).parse().expect("the flags are valid"));
         let plan = plan.expect("the settings are valid");
         let links = plan.links.clone();
-        let ((report, state), (stop, stopped)) = (watch::channel(State::default()), oneshot::channel());
+        let (report, state) = watch::channel(State::default());
+        let (stop, stopped) = oneshot::channel();
         let member = thread::spawn(move || run(plan, &Supervisor::of_this_thread(), &report, stopped));
         while !state.borrow().is_ready {
             assert!(!member.is_finished(), "the member has not started");

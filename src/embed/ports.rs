@@ -39,7 +39,7 @@ fn route_to(seeds: &[Url]) -> io::Result<IpAddr> {
 
 /// Whether two listeners would need the same port of the same interface.
 fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
-    one == other || one.port() == other.port() && (one.ip().is_unspecified() || other.ip().is_unspecified())
+    one == other || (one.port() == other.port() && (one.ip().is_unspecified() || other.ip().is_unspecified()))
 }
 
 /// Replaces port 0 in `address` with the port of `bound`.
@@ -136,7 +136,7 @@ impl Ports {
         let own = resolve(&listen.address)?;
         let is_local = |at: SocketAddr| UdpSocket::bind((at.ip(), 0)).is_ok();
         let fits = |at: SocketAddr| {
-            at == own || own.ip().is_unspecified() && at.port() == own.port() && is_local(at)
+            at == own || (own.ip().is_unspecified() && at.port() == own.port() && is_local(at))
         };
         match own_seeds.into_iter().find(|seed| resolve(seed).is_ok_and(fits)) {
             Some(seed) => Ok(seed),

@@ -118,7 +118,8 @@ pub(crate) fn warning(place: impl std::fmt::Display, remains: &Survivor) -> Stri
         ));
     }
     if last.index > committed.index {
-        let (first, count) = (committed.index.next(), last.index.0 - committed.index.0);
+        let first = committed.index.next();
+        let count = last.index.0 - committed.index.0;
         text.push_str(&format!(
             "Warning: the last {count} log entries, starting at index {first}, may be uncommitted. \
              Recovery applies them, so a write that returned an error may take effect. `dkv wal dump \

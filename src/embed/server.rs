@@ -88,7 +88,8 @@ impl<R: Rules> Server<R> {
         let first_group = Group::start_on_with(disk(directory), settings, extras, port.transport())
             .await
             .map_err(|source| ServeError::Open { directory: settings.directory.clone(), source })?;
-        let (client, cluster) = (&first_group.client, settings.identity.cluster);
+        let client = &first_group.client;
+        let cluster = settings.identity.cluster;
         directory::check_mark(&plan, client)?;
         let shards = extras.is_sharded.then(|| Shards::new(client.clone(), cluster, links.clone()));
         let shards = shards.transpose().map_err(ServeError::Runtime)?;
@@ -125,7 +126,8 @@ impl<R: Rules> Server<R> {
 
     /// Completes when each Raft group on this member has served a linearizable read.
     pub(crate) fn ready(&self) -> Pin<Box<dyn Future<Output = ()> + Send>> {
-        let (client, shards) = (self.first_group.client.clone(), self.shards.clone());
+        let client = self.first_group.client.clone();
+        let shards = self.shards.clone();
         Box::pin(async move {
             while read_each_group(&client, shards.as_deref()).await.is_none() {
                 sleep(READY_RETRY).await;
@@ -141,7 +143,8 @@ impl<R: Rules> Server<R> {
     /// Serves until `stop` completes or a group fails. All groups stop together.
     pub(crate) async fn run(self, stop: impl Future<Output = Stop>) -> Result<(), ServeError> {
         let Plan { settings, extras, config, observers, .. } = self.plan;
-        let (client, election) = (self.first_group.client.clone(), settings.pace.election);
+        let client = self.first_group.client.clone();
+        let election = settings.pace.election;
         let _audit = FlushAudit(observers);
         let (stopping, mut stopped) = watch::channel(false);
         let requested = async {

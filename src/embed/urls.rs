@@ -87,8 +87,8 @@ pub(super) fn keep_first_peer_urls(
 ) -> Result<Vec<String>, InitialClusterError> {
     let own =
         cluster.iter().filter_map(|entry| Some(entry.strip_prefix(name)?.strip_prefix('=')?.to_owned()));
-    let (own, urls) =
-        (Url::parse_all(&Vec::from_iter(own), uses_tls)?, Url::parse_all(advertised, uses_tls)?);
+    let own = Url::parse_all(&Vec::from_iter(own), uses_tls)?;
+    let urls = Url::parse_all(advertised, uses_tls)?;
     if own.len() > 1 && !own.iter().all(|url| urls.contains(url)) {
         return Err(InitialClusterError::DuplicateName(name.to_owned()));
     }

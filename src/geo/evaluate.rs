@@ -55,7 +55,9 @@ fn execute<R: Rules>(view: &impl Tables, command: &Command) -> Result<(Reply, Ef
     if Meta::of(view)?.level < Level::HISTORY {
         return Err(Refusal::LevelTooLow.into());
     }
-    let (mut state, mut reply, mut effects) = (State::of(view)?, Reply::Done, Effects::of_rows(view, []));
+    let mut state = State::of(view)?;
+    let mut reply = Reply::Done;
+    let mut effects = Effects::of_rows(view, []);
     match command {
         Command::Write { .. } => unreachable!("the state machine unwraps a write"),
         Command::Identify(random) => {
@@ -92,7 +94,9 @@ pub(crate) fn stamp_changes<R: Rules>(
         return Ok(None);
     }
     let changed = Vec::from_iter(effects.keys_with_events());
-    let (mut state, mut rows, mut highest) = (State::of(view)?, Vec::new(), None);
+    let mut state = State::of(view)?;
+    let mut rows = Vec::new();
+    let mut highest = None;
     // A restored cluster may take a write before its first `Tidy`.
     state.identify::<R>(clock);
     for space in &mut state.spaces {
@@ -120,7 +124,8 @@ pub fn detach(engine: &mut impl TableEngine) -> Result<(), EngineError> {
     if state.id == 0 {
         return Ok(());
     }
-    (state.id, state.peers) = (0, Vec::new());
+    state.id = 0;
+    state.peers = Vec::new();
     state.spaces.iter_mut().for_each(|space| space.links.clear());
     commit_rows(engine, alloc::vec![state.to_change()])
 }

@@ -52,7 +52,8 @@ pub(super) fn merge<R: Rules>(
     }
 
     let mut evaluation = Evaluation::<_, machine::Shipped>::new(view, Meta::of(view)?);
-    let (mut rows, mut merged) = (Vec::new(), 0);
+    let mut rows = Vec::new();
+    let mut merged = 0;
     for Step { mut update, old, write } in steps {
         if let Some(write) = write {
             evaluation.operation(&write)?;
@@ -69,7 +70,8 @@ pub(super) fn merge<R: Rules>(
     if !is_partial {
         link.cursor = cursor;
         if batch.copied_from.as_ref() == Some(&batch.pull.prefix) {
-            (link.state_merges, link.acknowledged) = (link.state_merges + 1, 0);
+            link.state_merges += 1;
+            link.acknowledged = 0;
         } else if batch.is_complete {
             // No later batch can hold a value that the acknowledged tombstones have replaced at the source.
             link.acknowledged = link.acknowledged.max(batch.acknowledged.min(space.sequence));
@@ -90,18 +92,21 @@ fn plan<R: Rules>(
     batch: &Batch,
     remote_versions: RemoteVersions<'_>,
 ) -> Result<Plan, EngineError> {
-    let (mut plan, mut replaced_bytes) = (Plan::default(), 0);
+    let mut plan = Plan::default();
+    let mut replaced_bytes = 0;
     for (key, remote) in remote_versions {
         if replaced_bytes >= view.sizes().replaced_bytes_per_merge {
             return Ok(Plan { is_partial: true, ..plan });
         }
         let old = Stamped::get(view, &key)?;
         let local = old.as_ref().map(|old| old.version(view, &key)).transpose()?;
-        let (own, other) = ((local.as_ref(), &space.frontier), (remote, &batch.frontier));
+        let own = (local.as_ref(), &space.frontier);
+        let other = (remote, &batch.frontier);
         plan.conflicts.extend(conflict(&key, own, other));
         let Some(joined) = join::<R>(own, other) else { continue };
-        let (is_new, is_deleted) = (Some(&joined) != local.as_ref(), joined.value.is_none());
-        if is_new || is_deleted && has_value(remote) && R::repeats_winning_tombstones() {
+        let is_new = Some(&joined) != local.as_ref();
+        let is_deleted = joined.value.is_none();
+        if is_new || (is_deleted && has_value(remote) && R::repeats_winning_tombstones()) {
             let write = (!is_deleted || has_value(local.as_ref())).then(|| write(&key, &joined));
             let sender = if Some(&joined) == remote { batch.next.origin } else { NO_SENDER };
             replaced_bytes += local.and_then(|local| local.value).map_or(0, |value| value.len());
@@ -163,7 +168,8 @@ fn write(key: &[u8], version: &Version) -> Op {
 
 /// Two writes conflict if they differ, and neither cluster had seen the other's.
 fn conflict(key: &Key, (local, own): Side<'_>, (remote, other): Side<'_>) -> Option<Conflict> {
-    let (local, remote) = (local?, remote?);
+    let local = local?;
+    let remote = remote?;
     let is_concurrent =
         local.stamp.origin != remote.stamp.origin && !own.covers(remote.stamp) && !other.covers(local.stamp);
     (is_concurrent && local.value != remote.value).then(|| Conflict {

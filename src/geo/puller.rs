@@ -186,7 +186,9 @@ impl Puller {
         let Phase::Streaming(mut expected) = mem::replace(&mut self.phase, Phase::Disconnected) else {
             panic!("a round needs a stream, and the end of the previous round")
         };
-        let (mut commands, mut batches, mut held) = (Vec::new(), VecDeque::new(), None);
+        let mut commands = Vec::new();
+        let mut batches = VecDeque::new();
+        let mut held = None;
         for (batch, clock) in round {
             if mem::replace(&mut expected, batch.next_pull()) != batch.pull {
                 return Err(Refusal::Stale);

@@ -29,7 +29,9 @@ pub(crate) fn revisit<R: Rules>(
     let Some(pull) = pull.filter(|_| !space.is_rolled_back) else { return Ok((None, 0)) };
     // Every frontier covers this stamp, so the value counts as replaced even if the tombstone is gone by then.
     let loser = Version { stamp: Stamp::default(), value: Some(Bytes::default()) };
-    let (mut changes, mut size_bytes, mut next) = (Vec::new(), 0, 0);
+    let mut changes = Vec::new();
+    let mut size_bytes = 0;
+    let mut next = 0;
     for (visited, listed) in feed(view, space.first_origin, after).enumerate() {
         let listed = listed?;
         let change = Change { key: listed.key, version: loser.clone() };

@@ -99,6 +99,7 @@ fn follow_feed<R: Rules>(view: &impl Tables, space: &Space, batch: &mut Batch) -
         }
         batch.next.sequence = R::cursor_after(listed.sequence, space.sequence);
     }
-    (batch.next.sequence, batch.is_complete) = (space.sequence, true);
+    batch.next.sequence = space.sequence;
+    batch.is_complete = true;
     Ok(())
 }

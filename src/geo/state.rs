@@ -183,7 +183,7 @@ impl Space {
     }
 
     pub(super) fn is_tidy_due<R: Rules>(&self) -> bool {
-        self.phase != Phase::Active || self.tombstones > 0 && self.swept < self.collectable::<R>()
+        self.phase != Phase::Active || (self.tombstones > 0 && self.swept < self.collectable::<R>())
     }
 }
 

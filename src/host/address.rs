@@ -83,7 +83,9 @@ impl HostName {
 /// Reads an IPv4 address as the system's resolver does (`inet_aton`): up to four decimal, octal or hexadecimal
 /// numbers, of which the last fills the remaining bytes.
 fn ipv4(text: &str) -> Option<Ipv4Addr> {
-    let (mut parts, mut bits, mut free_bits) = (text.split('.').peekable(), 0_u64, 32_u32);
+    let mut parts = text.split('.').peekable();
+    let mut bits = 0_u64;
+    let mut free_bits = 32_u32;
     while let Some(part) = parts.next() {
         let number = match part.strip_prefix("0x") {
             Some(digits) => u64::from_str_radix(digits, 16),

@@ -78,7 +78,8 @@ impl LogPosition {
 
     /// The durable position of a leader. A leader acknowledges nothing, so it sends this to its peers.
     pub(crate) fn of_leader(node: &Node<Bytes, impl raft::Rules>) -> Option<LogPosition> {
-        let (term, last) = (node.durable_hard_state().term, node.durable_index());
+        let term = node.durable_hard_state().term;
+        let last = node.durable_index();
         (node.is_leader() && term == node.term()).then_some(LogPosition { term, last })
     }
 
@@ -122,7 +123,7 @@ impl Record {
         acknowledged: LogPosition,
         position: LogPosition,
     ) -> Option<Refusal> {
-        compare::<Shipped>((known, acknowledged), (self.next_incarnation(), position)).err()
+        compare::<Shipped>(known, acknowledged, self.next_incarnation(), position).err()
     }
 
     /// The unconfirmed incarnation, or else the one after the confirmed one, without a token.
@@ -222,8 +223,10 @@ impl fmt::Display for Refusal {
 impl core::error::Error for Refusal {}
 
 fn compare<H: Rules>(
-    (known, acknowledged): (Incarnation, LogPosition),
-    (incarnation, position): (Incarnation, LogPosition),
+    known: Incarnation,
+    acknowledged: LogPosition,
+    incarnation: Incarnation,
+    position: LogPosition,
 ) -> Result<(), Refusal> {
     if incarnation == known {
         // It has only reconnected.
@@ -341,7 +344,8 @@ impl<H: Rules> Admission<H> {
     /// the member with the sender's id. Nothing is recorded.
     pub fn answer(&mut self, claim: &Claim, is_removed: bool) -> Answer {
         let Record { identity: Identity { member: own, .. }, start, others } = &self.record;
-        let (mut same, mut different) = (Vec::new(), Vec::new());
+        let mut same = Vec::new();
+        let mut different = Vec::new();
         for (member, directory) in claim.met.iter().chain([(&claim.from, &claim.incarnation.directory)]) {
             match if member == own { Some(start) } else { others.get(member) } {
                 Some(known) if known.directory == *directory => same.push(*member),
@@ -383,7 +387,8 @@ impl<H: Rules> Admission<H> {
     /// Forgets an incarnation that another peer has refused, and what it has acknowledged. Returns whether it was
     /// recorded. If this member has restarted since, it forgets the peer altogether.
     pub fn take_back(&mut self, claim: &Claim) -> bool {
-        let (peer, Record { identity, others, .. }) = (claim.from, &mut self.record);
+        let peer = claim.from;
+        let Record { identity, others, .. } = &mut self.record;
         self.permit.0 += 1;
         let is_recorded = peer != identity.member && others.get(&peer) == Some(&claim.incarnation);
         if !is_recorded || !H::forgets_withdrawn_start() {
@@ -411,7 +416,7 @@ impl<H: Rules> Admission<H> {
         let voters = &configuration.voters;
         let is_quorum_alone = voters.len() == 1 && voters.contains(own);
         let has_met_nobody = others.keys().all(|member| member == own);
-        let is_new = start.generation == 0 || has_met_nobody && !is_quorum_alone;
+        let is_new = start.generation == 0 || (has_met_nobody && !is_quorum_alone);
         let may_have_quorum = 2 * voters.difference(&self.doubters).count() > voters.len();
         is_proven || is_new || !may_have_quorum || H::obeys_unproven_refusal()
     }
@@ -430,7 +435,7 @@ impl<H: Rules> Admission<H> {
         match others.get(&peer) {
             Some(known) => {
                 let acknowledged = self.positions.get(&peer).copied().unwrap_or_default();
-                compare::<H>((*known, acknowledged), (incarnation, position))?;
+                compare::<H>(*known, acknowledged, incarnation, position)?;
             }
             None if others.keys().filter(|id| **id != identity.member).count() >= PEERS_MAX => {
                 return Err(Refusal::TooManyPeers);

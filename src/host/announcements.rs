@@ -46,7 +46,10 @@ impl Follower {
                         self.pause /= 2;
                     }
                 }
-                Message::Heartbeat { commit, .. } => (self.told, self.held) = (self.told.max(*commit), None),
+                Message::Heartbeat { commit, .. } => {
+                    self.told = self.told.max(*commit);
+                    self.held = None;
+                }
                 Message::ReadIndexResponse { index: Some(index), .. } => {
                     self.awaited = self.awaited.max(*index)
                 }
@@ -85,7 +88,9 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
 
     /// Sends a packet of the replica, or holds it if it is an announcement that can wait.
     pub(super) fn send_or_hold(&mut self, packet: Packet, may_commit: bool, out: &mut Output) {
-        let (to, delay, replica) = (packet.to(), self.config.commit_delay, &self.replica);
+        let to = packet.to();
+        let delay = self.config.commit_delay;
+        let replica = &self.replica;
         if delay.is_zero() || !replica.node().is_leader() {
             return out.effects.push(Effect::Send(packet));
         }

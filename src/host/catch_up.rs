@@ -68,7 +68,8 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
                 running.checkpoint = running.checkpoint.max(checkpoint);
             }
             other => {
-                let (entries, awaited) = (VecDeque::new(), Index::ZERO);
+                let entries = VecDeque::new();
+                let awaited = Index::ZERO;
                 *other = Some(Running { leader, checkpoint, asked_after: None, entries, awaited });
             }
         }
@@ -98,8 +99,10 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     /// Appends fetched entries as fast as the log and the store take them, and fetches more when none are left.
     pub(super) fn advance_catch_up(&mut self, out: &mut Output) {
         while let Some(running) = &mut self.catch_up.running {
-            let (node, leader) = (self.replica.node(), running.leader);
-            let (commit, limits) = (node.commit_index(), node.limits());
+            let node = self.replica.node();
+            let leader = running.leader;
+            let commit = node.commit_index();
+            let limits = node.limits();
             if node.leader() != Some(leader) || running.checkpoint.index <= commit || self.copying.is_some() {
                 self.catch_up.running = None;
                 return;
@@ -115,7 +118,8 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             if node.durable_index() < commit || node.applied_index() < running.awaited {
                 return;
             }
-            let (mut entries, mut size_bytes) = (Vec::new(), 0);
+            let mut entries = Vec::new();
+            let mut size_bytes = 0;
             while entries.len() < limits.append_entries_max as usize
                 && size_bytes < limits.append_bytes_max
                 && let Some(entry) =
@@ -176,11 +180,11 @@ mod tests {
     fn follower(level: Level) -> Host {
         let genesis = Durable::genesis(LEADER, Configuration::of_voters([LEADER, FOLLOWER]));
         let limits = Limits { append_entries_max: 2, ..Limits::default() };
-        let replica = Replica::bootstrap(FOLLOWER, limits, SnapshotPolicy::default(), &genesis);
+        let (replica, effects) = Replica::bootstrap(FOLLOWER, limits, SnapshotPolicy::default(), &genesis);
         let config = Config::new(Timeouts::default(), 1, 7, Metadata::default());
         let config = Config { is_on_disk: true, archive_bytes: 100, ..config };
         let mut host =
-            Host::start(Duration::ZERO, config, replica, Roster::default(), &mut Output::default());
+            Host::start(Duration::ZERO, config, replica, effects, Roster::default(), &mut Output::default());
         host.levels.current = level;
         host
     }

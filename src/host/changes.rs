@@ -40,7 +40,8 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         is_forwarded: bool,
         out: &mut Output,
     ) {
-        let (own, term) = (self.node().id(), self.node().term());
+        let own = self.node().id();
+        let term = self.node().term();
         if let Some(leader) = self.node().leader().filter(|leader| *leader != own) {
             if is_forwarded {
                 return self.conclude(

@@ -54,7 +54,8 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         }
 
         // A member on disk no longer needs a snapshot file, and a member in memory cannot serve a checkpoint.
-        let (snapshot, applied) = (self.node().log().snapshot(), self.node().applied_index());
+        let snapshot = self.node().log().snapshot();
+        let applied = self.node().applied_index();
         if is_checkpoint(snapshot) != self.config.is_on_disk
             && self.levels.current >= Level::HISTORY
             && (Index(1)..applied).contains(&snapshot.last.index)

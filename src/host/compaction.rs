@@ -148,7 +148,8 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         match fault {
             SnapshotFault::Receive => self.fail_receiving(last, reason, out),
             SnapshotFault::Write => {
-                (state.is_writing, state.failed) = (false, Some(last));
+                state.is_writing = false;
+                state.failed = Some(last);
                 state.writes.fail::<H>(self.now, self.config.timeouts.election);
                 let refused = |ticket| Effect::Reply(ticket, Err(Failure::Refused(Refusal::NoRoom)));
                 out.effects.push(Effect::SnapshotFailed(fault, reason));
@@ -202,7 +203,9 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
 
     /// Begins a compaction if there is a reason for one.
     fn begin_compaction(&mut self, out: &mut Output) -> bool {
-        let (now, node, state) = (self.now, self.replica.node(), &mut self.compaction);
+        let now = self.now;
+        let node = self.replica.node();
+        let state = &mut self.compaction;
         let repairs =
             state.damaged.is_some() && state.repairs.pause(now).is_none() && H::replaces_damaged_snapshot();
         if !repairs && state.waiting.is_empty() && state.shrunk_at.is_none_or(|at| now < at) {
@@ -210,7 +213,8 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         }
         if repairs {
             state.repairs.fail::<H>(now, self.config.timeouts.election);
-            let (snapshot, applied) = (node.log().snapshot().last.index, node.applied_index());
+            let snapshot = node.log().snapshot().last.index;
+            let applied = node.applied_index();
             if H::repairs_in_place(snapshot, applied) {
                 if !state.is_writing && state.failed.is_none() && snapshot == applied {
                     self.order_snapshot(out);
@@ -218,10 +222,12 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
                 return false;
             }
         }
-        (state.served, state.shrunk_at, state.peak_bytes) =
-            (take(&mut state.waiting), None, state.store_bytes);
+        state.served = take(&mut state.waiting);
+        state.shrunk_at = None;
+        state.peak_bytes = state.store_bytes;
 
-        let (log, applied) = (node.log(), node.applied_index());
+        let log = node.log();
+        let applied = node.applied_index();
         let keep_entries = self.replica.snapshot_policy().keep_entries;
         let kept_after = Index(applied.0.saturating_sub(keep_entries)).max(log.purged().index);
         let kept_bytes: u64 = log.range(kept_after, applied.max(kept_after)).map(payload_bytes).sum();
@@ -245,14 +251,16 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
                 let count = self.config.thresholds.no_ops_per_batch.min(end.0 - applied.0);
                 let no_op = Bytes::from(to_bytes(&Command::new(Op::NoOp)));
                 (0..count).for_each(|_| self.submit(Caller::Nobody, Operation::Propose(no_op.clone())));
-                let (batch_end, deadline) = (applied.plus(count), self.now + self.config.timeouts.patience);
+                let batch_end = applied.plus(count);
+                let deadline = self.now + self.config.timeouts.patience;
                 self.compaction.phase = Some(Phase::NoOps { end, batch_end, deadline });
                 return false;
             }
             self.compaction.phase = Some(Phase::Snapshot(applied));
         }
         let Some(Phase::Snapshot(goal)) = self.compaction.phase else { return false };
-        let (node, state) = (self.node(), &self.compaction);
+        let node = self.node();
+        let state = &self.compaction;
         if goal <= node.log().snapshot().last.index {
             return goal <= state.removed_before;
         }

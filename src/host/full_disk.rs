@@ -74,7 +74,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     /// so that an operator can replace them.
     pub(super) fn lacks_space_for(&self, command: &Bytes) -> bool {
         self.node().is_leader()
-            && (self.full_disk.is_full || self.quorum_is_full() && note(command).is_none())
+            && (self.full_disk.is_full || (self.quorum_is_full() && note(command).is_none()))
     }
 
     pub(super) fn quorum_is_full(&self) -> bool {
@@ -82,7 +82,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             return false;
         }
         let can_append =
-            |id: &&NodeId| **id == self.node().id() || self.is_reachable(**id) && !self.has_full_disk(**id);
+            |id: &&NodeId| **id == self.node().id() || (self.is_reachable(**id) && !self.has_full_disk(**id));
         let is_blocked = |voters: &BTreeSet<NodeId>| {
             voters.iter().any(|id| self.has_full_disk(*id))
                 && 2 * voters.iter().filter(can_append).count() <= voters.len()
@@ -117,7 +117,8 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
                 let lacks_space = self.lacks_space_for(command);
                 let state = &mut self.full_disk;
                 if state.term != term {
-                    (state.term, state.forwards) = (term, BTreeMap::new());
+                    state.term = term;
+                    state.forwards = BTreeMap::new();
                 }
                 let failure = state.forwards.entry(from).or_default().screen::<H>(request.0, lacks_space);
                 failure.map(|failure| refuse(request, failure)).is_none()

@@ -80,7 +80,9 @@ mod tests {
     #[test]
     fn the_next_start_is_above_every_id_that_may_be_issued() {
         for (seed, reservations) in (0..8).flat_map(|seed| (0..3).map(move |count| (seed, count))) {
-            let (mut life, mut durable, mut last) = (ids(5, seed), 5, None);
+            let mut life = ids(5, seed);
+            let mut durable = 5;
+            let mut last = None;
             while life.is_available::<Shipped>() {
                 last = Some(life.issue());
                 if let Some(generation) = life.reservation().filter(|_| durable < 5 + reservations) {

@@ -190,7 +190,8 @@ mod tests {
 
     #[test]
     fn a_check_is_repeated_until_it_has_a_verdict_and_then_as_configured() {
-        let (seconds, mut schedule) = (Duration::from_secs, Schedule::FIRST);
+        let seconds = Duration::from_secs;
+        let mut schedule = Schedule::FIRST;
         let checks =
             Checks { initial: true, periodic: Some(seconds(50)), after_compaction: Some(seconds(20)) };
         let next = |schedule: Schedule, compacted| {

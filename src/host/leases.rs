@@ -53,7 +53,8 @@ impl LeaseTimers {
             *self = LeaseTimers::resume(report.meta.ticks, if goes_on { since_tick } else { Duration::ZERO });
         }
         if self.ticks != report.meta.ticks {
-            (self.ticks, self.ticked_at) = (report.meta.ticks, self.clock);
+            self.ticks = report.meta.ticks;
+            self.ticked_at = self.clock;
         }
         for change in &report.leases {
             let (LeaseChange::Renewed(Lease { id, .. }) | LeaseChange::Ended(id)) = *change;
@@ -101,7 +102,8 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         if self.lease_timers.leases.is_empty() {
             return;
         }
-        let (leader, election) = (self.node().leader(), self.config.timeouts.election);
+        let leader = self.node().leader();
+        let election = self.config.timeouts.election;
         let refuses_writes = self.node().is_leader()
             && (self.full_disk.is_full || self.quorum_is_full() || self.cannot_apply());
         let timers = &mut self.lease_timers;
@@ -120,7 +122,8 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     }
 
     pub(super) fn due_expiry(&mut self) -> Option<Command> {
-        let (term, timers) = (self.replica.node().term(), &mut self.lease_timers);
+        let term = self.replica.node().term();
+        let timers = &mut self.lease_timers;
         if timers.leases.is_empty() {
             return None;
         }

@@ -40,13 +40,14 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     }
 
     fn raise_to(&self, level: Level) -> Option<Command> {
-        let (node, configuration) = (self.node(), self.node().configuration());
+        let node = self.node();
+        let configuration = self.node().configuration();
         if *configuration != self.roster.configuration {
             return None;
         }
         let is_connected = |id: NodeId| {
             let has_named = self.levels.of_peers.get(&id).is_some_and(|named| *named >= level);
-            id == node.id() || has_named && self.is_reachable(id) || !H::raise_needs_handshake()
+            id == node.id() || (has_named && self.is_reachable(id)) || !H::raise_needs_handshake()
         };
         let has_advertised =
             |id: NodeId| self.roster.members.get(id).is_some_and(|note| advertised_level(note) >= level);
@@ -60,13 +61,14 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     /// Whether a `Raise` that this member decided on earlier may be appended now.
     pub(super) fn may_append_raise(&self, command: &[u8]) -> bool {
         let is_due = || self.due_raise().is_some_and(|due| to_bytes(&due) == command);
-        !H::rechecks_raise() || self.may_do_chores() && is_due()
+        !H::rechecks_raise() || (self.may_do_chores() && is_due())
     }
 
     /// Whether clients' writes should wait for the level to rise, so that a new cluster's history is complete. They wait
     /// for at most one election timeout under the first leader, and not at all beside an older member.
     pub(super) fn awaits_first_raise(&mut self) -> bool {
-        let (levels, wanted) = (&mut self.levels, self.config.max_level.min(Level::HISTORY));
+        let levels = &mut self.levels;
+        let wanted = self.config.max_level.min(Level::HISTORY);
         levels.is_new = levels.is_new
             && levels.current < wanted
             && levels.of_peers.values().all(|named| *named >= wanted)
@@ -78,9 +80,10 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     /// at each start.
     pub(super) fn must_advertise(&self) -> bool {
         let own = || self.roster.members.get(self.node().id());
-        let (level, region) = (self.config.max_level, &self.config.region);
+        let level = self.config.max_level;
+        let region = &self.config.region;
         let may_be_lost =
-            self.levels.current < level || self.levels.current == Level::FIRST && region.is_some();
+            self.levels.current < level || (self.levels.current == Level::FIRST && region.is_some());
         may_be_lost
             && own().is_some_and(|note| advertised_level(note) != level || advertised_region(note) != *region)
     }

@@ -73,7 +73,7 @@ impl Metadata {
         let uses_tls = |url: &str| url.starts_with("https://");
         let is_same =
             Address::of(&self.told) == Address::of(&told) && uses_tls(&self.told) == uses_tls(&told);
-        let has_moved = !told.is_empty() && (is_first || !self.told.is_empty() && !is_same);
+        let has_moved = !told.is_empty() && (is_first || (!self.told.is_empty() && !is_same));
         let peer_urls = if has_moved { vec![told.clone()] } else { self.peer_urls };
         Metadata { name, client_urls, told, peer_urls, ..self }
     }
@@ -95,7 +95,8 @@ impl Metadata {
             let text = String::from_utf8(reader.bytes()?.to_vec());
             text.map_err(|_| reader.error("the text is not UTF-8"))
         };
-        let (name, told) = (text(reader)?, text(reader)?);
+        let name = text(reader)?;
+        let told = text(reader)?;
         let mut urls = || (0..reader.counted(4)?).map(|_| text(reader)).collect::<Result<Vec<_>, _>>();
         Ok(Metadata {
             name,
@@ -205,8 +206,10 @@ mod tests {
 
     fn note() -> Metadata {
         let urls = |port: &str| vec![format!("http://a:{port}"), format!("http://b:{port}")];
-        let (peer_urls, client_urls) = (urls("2380"), urls("2379"));
-        let (name, told) = ("n4".to_owned(), "http://a:2380".to_owned());
+        let peer_urls = urls("2380");
+        let client_urls = urls("2379");
+        let name = "n4".to_owned();
+        let told = "http://a:2380".to_owned();
         Metadata { name, peer_urls, client_urls, told, is_to_vote: true, is_removed: false }
     }
 

@@ -210,8 +210,10 @@ impl Config {
     /// The configuration of a member that joined a running cluster.
     #[must_use]
     pub fn new(timeouts: Timeouts, generation: u64, seed: u64, metadata: Metadata) -> Config {
-        let (initial_members, ids_per_generation) = (BTreeMap::new(), IDS_PER_GENERATION);
-        let (max_level, retention) = (Level::FIRST, Retention::default());
+        let initial_members = BTreeMap::new();
+        let ids_per_generation = IDS_PER_GENERATION;
+        let max_level = Level::FIRST;
+        let retention = Retention::default();
         Config {
             timeouts,
             generation,
@@ -283,7 +285,8 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     pub fn start(
         now: Duration,
         config: Config,
-        (replica, effects): (Replica<Bytes, Response, R>, ReplicaEffects),
+        replica: Replica<Bytes, Response, R>,
+        effects: ReplicaEffects,
         roster: Roster,
         out: &mut Output,
     ) -> Self {

@@ -58,7 +58,9 @@ struct Check {
 impl<R: replica::Rules, H: Rules> Host<R, H> {
     /// Transfers leadership to the preferred region when that is due.
     pub(super) fn follow_leader_region(&mut self, out: &mut Output) {
-        let (now, election, node) = (self.now, self.config.timeouts.election, self.replica.node());
+        let now = self.now;
+        let election = self.config.timeouts.election;
+        let node = self.replica.node();
         let is_elsewhere =
             |region: &&Region| self.config.region.as_ref() != Some(region) && self.may_do_chores();
         let Some(region) = self.steward.settings.leader_region.as_ref().filter(is_elsewhere) else {

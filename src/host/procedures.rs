@@ -147,7 +147,8 @@ impl Procedures {
     /// Hands a procedure the outcome of its request, unless it was cancelled.
     pub(super) fn resume(&mut self, number: u64, outcome: Outcome) {
         if let Some(procedure) = self.running.get_mut(&number) {
-            (procedure.is_waiting, procedure.received) = (false, Some(outcome));
+            procedure.is_waiting = false;
+            procedure.received = Some(outcome);
         }
     }
 
@@ -309,7 +310,8 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     }
 
     fn run_step(&self, procedure: &mut Procedure) -> Next {
-        let (steps, roster) = (&mut procedure.steps, &self.roster);
+        let steps = &mut procedure.steps;
+        let roster = &self.roster;
         match steps.front_mut().expect("there is a current step") {
             Step::Read => return Next::Request(Operation::Read),
             Step::Transfer(to) => return Next::Request(Operation::Transfer(*to)),

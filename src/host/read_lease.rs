@@ -124,14 +124,16 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
 
     /// Whether this member leads and must not make its first commit yet.
     fn awaits_read_leases(&self) -> bool {
-        let (node, successor) = (self.node(), &self.read_lease.successor);
+        let node = self.node();
+        let successor = &self.read_lease.successor;
         (!successor.expiries.is_empty() || successor.loading_until.is_some_and(|until| self.now < until))
             && node.is_leader()
             && node.log().term_at(node.commit_index()) != Some(node.term())
     }
 
     fn follow_snapshot_load(&mut self) {
-        let (node, until) = (self.replica.node(), &mut self.read_lease.successor.loading_until);
+        let node = self.replica.node();
+        let until = &mut self.read_lease.successor.loading_until;
         let is_loading = node.is_leader() && node.applied_index() < node.log().snapshot().last.index;
         *until = (is_loading && H::unloaded_snapshot_may_hold_lease())
             .then(|| until.unwrap_or(self.now + H::read_lease_wait(READ_LEASE_MAX)));
@@ -142,7 +144,8 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         if !self.awaits_read_leases() {
             return false;
         }
-        let (node, successor) = (self.replica.node(), &mut self.read_lease.successor);
+        let node = self.replica.node();
+        let successor = &mut self.read_lease.successor;
         match *input {
             ReplicaInput::Persisted(count) => successor.receipts += count,
             // Only an entry of the leader's own term commits anything, so followers can catch up meanwhile.
@@ -160,7 +163,8 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
 
     /// Takes a read if the lease covers it. Returns whether it did.
     pub(super) fn read_under_lease(&mut self, key: Key) -> bool {
-        let (duration, node) = (self.steward.settings.read_lease, self.replica.node());
+        let duration = self.steward.settings.read_lease;
+        let node = self.replica.node();
         if duration.is_zero() || !node.is_leader() {
             return false;
         }
@@ -177,8 +181,9 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         if !self.awaits_read_leases() {
             self.pass_held_inputs(out);
         }
-        let (now, applied, holder) =
-            (self.now, self.replica.node().applied_index(), &mut self.read_lease.holder);
+        let now = self.now;
+        let applied = self.replica.node().applied_index();
+        let holder = &mut self.read_lease.holder;
         while let Some(lease) = holder.proposed.pop_front_if(|lease| lease.index <= applied) {
             let until = H::read_lease_start(lease.at, now) + H::read_lease_use(lease.duration);
             holder.valid_until = holder.valid_until.max((now < until).then_some(until));
@@ -201,7 +206,9 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     }
 
     fn renew_read_lease(&mut self, out: &mut Output) {
-        let (now, duration, holder) = (self.now, self.steward.settings.read_lease, &self.read_lease.holder);
+        let now = self.now;
+        let duration = self.steward.settings.read_lease;
+        let holder = &self.read_lease.holder;
         let is_due = now < holder.wanted_until
             && holder.renew_at.is_none_or(|at| at <= now)
             && holder.proposed.len() < PROPOSED_MAX;
@@ -228,7 +235,8 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
 
     /// Appends a command to this leader's log now or never. A request would be retried, and might then be reordered.
     fn append_at_once(&mut self, command: &Command, out: &mut Output) -> Option<Index> {
-        let (command, index) = (Bytes::from(to_bytes(command)), self.node().log().last().index.next());
+        let command = Bytes::from(to_bytes(command));
+        let index = self.node().log().last().index.next();
         if self.node().transferee().is_some()
             || self.lacks_space_for(&command)
             || !self.ids.is_available::<H>()

@@ -66,7 +66,8 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     }
 
     fn request_read_index(&mut self, deadline: Duration, out: &mut Output) {
-        let (request, check_at) = (self.ids.issue(), self.now + self.config.timeouts.election);
+        let request = self.ids.issue();
+        let check_at = self.now + self.config.timeouts.election;
         self.reads.current = Some(ReadIndex { request, deadline, check_at, leadership: self.leadership() });
         self.step_replica(ReplicaInput::Request(Request::Read(request)), out);
     }

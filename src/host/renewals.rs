@@ -60,7 +60,9 @@ impl<W> Renewal<W> {
         now: Duration,
         patience: Duration,
     ) -> Renewal<W> {
-        let (mut ids, mut groups, mut next_batch) = (Vec::new(), Vec::new(), now + BATCH_INTERVAL);
+        let mut ids = Vec::new();
+        let mut groups = Vec::new();
+        let mut next_batch = now + BATCH_INTERVAL;
         for (group, waiter) in waiting {
             groups.push((group.len(), waiter));
             ids.extend(group);
@@ -131,7 +133,8 @@ mod tests {
             (renewal.attempt(Term(1)), waiting.len()),
             (Command::Renew([1, 2, 3].map(LeaseId).into()), 1)
         );
-        let (revision, outcome) = (Revision(7), Outcome::Renewed(vec![5, 0, 9]));
+        let revision = Revision(7);
+        let outcome = Outcome::Renewed(vec![5, 0, 9]);
         let answers = vec![('a', Ok((revision, vec![5]))), ('b', Ok((revision, vec![0, 9])))];
         assert_eq!(
             renewal.take_outcome(Ok(Response { revision, outcome }), PATIENCE),

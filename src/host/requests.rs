@@ -190,7 +190,8 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         if self.requests.queued.is_empty() {
             return false;
         }
-        let (mut proposals, holds_writes) = (Vec::new(), self.awaits_first_raise());
+        let mut proposals = Vec::new();
+        let holds_writes = self.awaits_first_raise();
         for key in take(&mut self.requests.queued) {
             if let Some(Pending { operation: Operation::Transfer(_), .. }) = self.requests.pending.get(&key) {
                 self.release_read_lease(out);
@@ -296,7 +297,9 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         let leadership @ (_, leader) = self.leadership();
         let requests = &mut self.requests;
         let Some(pending) = requests.pending.get_mut(&key) else { return };
-        (pending.failure, pending.attempt, pending.forwarded_in) = (failure, None, None);
+        pending.failure = failure;
+        pending.attempt = None;
+        pending.forwarded_in = None;
         if leader.is_some() && pending.leadership != leadership {
             requests.queued.push(key);
         } else {
@@ -316,7 +319,8 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
 
     /// Notices a new leader and a newly applied term.
     pub(super) fn follow_leadership(&mut self) {
-        let (leadership @ (term, leader), node) = (self.leadership(), self.replica.node());
+        let leadership @ (term, leader) = self.leadership();
+        let node = self.replica.node();
         let requests = &mut self.requests;
         // An earlier leader may never answer, and its forwards must not hold up those to its successor.
         if requests.leadership.0 != term {
@@ -337,7 +341,8 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
 
     /// Recovers the [forwards](super::forwards) that a broken connection with `peer` may have lost.
     pub(super) fn repeat_forwards(&mut self, peer: NodeId, out: &mut Output) {
-        let (leader, from) = (self.node().leader(), self.node().id());
+        let leader = self.node().leader();
+        let from = self.node().id();
         let Requests { forwards, attempts, pending, .. } = &mut self.requests;
         let Some(&last) = forwards.in_flight.last().filter(|_| leader == Some(peer)) else { return };
         forwards.doubted = Some((last, self.now + self.config.timeouts.election));

@@ -81,7 +81,9 @@ impl History {
         {
             (self.swept, self.is_step_outdated) = (None, matches!(self.sweep, Some(Sweep::Running(_))));
         }
-        (self.revision, self.compacted, self.usage) = (report.revision, report.meta.compacted, report.usage);
+        self.revision = report.revision;
+        self.compacted = report.meta.compacted;
+        self.usage = report.usage;
     }
 
     pub(super) fn deadline(&self) -> Option<Duration> {
@@ -101,7 +103,7 @@ impl History {
     }
 
     /// The revision to compact at if the history takes too much memory. Each round halves the number of revisions.
-    fn over_size(&self, (history_bytes_max, quota_bytes): (u64, u64)) -> Option<Revision> {
+    fn over_size(&self, history_bytes_max: u64, quota_bytes: u64) -> Option<Revision> {
         let Usage { live_bytes, history_bytes, .. } = self.usage;
         if history_bytes <= history_bytes_max.min(quota_bytes.saturating_sub(live_bytes) / 2) {
             return None;
@@ -144,7 +146,8 @@ impl History {
         if self.swept != self.compacted {
             return None;
         }
-        let by_size = bytes.and_then(|limits| self.over_size(limits));
+        let by_size =
+            bytes.and_then(|(history_bytes_max, quota_bytes)| self.over_size(history_bytes_max, quota_bytes));
         let revision = by_size.max(keep.and_then(|keep| self.over_age(keep, now)));
         revision.filter(|revision| *revision > self.compacted.unwrap_or(Revision::FIRST))
     }
@@ -207,7 +210,9 @@ mod tests {
 
     /// The revision of the sweep that starts, and the requests that are answered.
     fn sweep(history: &mut History, now: Duration) -> (Option<u64>, Vec<Ticket>) {
-        let (mut effects, mut started, mut answered) = (Vec::new(), None, Vec::new());
+        let mut effects = Vec::new();
+        let mut started = None;
+        let mut answered = Vec::new();
         history.sweep(now, DELAY, &mut effects);
         for effect in effects {
             match effect {
@@ -253,7 +258,8 @@ mod tests {
 
     #[test]
     fn a_period_is_kept_with_a_tenth_to_spare() {
-        let (period, mut history) = (Duration::from_secs(100), history(None, 1));
+        let period = Duration::from_secs(100);
+        let mut history = history(None, 1);
         // There is one revision per second, until the writes stop.
         for second in 2..=500 {
             let now = Duration::from_secs(second);
@@ -261,7 +267,8 @@ mod tests {
             history.sample(period, now);
             if let Some(revision) = history.due(keeping(Keep::Period(period)), now) {
                 assert!(revision.0 + 100 <= second, "{revision:?} at second {second}");
-                (history.compacted, history.swept) = (Some(revision), Some(revision));
+                history.compacted = Some(revision);
+                history.swept = Some(revision);
             }
             let oldest = history.compacted.unwrap_or(Revision::FIRST);
             assert!(oldest.0 + 110 >= second || oldest == history.revision, "{oldest:?} at second {second}");

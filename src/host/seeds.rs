@@ -157,7 +157,7 @@ impl<H: Rules> Bootstrap<H> {
         let is_listed = list.iter().any(|listed| listed.number == candidate.number);
         if !is_listed && !H::keeps_agreed_list() {
             return self.record();
-        } else if !is_listed || recorded.is_some() && *recorded != cluster {
+        } else if !is_listed || (recorded.is_some() && *recorded != cluster) {
             return Next::Stuck(Conflict::OtherList);
         }
         // Seeds may swap their addresses, so one process can be heard at two of them.

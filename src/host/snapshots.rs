@@ -46,7 +46,8 @@ impl SnapshotFiles {
 
     fn advance(&mut self, snapshot: Option<EntryId>) {
         if let Some(latest) = snapshot {
-            (self.latest, self.has_older) = (latest, true);
+            self.latest = latest;
+            self.has_older = true;
         }
     }
 

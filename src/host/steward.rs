@@ -71,13 +71,16 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     pub(super) fn follow_suspects(&mut self, out: &mut Output) {
         let watches =
             self.steward.settings.auto_replace && (self.may_do_chores() || !H::suspects_only_while_leading());
-        let (now, node, steward) = (self.now, self.replica.node(), &mut self.steward);
+        let now = self.now;
+        let node = self.replica.node();
+        let steward = &mut self.steward;
         if !watches && steward.suspects.is_empty() && steward.dead.is_empty() {
             return;
         }
-        let (configuration, (term, voters)) = (node.configuration(), &mut steward.observed_under);
-        if *term != node.term() && H::suspects_only_while_leading()
-            || *voters != configuration.voters && H::cools_down_after_change()
+        let configuration = node.configuration();
+        let (term, voters) = &mut steward.observed_under;
+        if (*term != node.term() && H::suspects_only_while_leading())
+            || (*voters != configuration.voters && H::cools_down_after_change())
         {
             steward.suspects.clear();
         }
@@ -109,7 +112,8 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
 
     /// The repair that may be appended now. Evictions come first, because they do not restart the wait.
     pub(super) fn due_repair(&self) -> Option<Repair> {
-        let (steward, configuration) = (&self.steward, self.node().configuration());
+        let steward = &self.steward;
+        let configuration = self.node().configuration();
         if steward.dead.is_empty()
             || !self.may_do_chores()
             || configuration.is_joint()
@@ -134,7 +138,8 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     /// A spare that works, keeps the placement, and has the entries that were committed when `dead` became a suspect.
     /// One in the region of `dead` comes first, and then one that holds replicas of data groups.
     fn spare_for(&self, dead: NodeId) -> Option<NodeId> {
-        let (&(_, goal), progress) = (self.steward.suspects.get(&dead)?, self.node().progress()?);
+        let &(_, goal) = self.steward.suspects.get(&dead)?;
+        let progress = self.node().progress()?;
         let spares = self.roster.configuration.learners.iter().copied().filter(|id| {
             let has_caught_up = progress.get(id).is_some_and(|progress| progress.match_index >= goal);
             let changes = [MemberChange::Promote(*id), MemberChange::Remove(dead)];

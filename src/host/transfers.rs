@@ -72,7 +72,8 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         if self.compaction.is_damaged(snapshot.last) {
             return;
         }
-        let (now, election) = (self.now, self.config.timeouts.election);
+        let now = self.now;
+        let election = self.config.timeouts.election;
         let transfer = self.transfers.outgoing.entry(envelope.to).or_default();
         let before = core::mem::replace(&mut transfer.chunk, (snapshot.last, *offset));
         if before != transfer.chunk {
@@ -109,7 +110,8 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
 
     /// Takes a `SnapshotWritten` report. [`follow_transfers`](Host::follow_transfers) passes it on.
     pub(super) fn withhold(&mut self, last: Index, report: ReplicaInput) {
-        let (progress, counted) = (((0, 0), self.now), self.node().log().last().index);
+        let progress = ((0, 0), self.now);
+        let counted = self.node().log().last().index;
         let withheld =
             self.transfers.withheld.get_or_insert(Withheld { progress, counted, ..Withheld::default() });
         withheld.last = withheld.last.max(last);
@@ -136,12 +138,14 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
 
     /// Whether a follower is catching up that the withheld snapshot would set back.
     fn is_worth_waiting(&self, withheld: &mut Withheld) -> bool {
-        let (log, election) = (self.node().log(), self.config.timeouts.election);
+        let log = self.node().log();
+        let election = self.config.timeouts.election;
         let Some(followers) = self.node().progress() else { return false };
         if self.compaction.is_damaged(log.snapshot().last) {
             return false;
         }
-        let (mut is_needed, mut progress) = (false, (0, 0));
+        let mut is_needed = false;
+        let mut progress = (0, 0);
         for (id, follower) in followers {
             let is_heard = self.heard.get(id).is_some_and(|at| self.now <= *at + 2 * election);
             // A copy needs no log until it is installed.

@@ -117,7 +117,8 @@ mod tests {
 
     #[test]
     fn only_the_reads_of_one_turn_share_a_ticket() {
-        let (mut waiters, write) = (Waiters::default(), || Request::Propose("w".into()));
+        let mut waiters = Waiters::default();
+        let write = || Request::Propose("w".into());
         for (request, waiter) in [(Request::Read, 'a'), (write(), 'b'), (Request::Read, 'c')] {
             waiters.add(request, waiter);
         }

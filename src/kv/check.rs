@@ -129,7 +129,8 @@ impl<'a> Written<'a> {
         if let Some((before, before_end)) = self.deletes.range(..=start).next_back()
             && *before_end >= End(start, false)
         {
-            (start, end) = (before, end.max(*before_end));
+            start = before;
+            end = end.max(*before_end);
         }
         while let Some((after, after_end)) = self.deletes.range(start..).next()
             && End(after, false) <= end

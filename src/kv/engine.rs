@@ -193,7 +193,8 @@ impl Snapshot {
     pub fn of<R: Rules>(view: &impl View) -> Result<Snapshot, EngineError> {
         let keys = view.range(&KeyRange::all()).collect::<Result<Vec<KeyValue>, EngineError>>()?;
         debug_assert!(keys.is_sorted_by(|a, b| a.key < b.key), "the engine's keys must ascend");
-        let (sessions, members) = (R::snapshot_sessions(view.sessions()), view.members().clone());
+        let sessions = R::snapshot_sessions(view.sessions());
+        let members = view.members().clone();
         Ok(Snapshot { position: view.position(), sessions, members, keys })
     }
 }
@@ -324,7 +325,8 @@ mod tests {
             let mut short = Store::<_, Shipped>::open(BTreeEngine::new(100));
             let mut plain = Store::<_, Shipped>::open(Plain { kept: BTreeEngine::new(100), broken: None });
             for index in 1..=40 {
-                let (id, command) = (EntryId::new(Term(1), Index(index)), dice.command());
+                let id = EntryId::new(Term(1), Index(index));
+                let command = dice.command();
                 assert_eq!(plain.apply(id, &command), short.apply(id, &command), "{command:?}");
                 assert_eq!(plain.engine().kept, *short.engine(), "{command:?}");
             }

@@ -172,7 +172,8 @@ mod tests {
     #[test]
     fn both_orders_follow_every_change() {
         let mut sessions = Sessions::new(5);
-        let (a, b) = (ClientId(1), ClientId(2));
+        let a = ClientId(1);
+        let b = ClientId(2);
         let response = Response { revision: Revision(2), outcome: Outcome::NoOp };
         let answer = Answer { sequence: 7, response };
         let steps = [

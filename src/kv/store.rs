@@ -149,7 +149,8 @@ impl<E: Engine, R: Rules> Store<E, R> {
         MemberNote { member, known, note }: &MemberNote,
     ) -> Result<Response, EngineError> {
         let mut sessions = self.expirations(id);
-        let (mut noted, position) = (None, Position { applied: id, revision: self.revision() });
+        let mut noted = None;
+        let position = Position { applied: id, revision: self.revision() };
         let response = self.answer_unapplied(id, session, &mut sessions).unwrap_or_else(|| {
             noted = (self.members().get(*member) == known.as_ref()).then(|| (*member, note.clone()));
             let response = Response { revision: position.revision, outcome: Outcome::NoOp };
@@ -444,7 +445,8 @@ mod tests {
     #[test]
     fn sessions_are_independent() {
         let mut log = log();
-        let (a, b) = (log.open_session(), log.open_session());
+        let a = log.open_session();
+        let b = log.open_session();
         log.tagged(a, 1, put("a", "1"));
         assert_eq!(log.tagged(b, 1, put("a", "2")).revision, Revision(3));
     }
@@ -467,7 +469,8 @@ mod tests {
     fn a_session_expires_by_log_position_and_any_use_prolongs_it() {
         for pass_by_advance in [false, true] {
             let mut log = Log::<Shipped>::new(3);
-            let (idle, busy) = (log.open_session(), log.open_session());
+            let idle = log.open_session();
+            let busy = log.open_session();
             for sequence in [1, 1, 0] {
                 log.tagged(busy, sequence, Op::NoOp);
             }
@@ -550,7 +553,8 @@ mod tests {
     fn a_plain_put_does_what_its_parts_would_do() {
         for seed in 0..200 {
             let mut dice = Dice::new(seed);
-            let (mut short, mut long) = (log(), log());
+            let mut short = log();
+            let mut long = log();
             for _ in 0..40 {
                 let command = dice.command();
                 let response = short.command(&command);

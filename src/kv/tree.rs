@@ -116,7 +116,8 @@ impl Node {
     /// after them are greater.
     #[inline]
     fn alike(&self, key: &[u8]) -> Range<usize> {
-        let (heads, prefix) = (&self.heads[..self.len()], &self.low[..self.prefix as usize]);
+        let heads = &self.heads[..self.len()];
+        let prefix = &self.low[..self.prefix as usize];
         if !key.starts_with(prefix) {
             let at = if key < prefix { 0 } else { heads.len() };
             return at..at;
@@ -170,7 +171,8 @@ impl Node {
 impl Node {
     /// Copies the entries of `other` from `from` on to the end. Both have the same prefix.
     fn append(&mut self, other: &Node, from: usize) {
-        let (len, count) = (self.len(), other.len() - from);
+        let len = self.len();
+        let count = other.len() - from;
         self.heads[len..len + count].copy_from_slice(&other.heads[from..other.len()]);
         self.places[len..len + count].copy_from_slice(&other.places[from..other.len()]);
         self.len += count as u32;
@@ -285,7 +287,8 @@ impl<V> Tree<V> {
             while (leaf, at) != end && leaf != NONE {
                 let node = self.node(leaf);
                 if at == node.len() {
-                    (leaf, at) = (node.next, 0);
+                    leaf = node.next;
+                    at = 0;
                     continue;
                 }
                 let (key, value) = &self.pairs[node.places[at] as usize];
@@ -359,7 +362,8 @@ impl<V> Tree<V> {
             };
         }
         let at = self.child(here, level, key);
-        let (child, is_last) = (here.places[at], is_last && at + 1 == here.len());
+        let child = here.places[at];
+        let is_last = is_last && at + 1 == here.len();
         match self.place(child, level - 1, key, is_last) {
             Err(Some(right)) => {
                 let low = self.node(right).low.clone();
@@ -414,7 +418,8 @@ impl<V> Tree<V> {
                 *slot = head(self.full(level, here.places[at]), prefix);
             }
             let here = &mut self.nodes[node as usize];
-            (here.heads, here.prefix) = (heads, prefix as u32);
+            here.heads = heads;
+            here.prefix = prefix as u32;
         }
     }
 
@@ -481,7 +486,8 @@ impl<V> Tree<V> {
         if at + 1 >= here.len() {
             return;
         }
-        let (left, right) = (here.places[at], here.places[at + 1]);
+        let left = here.places[at];
+        let right = here.places[at + 1];
         if self.node(left).len() + self.node(right).len() > FULL {
             return;
         }

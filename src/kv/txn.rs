@@ -305,7 +305,8 @@ mod tests {
             reading.map(|step| always(steps([put("c", "1").into(), step]))).into_iter().chain([compares]);
         for op in txns.map(Op::from).chain([delete.into()]) {
             let mut store = broken();
-            let (id, command) = (EntryId::new(Term(1), Index(3)), Command::new(op));
+            let id = EntryId::new(Term(1), Index(3));
+            let command = Command::new(op);
             assert_eq!(store.apply(id, &command), Err(Plain::error()), "{command:?}");
             assert_eq!(store.applied().index, Index(2), "nothing is committed: {command:?}");
         }

@@ -29,7 +29,8 @@ pub struct Counts<R = Shipped, const MAX: u32 = 512> {
 impl<R: Rules, const MAX: u32> Counts<R, MAX> {
     /// The counts of a map with these ascending keys.
     pub fn of<'a>(keys: impl Iterator<Item = &'a Key>) -> Self {
-        let (starts, sizes) = (Arc::new(vec![Key::from("")]), Arc::new(vec![0]));
+        let starts = Arc::new(vec![Key::from("")]);
+        let sizes = Arc::new(vec![0]);
         let mut counts = Counts { starts, sizes, rules: PhantomData };
         keys.for_each(|key| counts.push(key));
         counts
@@ -113,7 +114,8 @@ impl<R: Rules, const MAX: u32> Counts<R, MAX> {
     }
 
     fn split_if_full<I: Iterator<Item: Borrow<Key>>>(&mut self, at: usize, keys_from: impl Fn(&[u8]) -> I) {
-        let (size, half) = (self.sizes[at], self.sizes[at] / 2);
+        let size = self.sizes[at];
+        let half = self.sizes[at] / 2;
         if size > MAX
             && let Some(middle) = keys_from(&self.starts[at]).nth(half as usize)
         {

@@ -75,7 +75,8 @@ pub(crate) struct Effects {
 impl Effects {
     /// Changes these rows of `view` and no key.
     pub(crate) fn of_rows(view: &impl View, rows: impl IntoIterator<Item = RowChange>) -> Effects {
-        let (changes, revision) = (Changes(BTreeMap::new()), view.position().revision);
+        let changes = Changes(BTreeMap::new());
+        let revision = view.position().revision;
         let rows = Vec::from_iter(rows);
         Effects { first_put: None, changes, rows, leases: Vec::new(), sessions: None, note: None, revision }
     }
@@ -138,13 +139,15 @@ impl<'a, V: Tables, R: Rules> Evaluation<'a, V, R> {
         self.end_revision();
         let Evaluation { changes, first_put, journal: Journal { mut rows, next }, leases, .. } = self;
         rows.extend(leases.iter().map(|change| change.to_change()));
-        let (changes, revision) = (Changes(changes), Revision(next.revision.0 - 1));
+        let changes = Changes(changes);
+        let revision = Revision(next.revision.0 - 1);
         Effects { first_put, changes, rows, leases, sessions: None, note: None, revision }
     }
 
     /// Evaluates the command of entry `id`.
     pub(crate) fn command(&mut self, id: EntryId, command: &Command) -> Result<Outcome, Halt> {
-        let (base, meta) = (self.base, self.meta);
+        let base = self.base;
+        let meta = self.meta;
         let latest = base.position().revision;
         let renewed = |id_of_lease, ttl_seconds| {
             LeaseChange::Renewed(Lease { id: id_of_lease, ttl_seconds, renewed: id.index, tick: meta.ticks })
@@ -249,7 +252,8 @@ impl<'a, V: Tables, R: Rules> Evaluation<'a, V, R> {
     /// this order, and then the operations run.
     pub(crate) fn txn(&mut self, txn: &Txn) -> Result<TxnOutcome, Halt> {
         txn.check_within(TXN_OPS_CEILING)?;
-        let (mut branches, mut taken) = (Vec::new(), Vec::new());
+        let mut branches = Vec::new();
+        let mut taken = Vec::new();
         self.choose(txn, &mut branches, &mut taken)?;
         for op in &taken {
             if let Op::Put(put) = op {
@@ -328,7 +332,8 @@ impl<'a, V: Tables, R: Rules> Evaluation<'a, V, R> {
     }
 
     fn check_read(&self, revision: Revision) -> Result<(), Halt> {
-        let (base, mut meta) = (self.base, self.meta);
+        let base = self.base;
+        let mut meta = self.meta;
         if R::txn_reads_until_swept() {
             meta.compacted = Some(history::first_unswept(base, &meta)?).min(meta.compacted);
         }
@@ -344,7 +349,8 @@ impl<'a, V: Tables, R: Rules> Evaluation<'a, V, R> {
     }
 
     fn read(&mut self, range: &Range, revision: Option<Revision>) -> Result<RangeOutcome, Halt> {
-        let (Evaluation { base, changes, budget, .. }, keys) = (self, &range.keys);
+        let Evaluation { base, changes, budget, .. } = self;
+        let keys = &range.keys;
         let load = |key: Key, row| -> Result<KeyValue, Halt> {
             budget.load(&key, &row, !range.keys_only)?;
             Ok(row.key_value(key, *base, !range.keys_only)?)
@@ -378,7 +384,8 @@ impl<'a, V: Tables, R: Rules> Evaluation<'a, V, R> {
 
     /// Returns the key's new record, adds the change to the history, and attaches the key to `lease`.
     fn put(&mut self, put: &Put<impl Blob>, lease: LeaseId) -> Result<(KeyValue, PutOutcome), Halt> {
-        let (old, has_value) = (self.get(put.key.as_slice())?, put.prev_kv || put.ignore_value);
+        let old = self.get(put.key.as_slice())?;
+        let has_value = put.prev_kv || put.ignore_value;
         let mut found = None;
         if let Some((key, row)) = old.clone() {
             if has_value {
@@ -410,7 +417,8 @@ impl<'a, V: Tables, R: Rules> Evaluation<'a, V, R> {
         if is_range && self.budget.is_limited() && self.base.count(&delete.keys)? > keys_max {
             return Err(Refusal::TooManyKeys.into());
         }
-        let (mut found, mut prev_kvs) = (Vec::new(), Vec::new());
+        let mut found = Vec::new();
+        let mut prev_kvs = Vec::new();
         for row in changed(self.base, &self.changes, &delete.keys) {
             let (key, row) = row?;
             self.budget.remove(&key)?;
@@ -437,8 +445,8 @@ fn changed<'a>(
     changes: &'a BTreeMap<Key, Option<Record>>,
     keys: &'a KeyRange,
 ) -> impl Iterator<Item = Indexed> {
-    let (mut stored, mut changes) =
-        (base.index_range(keys).peekable(), changes.range::<[u8], _>(keys.bounds()).peekable());
+    let mut stored = base.index_range(keys).peekable();
+    let mut changes = changes.range::<[u8], _>(keys.bounds()).peekable();
     iter::from_fn(move || {
         loop {
             let Some((changed, _)) = changes.peek() else { return stored.next() };

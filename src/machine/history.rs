@@ -95,7 +95,8 @@ pub(crate) fn old_versions(
     view: &impl Tables,
     prefix: &[u8],
 ) -> Result<impl Iterator<Item = Indexed>, EngineError> {
-    let (meta, escaped) = (Meta::of(view)?, escape(prefix));
+    let meta = Meta::of(view)?;
+    let escaped = escape(prefix);
     let from = &escaped[..escaped.len() - 2];
     let is_kept = move |found: &Indexed| !matches!(found, Ok((key, row)) if is_obsolete::<super::Shipped>(&meta, Table::Past, key, &row.words));
     let rows = view.past_rows(from.into(), after_prefix(from)).filter(is_kept);
@@ -193,8 +194,10 @@ impl Logged {
         view: &impl Tables,
         wants_previous: impl FnOnce(&IndexRow) -> bool,
     ) -> Result<Event, EngineError> {
-        let (escaped, revision) = (escape(&self.key), self.id.revision);
-        let (mut previous, mut record) = (None, None);
+        let escaped = escape(&self.key);
+        let revision = self.id.revision;
+        let mut previous = None;
+        let mut record = None;
         let until = after_prefix(&escaped);
         for found in view.past_rows(past_key(escaped, ChangeId::first_of(revision)), until) {
             let (row_key, replaced) = found?;
@@ -212,7 +215,8 @@ impl Logged {
             (_, replaced) => replaced,
         };
         let load = |row: Option<IndexRow>| row.map(|row| row.load(view).map(Record::from)).transpose();
-        let (record, previous) = (load(record)?, load(previous.filter(wants_previous))?);
+        let record = load(record)?;
+        let previous = load(previous.filter(wants_previous))?;
         Ok(Event { key: Key::from(&self.key), revision, record, previous })
     }
 }
@@ -334,7 +338,9 @@ pub(crate) fn visits_at(
 /// The number of keys in a range at `revision`. It walks the range and the later events in step, until either ends.
 pub fn count_at(view: &impl Tables, keys: &KeyRange, revision: Revision) -> Result<u64, EngineError> {
     let mut visits = visits_at(view, keys, revision);
-    let (mut walked, mut created, mut deleted) = (0, 0, 0);
+    let mut walked = 0;
+    let mut created = 0;
+    let mut deleted = 0;
     for change in changes(view, ChangeId::first_of(revision.next())) {
         let Some(visit) = visits.next() else { return Ok(walked) };
         walked += u64::from(visit?.found().is_some());
@@ -368,7 +374,8 @@ pub(super) fn read_rows<E: From<EngineError>>(
     mut load: impl FnMut(Key, IndexRow) -> Result<KeyValue, E>,
     count: impl FnOnce() -> Result<u64, EngineError>,
 ) -> Result<RangeOutcome, E> {
-    let (limit, mut kvs) = (returned_keys_max(range), Vec::new());
+    let limit = returned_keys_max(range);
+    let mut kvs = Vec::new();
     for found in rows.take(limit) {
         let (key, row) = found?;
         kvs.push(load(key, row)?);
@@ -387,14 +394,16 @@ pub(super) fn is_obsolete<R: Rules>(meta: &Meta, table: Table, row_key: &[u8], w
     }
     let revision = ChangeId::split(row_key).1.revision;
     let is_previous_value = table == Table::Past && words[1] < revision.0;
-    R::is_event_obsolete(revision, meta.first_event) || is_previous_value && Some(revision) <= meta.compacted
+    R::is_event_obsolete(revision, meta.first_event)
+        || (is_previous_value && Some(revision) <= meta.compacted)
 }
 
 /// Lists the rows to remove among `budget` changes from `from` on. Returns where to go on, unless the sweep is complete.
 pub(super) fn sweep<R: Rules>(
     view: &impl Tables,
     meta: &Meta,
-    (from, budget): (ChangeId, usize),
+    from: ChangeId,
+    budget: usize,
     removals: &mut Vec<RowChange>,
 ) -> Result<Option<ChangeId>, EngineError> {
     for (visited, change) in changes(view, from).enumerate() {

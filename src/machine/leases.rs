@@ -117,7 +117,8 @@ pub(super) fn count_keys(view: &impl Tables, rows: &mut Vec<RowChange>) -> Resul
         return Ok(());
     }
     // The last change of each row decides.
-    let (mut leases, mut keys) = (BTreeMap::new(), BTreeMap::new());
+    let mut leases = BTreeMap::new();
+    let mut keys = BTreeMap::new();
     for change in rows.extract_if(.., |change| change.table == Table::Leases) {
         leases.insert(change.key, change.row);
     }
@@ -136,7 +137,8 @@ pub(super) fn count_keys(view: &impl Tables, rows: &mut Vec<RowChange>) -> Resul
         if view.row(Table::Leased, key)?.is_some_and(|row| row.words[0] == 1) == is_counted {
             continue;
         }
-        let (id, units) = (&key[..ID_BYTES], key_units(&key[ID_BYTES..]));
+        let id = &key[..ID_BYTES];
+        let units = key_units(&key[ID_BYTES..]);
         if !leases.contains_key(id) {
             leases.insert(id.into(), view.row(Table::Leases, id)?.map(Into::into));
         }

@@ -41,8 +41,11 @@ pub(super) struct DryRun<'a, E, R> {
 impl<'a, E: TableEngine, R: Rules> DryRun<'a, E, R> {
     pub(super) fn new(engine: &'a E, level: Level) -> Self {
         let keeps_history = level >= Level::HISTORY || R::keeps_history_at_level_1();
-        let (position, effects) = (engine.position(), Effects::of_rows(engine, []));
-        let (writes, loaded, budget) = (Vec::new(), Vec::new(), Budget::of_entry(level, engine));
+        let position = engine.position();
+        let effects = Effects::of_rows(engine, []);
+        let writes = Vec::new();
+        let loaded = Vec::new();
+        let budget = Budget::of_entry(level, engine);
         DryRun { engine, keeps_history, writes, loaded, budget, position, effects, rules: PhantomData }
     }
 
@@ -60,10 +63,9 @@ impl<'a, E: TableEngine, R: Rules> DryRun<'a, E, R> {
     }
 
     pub(super) fn command(mut self, id: EntryId, command: &kv::Command) -> Result<(Response, Effects), Halt> {
-        let (mut ops, delete) = (
-            Vec::new(),
-            if let kv::Op::Del(delete) = &command.op { Some(SimpleOp::Delete(delete.clone())) } else { None },
-        );
+        let mut ops = Vec::new();
+        let delete =
+            if let kv::Op::Del(delete) = &command.op { Some(SimpleOp::Delete(delete.clone())) } else { None };
         ops.extend(&delete);
         if let kv::Op::Txn(txn) = &command.op {
             for op in self.branch(txn)? {
@@ -97,7 +99,8 @@ impl<'a, E: TableEngine, R: Rules> DryRun<'a, E, R> {
 
     /// Counts the keys of an operation as they are before the entry.
     fn count(&mut self, op: &SimpleOp) -> Result<(), Halt> {
-        let ((keys, returned, has_values), is_delete) = (returns(op), matches!(op, SimpleOp::Delete(_)));
+        let (keys, returned, has_values) = returns(op);
+        let is_delete = matches!(op, SimpleOp::Delete(_));
         // A delete gets the values of its range even if only another operation uses them.
         let is_loaded = !is_delete || self.loaded.contains(&keys);
         for found in self.engine.index_range(&keys).take(if is_delete { usize::MAX } else { returned }) {
@@ -130,7 +133,8 @@ impl<E: Tables, R> View for &mut DryRun<'_, E, R> {
     }
 
     fn range(&self, keys: &KeyRange) -> impl Iterator<Item = Result<KeyValue, EngineError>> {
-        let (engine, has_values) = (self.engine, self.loaded.contains(keys));
+        let engine = self.engine;
+        let has_values = self.loaded.contains(keys);
         engine.index_range(keys).map(move |found| {
             let (key, row) = found?;
             row.key_value(key, engine, has_values)
@@ -164,8 +168,8 @@ impl<E: TableEngine, R: Rules> Engine for &mut DryRun<'_, E, R> {
         if !self.keeps_history {
             return Ok(());
         }
-        let (mut changes, mut journal) =
-            (Vec::from_iter(self.effects.keys()), Journal::new(position.revision));
+        let mut changes = Vec::from_iter(self.effects.keys());
+        let mut journal = Journal::new(position.revision);
         if self.writes.len() > 1 {
             // A key that survives got its record from the last write, and one that is gone went with the first.
             changes.sort_by_cached_key(|(key, new)| match new {

@@ -85,7 +85,8 @@ impl Candidate {
         };
         let written = response.revision;
         let created = outcome.prev_kv.map_or(written, |kv| kv.record.create_revision);
-        let (candidates, key) = (candidates(name), key_of(name, lease));
+        let candidates = candidates(name);
+        let key = key_of(name, lease);
         Candidate { candidates, key, created, written, phase: Phase::Joined, gives_up: created == written }
     }
 
@@ -96,7 +97,8 @@ impl Candidate {
 
     /// Looks for this candidate's turn in a view.
     pub(crate) fn step(&mut self, view: &impl View) -> Result<Next, EngineError> {
-        let (revision, created) = (view.position().revision, self.created);
+        let revision = view.position().revision;
+        let created = self.created;
         assert!(revision >= self.written, "the view precedes the candidate's write");
         if !self.is_in(view)? {
             self.gives_up = false;
@@ -114,7 +116,8 @@ impl Candidate {
             self.phase = Phase::Confirming;
             return Ok(Next::Read);
         };
-        (self.phase, self.gives_up) = (Phase::Waiting, true);
+        self.phase = Phase::Waiting;
+        self.gives_up = true;
         let deletes = [predecessor.key.as_slice().into(), self.key.clone()].map(|key| {
             let mut create = watcher(KeyRange::One(key), revision);
             create.selector.no_put = true;

@@ -82,7 +82,8 @@ impl Lowering {
             return Err(refusal.into());
         }
         self.attempts_left -= 1;
-        (self.revision, self.refusal) = (Some(rewrite.revision), rewrite.refusal);
+        self.revision = Some(rewrite.revision);
+        self.refusal = rewrite.refusal;
         Ok(propose(lowered))
     }
 

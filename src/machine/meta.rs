@@ -86,7 +86,8 @@ impl Meta {
     }
 
     pub(super) fn of_row(&Row { words: [level, compacted, first_event, ticks], .. }: &Row) -> Meta {
-        let (level, compacted) = (Level(level.try_into().unwrap_or(u8::MAX)), compacted.checked_sub(1));
+        let level = Level(level.try_into().unwrap_or(u8::MAX));
+        let compacted = compacted.checked_sub(1);
         Meta { level, compacted: compacted.map(Revision), first_event: Revision(first_event), ticks }
     }
 

@@ -221,12 +221,13 @@ impl<E: TableEngine, R: Rules> Machine<E, R> {
         let latest = Meta::of(&self.engine)?;
         let mut meta = latest;
         if Some(compacted) < latest.compacted {
-            (meta.compacted, meta.first_event) = (Some(compacted), compacted);
+            meta.compacted = Some(compacted);
+            meta.first_event = compacted;
         }
         let resumed = self.sweep.filter(|(_, served)| *served == (meta.compacted, meta.first_event));
         let from = resumed.map_or(ChangeId::first_of(Revision(0)), |(next, _)| next);
         let mut removals = Vec::new();
-        let next = history::sweep::<R>(&self.engine, &meta, (from, budget), &mut removals)?;
+        let next = history::sweep::<R>(&self.engine, &meta, from, budget, &mut removals)?;
         commit_rows(&mut self.engine, removals)?;
         self.sweep = next.map(|next| (next, (meta.compacted, meta.first_event)));
         Ok(next.is_none())
@@ -245,7 +246,8 @@ impl<E: TableEngine, R: Rules> Machine<E, R> {
                 .map(|lease| lease.map(LeaseChange::Renewed))
                 .collect::<Result<_, _>>()?,
         };
-        let (revision, usage) = (self.engine.position().revision, self.engine.usage());
+        let revision = self.engine.position().revision;
+        let usage = self.engine.usage();
         let settings = Settings::of(&self.engine)?;
         Ok(Some(Report { meta, settings, revision, usage, leases, lists_all_leases }))
     }
@@ -262,12 +264,14 @@ impl<E: TableEngine, R: Rules> Machine<E, R> {
 
     /// Replaces all content. Panics if the snapshot precedes the last applied entry, which is committed.
     pub fn restore(&mut self, snapshot: Snapshot) -> Result<(), EngineError> {
-        let (last, applied) = (snapshot.position().applied, self.applied());
+        let last = snapshot.position().applied;
+        let applied = self.applied();
         assert!(
             last.index >= applied.index,
             "cannot restore a snapshot at {last}: {applied} is already applied"
         );
-        (self.lease_changes, self.sweep) = (None, None);
+        self.lease_changes = None;
+        self.sweep = None;
         snapshot.install::<R>(&mut self.engine)
     }
 }

@@ -67,10 +67,13 @@ impl<E: TableEngine> Replay<E> {
         self.advance(self.meta.first_event);
         self.engine.commit_all(self.batch([]), alloc::vec![self.meta.to_change()])?;
 
-        let (mut rest, mut done_bytes, mut detached_keys) = (Some(KeyRange::all()), 0, 0);
+        let mut rest = Some(KeyRange::all());
+        let mut done_bytes = 0;
+        let mut detached_keys = 0;
         while let Some(keys) = rest.take() {
-            let (mut attachments, mut detached, end_bytes) =
-                (Vec::new(), Vec::new(), done_bytes + STEP_BYTES);
+            let mut attachments = Vec::new();
+            let mut detached = Vec::new();
+            let end_bytes = done_bytes + STEP_BYTES;
             for (count, kv) in self.engine.range(&keys).enumerate() {
                 let mut kv = kv?;
                 if count == STEP_KEYS || done_bytes >= end_bytes {

@@ -149,7 +149,9 @@ impl Snapshot {
     pub fn read<E: From<DecodeError>>(
         more: impl FnMut(&mut Vec<u8>) -> Result<bool, E>,
     ) -> Result<Snapshot, E> {
-        let (mut head, mut keys, mut rows) = (None, Vec::new(), Vec::new());
+        let mut head = None;
+        let mut keys = Vec::new();
+        let mut rows = Vec::new();
         read_items(more, |item| {
             match item {
                 Item::Head(store) => head = Some(store),
@@ -204,8 +206,8 @@ impl Order {
             KEY if self.last_row.is_none() => self.key(reader).map(Some),
             KEY => Err(invalid),
             _ => {
-                let (table, key) =
-                    (Table::ALL[usize::from(reader.tag(Table::ALL.len() as u8)?)], Key::decode(reader)?);
+                let table = Table::ALL[usize::from(reader.tag(Table::ALL.len() as u8)?)];
+                let key = Key::decode(reader)?;
                 let words = [reader.u64()?, reader.u64()?, reader.u64()?, reader.u64()?];
                 let row = Row { words, bytes: Wire::decode(reader)? };
                 let is_meta = table == Table::Meta && *key == *meta::KEY;
@@ -256,6 +258,7 @@ fn head(reader: &mut Reader<'_>) -> Result<kv::Snapshot, DecodeError> {
     if position.revision < Revision::FIRST || i64::try_from(position.revision.0).is_err() {
         return Err(reader.error("the revision is out of range"));
     }
-    let (sessions, members) = (v1::sessions(reader, position)?, v1::notes(reader)?);
+    let sessions = v1::sessions(reader, position)?;
+    let members = v1::notes(reader)?;
     Ok(kv::Snapshot { position, sessions, members, keys: Vec::new() })
 }

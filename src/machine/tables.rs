@@ -48,7 +48,8 @@ impl From<Record> for Row {
 
 impl From<Row> for Record {
     fn from(Row { words: [created, modified, version, lease], bytes }: Row) -> Record {
-        let (create_revision, mod_revision) = (Revision(created), Revision(modified));
+        let create_revision = Revision(created);
+        let mod_revision = Revision(modified);
         Record { value: bytes, create_revision, mod_revision, version, lease: LeaseId(lease.cast_signed()) }
     }
 }

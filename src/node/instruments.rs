@@ -58,7 +58,8 @@ impl Histogram {
 
     /// Each upper bound with its cumulative count. The last item has no bound and counts all observations.
     pub fn counts(&self) -> impl Iterator<Item = (Option<Duration>, u64)> {
-        let (mut count, last) = (0, self.counts.len() - 1);
+        let mut count = 0;
+        let last = self.counts.len() - 1;
         self.counts.iter().enumerate().map(move |(bucket, in_bucket)| {
             count += in_bucket.get();
             ((bucket < last).then(|| self.upper_bound(bucket)), count)

@@ -30,7 +30,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 async fn check(client: &Client, links: &Links, cluster: u64) -> Option<(Verdict, Revision)> {
     let last = client.raft_status().last;
     let (sample, view) = client.sample_after(last).await?;
-    let (point, own, mut peers) = (sample.point, client.raft_status(), client.members());
+    let point = sample.point;
+    let own = client.raft_status();
+    let mut peers = client.members();
     let mut check = Check::new(own.id, &own.configuration, peers.iter().map(|peer| peer.id), point, last);
     peers.retain(|peer| check.awaited().any(|awaited| awaited == peer.id));
     let mut answers = JoinSet::new();
@@ -86,7 +88,8 @@ impl Checker {
     }
 
     async fn run(self) {
-        let (started, mut schedules) = (Instant::now(), BTreeMap::new());
+        let started = Instant::now();
+        let mut schedules = BTreeMap::new();
         loop {
             let mut replicas = self.shards.as_ref().map(|shards| shards.replicas()).unwrap_or_default();
             replicas.entry(GroupId::META).or_insert_with(|| Arc::new(self.first.clone()));

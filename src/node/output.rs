@@ -48,7 +48,8 @@ struct Buffer {
 impl Output {
     /// Starts the `thread` that writes to `sink`. `dropped` counts the lost lines.
     pub(crate) fn start(
-        (thread, name): (&str, &'static str),
+        thread: &str,
+        name: &'static str,
         sink: Box<dyn Write + Send>,
         buffer_bytes: usize,
         dropped: &'static AtomicU64,
@@ -100,7 +101,8 @@ impl Output {
 
     fn drain(&self, sink: Box<dyn Write + Send>) {
         let mut sink = Sink { inner: sink, is_inside_line: false };
-        let (mut reported, mut is_working) = (0, true);
+        let mut reported = 0;
+        let mut is_working = true;
         loop {
             let mut lines = self.take().into_iter().peekable();
             if lines.peek().is_none() {
@@ -153,7 +155,8 @@ impl Sink {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 count => count?,
             };
-            (self.is_inside_line, *rest) = (rest[count - 1] != b'\n', &rest[count..]);
+            self.is_inside_line = rest[count - 1] != b'\n';
+            *rest = &rest[count..];
         }
         Ok(())
     }
@@ -182,7 +185,7 @@ mod tests {
         const LINES: u64 = 4096;
         let (mut reader, writer) = io::pipe().expect("there are descriptors");
         let output =
-            Output::start(("stderr", "log"), Box::new(writer), 1 << 20, &DROPPED).expect("there are threads");
+            Output::start("stderr", "log", Box::new(writer), 1 << 20, &DROPPED).expect("there are threads");
         for _ in 0..LINES {
             (&*output).write_all(&[b'x'; 1024]).expect("writes cannot fail");
         }

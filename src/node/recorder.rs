@@ -121,7 +121,7 @@ impl Recorder {
         let (progress, written) = watch(0, ());
         let Settings { file, bytes_max } = settings.clone();
         let thread = threads::spawn("recorder", move || {
-            if let Err(reason) = record(&file, bytes_max, (&start, disk), handed, progress) {
+            if let Err(reason) = record(&file, bytes_max, &start, disk, handed, progress) {
                 let place = file.display();
                 server.report(Event::Warning(format!(
                     "stopped recording to {place}: {reason}. The member keeps running"
@@ -219,7 +219,8 @@ struct Writer {
 fn record(
     path: &Path,
     bytes_max: u64,
-    (start, disk): (&Start, Durable<Bytes>),
+    start: &Start,
+    disk: Durable<Bytes>,
     mut handed: Receiver<Batch>,
     mut written: Publisher<u64, ()>,
 ) -> Result<(), RecordError> {
@@ -245,7 +246,8 @@ fn record(
     keep_earlier(path).and_then(|()| fs::rename(&beginning, path))?;
     started?;
     drop(disk);
-    let (mut count, mut buffer) = (0, Vec::new());
+    let mut count = 0;
+    let mut buffer = Vec::new();
     loop {
         for Batch { steps, end } in batch.drain(..) {
             writer.write_steps(&steps, &mut buffer)?;
@@ -282,7 +284,8 @@ fn numbered(path: &Path, number: u32) -> PathBuf {
 
 /// Whether `path` is a recording of any version. A full disk or a power failure can leave an empty one.
 pub(crate) fn is_recording(path: &Path) -> bool {
-    let (kind, mut head) = (&MAGIC[..6], Vec::new());
+    let kind = &MAGIC[..6];
+    let mut head = Vec::new();
     let mut read = |file: File| file.take(kind.len() as u64).read_to_end(&mut head);
     path.is_file() && File::open(path).and_then(&mut read).is_ok() && (head.is_empty() || head == kind)
 }

@@ -116,7 +116,8 @@ impl<R: Rules> Server<R> {
     where
         D: Disk<File: Send> + Send + Sync + 'static,
     {
-        let (identity, directory) = (settings.identity, Arc::new(disk));
+        let identity = settings.identity;
+        let directory = Arc::new(disk);
         bootstrap::finish(&directory)?;
         let admission_pulse = Arc::<Pulse>::default();
         let watched = Pulsing(Arc::clone(&directory), Arc::clone(&admission_pulse));
@@ -125,7 +126,7 @@ impl<R: Rules> Server<R> {
         let (wal, durable) = group::open_log(&directory, settings, found.is_none())?;
         let position = LogPosition::by(&durable);
         let (files, incarnation) = AdmissionFiles::begin(&watched, identity, found, random)?;
-        let restored = Restored::<D, R>::new(directory, (wal, durable), (settings, extras)).await?;
+        let restored = Restored::<D, R>::new(directory, wal, durable, settings, extras).await?;
         let peers = peer_addresses(restored.node(), restored.roster(), settings)?;
 
         let (report, events) = queue(usize::MAX);
@@ -133,8 +134,9 @@ impl<R: Rules> Server<R> {
         let (admission, commands) = queue(usize::MAX);
         let (publish_refusals, refusals) = watch(0, BTreeMap::new());
         let (standby, client, queues, guard) =
-            restored.spawn((settings, extras), &process, (admission.clone(), refusals), admission_pulse)?;
-        let (roster, reporter) = (client.published.roster.clone(), process.clone());
+            restored.spawn(settings, extras, &process, admission.clone(), refusals, admission_pulse)?;
+        let roster = client.published.roster.clone();
+        let reporter = process.clone();
         process
             .spawn("admission", move || Ok(files.run(commands, &roster, &reporter, publish_refusals)?))?;
 
@@ -158,9 +160,11 @@ impl<R: Rules> Server<R> {
         let mut config =
             host::Config::new(settings.pace, incarnation.generation, random()?, settings.note.clone());
         config.initial_members = BTreeMap::clone(&client.config.initial_members);
-        (config.max_level, config.retention) = (extras.max_level, extras.retention(settings.quota_bytes));
+        config.max_level = extras.max_level;
+        config.retention = extras.retention(settings.quota_bytes);
         config.is_on_disk = extras.engine.is_on_disk();
-        (config.is_spare, config.is_sharded) = (extras.is_spare, extras.is_sharded);
+        config.is_spare = extras.is_spare;
+        config.is_sharded = extras.is_sharded;
         config.archive_bytes = extras.archive_bytes;
         config.commit_delay = COMMIT_DELAY;
         config.region.clone_from(&extras.region);
@@ -276,7 +280,8 @@ async fn handle_events(
 /// Marks the data directory whenever the level rises, and logs it. A sharded cluster begins at level 2, and its data
 /// groups follow the meta group.
 async fn follow_level<N>(client: &Client, admission: &Sender<Command>, log: &impl Fn(Level, &str)) -> N {
-    let (at_start, mut awaited) = (client.level(), Some(FeatureLevel::HISTORY));
+    let at_start = client.level();
+    let mut awaited = Some(FeatureLevel::HISTORY);
     while let Some(next) = awaited
         && let Some(level) = client.reached_level(next).await
     {
@@ -315,7 +320,8 @@ fn peer_addresses(
     roster: &Roster,
     settings: &Settings,
 ) -> io::Result<BTreeMap<NodeId, Vec<String>>> {
-    let (id, mut known) = (node.id(), roster.clone());
+    let id = node.id();
+    let mut known = roster.clone();
     let edits = node.log().entries().filter_map(|entry| match &entry.payload {
         Payload::Command(command) => note(command),
         Payload::Noop | Payload::Configuration(_) => None,

@@ -242,7 +242,8 @@ pub fn vote_stability(id: NodeId, before: HardState, after: HardState) -> Verdic
     let kept = after.term != before.term || before.voted_for.is_none() || after.voted_for == before.voted_for;
     ensure(kept, Invariant::VoteStability, || {
         let candidate = |state: HardState| state.voted_for.map_or("nobody".into(), |id| format!("{id}"));
-        let (old, new) = (candidate(before), candidate(after));
+        let old = candidate(before);
+        let new = candidate(after);
         format!("{id} changed its vote in term {} from {old} to {new}", after.term)
     })
 }
@@ -283,7 +284,8 @@ pub fn leader_stability<C: Command, R: Rules>(
     after: &Node<C, R>,
     sent: &[Envelope<C>],
 ) -> Verdict {
-    let (id, Call { candidate, term, transfer }) = (after.id(), call);
+    let id = after.id();
+    let Call { candidate, term, transfer } = call;
     if transfer {
         return ensure(after.term() >= term, Invariant::LeaderStability, || {
             format!("{id} ignored {candidate}'s vote request for a leadership transfer in term {term}")
@@ -300,7 +302,8 @@ pub fn leader_stability<C: Command, R: Rules>(
 /// `leader_stability` of a node that campaigns or leads: it is a voter of a configuration that may be in force, which is the last
 /// that it knows to be committed or a later one.
 fn has_a_say<C: Command, R: Rules>(node: &Node<C, R>) -> bool {
-    let (log, commit) = (node.log(), node.commit_index());
+    let log = node.log();
+    let commit = node.commit_index();
     let is_voter = |configuration: &Configuration| configuration.is_voter(node.id());
     let later = || log.entries().rev().take_while(|entry| entry.id.index > commit);
     is_voter(log.configuration_at(commit))
@@ -310,7 +313,8 @@ fn has_a_say<C: Command, R: Rules>(node: &Node<C, R>) -> bool {
 /// `committed_on_quorum`, of what a node counts by once its log was cut back or a snapshot was put in place of its beginning: the last
 /// configuration that is left in it (§6).
 fn counts_by_its_log<C: Command, R: Rules>(node: &Node<C, R>) -> Verdict {
-    let (log, (since, _)) = (node.log(), node.log().configuration());
+    let log = node.log();
+    let (since, _) = node.log().configuration();
     let last = log.entries().rev().find(|entry| matches!(entry.payload, Payload::Configuration(_)));
     let expected = last.map_or(Index::ZERO, |entry| entry.id.index).max(log.snapshot().last.index);
     ensure(since == expected, Invariant::CommittedOnQuorum, || {

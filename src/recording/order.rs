@@ -146,7 +146,8 @@ impl Survey {
         let (start, disk, mut recording) =
             Recording::open(source).map_err(|error| Broken::new(file, error))?;
         let id = start.member;
-        let (mut steps, mut sent) = (Vec::new(), BTreeMap::new());
+        let mut steps = Vec::new();
+        let mut sent = BTreeMap::new();
         let mut note = |number: u32, effects: &Effects| {
             let messages = effects.messages.iter().map(|envelope| name_of(id, envelope.to, envelope));
             let forwards = effects.forwards.iter().map(|(to, forward)| name_of(id, *to, forward));
@@ -243,7 +244,8 @@ impl Plan {
     /// If members wait for each other in a circle from this one on, who takes a message the longest before it left, by the
     /// clocks, and how long.
     fn earliest_in_circle(&self, happened: &[u32], first: usize) -> Option<(u64, usize)> {
-        let (mut member, mut earliest) = (first, (0, first));
+        let mut member = first;
+        let mut earliest = (0, first);
         for _ in 0..self.tracks.len() {
             let (time_us, needs) = self.tracks[member].events.get(happened[member] as usize)?;
             let (other, count) = (*needs)?;
@@ -302,7 +304,8 @@ fn needs_of(others: &[Survey], begun: &[u32], name: u64, time_us: u64) -> Option
 
 impl Track {
     fn of(id: NodeId, surveys: &[Survey]) -> Track {
-        let (mut lives, mut events) = (Vec::new(), Vec::new());
+        let mut lives = Vec::new();
+        let mut events = Vec::new();
         for (at, survey) in surveys.iter().enumerate() {
             lives.push((survey.file, events.len() as u32));
             events.push((survey.start.started_us, None));

@@ -144,7 +144,8 @@ impl Story {
     #[must_use]
     pub fn begin<R: Rules>(replay: &Replay<R>) -> Story {
         let last = Vitals::of(replay.replica.node());
-        let (term, commit) = (last.hard_state.term, last.commit);
+        let term = last.hard_state.term;
+        let commit = last.commit;
         Story { first_term: term, last_term: term, campaigns: 0, elections_won: 0, commit, last }
     }
 
@@ -155,7 +156,9 @@ impl Story {
         let is_new_term = now.hard_state.term > self.last_term;
         self.campaigns += u64::from(is_new_term && is_own(now.hard_state.voted_for));
         self.elections_won += u64::from(now.leads.is_some() && now.leads != self.last.leads);
-        (self.last_term, self.commit, self.last) = (now.hard_state.term, now.commit, now);
+        self.last_term = now.hard_state.term;
+        self.commit = now.commit;
+        self.last = now;
     }
 }
 

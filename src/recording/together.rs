@@ -100,7 +100,8 @@ impl<R: Rules> Together<R> {
     fn start(&mut self, id: NodeId, start: &Start, disk: &Durable<Bytes>) -> Verdict {
         let Start { limits, snapshots, applied, .. } = start;
         let (replica, effects) = Replica::restore(id, *limits, *snapshots, disk, *applied);
-        let (before, restored) = (Before::started(&replica), replica.node().hard_state());
+        let before = Before::started(&replica);
+        let restored = replica.node().hard_state();
         let unsynced = effects.write.iter().cloned().collect();
         let commit = replica.node().commit_index();
         let member = Member { replica: Some(replica), disk: disk.clone(), unsynced };
@@ -216,7 +217,8 @@ impl<R: Rules> Together<R> {
             return Ok(());
         }
         let Some(furthest) = nodes().max_by_key(|node| node.commit_index()) else { return Ok(()) };
-        let (log, commit) = (furthest.log(), furthest.commit_index());
+        let log = furthest.log();
+        let commit = furthest.commit_index();
         let configuration = log.configuration_at(commit);
         let Some(last) = log.id_at(commit).filter(|_| !configuration.voters.is_empty()) else {
             return Ok(());

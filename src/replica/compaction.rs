@@ -51,7 +51,7 @@ impl<C: Command, A: Clone + Eq + Ord, R: Rules> Replica<C, A, R> {
         let are_many = every > 0
             && behind >= every
             && (!self.policy.by_size
-                || behind / every > before.0.saturating_sub(snapshot.0) / every && self.has_grown(1));
+                || (behind / every > before.0.saturating_sub(snapshot.0) / every && self.has_grown(1)));
         let due = are_many || self.are_large(1);
         if behind == 0 || self.taking_snapshot || !(due || self.compact) {
             self.compact &= behind > 0;
@@ -66,9 +66,9 @@ impl<C: Command, A: Clone + Eq + Ord, R: Rules> Replica<C, A, R> {
             progress.values().any(|progress| matches!(progress.flow, Flow::Snapshot { .. }))
         });
         // A transfer is worth waiting for, but not for ever: a follower may never finish.
-        let overdue = are_many
+        let overdue = (are_many
             && behind >= every.saturating_mul(SnapshotPolicy::OVERDUE_FACTOR)
-            && (!self.policy.by_size || self.has_grown(SnapshotPolicy::OVERDUE_FACTOR))
+            && (!self.policy.by_size || self.has_grown(SnapshotPolicy::OVERDUE_FACTOR)))
             || self.are_large(SnapshotPolicy::OVERDUE_FACTOR);
         if !overdue && (sending || self.node.incoming_snapshot().is_some()) {
             return false;
@@ -78,7 +78,8 @@ impl<C: Command, A: Clone + Eq + Ord, R: Rules> Replica<C, A, R> {
     }
 
     fn count_growth(&mut self) {
-        let (log, applied) = (self.node.log(), self.node.applied_index());
+        let log = self.node.log();
+        let applied = self.node.applied_index();
         let since = log.snapshot().last.index;
         if self.growth.since != since {
             self.growth = Growth { since, counted: since, size_bytes: 0 };

@@ -420,7 +420,8 @@ impl<C: Command, A: Clone + Eq + Ord, R: Rules> Replica<C, A, R> {
             if index > last {
                 break;
             }
-            let (proposed, waiting) = (EntryId::new(term, index), next.remove());
+            let proposed = EntryId::new(term, index);
+            let waiting = next.remove();
             while responses.peek().is_some_and(|(id, _)| id.index < index) {
                 responses.next();
             }

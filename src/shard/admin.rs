@@ -135,7 +135,8 @@ impl Survey {
         targets: &[NodeId],
     ) -> Result<Vec<Change>, Objection> {
         let is_running = |id: &NodeId| self.quotas.contains_key(id);
-        let (mut planned, mut changes) = (map.clone(), Vec::new());
+        let mut planned = map.clone();
+        let mut changes = Vec::new();
         for (&group, placement) in map.groups.iter().filter(|(_, it)| it.replicas.contains(&member)) {
             let voters = &self.groups.get(&group).ok_or(Objection::NeedsVoter(group, member))?.voters;
             let predecessor =
@@ -160,7 +161,8 @@ impl Survey {
     /// The changes that undo what has not committed, and why something else cannot be undone now. A move of a replica has
     /// committed when the new replica votes.
     pub(crate) fn cancellation(&self, map: &Map) -> (Vec<Change>, Option<Objection>) {
-        let (mut changes, mut objection) = (Vec::new(), None);
+        let mut changes = Vec::new();
+        let mut objection = None;
         match map.moves.last().filter(|last| !map.groups[&last.to].slots.intersects(&last.slots)) {
             Some(_) if map.level < Level::QUEUES => objection = Some(Objection::LevelTooLow),
             Some(last) => changes.push(Change::Cancel { epoch: last.epoch, cause: Cause::Operator }),

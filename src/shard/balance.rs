@@ -20,7 +20,8 @@ pub(super) fn loads(groups: &Groups) -> BTreeMap<NodeId, usize> {
 
 /// The members for a new group.
 pub(super) fn least_loaded(groups: &Groups, members: &[NodeId]) -> Vec<NodeId> {
-    let (loads, mut chosen) = (loads(groups), members.to_vec());
+    let loads = loads(groups);
+    let mut chosen = members.to_vec();
     chosen.sort_by_key(|member| (loads.get(member), *member));
     chosen.dedup();
     chosen.truncate(REPLICAS);
@@ -32,7 +33,8 @@ pub(super) fn slots(groups: &Groups) -> Vec<(Slots, GroupId, GroupId)> {
     let mut staying: Vec<_> = groups.iter().filter(|(_, placement)| !placement.is_retiring).collect();
     // The largest groups keep the remainder, so that a balanced map stays as it is.
     staying.sort_by_key(|(_, placement)| core::cmp::Reverse(placement.slots.len()));
-    let (total, count) = (usize::from(SLOTS), staying.len());
+    let total = usize::from(SLOTS);
+    let count = staying.len();
     let shares = staying.iter().enumerate();
     let shares: BTreeMap<GroupId, usize> =
         shares.map(|(at, (group, _))| (**group, total / count + usize::from(at < total % count))).collect();
@@ -46,7 +48,8 @@ pub(super) fn slots(groups: &Groups) -> Vec<(Slots, GroupId, GroupId)> {
         let mut surplus = source.slots.last(source.slots.len().saturating_sub(share));
         for (to, lack) in &mut lacking {
             let moved = surplus.last(*lack);
-            (*lack, surplus) = (*lack - moved.len(), surplus.without(&moved));
+            *lack -= moved.len();
+            surplus = surplus.without(&moved);
             moves.extend((!moved.is_empty()).then_some((moved, *from, *to)));
         }
     }
@@ -109,7 +112,8 @@ fn relief(
     let led_by = |member: NodeId| {
         leaders.iter().filter(move |(_, leader)| **leader == member).map(|(group, _)| *group)
     };
-    let (mut chains, mut seen) = (VecDeque::from([(from, Vec::new())]), BTreeSet::from([from]));
+    let mut chains = VecDeque::from([(from, Vec::new())]);
+    let mut seen = BTreeSet::from([from]);
     let most = led_by(from).count().checked_sub(2)?;
     while let Some((member, chain)) = chains.pop_front() {
         if led_by(member).count() <= most {

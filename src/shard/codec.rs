@@ -104,8 +104,12 @@ impl Wire for Map {
         let groups = (0..reader.counted(Placement::MIN_BYTES)?)
             .map(|_| Ok((GroupId::decode(reader)?, Placement::decode(reader)?)))
             .collect::<Result<_, DecodeError>>()?;
-        let (moves, initial_groups, last_group) = (Wire::decode(reader)?, reader.u16()?, reader.u16()?);
-        let (last_epoch, pending, level) = (reader.u64()?, extension(reader)?, Level::HISTORY);
+        let moves = Wire::decode(reader)?;
+        let initial_groups = reader.u16()?;
+        let last_group = reader.u16()?;
+        let last_epoch = reader.u64()?;
+        let pending = extension(reader)?;
+        let level = Level::HISTORY;
         Ok(Map { version, level, groups, moves, initial_groups, last_group, last_epoch, pending })
     }
 }

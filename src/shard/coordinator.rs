@@ -245,9 +245,12 @@ impl<R: Rules> Coordinator<R> {
     }
 
     fn ask_for_lock(&self, mut part: Part, held: Option<&Held>) -> Request {
-        let (txn, is_read_only, is_ticket) = (self.id(), self.is_read_only, self.has_ticket());
+        let txn = self.id();
+        let is_read_only = self.is_read_only;
+        let is_ticket = self.has_ticket();
         if is_ticket {
-            (part.compares, part.ops) = (Vec::new(), Vec::new());
+            part.compares = Vec::new();
+            part.ops = Vec::new();
         }
         match held {
             _ if !self.is_queueing => Request::Propose(Command::Prepare { txn, part, is_read_only }),
@@ -266,7 +269,8 @@ impl<R: Rules> Coordinator<R> {
 
     fn prepared(&mut self, replies: Vec<Reply>) -> Step<Output> {
         let asked = self.unprepared().into_iter().enumerate().filter(|(_, is_asked)| *is_asked);
-        let (count, mut refusals) = (replies.len(), Vec::new());
+        let count = replies.len();
+        let mut refusals = Vec::new();
         for ((at, _), reply) in asked.zip(replies) {
             self.locks[at] = match reply {
                 Reply::Prepared { index, verdicts } => Some((index, verdicts)),
@@ -282,7 +286,8 @@ impl<R: Rules> Coordinator<R> {
         if !R::may_commit(count - refusals.len(), count) || self.locks[0].is_none() {
             return self.fail(refusals.first());
         } else if refusals.is_empty() && self.locks.iter().flatten().any(|(_, verdicts)| verdicts.is_none()) {
-            (self.phase, self.obstacle) = (Phase::Queued, TxnError::Contended);
+            self.phase = Phase::Queued;
+            self.obstacle = TxnError::Contended;
             return Next::Pause(if self.is_queueing { Pause::Turn } else { Pause::Conflict }).into();
         } else if refusals.is_empty() && self.locks.iter().any(Option::is_none) {
             return self.prepare();
@@ -294,7 +299,8 @@ impl<R: Rules> Coordinator<R> {
         let Some(choice) = self.plan.choose(&self.txn, verdicts.map(Option::unwrap_or_default)) else {
             return self.fail(Some(&Reply::Refused(Refusal::Store(kv::Refusal::KeyNotFound))));
         };
-        let (txn, record) = (self.id(), self.record(&choice));
+        let txn = self.id();
+        let record = self.record(&choice);
         if self.is_read_only {
             let calls = record.into_iter().map(|vote| propose(vote.group, Command::Finish { txn, vote }));
             return self.round(Phase::Reading(choice), calls.collect());
@@ -361,7 +367,8 @@ impl<R: Rules> Coordinator<R> {
 
     /// The transaction has committed. A group that has not answered keeps its lock until recovery finishes it.
     fn finished(&self, choice: &Choice, at_home: Reply, mut replies: Vec<Reply>) -> Step<Output> {
-        let (txn, may_forget) = (self.id(), R::may_forget(replies.iter().all(has_finished)));
+        let txn = self.id();
+        let may_forget = R::may_forget(replies.iter().all(has_finished));
         replies.insert(0, at_home);
         Step {
             background: Vec::from_iter(may_forget.then(|| propose(txn.home, Command::Forget(txn)))),
@@ -405,7 +412,9 @@ impl<R: Rules> Coordinator<R> {
             _ => (TxnError::Contended, Some(Pause::Conflict)),
         };
         let background = self.releases();
-        (self.plan, self.locks, self.obstacle) = (Plan::default(), Vec::new(), obstacle);
+        self.plan = Plan::default();
+        self.locks = Vec::new();
+        self.obstacle = obstacle;
         self.attempt += 1;
         self.conflicts += u32::from(obstacle == TxnError::Contended);
         Step { background, next: pause.map_or(Next::Done(Err(obstacle)), Next::Pause) }

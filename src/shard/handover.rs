@@ -97,7 +97,8 @@ pub(super) fn release(view: &impl Tables, epoch: u64) -> Applied {
     let Some(Outgoing { slots, frozen_at: Some(frozen_at), .. }) = outgoing else {
         return Err(Reply::Done.into());
     };
-    (ownership.slots, ownership.epoch) = (ownership.slots.without(&slots), epoch);
+    ownership.slots = ownership.slots.without(&slots);
+    ownership.epoch = epoch;
     ownership.arrivals.iter_mut().for_each(|arrival| arrival.slots = arrival.slots.without(&slots));
     ownership.arrivals.retain(|arrival| !arrival.slots.is_empty());
     ownership.purge = Some(Key::from(""));

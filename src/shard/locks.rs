@@ -154,7 +154,7 @@ impl Locks {
     /// Whether a transaction may rely on the keys of its lock staying as they are.
     pub(super) fn is_binding<R: Rules>(&self, lock: &Lock) -> bool {
         lock.queued.is_none()
-            || !lock.is_ticket() && R::queued_lock_binds(self.blockers(lock).next().is_none())
+            || (!lock.is_ticket() && R::queued_lock_binds(self.blockers(lock).next().is_none()))
     }
 }
 
@@ -163,7 +163,8 @@ pub(super) fn is_locked<R: Rules>(
     view: &impl Tables,
     footprint: impl FnOnce() -> Footprint,
 ) -> Result<bool, EngineError> {
-    let (locks, footprint) = (Locks::of(view)?, core::cell::LazyCell::new(footprint));
+    let locks = Locks::of(view)?;
+    let footprint = core::cell::LazyCell::new(footprint);
     Ok(locks
         .0
         .iter()

@@ -93,7 +93,8 @@ impl Placement {
             let places = self.replicas.iter().chain(&self.leaving).copied();
             self.leaving = places.filter(|member| !replicas.contains(member)).collect();
             self.unstarted.retain(|member| replicas.contains(member));
-            (self.replicas, self.unsettled) = (replicas, Some(version));
+            self.replicas = replicas;
+            self.unsettled = Some(version);
         }
     }
 }
@@ -263,7 +264,8 @@ impl Map {
         if groups == 0 {
             return Err(ChangeError::LastGroup);
         }
-        let (moves, initial_groups) = (Vec::new(), groups);
+        let moves = Vec::new();
+        let initial_groups = groups;
         let mut map = Map {
             version: 1,
             groups: BTreeMap::new(),
@@ -479,7 +481,9 @@ impl Map {
             Change::Settle { group, version } => {
                 let placement = self.placement(*group)?;
                 if placement.unsettled == Some(*version) {
-                    (placement.unsettled, placement.leaving, placement.lost) = (None, Vec::new(), Vec::new());
+                    placement.unsettled = None;
+                    placement.leaving = Vec::new();
+                    placement.lost = Vec::new();
                     self.pending.leaders.retain(|leader| leader.group != *group);
                 }
             }
@@ -535,7 +539,8 @@ impl Map {
         } else if members.is_empty() {
             return Err(ChangeError::TooFewMembers);
         }
-        let (group, founders) = (self.next_group(), balance::least_loaded(&self.groups, members));
+        let group = self.next_group();
+        let founders = balance::least_loaded(&self.groups, members);
         // While a member is being replaced, the new group keeps a place for its successor too.
         let places = self.groups.values().flat_map(|placement| placement.replicas.iter().copied());
         let vacancies: BTreeSet<NodeId> =
@@ -561,7 +566,8 @@ impl Map {
 
     fn enqueue(&mut self, moves: Vec<(Slots, GroupId, GroupId)>) {
         for (slots, from, to) in moves.into_iter().filter(|(slots, ..)| !slots.is_empty()) {
-            (self.last_epoch, self.pending.cancellation) = (self.last_epoch + 1, None);
+            self.last_epoch += 1;
+            self.pending.cancellation = None;
             self.moves.push(Move { epoch: self.last_epoch, slots, from, to });
         }
     }

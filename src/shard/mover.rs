@@ -123,7 +123,8 @@ impl Procedure for Mover {
                 (Phase::Exporting, export(slots, cursor))
             }
             (Phase::Freezing(cursor), Some(Reply::Done)) => {
-                (self.stalls, self.restarts) = (0, 0);
+                self.stalls = 0;
+                self.restarts = 0;
                 (Phase::Exporting, export(slots, cursor))
             }
             // At level 2 a move can commit before its copy is complete. Its slots would wait for space for ever.
@@ -134,9 +135,10 @@ impl Procedure for Mover {
             (Phase::Exporting, Some(Reply::Page(page))) => {
                 if self.refusals > 0 && *self.refused_at.get_or_insert_with(|| page.from.clone()) != page.from
                 {
-                    (self.refusals, self.refused_at) = (0, None);
+                    self.refusals = 0;
+                    self.refused_at = None;
                 }
-                let freezes = can_undo && self.is_outpaced(&page) || page.is_caught_up;
+                let freezes = (can_undo && self.is_outpaced(&page)) || page.is_caught_up;
                 (Phase::Importing(freezes), propose(to, Command::Import { epoch, page }))
             }
             (Phase::Importing(true), Some(Reply::Receiving(cursor))) | (Phase::Freezing(cursor), None) => {

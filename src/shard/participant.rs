@@ -67,7 +67,8 @@ pub(super) fn enqueue<R: Rules>(
     part: &Part,
     is_ticket: bool,
 ) -> Applied {
-    let (queued, locks_max) = (Queued { is_ticket, renewed: index }, view.sizes().locks_max);
+    let queued = Queued { is_ticket, renewed: index };
+    let locks_max = view.sizes().locks_max;
     acquire::<R>(view, txn, part, new_lock(index, part, Some(queued)), locks_max - locks_max / 4)
 }
 
@@ -92,7 +93,7 @@ fn acquire<R: Rules>(
         return Err(Reply::NotOwner.into());
     }
     let count = locks.0.len();
-    if count >= view.sizes().locks_max || count >= waiting_max && locks.blockers(&lock).next().is_some() {
+    if count >= view.sizes().locks_max || (count >= waiting_max && locks.blockers(&lock).next().is_some()) {
         return Err(Reply::Conflict.into());
     }
     let reply = progress(&view, &locks, &lock, part)?;
@@ -119,7 +120,8 @@ pub(super) fn turn<R: Rules>(
     if view.position().applied.index < index {
         return Ok(Reply::Prepared { index, verdicts: None });
     }
-    let (locks, view) = (Locks::of(view)?, Scoped::admit::<R>(view, &part.scope.slots)?);
+    let locks = Locks::of(view)?;
+    let view = Scoped::admit::<R>(view, &part.scope.slots)?;
     let lock = locks.get(txn).filter(|lock| lock.prepared == index).ok_or(Reply::Conflict)?;
     match locks.blockers(lock).last().and_then(|first| locks.get(first)) {
         Some(first) => Ok(Reply::Waiting(first.queued.map_or(first.prepared, |queued| queued.renewed))),

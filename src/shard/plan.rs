@@ -23,7 +23,8 @@ const SHARE_BYTES_MIN: u64 = 4 << 20;
 /// The slots that a transaction covers in each group. A range that is not within one tag covers all slots, or only those
 /// of the group `pinned`. A transaction without keys goes to the first group.
 pub(super) fn groups_of(txn: &Txn, map: &Map, pinned: Option<GroupId>) -> BTreeMap<GroupId, Scope> {
-    let (mut covered, mut is_wide) = (BTreeMap::<GroupId, Slots>::new(), false);
+    let mut covered = BTreeMap::<GroupId, Slots>::new();
+    let mut is_wide = false;
     let mut add = |keys: &KeyRange| match slot_of_range(keys) {
         Some(slot) => {
             let slots = covered.entry(map.owner(slot)).or_default();
@@ -80,7 +81,8 @@ fn walk(
     visit: &mut impl FnMut(&Op, bool, bool) -> Option<OpOutcome>,
 ) -> TxnOutcome {
     let failures = holds.by_ref().take(txn.compares.len()).filter(|holds| !holds).count();
-    let (succeeded, mut outcomes) = (failures == 0, Vec::new());
+    let succeeded = failures == 0;
+    let mut outcomes = Vec::new();
     for (branch, runs) in [(&txn.then, is_reached && succeeded), (&txn.otherwise, is_reached && !succeeded)] {
         for op in branch {
             let outcome = match op {
@@ -153,7 +155,9 @@ impl Plan {
         let joined = self.compares.iter().zip(joined);
         let holds: Vec<bool> =
             joined.map(|(compare, verdict)| verdict.unwrap_or_else(|| compare.holds_for(None))).collect();
-        let (mut runs, mut is_valid, mut deleted) = (Vec::new(), true, Vec::<KeyRange>::new());
+        let mut runs = Vec::new();
+        let mut is_valid = true;
+        let mut deleted = Vec::<KeyRange>::new();
         walk(txn, true, &mut holds.iter().copied(), &mut |op, op_runs, has_key| {
             runs.push(op_runs);
             match op.key_use() {

@@ -21,7 +21,7 @@ pub fn answer<R: Rules>(view: &impl Tables, query: &Query) -> Result<Reply, Engi
         Query::Probe(part) => probe::<R>(view, part),
         Query::Confirm { part, chosen, since } => confirm::<R>(view, part, chosen, *since),
         Query::Export { epoch, slots, cursor } => transfer::export::<R>(view, *epoch, slots, cursor),
-        Query::Changes { keys, slot, from, prev_kv } => events::<R>(view, (keys, *slot), *from, *prev_kv),
+        Query::Changes { keys, slot, from, prev_kv } => events::<R>(view, keys, *slot, *from, *prev_kv),
         Query::Describe => describe(view),
         Query::Turn { txn, index, part } => participant::turn::<R>(view, *txn, *index, part),
         Query::Measure { slots, from } => transfer::measure(view, slots, from),
@@ -51,8 +51,8 @@ fn confirm<R: Rules>(
     since: Revision,
 ) -> Result<Reply, Stop> {
     let view = Scoped::admit::<R>(view, &part.scope.slots)?;
-    if R::read_checks_locks() && is_locked::<R>(&view, || part.footprint.clone())?
-        || R::confirms_reads() && may_have_changed(&view, part, since)?
+    if (R::read_checks_locks() && is_locked::<R>(&view, || part.footprint.clone())?)
+        || (R::confirms_reads() && may_have_changed(&view, part, since)?)
     {
         return Err(Reply::Conflict.into());
     }
@@ -78,19 +78,23 @@ fn may_have_changed(
 
 fn events<R: Rules>(
     view: &impl Tables,
-    (keys, slot): (&KeyRange, Option<u16>),
+    keys: &KeyRange,
+    slot: Option<u16>,
     from: Option<Revision>,
     prev_kv: bool,
 ) -> Result<Reply, Stop> {
     let slots = slot.map(Slots::one).unwrap_or_default();
-    let (ownership, meta) = (Scoped::admit::<R>(view, &slots)?.ownership, Meta::of(view)?);
+    let ownership = Scoped::admit::<R>(view, &slots)?.ownership;
+    let meta = Meta::of(view)?;
     let mut next = view.position().revision.next();
     let from = from.unwrap_or(next);
     let first = ownership.arrival(&slots).unwrap_or(Revision(0)).max(meta.first_event);
     if from < first {
         return Ok(Reply::Compacted(first));
     }
-    let (sizes, mut events, mut bytes) = (view.sizes(), Vec::new(), 0);
+    let sizes = view.sizes();
+    let mut events = Vec::new();
+    let mut bytes = 0;
     for (visited, change) in changes(view, ChangeId::first_of(from)).enumerate() {
         let change = change?;
         if change.id.sequence == 0 && (visited >= sizes.changes_per_query || bytes >= sizes.event_bytes) {

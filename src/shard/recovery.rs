@@ -42,7 +42,8 @@ impl<R: Rules> Procedure for Recovery<R> {
     type Output = ();
 
     fn step(&mut self, _: &Map, replies: Vec<Reply>) -> Step<()> {
-        let (txn, group) = (self.txn, self.group);
+        let txn = self.txn;
+        let group = self.group;
         let abort = |group| alloc::vec![propose(group, Command::Abort(txn))];
         let (phase, calls) = match (self.phase, &replies[..]) {
             (Phase::Start, _) if R::asks_before_release() || group == txn.home => {

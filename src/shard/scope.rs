@@ -78,7 +78,8 @@ impl<'a, V: Tables> Scoped<'a, V> {
         if let ([], [Op::Put(_)], []) = (&txn.compares[..], &txn.then[..], &txn.otherwise[..]) {
             return Ok(());
         }
-        let (mut compares, mut ops) = (Vec::from_iter(&txn.compares), Vec::new());
+        let mut compares = Vec::from_iter(&txn.compares);
+        let mut ops = Vec::new();
         for_each_op(txn, &mut |op| match op {
             Op::Txn(nested) => compares.extend(&nested.compares),
             _ => ops.push(op),

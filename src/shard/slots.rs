@@ -221,7 +221,8 @@ mod tests {
 
     #[test]
     fn sets_combine_and_print_as_ranges() {
-        let (a, b) = (slots("0-9,20-29"), slots("5-19, 4095"));
+        let a = slots("0-9,20-29");
+        let b = slots("5-19, 4095");
         assert_eq!(a.union(&b).to_string(), "0-29,4095");
         assert_eq!(a.intersection(&b).to_string(), "5-9");
         assert_eq!(a.without(&b).to_string(), "0-4,20-29");

@@ -73,7 +73,8 @@ impl Groups {
     }
 
     fn run<P: Procedure>(&mut self, mut procedure: P) -> P::Output {
-        let (mut replies, mut pauses) = (Vec::new(), 0);
+        let mut replies = Vec::new();
+        let mut pauses = 0;
         while pauses < 3 {
             if let Some(output) = self.step(&mut procedure, &mut replies) {
                 return output;
@@ -89,7 +90,8 @@ impl Groups {
 
     fn open_transactions(&self) -> Vec<(TxnId, GroupId)> {
         let of = |(group, machine): (&GroupId, &Machine)| {
-            let (group, open) = (*group, open_transactions(machine.engine()).expect("it is in memory"));
+            let group = *group;
+            let open = open_transactions(machine.engine()).expect("it is in memory");
             open.into_iter().map(move |txn| (txn, group))
         };
         self.0.iter().flat_map(of).collect()
@@ -129,7 +131,8 @@ fn random_txn(random: &mut Random, depth: u32) -> Txn {
             Op::Put(Put { prev_kv: random.chance(500), ..put })
         }
         _ => {
-            let (limit, count_only) = (random.below(4), random.chance(200));
+            let limit = random.below(4);
+            let count_only = random.chance(200);
             Op::Range(Range { limit, count_only, ..Range::new(keys(random)) }, None)
         }
     };
@@ -150,7 +153,8 @@ fn without_revisions(mut outcome: TxnOutcome) -> TxnOutcome {
             }
         };
         for kv in kvs {
-            (kv.record.create_revision, kv.record.mod_revision) = (Revision(0), Revision(0));
+            kv.record.create_revision = Revision(0);
+            kv.record.mod_revision = Revision(0);
         }
     }
     outcome
@@ -158,8 +162,12 @@ fn without_revisions(mut outcome: TxnOutcome) -> TxnOutcome {
 
 #[test]
 fn random_transactions_give_the_outcomes_of_one_store_while_slots_move() {
-    let (mut random, mut groups, mut whole) = (Random::new(44), Groups::new(3), Groups::new(1));
-    let (mut mover, mut replies, mut moves) = (None, Vec::new(), 0);
+    let mut random = Random::new(44);
+    let mut groups = Groups::new(3);
+    let mut whole = Groups::new(1);
+    let mut mover = None;
+    let mut replies = Vec::new();
+    let mut moves = 0;
     let store = whole.0.get_mut(&GroupId(1)).expect("it exists");
     for _ in 0..4000 {
         let txn = random_txn(&mut random, 2);
@@ -174,13 +182,16 @@ fn random_transactions_give_the_outcomes_of_one_store_while_slots_move() {
             assert_eq!(found.map(without_revisions), expected, "{txn:?}");
         }
         assert_eq!(groups.open_transactions(), []);
-        let (first, to) = (random.below(4096) as u16, GroupId(random.between(1, 3) as u16));
+        let first = random.below(4096) as u16;
+        let to = GroupId(random.between(1, 3) as u16);
         groups.change(Change::MoveSlots { slots: Slots::range(first..first + 1500), to });
         mover = mover.or_else(|| groups.map().moves.first().cloned().map(Mover::new));
         if let Some(running) = &mut mover
             && (groups.step(running, &mut replies).is_some() || random.chance(20))
         {
-            (mover, replies, moves) = (None, Vec::new(), groups.map().last_epoch);
+            mover = None;
+            replies = Vec::new();
+            moves = groups.map().last_epoch;
         }
         // A compaction makes a copy start again.
         let machine = groups.0.get_mut(&to).expect("it exists");
@@ -199,7 +210,8 @@ fn recovery_ends_a_transaction_whose_coordinator_stops_after_any_round() {
     for rounds in 1..=4 {
         let mut groups = Groups::new(3);
         groups.txn(put_all("old")).expect("it commits");
-        let (mut coordinator, mut replies) = (Coordinator::<Shipped>::new(put_all("new"), 2), Vec::new());
+        let mut coordinator = Coordinator::<Shipped>::new(put_all("new"), 2);
+        let mut replies = Vec::new();
         (0..rounds).for_each(|_| assert_eq!(groups.step(&mut coordinator, &mut replies), None));
         assert_eq!(groups.txn(put_all("other")).is_err(), rounds < 4, "after {rounds} rounds");
         for (txn, group) in groups.open_transactions() {
@@ -227,8 +239,10 @@ fn a_put_that_needs_a_deleted_key_aborts_in_all_groups() {
 #[test]
 fn a_queued_reader_keeps_new_writers_out() {
     let mut groups = Groups::new(3);
-    let (mut writer, mut written) = (Coordinator::<Shipped>::new(put_all("1"), 2), Vec::new());
-    let (mut reader, mut read) = (Coordinator::<Shipped>::new(read_all(), 3), Vec::new());
+    let mut writer = Coordinator::<Shipped>::new(put_all("1"), 2);
+    let mut written = Vec::new();
+    let mut reader = Coordinator::<Shipped>::new(read_all(), 3);
+    let mut read = Vec::new();
     (0..2).for_each(|_| assert_eq!(groups.step(&mut writer, &mut written), None));
     (0..12).for_each(|_| assert_eq!(groups.step(&mut reader, &mut read), None));
     assert!((0..3).find_map(|_| groups.step(&mut writer, &mut written)).is_some_and(|found| found.is_ok()));

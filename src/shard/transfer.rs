@@ -59,7 +59,8 @@ pub(super) fn export<R: Rules>(
     slots: &Slots,
     from: &Cursor,
 ) -> Result<Reply, Stop> {
-    let (ownership, revision) = (ownership(view)?, view.position().revision);
+    let ownership = ownership(view)?;
+    let revision = view.position().revision;
     if !slots.without(&ownership.slots).is_empty() {
         return Err(Reply::NotOwner.into());
     }
@@ -76,11 +77,11 @@ pub(super) fn export<R: Rules>(
     let meta = Meta::of(view)?;
     let last = ownership.frozen_at(epoch).filter(|_| meta.level >= Level::QUEUES).unwrap_or(revision);
     match *from {
-        Cursor::Start => scan(view, slots, (&Key::from(""), revision), &mut page)?,
-        Cursor::Scan { ref next, since } => scan(view, slots, (next, since), &mut page)?,
+        Cursor::Start => scan(view, slots, &Key::from(""), revision, &mut page)?,
+        Cursor::Scan { ref next, since } => scan(view, slots, next, since, &mut page)?,
         Cursor::Follow { revision, .. } if revision < meta.first_event && revision <= last => {}
         Cursor::Follow { revision, sequence } => {
-            follow(view, slots, (ChangeId { revision, sequence }, last), &mut page)?
+            follow(view, slots, ChangeId { revision, sequence }, last, &mut page)?
         }
     }
     page.is_last = R::is_last_page(ownership.has_committed(epoch), page.is_caught_up);
@@ -90,10 +91,12 @@ pub(super) fn export<R: Rules>(
 fn scan(
     view: &impl Tables,
     slots: &Slots,
-    (next, since): (&Key, Revision),
+    next: &Key,
+    since: Revision,
     page: &mut Page,
 ) -> Result<(), EngineError> {
-    let (keys, mut bytes) = (keys_from(next), 0);
+    let keys = keys_from(next);
+    let mut bytes = 0;
     for (visited, found) in view.index_range(&keys).enumerate() {
         let (key, row) = found?;
         if is_full(view, visited, bytes) {
@@ -113,10 +116,13 @@ fn scan(
 fn follow(
     view: &impl Tables,
     slots: &Slots,
-    (from, last): (ChangeId, Revision),
+    from: ChangeId,
+    last: Revision,
     page: &mut Page,
 ) -> Result<(), EngineError> {
-    let (mut records, mut bytes, mut rest) = (BTreeMap::new(), 0, None);
+    let mut records = BTreeMap::new();
+    let mut bytes = 0;
+    let mut rest = None;
     for (visited, change) in changes(view, from).enumerate() {
         let change = change?;
         if change.id.revision > last {
@@ -139,7 +145,8 @@ fn follow(
         }
     }
     let ChangeId { revision, sequence } = rest.unwrap_or(ChangeId::first_of(page.revision.next()));
-    (page.to, page.is_caught_up) = (Cursor::Follow { revision, sequence }, rest.is_none());
+    page.to = Cursor::Follow { revision, sequence };
+    page.is_caught_up = rest.is_none();
     Ok(())
 }
 
@@ -165,12 +172,14 @@ pub(super) fn import<R: Rules>(view: &impl Tables, epoch: u64, page: &Page) -> A
     incoming.received_keys += page.puts.len() as u64;
     let reply = if page.is_last {
         effects.revision = effects.revision.next();
-        (ownership.slots, ownership.epoch) = (ownership.slots.union(&incoming.slots), epoch);
+        ownership.slots = ownership.slots.union(&incoming.slots);
+        ownership.epoch = epoch;
         ownership.arrivals.push(Arrival { slots: incoming.slots, revision: effects.revision });
         Reply::Done
     } else {
         if page.to == Cursor::Start {
-            (ownership.purge, incoming.received_keys) = (Some(Key::from("")), 0);
+            ownership.purge = Some(Key::from(""));
+            incoming.received_keys = 0;
         }
         ownership.incoming = Some(Incoming { cursor: page.to.clone(), ..incoming });
         need(&ownership)
@@ -182,7 +191,8 @@ pub(super) fn import<R: Rules>(view: &impl Tables, epoch: u64, page: &Page) -> A
 /// Gives up the copy of this move or an earlier one, which was cancelled.
 fn drop_copy(ownership: &mut Ownership, epoch: u64) {
     if let Some(incoming) = ownership.incoming.take_if(|incoming| incoming.epoch <= epoch) {
-        (ownership.epoch, ownership.purge) = (ownership.epoch.max(incoming.epoch), Some(Key::from("")));
+        ownership.epoch = ownership.epoch.max(incoming.epoch);
+        ownership.purge = Some(Key::from(""));
     }
 }
 
@@ -194,7 +204,9 @@ pub(super) fn discard(view: &impl Tables, epoch: u64) -> Applied {
 
 /// A step sends no keys, so it visits as many as eight pages.
 pub(super) fn measure(view: &impl Tables, slots: &Slots, from: &Key) -> Result<Reply, Stop> {
-    let (keys, mut visited_bytes, mut bytes) = (keys_from(from), 0, 0);
+    let keys = keys_from(from);
+    let mut visited_bytes = 0;
+    let mut bytes = 0;
     for (visited, kv) in view.range(&keys).enumerate() {
         let kv = kv?;
         if is_full(view, visited / 8, visited_bytes / 8) {
@@ -209,7 +221,8 @@ pub(super) fn measure(view: &impl Tables, slots: &Slots, from: &Key) -> Result<R
 pub(super) fn purge(view: &impl Tables) -> Applied {
     let mut ownership = ownership(view)?;
     let keys = keys_from(&ownership.purge.take().ok_or(Reply::Done)?);
-    let (mut effects, mut bytes) = (Effects::of_rows(view, []), 0);
+    let mut effects = Effects::of_rows(view, []);
+    let mut bytes = 0;
     for (visited, found) in view.index_range(&keys).enumerate() {
         let (key, row) = found?;
         if is_full(view, visited, bytes / 8) {

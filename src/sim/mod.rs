@@ -233,7 +233,8 @@ where
         schedule.values = VALUES_BEFORE_CALM;
         schedule.record = Some(Vec::new());
         schedule.begin_calm(&mut world);
-        let (steps_wanted, storm_until) = (0, 0);
+        let steps_wanted = 0;
+        let storm_until = 0;
         Run {
             plan: plan.clone(),
             world,

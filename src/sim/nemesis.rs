@@ -327,7 +327,8 @@ impl Schedule {
         let lost: Vec<NodeId> = lost_members(world).collect();
         let leader = world.cluster().leader();
         if let Some(leader) = leader.and_then(|id| world.cluster().replica(id)) {
-            let (at, configuration) = (leader.node().id(), leader.node().configuration());
+            let at = leader.node().id();
+            let configuration = leader.node().configuration();
             let members: Vec<NodeId> = lost.into_iter().filter(|id| configuration.contains(*id)).collect();
             let changes: Vec<MemberChange> = members.into_iter().map(MemberChange::Remove).collect();
             if !changes.is_empty() {

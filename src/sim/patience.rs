@@ -145,7 +145,8 @@ impl Schedule {
     fn draw_call(&mut self) -> Call {
         let key = |number: u64| Bytes::from([b'a' + number as u8].as_slice());
         let keys = self.load.keys;
-        let (one, other) = (self.random.below(keys), self.random.below(keys));
+        let one = self.random.below(keys);
+        let other = self.random.below(keys);
         let reads = if self.phase == Phase::Storm { self.load.reads } else { 500 };
         if self.random.chance(reads) {
             let all = self.random.chance(300);

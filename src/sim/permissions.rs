@@ -61,7 +61,8 @@ impl Permissions {
             Ok(auth::Command::TokenKey(key)) => {
                 let summary = &mut self.accounts.summary;
                 if summary.token_key == Secret::default() {
-                    (summary.token_key, summary.version) = (key, summary.version + 1);
+                    summary.token_key = key;
+                    summary.version += 1;
                 }
             }
             Ok(auth::Command::Copy(accounts)) => {
@@ -78,13 +79,15 @@ impl Permissions {
         let summary = &mut self.accounts.summary;
         if summary.version > 0 {
             summary.version += 1 << 32;
-            (summary.tokens_since, summary.token_key) = (summary.version, Secret::default());
+            summary.tokens_since = summary.version;
+            summary.token_key = Secret::default();
         }
     }
 
     /// Checks that a store has exactly these accounts.
     pub fn check(&self, view: &impl Tables) -> Result<(), Anomaly> {
-        let (found, expected) = (Accounts::of(view).expect(IN_MEMORY), &self.accounts);
+        let found = Accounts::of(view).expect(IN_MEMORY);
+        let expected = &self.accounts;
         let witness = || format!("the store has {found:?}, not {expected:?}");
         if found == *expected { Ok(()) } else { Err(Anomaly { name: "accounts_match", witness: witness() }) }
     }
@@ -349,12 +352,18 @@ fn changed(old: &Accounts, change: Change, bytes_max: usize) -> Result<Accounts,
     check_change(old, &change)?;
     let Accounts { mut summary, mut roles, mut users } = old.clone();
     summary.version += 1;
-    let (mut counts_in_etcd, mut may_exceed) = (true, false);
+    let mut counts_in_etcd = true;
+    let mut may_exceed = false;
     match change {
-        Change::Enable => (summary.is_enabled, counts_in_etcd) = (true, false),
+        Change::Enable => {
+            summary.is_enabled = true;
+            counts_in_etcd = false;
+        }
         Change::Disable => {
-            (summary.is_enabled, counts_in_etcd) = (false, old.summary.is_enabled);
-            (summary.tokens_since, summary.token_key) = (summary.version, Secret::default());
+            summary.is_enabled = false;
+            counts_in_etcd = old.summary.is_enabled;
+            summary.tokens_since = summary.version;
+            summary.token_key = Secret::default();
         }
         Change::AddUser { name, password } => {
             users.insert(name, User { password_set: summary.version, roles: [].into(), password });
@@ -362,7 +371,8 @@ fn changed(old: &Accounts, change: Change, bytes_max: usize) -> Result<Accounts,
         Change::DeleteUser(name) => users.retain(|other, _| *other != name),
         Change::SetPassword { name, password } => {
             let user = users.get_mut(&name).expect(CHECKED);
-            (user.password_set, may_exceed) = (summary.version, true);
+            user.password_set = summary.version;
+            may_exceed = true;
             user.password = user.password.is_some().then_some(password);
         }
         Change::GrantRole { user, role } => {

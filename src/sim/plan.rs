@@ -150,7 +150,9 @@ pub(super) struct Round {
 impl Round {
     /// Mostly any mixture; sometimes a storm of one kind, for what mixtures hardly ever reach.
     pub(super) fn draw(random: &mut Random) -> Round {
-        let (weather, load, troubles) = (Weather::draw(random), Load::draw(random), Troubles::draw(random));
+        let weather = Weather::draw(random);
+        let load = Load::draw(random);
+        let troubles = Troubles::draw(random);
         match random.below(10) {
             0 | 1 => Round::of_short_reigns(random),
             2 => Round::of_changes(random),
@@ -181,7 +183,8 @@ impl Round {
             patience_ms: (1000, 2000),
             ..Load::draw(random)
         };
-        let (ambush, coup) = (random.between(0, 200), random.between(300, 900));
+        let ambush = random.between(0, 200);
+        let coup = random.between(300, 900);
         let troubles =
             Troubles { interval_ms: ELECTION_TIMEOUT_MS, ambush, coup, weights: [0; Trouble::ALL.len()] };
         Round { weather, load, troubles }

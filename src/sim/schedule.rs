@@ -493,7 +493,8 @@ impl Schedule {
         for number in 0..world.clients().len() {
             self.act(world, Action::GiveUp { client: number as ClientNumber });
         }
-        let (since_ms, since_step) = (self.now_ms, world.steps());
+        let since_ms = self.now_ms;
+        let since_step = world.steps();
         self.phase = Phase::Calm { since_ms, since_step, answered_before: world.work().answered };
         self.weather = Weather::calm();
         self.load.think_ms = (0, 10);
@@ -543,7 +544,8 @@ impl Schedule {
         if world.failure().is_some() {
             return true;
         }
-        let (calm_ms, calm_steps) = (self.now_ms - since_ms, world.steps() - since_step);
+        let calm_ms = self.now_ms - since_ms;
+        let calm_steps = world.steps() - since_step;
         let is_late = calm_ms > CALM_MS_MAX || calm_steps > CALM_STEPS_MAX;
         // The links are looked at first, because most of the time something is on them.
         if !is_late && (!is_probed || !world.cluster().links().is_empty()) {

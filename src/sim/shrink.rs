@@ -120,7 +120,8 @@ pub fn shrink(
         let mut best = (plan.clone(), all.clone());
         let ways = 1 + ORDERS.len() as u32;
         for (left, order) in (1..=ways).rev().zip(core::iter::once(None).chain(ORDERS.map(Some))) {
-            (search.plan, search.steps) = (plan.clone(), all.clone());
+            search.plan = plan.clone();
+            search.steps = all.clone();
             search.tries_max = search.tries + (tries_max - search.tries) / left;
             match order {
                 Some(order) => {
@@ -264,7 +265,8 @@ impl<F: FnMut(&Plan, &[Step]) -> ControlFlow<(), Option<Vec<Step>>>> Search<F> {
         if self.is_driven {
             kept.retain(|step| step.settling != Settling::Part);
         }
-        (self.plan, self.steps) = (plan, kept);
+        self.plan = plan;
+        self.steps = kept;
         true
     }
 
@@ -449,7 +451,8 @@ mod tests {
     fn what_was_reached_before_the_end_counts() {
         let actions: Vec<Action> = (0..100).map(sync).collect();
         let needed = [sync(99)];
-        let (needs, mut tries) = (needs(&needed), 0);
+        let needs = needs(&needed);
+        let mut tries = 0;
         let until = |plan: &Plan, steps: &[Step]| {
             tries += 1;
             if tries > 40 { ControlFlow::Break(()) } else { needs(plan, steps) }
@@ -467,7 +470,8 @@ mod tests {
         let mut rounds = rounds;
         rounds[30].push(needed[0].clone());
         rounds[99].push(needed[1].clone());
-        let (needs, mut long_tries) = (needs(&needed), 0);
+        let needs = needs(&needed);
+        let mut long_tries = 0;
         let counted = |plan: &Plan, steps: &[Step]| {
             long_tries += u32::from(steps.len() > 5_000);
             needs(plan, steps)

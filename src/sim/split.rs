@@ -45,7 +45,8 @@ impl Shard {
     pub fn select<T>(self, items: Vec<T>, cost: impl Fn(&T) -> u64) -> Vec<T> {
         let mut costs: Vec<(usize, u64)> = items.iter().map(|item| cost(item).max(1)).enumerate().collect();
         costs.sort_by_key(|(_, cost)| Reverse(*cost));
-        let (mut loads, mut is_selected) = (vec![0_u128; self.count.into()], vec![false; items.len()]);
+        let mut loads = vec![0_u128; self.count.into()];
+        let mut is_selected = vec![false; items.len()];
         for (item, cost) in costs {
             let lightest = (0..loads.len()).min_by_key(|shard| loads[*shard]).expect("there is a shard");
             loads[lightest] += u128::from(cost);

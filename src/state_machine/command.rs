@@ -41,12 +41,14 @@ impl Envelope<'_> {
         if auth::has_caller(entry)
             && let Ok(auth::Command::As(caller, inner)) = auth::Command::of_entry(entry)
         {
-            (envelope.caller, envelope.body) = (Some(caller), Cow::Owned(inner));
+            envelope.caller = Some(caller);
+            envelope.body = Cow::Owned(inner);
         }
         if geo::is_write(&envelope.body)
             && let Ok(geo::Command::Write { clock, command }) = geo::Command::of_entry(&envelope.body)
         {
-            (envelope.clock, envelope.body) = (Some(clock), Cow::Owned(command));
+            envelope.clock = Some(clock);
+            envelope.body = Cow::Owned(command);
         }
         envelope
     }

@@ -48,7 +48,8 @@ impl Proposal for machine::Command {
             entry = geo::Command::Write { clock: clock(), command: entry.into() }.to_entry();
         }
         // A compaction without a caller would count as the leader's own.
-        if matches!(self, Self::Compact(_)) || *caller != Caller::Anonymous && Summary::of(view)?.version > 0
+        if matches!(self, Self::Compact(_))
+            || (*caller != Caller::Anonymous && Summary::of(view)?.version > 0)
         {
             entry = caller.wrap(&entry);
         }

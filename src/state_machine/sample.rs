@@ -58,7 +58,9 @@ impl Sample {
         is_sharded: bool,
         digest: impl FnOnce(&[u8], u64) -> u64,
     ) -> Result<Sample, EngineError> {
-        let (meta, position, slots) = (Meta::of(view)?, view.position(), served_slots(view)?);
+        let meta = Meta::of(view)?;
+        let position = view.position();
+        let slots = served_slots(view)?;
         // A slot may have left and returned since the compacted revision, but not since the first event.
         let oldest = meta.compacted.max(is_sharded.then_some(meta.first_event)).unwrap_or(Revision(0));
         let scope = digest(&slots.as_ref().map(to_bytes).unwrap_or_default(), meta.level.number().into());

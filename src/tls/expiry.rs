@@ -76,7 +76,8 @@ impl Validity {
 
 /// Counts these periods as in use until the result is dropped.
 pub(super) fn track(periods: Vec<Validity>) -> Arc<[Validity]> {
-    let (periods, mut tracked) = (periods.into(), TRACKED.lock().expect("the lock is not poisoned"));
+    let periods = periods.into();
+    let mut tracked = TRACKED.lock().expect("the lock is not poisoned");
     tracked.retain(|periods| periods.strong_count() > 0);
     tracked.push(Arc::downgrade(&periods));
     periods
@@ -111,15 +112,17 @@ pub(crate) fn watch(link_files: Vec<(PathBuf, Kind)>) -> io::Result<mpsc::Sender
         Validity::of(file, *kind, &found.unwrap_or_default())
     };
     let check = move || {
-        let (mut links, mut logged, mut since) =
-            ((Vec::new(), Arc::default()), BTreeSet::new(), Instant::now());
+        let mut links = (Vec::new(), Arc::default());
+        let mut logged = BTreeSet::new();
+        let mut since = Instant::now();
         loop {
             let stamps = Vec::from_iter(link_files.iter().map(|(file, _)| stamp(file)));
             if stamps != links.0 {
                 links = (stamps, track(link_files.iter().flat_map(read).collect()));
             }
             if since.elapsed() >= DAY {
-                (logged, since) = (BTreeSet::new(), Instant::now());
+                logged = BTreeSet::new();
+                since = Instant::now();
             }
             let warnings = BTreeSet::from_iter(in_use().iter().filter_map(|it| it.warning(ASN1Time::now())));
             warnings.difference(&logged).for_each(|warning| tracing::warn!("{warning}"));

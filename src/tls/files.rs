@@ -86,12 +86,14 @@ pub(super) fn revoked_serials(
     path: &Path,
     periods: &mut Vec<Validity>,
 ) -> Result<BTreeSet<Vec<u8>>, CredentialsError> {
-    let (bytes, invalid) = (content(path)?, || CredentialsError::NoRevocationList(path.to_owned()));
+    let bytes = content(path)?;
+    let invalid = || CredentialsError::NoRevocationList(path.to_owned());
     let lists: Result<Vec<_>, _> =
         CertificateRevocationListDer::pem_slice_iter(text(&bytes).as_bytes()).collect();
     let lists = lists.map_err(|_| invalid())?;
     let der = if lists.is_empty() { bytes } else { lists.iter().flat_map(|list| list.to_vec()).collect() };
-    let (mut rest, mut serials) = (&der[..], BTreeSet::new());
+    let mut rest = &der[..];
+    let mut serials = BTreeSet::new();
     loop {
         let (after, list) = x509_parser::parse_x509_crl(rest).map_err(|_| invalid())?;
         serials.extend(list.iter_revoked_certificates().map(|revoked| revoked.serial().to_bytes_be()));

@@ -139,10 +139,12 @@ impl Credentials {
         policy: Policy,
         protocols: &'static [&'static [u8]],
     ) -> Result<Credentials, CredentialsError> {
-        let (mut stamps, mut read_at) = (policy.stamps(&files), Instant::now());
+        let mut stamps = policy.stamps(&files);
+        let mut read_at = Instant::now();
         let loaded = Arc::new(Mutex::new((policy.read(&files, protocols)?, Instant::now())));
-        let (certificate, shared, (stop, stopped)) =
-            (files.certificate.clone(), Arc::clone(&loaded), mpsc::channel());
+        let certificate = files.certificate.clone();
+        let shared = Arc::clone(&loaded);
+        let (stop, stopped) = mpsc::channel();
         let names_users = policy.names_users;
         let reload = move || {
             while stopped.recv_timeout(POLL_INTERVAL.min(interval)) == Err(RecvTimeoutError::Timeout) {
@@ -151,7 +153,8 @@ impl Credentials {
                 if !has_changed && read_at.elapsed() < interval {
                     continue;
                 }
-                (stamps, read_at) = (current, Instant::now());
+                stamps = current;
+                read_at = Instant::now();
                 let read = policy.read(&files, protocols);
                 let read =
                     read.inspect_err(|error| tracing::warn!("{error}; the previous files stay in use"));
@@ -174,7 +177,8 @@ impl Credentials {
 
     /// The same credentials, for another port.
     pub(crate) fn for_port(&self, allows_plain_text: bool) -> Credentials {
-        let (certificate, loaded) = (self.certificate.clone(), Arc::clone(&self.loaded));
+        let certificate = self.certificate.clone();
+        let loaded = Arc::clone(&self.loaded);
         Credentials { certificate, allows_plain_text, loaded, _stop: self._stop.clone(), ..*self }
     }
 
@@ -337,7 +341,8 @@ mod tests {
             _stop: mpsc::channel().0,
             ..Credentials::read(files.clone(), &[]).expect("they make sense")
         };
-        let (server, before) = (reloading(&files), read());
+        let server = reloading(&files);
+        let before = read();
         talk(&server, &before).await.expect("both have the same");
 
         issue(&files, "127.0.0.1");

@@ -53,17 +53,20 @@ impl Policy {
 
     /// Reads all files. The new configurations resume no earlier session, so a revoked certificate cannot return by one.
     pub(super) fn read(&self, files: &Files, protocols: &[&[u8]]) -> Result<Configs, CredentialsError> {
-        let (chain, own_key) = (certificates(&files.certificate)?, key(&files.key)?);
+        let chain = certificates(&files.certificate)?;
+        let own_key = key(&files.key)?;
         let secret =
             Sha256::new_with_prefix("dkv secret").chain_update(own_key.secret_der()).finalize().into();
         let mut periods = Validity::of(&files.certificate, Kind::Certificate, &chain);
         let revoked =
             self.revocation_list.as_deref().map(|path| revoked_serials(path, &mut periods)).transpose()?;
         let revoked = Arc::new(Revoked(revoked.unwrap_or_default()));
-        let (provider, mut versions) = (Arc::new(self.suites.provider()), ALL_VERSIONS.to_vec());
+        let provider = Arc::new(self.suites.provider());
+        let mut versions = ALL_VERSIONS.to_vec();
         versions.retain(|version| provider.cipher_suites.iter().any(|suite| suite.version() == *version));
 
-        let (mut roots, mut incoming) = (RootCertStore::empty(), WebPkiClientVerifier::no_client_auth());
+        let mut roots = RootCertStore::empty();
+        let mut incoming = WebPkiClientVerifier::no_client_auth();
         if let Some(path) = &files.authorities {
             let invalid = |source| CredentialsError::InvalidAuthority { path: path.clone(), source };
             let authorities = certificates(path)?;

@@ -153,7 +153,8 @@ mod tests {
 
     #[test]
     fn each_cause_and_port_has_its_own_limit() {
-        let (mut limiter, start) = (Limiter(BTreeMap::new()), Instant::now());
+        let mut limiter = Limiter(BTreeMap::new());
+        let start = Instant::now();
         assert_eq!(limiter.admit((1, "a"), start), Some(0));
         assert_eq!(limiter.admit((1, "a"), start), None);
         assert_eq!(limiter.admit((1, "a"), start + INTERVAL / 2), None);

@@ -62,7 +62,8 @@ impl Suites {
         if min > max {
             return Err(SuitesError::NoVersion);
         }
-        let (Suites(mut all), mut named) = (Suites::default(), Vec::new());
+        let Suites(mut all) = Suites::default();
+        let mut named = Vec::new();
         for wanted in names.iter().filter(|name| !is_weak(name)) {
             // Go also knows the ChaCha20 suites without their hash.
             let suffix = if wanted.ends_with("_POLY1305") { "_SHA256" } else { "" };
@@ -76,7 +77,7 @@ impl Suites {
             return Err(SuitesError::NoSuite);
         }
         let keeps_tls13 = named.iter().all(|suite| version(suite) == Version::Tls12);
-        all.retain(|suite| named.contains(suite) || keeps_tls13 && version(suite) == Version::Tls13);
+        all.retain(|suite| named.contains(suite) || (keeps_tls13 && version(suite) == Version::Tls13));
         Ok(Suites(all))
     }
 

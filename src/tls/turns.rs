@@ -53,7 +53,8 @@ mod tests {
             let step = note('s');
             tokio::spawn(in_turns(async move { step() }));
         }
-        let (other, seen) = (note('o'), Arc::clone(&order));
+        let other = note('o');
+        let seen = Arc::clone(&order);
         let others = tokio::spawn(poll_fn(move |context| {
             other();
             context.waker().wake_by_ref();

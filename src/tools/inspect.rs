@@ -158,7 +158,8 @@ pub(crate) fn verify_store(
     let mut is_needed = is_checkpoint(&durable.snapshot);
     let state = start::inspect_store(&disk, log.log, &durable).and_then(|store| {
         let Some(store) = store else { return Ok(StoreState::None) };
-        let (last, applied) = (durable.last(), store.position().applied);
+        let last = durable.last();
+        let applied = store.position().applied;
         if !durable.covers(applied) {
             is_needed = true;
             return Err(io::Error::other(format!(
@@ -176,12 +177,14 @@ pub(crate) fn verify_store(
 }
 
 fn read_rows(path: &Path, store: &SharedEngine) -> io::Result<()> {
-    let (mut read_bytes, mut reported_at) = (0, Instant::now());
+    let mut read_bytes = 0;
+    let mut reported_at = Instant::now();
     let wrong = store.check_values(|size_bytes| {
         read_bytes += size_bytes as u64;
         if reported_at.elapsed() >= PROGRESS_INTERVAL {
             reported_at = Instant::now();
-            let (done, total) = (read_bytes >> 20, store.usage().total_bytes() >> 20);
+            let done = read_bytes >> 20;
+            let total = store.usage().total_bytes() >> 20;
             eprintln!(
                 "{}: verifying the store: {done} of at most {total} MiB",
                 super::escape::line(path.display())

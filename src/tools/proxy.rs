@@ -163,7 +163,9 @@ impl Channel {
 
     /// Takes the packets that are due. If there are none, returns the next delivery time.
     fn take_due(&self) -> Result<Vec<Vec<u8>>, Option<Instant>> {
-        let (mut queue, now, mut all) = (self.queue(), Instant::now(), Vec::new());
+        let mut queue = self.queue();
+        let now = Instant::now();
+        let mut all = Vec::new();
         while let Some(first) = queue.packets.first_entry() {
             if first.key().0 > now {
                 break;
@@ -222,10 +224,13 @@ impl Proxy {
             faults: watch::Sender::new(LinkFaults::default()),
             channels: Mutex::default(),
         };
-        let (learned, listeners) = (Mutex::default(), Mutex::default());
+        let learned = Mutex::default();
+        let listeners = Mutex::default();
         let links = (0..members * members).map(link).collect();
-        let (slots, random) = (Mutex::default(), Mutex::new(Random::new(seed)));
-        let (addresses, crossed) = (Mutex::default(), watch::Sender::new(None));
+        let slots = Mutex::default();
+        let random = Mutex::new(Random::new(seed));
+        let addresses = Mutex::default();
+        let crossed = watch::Sender::new(None);
         Arc::new(Proxy { members, senders, learned, listeners, slots, addresses, crossed, links, random })
     }
 
@@ -333,11 +338,12 @@ impl Proxy {
         let mut target = TcpStream::connect(address).await?;
         target.set_nodelay(true)?;
         target.write_all(&handshake).await?;
-        let ((source, mut back), (mut answers, target)) = (source.into_split(), target.into_split());
+        let (source, mut back) = source.into_split();
+        let (mut answers, target) = target.into_split();
         tokio::select! {
             // The receiver sends only its answer to the handshake.
             ended = copy(&mut answers, &mut back) => ended.map(drop),
-            ended = self.forward_packets((from, to), ids, source, target) => ended,
+            ended = self.forward_packets(from, to, ids, source, target) => ended,
         }
     }
 
@@ -352,7 +358,8 @@ impl Proxy {
     /// Forwards the sender's peer address, and then its packets.
     async fn forward_packets(
         &self,
-        (from, to): (Option<usize>, usize),
+        from: Option<usize>,
+        to: usize,
         ids: Ids,
         mut source: OwnedReadHalf,
         mut target: OwnedWriteHalf,

@@ -45,7 +45,8 @@ impl ClusterReport {
     pub(crate) fn changes(&self) -> Vec<String> {
         let mut changes = Vec::from_iter(self.moves.first().map(|current| self.describe_move(current)));
         for group in &self.groups {
-            let (number, has_copy) = (group.group, group.leader().is_some_and(|(_, state)| state.has_copy));
+            let number = group.group;
+            let has_copy = group.leader().is_some_and(|(_, state)| state.has_copy);
             if group.is_moving_replicas {
                 let step = step(&group.waits_for, "changing its voters or its leader");
                 changes.push(format!("moving replicas of group {number}: {step}"));

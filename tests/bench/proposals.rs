@@ -47,7 +47,8 @@ fn propose(cluster: &mut Cluster<Store>, commands: Vec<Bytes>) -> Duration {
 /// The cost of one proposal, in nanoseconds: while filling, and while overwriting.
 fn measure(count: u64, checks: bool) -> (f64, f64) {
     let rounds = MEASURED.div_ceil(count);
-    let (mut filling, mut overwriting) = (Duration::ZERO, Duration::ZERO);
+    let mut filling = Duration::ZERO;
+    let mut overwriting = Duration::ZERO;
     for round in 0..rounds {
         let mut cluster =
             Cluster::<Store>::with_options(3, Options { checks, seed: round, ..Options::default() });

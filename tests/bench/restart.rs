@@ -37,7 +37,8 @@ fn fill(path: &Path) {
         store.apply(id, &kv::Command::new(Op::Put(put))).expect("it is in memory");
     }
     let disk = Directory::take(path).expect("it is ours");
-    let (last, configuration) = (store.applied(), Arc::new(Configuration::of_voters([NodeId(1)])));
+    let last = store.applied();
+    let configuration = Arc::new(Configuration::of_voters([NodeId(1)]));
     let state =
         |put: dkv::node::snapshots::Put<'_>| write_snapshot::<Shipped, _>(store.engine(), 1 << 20, put);
     let (size_bytes, checksum) =
@@ -91,7 +92,8 @@ fn main() {
 
     println!("{} MiB in {KEYS} keys", data >> 20);
     let mut member = start("restart");
-    let (keys, value) = (KEYS.to_string(), VALUE_BYTES.to_string());
+    let keys = KEYS.to_string();
+    let value = VALUE_BYTES.to_string();
     assert!(
         ask(&["bench", "put", "--seconds", PUTS_SECONDS, "--keys", &keys, "--value-bytes", &value]),
         "it goes on"

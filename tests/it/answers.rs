@@ -15,7 +15,8 @@ const VALUE_BYTES: usize = 1 << 20;
 
 async fn put_all(member: &Channel) {
     for number in 0..KEYS {
-        let (key, value) = (format!("k{number:02}").into_bytes(), vec![b'v'; VALUE_BYTES]);
+        let key = format!("k{number:02}").into_bytes();
+        let value = vec![b'v'; VALUE_BYTES];
         let put = PutRequest { key, value, ..PutRequest::default() };
         let _: PutResponse = call(member.clone(), "Put", put).await.expect("it is written");
     }
@@ -33,7 +34,8 @@ async fn what_a_deletion_returns_comes_through_every_member() {
         let endpoint = Endpoint::from_shared(format!("http://{endpoint}")).expect("it is an address");
         let member = endpoint.connect().await.expect("it serves");
         put_all(&member).await;
-        let (key, range_end) = (b"k".to_vec(), b"l".to_vec());
+        let key = b"k".to_vec();
+        let range_end = b"l".to_vec();
         let range =
             RangeRequest { key: key.clone(), range_end: range_end.clone(), ..RangeRequest::default() };
         let read: RangeResponse = call(member.clone(), "Range", range).await.expect("it is read");

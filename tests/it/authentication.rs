@@ -176,7 +176,8 @@ fn every_group_enforces_the_accounts() {
 #[test]
 #[ignore = "slow"]
 fn a_new_member_serves_no_keys_from_before_authentication() {
-    let (dkv, peers) = (Program::current("authentication-join"), [("a", free_port()), ("b", free_port())]);
+    let dkv = Program::current("authentication-join");
+    let peers = [("a", free_port()), ("b", free_port())];
     let first = dkv.serve("a", &initial_cluster(&peers[..1]), &[]);
     // The replay must take a while.
     let put = json!({ "key": "YQ==", "value": "A".repeat(1 << 20) });

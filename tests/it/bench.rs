@@ -23,7 +23,8 @@ fn new_directory() -> PathBuf {
 /// Lets `run` run a benchmark, and checks that no data is left.
 fn bench<T>(arguments: &str, run: impl FnOnce(&mut Command) -> T) -> T {
     let _ports = arguments.starts_with("large").then(|| PORTS.lock().unwrap_or_else(PoisonError::into_inner));
-    let (directory, mut dkv) = (new_directory(), Command::new(env!("CARGO_BIN_EXE_dkv")));
+    let directory = new_directory();
+    let mut dkv = Command::new(env!("CARGO_BIN_EXE_dkv"));
     let result = run(dkv.arg("bench").args(arguments.split(' ')).arg("--directory").arg(&directory));
     fs::remove_dir(&directory).unwrap_or_else(|error| panic!("{}: {error}", directory.display()));
     result
@@ -179,7 +180,8 @@ fn the_engine_benchmark_measures_and_draws_every_figure() {
     let hit_rates = values(1, 0);
     assert!(hit_rates[0] < 50.0 && hit_rates[6] > 80.0 && hit_rates[6] <= 100.0, "{hit_rates:?}");
     // At this size a run covers only most of the keys.
-    let (skipped, in_vain) = (values(2, 0), values(2, 1));
+    let skipped = values(2, 0);
+    let in_vain = values(2, 1);
     assert!(skipped[0] <= 1.0 && skipped[7] > 16.0 && skipped[7] <= 33.0, "{skipped:?}");
     assert!(in_vain.iter().all(|tables| *tables < 1.0), "{in_vain:?}");
     assert_eq!(list(&figures[4]["x"]), [4, 8, 12, 16, 20, 24, 28, 32]);

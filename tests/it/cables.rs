@@ -118,7 +118,8 @@ fn a_leader_whose_cable_is_pulled_serves_nothing_stale_and_follows_when_it_is_ba
     let cluster: Vec<_> =
         (0..3).map(|member| format!("{}={}:2380", MEMBERS[member], address(member))).collect();
     let _members = [0, 1, 2].map(|member| {
-        let (name, clients) = (MEMBERS[member], format!("{}:2379", address(member)));
+        let name = MEMBERS[member];
+        let clients = format!("{}:2379", address(member));
         let directory = scratch.0.join(name);
         let mut serve = dkv(name, &["serve", "--name", name, "--listen-client-urls", &clients]);
         serve.args(["--initial-cluster", &cluster.join(",")]).arg("--data-dir").arg(directory);

@@ -21,12 +21,17 @@ const C: NodeId = NodeId(3);
 fn start(id: NodeId, voters: &[NodeId]) -> (Host, Roster, Vec<Effect>) {
     let configuration = Configuration::of_voters(voters.iter().copied());
     let genesis = Durable::genesis(A, configuration.clone());
-    let replica = Replica::bootstrap(id, Limits::default(), SnapshotPolicy::default(), &genesis);
+    let (replica, effects) = Replica::bootstrap(id, Limits::default(), SnapshotPolicy::default(), &genesis);
     let metadata = Metadata { name: id.to_string(), ..Metadata::default() };
     let mut config = Config::new(Timeouts::default(), 1, 7, metadata);
     config.is_on_disk = true;
-    let (roster, mut output) = (Roster { configuration, ..Roster::default() }, Output::default());
-    (Host::start(Duration::ZERO, config, replica, roster.clone(), &mut output), roster, output.effects)
+    let roster = Roster { configuration, ..Roster::default() };
+    let mut output = Output::default();
+    (
+        Host::start(Duration::ZERO, config, replica, effects, roster.clone(), &mut output),
+        roster,
+        output.effects,
+    )
 }
 
 fn at(index: u64) -> EntryId {
@@ -76,7 +81,8 @@ fn copying() -> Host {
 /// The only member of a cluster, after it has applied its first entries.
 fn leader() -> (Host, EntryId) {
     let (mut host, mut roster, effects) = start(A, &[A]);
-    let (mut effects, mut store) = (VecDeque::from(effects), StateMachine::<ReferenceEngine>::default());
+    let mut effects = VecDeque::from(effects);
+    let mut store = StateMachine::<ReferenceEngine>::default();
     while let Some(effect) = effects.pop_front() {
         let report = match effect {
             Effect::Write(_) => ReplicaInput::Persisted(1),
@@ -158,11 +164,12 @@ fn only_a_sole_voter_campaigns_as_soon_as_it_has_restarted() {
         [(&[A][..], true, true), (&[A], false, true), (&[A, B], true, false)]
     {
         let log = Durable::genesis(A, Configuration::of_voters(voters.iter().copied()));
-        let replica = Replica::restore(A, Limits::default(), SnapshotPolicy::default(), &log, Index::ZERO);
+        let (replica, effects) =
+            Replica::restore(A, Limits::default(), SnapshotPolicy::default(), &log, Index::ZERO);
         let mut config = Config::new(Timeouts::default(), 2, 7, Metadata::default());
         config.is_on_disk = is_on_disk;
         let host: Host =
-            Host::start(Duration::ZERO, config, replica, Roster::default(), &mut Output::default());
+            Host::start(Duration::ZERO, config, replica, effects, Roster::default(), &mut Output::default());
         assert_eq!(host.deadline() == Some(Duration::ZERO), campaigns);
     }
 }

@@ -124,8 +124,8 @@ fn the_comparison_counts_the_work_of_a_baseline_too() {
         return;
     }
     let _ports = COMPARISON_PORTS.lock();
-    let (data, dkv) =
-        (env::temp_dir().join(format!("dkv-baseline-{}", process::id())), env!("CARGO_BIN_EXE_dkv"));
+    let data = env::temp_dir().join(format!("dkv-baseline-{}", process::id()));
+    let dkv = env!("CARGO_BIN_EXE_dkv");
     let mut compare = program(dkv);
     compare.args([
         "bench",

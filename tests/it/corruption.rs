@@ -140,7 +140,8 @@ fn a_compaction_causes_a_check() {
 #[test]
 #[ignore = "slow"]
 fn load_compaction_lag_mixed_engines_and_a_restore_raise_no_alarm() {
-    let (dkv, ports) = (Program::current("corruption-healthy"), ports());
+    let dkv = Program::current("corruption-healthy");
+    let ports = ports();
     let flags = |name: &str| {
         let engine = match name {
             "a" => "memory",
@@ -177,7 +178,8 @@ fn moving_slots_raise_no_alarm() {
     let dkv = Program::current("corruption-moves");
     let members = trio(&dkv, ports(), |_| format!("{OFTEN} --shards 2"));
     members[0].ask(&dkv, "put key value");
-    let (_writer, mut to) = (load(&dkv, &members[0]), 1);
+    let _writer = load(&dkv, &members[0]);
+    let mut to = 1;
     pass_checks(&dkv, &members, 24, || {
         to = 3 - to;
         members[1].ask(&dkv, &format!("shard move --slots 0-399 --to {to}"));

@@ -130,7 +130,8 @@ fn write_sound(path: &Path, log: u64) {
 pub(crate) fn write_committed(path: &Path, log: u64, EntryId { term, index }: EntryId) {
     let numbers = [log, term.0, index.0].map(u64::to_le_bytes);
     let content = [&b"DKVCOMM1"[..], numbers.as_flattened()].concat();
-    let (sequence, length) = (1_u64, content.len() as u64);
+    let sequence = 1_u64;
+    let length = content.len() as u64;
     let checked = [&sequence.to_le_bytes()[..], &length.to_le_bytes(), &content].concat();
     let mut bytes = vec![0; 4096];
     bytes.extend(sequence.to_le_bytes());
@@ -223,7 +224,8 @@ fn transcript(arguments: &[&str]) -> String {
 /// The code writes what the fixtures hold, byte by byte, and says of each what it should.
 #[test]
 fn directories_of_every_version_are_read_or_refused() {
-    let (fixtures, answers) = (Path::new(FIXTURES), Path::new(FIXTURES).join("answers.txt"));
+    let fixtures = Path::new(FIXTURES);
+    let answers = Path::new(FIXTURES).join("answers.txt");
     let updates = env::var_os("UPDATE_GOLDENS").is_some();
     let made = Scratch::new("fixtures");
     for (name, happens) in TWINS {

@@ -199,7 +199,8 @@ fn a_foreign_directory_is_recognized() {
     let runs = Serve::start(&member.directory(0), member.ports[0].0, &start)
         .unwrap_or_else(|(_, said)| panic!("{said}"));
     put(&runs);
-    let (foreign, nobodys) = (damaged("sound"), Scratch::new("doctor-nobodys"));
+    let foreign = damaged("sound");
+    let nobodys = Scratch::new("doctor-nobodys");
     finds(
         &[&runs.clients, text(&foreign.0)],
         "foreign-directory",
@@ -215,13 +216,15 @@ fn a_foreign_directory_is_recognized() {
 fn a_member_that_is_behind_or_comes_with_a_copy_is_stale() {
     let cluster = Cluster::new("doctor-stale");
     drop(cluster.starts(2, &[0, 1]));
-    let (a, b) = (cluster.starts(0, &[1, 2]), cluster.starts(1, &[0, 2]));
+    let a = cluster.starts(0, &[1, 2]);
+    let b = cluster.starts(1, &[0, 2]);
     put(&a);
     let c = cluster.starts(2, &[]);
     finds(&[&a.clients, &c.clients], "stale-member", "this member has no leader");
     drop((a, b, c));
 
-    let (a, _b) = (cluster.starts(0, &[1, 2]), cluster.starts(1, &[0, 2]));
+    let a = cluster.starts(0, &[1, 2]);
+    let _b = cluster.starts(1, &[0, 2]);
     let older = cluster.scratch.0.join("older");
     copy(&cluster.directory(2), &older);
     let c = cluster.starts(2, &[0, 1]);
@@ -246,7 +249,8 @@ fn the_directory_of_a_removed_member_is_recognized() {
     put(&a);
     assert!((0..50).any(|_| a.asked(&["member", "remove", "c"]).0));
     c.ended();
-    let (removed, neighbour) = (cluster.directory(2), cluster.directory(0));
+    let removed = cluster.directory(2);
+    let neighbour = cluster.directory(0);
     let reason = "which was removed from the cluster";
     finds(&[&a.clients, text(&removed)], "foreign-directory", reason);
     put(&a);
@@ -260,7 +264,8 @@ fn a_full_disk_is_found_by_its_member_and_by_its_directory() {
     let Some(disk) = SmallDisk::new(52) else {
         return;
     };
-    let (directory, ballast) = (disk.0.0.join("member"), disk.0.0.join("ballast"));
+    let directory = disk.0.0.join("member");
+    let ballast = disk.0.0.join("ballast");
     let peers = format!("default=127.0.0.1:{}", free_port());
     let mut member = Serve::start(&directory, free_port(), &["--initial-cluster", &peers])
         .unwrap_or_else(|(_, said)| panic!("{said}"));
@@ -284,7 +289,8 @@ fn one_full_disk_of_three_stops_nobody() {
     let Some(disk) = SmallDisk::new(52) else {
         return;
     };
-    let (cluster, ballast) = (Cluster::new("doctor-one-full"), disk.0.0.join("ballast"));
+    let cluster = Cluster::new("doctor-one-full");
+    let ballast = disk.0.0.join("ballast");
     let kept = disk.0.0.join("member");
     fs::create_dir(&kept).expect("there is room");
     symlink(kept, cluster.directory(0)).expect("nothing is there yet");
@@ -327,7 +333,8 @@ fn a_clock_that_went_back_is_seen_by_what_was_written_before() {
 #[test]
 fn a_lost_quorum_is_told_from_members_that_do_not_answer() {
     let cluster = Cluster::new("doctor-quorum");
-    let (a, b) = (cluster.starts(0, &[1, 2]), cluster.starts(1, &[0, 2]));
+    let a = cluster.starts(0, &[1, 2]);
+    let b = cluster.starts(1, &[0, 2]);
     put(&a);
     finds(&[&a.clients], "silent-member", "no reachable member knows its client address");
     drop(b);
@@ -393,7 +400,9 @@ fn an_expired_certificate_is_named_by_its_member_and_to_whoever_asks_it() {
     let expired = about.signed_by(&key("a.key"), &authority).expect("nothing is missing");
     fs::write(place("a.crt"), expired.pem()).expect("there is room");
 
-    let (certificate, key, authority) = (place("a.crt"), place("a.key"), place("ca.crt"));
+    let certificate = place("a.crt");
+    let key = place("a.key");
+    let authority = place("ca.crt");
     let peers = format!("default=127.0.0.1:{}", free_port());
     let arguments = ["--initial-cluster", &peers, "--cert-file", &certificate, "--key-file", &key];
     let mut member = Serve::start(&scratch.0.join("member"), free_port(), &arguments)

@@ -101,7 +101,8 @@ fn a_member_reports_its_engine() {
         assert!(get(&member, "/status").contains(&format!(r#""engine":"{engine}""#)));
 
         let diagnosis = json(&["doctor", &member.clients, text(directory)]);
-        let (running, stored) = (&diagnosis["engines"][0], &diagnosis["directories"][0]);
+        let running = &diagnosis["engines"][0];
+        let stored = &diagnosis["directories"][0];
         assert_eq!(diagnosis["well"], true, "{diagnosis}");
         assert!(running["engine"] == engine && running["quota_bytes"].is_null(), "{diagnosis}");
         assert!(stored["engine"] == engine && stored["store"] == "in-use", "{diagnosis}");
@@ -185,7 +186,8 @@ fn a_member_on_disk_can_be_recovered() {
 #[test]
 fn the_engine_can_come_from_the_file_and_the_environment() {
     let scratch = Scratch::new("engine-settings");
-    let (directory, file) = (scratch.0.join("member"), scratch.0.join("dkv.toml"));
+    let directory = scratch.0.join("member");
+    let file = scratch.0.join("dkv.toml");
     fs::write(&file, "engine = \"redb\"\ncache-bytes = \"2MiB\"\ndirect-io = false\n")
         .expect("it is writable");
     let member = start(&directory, &["--config-file", text(&file)]);

@@ -96,7 +96,9 @@ fn the_integer_exam_has_its_99_and_its_246_bytes() {
     let empty = three_nodes(&cluster);
     assert_eq!(empty.len(), 99);
     for (node, bytes) in (0u8..).zip(empty.chunks(33)) {
-        let (none, zero, term) = (0u32.to_le_bytes(), word(0), word(1));
+        let none = 0u32.to_le_bytes();
+        let zero = word(0);
+        let term = word(1);
         let fields: [(usize, &[u8]); 6] =
             [(0, b"DSEDIST2"), (8, &[node]), (9, &term), (17, &zero), (25, &none), (29, &none)];
         has_fields(bytes, &fields);
@@ -106,7 +108,8 @@ fn the_integer_exam_has_its_99_and_its_246_bytes() {
     let one = three_nodes(&cluster);
     assert_eq!(one.len(), 246);
     for (node, bytes) in (0u8..).zip(one.chunks(82)) {
-        let (count, first) = (1u32.to_le_bytes(), word(1));
+        let count = 1u32.to_le_bytes();
+        let first = word(1);
         let fields: [(usize, &[u8]); 13] = [
             (0, b"DSEDIST2"),
             (8, &[node]),
@@ -279,7 +282,8 @@ fn the_limits_have_the_documented_fields() {
 
 /// The smallest message of each kind. A test compares the list with the source, so a new kind must be added here.
 fn smallest() -> Vec<Message<Bytes>> {
-    let (id, request) = (EntryId::new(Term(1), Index(1)), RequestId(1));
+    let id = EntryId::new(Term(1), Index(1));
+    let request = RequestId(1);
     let snapshot = SnapshotMeta { last: id, ..SnapshotMeta::default() };
     vec![
         Message::PreVote { last_log: id },
@@ -309,7 +313,8 @@ fn row<'a>(document: &'a str, cell: usize, name: &str) -> Vec<&'a str> {
 
 #[test]
 fn every_message_has_its_rows_and_they_are_true() {
-    let (protocol, formats) = (read("docs/internals/protocol.md"), read("docs/internals/formats.md"));
+    let protocol = read("docs/internals/protocol.md");
+    let formats = read("docs/internals/formats.md");
     let source = read("src/raft/message.rs");
     let kinds = source.split("pub enum MessageKind {").nth(1).and_then(|rest| rest.split('}').next());
     let kinds = kinds.unwrap_or_default().split(',').map(|kind| kind.trim().to_string());

@@ -170,7 +170,8 @@ fn whatever_waits_can_move_between_threads() {
 #[test]
 fn a_sync_that_fails_is_announced_to_nobody() {
     let (sender, mut writes) = queue(8);
-    let (mut outcomes, mut announced) = (Vec::new(), Vec::new());
+    let mut outcomes = Vec::new();
+    let mut announced = Vec::new();
     let write = |batch: u32| {
         let (responder, outcome) = answer::<()>();
         assert!(sender.push((batch, responder)).is_ok());

@@ -140,12 +140,14 @@ impl Recorded {
     async fn check(&self, member: &Serve, oldest: i64) {
         assert_eq!(self.0.last().map(|(_, hash)| hash.hash_revision), Some(13));
         for (keys, HashKvResponse { hash: expected, hash_revision: revision, .. }) in &self.0 {
-            let (found, hashed) = (read(member, at(*revision)).await, hash(member, *revision).await);
+            let found = read(member, at(*revision)).await;
+            let hashed = hash(member, *revision).await;
             if *revision < oldest {
                 assert_refused(found, Code::OutOfRange, COMPACTED);
                 assert_refused(hashed, Code::OutOfRange, COMPACTED);
             } else {
-                let (found, hashed) = (found.expect("it reads"), hashed.expect("it hashes"));
+                let found = found.expect("it reads");
+                let hashed = hashed.expect("it hashes");
                 assert_eq!((&found.kvs, found.count), (&keys.kvs, keys.count), "at revision {revision}");
                 assert_eq!((hashed.hash, hashed.hash_revision), (*expected, *revision));
             }
@@ -323,7 +325,8 @@ async fn revision_retention_keeps_that_many_revisions() {
 /// The merged chunks, and their number.
 async fn read_in_chunks(member: &Serve, request: RangeRequest) -> Result<(RangeResponse, usize), Status> {
     let mut chunks = stream(member, "/etcdserverpb.KV/RangeStream", request).await?;
-    let (mut merged, mut count) = (RangeResponse::default(), 0);
+    let mut merged = RangeResponse::default();
+    let mut count = 0;
     while let Some(RangeStreamResponse { range_response }) = chunks.message().await? {
         let is_open = merged.header.is_none() && !merged.more && merged.count == 0;
         assert!(is_open, "only the last chunk has more than keys");
@@ -449,7 +452,8 @@ async fn level_1_keeps_only_the_latest_revision() {
 
     let leased = PutRequest { lease: 7, ..put("k/0", 1) };
     assert_refused(write(&member, leased.clone()).await, Code::NotFound, "lease not found");
-    let (leased, plain) = (Request::Put(leased), Request::Put(put("k/new", 1)));
+    let leased = Request::Put(leased);
+    let plain = Request::Put(put("k/new", 1));
     assert_refused(transact(&member, txn([leased.clone()])).await, Code::NotFound, "lease not found");
     let reading = |revision| txn([plain.clone(), Request::Txn(txn([Request::Range(at(revision))]))]);
     assert_refused(transact(&member, reading(12)).await, Code::OutOfRange, COMPACTED);

@@ -189,7 +189,8 @@ fn nobody_can_harm_a_server_or_its_clients() {
 
     // Answers that nobody reads, each as large as the store.
     let put = |number: u8| {
-        let (key, value) = (vec![b'l', number], vec![b'v'; 1 << 20]);
+        let key = vec![b'l', number];
+        let value = vec![b'v'; 1 << 20];
         PutRequest { key, value, ..PutRequest::default() }.encode_to_vec()
     };
     for number in 0..16 {

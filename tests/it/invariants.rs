@@ -74,7 +74,8 @@ fn alone(id: NodeId, elections: u64) -> Plain {
 
 #[test]
 fn two_leaders_of_one_term_break_election_safety() {
-    let (a, b) = (founder(N0), founder(N1));
+    let a = founder(N0);
+    let b = founder(N1);
     breaks(election_safety(&a, &b), Invariant::ElectionSafety, "n0 and n1 lead term 1");
     assert_eq!(election_safety(&a, &a), Ok(()), "a node is no rival of itself");
     let genesis = Durable::genesis(N0, Configuration::of_voters([N0, N1]));

@@ -24,8 +24,8 @@ pub(crate) struct Process {
 }
 
 pub(crate) fn spawn(dkv: &Program, name: &'static str, peer: u16, flags: &str) -> Process {
-    let (client, log) =
-        (free_port(), File::create(dkv.path(&format!("{name}.log"))).unwrap_or_else(|it| panic!("{it}")));
+    let client = free_port();
+    let log = File::create(dkv.path(&format!("{name}.log"))).unwrap_or_else(|it| panic!("{it}"));
     let mut command = dkv.command(&format!(
         "serve --until-input-ends --data-dir {name} --listen-client-urls 127.0.0.1:{client} \
          --listen-peer-urls 127.0.0.1:{peer} {PACE} {flags}"
@@ -107,7 +107,8 @@ fn seeds_bootstrap_a_cluster_that_others_join_once_that_is_allowed() {
     join("g", "--name e").await_failure(&dkv, "already has a member named");
 
     // A seed that has lost its directory is neither an initial member again nor a second cluster.
-    let (peer, flags) = (c.peer, format!("--bootstrap-expect 3 {}", seeds(&[a.peer, b.peer, c.peer])));
+    let peer = c.peer;
+    let flags = format!("--bootstrap-expect 3 {}", seeds(&[a.peer, b.peer, c.peer]));
     drop(c);
     spawn(&dkv, "lost", peer, &flags).await_failure(&dkv, "has run at that address");
     join("another", "").await_log(&dkv, "one more voter would put the quorum at risk");
@@ -120,11 +121,12 @@ fn a_bootstrap_waits_for_all_seeds_and_survives_a_restart() {
     let dkv = Program::current("joining-waits");
     let ports = [(); 2].map(|()| free_port());
     let flags = format!("--bootstrap-expect 2 {}", seeds(&ports));
-    let (a, b) =
-        (spawn(&dkv, "a", ports[0], &flags), spawn(&dkv, "b", ports[1], &format!("{flags} --shards 2")));
+    let a = spawn(&dkv, "a", ports[0], &flags);
+    let b = spawn(&dkv, "b", ports[1], &format!("{flags} --shards 2"));
     a.await_log(&dkv, "its --join or --shards differs");
     drop((a, b));
-    let (a, _b) = (spawn(&dkv, "a", ports[0], &flags), spawn(&dkv, "b", ports[1], &flags));
+    let a = spawn(&dkv, "a", ports[0], &flags);
+    let _b = spawn(&dkv, "b", ports[1], &flags);
     a.await_members(&dkv, "voter alive, voter alive");
 }
 

@@ -37,7 +37,8 @@ fn signed(name: &str, algorithm: hmac::Algorithm, claims: &Value) -> String {
 
 #[test]
 fn a_token_holds_for_its_algorithm_cluster_password_and_time() {
-    let (dkv, peers) = (Program::current("jwt-claims"), initial_cluster(&[("a", free_port())]));
+    let dkv = Program::current("jwt-claims");
+    let peers = initial_cluster(&[("a", free_port())]);
     fs::write(dkv.path("secret"), SECRET).expect("the directory is writable");
     let flags = format!("{peers} --auth-token jwt,sign-method=HS256,priv-key=secret,ttl=1h");
     let member = dkv.serve("a", &flags, &[]);
@@ -82,7 +83,8 @@ fn keys_of_openssl_sign_and_verify() {
     if !has("openssl") {
         return;
     }
-    let (dkv, peers) = (Program::current("jwt-keys"), initial_cluster(&[("a", free_port())]));
+    let dkv = Program::current("jwt-keys");
+    let peers = initial_cluster(&[("a", free_port())]);
     let openssl =
         |line: &str| _ = succeed(program("openssl").args(line.split(' ')).current_dir(dkv.path("")));
     [

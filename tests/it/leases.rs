@@ -184,7 +184,8 @@ fn keep_alive_waits_for_the_first_leader_after_a_restart() {
 #[ignore = "slow"]
 fn the_remaining_time_survives_a_new_leader_and_a_restart_of_all_members() {
     let mut cluster = Cluster::start("lease-remaining", 3, "");
-    let (sent, id) = (Instant::now(), cluster.grant(1000));
+    let sent = Instant::now();
+    let id = cluster.grant(1000);
     let assert_at_most = |cluster: &Cluster, seconds_max| {
         let remaining = cluster.remaining(1, &id);
         let seconds_min = 999 - sent.elapsed().as_secs().cast_signed();
@@ -232,7 +233,8 @@ fn a_backup_holds_leases_and_history() {
 #[test]
 fn a_long_list_of_keys_arrives_whole() {
     let cluster = Cluster::start("lease-keys", 1, "");
-    let (id, keys) = (cluster.grant(600), ["a", "b", "c", "d"].map(|letter| letter.repeat(100_000)));
+    let id = cluster.grant(600);
+    let keys = ["a", "b", "c", "d"].map(|letter| letter.repeat(100_000));
     for key in &keys {
         cluster.json(0, &format!("put {key} value --lease {id}"));
     }

@@ -111,20 +111,22 @@ fn formats(dkv: &Program, name: &str) -> Formats {
         Payload::Command(bytes) => Some(bytes[0] != 1 || from_bytes::<kv::Command>(bytes).is_err()),
         _ => None,
     });
-    let (commands, later_commands) =
-        (are_later.clone().count(), are_later.filter(|is_later| *is_later).count());
+    let commands = are_later.clone().count();
+    let later_commands = are_later.filter(|is_later| *is_later).count();
     Formats { member: magic[7] - b'0', snapshot: state[0], commands, later_commands }
 }
 
 #[test]
 #[ignore = "slow"]
 fn a_rolling_restart_under_load_raises_the_level_with_the_last_member() {
-    let (dkv, cluster) = (&Program::current("levels-rolling"), three_members());
+    let dkv = &Program::current("levels-rolling");
+    let cluster = three_members();
     let mut members = Vec::from(NAMES.map(|name| dkv.serve(name, &format!("{cluster} {HELD}"), &[])));
     let endpoints = |members: &[Member]| members.iter().map(Member::endpoint).collect::<Vec<_>>().join(",");
     let acknowledged = thread::scope(|scope| {
         // Dropping the sender ends the load, also when an assertion fails.
-        let ((moved, moves), mut current) = (mpsc::channel(), endpoints(&members));
+        let (moved, moves) = mpsc::channel();
+        let mut current = endpoints(&members);
         let load = scope.spawn(move || {
             let mut acknowledged = Vec::new();
             for key in (0..).map(|number| format!("load/{number}")) {
@@ -161,7 +163,8 @@ fn a_rolling_restart_under_load_raises_the_level_with_the_last_member() {
 #[test]
 #[ignore = "slow"]
 fn a_stopped_member_holds_the_level() {
-    let (dkv, cluster) = (Program::current("levels-stopped"), three_members());
+    let dkv = Program::current("levels-stopped");
+    let cluster = three_members();
     let mut members = Vec::from(["a", "b"].map(|name| dkv.serve(name, &format!("{cluster} {HELD}"), &[])));
     // It has advertised level 2, but it could be rolled back while it is down.
     let c = dkv.serve("c", &cluster, &[]);
@@ -177,9 +180,10 @@ fn a_stopped_member_holds_the_level() {
 #[test]
 #[ignore = "slow"]
 fn a_learner_holds_the_level() {
-    let (dkv, ports) = (Program::current("levels-learner"), [("a", free_port()), ("b", free_port())]);
-    let (alone, joining) =
-        (initial_cluster(&ports[..1]), initial_cluster(&ports) + " --initial-cluster-state existing");
+    let dkv = Program::current("levels-learner");
+    let ports = [("a", free_port()), ("b", free_port())];
+    let alone = initial_cluster(&ports[..1]);
+    let joining = initial_cluster(&ports) + " --initial-cluster-state existing";
     let mut members = vec![dkv.serve("a", &format!("{alone} {HELD}"), &[])];
     dkv.retry(&members[0], &format!("member add b 127.0.0.1:{} --learner", ports[1].1));
     members.push(dkv.serve("b", &format!("{joining} {HELD}"), &[]));
@@ -243,7 +247,8 @@ fn formats_change_and_history_begins_at_the_raise() {
 #[test]
 #[ignore = "slow"]
 fn one_member_holds_all_groups_at_level_2() {
-    let (dkv, cluster) = (Program::current("levels-second"), three_members() + " --shards 2");
+    let dkv = Program::current("levels-second");
+    let cluster = three_members() + " --shards 2";
     let serve =
         |name| dkv.serve(name, &format!("{cluster} --max-level {}", if name == "a" { 2 } else { 3 }), &[]);
     let mut members = Vec::from(NAMES.map(serve));
@@ -261,7 +266,8 @@ fn one_member_holds_all_groups_at_level_2() {
 
 #[test]
 fn the_directories_of_release_0_1_0_rise() {
-    let (dkv, cluster) = (Program::current("levels-fixtures"), three_members());
+    let dkv = Program::current("levels-fixtures");
+    let cluster = three_members();
     unpack(&dkv);
     let members = NAMES.map(|name| dkv.serve(name, &cluster, &[]));
     wait_for_raise(&members);

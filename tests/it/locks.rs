@@ -66,9 +66,11 @@ async fn await_candidates(connection: &Connection, count: usize) {
 async fn clients_of_all_members_exclude_each_other() {
     let cluster = Cluster::new("lock-exclusion");
     let members = [0, 1, 2].map(|member| cluster.starts(member, &[0, 1, 2]));
-    let (is_held, mut clients) = (Arc::new(AtomicBool::new(false)), JoinSet::new());
+    let is_held = Arc::new(AtomicBool::new(false));
+    let mut clients = JoinSet::new();
     for (lease, member) in (1..=6).zip(members.iter().cycle()) {
-        let (connection, is_held) = (connect(member, &[lease]).await, Arc::clone(&is_held));
+        let connection = connect(member, &[lease]).await;
+        let is_held = Arc::clone(&is_held);
         clients.spawn(async move {
             for _ in 0..10 {
                 let key = acquired(lock(&connection, lease).await).await;
@@ -127,7 +129,8 @@ async fn a_cancelled_call_leaves_the_key_of_its_retry() {
 async fn a_stopping_member_ends_its_waiters_and_gives_up_their_keys() {
     let cluster = Cluster::new("lock-stop");
     let [a, b, _c] = [0, 1, 2].map(|member| cluster.starts(member, &[0, 1, 2]));
-    let (leaving, staying) = (connect(&a, &[1]).await, connect(&b, &[2]).await);
+    let leaving = connect(&a, &[1]).await;
+    let staying = connect(&b, &[2]).await;
     acquired(lock(&staying, 2).await).await;
     let waiter = lock(&leaving, 1).await;
     await_waiting(&a, 1).await;

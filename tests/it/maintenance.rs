@@ -15,7 +15,8 @@ fn etcdctl_looks_after_members() {
     if !has("etcdctl") {
         return;
     }
-    let (up, scratch) = (Up::start("operator"), Scratch::new("operator-files"));
+    let up = Up::start("operator");
+    let scratch = Scratch::new("operator-files");
     let says = |arguments: &[&str]| {
         let output = up.etcdctl(arguments);
         let [said, error] =

@@ -53,7 +53,8 @@ fn assert_same_names<'a>(
     documented: impl IntoIterator<Item = &'a str>,
     actual: impl IntoIterator<Item = &'a str>,
 ) {
-    let (documented, actual) = (BTreeSet::from_iter(documented), BTreeSet::from_iter(actual));
+    let documented = BTreeSet::from_iter(documented);
+    let actual = BTreeSet::from_iter(actual);
     let missing: Vec<_> = actual.difference(&documented).collect();
     let unknown: Vec<_> = documented.difference(&actual).collect();
     assert!(missing.is_empty() && unknown.is_empty(), "{page} lacks {missing:?}, and dkv lacks {unknown:?}");
@@ -61,7 +62,8 @@ fn assert_same_names<'a>(
 
 /// The type and the help of each metric of a single member that leads.
 fn metrics(name: &str, flags: &[&str]) -> BTreeMap<String, (String, String)> {
-    let (scratch, port) = (Scratch::new(name), free_port());
+    let scratch = Scratch::new(name);
+    let port = free_port();
     let cluster = format!("default=127.0.0.1:{}", free_port());
     let member =
         Serve::start(&scratch.0.join("member"), port, &[&["--initial-cluster", &cluster], flags].concat());
@@ -77,8 +79,8 @@ fn metrics(name: &str, flags: &[&str]) -> BTreeMap<String, (String, String)> {
 #[cfg(target_os = "linux")]
 #[test]
 fn the_page_of_metrics_is_current() {
-    let (unsharded, mut sharded) =
-        (metrics("manual-metrics", &[]), metrics("manual-shards", &["--shards", "1"]));
+    let unsharded = metrics("manual-metrics", &[]);
+    let mut sharded = metrics("manual-shards", &["--shards", "1"]);
     let absent = unsharded.keys().filter(|name| !sharded.contains_key(*name));
     let absent = Vec::from_iter(absent.map(|name| format!("`{name}`"))).join(", ");
     sharded.retain(|name, _| !unsharded.contains_key(name));
@@ -164,7 +166,8 @@ fn the_manual_uses_only_commands_and_flags_that_exist() {
 fn the_api_page_has_every_routed_method() {
     let router = read("src/api/router.rs") + &read("src/api/auth/service.rs");
     let words: BTreeSet<_> = router.split(|c: char| !c.is_alphanumeric() && !"_:".contains(c)).collect();
-    let (constants, mut actual) = (read("src/proto/generated/method.rs"), BTreeSet::new());
+    let constants = read("src/proto/generated/method.rs");
+    let mut actual = BTreeSet::new();
     for module in constants.split("pub mod ").skip(1) {
         let (service, body) = module.split_once(' ').expect("a module has a body");
         for constant in body.split("pub const ").skip(1).filter(|constant| !constant.starts_with("PREFIX")) {

@@ -137,7 +137,8 @@ fn a_member_that_lost_its_directory_is_noticed_and_refused() {
         assert!(status.code() == Some(1) && said.contains(why), "{status}: {said}");
         assert!(said.contains("Restore the data directory that it last ran with"), "{said}");
     };
-    let (mut a, _b) = (starts("a"), starts("b"));
+    let mut a = starts("a");
+    let _b = starts("b");
     // Whoever led may have been stopped, and until somebody else does nobody knows what becomes of an attempt.
     let puts = |value: &str| assert!((0..500).any(|_| a.asked(&["put", "key", value]).0), "{value}");
     let gets = |member: &Serve, value| {
@@ -229,7 +230,8 @@ fn a_copy_of_a_running_leader_is_refused_after_all_have_stopped() {
 fn a_copy_that_is_refused_late_is_refused_again() {
     let cluster = Cluster::new("refused-late");
     let starts = |member| cluster.starts(member, &[0, 1, 2]);
-    let (others, older) = ([0, 1].map(starts), cluster.scratch.0.join("older"));
+    let others = [0, 1].map(starts);
+    let older = cluster.scratch.0.join("older");
     starts(2).stop();
     copy(&cluster.directory(2), &older);
     let again = starts(2);
@@ -303,7 +305,8 @@ fn a_leader_says_what_it_holds_to_members_that_understand_it() {
     let replaced = Arc::new(Mutex::new(BTreeSet::new()));
     thread::spawn(move || {
         for stream in listener.incoming().map_while(Result::ok) {
-            let (frames, replaced) = (frames.clone(), Arc::clone(&replaced));
+            let frames = frames.clone();
+            let replaced = Arc::clone(&replaced);
             thread::spawn(move || receive_frames(stream, &frames, &replaced));
         }
     });
@@ -358,7 +361,8 @@ fn a_member_that_starts_alone_shows_what_it_showed_before() {
         Serve::start(&scratch.0.join(name), free_port(), &arguments)
             .unwrap_or_else(|(_, said)| panic!("{name}: {said}"))
     };
-    let (a, b) = (start("a"), start("b"));
+    let a = start("a");
+    let b = start("b");
     assert!((0..5).any(|_| b.asked(&["put", "key", "value"]).0));
     assert_eq!(a.asked(&["get", "key"]), (true, "key\nvalue\n".to_owned()), "it has applied that now");
     // Both are killed.
@@ -488,7 +492,8 @@ fn a_member_reads_its_settings_from_a_file() {
                     advertise-client-urls = [\"http://example.org:2379\"]\n\
                     initial-cluster-state = \"new\"\n\
                     heartbeat-interval = 50\n";
-    let (directory, port) = (scratch.0.join("member"), free_port());
+    let directory = scratch.0.join("member");
+    let port = free_port();
     let start = |text: &str| {
         fs::write(&file, text.replace("PEER", &(port + 1).to_string())).expect("there is room");
         Serve::start(&directory, port, &arguments)
@@ -508,7 +513,8 @@ fn a_full_disk_refuses_writes_at_once_and_takes_them_when_there_is_room() {
         return;
     };
     // There is room for three segments of the log, and then for two.
-    let (directory, ballast) = (disk.0.0.join("member"), disk.0.0.join("ballast"));
+    let directory = disk.0.0.join("member");
+    let ballast = disk.0.0.join("ballast");
     let peers = format!("default=127.0.0.1:{}", free_port());
     let mut member = Serve::start(&directory, free_port(), &["--initial-cluster", &peers])
         .unwrap_or_else(|(_, said)| panic!("{said}"));
@@ -527,7 +533,8 @@ fn a_full_disk_refuses_writes_at_once_and_takes_them_when_there_is_room() {
 
 #[test]
 fn a_member_with_too_many_keys_refuses_puts_until_some_are_deleted() {
-    let (scratch, peers) = (Scratch::new("quota"), format!("default=127.0.0.1:{}", free_port()));
+    let scratch = Scratch::new("quota");
+    let peers = format!("default=127.0.0.1:{}", free_port());
     let arguments = ["--initial-cluster", &peers, "--quota-backend-bytes", "10000"];
     let mut member =
         Serve::start(&scratch.0, free_port(), &arguments).unwrap_or_else(|(_, said)| panic!("{said}"));
@@ -555,7 +562,8 @@ fn a_member_with_too_many_keys_refuses_puts_until_some_are_deleted() {
 
 /// Has a member record in `file` until the recording ends, and returns what `dkv replay` then says of it.
 fn recorded(name: &str, port: u16, file: &Path, arguments: &[&str]) -> String {
-    let (scratch, peers) = (Scratch::new(name), format!("default=127.0.0.1:{}", port + 1));
+    let scratch = Scratch::new(name);
+    let peers = format!("default=127.0.0.1:{}", port + 1);
     let file = file.to_str().expect("it is text");
     let arguments = [&["--initial-cluster", &peers, "--record", file], arguments].concat();
     let mut member = Serve::start(&scratch.0.join("member"), port, &arguments)

@@ -38,10 +38,13 @@ impl Cluster {
     /// Three members that found it.
     fn start(name: &str) -> Cluster {
         let founders = ["a", "b", "c"].map(|name| format!("{name}=127.0.0.1:{}", free_port())).join(",");
-        let (scratch, lines, running) = (Scratch::new(name), BTreeMap::new(), BTreeMap::new());
+        let scratch = Scratch::new(name);
+        let lines = BTreeMap::new();
+        let running = BTreeMap::new();
         let mut cluster = Cluster { scratch, founders, lines, running };
         for name in ["a", "b", "c"] {
-            let (founders, clients) = (&cluster.founders, format!("127.0.0.1:{}", free_port()));
+            let founders = &cluster.founders;
+            let clients = format!("127.0.0.1:{}", free_port());
             let line = format!(
                 "dkv serve --name {name} --initial-cluster {founders} --listen-client-urls {clients} --snapshot-count 1000"
             );
@@ -137,7 +140,8 @@ static ACKNOWLEDGED: AtomicUsize = AtomicUsize::new(0);
 /// Puts one key after the other, at one member after the other, until there is none. Returns the keys that were acknowledged,
 /// and why the others were not: it may only be that somebody else leads, or that the member is gone.
 async fn write(writer: usize, members: Arc<Mutex<Vec<String>>>) -> (Vec<String>, Vec<String>) {
-    let (mut written, mut failures) = (Vec::new(), Vec::new());
+    let mut written = Vec::new();
+    let mut failures = Vec::new();
     for number in writer.. {
         let place = {
             let members = members.lock().expect("nobody panics with it");
@@ -157,7 +161,7 @@ async fn write(writer: usize, members: Arc<Mutex<Vec<String>>>) -> (Vec<String>,
                 // Only the connection to a member that was removed may end.
                 let is_gone = || !members.lock().expect("nobody panics with it").contains(&place);
                 assert!(
-                    LEADER_CHANGES.contains(&status.message()) || status.source().is_some() && is_gone(),
+                    LEADER_CHANGES.contains(&status.message()) || (status.source().is_some() && is_gone()),
                     "{status:?}"
                 );
                 failures.push(status.message().to_owned());
@@ -176,7 +180,8 @@ fn load(members: Arc<Mutex<Vec<String>>>) -> (Vec<String>, Vec<String>) {
     runtime.expect("a runtime can be built").block_on(async {
         let writers: Vec<_> =
             (0..WRITERS).map(|writer| tokio::spawn(write(writer, Arc::clone(&members)))).collect();
-        let (mut written, mut failures) = (Vec::new(), Vec::new());
+        let mut written = Vec::new();
+        let mut failures = Vec::new();
         for writer in writers {
             let (keys, reasons) = writer.await.expect("it does not panic");
             written.extend(keys);
@@ -239,7 +244,8 @@ fn a_member_whose_directory_is_lost_is_replaced() {
     let mut cluster = Cluster::start("lost-and-replaced");
     let address = cluster.founders.rsplit('=').next().expect("it is c's").to_owned();
     drop(cluster.running.remove("c"));
-    let (place, kept) = (cluster.scratch.0.join("c.dkv"), cluster.scratch.0.join("kept"));
+    let place = cluster.scratch.0.join("c.dkv");
+    let kept = cluster.scratch.0.join("kept");
     std::fs::rename(&place, &kept).expect("it is there");
     cluster.dkv(&["member", "remove", "c"]);
     cluster.join("c", &address);
@@ -293,7 +299,8 @@ fn etcdctl_changes_the_members() {
     let listed = says(&cluster, &["member", "list"]);
     assert!(listed.starts_with("1, started, a, http://127.0.0.1:"), "{listed}");
 
-    let (peers, clients) = (free_port(), free_port());
+    let peers = free_port();
+    let clients = free_port();
     let url = format!("--peer-urls=http://127.0.0.1:{peers}");
     let added = says(&cluster, &["member", "add", "d", "--learner", &url]);
     assert!(added.contains(" 4 added to cluster "), "{added}");
@@ -343,8 +350,10 @@ fn members_of_etcd_are_changed_as_well() {
     if !has("etcd") {
         return;
     }
-    let (scratch, clients) = (Scratch::new("members-of-etcd"), format!("127.0.0.1:{}", free_port()));
-    let (client_url, peer_url) = (format!("http://{clients}"), format!("http://127.0.0.1:{}", free_port()));
+    let scratch = Scratch::new("members-of-etcd");
+    let clients = format!("127.0.0.1:{}", free_port());
+    let client_url = format!("http://{clients}");
+    let peer_url = format!("http://127.0.0.1:{}", free_port());
     let mut etcd = program("etcd");
     etcd.args(["--name=one", &format!("--initial-cluster=one={peer_url}"), "--data-dir"]).arg(&scratch.0);
     etcd.args(["--listen-client-urls", &client_url, "--advertise-client-urls", &client_url]);

@@ -89,7 +89,9 @@ pub(crate) fn put(key: &str) -> Command {
 /// Three members, all there, whose requests wait so long.
 async fn on_a_hub(name: &str, patience: Duration) -> (Directory, Faults, Vec<Client>) {
     let directory = Directory(env::temp_dir().join(format!("dkv-{name}-{}", process::id())));
-    let (hub, faults, nowhere) = (Hub::default(), Faults::default(), vec![String::new(); MEMBERS as usize]);
+    let hub = Hub::default();
+    let faults = Faults::default();
+    let nowhere = vec![String::new(); MEMBERS as usize];
     let mut clients = Vec::new();
     for id in 0..MEMBERS {
         let transport = Faulty { transport: hub.clone(), faults: faults.clone(), seed: id };
@@ -127,7 +129,8 @@ async fn whoever_has_asked_is_answered_before_a_server_stops() {
     let mut grpc = Grpc::new(connect().await.expect("it serves"));
     grpc.ready().await.expect("it serves");
     let codec: ProstCodec<RangeRequest, RangeResponse> = ProstCodec::default();
-    let (get, method) = (RangeRequest { key: vec![1], ..RangeRequest::default() }, "/etcdserverpb.KV/Range");
+    let get = RangeRequest { key: vec![1], ..RangeRequest::default() };
+    let method = "/etcdserverpb.KV/Range";
     let asked = tokio::spawn(async move {
         grpc.unary(Request::new(get), PathAndQuery::from_static(method), codec).await.map(drop)
     });
@@ -163,7 +166,8 @@ async fn a_leader_that_is_gone_is_answered_for() {
     for round in 0.. {
         faults.heal();
         let others = cut_off_the_leader(&faults, &clients).await;
-        let (key, asked) = (format!("lost {round}"), &clients[others[0].0 as usize]);
+        let key = format!("lost {round}");
+        let asked = &clients[others[0].0 as usize];
         match asked.propose(&put(&key)).await {
             // Somebody else led already.
             Ok(_) => {}

@@ -76,7 +76,8 @@ fn a_cluster_speaks_tls_with_clients_that_have_a_certificate() {
     let up = Up::start_with("tls", &["--tls"]);
     assert_eq!(up.dkv(&["put", "secret", "1"]), "OK\n");
     assert_eq!(up.dkv(&["get", "secret"]), "secret\n1\n");
-    let (member, authority) = (&up.endpoints[0], &up.credentials[..2]);
+    let member = &up.endpoints[0];
+    let authority = &up.credentials[..2];
     refused(&mut dkv(&["get", "secret", "--endpoints", member]), "this port requires TLS");
     refused(dkv(&["get", "secret", "--endpoints", member]).args(authority), "a client certificate");
     refused(&mut dkv(&["get", "secret", "--endpoints", &format!("https://{member}")]), "--cacert");
@@ -113,7 +114,8 @@ fn nobody_joins_without_a_certificate_of_the_members() {
         succeed(dkv(&["cert", "--directory", directory]).args(here));
     }
     let names = ["a", "b", "c"];
-    let (peers, clients) = (names.map(|_| free_port()), names.map(|_| free_port()));
+    let peers = names.map(|_| free_port());
+    let clients = names.map(|_| free_port());
     let start = |at: usize, certificate: Option<String>| {
         let scheme = if certificate.is_some() { "https" } else { "http" };
         let members =
@@ -172,7 +174,8 @@ fn who_never_ends_a_handshake_holds_up_nobody() {
     let credentials = ["--cacert", &authority, "--cert", &certificate, "--key", &key];
     for command in [&["doctor", &silent][..], &["get", "key", "--endpoints", &silent]] {
         let output = dkv(command).args(credentials).output().expect("the program is there");
-        let (told, text) = (String::from_utf8_lossy(&output.stderr), String::from_utf8_lossy(&output.stdout));
+        let told = String::from_utf8_lossy(&output.stderr);
+        let text = String::from_utf8_lossy(&output.stdout);
         assert_eq!(output.status.code(), Some(1), "{told}");
         assert!(format!("{told}{text}").contains("(timed out)"), "{told}{text}");
     }
@@ -232,7 +235,8 @@ fn certificates_are_made_once() {
 fn metrics(address: &str) -> BTreeMap<String, f64> {
     let (status, answer) = get(address, "/metrics", "");
     assert_eq!(status, 200);
-    let (mut kinds, mut values) = (BTreeMap::new(), BTreeMap::new());
+    let mut kinds = BTreeMap::new();
+    let mut values = BTreeMap::new();
     for line in answer.split_once("\r\n\r\n").expect("it has a header").1.lines() {
         let words: Vec<_> = line.splitn(4, ' ').collect();
         match words[..] {

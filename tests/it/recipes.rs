@@ -204,7 +204,8 @@ fn a_cluster_is_backed_up_restored_and_recovered_from_one_member() {
     let (succeeded, output) = machines.operate(&recipe("doctor"));
     assert!(!succeeded && output.contains("lost quorum"), "{output}");
     drop(a);
-    let (before, answer) = (machines.scratch.0.join("before"), machines.scratch.0.join("answer"));
+    let before = machines.scratch.0.join("before");
+    let answer = machines.scratch.0.join("answer");
     copy(&machines.data(2), &before);
     fs::write(&answer, "yes\n").expect("there is space");
     succeed(machines.shell(&recipe("recover"), 2).stdin(File::open(answer).expect("the file exists")));

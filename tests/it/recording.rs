@@ -92,7 +92,8 @@ fn what_nobody_recorded_is_learnt_from_who_comes_back() {
         Arc::new((Start::new(9, member, (limits, snapshots), applied, &effects), disk))
     };
     let applied = replica.node().applied_index();
-    let (first, second) = (life(first, Index::ZERO), life(last, applied));
+    let first = life(first, Index::ZERO);
+    let second = life(last, applied);
 
     let mut together = Together::<Raft>::default();
     let mut happen = |happening| together.happen(member, happening).expect("nothing is wrong");
@@ -166,7 +167,8 @@ fn frames_end_and_none_can_be_missing() {
     let command = Bytes::from(vec![7; FRAME_BYTES / 2]);
     let large = |number| Input::Request(Request::Propose(vec![(RequestId(number), command.clone())]));
     let more: Vec<Input> = (0..5).map(large).collect();
-    let (mut next, mut given) = (first.len() as u64 + 1, more.iter().map(|input| (9, input, None)));
+    let mut next = first.len() as u64 + 1;
+    let mut given = more.iter().map(|input| (9, input, None));
     let mut frames = Vec::new();
     while next <= (first.len() + more.len()) as u64 {
         let start = frames.len();
@@ -243,8 +245,10 @@ fn run_together<R: replica::Rules>(places: &[PathBuf]) -> Result<u64, Violation>
     let open = |file: usize| File::open(&places[file]).map(source).map_err(|error| error.to_string());
     let plan = Plan::of(places.len(), open).unwrap_or_else(|broken| panic!("{broken:?}"));
     let members: Vec<NodeId> = plan.members().collect();
-    let (mut together, mut happened) = (Together::<R>::default(), vec![0; members.len()]);
-    let (mut reels, mut judged) = (Reels::new(&plan, open), 0);
+    let mut together = Together::<R>::default();
+    let mut happened = vec![0; members.len()];
+    let mut reels = Reels::new(&plan, open);
+    let mut judged = 0;
     while let Some(member) = plan.next(&happened) {
         let happening = reels.next(member).unwrap_or_else(|broken| panic!("{broken:?}"));
         happened[member] += 1;

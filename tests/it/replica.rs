@@ -447,7 +447,8 @@ fn a_client_of_a_follower_that_gives_up_is_told_so_once() {
 #[test]
 fn who_installs_a_snapshot_counts_by_the_change_that_is_behind_it() {
     let mut follower = Host::new(N2, &[N0, N1, N2], SnapshotPolicy::default());
-    let (last, length) = (EntryId::new(Term(1), Index(2)), 5);
+    let last = EntryId::new(Term(1), Index(2));
+    let length = 5;
     let configuration = Arc::new(Configuration::of_voters([N0, N1, N2]));
     let snapshot = SnapshotMeta { last, configuration, size_bytes: length, checksum: 0 };
     let chunk = Message::InstallSnapshot { snapshot, offset: 0, length: length as u32 };

@@ -79,7 +79,9 @@ impl Up {
 
     fn start_in(data: PathBuf, port: u16, arguments: &[&str]) -> Up {
         let (program, said) = Up::spawn(&data, port, arguments);
-        let (endpoints, credentials, members) = (Vec::new(), Vec::new(), Vec::new());
+        let endpoints = Vec::new();
+        let credentials = Vec::new();
+        let members = Vec::new();
         let mut up = Up { program, said, data, port, endpoints, credentials, members, page: String::new() };
         up.all_start();
         up.page = up.line(|line| line.trim().starts_with("http")).trim().to_owned();
@@ -299,7 +301,8 @@ fn a_supervised_member_reports_a_port_conflict_as_an_event() {
 
 #[test]
 fn only_a_debug_build_warns_that_it_is_not_for_production() {
-    let (dkv, port) = (Program::current("build-warning"), free_port());
+    let dkv = Program::current("build-warning");
+    let port = free_port();
     let warnings =
         |text: &[u8]| String::from_utf8_lossy(text).matches("not for production or benchmarks").count();
     let log = |name: &str| fs::read(dkv.path(name)).expect("the log exists");

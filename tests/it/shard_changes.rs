@@ -77,7 +77,8 @@ fn five_members(more: &str) -> String {
 #[test]
 #[ignore = "slow"]
 fn a_group_waits_for_its_late_founders() {
-    let (dkv, flags) = (Program::current("shards-late"), five_members(""));
+    let dkv = Program::current("shards-late");
+    let flags = five_members("");
     let early = ["a", "b", "c"].map(|name| dkv.serve(name, &flags, &[]));
     await_line(&dkv, &early[0], "group 2 waits for a quorum: no replica runs on d, e");
     eventually("the refusal", || {
@@ -93,7 +94,8 @@ fn a_group_waits_for_its_late_founders() {
 #[test]
 #[ignore = "slow"]
 fn a_move_is_refused_cancelled_and_undone() {
-    let (dkv, flags) = (Program::current("shards-cancel"), five_members("--quota-backend-bytes 2000000"));
+    let dkv = Program::current("shards-cancel");
+    let flags = five_members("--quota-backend-bytes 2000000");
     let [a, _b, _c, d, e] = ["a", "b", "c", "d", "e"].map(|name| dkv.serve(name, &flags, &[]));
     await_level_3(&a);
     fill(&dkv, &a, "a", 6);
@@ -125,7 +127,8 @@ fn a_move_is_refused_cancelled_and_undone() {
 #[test]
 #[ignore = "slow"]
 fn one_of_three_members_is_replaced_at_its_address() {
-    let (dkv, peers) = (Program::current("shards-replace"), ["a", "b", "c"].map(|name| (name, free_port())));
+    let dkv = Program::current("shards-replace");
+    let peers = ["a", "b", "c"].map(|name| (name, free_port()));
     let serve = |name, flags: &str| dkv.serve(name, &format!("{} {flags}", initial_cluster(&peers)), &[]);
     let [a, b, mut c] = ["a", "b", "c"].map(|name| serve(name, "--shards 2"));
     ["put a 1", "put x 1"].iter().for_each(|line| drop(dkv.retry(&a, line)));
@@ -153,8 +156,8 @@ fn one_of_three_members_is_replaced_at_its_address() {
 #[test]
 #[ignore = "slow"]
 fn a_vacancy_waits_for_a_member_with_space() {
-    let (dkv, peers) =
-        (Program::current("shards-crowded"), ["a", "b", "c", "d"].map(|name| (name, free_port())));
+    let dkv = Program::current("shards-crowded");
+    let peers = ["a", "b", "c", "d"].map(|name| (name, free_port()));
     let flags = format!("{} --quota-backend-bytes 1350000", initial_cluster(&peers));
     let [a, _b, _c, d] =
         ["a", "b", "c", "d"].map(|name| dkv.serve(name, &format!("{flags} --shards 4"), &[]));
@@ -181,7 +184,8 @@ fn a_vacancy_waits_for_a_member_with_space() {
 #[test]
 #[ignore = "slow"]
 fn a_command_fails_if_its_move_of_a_replica_is_cancelled() {
-    let (dkv, flags) = (Program::current("shards-cancel-replica"), five_members(""));
+    let dkv = Program::current("shards-cancel-replica");
+    let flags = five_members("");
     let [a, _b, _c, d, e] = ["a", "b", "c", "d", "e"].map(|name| dkv.serve(name, &flags, &[]));
     await_level_3(&a);
     ["put a 1", "put x 1"].iter().for_each(|line| drop(dkv.retry(&a, line)));
@@ -209,7 +213,8 @@ fn a_command_fails_if_its_move_of_a_replica_is_cancelled() {
 fn leaders_quota_and_cache_follow_the_replicas() {
     let flags = "--shards 2 --engine redb --quota-backend-bytes 60000000 --cache-bytes 12000000";
     let cluster = Cluster::start("shards-balance", 3, flags);
-    let (dkv, member) = (&cluster.dkv, cluster.member(0));
+    let dkv = &cluster.dkv;
+    let member = cluster.member(0);
     await_level_3(member);
     dkv.retry(member, "shard add");
     let has_a_third =
@@ -234,8 +239,8 @@ fn transactions_on_a_hot_key_take_turns() {
     await_level_3(cluster.member(0));
     cluster.json(0, "get hot --prefix");
     let before = cluster.metric(0, "dkv_shard_retries_total");
-    let (port, put) =
-        (cluster.member(0).port, |key: &str| json!({"request_put": {"key": BASE64_STANDARD.encode(key)}}));
+    let port = cluster.member(0).port;
+    let put = |key: &str| json!({"request_put": {"key": BASE64_STANDARD.encode(key)}});
     thread::scope(|scope| {
         for client in 0..CLIENTS {
             let txn = json!({"success": [put("hot"), put(&format!("hot/{client}"))]}).to_string();

@@ -108,7 +108,8 @@ fn a_backup_is_restored_into_groups() {
     let source = Cluster::start("shard-restore", 1, "");
     source.json(0, &put_all("one"));
     source.json(0, "put k0 two");
-    let (dkv, lease) = (&source.dkv, source.grant(600));
+    let dkv = &source.dkv;
+    let lease = source.grant(600);
     source.text(0, "snapshot save leased.backup");
     source.json(0, &format!("lease revoke {lease}"));
     source.text(0, "snapshot save plain.backup");
@@ -127,7 +128,8 @@ fn a_backup_is_restored_into_groups() {
     names.iter().for_each(|name| drop(dkv.succeed(&restore("plain", name, 2))));
 
     // An interrupted restore has not written the log of the meta group.
-    let (log, hidden) = (dkv.path(&format!("w/log-{:020}", 1)), dkv.path("hidden"));
+    let log = dkv.path(&format!("w/log-{:020}", 1));
+    let hidden = dkv.path("hidden");
     fs::rename(&log, &hidden).expect("the log exists");
     let port = free_port();
     refusal(dkv, &format!("serve --name w --data-dir w --listen-client-urls 127.0.0.1:{port} {flags}"), 1);

@@ -126,8 +126,8 @@ fn a_cluster_grows_to_six_members_and_shrinks_again_under_load() {
     let dkv = Program::current("shards-growth");
     let peers = ["a", "b", "c", "d", "e", "f"].map(|name| (name, free_port()));
     let serve = |at: usize, flags: &str| {
-        let (engine, cluster) =
-            (["memory", "redb", "fjall"][at % 3], initial_cluster(&peers[..3.max(at + 1)]));
+        let engine = ["memory", "redb", "fjall"][at % 3];
+        let cluster = initial_cluster(&peers[..3.max(at + 1)]);
         dkv.serve(peers[at].0, &format!("{cluster} --engine {engine} --snapshot-count 200 {flags}"), &[])
     };
     let mut members = Vec::from_iter((0..3).map(|at| serve(at, "--shards 2")));
@@ -137,10 +137,11 @@ fn a_cluster_grows_to_six_members_and_shrinks_again_under_load() {
     }
     let router = &members[3];
     let replicas = |name: &str| fs::read_dir(dkv.path(name).join("groups")).expect("it is sharded").count();
-    let (stop, acknowledged) = (AtomicBool::new(false), AtomicU64::new(0));
+    let stop = AtomicBool::new(false);
+    let acknowledged = AtomicU64::new(0);
     let written = thread::scope(|scope| {
-        let (_stop, load) =
-            (Stop(&stop), scope.spawn(|| write_pairs(router.endpoint(), &stop, &acknowledged)));
+        let _stop = Stop(&stop);
+        let load = scope.spawn(|| write_pairs(router.endpoint(), &stop, &acknowledged));
         let change = |line: &str| {
             let before = acknowledged.load(Ordering::Relaxed);
             eventually("writes", || (acknowledged.load(Ordering::Relaxed) > before + 20).then_some(()));

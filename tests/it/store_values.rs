@@ -117,7 +117,8 @@ fn a_table_with_a_session_is_not_empty() {
 fn a_snapshot_has_the_notes_of_members_and_without_any_is_as_it_was_before_there_were_notes() {
     let mut store = Store::<_, Shipped>::open(BTreeEngine::new(1000));
     let written = |store: &Store| {
-        let (mut bytes, view) = (Vec::new(), Arc::new(store.engine().clone()));
+        let mut bytes = Vec::new();
+        let view = Arc::new(store.engine().clone());
         let mut take = |piece: &[u8]| {
             bytes.extend_from_slice(piece);
             Ok::<_, EngineError>(())

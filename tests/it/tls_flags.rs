@@ -102,7 +102,8 @@ fn negotiate(
 #[test]
 fn versions_and_suites_are_limited() {
     const CHACHA: &str = "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256";
-    let (dkv, best) = (Program::current("tls-suites"), Some("TLS13_AES_256_GCM_SHA384"));
+    let dkv = Program::current("tls-suites");
+    let best = Some("TLS13_AES_256_GCM_SHA384");
     for (flags, expected) in [
         ("--tls-min-version TLS1.3", [None, best]),
         (&format!("--tls-max-version TLS1.2 --cipher-suites {CHACHA}"), [Some(CHACHA), None]),
@@ -225,7 +226,8 @@ fn files_from_windows_read_the_same() {
 
 #[test]
 fn a_setting_that_cannot_be_enforced_is_refused() {
-    let (dkv, own) = (with_certificates("tls-refused"), files("", "a"));
+    let dkv = with_certificates("tls-refused");
+    let own = files("", "a");
     let addresses = format!(
         "{} --listen-client-urls 127.0.0.1:{}",
         initial_cluster(&[("default", free_port())]),
@@ -257,7 +259,8 @@ fn a_setting_that_cannot_be_enforced_is_refused() {
 
 #[test]
 fn the_log_and_the_metrics_follow_the_expiry_of_the_files_in_use() {
-    let (dkv, port) = (with_certificates("tls-expiry"), free_port());
+    let dkv = with_certificates("tls-expiry");
+    let port = free_port();
     fs::write(dkv.path("crl"), revoking(&dkv, "c").der()).expect("there is space");
     let flags = [files("", "a"), files("peer-", "b"), files("geo-", "c")].join(" ");
     let _member = alone(&dkv, &format!("{flags} --peer-crl-file crl --listen-metrics-urls 127.0.0.1:{port}"));
@@ -293,7 +296,8 @@ fn the_log_and_the_metrics_follow_the_expiry_of_the_files_in_use() {
 
 #[test]
 fn peers_without_a_ca_trust_that_of_the_system_and_admit_no_newcomer() {
-    let (dkv, [a, b, c]) = (with_certificates("tls-system-ca"), ports());
+    let dkv = with_certificates("tls-system-ca");
+    let [a, b, c] = ports();
     let pair = "--peer-cert-file certs/a.crt --peer-key-file certs/a.key";
     let flags = format!("{pair} {}", initial_cluster(&[("a", a), ("b", b)]));
     let members = ["a", "b"].map(|name| dkv.serve(name, &flags, &[("SSL_CERT_FILE", "certs/ca.crt")]));
@@ -307,7 +311,8 @@ fn peers_without_a_ca_trust_that_of_the_system_and_admit_no_newcomer() {
 
 #[test]
 fn only_an_address_with_both_schemes_serves_both() {
-    let (dkv, both) = (with_certificates("tls-both-schemes"), format!("127.0.0.1:{}", free_port()));
+    let dkv = with_certificates("tls-both-schemes");
+    let both = format!("127.0.0.1:{}", free_port());
     let member =
         alone(&dkv, &format!("{} --listen-client-urls http://{both},https://{both}", files("", "a")));
     let serves =

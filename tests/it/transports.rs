@@ -133,8 +133,11 @@ impl Cluster {
         std::fs::create_dir_all(&directory).expect("a directory can be made");
         let mut settings = settings(id, IMPATIENT, directory, &self.addresses[..MEMBERS as usize]);
         settings.pace = self.timeouts.unwrap_or(settings.pace);
-        let (hub, faults, certificates) = (self.hub.clone(), self.faults.clone(), self.scratch.0.clone());
-        let ((started, client), (stop, stopped)) = (mpsc::channel(), oneshot::channel());
+        let hub = self.hub.clone();
+        let faults = self.faults.clone();
+        let certificates = self.scratch.0.clone();
+        let (started, client) = mpsc::channel();
+        let (stop, stopped) = oneshot::channel();
         let run = move || async move {
             // The worker threads of an earlier start hold the directory for a moment.
             eventually("the directory is free", async || Directory::take(&settings.directory).ok()).await;
@@ -250,7 +253,8 @@ async fn a_membership_change_is_forwarded(cluster: &Cluster, kind: Kind) {
 /// Writes one key after another at a random member, and reads each at another one. The first writer also changes which
 /// links are cut. Returns the keys that were acknowledged.
 async fn write_between_cuts(writer: u64, clients: Vec<Client>, faults: Faults) -> Vec<String> {
-    let (mut random, mut written) = (Random::new(writer), Vec::new());
+    let mut random = Random::new(writer);
+    let mut written = Vec::new();
     for number in 0..WRITES_EACH {
         let key = format!("{writer}-{number}");
         if random.pick(&clients).propose(&put(&key)).await.is_ok() {

@@ -49,7 +49,8 @@ fn matches(expected: &str, text: &str) -> bool {
 
 fn localize(text: &str, replacements: &[(String, String)]) -> String {
     // One pass, so that no replacement rewrites the result of another.
-    let (mut localized, mut rest) = (String::new(), text);
+    let mut localized = String::new();
+    let mut rest = text;
     while let Some(next) = rest.chars().next() {
         let found = replacements.iter().find(|(example, _)| rest.starts_with(example));
         let (length, text) =
@@ -108,8 +109,8 @@ impl Session {
                 shell.args(["-c", &script]).env("PATH", path_with_dkv());
                 // On a busy machine, the default would cause elections that the page does not have.
                 shell.env("DKV_ELECTION_TIMEOUT", "2500");
-                (terminal.process, terminal.expected) =
-                    (Some(Process::start(&line, &mut shell)), String::new());
+                terminal.process = Some(Process::start(&line, &mut shell));
+                terminal.expected = String::new();
             }
             None if line == "^C" => {
                 let mut process = terminal.process.take().expect("a command runs");
@@ -124,7 +125,8 @@ impl Session {
 #[test]
 #[ignore = "slow"]
 fn the_terminals_print_what_the_tutorial_shows() {
-    let (port, peer_port) = (cluster_ports(), free_port());
+    let port = cluster_ports();
+    let peer_port = free_port();
     let mut replacements = Vec::from_iter(
         [0, 10, 20].map(|offset| (format!(":{}", 2379 + offset), format!(":{}", port + offset))),
     );

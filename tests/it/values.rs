@@ -37,7 +37,8 @@ fn a_part_of_bytes_is_bytes_in_the_same_allocation() {
 
 #[test]
 fn bytes_are_their_content() {
-    let (part, same) = (Bytes::from("xab").slice(1..3), Bytes::from("ab"));
+    let part = Bytes::from("xab").slice(1..3);
+    let same = Bytes::from("ab");
     assert_eq!(part, same);
     assert_eq!(hash(&part), hash(&same));
     assert_ne!(hash(&part), hash(&Bytes::from("ba")));
@@ -214,7 +215,8 @@ fn a_disk_says_who_takes_part_after_what_was_committed() {
 fn timers_are_sets() {
     let of =
         |timers: &[Timer]| timers.iter().fold(TimerSet::from(None), |set, timer| set | Some(*timer).into());
-    let (one, other) = (of(&[Timer::Election, Timer::Heartbeat]), of(&[Timer::Heartbeat, Timer::Transfer]));
+    let one = of(&[Timer::Election, Timer::Heartbeat]);
+    let other = of(&[Timer::Heartbeat, Timer::Transfer]);
     let listed = |set: TimerSet| set.iter().take(Timer::ALL.len()).collect::<Vec<_>>();
     assert_eq!(listed(one | other), [Timer::Election, Timer::Heartbeat, Timer::Transfer]);
     assert_eq!(listed(one & other), [Timer::Heartbeat]);

@@ -55,8 +55,9 @@ impl<P: Process> fmt::Debug for SystemState<P> {
         writeln!(f, "stores:")?;
         for server in &self.actor_states {
             let value = server.store_text();
-            let (id, applied, hash) =
-                (server.node().id(), server.applied(), content_hash(&server.snapshot()) >> 32);
+            let id = server.node().id();
+            let applied = server.applied();
+            let hash = content_hash(&server.snapshot()) >> 32;
             writeln!(f, "  {id} {value} applied={applied} snapshot={hash:08x}")?;
         }
         if self.checks(REFINES) {

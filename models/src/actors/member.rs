@@ -106,7 +106,8 @@ impl<R: Rules + Value> Process for Server<R> {
         saved: Option<&Disk>,
         out: &mut Out<Member<R>>,
     ) -> Self {
-        let (id, policy) = (NodeId(at as u64), SnapshotPolicy::default());
+        let id = NodeId(at as u64);
+        let policy = SnapshotPolicy::default();
         let disk = saved.cloned().unwrap_or_else(|| Durable::genesis(NodeId(0), voters.clone()).into());
         let (replica, effects) = match saved {
             None => Replica::bootstrap(id, *limits, policy, &disk),

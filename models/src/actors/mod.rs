@@ -180,7 +180,8 @@ impl<P: Process> SystemState<P> {
 
     /// Adds the entries that a member is the first to commit.
     fn note_commits(&mut self, id: usize) {
-        let (server, known) = (&self.actors.actor_states[id], self.committed.len() as u64);
+        let server = &self.actors.actor_states[id];
+        let known = self.committed.len() as u64;
         let commit = server.node().commit_index().0;
         if commit > known {
             let entry = |index| server.entry(Index(index)).expect("the first to commit an entry has had it");
@@ -298,12 +299,13 @@ impl<P: Process> System<P> {
     fn begin(&self, actors: ActorModelState<Runner<P>, Ghost<P::Command>>) -> SystemState<P> {
         let mut state = SystemState { actors, committed: Vec::new().into(), crashes: 0, only: self.only };
         state.note_commits(0);
-        let (ids, len) = (P::FIRST_ID..P::FIRST_ID + state.actor_states.len(), state.committed.len());
+        let ids = P::FIRST_ID..P::FIRST_ID + state.actor_states.len();
+        let len = state.committed.len();
         state.history.cluster = state.history.cluster.changed(|cluster| {
             let replica = |id| (id, spec::Replica { prefix: len, tail: Vec::new(), known: len });
             cluster.committed.clone_from(&state.committed);
-            (cluster.replicas, cluster.electorate) =
-                (ids.clone().map(replica).collect(), vec![ids.collect()]);
+            cluster.replicas = ids.clone().map(replica).collect();
+            cluster.electorate = vec![ids.collect()];
         });
         state
     }
@@ -323,7 +325,8 @@ impl<P: Process> System<P> {
         if next.history.violated.is_none() && next.checks(CONVERGES) {
             // A panic in the fair run is not on the path. The search reports it if it is within the budgets.
             let verdict = guarded(|| {
-                let (actors, servers) = (&self.inner.actors, &next.actor_states);
+                let actors = &self.inner.actors;
+                let servers = &next.actor_states;
                 healed_replicas_converge(actors, servers, next.links(), &next.committed, &self.converged)
             });
             let verdict =
@@ -335,7 +338,8 @@ impl<P: Process> System<P> {
 
     /// Cuts a member off, or heals all links.
     fn relink(&self, state: &SystemState<P>, cut_off: Option<usize>) -> SystemState<P> {
-        let (mut next, before) = (state.clone(), &state.history.cluster);
+        let mut next = state.clone();
+        let before = &state.history.cluster;
         next.history.spent.partitions += u8::from(cut_off.is_some());
         next.history.cluster = self.relinked.of(&(before, cut_off), || {
             let change = match cut_off {
@@ -386,7 +390,9 @@ impl<P: Process> System<P> {
     fn refine(&self, state: &mut SystemState<P>, id: usize) {
         let ActorModelState { actor_states, crashed, history: Ghost { cluster, violated, .. }, .. } =
             &mut state.actors;
-        let (server, is_down, id) = (&actor_states[id], crashed[id], id + P::FIRST_ID);
+        let server = &actor_states[id];
+        let is_down = crashed[id];
+        let id = id + P::FIRST_ID;
         let observed = self.observed.of(&(&*cluster, server, is_down), || {
             let before = &cluster.replicas[&id];
             let shown = match is_down {

@@ -45,7 +45,7 @@ pub(super) fn committed_never_lost<P: Process>(servers: &Servers<P>, committed: 
         };
         let is_on_disk = |server: &P| {
             server.disk().entry(index) == Some(entry)
-                || server.keeps_purged_entries() && has_purged(server, server.disk().purged)
+                || (server.keeps_purged_entries() && has_purged(server, server.disk().purged))
         };
         let copies = servers.iter().filter(|server| is_on_disk(server)).count();
         if 2 * copies <= servers.len() {
@@ -84,8 +84,8 @@ pub(super) fn healed_replicas_converge<P: Process>(
     if log.starts_with(committed) {
         return Ok(());
     }
-    let (log, committed) =
-        (shorthand::entries_by(&*log, P::command_text), shorthand::entries_by(committed, P::command_text));
+    let log = shorthand::entries_by(&*log, P::command_text);
+    let committed = shorthand::entries_by(committed, P::command_text);
     Err(format!("after a heal, the replicas converge on {log}, but {committed} was committed").into())
 }
 
@@ -170,7 +170,8 @@ impl<P: Process> FairRun<'_, P> {
     /// Delivers the first packet of the first busy link. Returns whether there was one.
     fn deliver(&mut self) -> bool {
         let Some(mut link) = self.links.first_entry() else { return false };
-        let (to, packet) = (link.key().1, link.get_mut().pop_front().expect("no queue is empty"));
+        let to = link.key().1;
+        let packet = link.get_mut().pop_front().expect("no queue is empty");
         if link.get().is_empty() {
             link.remove();
         }

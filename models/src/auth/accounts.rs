@@ -65,8 +65,8 @@ pub(super) struct State {
 impl State {
     /// Applies an entry. A refused one takes no place in the log, so that it leads to no new state.
     fn apply(&mut self, command: &[u8]) -> Result<(Decision, Response), Anomaly> {
-        let (mut machine, entry) =
-            (self.machine.clone(), script::entry_after(self.machine.applied(), command));
+        let mut machine = self.machine.clone();
+        let entry = script::entry_after(self.machine.applied(), command);
         let expected = self.reference.apply(machine.engine(), command);
         let response = machine.apply(&entry).expect(IN_MEMORY).expect("a command has a response");
         check_decision(decision_of(&response), expected, || "the command".to_owned())?;
@@ -90,8 +90,8 @@ impl State {
         let (_, response) = self.apply(&auth::Command::Copy(accounts.clone()).to_entry())?;
         let version = self.reference.accounts().summary.version;
         let must_wait = self.locks.values().any(|checked_under| *checked_under < version);
-        let (found, expected) =
-            (shard::Command::reply(response), if must_wait { Reply::Conflict } else { Reply::Done });
+        let found = shard::Command::reply(response);
+        let expected = if must_wait { Reply::Conflict } else { Reply::Done };
         ensure!(copies_wait_for_older_locks, found.as_ref() == Some(&expected), "a copy gets {found:?}");
         self.shown = match (must_wait, accounts.summary.version < version) {
             (true, _) => Some("copy_waits"),
@@ -156,7 +156,8 @@ impl State {
     }
 
     fn allows(&self, access: Access, keys: &str) -> bool {
-        let (keys, user) = (script::keys(keys), Caller::Certificate("app".to_owned()));
+        let keys = script::keys(keys);
+        let user = Caller::Certificate("app".to_owned());
         let delete = dkv::kv::Delete::new(keys.clone());
         let need = if access == Access::Read { auth::Need::Read(&keys) } else { auth::Need::Delete(&delete) };
         self.reference.decide(self.machine.engine(), &user, need).is_ok()
@@ -176,14 +177,17 @@ pub(super) struct AccountsModel {
 
 impl AccountsModel {
     pub(super) fn new(setup: &'static Setup, bug: Option<AuthBug>) -> AccountsModel {
-        let (mut meta_group, mut copies) = (Permissions::default(), vec![Accounts::default()]);
+        let mut meta_group = Permissions::default();
+        let mut copies = vec![Accounts::default()];
         let raised = dkv::sim::links::Region::raised();
         for command in setup.meta_group.iter().filter_map(|text| account_changes::parse(text)) {
             meta_group.apply(raised.machine().engine(), &command.to_entry()).expect("the change is valid");
             copies.push(meta_group.accounts().clone());
         }
-        let (alphabet, requests) = (script::expand(setup.alphabet), Requests::new(setup.probes));
-        let (counters, audits) = (Counters::default(), Remembered::everything());
+        let alphabet = script::expand(setup.alphabet);
+        let requests = Requests::new(setup.probes);
+        let counters = Counters::default();
+        let audits = Remembered::everything();
         AccountsModel { setup, bug, counters, alphabet, requests, copies, audits }
     }
 

@@ -33,7 +33,8 @@ impl Scenario {
     #[must_use]
     pub fn check(&'static self, bug: Option<AuthBug>, watch: &Watch) -> Report {
         scenarios::assert_complete();
-        let (name, expected) = (self.name, Some(self.pinned.0));
+        let name = self.name;
+        let expected = Some(self.pinned.0);
         let report = match &self.bounds {
             Bounds::Races(races) => watched(name, expected, None, watch, &|| AuthModel::new(races, bug)),
             Bounds::Accounts(setup) => {

@@ -82,7 +82,8 @@ impl State {
     fn apply_request(&mut self, request: Request) {
         let records =
             |state: &State| KEYS.map(|key| state.machine.engine().get(key.as_bytes()).expect(IN_MEMORY));
-        let (before, outcome) = (records(self), self.apply(self.token.wrap(&to_bytes(&request.command()))));
+        let before = records(self);
+        let outcome = self.apply(self.token.wrap(&to_bytes(&request.command())));
         self.shown = Some("revocation_overtakes_write");
         for ((key, before), after) in KEYS.into_iter().zip(before).zip(records(self)) {
             if before != after {
@@ -147,7 +148,7 @@ impl State {
                 let keys = if is_open_ended { KeyRange::From("a".into()) } else { KeyRange::One("a".into()) };
                 let view = self.machine.engine();
                 self.guard
-                    .create(&mut self.watchers, (0, Create::new(keys)), view, &mut Vec::new())
+                    .create(&mut self.watchers, 0, Create::new(keys), view, &mut Vec::new())
                     .expect(IN_MEMORY);
                 self.deliver();
             }
@@ -179,7 +180,8 @@ impl Model for AuthModel {
 
     fn init_states(&self) -> Vec<State> {
         let (machine, watchers, guard, token) = Default::default();
-        let (rights, budget) = (Rights::INITIAL, self.scenario.budget);
+        let rights = Rights::INITIAL;
+        let budget = self.scenario.budget;
         let mut state = State {
             machine,
             watchers,

@@ -159,7 +159,8 @@ impl Requests {
         );
         commands.into_iter().for_each(|command| self.add_machine(format!("{command:?}"), command));
 
-        let (txn, slots) = (script::txn("get a", ""), Slots::range(0..SLOTS));
+        let txn = script::txn("get a", "");
+        let slots = Slots::range(0..SLOTS);
         let (id, part) = prepare(&txn, 0);
         let export = Query::Export { epoch: 1, slots: slots.clone(), cursor: Cursor::Start };
         let mut group = Machine::default();
@@ -293,11 +294,9 @@ impl Audit<'_> {
     }
 
     fn needs(&self, caller: &Caller) -> Result<(), Anomaly> {
-        let (a, txn, old) = (
-            KeyRange::One("a".into()),
-            Txn { compares: vec![], then: vec![], otherwise: vec![] },
-            kv::Txn { compares: vec![], then: vec![], otherwise: vec![] },
-        );
+        let a = KeyRange::One("a".into());
+        let txn = Txn { compares: vec![], then: vec![], otherwise: vec![] };
+        let old = kv::Txn { compares: vec![], then: vec![], otherwise: vec![] };
         let delete = Delete::new(KeyRange::One("b".into()));
         let needs = [
             Need::Root,
@@ -322,8 +321,8 @@ impl Audit<'_> {
 
     fn need(&self, caller: &Caller, need: Need<'_>) -> Result<(), Anomaly> {
         let view = self.machine.engine();
-        let (found, expected) =
-            (permits::<Injected>(view, caller, need), self.reference.decide(view, caller, need));
+        let found = permits::<Injected>(view, caller, need);
+        let expected = self.reference.decide(view, caller, need);
         check_decision(decision(found), expected, || format!("{need:?} of {caller:?}"))
     }
 
@@ -343,7 +342,8 @@ impl Audit<'_> {
 
     /// Applies an entry to a copy. This also looks at what it changed and revealed, whatever the reference requires.
     fn execute(&self, caller: &Caller, text: &str, bare: &[u8]) -> Result<(), Anomaly> {
-        let (view, mut machine) = (self.machine.engine(), self.machine.clone());
+        let view = self.machine.engine();
+        let mut machine = self.machine.clone();
         let proposed = match (from_bytes::<machine::Command>(bare), shard::Command::of_entry(bare)) {
             (Ok(command), _) => command.entry(view, caller, || 0),
             (_, command) => command.expect("it is a command of a shard").entry(view, caller, || 0),
@@ -355,9 +355,8 @@ impl Audit<'_> {
         if expected.is_err() {
             return check_unchanged(self.machine, &machine, &entry);
         }
-        let (response, may) = (to_bytes(&response), |access, key: &str| {
-            self.reference.allows(view, caller, access, key.as_bytes())
-        });
+        let response = to_bytes(&response);
+        let may = |access, key: &str| self.reference.allows(view, caller, access, key.as_bytes());
         for key in ["a", "b"] {
             let is_changed = view.get(key.as_bytes()) != machine.engine().get(key.as_bytes());
             ensure!(only_permitted_writes, !is_changed || may(Access::Write, key), "`{text}` changes {key}");

@@ -32,7 +32,8 @@ impl Admin {
     ];
 
     pub(super) fn change(self) -> Change {
-        let (user, role) = (USER.to_owned(), USER.to_owned());
+        let user = USER.to_owned();
+        let role = USER.to_owned();
         match self {
             Admin::GrantA(access) => {
                 Change::GrantPermission { role, permission: Permission::new(access, "a", "b") }
@@ -50,7 +51,8 @@ impl Admin {
 /// The changes that give the user full access to `a`, and turn authentication on.
 pub(super) fn setup() -> Vec<Change> {
     let account = |name: &str| {
-        let (user, role) = (name.to_owned(), name.to_owned());
+        let user = name.to_owned();
+        let role = name.to_owned();
         [
             Change::AddUser { name: user.clone(), password: Some(Secret::default()) },
             Change::AddRole(role.clone()),
@@ -116,7 +118,8 @@ impl Request {
     ];
 
     pub(super) fn command(self) -> Command {
-        let ([a, b], all) = (["a", "b"].map(|key| Put::new(key, USER)), KeyRange::From("a".into()));
+        let [a, b] = ["a", "b"].map(|key| Put::new(key, USER));
+        let all = KeyRange::From("a".into());
         let txn = |then: Vec<Op>| Txn { compares: Vec::new(), then, otherwise: Vec::new() };
         Command::Txn(match self {
             Request::PutA => return Command::Put(a),

@@ -52,9 +52,11 @@ impl Watching {
         stream: StreamId,
         create: Create,
     ) -> Result<bool, Anomaly> {
-        let (view, keys, mut out) = (audit.machine.engine(), create.selector.keys.clone(), Vec::new());
+        let view = audit.machine.engine();
+        let keys = create.selector.keys.clone();
+        let mut out = Vec::new();
         let next = create.start.unwrap_or(view.position().revision.next());
-        self.guard.create(&mut self.watchers, (stream, create), view, &mut out).expect(IN_MEMORY);
+        self.guard.create(&mut self.watchers, stream, create, view, &mut out).expect(IN_MEMORY);
         let found =
             if let Body::Rejected(Rejection::Denied(error)) = out[0].body { Err(error) } else { Ok(()) };
         check_decision(found, self.expected(audit, stream, &keys), || format!("a watch of {keys:?}"))?;
@@ -64,12 +66,14 @@ impl Watching {
 
     /// Advances the watchers once. Returns a witness.
     pub(super) fn deliver(&mut self, audit: &Audit<'_>) -> Result<Option<&'static str>, Anomaly> {
-        let (view, mut out, mut shown) = (audit.machine.engine(), Vec::new(), None);
+        let view = audit.machine.engine();
+        let mut out = Vec::new();
+        let mut shown = None;
         let is_review_due = self.guard.is_review_due(view);
         self.guard.advance(&mut self.watchers, view, &mut out).expect(IN_MEMORY);
         for message in out {
-            let (id, revision) =
-                ((message.stream, message.watch.expect("it is for a watcher")), message.revision);
+            let id = (message.stream, message.watch.expect("it is for a watcher"));
+            let revision = message.revision;
             let (keys, next) = self.running.remove(&id).expect("only a running watcher gets a message");
             let found = if let Body::Denied(error) = message.body { Err(error) } else { Ok(()) };
             check_decision(found, self.expected(audit, id.0, &keys), || format!("the watcher of {keys:?}"))?;

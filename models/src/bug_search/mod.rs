@@ -163,7 +163,8 @@ pub fn search(bug: Bug, is_stopped: impl Fn() -> bool) -> Verdict {
 
 /// The body of [`search`]. It is not generic, so only this crate compiles it.
 fn search_dyn(bug: Bug, is_stopped: &dyn Fn() -> bool) -> Verdict {
-    let (start, mut is_truncated) = (Instant::now(), false);
+    let start = Instant::now();
+    let mut is_truncated = false;
     let mut searches = SEARCHES.into_iter().flat_map(|search| match search {
         Search::Configurations(set) => {
             // A bug that tells members apart shows as a lack of symmetry, which says nothing of what it breaks. And whoever
@@ -346,7 +347,8 @@ fn shrunk(bug: Bug, seed: u64, failure: &Failure) -> Result<String, String> {
         let mut run: Run<Injected, Rules> = Run::remembered(seed, WORLD_STEPS);
         // How it ends is known.
         let _ = guarded(|| run.finish());
-        let (plan, (mut rounds, calm)) = (run.plan().clone(), run.take_rounds());
+        let plan = run.plan().clone();
+        let (mut rounds, calm) = run.take_rounds();
         let fails = |plan: &_, steps: &[Step]| {
             let mut kept = Vec::new();
             let result = guarded(|| reproduce::<Injected, Rules>(plan, steps, failure.name, seed, &mut kept));

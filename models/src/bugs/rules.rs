@@ -330,7 +330,7 @@ impl Rules for Injected {
 
     fn needs_joint(current: &BTreeSet<NodeId>, next: &BTreeSet<NodeId>) -> bool {
         let is_single = current.symmetric_difference(next).count() == 1;
-        let at_once = is(Bug::VotersChangeAtOnce) || is(Bug::SingleStepBeforeOwnCommit) && is_single;
+        let at_once = is(Bug::VotersChangeAtOnce) || (is(Bug::SingleStepBeforeOwnCommit) && is_single);
         !at_once && Raft::needs_joint(current, next)
     }
 

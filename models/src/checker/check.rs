@@ -65,7 +65,8 @@ pub(crate) fn run_noting_limits<P: Subject>(
     stepping: Stepping,
     watch: &Watch,
 ) -> (Report, Vec<Budget>) {
-    let (resident_before, start) = (resident_bytes(), Instant::now());
+    let resident_before = resident_bytes();
+    let start = Instant::now();
     let core_start = thread_seconds();
     let pace = Arc::<Progress>::default();
     let expected = configuration.pinned.map(|(states, _)| states);
@@ -279,23 +280,27 @@ impl<P: Subject> Space for Clusters<'_, P> {
         if matches!(action, Action::Fire { .. } | Action::Compact { .. }) {
             return ControlFlow::Continue(());
         }
-        (self.is_broken, self.closes) = (true, Some(*action));
+        self.is_broken = true;
+        self.closes = Some(*action);
         ControlFlow::Break(())
     }
 }
 
 /// What is said of a state that breaks something, and of the way there.
 fn violated<P: Subject>(configuration: &Configuration, state: &State<P>, actions: Vec<Action>) -> Verdict {
-    let (mut broken, mut actions) = (explain(configuration, state), actions);
+    let mut broken = explain(configuration, state);
+    let mut actions = actions;
     // A path to what is broken says more than one from which it would break.
     if let Some((short, path)) = shorten::<P>(configuration, broken.property, SHORTEN_STATES_MAX)
         && short.property == broken.property
         && (state.violated.is_none() || path.len() < actions.len())
     {
-        (broken, actions) = (short, path);
+        broken = short;
+        actions = path;
     }
     let path = actions.iter().map(Action::to_string).collect();
-    let (configuration, property) = (configuration.clone(), broken.property.to_owned());
+    let configuration = configuration.clone();
+    let property = broken.property.to_owned();
     let trace = Trace { configuration, bug: active(), property, actions };
     Verdict::Violated { broken, path, trace: Some(Box::new(trace)) }
 }
@@ -312,7 +317,8 @@ fn endless<P: Subject>(
             .to_owned();
     let path = actions.iter().chain([&last]).map(Action::to_string).collect();
     let trace = converge::healed(&mut Memo::new(Stepping::Plain), state).err().map(|broken| {
-        let (configuration, property) = (configuration.clone(), broken.property.to_owned());
+        let configuration = configuration.clone();
+        let property = broken.property.to_owned();
         Box::new(Trace { configuration, bug: active(), property, actions })
     });
     Verdict::Violated { broken: Broken { property: CONVERGENCE, detail }, path, trace }

@@ -58,7 +58,8 @@ impl States {
         let expected = configuration.pinned.map(|(states, _)| states);
         let _watched = watch.begin(configuration.name, expected, &pace);
         let mut clusters = Clusters::<P>::new(&one_by_one(configuration), Stepping::Memoised, None, &pace);
-        let (founded, mut visited) = (clusters.found(), Visited::with_room_for(expected.unwrap_or(0)));
+        let founded = clusters.found();
+        let mut visited = Visited::with_room_for(expected.unwrap_or(0));
         let (_, end) = depth_first(&mut clusters, founded, &mut visited);
         end.is_none().then_some(States(visited))
     }
@@ -86,7 +87,8 @@ impl States {
     /// # Errors
     /// It cannot be read, or is something else, or a part of that.
     pub fn read(configuration: &Configuration, file: &File) -> io::Result<States> {
-        let (title, mut head) = (title(configuration), String::new());
+        let title = title(configuration);
+        let mut head = String::new();
         let bytes = file.metadata()?.len();
         let mut buffered = BufReader::new(file);
         buffered.by_ref().take(HEAD_BYTES_MAX).read_line(&mut head)?;

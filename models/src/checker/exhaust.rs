@@ -179,7 +179,8 @@ where
     M::State: Debug + Hash + Send + Sync + Clone + PartialEq,
     M::Action: Debug + Send + Sync + Clone + PartialEq,
 {
-    let (resident_before, start) = (resident_bytes(), Instant::now());
+    let resident_before = resident_bytes();
+    let start = Instant::now();
     let model = make();
     let pace = model.counters().pace.clone();
     let watched = watch.begin(name, expected, &pace);

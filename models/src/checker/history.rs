@@ -120,7 +120,8 @@ impl History {
         let mut memo = Memo::<P>::new(Stepping::Memoised);
         let mut state = environment::found(&mut memo, configuration);
         let store = at(&Letters::default(), state.ledger(), state.ledger().last().index);
-        let (mut attempts, mut truth) = (Attempts::default(), store.clone());
+        let mut attempts = Attempts::default();
+        let mut truth = store.clone();
         let mut possible = Vec::new();
         memo.heard = Some(Vec::new());
         let mut misses_nothing = false;

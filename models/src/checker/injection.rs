@@ -80,7 +80,8 @@ impl Finding {
     /// The violation in a report.
     pub(crate) fn of(report: Report) -> Option<Finding> {
         let Verdict::Violated { broken, path, .. } = report.verdict else { return None };
-        let (place, steps) = (report.name.to_owned(), Some(path.len()));
+        let place = report.name.to_owned();
+        let steps = Some(path.len());
         Some(Finding { place, property: broken.property, detail: broken.detail, steps })
     }
 }

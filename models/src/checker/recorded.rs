@@ -113,7 +113,8 @@ impl Window {
         let plan = guarded(|| Plan::of(files.len(), read))?.map_err(broken)?;
         let members: Vec<NodeId> = plan.members().collect();
         let begin = || vec![0_u32; members.len()];
-        let (mut happened, mut count) = (begin(), 0);
+        let mut happened = begin();
+        let mut count = 0;
         while let Some(member) = plan.next(&happened) {
             happened[member] += 1;
             count += 1;
@@ -133,7 +134,8 @@ impl Window {
                 return Err(format!("step {number} violates {}: {}", violated.0, violated.1));
             }
         }
-        let (mut happened, mut happenings) = (moment.happened.clone(), vec![Vec::new(); members.len()]);
+        let mut happened = moment.happened.clone();
+        let mut happenings = vec![Vec::new(); members.len()];
         for _ in first..=to {
             let member = next(&happened);
             happenings[member].push(reels.next(member).map_err(broken)?);
@@ -145,7 +147,8 @@ impl Window {
     /// The run by the members' clocks: what happened, and how things stood then; and where the Explorer shows the end.
     #[must_use]
     pub fn path(&self) -> (Vec<(String, Moment)>, String) {
-        let (mut steps, mut fragment) = (Vec::new(), "/#/steps/0".to_owned());
+        let mut steps = Vec::new();
+        let mut fragment = "/#/steps/0".to_owned();
         let mut moment = self.begin.clone();
         loop {
             let mut possible = Vec::new();

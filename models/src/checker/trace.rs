@@ -165,7 +165,9 @@ impl FromStr for Trace {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Trace, String> {
-        let (mut configuration, mut bug, mut property) = (None, None, None);
+        let mut configuration = None;
+        let mut bug = None;
+        let mut property = None;
         let mut actions = Vec::new();
         for (number, line) in (1..).zip(text.lines().map(str::trim)) {
             let at = |problem: String| format!("line {number}: {problem}");

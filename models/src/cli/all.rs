@@ -41,13 +41,14 @@ pub(crate) fn head() -> String {
     format!("{:<9} {:<32} {:>11} {:>8}  verdict", "model", "configuration", "states", "seconds")
 }
 
-fn line((model, configuration): (&str, &str), states: usize, seconds: f64, verdict: &str) -> String {
+fn line(model: &str, configuration: &str, states: usize, seconds: f64, verdict: &str) -> String {
     format!("{model:<9} {configuration:<32} {states:>11} {seconds:>8.2}  {verdict}")
 }
 
 /// The row of one configuration.
 pub(crate) fn row(report: &Report) -> String {
-    line(split(report.name), report.distinct_states, report.seconds, &report.verdict_text())
+    let (model, configuration) = split(report.name);
+    line(model, configuration, report.distinct_states, report.seconds, &report.verdict_text())
 }
 
 /// The last row. `seconds` is the time of the whole run.
@@ -66,12 +67,13 @@ pub(crate) fn total(reports: &[Report], not_begun: usize, seconds: f64) -> Strin
         .collect();
     let verdict = if problems.is_empty() { "exhausted, all hold".to_owned() } else { problems.join(", ") };
     let states = reports.iter().map(|report| report.distinct_states).sum();
-    line(("total", &format!("{} configurations", reports.len() + not_begun)), states, seconds, &verdict)
+    line("total", &format!("{} configurations", reports.len() + not_begun), states, seconds, &verdict)
 }
 
 /// A report as JSON, with the model in a field of its own.
 pub(crate) fn json(report: &Report) -> Value {
-    let (mut json, (model, name)) = (report.json(), split(report.name));
+    let mut json = report.json();
+    let (model, name) = split(report.name);
     (json["model"], json["name"]) = (model.into(), name.into());
     json
 }

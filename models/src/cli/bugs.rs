@@ -44,7 +44,8 @@ pub(crate) fn search(
         say(&table::head());
     }
     let start = Instant::now();
-    let (done, unsaved) = (AtomicUsize::new(0), AtomicUsize::new(0));
+    let done = AtomicUsize::new(0);
+    let unsaved = AtomicUsize::new(0);
     let verdicts = bug_search::search_all(
         &bugs,
         threads,

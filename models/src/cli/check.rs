@@ -257,14 +257,16 @@ pub(crate) fn check(
     states_max: Option<NonZeroUsize>,
     save: Option<&Path>,
 ) -> Result<u8, String> {
-    let (mut wanted, mut layers) = (selection.configurations()?, selection.layers());
+    let mut wanted = selection.configurations()?;
+    let mut layers = selection.layers();
     if is_all {
         layers.extend(all::scenarios(selection.set()));
     }
     prepare(save)?;
     sharding.prepare()?;
     let names: Vec<&str> = wanted.iter().map(|it| it.name).chain(layers.iter().map(|it| it.name)).collect();
-    let (options, planned) = (selection.options(&names), names.len());
+    let options = selection.options(&names);
+    let planned = names.len();
     let assigned = sharding.shard.select(names, |name| pinned_cost(name, &layers));
     wanted.retain(|configuration| assigned.contains(&configuration.name));
     layers.retain(|layer| assigned.contains(&layer.name));
@@ -408,7 +410,8 @@ fn undecided(configuration: &Configuration, watch: &Watch) -> u8 {
     if watch.is_stopped() {
         tell!("interrupted");
     } else {
-        let (name, budgets) = (configuration.name, budget_options(configuration));
+        let name = configuration.name;
+        let budgets = budget_options(configuration);
         tell!("a property is violated; run `{} check --config {name}{budgets}` for details", program());
     }
     3
@@ -470,7 +473,8 @@ fn run(
 ) -> Run {
     let watch = Arc::new(Watch::capped(states_max));
     stop_when_interrupted(&watch);
-    let (start, start_core) = (Instant::now(), process_seconds());
+    let start = Instant::now();
+    let start_core = process_seconds();
     let threads = selection.threads();
     let mut not_begun: Vec<&str> = wanted.iter().map(|configuration| configuration.name).collect();
     not_begun.extend(layers.iter().map(|layer| layer.name));

@@ -42,7 +42,7 @@ pub(crate) fn explore(
         ));
     }
     // Saved counterexamples and budgets belong to the direct model.
-    let name = name.or((property.is_some() || bug.is_none() && budgets.is_empty()).then_some(DEFAULT));
+    let name = name.or((property.is_some() || (bug.is_none() && budgets.is_empty())).then_some(DEFAULT));
     name.filter(|_| property.is_some()).map(names::require_actors).transpose()?;
     let served = if let Some(layer) = name.and_then(auxiliary::named) {
         budgets.refuse_for(&layer)?;

@@ -157,7 +157,8 @@ fn cells_of(report: &Value) -> Cells {
     let taken = report["actions"].as_object().into_iter().flatten();
     let taken = taken.filter(|(_, count)| count.as_u64() > Some(0));
     let taken: Vec<String> = taken.map(|(kind, count)| format!("{kind} {}", number(count))).collect();
-    let (seconds, memo) = (report["core_seconds"].as_f64().unwrap_or(0.0), &report["memo"]);
+    let seconds = report["core_seconds"].as_f64().unwrap_or(0.0);
+    let memo = &report["memo"];
     let name = report["name"].as_str().unwrap_or("–");
     Cells::from([
         ("name", format!("`{name}`")),
@@ -211,7 +212,9 @@ fn with_cells(document: &str, name: &str, cells: &Cells) -> (String, usize) {
     let split = |line: &str| -> Vec<String> {
         line.trim_matches('|').split('|').map(|cell| cell.trim().to_owned()).collect()
     };
-    let (mut heads, mut rows, mut is_table) = (Vec::new(), 0, false);
+    let mut heads = Vec::new();
+    let mut rows = 0;
+    let mut is_table = false;
     let mut text = String::with_capacity(document.len());
     for line in document.lines() {
         if line.starts_with('|') && !is_table {

@@ -40,7 +40,8 @@ const ONE_INTERRUPT: Duration = Duration::from_millis(500);
 
 /// The first interrupt ends what is watched, the second the process.
 pub(crate) fn stop_when_interrupted(watch: &Arc<Watch>) {
-    let (watch, mut first) = (watch.clone(), None);
+    let watch = watch.clone();
+    let mut first = None;
     if let Err(error) = ctrlc::set_handler(move || {
         if first.get_or_insert_with(Instant::now).elapsed() > ONE_INTERRUPT {
             std::process::exit(3);

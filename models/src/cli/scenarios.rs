@@ -138,7 +138,8 @@ fn check<B: Bug>(Arguments { scenarios, deep, bug, json, .. }: &Arguments<B>, wa
 
 fn find_bugs<B: Bug>(bugs: &[B], json: bool, watch: &Watch) -> u8 {
     let statuses = bugs.iter().take_while(|_| !watch.is_stopped()).map(|bug| {
-        let (finding, name) = (bug.find(watch), bug.name());
+        let finding = bug.find(watch);
+        let name = bug.name();
         let found = finding.as_ref();
         say(&match found {
             _ if json => json!({

@@ -89,7 +89,7 @@ impl Arguments {
         let mut plan: Vec<_> = all.iter().flat_map(|it| Budget::ALL.map(|budget| (it, budget))).collect();
         plan.retain(|&(it, budget)| match self.configurations.is_empty() {
             true => is_default(it),
-            false => is_named(it) || self.related && is_default(it) && is_related(it, budget),
+            false => is_named(it) || (self.related && is_default(it) && is_related(it, budget)),
         });
         plan.sort_by_key(|(it, _)| (!is_named(it), pinned(it).0));
         plan
@@ -174,7 +174,8 @@ fn row(run: &str, name: &str, budget: &str, states: &str, transitions: &str, res
 pub(crate) fn run(arguments: &Arguments) -> u8 {
     let watch = Arc::new(Watch::default());
     stop_when_interrupted(&watch);
-    let (start, all) = (Instant::now(), configurations::of_set(Set::Deep));
+    let start = Instant::now();
+    let all = configurations::of_set(Set::Deep);
     let plan = arguments.plan(&all);
     if let (Some(budget), Some((configuration, _))) = (arguments.child, plan.first()) {
         let search = || widen(configuration, budget, arguments.cap(configuration), &watch);
@@ -216,7 +217,8 @@ pub(crate) fn run(arguments: &Arguments) -> u8 {
 fn run_all(arguments: &Arguments, plan: &[(&Configuration, Budget)], watch: &Watch) -> Vec<Run> {
     let unfinished = |&(configuration, budget): &_| Run::unfinished(arguments, configuration, budget);
     let runs = Mutex::new(plan.iter().map(unfinished).collect::<Vec<_>>());
-    let (started, done) = (AtomicUsize::new(0), AtomicUsize::new(0));
+    let started = AtomicUsize::new(0);
+    let done = AtomicUsize::new(0);
     let work = || {
         while !watch.is_stopped() {
             let at = started.fetch_add(1, Ordering::Relaxed);
@@ -255,7 +257,8 @@ fn in_own_process(
     command.args(["--states-max", &arguments.cap(configuration).to_string()]);
     command.args(arguments.bug.iter().flat_map(|bug| ["--bug", bug.name()]));
     let mut child = command.stdout(Stdio::piped()).spawn()?;
-    let (mut stdout, mut output) = (child.stdout.take().expect("it is piped"), Vec::new());
+    let mut stdout = child.stdout.take().expect("it is piped");
+    let mut output = Vec::new();
     let (reading, has_read) = mpsc::channel();
     thread::scope(|scope| {
         let output = &mut output;

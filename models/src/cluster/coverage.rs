@@ -59,7 +59,8 @@ pub(crate) fn noted<P: Subject>(
         (None, Some(after)) => {
             let sworn = after.hard_state();
             note_if(sworn.term > Term(1) && sworn.voted_for.is_some(), VoteKeptOverACrash);
-            let (snapshot, last) = (after.log().snapshot().last, after.log().last());
+            let snapshot = after.log().snapshot().last;
+            let last = after.log().last();
             note_if(snapshot.index.0 > 0 && last > snapshot, RestartedFromSnapshot);
             note_if(after.commit_index() > snapshot.index, RestartedWithCommitted);
         }
@@ -94,7 +95,8 @@ fn note_step<P: Subject>(
     sent: &[Shared<Packet>],
     note_if: &mut impl FnMut(bool, Witness),
 ) {
-    let (new, has_led) = (after.log(), before.leads.is_some());
+    let new = after.log();
+    let has_led = before.leads.is_some();
     let was_deposed = has_led && !after.is_leader();
     note_if(!has_led && after.is_leader(), LeaderElected);
     note_if(!has_led && after.is_leader() && after.applied_index() < before.commit, LedBeforeApplied);

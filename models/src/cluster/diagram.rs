@@ -63,7 +63,8 @@ struct UnderWay<A> {
 pub(crate) fn svg<S: Drawn>(path: &[(S, Option<S::Action>)]) -> String {
     let Some((first, _)) = path.first() else { return String::new() };
     let members = first.lifelines();
-    let (width, height) = (MARGIN * 2 + COLUMN * (members - 1) + COLUMN, TOP + ROW * (path.len() + 1));
+    let width = MARGIN * 2 + COLUMN * (members - 1) + COLUMN;
+    let height = TOP + ROW * (path.len() + 1);
     let mut svg = format!(
         "<svg xmlns='http://www.w3.org/2000/svg' width='{width}' height='{height}' viewBox='0 0 {width} {height}' \
          font-family='monospace' font-size='12' stroke='currentColor' fill='currentColor'><defs><marker id='head' \
@@ -87,8 +88,9 @@ pub(crate) fn svg<S: Drawn>(path: &[(S, Option<S::Action>)]) -> String {
     }
     for UnderWay { flight, since } in under_way {
         // Halfway: it is still on its way.
-        let (x1, x2) = (column(flight.from), column(flight.to));
-        arrow(&mut svg, (x1, line(since)), (x1.midpoint(x2), height - ROW), Look::Lost);
+        let x1 = column(flight.from);
+        let x2 = column(flight.to);
+        arrow(&mut svg, x1, line(since), x1.midpoint(x2), height - ROW, Look::Lost);
     }
     if let Some((last, _)) = path.last()
         && let Some(property) = last.broken()
@@ -135,13 +137,14 @@ fn draw<S: Drawn>(
             {
                 under_way.remove(at);
             }
-            let (x1, x2) = (column(flight.from), column(flight.to));
+            let x1 = column(flight.from);
+            let x2 = column(flight.to);
             let (end, look, more) = match fate {
                 Fate::Delivered => (x2, Look::Arrives, ""),
                 Fate::Duplicated => (x2, Look::Arrives, " (duplicated)"),
                 Fate::Dropped => (x1.midpoint(x2), Look::Lost, " is lost"),
             };
-            arrow(svg, (x1, line(since)), (end, y), look);
+            arrow(svg, x1, line(since), end, y, look);
             let (x, anchor) = if x2 > x1 { (x2 - 8, "end") } else { (x2 + 8, "start") };
             label(svg, x, y - 5, anchor, &format!("{}{more}", flight.packet.text()));
         }
@@ -159,7 +162,7 @@ enum Look {
     Lost,
 }
 
-fn arrow(svg: &mut String, (x1, y1): (usize, usize), (x2, y2): (usize, usize), look: Look) {
+fn arrow(svg: &mut String, x1: usize, y1: usize, x2: usize, y2: usize, look: Look) {
     let style = match look {
         Look::Arrives => "marker-end='url(#head)'",
         Look::Lost => "stroke-dasharray='4 4'",

@@ -99,13 +99,15 @@ fn run_observed<P: Subject>(
     outcome: &mut Outcome<P>,
     observer: Option<Observer<'_, P>>,
 ) {
-    (outcome.midway, outcome.verdict) = (None, Ok(()));
+    outcome.midway = None;
+    outcome.verdict = Ok(());
     outcome.sent.clear();
     outcome.told.clear();
     let run = || {
-        let (before, commit_before) = (Past::of(member), member.node().map(|node| node.commit_index()));
-        let (executor, has_written) =
-            (&mut member.executor, matches!(event, Event::Persisted(_) | Event::Crash(_)));
+        let before = Past::of(member);
+        let commit_before = member.node().map(|node| node.commit_index());
+        let executor = &mut member.executor;
+        let has_written = matches!(event, Event::Persisted(_) | Event::Crash(_));
         let mut running = Running { sync, commit_before, has_written, executor, outcome, observer };
         running.take(configuration, event);
         let has_written = running.has_written;

@@ -71,8 +71,10 @@ impl<P: Subject> MemberSummary<P> {
 
     /// What [`MemberSummary::of`] this would be, unless that is equal. Logs that are still the same are shared.
     fn changed(&self, executor: &Executor<P>, has_written: bool) -> Option<MemberSummary<P>> {
-        let (node, disk) = (executor.replica().map(Replica::node), executor.disk().synced());
-        let (vitals, machine) = (node.map(Vitals::of), executor.machine());
+        let node = executor.replica().map(Replica::node);
+        let disk = executor.disk().synced();
+        let vitals = node.map(Vitals::of);
+        let machine = executor.machine();
         let is_logged = self.log.as_deref() == node.map(|node| node.log());
         debug_assert!(has_written || *self.synced == *disk, "a disk changes when it syncs or crashes");
         let is_synced = !has_written || *self.synced == *disk;

@@ -147,7 +147,8 @@ fn may_be_made<P: Subject>(
 /// Whether a leader must not change members yet: a change is under way, or it has committed nothing in its term.
 fn is_too_early<P: Subject>(leader: &Member<P>) -> bool {
     leader.node().is_some_and(|node| {
-        let ((since, members), commit) = (node.log().configuration(), node.commit_index());
+        let (since, members) = node.log().configuration();
+        let commit = node.commit_index();
         members.is_joint() || since > commit || node.log().term_at(commit) != Some(node.term())
     })
 }

@@ -85,7 +85,8 @@ const FIRST_LINK: usize = FIRST_MEMBER + MEMBERS_MAX;
 impl<P: Subject> Row<P> {
     /// Members without anything on their way.
     pub(crate) fn new(members: &[Interned<Member<P>>], context: CheckContext) -> Row<P> {
-        let (sum, links) = (placed_hash(CONTEXT, context.hash), [Link::default(); LINKS_MAX]);
+        let sum = placed_hash(CONTEXT, context.hash);
+        let links = [Link::default(); LINKS_MAX];
         let mut row = Row { sum, busy: LinkSet::NONE, context, members: [None; MEMBERS_MAX], links };
         members.iter().enumerate().for_each(|(id, member)| row.place(id, *member));
         row
@@ -101,7 +102,10 @@ impl<P: Subject> Row<P> {
             self.links[OF_THREE..].copy_from_slice(&links[OF_THREE..]);
         }
         self.links[..OF_THREE].copy_from_slice(&links[..OF_THREE]);
-        (self.sum, self.busy, self.context, self.members) = (*sum, *busy, *context, *members);
+        self.sum = *sum;
+        self.busy = *busy;
+        self.context = *context;
+        self.members = *members;
     }
 
     /// What a place adds to the sum is another hash from now on.

@@ -82,7 +82,8 @@ impl<P: Subject> State<P> {
     pub(crate) fn founded(configuration: &'static Configuration, count: usize, parts: Parts<P>) -> State<P> {
         assert!(count <= MEMBERS_MAX, "a state holds at most {MEMBERS_MAX} members");
         let count = u8::try_from(count).expect("members are few");
-        let (spent, promises) = (Counts::default(), Promises::default());
+        let spent = Counts::default();
+        let promises = Promises::default();
         State { configuration, count, cut: LinkSet::NONE, parts, spent, promises, violated: None }
     }
 

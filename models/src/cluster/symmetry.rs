@@ -294,11 +294,15 @@ pub(crate) fn orbit_of<P: Subject>(row: &Row<P>, count: usize, cut: LinkSet) -> 
     for (rank, member) in ranks.iter_mut().zip(row.members()) {
         *rank = member.rank();
     }
-    let (mut least, mut times) = (u64::MAX, 0);
+    let mut least = u64::MAX;
+    let mut times = 0;
     for number in renamings.sorting(&ranks[..count]) {
         let hash = image_hash(row, cut, number, &renamings.all[number]);
         match hash.cmp(&least) {
-            Ordering::Less => (least, times) = (hash, 1),
+            Ordering::Less => {
+                least = hash;
+                times = 1;
+            }
             Ordering::Equal => times += 1,
             Ordering::Greater => {}
         }

@@ -9,11 +9,14 @@ pub(crate) const LINKS_MAX: usize = MEMBERS_MAX * (MEMBERS_MAX - 1);
 
 /// The directions between so many members, in the order of their links. Every step asks for them.
 pub(crate) const DIRECTIONS: [[(u8, u8); LINKS_MAX]; MEMBERS_MAX + 1] = {
-    let (mut tables, mut count) = ([[(0, 0); LINKS_MAX]; MEMBERS_MAX + 1], 0);
+    let mut tables = [[(0, 0); LINKS_MAX]; MEMBERS_MAX + 1];
+    let mut count = 0;
     while count <= MEMBERS_MAX {
-        let (mut link, mut pair) = (0, 0);
+        let mut link = 0;
+        let mut pair = 0;
         while pair < count * count {
-            let (from, to) = (pair / count, pair % count);
+            let from = pair / count;
+            let to = pair % count;
             if from != to {
                 tables[count][link] = (from as u8, to as u8);
                 link += 1;
@@ -27,7 +30,8 @@ pub(crate) const DIRECTIONS: [[(u8, u8); LINKS_MAX]; MEMBERS_MAX + 1] = {
 
 /// The links that lead to each of so many members, and those that leave it, a bit for each link.
 pub(crate) const AROUND: [[(u32, u32); MEMBERS_MAX]; MEMBERS_MAX + 1] = {
-    let (mut tables, mut count) = ([[(0, 0); MEMBERS_MAX]; MEMBERS_MAX + 1], 2);
+    let mut tables = [[(0, 0); MEMBERS_MAX]; MEMBERS_MAX + 1];
+    let mut count = 2;
     while count <= MEMBERS_MAX {
         let mut link = 0;
         while link < count * (count - 1) {

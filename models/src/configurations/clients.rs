@@ -17,7 +17,8 @@ const NARROW: Limits = Limits {
 
 /// What clients are promised beyond a proposal: reads, and retries that take effect once.
 pub(super) fn clients() -> Vec<Configuration> {
-    let (base, pair) = (Configuration::base, Configuration::pair);
+    let base = Configuration::base;
+    let pair = Configuration::pair;
     vec![
         Configuration {
             set: Set::Quick,

@@ -35,7 +35,8 @@ static REVIEWED: LazyLock<BTreeMap<&str, Pinned>> = LazyLock::new(|| {
 /// A name and two numbers, whose thousands may be apart.
 fn counts_in(row: &str) -> Option<(&str, Pinned)> {
     let mut words = row.split_whitespace();
-    let (name, mut number) = (words.next()?, || words.next()?.replace(',', "").parse().ok());
+    let name = words.next()?;
+    let mut number = || words.next()?.replace(',', "").parse().ok();
     Some((name, (number()?, number()?)))
 }
 
@@ -59,7 +60,8 @@ pub fn file_with(new: &BTreeMap<&str, Pinned>) -> String {
     for configuration in all() {
         let name = configuration.name;
         if let Some((states, transitions)) = new.get(name).copied().or(configuration.pinned) {
-            let (states, transitions) = (grouped(states as u64), grouped(transitions as u64));
+            let states = grouped(states as u64);
+            let transitions = grouped(transitions as u64);
             let _ = writeln!(file, "{name:<32}{states:>12}{transitions:>15}");
         }
     }

@@ -15,7 +15,8 @@ fn overtaken() -> Vec<Action> {
 
 /// Over terms: who leads, and what a crash leaves.
 pub(super) fn elections() -> Vec<Configuration> {
-    let (base, pair) = (Configuration::base, Configuration::pair);
+    let base = Configuration::base;
+    let pair = Configuration::pair;
     vec![
         Configuration {
             set: Set::Quick,

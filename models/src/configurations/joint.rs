@@ -10,7 +10,8 @@ const ONE_FOR_ANOTHER: &[&[MemberChange]] = &[
 
 /// One voter for another, or most of them, and whoever leads meanwhile.
 pub(super) fn joint() -> Vec<Configuration> {
-    let (base, pair) = (Configuration::base, Configuration::pair);
+    let base = Configuration::base;
+    let pair = Configuration::pair;
     vec![
         Configuration {
             replicas: 4,

@@ -4,7 +4,8 @@ use super::*;
 
 /// Members come and go, as operators want it.
 pub(super) fn members() -> Vec<Configuration> {
-    let (base, pair) = (Configuration::base, Configuration::pair);
+    let base = Configuration::base;
+    let pair = Configuration::pair;
     vec![
         Configuration {
             set: Set::Quick,

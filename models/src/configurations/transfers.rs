@@ -4,7 +4,8 @@ use super::*;
 
 /// Leadership is handed over, as operators want it.
 pub(super) fn transfers() -> Vec<Configuration> {
-    let (base, pair) = (Configuration::base, Configuration::pair);
+    let base = Configuration::base;
+    let pair = Configuration::pair;
     vec![
         Configuration {
             set: Set::Quick,

@@ -174,8 +174,8 @@ fn make_progress<P: Subject>(
     let rounds = until_equal(memo, state, deaf)?;
     let Some(leader) = leader(state) else { return Err(stuck("no leader is elected")) };
     fire_if_set(memo, state, leader, Timer::Transfer)?;
-    let (request, command) =
-        (requests::proposal(LAST_PROPOSAL, 0), state.configuration.command(LAST_PROPOSAL));
+    let request = requests::proposal(LAST_PROPOSAL, 0);
+    let command = state.configuration.command(LAST_PROPOSAL);
     let committed = state.ledger().len();
     memo.step(DiskSync::Instant, state, leader, &Event::Propose(request, command))?;
     until_equal(memo, state, deaf)?;
@@ -289,7 +289,7 @@ fn check<P: Subject>(state: &State<P>, deaf: Option<usize>) -> Result<(), Broken
     healed_replicas_converge(&members, longest.max(state.ledger().last().index))?;
     // A request that was forwarded may be lost with a link, and its client gives up by itself.
     let may_wait = state.configuration.ask_anybody && state.ledger().leaders().len() > 1;
-    if state.ledger().last().index < longest || leader.waiting_requests() > 0 && !may_wait {
+    if state.ledger().last().index < longest || (leader.waiting_requests() > 0 && !may_wait) {
         return Err(stuck("an entry is never committed, or a client of the leader waits forever"));
     }
     Ok(())

@@ -48,7 +48,8 @@ fn cut_off_leader_has_uncommitted_tail<P: Subject>(_: &mut Memo<P>, state: &Stat
 }
 
 fn healed_with_equal_logs<P: Subject>(_: &mut Memo<P>, state: &State<P>) -> bool {
-    let (budgets, spent) = (&state.configuration.budgets, &state.spent);
+    let budgets = &state.configuration.budgets;
+    let spent = &state.spent;
     spent.get(Budget::Partitions) + spent.get(Budget::Cuts) > 0
         && state.is_healed_and_quiet()
         && state.ledger().len() >= usize::from(budgets.get(Budget::Proposals))

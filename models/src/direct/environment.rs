@@ -83,7 +83,8 @@ fn begin<P: Subject>(
     state: &mut State<P>,
     action: Action,
 ) -> Result<(), Broken> {
-    let (mut possible, before) = (Vec::new(), state.clone());
+    let mut possible = Vec::new();
+    let before = state.clone();
     enabled(state, &mut possible);
     if possible.contains(&action) {
         act(memo, sync, state, action)?;
@@ -175,7 +176,8 @@ pub(crate) fn at_member<P: Subject>(
     id: usize,
     actions: &mut Vec<Action>,
 ) {
-    let (configuration, member) = (state.configuration, state.member(id));
+    let configuration = state.configuration;
+    let member = state.member(id);
     let may = |budget| outlook.may(budget);
     let pending = member.pending();
     let Some(node) = member.node() else {

@@ -140,7 +140,8 @@ fn shows_witness<P: Subject>(model: &Replication<P>, state: &State<P>, number: u
     if state.violated.is_some() || is_reported {
         return false;
     }
-    let (mut memo, witness) = (model.memo(), Witness::ALL[number]);
+    let mut memo = model.memo();
+    let witness = Witness::ALL[number];
     let is_shown = with_bug(memo.bug(), || match coverage::predicate::<P>(witness) {
         Some(shows) => shows(&mut memo, state),
         None => is_shown_by_a_step(&mut memo, witness, state),

@@ -199,7 +199,8 @@ impl Member {
 
     fn durable_log(&self) -> Durable<()> {
         let mut log = Durable::empty();
-        (log.snapshot.last, log.purged) = (entry(self.mark), entry(self.mark));
+        log.snapshot.last = entry(self.mark);
+        log.purged = entry(self.mark);
         // Until it gets entry 2, the member has the uncommitted entries of a deposed leader.
         let stale = (2..5).filter(|_| self.end == 1).map(|index| EntryId { term: Term(2), ..entry(index) });
         let ids = (self.mark + 1..=self.end).map(entry).chain(stale);
@@ -258,7 +259,8 @@ impl Member {
     /// Every store that a start may choose has the state at its position, and the log continues it.
     pub(super) fn check_replay(&self, log: &Log) -> Result<(), String> {
         for Store { rows, position, .. } in self.usable_stores() {
-            let (position, Member { mark, end, .. }) = (position.unwrap_or(0), self);
+            let position = position.unwrap_or(0);
+            let Member { mark, end, .. } = self;
             if !(mark..=end).contains(&&position) {
                 return Err(format!("a start takes a store at {position} for a log from {mark} to {end}"));
             }
@@ -305,7 +307,8 @@ impl Member {
 impl Executor<OverlayEngine> for Member {
     type Error = ApplyError;
 
-    fn flush(&mut self, (layer, position): (Layer, u8)) -> Result<(), ApplyError> {
+    fn flush(&mut self, flush: (Layer, u8)) -> Result<(), ApplyError> {
+        let (layer, position) = flush;
         self.ordered.0.number += 1;
         self.flushes.push_back(Flush { id: self.ordered.0, layer, position });
         Ok(())

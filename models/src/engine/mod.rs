@@ -36,7 +36,9 @@ impl Scenario {
     /// Visits every reachable state, with this bug or none. Without a bug, other counts than the pinned ones fail.
     #[must_use]
     pub fn check(&'static self, bug: Option<EngineBug>, watch: &Watch) -> Report {
-        let (name, states, counters) = (self.name, Some(self.pinned.0), Counters::default);
+        let name = self.name;
+        let states = Some(self.pinned.0);
+        let counters = Counters::default;
         let report = match &self.kind {
             Kind::Flushes(setup) => {
                 watched(name, states, None, watch, &|| EngineModel { setup, bug, counters: counters() })

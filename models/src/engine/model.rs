@@ -85,7 +85,8 @@ impl State {
             (Action::Member(work), _) => member.perform(work, log),
             (Action::Restart(store), _) => {
                 budget.crashes -= 1;
-                (*member, *copier) = (Member::start(member.mark, member.end, store), Copier::default());
+                *member = Member::start(member.mark, member.end, store);
+                *copier = Copier::default();
             }
             (Action::WholeCopy, _) => {
                 budget.whole_copies -= 1;

@@ -67,7 +67,8 @@ impl Flushable for OverlayEngine {
 }
 
 fn key_value((key, value): (usize, u8)) -> KeyValue {
-    let (value, first) = (Bytes::from(vec![value]), Revision::FIRST);
+    let value = Bytes::from(vec![value]);
+    let first = Revision::FIRST;
     let record = Record { value, create_revision: first, mod_revision: first, version: 1, lease: LeaseId(0) };
     KeyValue { key: Key::from(&[key as u8][..]), record }
 }

@@ -31,7 +31,8 @@ struct Batch {
 impl Leader {
     /// A leader with a checkpoint at the end of the log.
     pub(super) fn new(log: &Log, kept_bytes_max: u64) -> Leader {
-        let (flushed, donor) = (log.last(), Donor::new(FlushId::default(), kept_bytes_max));
+        let flushed = log.last();
+        let donor = Donor::new(FlushId::default(), kept_bytes_max);
         Leader { base: log.fold(flushed), flushed, checkpoints: vec![flushed], lineage: 0, donor }
     }
 
@@ -59,11 +60,13 @@ impl Leader {
 
     fn answer(&mut self, cursor: Option<Cursor<usize>>) -> Option<Batch> {
         let one_row = |is_start, flush, from| {
-            let (mut rows, mut layer) = (ascending(&self.base, from), Layer::default());
+            let mut rows = ascending(&self.base, from);
+            let mut layer = Layer::default();
             if let Some((key, value)) = rows.next() {
                 layer[key] = Some(Some(value));
             }
-            let (applied, rest) = (entry(self.flushed).index, rows.next().map(|(key, _)| key));
+            let applied = entry(self.flushed).index;
+            let rest = rows.next().map(|(key, _)| key);
             Batch { is_start, layer, cursor: Cursor { flush, applied, rest } }
         };
         match self.donor.answer(NodeId(2), cursor) {
@@ -147,7 +150,8 @@ impl Copier {
     }
 
     fn write(&mut self, Batch { is_start, layer, cursor }: Batch, member: &mut Member) {
-        let (end, old_rows) = (cursor.rest.unwrap_or(KEYS), member.live_rows());
+        let end = cursor.rest.unwrap_or(KEYS);
+        let old_rows = member.live_rows();
         self.position = cursor.applied.0 as u8;
         let copy = member.copy.get_or_insert_default();
         if self.recipient.advance(cursor, is_start) {

@@ -46,7 +46,7 @@ impl Model for ValuesModel {
 
     fn actions(&self, state: &State, actions: &mut Vec<Step>) {
         // Nothing can be read safely behind a broken reference.
-        if !self.counters.expand() || self.bug.is_some() && self.wrong(state).is_some() {
+        if !self.counters.expand() || (self.bug.is_some() && self.wrong(state).is_some()) {
             return;
         }
         let writes = self.setup.entries.get(state.entries).copied().unwrap_or_default();
@@ -57,7 +57,8 @@ impl Model for ValuesModel {
     }
 
     fn next_state(&self, state: &State, step: Step) -> Option<State> {
-        let (mut next, is_restart) = (state.clone(), matches!(step, Step::Crash | Step::Copy));
+        let mut next = state.clone();
+        let is_restart = matches!(step, Step::Crash | Step::Copy);
         with_bug(self.bug, || next.store.step(step));
         next.entries += usize::from(matches!(step, Step::Apply(_)));
         next.restarts += u8::from(is_restart);

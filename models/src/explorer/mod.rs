@@ -160,7 +160,8 @@ pub fn serve_shard(
     say: &dyn Fn(&str),
 ) -> io::Result<()> {
     let found = bug.and_then(|_| nearest_violation(scenario.model(bug), None));
-    let (model, address) = (scenario.model(bug), free(address)?);
+    let model = scenario.model(bug);
+    let address = free(address)?;
     say(&format!("{} at http://{address}", scenario.name));
     if let Some(bug) = bug {
         say(&match found.and_then(|path| Some((path.last_state().broken()?, path.encode(&model)))) {
@@ -198,7 +199,8 @@ fn show_saved_paths(beside: SocketAddr, say: impl Fn(&str)) -> io::Result<()> {
 /// command that serves it.
 #[must_use]
 pub fn guide(configuration: &Configuration, bug: Option<Bug>, address: SocketAddr) -> Vec<String> {
-    let (here, program) = (configuration.name, program());
+    let here = configuration.name;
+    let program = program();
     let Some(bug) = bug else { return vec![format!("{here} at http://{address}")] };
     let path = match saved_path_of(bug) {
         // The link counts what was possible, and that depends on the bounds.

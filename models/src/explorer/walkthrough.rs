@@ -27,7 +27,8 @@ const ROUND_LINES_MAX: usize = 30;
 pub fn tell<P: Subject>(trace: &Trace, played: &Played<P>, with_states: bool) -> String {
     let mut story = String::new();
     let mut line = |text: &str| _ = writeln!(story, "{text}");
-    let (first, last) = (&played.states[0], &played.states[played.states.len() - 1]);
+    let first = &played.states[0];
+    let last = &played.states[played.states.len() - 1];
     for action in preparations::<P>(&trace.configuration, first) {
         line(&format!("   –  {action}"));
     }

@@ -14,7 +14,8 @@ const SEQUENCE_MAX: u64 = 250;
 
 /// Checks a batch that `target` is about to merge.
 pub(super) fn check_batch(script: &Script, target: &Region, batch: &Batch) -> Result<(), Anomaly> {
-    let (sizes, changes) = (target.machine().engine().sizes(), &batch.changes);
+    let sizes = target.machine().engine().sizes();
+    let changes = &batch.changes;
     let bytes: usize =
         changes.iter().map(|it| it.key.len() + it.version.value.as_ref().map_or(0, |it| it.len())).sum();
     let fits = changes.len() <= sizes.keys_per_step && (changes.len() <= 1 || bytes <= sizes.batch_bytes);
@@ -30,7 +31,8 @@ pub(super) fn check_batch(script: &Script, target: &Region, batch: &Batch) -> Re
     if !changes.is_empty()
         && target.state().pull(batch.pull.source, &batch.pull.prefix).as_ref() == Some(&batch.pull)
     {
-        let (mut outside, mut ahead) = (batch.clone(), batch.clone());
+        let mut outside = batch.clone();
+        let mut ahead = batch.clone();
         outside.changes[changes.len() - 1].key = "outside".into();
         ahead.changes[0].version.stamp.time = batch.clock + 1;
         for malformed in [outside, ahead].map(Command::Merge) {
@@ -61,7 +63,8 @@ fn merged(state: &State, prefix: &[u8], cluster: u64, origin: u64) -> u64 {
 
 /// While no link ends, a region never believes that another has merged more of its feed than that one has.
 pub(super) fn check_acknowledgements(region: &Region, other: &Region) -> Result<(), Anomaly> {
-    let (own, other) = (region.state(), other.state());
+    let own = region.state();
+    let other = other.state();
     for space in &own.spaces {
         let merged = merged(&other, &space.prefix, own.id, space.origin);
         let believed = space.link(other.id).map_or(0, |link| link.acknowledged);

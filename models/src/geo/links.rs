@@ -177,7 +177,8 @@ impl State {
             }
             ["forget", prefix] => Command::Forget(prefix.into()),
             _ => {
-                (self.region, self.reference.has_id) = (self.region.restored(), false);
+                self.region = self.region.restored();
+                self.reference.has_id = false;
                 self.reference.peers.clear();
                 self.reference.prefixes.iter_mut().for_each(|(.., ids)| ids.clear());
                 return Ok(());
@@ -185,8 +186,8 @@ impl State {
         };
         let expected =
             self.reference.clone().after(&command, before.id, &self.region.machine().engine().sizes());
-        let (reply, after) =
-            (self.region.execute::<Shipped>(&command, &mut Writes::new())?, self.region.state());
+        let reply = self.region.execute::<Shipped>(&command, &mut Writes::new())?;
+        let after = self.region.state();
         let wanted = match (&expected, &command) {
             (Err(refusal), _) => Reply::Refused(refusal.clone()),
             (_, Command::Identify(_)) => Reply::Id(after.id),
@@ -212,8 +213,9 @@ impl State {
     }
 
     fn audit(&self, batch: &Batch) -> Result<(), Anomaly> {
-        let (state, view, Reference { has_id, prefixes, .. }) =
-            (self.region.state(), self.region.machine().engine(), &self.reference);
+        let state = self.region.state();
+        let view = self.region.machine().engine();
+        let Reference { has_id, prefixes, .. } = &self.reference;
         let found = Reference::of(&state);
         ensure!(links_match, found == self.reference, "the cluster has {found:?}, not {:?}", self.reference);
         let is_due = prefixes.iter().any(|(_, stage, _)| !has_id || *stage != Stage::Active);
@@ -228,7 +230,9 @@ impl State {
             let known = prefixes.iter().find(|(prefix, ..)| **prefix == *name.as_bytes());
             for (source, target) in [(state.id, 1), (state.id, 2), (state.id ^ 1, 1)] {
                 let mut pull = batch.pull.clone();
-                (pull.source, pull.target, pull.prefix) = (source, target, name.into());
+                pull.source = source;
+                pull.target = target;
+                pull.prefix = name.into();
                 let linked = known.filter(|(.., ids)| ids.contains(&target)).map(|(_, stage, _)| *stage);
                 let expected = match linked {
                     _ if source != state.id => Some(Refusal::OtherCluster),
@@ -293,7 +297,8 @@ impl LinksModel {
                 "level 1 answers {reply:?}"
             );
         }
-        let (mut batch, limit) = (self.batch.clone(), CLOCK_AHEAD_MAX.as_micros() as u64);
+        let mut batch = self.batch.clone();
+        let limit = CLOCK_AHEAD_MAX.as_micros() as u64;
         batch.clock = 2 * limit;
         let held_back = [limit - 1, limit, 4 * limit].map(|now| batch.is_too_far_ahead(now));
         ensure!(
@@ -311,9 +316,13 @@ impl Model for LinksModel {
     type Action = usize;
 
     fn init_states(&self) -> Vec<State> {
-        let region = Region::raised_with_sizes(sizes(|sizes| (sizes.prefixes_max, sizes.links_max) = (2, 2)));
-        let (reference, origins, violation) =
-            (Reference::default(), BTreeSet::new(), checked(|| self.check_once()));
+        let region = Region::raised_with_sizes(sizes(|sizes| {
+            sizes.prefixes_max = 2;
+            sizes.links_max = 2;
+        }));
+        let reference = Reference::default();
+        let origins = BTreeSet::new();
+        let violation = checked(|| self.check_once());
         vec![State { region, reference, origins, steps_left: self.length, shown: None, violation }]
     }
 
@@ -325,7 +334,8 @@ impl Model for LinksModel {
 
     /// A step without an effect leads to no state, unless it shows a witness.
     fn next_state(&self, state: &State, step: usize) -> Option<State> {
-        let (mut next, mut has_effect) = (state.clone(), false);
+        let mut next = state.clone();
+        let mut has_effect = false;
         next.violation = checked(|| {
             next.perform(&self.alphabet[step])?;
             has_effect = next.reference != state.reference || next.region.state() != state.region.state();

@@ -25,7 +25,8 @@ impl Scenario {
     /// Visits every reachable state, with this bug or none. Without a bug, other counts than the pinned ones fail.
     #[must_use]
     pub fn check(&'static self, bug: Option<GeoBug>, watch: &Watch) -> Report {
-        let (name, expected) = (self.name, Some(self.pinned.0));
+        let name = self.name;
+        let expected = Some(self.pinned.0);
         let report = match &self.bounds {
             Bounds::Script(script) => watched(name, expected, None, watch, &|| GeoModel::new(script, bug)),
             Bounds::Links(length) => watched(name, expected, None, watch, &|| LinksModel::new(*length)),

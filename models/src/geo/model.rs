@@ -169,8 +169,8 @@ impl GeoModel {
         let has_merged;
         (state.regions[at], state.writes, has_merged) =
             self.executed.of(&(&state.regions[at], &state.writes, input, has_lost_writes), || {
-                let (mut region, mut writes) =
-                    (Region::clone(&state.regions[at]), Writes::clone(&state.writes));
+                let mut region = Region::clone(&state.regions[at]);
+                let mut writes = Writes::clone(&state.writes);
                 let reply = step(&mut region, &mut writes)?;
                 if !has_lost_writes {
                     region.check(&writes, self.script.is_strict)?;
@@ -201,7 +201,8 @@ impl GeoModel {
         );
         let links_stay =
             self.script.is_strict && !self.script.steps.iter().any(|step| matches!(step, Step::Drop(..)));
-        let (region, others) = (&state.regions[to], &state.regions[..self.script.regions]);
+        let region = &state.regions[to];
+        let others = &state.regions[..self.script.regions];
         others.iter().filter(|_| links_stay).try_for_each(|other| {
             self.acknowledgements.of(&(region, other), || check_acknowledgements(region, other))
         })
@@ -210,7 +211,8 @@ impl GeoModel {
     /// Root proposes a command as a server does.
     fn propose(&self, state: &mut State, at: usize, text: &str, clock: u64) -> Result<(), Anomaly> {
         let command = script::command(text, &format!("{at}{}", state.writes.len() % 10));
-        let (view, before) = (state.regions[at].machine().engine(), state.writes.clone());
+        let view = state.regions[at].machine().engine();
+        let before = state.writes.clone();
         let entry = command.entry(view, &Caller::Certificate(ROOT.to_owned()), || clock).expect(IN_MEMORY);
         self.execute_bytes(state, at, &entry)?;
         let early = state.writes.difference(&before).find(|write| write.version.stamp.time < clock);
@@ -237,7 +239,8 @@ impl GeoModel {
             }
             Step::Tidy(at) => self.execute(state, at, &Command::Tidy(at as u64))?,
             Step::Enable(at) => {
-                let (user, role) = (ROOT.to_owned(), ROOT.to_owned());
+                let user = ROOT.to_owned();
+                let role = ROOT.to_owned();
                 let add = auth::Change::AddUser { name: user.clone(), password: None };
                 for change in [add, auth::Change::GrantRole { user, role }, auth::Change::Enable] {
                     self.execute_bytes(
@@ -286,7 +289,8 @@ impl GeoModel {
             Step::Rollback(at) => {
                 state.regions[at] = stored(state).changed(Region::restart);
                 state.prune_writes();
-                let (region, origin) = (&state.regions[at], state.regions[at].state().spaces[0].origin);
+                let region = &state.regions[at];
+                let origin = state.regions[at].state().spaces[0].origin;
                 let is_lost =
                     |write: &Change| write.version.stamp.origin == origin && !region.has_held(write);
                 state.rolled_back = state.writes.iter().any(is_lost).then_some(at);
@@ -313,7 +317,8 @@ impl GeoModel {
                 let before = content_hash(&state.regions[at]);
                 match action {
                     Action::Merge(route) => {
-                        let (source, batch) = (&state.regions[route.from], news(state, route));
+                        let source = &state.regions[route.from];
+                        let batch = news(state, route);
                         self.sources.of(&(source, &batch), || check_source(source, &batch))?;
                         self.merge(state, at, &batch)?;
                     }
@@ -324,8 +329,8 @@ impl GeoModel {
                 Ok(())
             }
             Action::Revisit(at) => {
-                let (values, commands) =
-                    (state.regions[at].values(), state.regions[at].revisits::<Injected>());
+                let values = state.regions[at].values();
+                let commands = state.regions[at].revisits::<Injected>();
                 commands.iter().try_for_each(|command| self.execute(state, at, command))?;
                 ensure!(only_clients_write, state.regions[at].values() == values, "a revisit changes a key");
                 Ok(())
@@ -377,7 +382,8 @@ impl GeoModel {
 
     /// A region that has lost writes finds that out from its next pull, and then serves no batch.
     fn check_rollback(&self, state: &State, at: usize) -> Result<(), Anomaly> {
-        let (space, other) = (state.regions[at].state().spaces.remove(0), 1 - at);
+        let space = state.regions[at].state().spaces.remove(0);
+        let other = 1 - at;
         let [pulls, serves] =
             [(other, at), (at, other)].map(|(from, to)| self.news(state, Route { from, to, prefix: PREFIX }));
         let is_right =

@@ -240,7 +240,10 @@ pub const SCENARIOS: &[Scenario] = &[
                 Restore(0),
             ],
             steps: &[Link(0, 1), Put(1, "/b")],
-            sizes: |sizes| (sizes.keys_per_step, sizes.replaced_bytes_per_merge) = (2, 1),
+            sizes: |sizes| {
+                sizes.keys_per_step = 2;
+                sizes.replaced_bytes_per_merge = 1;
+            },
             is_strict: false,
             final_keys: Some(&["/b", "/d", "/e"]),
             witnesses: &["merge_is_partial"],
@@ -349,7 +352,10 @@ pub const SCENARIOS: &[Scenario] = &[
             steps: &[Put(0, "/a"), Restart(0), Put(0, "/b"), Restart(0), Delete(0, "/a")],
             clocks: &[0, 10],
             clock_step: 2,
-            sizes: |sizes| (sizes.keys_per_step, sizes.gaps_max) = (1, 1),
+            sizes: |sizes| {
+                sizes.keys_per_step = 1;
+                sizes.gaps_max = 1;
+            },
             ..PAIR
         },
     ),

@@ -108,7 +108,8 @@ fn peer(directories: u64, member: NodeId, met: NodeId, c: Option<(u64, u64)>) ->
         admission.admit(C, incarnation(directories, C, generation), at(0)).expect("it is new");
         admission.observe(C, at(last));
     }
-    let (before, link) = (admission.record().clone(), Link::Dialing);
+    let before = admission.record().clone();
+    let link = Link::Dialing;
     Peer {
         admission,
         incarnation: own,
@@ -209,7 +210,8 @@ impl State {
     fn repeats_withdrawn_start(&self) -> bool {
         let mut member = self.member.clone();
         member.withdraw();
-        let (record, known) = (member.record().clone(), incarnation(OURS, C, 2));
+        let record = member.record().clone();
+        let known = incarnation(OURS, C, 2);
         record.start.generation + 1 == self.incarnation.generation
             && record.refusal(known, at(5), self.position).is_some()
             && Admission::begin(record, BTreeMap::new(), 7).1 == self.incarnation
@@ -226,7 +228,8 @@ impl State {
     /// Without a third member in common, only the directory of `C` proves that it belongs to the cluster of `A`. A
     /// stranger may have recorded the directory of `A` too.
     fn proves_by_directory(&self) -> bool {
-        let (a, is_copy) = (&self.peers[0], self.incarnation.directory == OURS + C.0);
+        let a = &self.peers[0];
+        let is_copy = self.incarnation.directory == OURS + C.0;
         [None, Some((A, a.incarnation.directory))].into_iter().all(|met| {
             let mut claim = self.claim();
             claim.met = met.into_iter().collect();
@@ -236,7 +239,8 @@ impl State {
 
     /// `C` admits as many peers as its record can hold, and another one once it has forgotten one.
     fn fills_its_record(&self) -> bool {
-        let (mut member, free) = (self.member.clone(), PEERS_MAX - self.claim().met.len());
+        let mut member = self.member.clone();
+        let free = PEERS_MAX - self.claim().met.len();
         let admits = |member: &mut Admission, id| member.admit(id, incarnation(OURS, id, 1), at(0)).is_ok();
         let admitted = (100..).map(NodeId).take(PEERS_MAX + 1).filter(|id| admits(&mut member, *id)).count();
         member.forget(|id| id == NodeId(100));

@@ -289,7 +289,7 @@ impl Rules for Injected {
     }
 
     fn may_retry(failure: Failure) -> bool {
-        is(HostBug::UnknownRetried) && failure == Failure::Unknown || Shipped::may_retry(failure)
+        (is(HostBug::UnknownRetried) && failure == Failure::Unknown) || Shipped::may_retry(failure)
     }
 
     fn failure_in_flight(earlier: Failure) -> Failure {
@@ -359,7 +359,7 @@ impl Rules for Injected {
     }
 
     fn may_raise(ready: usize, members: usize) -> bool {
-        is(HostBug::RaiseOnMajority) && 2 * ready > members || Shipped::may_raise(ready, members)
+        (is(HostBug::RaiseOnMajority) && 2 * ready > members) || Shipped::may_raise(ready, members)
     }
 
     fn raise_counts_learners() -> bool {
@@ -473,7 +473,7 @@ impl Rules for Injected {
     }
 
     fn bootstrap_needs_agreement(agreed: usize, seeds: usize) -> bool {
-        is(HostBug::BootstrapOnMajority) && 2 * agreed > seeds
+        (is(HostBug::BootstrapOnMajority) && 2 * agreed > seeds)
             || Shipped::bootstrap_needs_agreement(agreed, seeds)
     }
 
@@ -529,7 +529,7 @@ impl machine::Rules for Injected {
 
     fn tick_is_current(seen: u64, ticks: u64) -> bool {
         is(HostBug::TickCountedTwice)
-            || !is(HostBug::LeaseClockStopped) && machine::Shipped::tick_is_current(seen, ticks)
+            || (!is(HostBug::LeaseClockStopped) && machine::Shipped::tick_is_current(seen, ticks))
     }
 
     fn starved_watcher_resumes() -> bool {

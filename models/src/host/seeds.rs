@@ -123,7 +123,9 @@ impl State {
             (Step::Wipe(seed), _) => {
                 let next_number = self.seeds.len() as u64;
                 let Seed { number, recorded, phase, .. } = &mut self.seeds[seed];
-                (*number, *recorded, *phase) = (*number + next_number, None, Phase::Waiting);
+                *number += next_number;
+                *recorded = None;
+                *phase = Phase::Waiting;
                 self.wipes += 1;
                 self.open_directory(seed);
             }
@@ -156,7 +158,8 @@ impl State {
 
     /// Whether all seeds start if each hears the latest answers twice.
     fn can_finish(&self) -> bool {
-        let (mut state, count) = (self.clone(), self.seeds.len());
+        let mut state = self.clone();
+        let count = self.seeds.len();
         let first = self.listener.as_ref().map_or(0, |listener| listener.seed);
         for at in (first..first + 2 * count).map(|turn| turn % count) {
             for from in 0..count {

@@ -38,7 +38,8 @@ impl State {
     /// The watcher and the body of the answer to a create request.
     fn admit(
         &mut self,
-        (stream, id): (StreamId, Option<WatchId>),
+        stream: StreamId,
+        id: Option<WatchId>,
         keys: &str,
         sizes: &Sizes,
     ) -> (Option<WatchId>, Body) {
@@ -64,7 +65,8 @@ impl State {
     }
 
     fn perform(&mut self, action: Action, view: &ReferenceEngine) -> Result<(), Violation> {
-        let (mut out, mut expected) = (Vec::new(), None);
+        let mut out = Vec::new();
+        let mut expected = None;
         match action {
             Action::Create(stream, id, keys) => {
                 let mut create = Create::new(script::keys(keys));
@@ -72,10 +74,10 @@ impl State {
                 if stream == FED {
                     self.watchers.create_fed(stream, create, Ok(Revision::FIRST), &mut out);
                 } else {
-                    self.watchers.create(stream, create, (view, Revision::FIRST), &mut out).expect(IN_MEMORY);
+                    self.watchers.create(stream, create, view, Revision::FIRST, &mut out).expect(IN_MEMORY);
                 }
                 if self.next_ids.contains_key(&stream) {
-                    expected = Some(self.admit((stream, id), keys, &view.sizes()));
+                    expected = Some(self.admit(stream, id, keys, &view.sizes()));
                 }
             }
             Action::Cancel(stream, id) => {
@@ -111,7 +113,11 @@ pub(super) struct AdmissionModel {
 
 impl AdmissionModel {
     pub(super) fn new(length: u8) -> AdmissionModel {
-        let sizes = sizes(|it| (it.watchers_max, it.fed_watchers_max, it.watched_key_bytes_max) = (3, 2, 5));
+        let sizes = sizes(|it| {
+            it.watchers_max = 3;
+            it.fed_watchers_max = 2;
+            it.watched_key_bytes_max = 5;
+        });
         AdmissionModel { length, view: ReferenceEngine::with_sizes(sizes), counters: Counters::default() }
     }
 }

@@ -16,7 +16,8 @@ pub(crate) fn audit<R: Rules>(
     ranges: &[KeyRange],
 ) -> Result<(), Violation> {
     let store = &reference.store;
-    let (found, expected) = (view.position().revision, reference.revision());
+    let found = view.position().revision;
+    let expected = reference.revision();
     require!(state_matches, found == expected, "the store is at {found:?}, not {expected:?}");
     let meta = Meta::of(view).expect(IN_MEMORY);
     let found = (meta.level, meta.compacted, meta.first_event, meta.ticks, view.position().applied);
@@ -84,8 +85,8 @@ fn audit_reads(view: &impl Tables, reference: &Reference, keys: &KeyRange) -> Re
             "a walk at {revision:?} gives {walked:?}"
         );
         for range in &ranges {
-            let (found, expected) =
-                (read_at(view, range, revision).expect(IN_MEMORY), reference.read(range, revision));
+            let found = read_at(view, range, revision).expect(IN_MEMORY);
+            let expected = reference.read(range, revision);
             require!(
                 reads_match,
                 found == expected,
@@ -98,12 +99,15 @@ fn audit_reads(view: &impl Tables, reference: &Reference, keys: &KeyRange) -> Re
 
 /// Watches all keys from the oldest revision that has events.
 fn audit_events<R: Rules>(view: &impl Tables, reference: &Reference, meta: &Meta) -> Result<(), Violation> {
-    let (mut watchers, mut messages, mut create) =
-        (Watchers::<R>::default(), Vec::new(), Create::new(KeyRange::all()));
-    (create.start, create.selector.prev_kv) = (Some(meta.first_event), true);
-    let (mut subscriber, latest) = (Subscriber::new(create), reference.revision());
+    let mut watchers = Watchers::<R>::default();
+    let mut messages = Vec::new();
+    let mut create = Create::new(KeyRange::all());
+    create.start = Some(meta.first_event);
+    create.selector.prev_kv = true;
+    let mut subscriber = Subscriber::new(create);
+    let latest = reference.revision();
     watchers.open(0, 1 << 30);
-    watchers.create(0, subscriber.request(latest), (view, latest), &mut messages).expect(IN_MEMORY);
+    watchers.create(0, subscriber.request(latest), view, latest, &mut messages).expect(IN_MEMORY);
     let ends = (0..1_000_000).any(|_| !watchers.advance(view, &mut messages).expect(IN_MEMORY));
     require!(everything_is_delivered, ends, "the watchers stay busy for ever");
     messages.iter().try_for_each(|message| subscriber.receive(message, reference, meta))?;

@@ -92,7 +92,7 @@ impl Rules for Injected {
     }
 
     fn is_event_obsolete(revision: Revision, first_event: Revision) -> bool {
-        is(MachineBug::SweepTakesCompacted) && revision == first_event
+        (is(MachineBug::SweepTakesCompacted) && revision == first_event)
             || Shipped::is_event_obsolete(revision, first_event)
     }
 

@@ -97,8 +97,8 @@ pub(super) struct FedModel {
 
 impl FedModel {
     pub(super) fn new(setup: &'static Setup, bug: Option<MachineBug>) -> FedModel {
-        let (mut group, mut log) =
-            (Member::open(ReferenceEngine::with_sizes(sizes(setup.sizes))), Reference::new());
+        let mut group = Member::open(ReferenceEngine::with_sizes(sizes(setup.sizes)));
+        let mut log = Reference::new();
         let found = shard::Command::Found(Slots::range(0..SLOTS)).to_entry();
         group.apply(&script::entry_after(group.applied(), &found)).expect(IN_MEMORY);
         let mut stores = Vec::new();
@@ -118,7 +118,8 @@ impl FedModel {
     }
 
     fn page(&self, Fetch { selector, from, .. }: &Fetch, applied: usize) -> Result<Page, Violation> {
-        let (view, keys) = (&self.stores[applied], selector.keys.clone());
+        let view = &self.stores[applied];
+        let keys = selector.keys.clone();
         let query =
             Query::Changes { slot: slot_of_range(&keys), keys, from: Some(*from), prev_kv: selector.prev_kv };
         match shard::answer::<shard::Shipped>(view, &query).expect(IN_MEMORY) {
@@ -135,15 +136,16 @@ impl FedModel {
     }
 
     fn create(&self, state: &mut State, watch: usize, out: &mut Vec<Message>) {
-        let (request, latest) = (create(watch as WatchId, &self.setup.watches[watch]), self.latest(state));
+        let request = create(watch as WatchId, &self.setup.watches[watch]);
+        let latest = self.latest(state);
         (state.watches[watch], state.owed[watch]) = (Subscriber::new(request), None);
         state.watchers.create_fed(0, state.watches[watch].request(latest), Ok(latest), out);
     }
 
     fn receive(&self, state: &mut State, out: &mut Vec<Message>) -> Result<(), Violation> {
         let message = state.in_flight.pop_front().expect("a message is in flight");
-        let (watch, revision) =
-            (message.watch.expect("each fed watcher reports by itself") as usize, message.revision);
+        let watch = message.watch.expect("each fed watcher reports by itself") as usize;
+        let revision = message.revision;
         state.watchers.add_credit(0, message.cost);
         let subscriber = &mut state.watches[watch];
         if let Body::Denied(_) = message.body {
@@ -183,7 +185,8 @@ impl FedModel {
             }
             Action::Deny { fetch, error } => {
                 state.budget.denials -= 1;
-                let (running, (fetch, _)) = (state.watchers.count(), state.fetches.remove(fetch));
+                let running = state.watchers.count();
+                let (fetch, _) = state.fetches.remove(fetch);
                 state.watchers.feed(fetch, Page::Denied(error), Duration::ZERO, &mut out);
                 let expected = if error == AuthError::PermissionDenied { 1 } else { running };
                 let ended = out.iter().filter(|message| message.body == Body::Denied(error)).count();
@@ -212,7 +215,8 @@ impl FedModel {
         state.in_flight.extend(out);
         state.fetches.extend(std::iter::from_fn(|| state.watchers.next_fetch()).map(|fetch| (fetch, oldest)));
         state.fetches.sort_by_key(|(fetch, _)| fetch.watch);
-        let (mut used, mut beyond) = (0, 0);
+        let mut used = 0;
+        let mut beyond = 0;
         for message in &state.in_flight {
             beyond += usize::from(
                 used >= self.setup.credit && matches!(message.body, Body::Events { .. } | Body::Progress),
@@ -225,7 +229,8 @@ impl FedModel {
             "{beyond} messages exceed the credit"
         );
         // While the stream has credit, the end of one turn starts the next.
-        let (fetching, running) = (state.fetches.len(), state.watchers.count());
+        let fetching = state.fetches.len();
+        let running = state.watchers.count();
         let mut polled = state.watchers.clone();
         polled.add_credit(0, 0);
         require!(
@@ -273,7 +278,8 @@ impl Model for FedModel {
     type Action = Action;
 
     fn init_states(&self) -> Vec<State> {
-        let (count, mut out) = (self.setup.watches.len(), Vec::new());
+        let count = self.setup.watches.len();
+        let mut out = Vec::new();
         let mut state = State {
             applied: 0,
             watchers: Watchers::default(),

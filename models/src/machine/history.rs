@@ -96,7 +96,8 @@ impl State {
                 let swept = before - events(second);
                 require!(sweep_frees_history, swept <= 1, "a step of one change sweeps {swept}");
                 if is_complete {
-                    let (found, needed) = (second.engine().usage(), restored(first)?.engine().usage());
+                    let found = second.engine().usage();
+                    let needed = restored(first)?.engine().usage();
                     require!(
                         sweep_frees_history,
                         found == needed,
@@ -179,7 +180,8 @@ impl Model for HistoryModel {
     type Action = Action;
 
     fn init_states(&self) -> Vec<State> {
-        let (mut reference, sizes) = (Reference::new(), sizes(self.logs.sizes));
+        let mut reference = Reference::new();
+        let sizes = sizes(self.logs.sizes);
         reference.keys_max = sizes.removed_keys_max as usize;
         let members = [(); 2].map(|()| Member::open(ReferenceEngine::with_sizes(sizes)));
         let mut state = State { reference, members, commands_left: self.logs.length, violation: None };
@@ -199,7 +201,8 @@ impl Model for HistoryModel {
     }
 
     fn next_state(&self, state: &State, action: Action) -> Option<State> {
-        let (mut next, is_entry) = (state.clone(), matches!(action, Action::Apply(_)));
+        let mut next = state.clone();
+        let is_entry = matches!(action, Action::Apply(_));
         self.counters.count(usize::from(is_entry));
         next.commands_left -= u8::from(is_entry);
         self.perform(&mut next, action);

@@ -62,7 +62,8 @@ impl Scenario {
     #[must_use]
     pub fn check(&'static self, bug: Option<MachineBug>, watch: &Watch) -> Report {
         scenarios::assert_complete();
-        let (name, expected) = (self.name, Some(self.pinned.0));
+        let name = self.name;
+        let expected = Some(self.pinned.0);
         let report = match &self.bounds {
             Bounds::History(logs) => watched(name, expected, None, watch, &|| HistoryModel::new(logs, bug)),
             &Bounds::Counts(keys) => watched(name, expected, None, watch, &|| CountsModel {

@@ -15,6 +15,7 @@ pub(crate) fn prepare(txn: &Txn, nonce: u64) -> (TxnId, Part) {
         panic!("a write over two groups starts with a lock")
     };
     part.scope.slots = Slots::range(0..SLOTS);
-    (part.compares, part.ops) = (txn.compares.clone(), [&txn.then[..], &txn.otherwise].concat());
+    part.compares = txn.compares.clone();
+    part.ops = [&txn.then[..], &txn.otherwise].concat();
     (id, part)
 }

@@ -180,7 +180,8 @@ impl Reference {
                 if level > self.level && digest == members_digest(self.store.members()) {
                     self.level = level;
                     if latest == Revision::FIRST {
-                        (self.compacted, self.first_event) = (None, Revision::FIRST);
+                        self.compacted = None;
+                        self.first_event = Revision::FIRST;
                     }
                 }
             }
@@ -332,7 +333,8 @@ impl Reference {
 
     /// Runs a transaction that began at revision `base`.
     fn run(&mut self, txn: &Txn, base: Revision) -> Result<TxnOutcome, Refusal> {
-        let ((succeeded, ops), mut outcomes) = (self.branch(txn, base), Vec::new());
+        let (succeeded, ops) = self.branch(txn, base);
+        let mut outcomes = Vec::new();
         for op in ops {
             outcomes.push(match op {
                 Op::Range(range, at) => OpOutcome::Range(self.read(range, at.unwrap_or(self.revision()))),
@@ -352,8 +354,8 @@ impl Reference {
     }
 
     fn put(&mut self, put: &Put, base: Revision) -> Result<PutOutcome, Refusal> {
-        let (key, old) =
-            (Key::from(&put.key), self.range(&KeyRange::One(put.key.clone()), self.revision()).pop());
+        let key = Key::from(&put.key);
+        let old = self.range(&KeyRange::One(put.key.clone()), self.revision()).pop();
         let record = match &old {
             None if put.ignore_value || put.ignore_lease => {
                 return Err(Refusal::Store(kv::Refusal::KeyNotFound));

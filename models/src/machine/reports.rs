@@ -13,7 +13,8 @@ use super::subscriber::{Subscriber, Violation, require};
 
 /// A host that takes a report before and after an entry must know what the reference knows.
 pub(super) fn check_reports(before: &Member, text: &str, reference: &Reference) -> Result<(), Violation> {
-    let (mut member, mut leases) = (before.clone(), BTreeMap::new());
+    let mut member = before.clone();
+    let mut leases = BTreeMap::new();
     let first = member.take_report().expect(IN_MEMORY);
     script::apply(&mut member, text);
     let second = member.take_report().expect(IN_MEMORY);
@@ -29,7 +30,8 @@ pub(super) fn check_reports(before: &Member, text: &str, reference: &Reference) 
             };
         }
     }
-    let (view, found) = (member.engine(), (leases, last.settings, last.revision, last.meta, last.usage));
+    let view = member.engine();
+    let found = (leases, last.settings, last.revision, last.meta, last.usage);
     let meta = Meta::of(view).expect(IN_MEMORY);
     let expected =
         (reference.leases.clone(), reference.settings.clone(), reference.revision(), meta, view.usage());
@@ -39,7 +41,8 @@ pub(super) fn check_reports(before: &Member, text: &str, reference: &Reference) 
 
 /// A snapshot in the smallest pieces must leave nothing of the member that loads it.
 pub(super) fn check_restore(source: &Member, target: &Member, fresh: &Member) -> Result<(), Violation> {
-    let (mut pieces, mut target) = (Vec::new(), target.clone());
+    let mut pieces = Vec::new();
+    let mut target = target.clone();
     let written = write_snapshot::<Injected, EngineError>(source.engine(), 1, |piece| {
         pieces.push(piece.to_vec());
         Ok(())
@@ -63,7 +66,8 @@ pub(super) fn check_older_sweep(
     reference: &Reference,
 ) -> Result<(), Violation> {
     let Some(compacted @ Revision(1..)) = reference.compacted else { return Ok(()) };
-    let (mut member, older) = (unswept.clone(), Revision(compacted.0 - 1));
+    let mut member = unswept.clone();
+    let older = Revision(compacted.0 - 1);
     let events = |member: &Member| member.engine().rows(Table::Events, "".into()).count();
     let expected = reference.events.iter().filter(|event| event.0 >= older).count().min(events(unswept));
     for budget in [1, 100] {
@@ -89,17 +93,23 @@ pub(super) fn check_selectors(
     reference: &Reference,
     ranges: &[KeyRange],
 ) -> Result<(), Violation> {
-    let (view, latest) = (member.engine(), reference.revision());
-    let (meta, mut watchers) = (Meta::of(view).expect(IN_MEMORY), Watchers::<Injected>::default());
-    let (mut subscribers, mut messages) = (Vec::new(), Vec::new());
+    let view = member.engine();
+    let latest = reference.revision();
+    let meta = Meta::of(view).expect(IN_MEMORY);
+    let mut watchers = Watchers::<Injected>::default();
+    let mut subscribers = Vec::new();
+    let mut messages = Vec::new();
     watchers.open(0, 1 << 30);
     for (keys, filter) in ranges.iter().flat_map(|keys| [0, 1, 2].map(|filter| (keys, filter))) {
         let mut create = Create::new(keys.clone());
-        (create.start, create.fragment) = (Some(meta.first_event), filter == 1);
+        create.start = Some(meta.first_event);
+        create.fragment = filter == 1;
         let selector = &mut create.selector;
-        (selector.no_put, selector.no_delete, selector.prev_kv) = (filter == 1, filter == 2, filter != 2);
+        selector.no_put = filter == 1;
+        selector.no_delete = filter == 2;
+        selector.prev_kv = filter != 2;
         let mut subscriber = Subscriber::new(create);
-        watchers.create(0, subscriber.request(latest), (view, latest), &mut messages).expect(IN_MEMORY);
+        watchers.create(0, subscriber.request(latest), view, latest, &mut messages).expect(IN_MEMORY);
         subscribers.push(subscriber);
     }
     let ends = (0..64).any(|_| !watchers.advance(view, &mut messages).expect(IN_MEMORY));

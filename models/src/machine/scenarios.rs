@@ -90,7 +90,10 @@ const KEYS: Logs = Logs {
     length: 3,
     ranges: &["a\0", "a..a\0", "a\0..ab", "ab..ac", "a\0.."],
     watches_ranges: true,
-    sizes: |sizes| (sizes.steps_before_seek, sizes.pass_bytes) = (1, 1),
+    sizes: |sizes| {
+        sizes.steps_before_seek = 1;
+        sizes.pass_bytes = 1;
+    },
     witnesses: &["key_has_three_old_records"],
 };
 
@@ -262,7 +265,10 @@ const STREAMS: Setup = Setup {
     prefix: &["raise", "put ab"],
     log: &["txn put a, put ab", "delete *"],
     clients: &[&[("ab..ac", Some(2))], &[("ab..ac", Some(2))]],
-    sizes: |sizes| (sizes.streams_per_advance, sizes.pass_bytes) = (1, 1),
+    sizes: |sizes| {
+        sizes.streams_per_advance = 1;
+        sizes.pass_bytes = 1;
+    },
     budget: Budget { cancels: 1, ..NOTHING },
     witnesses: &["starved"],
     ..CREDIT
@@ -287,7 +293,10 @@ const FED_CREDIT: fed::Setup = fed::Setup {
     watches: &[("* quiet", None), ("a no-prev", Some(2)), ("* no-put", None)],
     credit: ONE_MESSAGE,
     has_lag: false,
-    sizes: |sizes| (sizes.turns_max, sizes.changes_per_query) = (1, 1),
+    sizes: |sizes| {
+        sizes.turns_max = 1;
+        sizes.changes_per_query = 1;
+    },
     budget: NO_FAULTS,
     witnesses: &["starved"],
 };
@@ -393,7 +402,9 @@ pub(super) fn assert_complete() {
         .filter_map(|it| if let Bounds::History(logs) = &it.bounds { Some(logs) } else { None });
     let texts = logs.flat_map(|logs| script::expand(&[logs.prefix, logs.alphabet].concat()));
     let commands = Vec::from_iter(texts.map(|text| script::command(text.trim_start_matches("invalid "), "")));
-    let (mut old, mut ops, mut settings) = (Vec::new(), Vec::new(), Vec::new());
+    let mut old = Vec::new();
+    let mut ops = Vec::new();
+    let mut settings = Vec::new();
     for command in &commands {
         match command {
             Command::Store(command) => old.push(&command.op),

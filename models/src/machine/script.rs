@@ -59,7 +59,8 @@ pub(crate) fn keys(text: &str) -> KeyRange {
 
 /// Splits a text at each separator that is outside all parentheses.
 fn split<'a>(text: &'a str, separator: &str) -> Vec<&'a str> {
-    let (mut parts, mut start) = (Vec::new(), 0);
+    let mut parts = Vec::new();
+    let mut start = 0;
     for (at, _) in text.match_indices(separator) {
         if text[..at].matches('(').count() == text[..at].matches(')').count() {
             parts.push(&text[start..at]);
@@ -78,8 +79,8 @@ fn compare(text: &str) -> Compare {
         "<" => Relation::Less,
         _ => Relation::Greater,
     };
-    let ((range, field), operand) =
-        (text[..at].split_once(' ').unwrap_or((&text[..at], "")), &text[at + 1..]);
+    let (range, field) = text[..at].split_once(' ').unwrap_or((&text[..at], ""));
+    let operand = &text[at + 1..];
     let target = match field {
         "" => Target::Value(operand.into()),
         "version" => Target::Version(number(operand)),
@@ -108,8 +109,9 @@ fn operation(text: &str, value: &str) -> Op {
         }),
         ["delete", range, ..] => Op::Delete(Delete { keys: keys(range), prev_kv: has("prev") }),
         ["get", range, ..] => {
-            let (limit, count_only, keys_only) =
-                (option("limit").map_or(0, number), has("count"), has("keys"));
+            let limit = option("limit").map_or(0, number);
+            let count_only = has("count");
+            let keys_only = has("keys");
             Op::Range(
                 Range { keys: keys(range), limit, count_only, keys_only },
                 option("at").map(number).map(Revision),
@@ -170,7 +172,8 @@ fn setting(name: &str, value: &str) -> Setting {
 /// A command whose puts write `value`.
 pub(crate) fn command(text: &str, value: &str) -> Command {
     let words = Vec::from_iter(text.split(' '));
-    let (after, old) = (|count: usize| words[count..].join(" "), |op| Command::from(kv::Command::new(op)));
+    let after = |count: usize| words[count..].join(" ");
+    let old = |op| Command::from(kv::Command::new(op));
     let digest = members_digest(&Members::default());
     match words[..] {
         ["raise"] => Command::Raise { level: Level::HISTORY, digest },

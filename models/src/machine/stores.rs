@@ -40,7 +40,8 @@ pub(super) struct Store {
 pub(super) fn reachable(prefix: &[&str], log: &[&'static str], sizes: Sizes) -> Vec<Store> {
     let mut leader = Member::open(ReferenceEngine::with_sizes(sizes));
     prefix.iter().for_each(|text| drop(script::apply(&mut leader, text)));
-    let (mut machines, mut stores) = (vec![leader.clone()], Vec::new());
+    let mut machines = vec![leader.clone()];
+    let mut stores = Vec::new();
     let snapshot_after = |text: &&str| {
         script::apply(&mut leader, text);
         Snapshot::from_bytes(&leader.snapshot().expect(IN_MEMORY))

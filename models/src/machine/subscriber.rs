@@ -63,7 +63,8 @@ impl Subscriber {
     /// The stream has broken.
     pub(crate) fn disconnect(&mut self) {
         let has_ended = self.is_cancelling || self.phase == Phase::Ended;
-        (self.phase, self.next) = (if has_ended { Phase::Ended } else { Phase::Unsent }, Revision(0));
+        self.phase = if has_ended { Phase::Ended } else { Phase::Unsent };
+        self.next = Revision(0);
     }
 
     /// The events that the client still needs, up to revision `last`.
@@ -84,7 +85,9 @@ impl Subscriber {
         log: &Reference,
         meta: &Meta,
     ) -> Result<(), Violation> {
-        let (revision, body, next) = (message.revision, &message.body, self.next);
+        let revision = message.revision;
+        let body = &message.body;
+        let next = self.next;
         if message.watch.is_none() && *body == Body::Progress && self.phase != Phase::Active {
             return Ok(());
         }
@@ -118,7 +121,8 @@ impl Subscriber {
                     is_covered,
                     "the events end at {last:?}, and their header has {revision:?}"
                 );
-                (self.next, self.request.start) = (revision.next(), Some(last.next()));
+                self.next = revision.next();
+                self.request.start = Some(last.next());
             }
             Body::Progress => {
                 let was_asked = message.watch.is_none() || self.request.progress_notify;
@@ -135,7 +139,8 @@ impl Subscriber {
                         format!("{revision:?} overtakes {}", name(missed)),
                     ));
                 }
-                (self.next, self.request.start) = (revision.next(), Some(revision.next()));
+                self.next = revision.next();
+                self.request.start = Some(revision.next());
             }
             Body::Compacted(first) => {
                 let is_true = next.max(Revision::FIRST) < *first && *first <= meta.first_event;
@@ -158,7 +163,8 @@ impl Subscriber {
     fn check_events(&self, events: &[&Event], log: &Reference, meta: &Meta) -> Result<Revision, Violation> {
         let is_ordered = !events.is_empty() && events.is_sorted_by_key(|event| event.revision);
         require!(ordered, is_ordered, "a message has the events {events:?}");
-        let (first, last) = (events[0].revision, events[events.len() - 1].revision);
+        let first = events[0].revision;
+        let last = events[events.len() - 1].revision;
         require!(no_duplicates, first >= self.next, "a watch that needs {:?} gets {first:?}", self.next);
         let wanted = self.wanted(log, last);
         for (at, change @ (revision, key, record, previous)) in wanted.iter().copied().enumerate() {
@@ -171,7 +177,7 @@ impl Subscriber {
                 ));
             };
             let may_lack_previous = !self.request.selector.prev_kv || Some(*revision) <= meta.compacted;
-            let has_previous = event.previous == *previous || may_lack_previous && event.previous.is_none();
+            let has_previous = event.previous == *previous || (may_lack_previous && event.previous.is_none());
             require!(
                 events_are_correct,
                 event.record == *record && has_previous,
@@ -189,7 +195,8 @@ impl Subscriber {
 
     /// Checks the watch when its member is at `revision` and has nothing more to send.
     pub(crate) fn check_complete(&self, log: &Reference, revision: Revision) -> Result<(), Violation> {
-        let is_waiting = self.phase == Phase::Requested || self.phase == Phase::Active && self.is_cancelling;
+        let is_waiting =
+            self.phase == Phase::Requested || (self.phase == Phase::Active && self.is_cancelling);
         require!(everything_is_delivered, !is_waiting, "a request has no answer");
         match self.wanted(log, revision).first() {
             Some(missed) if self.phase == Phase::Active => {

@@ -47,8 +47,9 @@ pub(super) type WatchRequest = (&'static str, Option<u64>);
 
 pub(super) fn create(id: WatchId, (text, start): &WatchRequest) -> Create {
     let mut create = Create::new(script::keys(text.split(' ').next().unwrap_or_default()));
-    (create.id, create.start, create.progress_notify) =
-        (Some(id), start.map(Revision), !text.contains("quiet"));
+    create.id = Some(id);
+    create.start = start.map(Revision);
+    create.progress_notify = !text.contains("quiet");
     let selector = &mut create.selector;
     [selector.no_put, selector.no_delete] = ["no-put", "no-delete"].map(|flag| text.contains(flag));
     selector.prev_kv = !text.contains("no-prev");
@@ -173,7 +174,8 @@ impl WatchModel {
         };
         let Member { store, watchers, must_advance } = &mut members[number];
         let Store { machine, meta, revision, .. } = &self.stores[*store];
-        let (view, mut out) = (machine.engine(), Vec::new());
+        let view = machine.engine();
+        let mut out = Vec::new();
         *must_advance = true;
         match action {
             Action::Store { next, .. } => *store = next,
@@ -193,7 +195,7 @@ impl WatchModel {
             Action::Create { client, watch, seen } => {
                 let Client { stream, watches, .. } = &mut clients[client];
                 let request = watches[watch].request(seen.max(*revision));
-                Arc::make_mut(watchers).create(*stream, request, (view, seen), &mut out).expect(IN_MEMORY);
+                Arc::make_mut(watchers).create(*stream, request, view, seen, &mut out).expect(IN_MEMORY);
             }
             Action::Cancel { client, watch } => {
                 budget.cancels -= 1;
@@ -215,7 +217,9 @@ impl WatchModel {
                 let client = &mut clients[client];
                 Arc::make_mut(watchers).close(client.stream);
                 client.watches.iter_mut().for_each(Subscriber::disconnect);
-                (client.member, client.in_flight, client.progress_request) = (None, VecDeque::new(), None);
+                client.member = None;
+                client.in_flight = VecDeque::new();
+                client.progress_request = None;
                 client.stream += self.setup.clients.len() as StreamId;
             }
             Action::Connect { client, member } => {
@@ -246,7 +250,8 @@ impl WatchModel {
     /// Whether the next `advance` of some member sends such a message.
     fn sends(&self, state: &State, is_such: impl Fn(&Message, &Meta) -> bool) -> bool {
         state.members.iter().any(|Member { store, watchers, .. }| {
-            let (Store { machine, meta, .. }, mut out) = (&self.stores[*store], Vec::new());
+            let Store { machine, meta, .. } = &self.stores[*store];
+            let mut out = Vec::new();
             let advance = || Watchers::clone(watchers).advance(machine.engine(), &mut out);
             with_bug(self.bug, advance).expect(IN_MEMORY);
             out.iter().any(|message| is_such(message, meta))
@@ -269,7 +274,8 @@ fn is_observable(clients: &[Client], member: usize) -> bool {
 impl Client {
     fn receive(&mut self, message: &Message, log: &Reference, meta: &Meta) -> Result<(), Violation> {
         let Some(watch) = message.watch else {
-            let (asked, told) = (self.progress_request.take(), message.revision);
+            let asked = self.progress_request.take();
+            let told = message.revision;
             let is_current = asked.is_some_and(|asked| asked <= told);
             require!(
                 progress_never_goes_back,

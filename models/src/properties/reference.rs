@@ -45,7 +45,9 @@ impl ReferenceStore {
     /// Nothing was said. A session ends when more than `ttl_entries` entries do not name it.
     #[must_use]
     pub fn new(ttl_entries: u64) -> ReferenceStore {
-        let (keys, sessions, notes) = (Keys::new(), BTreeMap::new(), BTreeMap::new());
+        let keys = Keys::new();
+        let sessions = BTreeMap::new();
+        let notes = BTreeMap::new();
         ReferenceStore { keys, revision: Revision::FIRST.0, sessions, ttl_entries, notes }
     }
 
@@ -84,7 +86,8 @@ impl ReferenceStore {
     }
 
     fn carry_out(&mut self, index: u64, op: &Op) -> Response {
-        let (before, revision) = (self.keys.clone(), self.revision);
+        let before = self.keys.clone();
+        let revision = self.revision;
         let mut step = Step { keys: &mut self.keys, before: &before, at: revision + 1, has_changed: false };
         let outcome = match op {
             Op::NoOp => Ok(Outcome::NoOp),

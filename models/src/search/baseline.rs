@@ -119,7 +119,8 @@ fn bound_for(states: usize) -> u8 {
 
 /// Measures what returns how many distinct states and transitions it met.
 fn timed(checker: &'static str, search: impl FnOnce() -> (usize, usize)) -> Baseline {
-    let (start, start_core) = (Instant::now(), process_seconds());
+    let start = Instant::now();
+    let start_core = process_seconds();
     let (states, transitions) = search();
     let seconds = start.elapsed().as_secs_f64();
     let seconds = process_seconds().zip(start_core).map_or(seconds, |(end, start)| end - start);
@@ -164,7 +165,8 @@ mod tests {
 
     #[test]
     fn both_checkers_count_the_same() {
-        let (one, other) = (of_stateright(0), of_the_search(0));
+        let one = of_stateright(0);
+        let other = of_the_search(0);
         assert_eq!((one.states, one.transitions), (20_usize.pow(5), 5 * 19 * 20_usize.pow(4)));
         assert_eq!((other.states, other.transitions), (one.states, one.transitions));
     }

@@ -125,10 +125,13 @@ pub(crate) fn depth_first<S: Space>(
     start: S::State,
     visited: &mut Visited,
 ) -> (Extent, Option<End<S>>) {
-    let (fingerprint, mut extent) = (space.fingerprint(&start), Extent::default());
+    let fingerprint = space.fingerprint(&start);
+    let mut extent = Extent::default();
     let mut stack = vec![Waiting::<S> { state: Box::new(start), fingerprint, by: None, depth: 1 }];
-    let (mut path, mut ancestors, mut actions, mut spare) =
-        (Vec::new(), Ancestors::new(), Vec::new(), Vec::new());
+    let mut path = Vec::new();
+    let mut ancestors = Ancestors::new();
+    let mut actions = Vec::new();
+    let mut spare = Vec::new();
     while let Some(Waiting { state, fingerprint, by, depth }) = stack.pop() {
         if !visited.insert(fingerprint) {
             spare.push(state);
@@ -138,7 +141,8 @@ pub(crate) fn depth_first<S: Space>(
         path.truncate(depth.saturating_sub(2));
         path.extend(by);
         ancestors.end_with(fingerprint, depth);
-        (extent.distinct_states, extent.waiting) = (visited.len(), stack.len());
+        extent.distinct_states = visited.len();
+        extent.waiting = stack.len();
         extent.depth = extent.depth.max(depth);
         if space.expand(&state, &extent, &mut actions).is_break() {
             return (extent, Some((*state, path)));
@@ -174,13 +178,16 @@ pub(crate) fn nearest<S: Space>(
     if is_wanted(fingerprint) {
         return (1, Some((start, Vec::new())));
     }
-    let (mut visited, mut extent, mut actions) = (Visited::with_room_for(0), Extent::default(), Vec::new());
+    let mut visited = Visited::with_room_for(0);
+    let mut extent = Extent::default();
+    let mut actions = Vec::new();
     visited.insert(fingerprint);
     // Of each state but the first, which is number 0, the state before it and what led from there.
     let mut steps: Vec<(usize, S::Action)> = Vec::new();
     let mut waiting = VecDeque::from([(start, 0)]);
     while let Some((state, number)) = waiting.pop_front() {
-        (extent.distinct_states, extent.waiting) = (visited.len(), waiting.len());
+        extent.distinct_states = visited.len();
+        extent.waiting = waiting.len();
         if space.expand(&state, &extent, &mut actions).is_break() {
             return (visited.len(), None);
         }
@@ -264,7 +271,8 @@ mod tests {
     }
 
     fn reachable(edges: &[Vec<usize>], from: usize) -> BTreeSet<usize> {
-        let (mut open, mut seen) = (vec![from], BTreeSet::from([from]));
+        let mut open = vec![from];
+        let mut seen = BTreeSet::from([from]);
         while let Some(node) = open.pop() {
             open.extend(edges[node].iter().filter(|next| seen.insert(**next)));
         }
@@ -273,14 +281,16 @@ mod tests {
 
     /// How many steps there are between the first node and another, if there is a way.
     fn distance(edges: &[Vec<usize>], end: usize) -> Option<usize> {
-        let (mut near, mut steps) = (BTreeSet::from([0]), 0);
+        let mut near = BTreeSet::from([0]);
+        let mut steps = 0;
         while !near.contains(&end) {
             let next = near.iter().flat_map(|node| edges[*node].iter().copied()).chain(near.iter().copied());
             let next: BTreeSet<usize> = next.collect();
             if next == near {
                 return None;
             }
-            (near, steps) = (next, steps + 1);
+            near = next;
+            steps += 1;
         }
         Some(steps)
     }
@@ -288,7 +298,8 @@ mod tests {
     proptest! {
         #[test]
         fn the_nearest_state_is_found_by_a_shortest_path(graph in graph()) {
-            let (edges, wanted) = (graph.edges.clone(), graph.fingerprint(&graph.end));
+            let edges = graph.edges.clone();
+            let wanted = graph.fingerprint(&graph.end);
             let end = graph.end;
             let mut graph = Graph { end: usize::MAX, ..graph };
             let (visited, found) = nearest(&mut graph, 0, |fingerprint| fingerprint == wanted);

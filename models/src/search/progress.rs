@@ -178,7 +178,8 @@ where
 {
     let handles = checker.handles();
     let note = || {
-        let (met, expanded) = (checker.unique_state_count() as u64, pace.expanded.load(Ordering::Relaxed));
+        let met = checker.unique_state_count() as u64;
+        let expanded = pace.expanded.load(Ordering::Relaxed);
         pace.queue.store(met.saturating_sub(expanded), Ordering::Relaxed);
         pace.depth.store(checker.max_depth() as u64, Ordering::Relaxed);
     };

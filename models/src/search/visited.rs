@@ -138,7 +138,8 @@ mod tests {
     proptest! {
         #[test]
         fn it_is_a_set_and_grows(fingerprints in fingerprints()) {
-            let (mut visited, mut set) = (Visited::with_room_for(0), HashSet::new());
+            let mut visited = Visited::with_room_for(0);
+            let mut set = HashSet::new();
             for fingerprint in fingerprints {
                 let is_new = visited.ask(fingerprint) && visited.insert(fingerprint);
                 prop_assert_eq!(is_new, set.insert(fingerprint));

@@ -64,7 +64,8 @@ impl Audit for Record {
     fn apply(
         &mut self,
         _: NodeId,
-        (entry, _): (&Entry<Bytes>, &Configuration),
+        entry: &Entry<Bytes>,
+        _: &Configuration,
         response: Option<&Response>,
     ) -> Result<(), Violation> {
         self.applied.insert(entry.id.index, entry.clone());
@@ -138,7 +139,8 @@ impl Server {
                 Event::Timeout(Timer::Election) => member.elapse(2 * ELECTION, record),
                 Event::Timeout(_) => member.elapse(ELECTION, record),
                 Event::Propose(request) => {
-                    let (ticket, caller) = (content_hash(request), request.caller());
+                    let ticket = content_hash(request);
+                    let caller = request.caller();
                     match request.proposal(member.view().position().revision) {
                         Proposal::Machine(command) => member.propose(ticket, &command, &caller, record),
                         Proposal::Auth(command) => member.propose(ticket, &command, &caller, record),
@@ -232,7 +234,7 @@ impl Process for Server {
     /// A member that copies a store needs short steps of its clock too, to repeat a call.
     fn has_timer(&self, timer: Timer) -> bool {
         self.node().timers().contains(timer)
-            || timer == Timer::Heartbeat && self.node().incoming_snapshot().is_some()
+            || (timer == Timer::Heartbeat && self.node().incoming_snapshot().is_some())
     }
 
     fn entry(&self, index: Index) -> Option<&Entry<Bytes>> {
@@ -269,7 +271,8 @@ impl Process for Server {
     }
 
     fn store_text(&self) -> String {
-        let (view, mut text) = (self.member.view(), String::new());
+        let view = self.member.view();
+        let mut text = String::new();
         for pair in view.range(&KeyRange::all()).map(|pair| pair.expect(IN_MEMORY)) {
             let _ = write!(text, "{}={} ", pair.key.escape_ascii(), pair.record.value.escape_ascii());
         }

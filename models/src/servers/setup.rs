@@ -40,9 +40,11 @@ impl Workload {
     /// Every member takes a snapshot and purges its log after the first entry that follows the setup.
     pub(super) fn setup(self, bug: Option<ServerBug>) -> Setup {
         let mut settings = Settings::new(MEMBERS);
-        (settings.timeouts, settings.release) = (timeouts(), Release::Latest);
+        settings.timeouts = timeouts();
+        settings.release = Release::Latest;
         if self == Workload::Copy {
-            (settings.on_disk, settings.rows_per_piece) = (settings.initial_members().collect(), 4);
+            settings.on_disk = settings.initial_members().collect();
+            settings.rows_per_piece = 4;
         }
         settings.snapshots.every_entries = self.servers(&settings, bug)[0].applied().0 + 1;
         let requests: &[Request] = match self {

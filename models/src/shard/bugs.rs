@@ -122,7 +122,7 @@ impl machine::Rules for Injected {
 
 impl Rules for Injected {
     fn may_commit(prepared: usize, asked: usize) -> bool {
-        Shipped::may_commit(prepared, asked) || is(ShardBug::CommitOnSomeVotes) && prepared + 1 == asked
+        Shipped::may_commit(prepared, asked) || (is(ShardBug::CommitOnSomeVotes) && prepared + 1 == asked)
     }
 
     fn answers_before_decision() -> bool {
@@ -198,7 +198,7 @@ impl Rules for Injected {
     }
 
     fn is_new_epoch(epoch: u64, completed: u64) -> bool {
-        Shipped::is_new_epoch(epoch, completed) || is(ShardBug::OldEpochAccepted) && epoch == completed
+        Shipped::is_new_epoch(epoch, completed) || (is(ShardBug::OldEpochAccepted) && epoch == completed)
     }
 
     fn raises_revision() -> bool {

@@ -83,7 +83,8 @@ impl Group {
     /// Returns the reply, and the next state. A command that changes nothing takes no log index, so that its
     /// repetitions lead to no new states.
     fn applied(&self, command: &Command) -> (Reply, Option<Group>) {
-        let (mut next, id) = (self.clone(), EntryId::new(Term(1), self.machine.applied().index.next()));
+        let mut next = self.clone();
+        let id = EntryId::new(Term(1), self.machine.applied().index.next());
         let entry = Entry { id, payload: Payload::Command(command.to_entry().into()) };
         let response = next.machine.apply(&entry).expect(IN_MEMORY);
         let reply = response.and_then(Command::reply).expect("a group replies to its commands");

@@ -51,7 +51,8 @@ impl ControlModel {
 
     fn violation(&self, state: &State) -> Option<Violation> {
         let mut cluster = state.cluster.clone();
-        let (settling, mut passed) = (|| self.settling.lock().expect("no holder panics"), Vec::new());
+        let settling = || self.settling.lock().expect("no holder panics");
+        let mut passed = Vec::new();
         cluster.check_suspensions();
         cluster.settle(|cluster| {
             let hash = content_hash(cluster);

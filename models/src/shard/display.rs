@@ -108,7 +108,8 @@ impl fmt::Debug for State {
             let open = group.open.iter().map(|txn| {
                 format!("{} {txn:?}", if group.locks.contains_key(txn) { "lock" } else { "record" })
             });
-            let (revision, served) = (group.revision().0, &group.served);
+            let revision = group.revision().0;
+            let served = &group.served;
             writeln!(
                 f,
                 "{id:?}: serves {served}, revision {revision}, keys {}, holds {}",

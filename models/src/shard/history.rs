@@ -30,7 +30,8 @@ pub(super) fn parse(text: &str, value: usize) -> Txn {
 /// Each group numbers its own revisions, so only keys, values and versions are compared.
 pub(super) fn clear_revisions(kvs: &mut [KeyValue]) {
     for kv in kvs {
-        (kv.record.create_revision, kv.record.mod_revision) = (Revision(0), Revision(0));
+        kv.record.create_revision = Revision(0);
+        kv.record.mod_revision = Revision(0);
     }
 }
 
@@ -123,7 +124,8 @@ pub(super) struct Reference(Vec<Serial>);
 
 impl Reference {
     pub(super) fn new(prefix: &[Txn], requests: &[Txn]) -> Reference {
-        let (mut store, mut reference) = (raised(), Reference(Vec::new()));
+        let mut store = raised();
+        let mut reference = Reference(Vec::new());
         prefix.iter().for_each(|txn| drop(apply(&mut store, &Command::Txn(txn.clone()))));
         reference.extend(&store, Serial::default(), requests);
         reference
@@ -131,7 +133,8 @@ impl Reference {
 
     fn extend(&mut self, store: &Machine, mut serial: Serial, requests: &[Txn]) {
         for (client, txn) in requests.iter().enumerate().filter(|(at, _)| serial.clients & 1 << at == 0) {
-            let (mut store, mut longer) = (store.clone(), serial.clone());
+            let mut store = store.clone();
+            let mut longer = serial.clone();
             let Outcome::Txn(outcome) = apply(&mut store, &Command::Txn(txn.clone())) else {
                 panic!("the store refuses {txn:?}")
             };

@@ -43,7 +43,8 @@ fn members(ids: impl IntoIterator<Item = u64>) -> Vec<NodeId> {
 }
 
 fn changes_of_slots(map: &Map) -> Vec<Change> {
-    let (next, epoch) = (map.next_group(), map.moves.first().map_or(1, |it| it.epoch));
+    let next = map.next_group();
+    let epoch = map.moves.first().map_or(1, |it| it.epoch);
     let add = |group, count| Change::AddGroup { group, members: members(1..=count) };
     let mut changes = vec![
         add(next, 4),
@@ -122,7 +123,8 @@ fn final_slots(map: &Map) -> Result<BTreeMap<GroupId, Slots>, Anomaly> {
     let mut slots = BTreeMap::from_iter(map.groups.iter().map(|(id, it)| (*id, it.slots.clone())));
     for (at, it) in map.moves.iter().enumerate() {
         let owns = |group| it.slots.without(&slots[&group]).is_empty();
-        let is_valid = !it.slots.is_empty() && it.from != it.to && (owns(it.from) || at == 0 && owns(it.to));
+        let is_valid =
+            !it.slots.is_empty() && it.from != it.to && (owns(it.from) || (at == 0 && owns(it.to)));
         ensure!(
             moves_are_valid,
             is_valid && !map.groups[&it.to].is_retiring,
@@ -140,7 +142,8 @@ fn place(placement: &mut Placement, replicas: &[NodeId], version: u64) {
         placement.leaving = [&placement.replicas[..], &placement.leaving].concat();
         placement.leaving.retain(|member| !replicas.contains(member));
         placement.unstarted.retain(|member| replicas.contains(member));
-        (placement.replicas, placement.unsettled) = (replicas.to_vec(), Some(version));
+        placement.replicas = replicas.to_vec();
+        placement.unsettled = Some(version);
     }
 }
 
@@ -150,7 +153,7 @@ fn check_new_group(before: &[&Placement], new: &Placement, members: &[NodeId]) -
         BTreeSet::from_iter(members).into_iter().partition(|it| new.replicas.contains(it));
     let load = |members: &[NodeId]| loads(before.iter().copied(), members);
     let is_least =
-        others.is_empty() || chosen.len() == 3 && load(&chosen).iter().max() <= load(&others).iter().min();
+        others.is_empty() || (chosen.len() == 3 && load(&chosen).iter().max() <= load(&others).iter().min());
     let is_fresh = new.founders == new.replicas && new.unstarted == new.replicas && new.unsettled.is_none();
     let is_fresh = is_fresh && new.leaving.is_empty() && new.lost.is_empty() && !new.is_retiring;
     ensure!(
@@ -162,7 +165,9 @@ fn check_new_group(before: &[&Placement], new: &Placement, members: &[NodeId]) -
 }
 
 fn check_change(old: &Map, change: &Change, new: &Map) -> Result<(), Anomaly> {
-    let (mut groups, mut moves, version) = (old.groups.clone(), old.moves.clone(), old.version + 1);
+    let mut groups = old.groups.clone();
+    let mut moves = old.moves.clone();
+    let version = old.version + 1;
     let current = old.moves.first();
     let mut edit =
         |group: &GroupId, change: &dyn Fn(&mut Placement)| groups.get_mut(group).into_iter().for_each(change);
@@ -221,13 +226,15 @@ fn check_change(old: &Map, change: &Change, new: &Map) -> Result<(), Anomaly> {
         Change::EndMove(epoch) => moves.retain(|it| Some(it) != current || it.epoch != *epoch),
         Change::Settle { group, version } => edit(group, &|it| {
             if it.unsettled.take_if(|unsettled| unsettled == version).is_some() {
-                (it.leaving, it.lost) = (Vec::new(), Vec::new());
+                it.leaving = Vec::new();
+                it.lost = Vec::new();
             }
         }),
         Change::Start { group, member } => edit(group, &|it| it.unstarted.retain(|other| other != member)),
         Change::Lose { group, replica } => edit(group, &|it| {
             if !it.lost.contains(replica) {
-                (it.lost, it.unsettled) = ([&it.lost[..], &[*replica]].concat(), Some(version));
+                it.lost = [&it.lost[..], &[*replica]].concat();
+                it.unsettled = Some(version);
             }
         }),
         Change::Retire(group) => groups.retain(|id, it| id != group || !it.is_retiring || current.is_some()),
@@ -240,9 +247,9 @@ fn check_change(old: &Map, change: &Change, new: &Map) -> Result<(), Anomaly> {
         let is_spread =
             leaving.iter().all(|(_, it)| it.is_empty()) && is_even(staying.iter().map(|(_, it)| it.len()));
         let is_needless = new.moves.iter().any(|it| new.moves.iter().any(|other| other.to == it.from))
-            || matches!(change, Change::Rebalance { .. })
+            || (matches!(change, Change::Rebalance { .. })
                 && is_even(old.groups.values().map(|it| it.slots.len()))
-                && new.is_busy();
+                && new.is_busy());
         ensure!(map_is_balanced, is_spread && !is_needless, "{:?} lead to {slots:?}", new.moves);
         moves = new.moves.clone();
     }
@@ -301,7 +308,8 @@ impl State {
                 map.groups_at(member).eq(held.map(|(id, _)| *id)),
                 "{member:?} lacks a group"
             );
-            let (targets, found) = (members(1..=5), map.next_evacuation(|it| it == member, &members(1..=5)));
+            let targets = members(1..=5);
+            let found = map.next_evacuation(|it| it == member, &members(1..=5));
             let is_right = match found {
                 Some(Change::MoveReplica { group, from, to }) => {
                     let replicas = &map.groups[&group].replicas;
@@ -378,7 +386,8 @@ impl Model for MapModel {
     }
 
     fn next_state(&self, state: &State, change: Change) -> Option<State> {
-        let (mut next, old) = (State { steps_left: state.steps_left - 1, ..state.clone() }, state.map()?);
+        let mut next = State { steps_left: state.steps_left - 1, ..state.clone() };
+        let old = state.map()?;
         let mut has_effect = true;
         next.violation = checked(|| {
             let refusal = refusal(&old, &change);

@@ -57,7 +57,8 @@ impl Scenario {
     /// Visits every reachable state, with this bug or none. Without a bug, other counts than the pinned ones fail.
     #[must_use]
     pub fn check(&'static self, bug: Option<ShardBug>, watch: &Watch) -> Report {
-        let (name, expected) = (self.name, Some(self.pinned.0));
+        let name = self.name;
+        let expected = Some(self.pinned.0);
         let report = match &self.bounds {
             Bounds::Races(_) => watched(name, expected, None, watch, &|| self.model(bug)),
             Bounds::Requests(setup) => {

@@ -230,7 +230,8 @@ impl ShardModel {
         let State { cluster, tasks, strays, history, budget, .. } = state;
         for task in tasks {
             for (at, call, progress) in task.pending() {
-                let (is_single, command) = (*progress == Progress::Sent, command(call));
+                let is_single = *progress == Progress::Sent;
+                let command = command(call);
                 let may_double = command.is_some_and(|command| !matches!(command, Command::Run { .. }));
                 let faults = [(Fate::Lost, is_single), (Fate::Late, true), (Fate::Doubled, may_double)];
                 add(Event::Call(task.clone(), at, Fate::Answered));
@@ -303,7 +304,8 @@ impl ShardModel {
     }
 
     fn perform(&self, state: &mut State, event: Event) {
-        let (steps, latest) = (&self.steps, state.cluster.map().clone());
+        let steps = &self.steps;
+        let latest = state.cluster.map().clone();
         match event {
             Event::Resume(task, map) => {
                 if let Role::Client(client) = task.role

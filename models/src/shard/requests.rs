@@ -127,7 +127,9 @@ impl RequestsModel {
             .map(|text| (text.clone(), parse(&text, VALUE + 9)))
             .collect();
         let scope = dkv::codec::from_bytes(&[0; 12]).expect("these bytes are an empty scope");
-        let (counters, steps, audits) = (Counters::default(), Steps::new(), Remembered::everything());
+        let counters = Counters::default();
+        let steps = Steps::new();
+        let audits = Remembered::everything();
         RequestsModel { setup, bug, counters, probes, scope, steps, audits }
     }
 
@@ -184,7 +186,8 @@ impl RequestsModel {
             },
         };
         ensure!(answers_match, found == expected, "`{text}` gets {found:?}, not {expected:?}");
-        let (found, expected) = (state.cluster.content(), content(&state.reference));
+        let found = state.cluster.content();
+        let expected = content(&state.reference);
         ensure!(
             all_or_nothing,
             is_switching || found == expected,
@@ -195,7 +198,9 @@ impl RequestsModel {
 
     /// A read that is pinned to a group gives the keys of that revision. It may be refused only for a reason.
     fn check_past(&self, state: &State, id: GroupId, keys: &str, revision: Revision) -> Result<(), Anomaly> {
-        let (group, map, range) = (state.cluster.group(id), state.cluster.map(), script::keys(keys));
+        let group = state.cluster.group(id);
+        let map = state.cluster.map();
+        let range = script::keys(keys);
         let slots = slot_of_range(&range).map_or(map.groups[&id].slots.clone(), Slots::one);
         let coordinator =
             Coordinator::new(parse(&format!("get {keys} at {}", revision.0), 0), 1).pinned(Some(id));
@@ -221,14 +226,16 @@ impl RequestsModel {
 
     /// The pages of a key's events tell its true past, or the group says that it does not have them.
     fn check_events(&self, state: &State, id: GroupId, key: &str, from: Revision) -> Result<(), Anomaly> {
-        let (group, slot) = (state.cluster.group(id), slot_of(key.as_bytes()));
+        let group = state.cluster.group(id);
+        let slot = slot_of(key.as_bytes());
         let record = |revision: u64| -> Option<Record> {
             let kvs = &state.moment(id, Revision(revision)).1;
             kvs.iter().find(|kv| kv.key == Key::from(key)).map(|kv| kv.record.clone())
         };
         let has_served = |revision| state.has_served(id, &Slots::one(slot), revision);
         let is_kept = from >= Meta::of(group.engine()).expect(IN_MEMORY).first_event && has_served(from);
-        let (mut next, mut found) = (from, Vec::new());
+        let mut next = from;
+        let mut found = Vec::new();
         while next <= group.revision() {
             let query = Query::Changes {
                 keys: KeyRange::One(key.into()),
@@ -291,7 +298,8 @@ impl RequestsModel {
         let is_plain_put = text.starts_with("put") && !text.contains(',');
         for bytes_max in [bytes.saturating_sub(1), bytes].into_iter().filter(|_| !text.contains(" at ")) {
             let mut scope = self.scope.clone();
-            (scope.slots, scope.bytes_max) = (group.served.clone(), bytes_max as u64);
+            scope.slots = group.served.clone();
+            scope.bytes_max = bytes_max as u64;
             let reply = shard::answer::<Injected>(group.engine(), &Query::Run { scope, txn: txn.clone() })
                 .expect(IN_MEMORY);
             let is_right = (reply == Reply::TooLarge) == (bytes_max < bytes && !is_plain_put);
@@ -306,7 +314,9 @@ impl RequestsModel {
 
     /// A group refuses a part that exceeds its scope in either pass of a read, and before it takes a lock.
     fn check_part_size(&self, state: &State, id: GroupId, text: &str, txn: &Txn) -> Result<(), Anomaly> {
-        let (group, mut cluster, mut refusals) = (state.cluster.group(id), state.cluster.clone(), 0);
+        let group = state.cluster.group(id);
+        let mut cluster = state.cluster.clone();
+        let mut refusals = 0;
         let found = self.run(&mut cluster, Coordinator::new(txn.clone(), 1), |(to, request)| {
             let part = match request {
                 _ if *to != id => return,
@@ -317,8 +327,9 @@ impl RequestsModel {
             };
             part.scope.bytes_max = 0;
             let mut txn = txn.clone();
-            (txn.compares, txn.then, txn.otherwise) =
-                (part.compares.clone(), part.ops.clone(), part.ops.clone());
+            txn.compares = part.compares.clone();
+            txn.then = part.ops.clone();
+            txn.otherwise = part.ops.clone();
             let whole =
                 shard::answer::<Injected>(group.engine(), &Query::Run { scope: part.scope.clone(), txn });
             refusals += usize::from(whole == Ok(Reply::TooLarge));
@@ -358,7 +369,8 @@ impl RequestsModel {
             ensure!(answers_match, is_right, "{id:?} describes itself as {reply:?}");
         }
         let settled = state.cluster.clone().settled(&self.steps);
-        let (found, expected) = (settled.content(), content(&state.reference));
+        let found = settled.content();
+        let expected = content(&state.reference);
         ensure!(
             no_acknowledged_write_lost,
             found == expected,
@@ -373,7 +385,7 @@ impl RequestsModel {
     fn check_stale_reads(&self, state: &State) -> Result<Vec<&'static str>, Anomaly> {
         let Some(lagging) = &state.lagging else { return Ok(Vec::new()) };
         let present = state.replicas();
-        let check = |probe| stale::check(probe, (&present, lagging), state.is_switching(), &self.steps);
+        let check = |probe| stale::check(probe, &present, lagging, state.is_switching(), &self.steps);
         self.probes.iter().filter_map(|probe| check(probe).transpose()).collect()
     }
 
@@ -471,7 +483,8 @@ impl Model for RequestsModel {
     }
 
     fn next_state(&self, state: &State, action: Action) -> Option<State> {
-        let (mut next, mut has_effect) = (state.clone(), true);
+        let mut next = state.clone();
+        let mut has_effect = true;
         next.violation =
             with_bug(self.bug, || checked(|| self.perform(&mut next, action).map(|it| has_effect = it)));
         has_effect.then(|| self.counters.count(usize::from(action == Action::MoverCalls))).map(|()| next)

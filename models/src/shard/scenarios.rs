@@ -296,7 +296,10 @@ const FULL_PAGES: requests::Setup = requests::Setup {
     writes: &["put {a}2, put a, delete {a}1", "put {a}1, put b"],
     compactions: 1,
     probes: &["get *", "delete a.. prev"],
-    sizes: |sizes| (sizes.page_bytes, sizes.changes_per_query) = (1, 1),
+    sizes: |sizes| {
+        sizes.page_bytes = 1;
+        sizes.changes_per_query = 1;
+    },
     witnesses: &["everything_completes", "page_ends_within_a_revision", "copy_starts_again"],
     ..ALL_REQUESTS
 };

@@ -72,7 +72,8 @@ fn run(
 /// any other request shows the present. Returns the witness that the request shows.
 pub(super) fn check(
     (text, txn): &(String, Txn),
-    (present, lagging): (&Replicas, &Replicas),
+    present: &Replicas,
+    lagging: &Replicas,
     is_switching: bool,
     steps: &Steps,
 ) -> Result<Option<&'static str>, Anomaly> {

@@ -298,7 +298,8 @@ where
                 self.meaning.notes()
             ));
         }
-        let (sessions, (_, meant)) = (self.store.sessions().len(), self.meaning.len());
+        let sessions = self.store.sessions().len();
+        let (_, meant) = self.meaning.len();
         if sessions != meant {
             return Err(format!("the store has {sessions} sessions, but the reference model has {meant}"));
         }
@@ -330,7 +331,8 @@ impl Sequences {
     pub fn new(length: u8) -> Sequences {
         let mut commands: Vec<Line> = commands().into_iter().map(Line::new).collect();
         commands.push(Line::passed_over());
-        let (questions, answered) = (Line::new(questions()), Remembered::everything());
+        let questions = Line::new(questions());
+        let answered = Remembered::everything();
         Sequences { length: u64::from(length), commands, questions, answered, counters: Counters::default() }
     }
 }
@@ -393,12 +395,12 @@ mod tests {
     /// Whether some sequence of up to `length` more commands shows that the store is wrong.
     fn finds_violation(told: &Told<Injected>, sequences: &Sequences, length: u8) -> bool {
         told.wrong.is_some()
-            || length > 0
+            || (length > 0
                 && sequences.commands.iter().any(|line| {
                     let mut next = told.clone();
                     next.wrong = next.check(line, sequences).err();
                     finds_violation(&next, sequences, length - 1)
-                })
+                }))
     }
 
     #[test]

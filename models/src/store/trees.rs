@@ -56,7 +56,8 @@ impl Beginning {
         match self {
             Beginning::Full => (0..FULL).map(put).collect(),
             Beginning::Sparse => {
-                let (first, second) = (FULL / 4 + 1..FULL, FULL..FULL + FULL / 4);
+                let first = FULL / 4 + 1..FULL;
+                let second = FULL..FULL + FULL / 4;
                 (0..2 * FULL).map(put).chain(first.chain(second).map(remove)).collect()
             }
             // Keys that arrive in falling order halve the first node again and again.
@@ -115,7 +116,8 @@ fn key(number: u16) -> Key {
 
 impl Grown {
     fn begin(beginning: Beginning) -> Grown {
-        let (tree, meant) = (Tree::new(), BTreeMap::new());
+        let tree = Tree::new();
+        let meant = BTreeMap::new();
         let mut grown = Grown { beginning, changes: Vec::new(), tree, meant, wrong: None };
         let made = guarded(|| {
             let changes = beginning.changes().into_iter();
@@ -148,7 +150,8 @@ impl Grown {
                 self.meant.insert(key(number), value);
             }
             Change::Remove(number) => {
-                let (removed, meant) = (self.tree.remove(&key(number)), self.meant.remove(&key(number)));
+                let removed = self.tree.remove(&key(number));
+                let meant = self.meant.remove(&key(number));
                 if removed != meant {
                     return Err(format!(
                         "the removal returned {removed:?}, but the stored value was {meant:?}"

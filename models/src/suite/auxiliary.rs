@@ -339,7 +339,8 @@ impl AuxiliaryModel {
     }
 
     fn exhaust(&self, states_max: Option<NonZeroUsize>, watch: &Watch) -> Report {
-        let (name, expected) = (self.name, Some(self.frozen.0));
+        let name = self.name;
+        let expected = Some(self.frozen.0);
         match self.bounds {
             Bound::Abstract(replicas, values) => {
                 watched(name, expected, states_max, watch, &|| Bounds::new(replicas, values))

@@ -39,7 +39,8 @@ pub fn check_all<P: Subject>(
     watch: &Watch,
     on_report: impl Fn(&Report) + Sync,
 ) -> Vec<Report> {
-    let (count, all) = (configurations.len(), configurations.len() + layers.len());
+    let count = configurations.len();
+    let all = configurations.len() + layers.len();
     let mut runs: Vec<usize> = (0..all).collect();
     runs.sort_by_key(|at| match at.checked_sub(count) {
         Some(layer) => layers[layer].cost(),
@@ -55,8 +56,10 @@ pub fn check_all<P: Subject>(
     }
     // How many leading reports are still to come, and the reports that wait for them.
     let held = Mutex::new((runs.iter().filter(|at| is_leading(**at)).count(), Vec::new()));
-    let (left, reports) = (Mutex::new(runs.into_iter()), Mutex::new(Vec::new()));
-    let (bug, threads) = (active(), threads.get().min(all));
+    let left = Mutex::new(runs.into_iter());
+    let reports = Mutex::new(Vec::new());
+    let bug = active();
+    let threads = threads.get().min(all);
     std::thread::scope(|scope| {
         for _ in 0..threads {
             scope.spawn(|| {

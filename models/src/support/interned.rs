@@ -310,7 +310,9 @@ pub(crate) const ROW_MAX: usize = 32;
 
 /// Keys without a pattern, two by two: the first numbers of SplitMix64.
 const ROW_KEYS: [[u64; 2]; ROW_MAX / 2] = {
-    let (mut keys, mut state, mut at) = ([[0; 2]; ROW_MAX / 2], 0_u64, 0);
+    let mut keys = [[0; 2]; ROW_MAX / 2];
+    let mut state = 0_u64;
+    let mut at = 0;
     while at < ROW_MAX {
         state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (state ^ state >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);

@@ -15,7 +15,8 @@ use serde_json::json;
 #[test]
 fn one_more_crash_can_be_had_everywhere() {
     for configuration in all() {
-        let (name, crashes) = (configuration.name, configuration.budgets.get(Budget::Crashes));
+        let name = configuration.name;
+        let crashes = configuration.budgets.get(Budget::Crashes);
         let one_more = configuration.with(Budget::Crashes, 1).unwrap_or_else(|error| panic!("{error}"));
         let changed = one_more.changed();
         if one_more.budgets.get(Budget::Crashes) == crashes {

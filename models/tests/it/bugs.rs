@@ -48,7 +48,8 @@ fn names_are_unique_and_lead_back() {
 
 #[test]
 fn a_bug_is_active_within_its_body_and_no_longer() {
-    let (outer, inner) = (Bug::ALL[0], Bug::ALL[1]);
+    let outer = Bug::ALL[0];
+    let inner = Bug::ALL[1];
     assert_eq!(active(), None);
     with_bug(Some(outer), || {
         assert_eq!(with_bug(Some(inner), active), Some(inner));
@@ -305,7 +306,8 @@ fn ask_about_stores<K: kv::Rules>(answers: &mut Answers) {
         store.apply(EntryId::new(Term(1), Index(1)), &put).expect("memory does not fail");
         store
     };
-    let (before, mut snapshot) = (store("a"), store("b").snapshot().expect("memory does not fail"));
+    let before = store("a");
+    let mut snapshot = store("b").snapshot().expect("memory does not fail");
     snapshot.position.revision = Revision(9);
     let restored: Result<Snapshot, _> = K::restored(before.engine(), snapshot);
     note(answers, "restored", restored);

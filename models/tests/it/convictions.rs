@@ -148,6 +148,7 @@ fn survey(seeds: u64) {
             None => println!("{:<36} not in {seeds} seeds", bug.name()),
         }
     }
-    let (median, most) = (times[times.len() / 2], times[times.len() - 1]);
+    let median = times[times.len() / 2];
+    let most = times[times.len() - 1];
     println!("{} of {} convicted; median {median:.3?}, at most {most:.3?}", times.len(), Bug::ALL.len());
 }

@@ -30,8 +30,8 @@ fn the_first_new_state_is_where_the_versions_part() {
     let Difference::New { trace, .. } = difference(Some(Bug::VoteNotWritten)) else {
         panic!("a vote is lost")
     };
-    let (now, before) =
-        (with_bug(Some(Bug::VoteNotWritten), || trace.play::<Injected>()), trace.play::<Shipped>());
+    let now = with_bug(Some(Bug::VoteNotWritten), || trace.play::<Injected>());
+    let before = trace.play::<Shipped>();
     assert_eq!((&before.end, before.states.len()), (&End::Holds, now.states.len()));
     let is_same: Vec<bool> = now
         .states
@@ -46,7 +46,8 @@ fn the_first_new_state_is_where_the_versions_part() {
 #[test]
 fn states_are_kept_in_a_file_of_their_own() {
     let path: PathBuf = std::env::temp_dir().join(format!("dkv-models-states-{}", std::process::id()));
-    let (kept, configuration) = (states::<Shipped>(None), elections());
+    let kept = states::<Shipped>(None);
+    let configuration = elections();
     kept.write(&configuration, &File::create_new(&path).expect("nobody has it")).expect("there is room");
     assert_eq!(configuration.pinned.map(|(states, _)| states), Some(kept.count()));
     let read =

@@ -105,7 +105,8 @@ fn it_serves_on_when_nobody_reads_what_it_prints() {
 fn links_lead_to_what_is_served_and_commands_to_the_rest() {
     let address = "127.0.0.1:3000".parse().expect("an address");
     let told = |name: &str, bug| guide(&named(name).expect("it exists"), bug, address).join("\n");
-    let (here, without) = (told(CONFIGURATION, Some(Bug::VoteNotWritten)), told(CONFIGURATION, None));
+    let here = told(CONFIGURATION, Some(Bug::VoteNotWritten));
+    let without = told(CONFIGURATION, None);
     assert!(here.contains("http://127.0.0.1:3000/#/steps/0/"), "{here}");
     assert!(without.contains("quick-election at http://127.0.0.1:3000"), "{without}");
     assert!(!without.contains("/#/steps"), "nothing is wrong there without the bug: {without}");
@@ -237,7 +238,9 @@ fn actors_commit_while_one_is_cut_off_and_heal() {
 fn a_server_on_disk_heals_by_a_copy() {
     let _alone = alone();
     let (_guest, port, _) = serve(&["servers-copy"], |line| line.starts_with("servers-copy at "));
-    let (mut path, mut taken, mut last) = ("/.states/0".to_owned(), Vec::new(), Value::Null);
+    let mut path = "/.states/0".to_owned();
+    let mut taken = Vec::new();
+    let mut last = Value::Null;
     for action in ["partition n3", "propose put k=1 at n1", "heal", "fire Heartbeat of n1"] {
         // The action, and then all deliveries.
         for prefix in [action].into_iter().chain(std::iter::repeat("deliver ")) {
@@ -254,7 +257,8 @@ fn a_server_on_disk_heals_by_a_copy() {
         }
     }
     assert!(taken.contains(&"deliver n3→n1 FetchRows".into()), "{taken:?}");
-    let (state, svg) = (last["state"].as_str().expect("text"), last["svg"].as_str().expect("text"));
+    let state = last["state"].as_str().expect("text");
+    let svg = last["svg"].as_str().expect("text");
     assert!(state.lines().any(|line| line.starts_with("  n3 k=1 ") && line.contains(" copied ")), "{state}");
     assert!(
         state.contains("every property holds:") && svg.contains(">n3<") && svg.contains(">Rows<"),
@@ -267,7 +271,8 @@ fn every_configuration_of_whole_servers_opens() {
     let _alone = alone();
     for model in auxiliary::ALL.iter().filter(|model| model.model() == "servers") {
         let (_guest, port, _) = serve(&[model.name], |line| line.starts_with(&format!("{} at ", model.name)));
-        let (status, steps) = (get(port, "/.status").to_string(), get(port, "/.states/0").to_string());
+        let status = get(port, "/.status").to_string();
+        let steps = get(port, "/.states/0").to_string();
         assert!(status.contains(NEVER_LOST) && status.contains(CONVERGES), "{status}");
         assert!(steps.contains("partition n1") && steps.contains("propose "), "{steps}");
     }

@@ -40,7 +40,8 @@ fn counts(report: &Report) -> (usize, usize, usize) {
 fn quick_configurations_are_exhausted_with_their_pinned_counts() {
     for configuration in of_set(Set::Quick) {
         let name = configuration.name;
-        let (first, second) = (run::<Shipped>(name), run::<Shipped>(name));
+        let first = run::<Shipped>(name);
+        let second = run::<Shipped>(name);
         assert_eq!(first.verdict, Verdict::Holds, "{}", first.line());
         assert_eq!(counts(&first), counts(&second), "{name}: two runs differ");
         assert_eq!(first.actions, second.actions, "{name}: two runs differ");
@@ -380,7 +381,8 @@ fn the_exit_status_says_what_happened() {
 
 #[test]
 fn widening_finds_a_bug_that_the_configuration_misses() {
-    let (name, bug) = ("quick-late-append", "transfer-refused");
+    let name = "quick-late-append";
+    let bug = "transfer-refused";
     assert_eq!(command(&["check", "--config", name, "--bug", bug]).0, Some(0));
     let (status, output, error) = command(&["widen", name, "--bug", bug, "--states-max", "2000"]);
     assert_eq!(status, Some(1), "{output}{error}");

@@ -110,8 +110,8 @@ fn injected_bugs_of_whole_servers_break_each_property() {
 fn the_results_have_every_configuration_of_the_actor_model() {
     let results = include_str!("../../RESULTS.md").replace(',', "");
     for model in auxiliary::ALL.iter().filter(|model| model.has_actors()) {
-        let (name, counts) =
-            (format!("| `{}` |", model.name), format!("| {} | {} |", model.frozen.0, model.frozen.1));
+        let name = format!("| `{}` |", model.name);
+        let counts = format!("| {} | {} |", model.frozen.0, model.frozen.1);
         assert!(
             results.lines().any(|row| row.starts_with(&name) && row.contains(&counts)),
             "{name} {counts}"

@@ -78,7 +78,8 @@ fn adya_accepts(history: &[Transaction]) -> bool {
 #[test]
 fn each_anomaly_gets_its_name() {
     let gap = |key| Access { is_gap: true, ..read(key, &[]) };
-    let (x1, y2) = (|| append(0, &[], &[1]), || append(1, &[], &[2]));
+    let x1 = || append(0, &[], &[1]);
+    let y2 = || append(1, &[], &[2]);
     let cases = [
         ("G0", concurrent(&[&[x1(), append(1, &[2], &[3])], &[y2(), append(0, &[1], &[4])]])),
         ("G1a", with_first(Status::Aborted, concurrent(&[&[x1()], &[read(0, &[1])]]))),

@@ -61,7 +61,9 @@ fn parent(module: &str) -> &str {
 fn paths(module: &str, text: &str) -> Vec<String> {
     let code = text.split("#[cfg(test)]").next().unwrap_or_default().lines();
     let code: Vec<_> = code.filter(|line| !line.trim_start().starts_with("//")).collect();
-    let (mut prefixes, mut word, mut found) = (Vec::<String>::new(), String::new(), Vec::new());
+    let mut prefixes = Vec::<String>::new();
+    let mut word = String::new();
+    let mut found = Vec::new();
     for character in code.join("\n").chars() {
         if character.is_alphanumeric() || "_:".contains(character) {
             word.push(character);
@@ -79,9 +81,11 @@ fn paths(module: &str, text: &str) -> Vec<String> {
         word.clear();
     }
     let absolute = |path: &String| {
-        let (mut base, mut rest) = (module, path.as_str());
+        let mut base = module;
+        let mut rest = path.as_str();
         while let Some(tail) = rest.strip_prefix("super::") {
-            (base, rest) = (parent(base), tail);
+            base = parent(base);
+            rest = tail;
         }
         match rest.split_once("::") {
             Some(("crate" | "dkv_models", tail)) => Some(tail.to_owned()),

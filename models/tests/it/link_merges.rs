@@ -16,7 +16,8 @@ struct Regions {
 impl Regions {
     fn new(seed: u64) -> Regions {
         let mut sizes = Sizes::PRODUCTION;
-        (sizes.keys_per_step, sizes.replaced_bytes_per_merge) = (2, 4);
+        sizes.keys_per_step = 2;
+        sizes.replaced_bytes_per_merge = 4;
         Regions {
             all: [(); 3].map(|()| Region::raised_with_sizes(sizes)),
             writes: Writes::new(),
@@ -65,7 +66,8 @@ fn regions_converge_after_restores_and_changes_of_links() {
         let mut backups = regions.all.clone();
         for step in 0..300 {
             let [a, b] = [(); 2].map(|()| regions.random.below(3) as usize);
-            let (key, clock) = (format!("/{}", regions.random.below(5)), regions.random.below(1 << 40));
+            let key = format!("/{}", regions.random.below(5));
+            let clock = regions.random.below(1 << 40);
             match regions.random.below(100) {
                 0..8 => drop(regions.execute(a, &write(&key, Some(&step.to_string()), clock))),
                 8..16 => drop(regions.execute(a, &write(&key, None, clock))),
@@ -124,7 +126,8 @@ fn a_tombstone_that_a_collection_had_to_keep_is_collected_later() {
     regions.settle();
     assert_eq!(tombstones(&regions), [0, 0, 1]);
 
-    let (values, commands) = (regions.all[2].values(), regions.all[2].revisits::<SmallBatches>());
+    let values = regions.all[2].values();
+    let commands = regions.all[2].revisits::<SmallBatches>();
     for command in commands.iter().chain(&commands) {
         assert_eq!(regions.execute(2, command), Some(Reply::Merged(Vec::new())));
     }
@@ -196,7 +199,8 @@ fn a_cluster_on_an_old_copy_is_refused_until_it_forgets_its_stamps() {
     let execute = |region: &mut Region, command: &Command| {
         region.execute::<SmallBatches>(command, &mut Writes::new()).ok().flatten()
     };
-    let (mut old, mut other) = (copy, other);
+    let mut old = copy;
+    let mut other = other;
     old.restart();
     ["/x", "/y"].into_iter().for_each(|key| drop(execute(&mut old, &write(key, Some("2"), 200))));
     let merge = |target: &mut Region, source: &Region| {

@@ -49,8 +49,8 @@ fn essence(report: Report) -> impl PartialEq + std::fmt::Debug {
 #[ignore = "slow"]
 fn remembered_steps_explore_what_computed_steps_explore() {
     for name in SMALL.into_iter().step_by(size(5, 1)) {
-        let (memoised, plain) =
-            (run::<Shipped>(name, Stepping::Memoised), run::<Shipped>(name, Stepping::Plain));
+        let memoised = run::<Shipped>(name, Stepping::Memoised);
+        let plain = run::<Shipped>(name, Stepping::Plain);
         assert_eq!(plain.memo.steps, 0, "{name}: plain steps are not remembered");
         let distinct = memoised.memo.steps;
         assert!(distinct > 0 && distinct < memoised.transitions, "{name}: {distinct} steps are distinct");
@@ -79,7 +79,8 @@ fn remembered_steps_break_what_computed_steps_break() {
     ];
     for (bug, name) in cases {
         let verdict = |stepping| with_bug(Some(bug), || run::<Injected>(name, stepping)).verdict;
-        let (memoised, plain) = (verdict(Stepping::Memoised), verdict(Stepping::Plain));
+        let memoised = verdict(Stepping::Memoised);
+        let plain = verdict(Stepping::Plain);
         assert!(matches!(memoised, Verdict::Violated { .. }), "{bug}: {memoised:?}");
         assert_eq!(memoised, plain, "{bug}");
         assert_eq!(run::<Injected>(name, Stepping::Memoised).verdict, Verdict::Holds, "after {bug}");
@@ -88,7 +89,8 @@ fn remembered_steps_break_what_computed_steps_break() {
 
 #[test]
 fn equal_content_is_equal_whoever_made_it() {
-    let (id, other) = (EntryId::new(Term(1), Index(2)), EntryId::ZERO);
+    let id = EntryId::new(Term(1), Index(2));
+    let other = EntryId::ZERO;
     let [mut one, mut another] = [(); 2].map(|()| Table::default());
     assert_eq!(one.intern(id), another.intern(id));
     assert_eq!(one.intern(id).content_hash(), Shared::from(id).content_hash());

@@ -101,8 +101,10 @@ fn the_index_of_1_to_15_voters_with_distinct_indexes_is_the_lower_median() {
 fn joint_configurations_of_up_to_15_voters_a_side_agree_with_the_definition() {
     for (old, new) in (1..=VOTERS_MAX).flat_map(|old| (1..=VOTERS_MAX).map(move |new| (old, new))) {
         for staying in 0..=old.min(new) {
-            let (leaving, joining) = (old - staying, new - staying);
-            let (voters, outgoing) = (first(new) << leaving, Some(first(old)));
+            let leaving = old - staying;
+            let joining = new - staying;
+            let voters = first(new) << leaving;
+            let outgoing = Some(first(old));
             for (some_leaving, some_staying) in (0..=leaving).flat_map(|a| (0..=staying).map(move |b| (a, b)))
             {
                 for some_joining in 0..=joining {
@@ -153,7 +155,9 @@ fn larger_joint_configurations_agree_with_the_definition() {
     };
     for _ in 0..20_000 {
         let mask = (1 << PLACES) - 1;
-        let (voters, outgoing, members) = (random() & mask, random() & mask, random() & mask);
+        let voters = random() & mask;
+        let outgoing = random() & mask;
+        let members = random() & mask;
         if voters == 0 || outgoing == 0 {
             continue;
         }

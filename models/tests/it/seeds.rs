@@ -64,7 +64,9 @@ fn long_runs_of_raft_are_clean() {
 /// The short variant has too few seeds for the rare combinations. If a change makes one of them rarer, raise its rate.
 #[test]
 fn runs_of_servers_are_clean_and_reach_everything() {
-    let (mut commands, mut situations, mut pairs) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    let mut commands = BTreeSet::new();
+    let mut situations = BTreeSet::new();
+    let mut pairs = BTreeSet::new();
     for seed in FIRST_SEED..FIRST_SEED + size(100, 2000) {
         let replay = format!("To see its steps, run: dkv sim servers --seed {seed} --trace");
         let report = caught(|| run_servers(Plan::of_seed(seed), 2000))

@@ -120,7 +120,8 @@ fn shrinks(bug: Bug, name: &str, actions_max: usize) {
     );
     assert_eq!(failure.name, name, "{bug:?}");
     assert_eq!(shown.is_some(), !["liveness", "no_panic"].contains(&name), "{bug:?}");
-    let (before, after) = (found.rounds.iter().map(Vec::len).sum::<usize>(), actions.len());
+    let before = found.rounds.iter().map(Vec::len).sum::<usize>();
+    let after = actions.len();
     assert!(after <= actions_max && after * 3 < before, "{bug:?}: {after} actions of {before}");
 
     let scenario = Scenario::parse(&text).unwrap_or_else(|error| panic!("{error} in\n{text}"));
@@ -178,14 +179,16 @@ fn a_cluster_that_commits_nothing_shrinks() {
 #[test]
 #[ignore = "slow"]
 fn runs_print_as_scenarios_that_replay_them() {
-    let (mut printed, mut calms) = (0, 0);
+    let mut printed = 0;
+    let mut calms = 0;
     let mut verbs = BTreeSet::new();
     let scripts = size(SCRIPTS / 4, SCRIPTS);
     for seed in 0..scripts {
         let mut run = Run::<Shipped, BriefSessions>::recorded(seed, SCRIPT_STEPS);
         run.advance(SCRIPT_STEPS);
         assert_eq!(run.world().failure(), None, "seed {seed}");
-        let (plan, actions) = (run.plan().clone(), run.take_actions());
+        let plan = run.plan().clone();
+        let actions = run.take_actions();
         // None of these; it makes the script end with a look at all that is held and was answered.
         let failure = Failure { name: "linearizable", detail: "not at all".to_owned(), step: 0 };
         let text = script::<Shipped, BriefSessions>(&plan, &actions, &failure, seed, |_| true);

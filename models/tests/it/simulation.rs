@@ -98,7 +98,8 @@ fn where_nothing_can_happen_a_simulation_ends() {
 
 #[test]
 fn an_interrupted_simulation_says_so() {
-    let (configuration, watch) = (named("five-cuts").expect("it exists"), Watch::default());
+    let configuration = named("five-cuts").expect("it exists");
+    let watch = Watch::default();
     watch.stop();
     let report = simulate::<Shipped>(&configuration, SEED, Bound::Steps(1), NonZeroUsize::MIN, &watch);
     assert_eq!((report.status(), report.tally.steps), (3, 0));
@@ -160,7 +161,8 @@ fn what_is_compacted_as_soon_as_it_is_committed_is_no_violation() {
     let played = path.play::<Shipped>();
     assert_eq!((played.choices.len(), &played.end), (path.actions.len(), &End::Holds));
     let of_leader = |at: usize| played.states[at].member(0).node().expect("it is up").clone();
-    let (before, after) = (of_leader(path.actions.len() - 1), of_leader(path.actions.len()));
+    let before = of_leader(path.actions.len() - 1);
+    let after = of_leader(path.actions.len());
     assert!(before.commit_index() < after.log().purged().index, "{before} became {after}");
 }
 

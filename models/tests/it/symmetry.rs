@@ -42,8 +42,8 @@ fn fingerprint(state: &State<Shipped>) -> u64 {
 fn orbits_hold_every_state_of_the_full_run() {
     for name in EQUAL {
         let (states, _) = full(name).pinned.expect("it is pinned");
-        let (report, again) =
-            (check::<Shipped>(&reduced(name), None), check::<Shipped>(&reduced(name), None));
+        let report = check::<Shipped>(&reduced(name), None);
+        let again = check::<Shipped>(&reduced(name), None);
         assert_eq!(report.verdict, Verdict::Holds, "{}", report.line());
         assert_eq!(report.represented_states, states as u64, "{name}");
         assert!(report.distinct_states * 5 < states, "{name}: {} orbits", report.distinct_states);
@@ -87,7 +87,8 @@ fn bugs_are_found_up_to_renaming() {
         (Bug::OldTermsAccepted, "quick-election"),
     ];
     for (bug, name) in cases {
-        let (all, some) = (found(bug, &full(name)), found(bug, &reduced(name)));
+        let all = found(bug, &full(name));
+        let some = found(bug, &reduced(name));
         let (Verdict::Violated { broken: by_all, .. }, Verdict::Violated { broken, path, .. }) =
             (&all.verdict, &some.verdict)
         else {

@@ -97,7 +97,8 @@ fn carry_out(step: &Step, tree: &mut Tree<u32>, model: &mut Model) {
             assert_eq!(tree.remove(key), model.remove(key));
         }
         Step::Clear(a, b) => {
-            let (from, to) = (a.min(b), a.max(b));
+            let from = a.min(b);
+            let to = a.max(b);
             let keys: Vec<Vec<u8>> =
                 model.range(from.clone()..to.clone()).map(|(key, _)| key.clone()).collect();
             for key in keys {

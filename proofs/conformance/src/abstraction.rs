@@ -275,7 +275,8 @@ impl Memory {
         let HardState { term, voted_for } = node.hard_state();
         let log: &Log<C> = node.log();
         let (read_index, reads) = node.open_reads();
-        let (term, read_index) = (small(term.0), small(read_index.0));
+        let term = small(term.0);
+        let read_index = small(read_index.0);
         Memory {
             term,
             vote: voted_for.map(|id| small(id.0)),

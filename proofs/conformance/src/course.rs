@@ -269,7 +269,8 @@ impl<'a, F> Course<'a, F> {
         if self.is_judged {
             let of_step = protocol.broken_by_step(action, &self.state, &next);
             if let Some(property) = of_step.into_iter().chain(protocol.broken(&next)).next() {
-                let (property, action) = (property.to_string(), protocol.describe(action, parameters));
+                let property = property.to_string();
+                let action = protocol.describe(action, parameters);
                 return Err(Finding::Unproved { property, action });
             }
         }
@@ -451,7 +452,8 @@ impl Course<'_> {
 
     /// The last entry with which the node campaigns, if it does, and the tag of the snapshot that has replaced its log since.
     pub(crate) fn campaign(&self) -> Option<[Element; 3]> {
-        let (node, term) = (self.node, self.term());
+        let node = self.node;
+        let term = self.term();
         let (last, last_term) = self.least_pair(|facts| &facts.campaigned, &[node, term])?;
         let replaced = self.facts().candidate.least(&self.state, &[node, term, last, last_term])?;
         Some([last, last_term, replaced])

@@ -69,7 +69,8 @@ fn explain_all<P: Subject>(
         let named = unnamed.iter().map(|(change, (node, _))| (*node, change.clone()));
         match Follower::with(configuration, &mut changes, named) {
             Ok(with_them) => {
-                (follower, search) = (with_them, Search::default());
+                follower = with_them;
+                search = Search::default();
                 verdict = search.run(&mut follower, states_max, &pace);
             }
             Err(finding) => {

@@ -69,7 +69,8 @@ impl Course<'_> {
     // --- what arrives ------------------------------------------------------------------------
 
     fn receive(&mut self, message: &Message, was: &Memory, now: &Memory) -> Result<(), Finding> {
-        let (node, own) = (self.node, self.term());
+        let node = self.node;
+        let own = self.term();
         let Message { from, term, ref says, .. } = *message;
         // A pre-vote is about a term that may never begin.
         if term > own && now.term >= term && *says != Says::PreVote {
@@ -106,7 +107,9 @@ impl Course<'_> {
         was: &Memory,
         now: &Memory,
     ) -> Result<(), Finding> {
-        let (node, own, last) = (self.node, self.term(), self.last());
+        let node = self.node;
+        let own = self.term();
+        let last = self.last();
         let Position { index: prev, term: prev_term } = prev;
         let (base, base_tag) = self.base();
         let agrees =
@@ -127,7 +130,8 @@ impl Course<'_> {
         };
         match cut {
             Some(at) => {
-                let (mine, theirs) = (self.term_at(at), theirs(self, at));
+                let mine = self.term_at(at);
+                let theirs = theirs(self, at);
                 let parameters =
                     [node, own, term, prev, prev_term, end, commit, tag, at, mine, theirs, base, base_tag];
                 self.take("receive_append_truncate", &parameters)
@@ -140,7 +144,9 @@ impl Course<'_> {
     }
 
     fn install(&mut self, last: Position, was: &Memory, now: &Memory) -> Result<(), Finding> {
-        let (node, own, Position { index, term }) = (self.node, self.term(), last);
+        let node = self.node;
+        let own = self.term();
+        let Position { index, term } = last;
         let sent_in = |sent_in: &Element| {
             let facts = &self.facts().install_snapshot;
             facts.least(self.state(), &[*sent_in, index, term]).is_some()
@@ -157,7 +163,9 @@ impl Course<'_> {
     // --- what a node does --------------------------------------------------------------------
 
     fn change_role(&mut self, was: &Memory, moment: &Moment) -> Result<(), Finding> {
-        let (node, now, own) = (self.node, &moment.memory, self.term());
+        let node = self.node;
+        let now = &moment.memory;
+        let own = self.term();
         let campaigns = now.votes.is_some() && self.campaign().is_none();
         if now.vote == Some(node) && (now.term > own || campaigns) {
             let last = self.last();
@@ -177,7 +185,7 @@ impl Course<'_> {
             return self.take("become_leader", &[node, now.term, last, last_term, replaced, quorum]);
         }
         let is_over = self.campaign().is_some() && now.votes.is_none();
-        if is_over || leads && !now.leads { self.take("step_down", &[node]) } else { Ok(()) }
+        if is_over || (leads && !now.leads) { self.take("step_down", &[node]) } else { Ok(()) }
     }
 
     fn append_own(&mut self, now: &Memory) -> Result<(), Finding> {
@@ -196,7 +204,9 @@ impl Course<'_> {
             return Ok(());
         }
         self.accept_append(now.durable_index)?;
-        let (node, term, commit) = (self.node, now.term, now.commit);
+        let node = self.node;
+        let term = now.term;
+        let commit = now.commit;
         if commit <= self.commit() {
             return Ok(());
         }
@@ -215,7 +225,8 @@ impl Course<'_> {
 
     /// Says how far the node holds, durably, what the leader of its term has.
     fn accept_append(&mut self, index: Element) -> Result<(), Finding> {
-        let (node, term) = (self.node, self.term());
+        let node = self.node;
+        let term = self.term();
         // That all logs begin alike needs no saying.
         if index == 0 || self.holds(|facts| &facts.append_accepted, &[node, term, index]) {
             return Ok(());
@@ -252,7 +263,8 @@ impl Course<'_> {
         if self.holds(|facts| &facts.begun, &[read]) {
             return Ok(());
         }
-        let (node, term) = (self.node, self.term());
+        let node = self.node;
+        let term = self.term();
         self.take("begin_read", &[read, node, term, index, self.term_at(index)])?;
         self.take("confirm_leadership", &[node, term, read, index])
     }
@@ -346,7 +358,9 @@ impl Course<'_> {
 
     /// A snapshot is acknowledged to the present leader, whoever sent it.
     fn accept_snapshot(&mut self, last: Position) -> Result<(), Finding> {
-        let (node, own, Position { index, term }) = (self.node, self.term(), last);
+        let node = self.node;
+        let own = self.term();
+        let Position { index, term } = last;
         if !self.holds(|facts| &facts.matched, &[node, own, index]) {
             let facts = &self.facts().install_snapshot;
             let is_sent = |sent_in: &Element| facts.least(self.state(), &[*sent_in, index, term]).is_some();

@@ -337,7 +337,8 @@ fn side_by_side<T: Sync, U: Send>(
     show: impl Fn(&U) + Sync,
 ) -> Result<Vec<U>, String> {
     let threads = how.threads.or_else(|| thread::available_parallelism().ok());
-    let (next, done) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
+    let next = AtomicUsize::new(0);
+    let done = Mutex::new(Vec::new());
     thread::scope(|scope| {
         for _ in 0..threads.map_or(1, NonZeroUsize::get).min(items.len()) {
             scope.spawn(|| {

@@ -195,7 +195,7 @@ impl Deed<'_> {
         }
         self.change_role(was, moment)?;
         // Who has committed that he is no member leads no longer.
-        if now.leads || was.leads && was.term == now.term {
+        if now.leads || (was.leads && was.term == now.term) {
             self.lead(was, moment)?;
         }
         if moment.writes {
@@ -220,13 +220,15 @@ impl Deed<'_> {
     // --- what arrives ------------------------------------------------------------------------
 
     fn receive(&mut self, message: &Message, now: &Memory) -> Result<(), Finding> {
-        let (node, own) = (self.course.node, self.course.term());
+        let node = self.course.node;
+        let own = self.course.term();
         let Message { from, term, ref says, .. } = *message;
         // A pre-vote is about a term that may never begin.
         if term > own && now.term >= term && *says != Says::PreVote {
             self.course.take("adopt_term", &[node, own, term])?;
         }
-        let (own, last) = (self.course.term(), self.last());
+        let own = self.course.term();
+        let last = self.last();
         match says {
             Says::RequestVote(theirs)
                 if now.vote == Some(from) && !self.course.holds(|facts| &facts.voted, &[node, from]) =>
@@ -241,7 +243,8 @@ impl Deed<'_> {
 
     /// The log becomes that of the leader of a term up to `end`.
     fn receive_append(&mut self, term: Element, end: Position) -> Result<(), Finding> {
-        let (own, last) = (self.course.term(), self.last());
+        let own = self.course.term();
+        let last = self.last();
         if end == last {
             return Ok(());
         }
@@ -250,7 +253,9 @@ impl Deed<'_> {
     }
 
     fn install(&mut self, end: Position) -> Result<(), Finding> {
-        let (own, last, course) = (self.course.term(), self.last(), &self.course);
+        let own = self.course.term();
+        let last = self.last();
+        let course = &self.course;
         let has_committed = |term: &Element| {
             course.facts().committed_to.get(course.state(), &[*term]) >= end.index
                 && self.is_in_log(*term, end.index, end.term)
@@ -261,9 +266,12 @@ impl Deed<'_> {
     }
 
     fn change_role(&mut self, was: &Memory, moment: &Moment) -> Result<(), Finding> {
-        let (node, now, own, last) = (self.course.node, &moment.memory, self.course.term(), self.last());
+        let node = self.course.node;
+        let now = &moment.memory;
+        let own = self.course.term();
+        let last = self.last();
         let is_candidate = |deed: &Self| deed.course.holds(|facts| &facts.candidate, &[node]);
-        if now.vote == Some(node) && (now.term > own || now.votes.is_some() && !is_candidate(self)) {
+        if now.vote == Some(node) && (now.term > own || (now.votes.is_some() && !is_candidate(self))) {
             self.course.take("campaign", &[node, own, now.term, last.index, last.term])?;
         } else if now.term > own {
             self.course.take("adopt_term", &[node, own, now.term])?;
@@ -286,7 +294,8 @@ impl Deed<'_> {
     // --- what a leader does ------------------------------------------------------------------
 
     fn lead(&mut self, was: &Memory, moment: &Moment) -> Result<(), Finding> {
-        let (now, term) = (&moment.memory, moment.memory.term);
+        let now = &moment.memory;
+        let term = moment.memory.term;
         if self.course.holds(|facts| &facts.term_log, &[term, now.durable_index, term]) {
             self.accept_append(term, now.durable_index)?;
         }
@@ -305,7 +314,8 @@ impl Deed<'_> {
     }
 
     fn become_leader(&mut self, term: Element) -> Result<(), Finding> {
-        let (node, course) = (self.course.node, &mut self.course);
+        let node = self.course.node;
+        let course = &mut self.course;
         let (last, last_term) = course.least_pair(|facts| &facts.campaigned, &[node]).unwrap_or((0, 0));
         // Who is the only voter has asked nobody, and might have.
         let asked = [node, term, last, last_term];
@@ -349,7 +359,8 @@ impl Deed<'_> {
     }
 
     fn advance_commit(&mut self, term: Element, commit: Element) -> Result<(), Finding> {
-        let ((before, configuration), course) = (self.current(term), &mut self.course);
+        let (before, configuration) = self.current(term);
+        let course = &mut self.course;
         let is_its = |quorum| course.holds(|facts| &facts.quorum_of, &[configuration, quorum]);
         let accepted = |node| vec![node, term, commit];
         let quorum = course.best_quorum(is_its, |facts| &facts.append_accepted, accepted);
@@ -361,7 +372,8 @@ impl Deed<'_> {
         if index == 0 || self.course.holds(|facts| &facts.append_accepted, &[self.course.node, term, index]) {
             return Ok(());
         }
-        let (own, theirs) = (self.last(), self.course.least(|facts| &facts.term_log, &[term, index]));
+        let own = self.last();
+        let theirs = self.course.least(|facts| &facts.term_log, &[term, index]);
         self.course.take("accept_append", &[self.course.node, term, index, theirs, own.index, own.term])
     }
 
@@ -382,7 +394,8 @@ impl Deed<'_> {
     }
 
     fn answer_read(&mut self, read: Element, term: Element) -> Result<(), Finding> {
-        let ((before, configuration), course) = (self.current(term), &mut self.course);
+        let (before, configuration) = self.current(term);
+        let course = &mut self.course;
         let is_its = |quorum| course.holds(|facts| &facts.quorum_of, &[configuration, quorum]);
         let quorum = course.best_quorum(is_its, |facts| &facts.confirmed, |node| vec![node, term, read]);
         let parameters = [read, term, before, configuration, quorum];

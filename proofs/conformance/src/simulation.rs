@@ -314,7 +314,8 @@ impl Simulation {
     where
         StoreOf<K>: Default,
     {
-        let (mut changes, mut path) = (Vec::new(), Vec::new());
+        let mut changes = Vec::new();
+        let mut path = Vec::new();
         loop {
             let (explainer, founded) = match changing(run.plan().members, &changes) {
                 Ok(changing) => changing,
@@ -329,7 +330,8 @@ impl Simulation {
                 return world;
             };
             changes.push(change);
-            (run, path) = (Run::followed(seed, self.steps), so_far);
+            run = Run::followed(seed, self.steps);
+            path = so_far;
         }
     }
 
@@ -538,7 +540,8 @@ impl<M: StateMachine, P: Policies> Copy<'_, M, P> {
         mut effects: Effects<M::Command, M::Response>,
     ) -> Result<(), Bound> {
         let replica = self.member.replica().expect("it has just stepped");
-        let (node, log) = (replica.node(), replica.node().log());
+        let node = replica.node();
+        let log = replica.node().log();
         if !self.may_change && log.configuration().0 > log.snapshot().last.index {
             return Err(Bound::Members);
         }

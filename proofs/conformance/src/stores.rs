@@ -248,13 +248,15 @@ impl Sessions {
     fn follow<R: Rules>(&self, log: &[Letter]) -> Result<u64, (Finding, Vec<String>)> {
         let spec = self.begin(log);
         let stores = (0..STORES).map(|_| Store::open(BTreeEngine::new(TTL_ENTRIES))).collect();
-        let (mut seen, mut steps) = (HashSet::from([spec.clone()]), 0);
+        let mut seen = HashSet::from([spec.clone()]);
+        let mut steps = 0;
         let mut open = vec![Place::<R> { log, stores, spec, last: None }];
         while let Some(place) = open.pop() {
             let mut reached = Vec::new();
             for store in 0..STORES {
                 let has_applied = |store| self.applied.least(&place.spec, &[store]).unwrap_or(0);
-                let (applied, other) = (has_applied(store), STORES - 1 - store);
+                let applied = has_applied(store);
+                let other = STORES - 1 - store;
                 if let Some(letter) = log.get(usize::from(applied)) {
                     reached.push(self.apply(&place, store, applied + 1, *letter)?);
                 }
@@ -266,7 +268,8 @@ impl Sessions {
             steps += reached.len() as u64;
             for next in reached.into_iter().filter(|next| seen.insert(next.spec.clone())) {
                 if let Some(property) = self.protocol.broken(&next.spec).first() {
-                    let (property, path) = ((*property).to_owned(), self.path(next.last.as_ref()));
+                    let property = (*property).to_owned();
+                    let path = self.path(next.last.as_ref());
                     let action = path.last().cloned().unwrap_or_default();
                     return Err((Finding::Unproved { property, action }, path));
                 }

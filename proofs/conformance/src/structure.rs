@@ -89,7 +89,8 @@ impl Table {
         let (size, stride) = self.arguments[1];
         let first = self.first + u32::from(owner) * owner_stride;
         let width = self.mask.count_ones() as usize;
-        let (kept, moved) = (u32::from(count) * stride, u32::from(from) * stride);
+        let kept = u32::from(count) * stride;
+        let moved = u32::from(from) * stride;
         for bit in (0..u32::from(size) * stride).step_by(width) {
             let value = if bit < kept { structure.read(first + bit + moved, self.mask) } else { 0 };
             structure.write(first + bit, self.mask, value);

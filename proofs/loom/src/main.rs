@@ -131,7 +131,8 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         };
         let runs = Arc::new(AtomicUsize::new(0));
-        let (counted, body) = (Arc::clone(&runs), case.body);
+        let counted = Arc::clone(&runs);
+        let body = case.body;
         let load = engine::load(case.small.load);
         engine::explore(case.small.preemptions, move || {
             counted.fetch_add(1, Ordering::Relaxed);
@@ -168,7 +169,8 @@ fn run_all() -> ExitCode {
     let cases: Vec<&Case> =
         CASES.iter().filter(|case| BOUNDS.finds_deadlocks || case.convicted.is_none()).collect();
     let program = env::current_exe().expect("a program knows where it is");
-    let (next, failures) = (AtomicUsize::new(0), AtomicUsize::new(0));
+    let next = AtomicUsize::new(0);
+    let failures = AtomicUsize::new(0);
     let work = || {
         while let Some(case) = cases.get(next.fetch_add(1, Ordering::Relaxed)) {
             let start = Instant::now();

@@ -29,7 +29,8 @@ pub(crate) fn queue_delivers<R: Rules>(load: Load) {
         })
         .collect();
     drop(sender);
-    let (mut batch, mut taken) = (Vec::new(), Vec::new());
+    let mut batch = Vec::new();
+    let mut taken = Vec::new();
     while block_on(receiver.take(&mut batch)).is_ok() {
         assert!(
             (1..=capacity).contains(&batch.len()),

@@ -74,7 +74,8 @@ fn write_in_groups<R: Rules>(load: Load, bad: Option<Write>) -> (Disk, usize) {
     let (sender, mut proposals) = queue_under::<_, R>(load.clients);
     let clients: Vec<_> = (0..load.clients)
         .map(|client| {
-            let (sender, disk) = (sender.clone(), disk.clone());
+            let sender = sender.clone();
+            let disk = disk.clone();
             thread::spawn(move || {
                 for number in 0..load.each {
                     let (responder, pending) = answer_under::<_, R>();
@@ -103,8 +104,11 @@ fn write_in_groups<R: Rules>(load: Load, bad: Option<Write>) -> (Disk, usize) {
         let _ended = commit_in_groups(&mut to_log, sync, announce);
     });
 
-    let (mut batch, mut waiting, mut answered) = (Vec::new(), VecDeque::<Responder<(), R>>::new(), 0);
-    let (mut counts, mut open) = (Vec::new(), true);
+    let mut batch = Vec::new();
+    let mut waiting = VecDeque::<Responder<(), R>>::new();
+    let mut answered = 0;
+    let mut counts = Vec::new();
+    let mut open = true;
     loop {
         let next = |context: &mut Context<'_>| {
             if let Poll::Ready(taken) = reported.poll_take(context, &mut counts) {
@@ -150,7 +154,9 @@ pub(crate) fn reads_share_rounds<R: Rules>(load: Load) {
     let (mut publisher, store) = watch_under::<_, _, R>(0, 0);
     let clients: Vec<_> = (0..load.clients)
         .map(|_| {
-            let (to_write, to_read, store) = (to_write.clone(), to_read.clone(), store.clone());
+            let to_write = to_write.clone();
+            let to_read = to_read.clone();
+            let store = store.clone();
             thread::spawn(move || {
                 for _ in 0..load.each {
                     let [written, read] = [&to_write, &to_read].map(|to| {
@@ -174,7 +180,9 @@ pub(crate) fn reads_share_rounds<R: Rules>(load: Load) {
         }
     });
 
-    let (mut batch, mut readers, mut committed) = (Vec::new(), Vec::new(), 0);
+    let mut batch = Vec::new();
+    let mut readers = Vec::new();
+    let mut committed = 0;
     let mut rounds = Rounds::<_, R>::default();
     // The confirmation that is under way, and the index that was committed when it began.
     let mut round: Option<(usize, Pending<(), R>)> = None;

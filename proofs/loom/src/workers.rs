@@ -28,7 +28,8 @@ pub(crate) fn pool_balances<R: Rules>(load: Load) {
 
     drop(running.pop());
     let acceptor = thread::spawn(move || pool.assign(usize::MAX));
-    let (mut idle, mut jobs) = (inboxes.pop().expect("there is a worker"), Vec::new());
+    let mut idle = inboxes.pop().expect("there is a worker");
+    let mut jobs = Vec::new();
     block_on(idle.take(&mut jobs)).expect("the idle worker gets the next job");
     assert!(block_on(idle.take(&mut Vec::new())).is_err(), "the worker outlives its pool");
     acceptor.join().expect("it does not panic");
@@ -38,7 +39,8 @@ pub(crate) fn pool_balances<R: Rules>(load: Load) {
 pub(crate) fn quiet_push_delays_nobody<R: Rules>(_load: Load) {
     let (sender, mut receiver) = queue_under::<_, R>(2);
     let consumer = thread::spawn(move || {
-        let (mut batch, mut taken) = (Vec::new(), Vec::new());
+        let mut batch = Vec::new();
+        let mut taken = Vec::new();
         while taken.len() < 2 && block_on(receiver.take(&mut batch)).is_ok() {
             taken.append(&mut batch);
         }
@@ -85,7 +87,8 @@ pub(crate) fn relays_carry_requests<R: Rules>(load: Load) {
 
 /// A wake-up arrives whether its relay delivers it, ends with it, or has ended before.
 pub(crate) fn relay_loses_nothing<R: Rules>(_load: Load) {
-    let ((relay, task), (responder, reply)) = (relay::<R>(), answer_under::<_, R>());
+    let (relay, task) = relay::<R>();
+    let (responder, reply) = answer_under::<_, R>();
     let client = thread::spawn(move || block_on(reply));
     let worker = thread::spawn(move || pin!(task).poll(&mut Context::from_waker(Waker::noop())));
     drop(relay.pass(responder.answer_quietly(7)));
@@ -96,8 +99,8 @@ pub(crate) fn relay_loses_nothing<R: Rules>(_load: Load) {
 /// An event loop ignores new reads while its ReadIndex is under way. It takes them when the answer wakes it, and listens
 /// for them again once it is idle.
 pub(crate) fn reads_wait_for_a_turn<R: Rules>(load: Load) {
-    let ((read, mut reads), (ask, mut questions)) =
-        (queue_under::<_, R>(load.clients), queue_under::<_, R>(1));
+    let (read, mut reads) = queue_under::<_, R>(load.clients);
+    let (ask, mut questions) = queue_under::<_, R>(1);
     let peer = thread::spawn(move || {
         let mut batch: Vec<Responder<(), R>> = Vec::new();
         while block_on(questions.take(&mut batch)).is_ok() {
@@ -106,7 +109,8 @@ pub(crate) fn reads_wait_for_a_turn<R: Rules>(load: Load) {
     });
     let worker =
         thread::spawn(move || (0..load.clients).for_each(|id| read.push(id).expect("there is room")));
-    let (mut batch, mut served) = (Vec::new(), Vec::new());
+    let mut batch = Vec::new();
+    let mut served = Vec::new();
     while !batch.is_empty() || block_on(reads.take(&mut batch)).is_ok() {
         let (question, confirmed) = answer_under::<_, R>();
         assert!(ask.push(question).is_ok(), "one question is open at a time");

@@ -66,10 +66,11 @@ impl Instance<'_> {
                 let elements: Vec<String> =
                     elements.map(|(sort, value)| model.element(sort, *value)).collect();
                 let elements = format!("({})", elements.join(" "));
-                let (before, after) =
-                    (variable(&symbol.name, &tuple), variable(&format!("{}+", symbol.name), &tuple));
+                let before = variable(&symbol.name, &tuple);
+                let after = variable(&format!("{}+", symbol.name), &tuple);
                 if symbol.result == "Bool" {
-                    let (was, is) = (model.holds(&before), model.after(&before, &after));
+                    let was = model.holds(&before);
+                    let is = model.after(&before, &after);
                     let mark = match (was, is) {
                         (false, false) => continue,
                         (true, true) => "",
@@ -86,8 +87,8 @@ impl Instance<'_> {
                     let now =
                         find(&|value| model.after(&is(&before, value), &is(&after, value))).unwrap_or(was);
                     if was != now {
-                        let (was, now) =
-                            (model.element(&symbol.result, was), model.element(&symbol.result, now));
+                        let was = model.element(&symbol.result, was);
+                        let now = model.element(&symbol.result, now);
                         let _ = write!(line, " {elements} = {was}, then {now};");
                     } else if was != 0 && symbol.result != "Value" {
                         let _ = write!(line, " {elements} = {};", model.element(&symbol.result, was));

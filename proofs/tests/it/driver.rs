@@ -144,7 +144,8 @@ fn an_answer_after_an_error_proves_nothing() {
 fn who_answers_nothing_is_not_asked_for_long() {
     let path = script("hangs", "echo timeout");
     let output = run(&["--theory", "protocol"], &path);
-    let (told, text) = (String::from_utf8_lossy(&output.stderr), String::from_utf8_lossy(&output.stdout));
+    let told = String::from_utf8_lossy(&output.stderr);
+    let text = String::from_utf8_lossy(&output.stdout);
     assert_eq!(output.status.code(), Some(1), "{told}");
     assert!(told.contains("stopping: the solver has answered no condition so far"), "{told}");
     assert!((4..20).contains(&text.matches("NOT PROVED").count()), "{text}");

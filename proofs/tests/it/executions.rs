@@ -20,7 +20,8 @@ fn list() -> Vec<Execution> {
 #[test]
 fn executions_lead_from_the_beginning_to_a_broken_promise() {
     let Some(solver) = solver() else { return };
-    let (spec, list) = (spec_of(Theory::Protocol), list());
+    let spec = spec_of(Theory::Protocol);
+    let list = list();
     let teeth = Teeth::read(&Theory::Protocol.teeth_file(), &spec).expect("the list is well formed");
     let stop = AtomicBool::new(false);
     let updates = std::env::var_os("UPDATE_GOLDENS").is_some();
@@ -42,7 +43,9 @@ fn executions_lead_from_the_beginning_to_a_broken_promise() {
 #[test]
 fn no_execution_breaks_the_protocol_as_it_is() {
     let Some(solver) = solver() else { return };
-    let (spec, list, stop) = (spec_of(Theory::Protocol), list(), AtomicBool::new(false));
+    let spec = spec_of(Theory::Protocol);
+    let list = list();
+    let stop = AtomicBool::new(false);
     for (execution, found) in
         on_all(&list, |execution| (execution, execution.find_with(&spec, &solver, &stop)))
     {

@@ -30,7 +30,8 @@ const NEEDS_INTERSECTION: [&str; 3] = [
 #[test]
 fn the_protocol_is_proved_and_only_who_becomes_leader_needs_quorums_that_intersect() {
     let Some(solver) = solver() else { return };
-    let (whole, mut without) = (spec_of(Theory::Protocol), spec_of(Theory::Protocol));
+    let whole = spec_of(Theory::Protocol);
+    let mut without = spec_of(Theory::Protocol);
     assert!(without.leave_out("quorums_intersect") && !without.leave_out("quorums_intersect"));
     let needs_it = |goal: &Goal| NEEDS_INTERSECTION.contains(&goal.to_string().as_str());
     let settings = settings(solver, Theory::Protocol);

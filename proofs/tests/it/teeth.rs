@@ -21,7 +21,8 @@ fn every_mutant_is_refused_with_a_counterexample() {
 }
 
 fn assert_refused(theory: Theory, solver: &Solver) {
-    let (spec, teeth) = (spec_of(theory), teeth(theory));
+    let spec = spec_of(theory);
+    let teeth = teeth(theory);
     let stop = AtomicBool::new(false);
     let results = on_all(&teeth.mutants, |mutant| (mutant, mutant.refute(&spec, &teeth, solver, &stop)));
     for (mutant, result) in results {
@@ -43,7 +44,8 @@ fn there_are_mutants_of_every_action_that_decides_something() {
 }
 
 fn untouched(theory: Theory) -> Vec<String> {
-    let (spec, teeth) = (spec_of(theory), teeth(theory));
+    let spec = spec_of(theory);
+    let teeth = teeth(theory);
     let changed: BTreeSet<&str> = teeth.mutants.iter().map(|mutant| mutant.action.as_str()).collect();
     let names = spec.actions.iter().map(|action| action.name.clone());
     names.filter(|name| !changed.contains(name.as_str())).collect()
@@ -58,7 +60,8 @@ fn what_is_not_changed_is_not_refused() {
 }
 
 fn assert_unchanged_stands(theory: Theory, solver: &Solver) {
-    let (spec, mut teeth) = (spec_of(theory), teeth(theory));
+    let spec = spec_of(theory);
+    let mut teeth = teeth(theory);
     teeth.mutants.iter_mut().for_each(dkv_proofs::teeth::Mutant::undo);
     let stop = AtomicBool::new(false);
     let some: Vec<_> = teeth.mutants.iter().step_by(6).collect();
@@ -79,7 +82,8 @@ fn every_action_can_happen_with_two_elected_leaders_and_a_commit() {
 }
 
 fn assert_possible(theory: Theory, solver: &Solver) {
-    let (spec, teeth) = (spec_of(theory), teeth(theory));
+    let spec = spec_of(theory);
+    let teeth = teeth(theory);
     assert!(teeth.witness.is_some(), "the list says what is asked of a witness");
     let stop = AtomicBool::new(false);
     let results = on_all(&spec.actions, |action| (action, witness(&spec, action, &teeth, solver, &stop)));

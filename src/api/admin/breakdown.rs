@@ -48,12 +48,16 @@ pub(crate) fn space(
     backend: &Backend,
     SpaceRequest { grouping, skipped_groups }: SpaceRequest,
 ) -> Result<impl FnOnce(Deliver<'_, SpaceResponse>) -> Result<(), Status> + use<>, Status> {
-    let (mut space, runtime) = (Space::new(checked(grouping)?), Handle::current());
-    let (member, backend) = (Arc::clone(member), backend.clone());
+    let mut space = Space::new(checked(grouping)?);
+    let runtime = Handle::current();
+    let member = Arc::clone(member);
+    let backend = backend.clone();
     Ok(move |deliver: Deliver<'_, SpaceResponse>| {
         // Without a quorum, the member answers from its own state.
         runtime.block_on(member.catch_up());
-        let (mut views, mut counted_groups, mut missing_groups) = (Vec::new(), Vec::new(), Vec::new());
+        let mut views = Vec::new();
+        let mut counted_groups = Vec::new();
+        let mut missing_groups = Vec::new();
         if let Some(shards) = backend.shards() {
             let map =
                 shards.map().ok_or_else(|| Status::unavailable("the member knows no data groups yet"))?;
@@ -71,7 +75,9 @@ pub(crate) fn space(
         } else {
             views.push(member.client.view());
         }
-        let (deliver, read, reported_at) = (RefCell::new(deliver), Cell::new(0), Cell::new(Instant::now()));
+        let deliver = RefCell::new(deliver);
+        let read = Cell::new(0);
+        let reported_at = Cell::new(Instant::now());
         // A report fails if the client has gone, which stops the walk.
         let step = |_| {
             read.set(read.get() + 1);

@@ -24,7 +24,8 @@ pub(crate) fn problems(Member { client, links, .. }: &Member, backend: &Backend)
         advertised: advertised.map(|(member, level)| (member.0, number(level))).collect(),
     };
     let members = client.liveness().into_iter().map(|(id, liveness)| {
-        let (is_spare, region) = (client.is_spare(id), client.region(id));
+        let is_spare = client.is_spare(id);
+        let region = client.region(id);
         (id.0, MemberState { liveness: liveness.to_string(), is_spare, region })
     });
     let settings = client.settings();

@@ -63,7 +63,8 @@ impl ShardsService {
                 Change::MoveSlots { slots, to: group(to)? }
             }
             Action::MoveReplica(MoveReplica { group: number, from, to }) => {
-                let (from, to) = (self.member_named(&from)?, self.member_named(&to)?);
+                let from = self.member_named(&from)?;
+                let to = self.member_named(&to)?;
                 Change::MoveReplica { group: group(number)?, from, to }
             }
             Action::RebalanceWithout(without) => {

@@ -93,7 +93,8 @@ impl fmt::Debug for Jwt {
 impl Jwt {
     /// Parses the value of `--auth-token`, and reads its files. Returns `None` for `simple`.
     pub(crate) fn parse(text: &str) -> Result<Option<Jwt>, JwtError> {
-        let (mut parts, mut options) = (text.split(',').map(str::trim), BTreeMap::new());
+        let mut parts = text.split(',').map(str::trim);
+        let mut options = BTreeMap::new();
         match parts.next() {
             Some("simple" | "") => return Ok(None),
             Some("jwt") => {}
@@ -196,7 +197,8 @@ impl Keys {
 
 impl PrivateKey {
     fn parse(scheme: Scheme, pem: &str) -> Option<PrivateKey> {
-        let (key, random) = (PrivateKeyDer::from_pem_slice(pem.as_bytes()).ok()?, SystemRandom::new());
+        let key = PrivateKeyDer::from_pem_slice(pem.as_bytes()).ok()?;
+        let random = SystemRandom::new();
         let der = key.secret_der();
         Some(match (scheme, matches!(key, PrivateKeyDer::Pkcs8(_))) {
             (Scheme::Rsa(padding), true) => PrivateKey::Rsa(RsaKeyPair::from_pkcs8(der).ok()?, padding),

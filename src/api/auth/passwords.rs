@@ -46,7 +46,8 @@ pub(in crate::api) struct Passwords {
 
 impl Default for Passwords {
     fn default() -> Passwords {
-        let (running, waiting) = (Arc::new(Semaphore::new(HASHES_MAX)), Semaphore::new(WAITING_MAX));
+        let running = Arc::new(Semaphore::new(HASHES_MAX));
+        let waiting = Semaphore::new(WAITING_MAX);
         Passwords { running, waiting, digests: RandomState::new(), failures: Arc::default() }
     }
 }
@@ -90,7 +91,8 @@ impl Passwords {
         password: String,
         stored: Option<Secret>,
     ) -> Result<(), Status> {
-        let (name, failures) = (self.digests.hash_one(user) as u16, Arc::clone(&self.failures));
+        let name = self.digests.hash_one(user) as u16;
+        let failures = Arc::clone(&self.failures);
         // A wrong password may be right after the next change.
         let guess = self.digests.hash_one((user, &password, &stored));
         self.run(move || {
@@ -130,7 +132,8 @@ impl Failures {
         {
             return Err(too_many_attempts());
         }
-        (self.in_a_row, self.last) = (self.in_a_row.saturating_add(1), Some(now));
+        self.in_a_row = self.in_a_row.saturating_add(1);
+        self.last = Some(now);
         Ok(())
     }
 
@@ -146,7 +149,8 @@ mod tests {
 
     #[test]
     fn a_name_gets_one_attempt_per_interval_after_its_free_failures() {
-        let (mut failures, now) = (Failures::default(), Instant::now());
+        let mut failures = Failures::default();
+        let now = Instant::now();
         let mut admitted = |at| (0..99).filter(|guess| failures.count_attempt(*guess, at).is_ok()).count();
         assert_eq!([admitted(now), admitted(now + ATTEMPT_INTERVAL)], [10, 1]);
         assert_eq!(

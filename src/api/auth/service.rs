@@ -69,10 +69,8 @@ impl Described for Encoded {
 
 impl Encoded {
     fn parse_subject(&self, path: &str) -> Result<Subject, Status> {
-        let (none, is_of_role) = (
-            Subject::NONE,
-            path.strip_prefix(method::auth::PREFIX).is_some_and(|name| name.starts_with("Role")),
-        );
+        let none = Subject::NONE;
+        let is_of_role = path.strip_prefix(method::auth::PREFIX).is_some_and(|name| name.starts_with("Role"));
         Ok(match path {
             method::auth::USER_GRANT_ROLE | method::auth::USER_REVOKE_ROLE => {
                 let proto::AuthUserGrantRoleRequest { user, role } = self.parse()?;

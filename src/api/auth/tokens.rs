@@ -151,8 +151,9 @@ mod tests {
 
     #[test]
     fn a_token_needs_its_key_and_every_byte() {
-        let (tokens, key, now) =
-            (Tokens::new(Duration::from_secs(300), None, 0), Secret::from(&b"key"[..]), Duration::ZERO);
+        let tokens = Tokens::new(Duration::from_secs(300), None, 0);
+        let key = Secret::from(&b"key"[..]);
+        let now = Duration::ZERO;
         let token = sign(&tokens, &key);
         let caller = Caller::Token { user: "app".to_owned(), issued: 7 };
         assert_eq!(
@@ -171,8 +172,9 @@ mod tests {
 
     #[test]
     fn use_extends_a_token_at_one_member() {
-        let (tokens, key, at) =
-            (Tokens::new(Duration::from_secs(300), None, 0), Secret::from(&b"key"[..]), Duration::from_secs);
+        let tokens = Tokens::new(Duration::from_secs(300), None, 0);
+        let key = Secret::from(&b"key"[..]);
+        let at = Duration::from_secs;
         let token = sign(&tokens, &key);
         assert!(
             tokens.verify(&token, &key, at(299)).is_some() && tokens.verify(&token, &key, at(300)).is_none()

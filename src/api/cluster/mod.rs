@@ -20,7 +20,8 @@ use crate::proto::{
 use crate::raft::NodeId;
 
 fn to_proto(Listed { id, note, is_learner }: Listed) -> proto::Member {
-    let (peer_urls, client_urls) = (note.peer_urls, note.client_urls);
+    let peer_urls = note.peer_urls;
+    let client_urls = note.client_urls;
     proto::Member { id: id.0, name: note.name, peer_urls, client_urls, is_learner }
 }
 

@@ -86,7 +86,9 @@ fn validate(
 /// Returns a member's answer, and the least difference of the clocks that explains it.
 async fn greet(url: &str, access: &LinkAccess) -> Result<(Hello, Duration), RemoteError> {
     let mut remote = Remote::connect(url, access).await?;
-    let (before, hello, after) = (clock_micros(), remote.hello().await?, clock_micros());
+    let before = clock_micros();
+    let hello = remote.hello().await?;
+    let after = clock_micros();
     let skew = before.saturating_sub(hello.clock).max(hello.clock.saturating_sub(after));
     Ok((hello, Duration::from_micros(skew)))
 }
@@ -94,10 +96,12 @@ async fn greet(url: &str, access: &LinkAccess) -> Result<(Hello, Duration), Remo
 /// Asks all URLs at once. Returns one answer, and a note if some URLs gave none.
 async fn survey(urls: &[String], access: &LinkAccess) -> Result<(Hello, Option<String>), LinkError> {
     let ask = |url: &String| {
-        let (url, access) = (url.clone(), access.clone());
+        let url = url.clone();
+        let access = access.clone();
         async move { (greet(&url, &access).await, url) }
     };
-    let (mut found, mut silent) = (None::<(Hello, String)>, Vec::new());
+    let mut found = None::<(Hello, String)>;
+    let mut silent = Vec::new();
     for (answer, url) in urls.iter().map(ask).collect::<JoinSet<_>>().join_all().await {
         match answer {
             Ok((hello, _)) if hello.is_sharded => {
@@ -164,7 +168,8 @@ impl GeoService {
 
     pub(crate) async fn link(&self, request: LinkRequest) -> Result<GeoChangeResponse, Status> {
         let urls = validate(&request, self.link_access.tls.is_some())?;
-        let (LinkRequest { name, prefixes, .. }, own_id) = (request, self.identify().await?);
+        let LinkRequest { name, prefixes, .. } = request;
+        let own_id = self.identify().await?;
         let (other, note) = survey(&urls, &self.link_access).await?;
         let overlaps = |HelloPrefix { prefix, .. }: &&HelloPrefix| {
             prefixes.iter().any(|own| own != prefix && (own.starts_with(prefix) || prefix.starts_with(own)))
@@ -190,7 +195,8 @@ impl GeoService {
         for prefix in
             prefixes.iter().filter(|prefix| self.member.client.geo().space(prefix.as_bytes()).is_none())
         {
-            let (view, keys) = (self.member.client.view(), KeyRange::From(prefix.as_bytes().into()));
+            let view = self.member.client.view();
+            let keys = KeyRange::From(prefix.as_bytes().into());
             let first = spawn_blocking(move || view.index_range(&keys).next().transpose());
             let first = first.await.map_err(|_| errors::stopped())??;
             if first.is_some_and(|(key, _)| key.starts_with(prefix.as_bytes())) {

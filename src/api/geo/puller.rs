@@ -72,7 +72,9 @@ impl Puller {
 
     /// Steps the puller until it stops or fails.
     async fn pull_from(&mut self, url: &str, puller: &mut puller::Puller) -> Result<(), PullError> {
-        let (mut remote, mut stream, mut replies) = (None, None, VecDeque::new());
+        let mut remote = None;
+        let mut stream = None;
+        let mut replies = VecDeque::new();
         loop {
             match puller.step(|| self.client.geo()).map_err(PullError::Refused)? {
                 Next::Connect => remote = Some(Remote::connect(url, &self.access).await?),
@@ -118,7 +120,9 @@ impl Puller {
     /// Logs when a problem begins or ends.
     fn publish(&self, activity: Activity) {
         let before = mem::replace(&mut self.progress.lock().activity, activity.clone());
-        let (name, prefix, state) = (&self.peer.name, self.prefix.escape_ascii(), activity.name());
+        let name = &self.peer.name;
+        let prefix = self.prefix.escape_ascii();
+        let state = activity.name();
         match activity.problem() {
             Some(problem) if before.name() != state => {
                 tracing::warn!("link {name} for {prefix} is {state}: {problem}")
@@ -131,7 +135,8 @@ impl Puller {
     fn log(&mut self, Conflict { key, winner, loser, is_overwritten }: &Conflict) {
         if Instant::now() >= self.next_log {
             self.next_log = Instant::now() + LOG_INTERVAL;
-            let (name, key) = (&self.peer.name, key[..key.len().min(LOGGED_KEY_BYTES)].escape_ascii());
+            let name = &self.peer.name;
+            let key = key[..key.len().min(LOGGED_KEY_BYTES)].escape_ascii();
             let side = if *is_overwritten { "local" } else { "remote" };
             tracing::warn!("link {name}: conflict on \"{key}\": the {side} write {loser} lost to {winner}");
         }
@@ -154,7 +159,8 @@ fn explain(reason: Hold) -> String {
 /// Waits for a batch, and adds those that have arrived behind it. Each comes with the time at which it was read.
 async fn receive(stream: &mut Streaming<Pulled>) -> Result<Vec<(Batch, u64)>, PullError> {
     let first = in_time(stream.message()).await?.ok_or(PullError::Ended)?;
-    let (mut size_bytes, mut round) = (first.batch.len(), vec![first]);
+    let mut size_bytes = first.batch.len();
+    let mut round = vec![first];
     while RoundLimits::default().admits_more(round.len(), size_bytes) {
         let next = tokio::select! {
             biased;

@@ -60,7 +60,8 @@ impl GeoService {
     async fn send_batches(&self, mut pull: Pull, writer: &Writer) -> Result<(), Status> {
         let mut heartbeat = Instant::now();
         while self.member.client.role().knows_leader {
-            let (view, clock) = (self.member.client.view(), clock_micros());
+            let view = self.member.client.view();
+            let clock = clock_micros();
             caller::require(&view, Need::Root)?;
             let applied = view.position().applied;
             let read = writer.share().walk(&view, true, move |view| {

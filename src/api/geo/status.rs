@@ -24,7 +24,8 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 impl GeoService {
     pub(crate) async fn status(&self, request: GeoStatusRequest, share: Arc<Share>) -> Result<Reply, Status> {
         let view = if request.hash { self.member.read().await? } else { self.member.client.view() };
-        let (state, mut prefixes) = (State::of(&view)?, Vec::new());
+        let state = State::of(&view)?;
+        let mut prefixes = Vec::new();
         for space in state.spaces {
             let prefix = String::from_utf8_lossy(&space.prefix).into_owned();
             let phase = match space.phase {
@@ -71,7 +72,8 @@ impl GeoService {
 
 /// Hashes and counts the keys of a prefix. Revisions and tombstones differ between clusters, so they are left out.
 fn hash(view: &Walk<'_>, prefix: &[u8]) -> Result<(String, u64), Status> {
-    let (mut hasher, mut count) = (Sha256::new(), 0);
+    let mut hasher = Sha256::new();
+    let mut count = 0;
     for kv in view.range(&KeyRange::From(prefix.into())) {
         let kv = kv?;
         if !kv.key.starts_with(prefix) {
@@ -87,13 +89,15 @@ fn hash(view: &Walk<'_>, prefix: &[u8]) -> Result<(String, u64), Status> {
 }
 
 fn page(view: &Walk<'_>, StampsRequest { prefix, after }: &StampsRequest) -> Result<StampsResponse, Status> {
-    let (mut keys, mut size_bytes) = (Vec::new(), 0);
+    let mut keys = Vec::new();
+    let mut size_bytes = 0;
     for change in versions(view, prefix.as_bytes().into(), [after, &[0][..]].concat()[..].into()) {
         if keys.len() == SHORT_KEYS || size_bytes >= SHORT_BYTES {
             return Ok(StampsResponse { keys, more: true });
         }
         let Change { key, version: Version { stamp, value } } = change?;
-        let (is_deleted, value) = (value.is_none(), value.unwrap_or_default().to_vec());
+        let is_deleted = value.is_none();
+        let value = value.unwrap_or_default().to_vec();
         size_bytes += (key.len() + value.len()) as u64;
         keys.push(StampedKey {
             key: key.to_vec(),

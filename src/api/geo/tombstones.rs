@@ -23,7 +23,9 @@ pub(super) async fn run(client: &Client) {
         places.retain(|prefix, _| state.space(prefix).is_some());
         for space in state.spaces.iter().filter(|space| space.tombstones > 0 && client.role().is_leader) {
             let place = places.entry(space.prefix.clone()).or_default();
-            let (view, prefix, after) = (client.view(), space.prefix.clone(), *place);
+            let view = client.view();
+            let prefix = space.prefix.clone();
+            let after = *place;
             let step = spawn_blocking(move || revisit::<Shipped>(&view, &prefix, after));
             let Ok(Ok((command, next))) = step.await else { continue };
             *place = next;

@@ -31,8 +31,8 @@ pub(crate) struct Call {
 
 impl Call {
     pub(crate) fn begin<B>(calls: &Arc<Calls>, request: &Request<B>, share: &Share, is_unary: bool) -> Call {
-        let (path, origin) =
-            (request.uri().path(), Origin { address: share.address, caller: caller::identified() });
+        let path = request.uri().path();
+        let origin = Origin { address: share.address, caller: caller::identified() };
         let trace = Arc::new(Trace::begin(calls, path, origin, is_unary));
         let timeout = request.headers().get("grpc-timeout");
         let timeout = timeout.and_then(|value| parse_timeout(value.to_str().ok()?));

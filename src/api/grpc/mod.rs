@@ -89,7 +89,8 @@ impl Default for Intake {
 impl Intake {
     pub(crate) fn new(limits: RequestLimits, observers: Arc<Observers>) -> Intake {
         let memory = Arc::new(Semaphore::new(REQUESTS_BYTES_MAX));
-        let (budget, calls) = (Arc::new(Budget::new(limits.record_bytes())), Arc::new(Calls::new(observers)));
+        let budget = Arc::new(Budget::new(limits.record_bytes()));
+        let calls = Arc::new(Calls::new(observers));
         Intake { memory, budget, calls, limits }
     }
 
@@ -123,7 +124,9 @@ impl Intake {
     {
         let share = share(&request);
         let call = Call::begin(&self.calls, &request, &share, true);
-        let (body, of_handler, trace) = (request.into_body(), Arc::clone(&share), Arc::clone(&call.trace));
+        let body = request.into_body();
+        let of_handler = Arc::clone(&share);
+        let trace = Arc::clone(&call.trace);
         // Each function that took this future by value would copy it, and keep space for the copy.
         let work = pin!(async {
             let (message, _held) = self.read_in_time(body, &trace).await?;
@@ -154,7 +157,8 @@ impl Intake {
             Ok(begun) => begun,
             Err(status) => return refused(call, status),
         };
-        let ((mut sender, body), runtime) = (Sender::new(share, call, reservation), Handle::current());
+        let (mut sender, body) = Sender::new(share, call, reservation);
+        let runtime = Handle::current();
         spawn_blocking(move || {
             let outcome = produce(&mut |message| runtime.block_on(sender.send(Reply::of(message).framed()?)));
             runtime.spawn(sender.end(outcome));

@@ -111,7 +111,8 @@ fn malformed(error: DecodeError) -> Status {
 }
 
 fn decode_with_urls<M: Message + Default>(encoded: &[u8], urls_field: u32) -> Result<M, Status> {
-    let (mut rest, mut count) = (encoded, 0);
+    let mut rest = encoded;
+    let mut count = 0;
     while let Some(field) = next_field(&mut rest)? {
         count += usize::from(field.number == urls_field);
         if count > PEER_URLS_MAX {

@@ -92,7 +92,8 @@ impl Reply {
     /// A message that is already encoded.
     pub(crate) fn encoded(bytes: Bytes) -> Reply {
         // Most replies also get a prefix and a list.
-        let (length, mut parts) = (bytes.len(), VecDeque::with_capacity(3));
+        let length = bytes.len();
+        let mut parts = VecDeque::with_capacity(3);
         parts.push_back(Part::Encoded(bytes));
         Reply { length, parts, reservation: None, stamp: None }
     }
@@ -331,7 +332,8 @@ impl Piece {
     }
 
     fn put_kv(&mut self, field: Field, kv: KeyValue) {
-        let (numbers, has_value) = (numbers(&kv), field.has_value(&kv));
+        let numbers = numbers(&kv);
+        let has_value = field.has_value(&kv);
         put_head(&mut self.scratch, field.number, field.content_len(&kv));
         put_head(&mut self.scratch, KEY, kv.key.len());
         self.put_scratch();
@@ -395,7 +397,8 @@ mod tests {
             };
             let small = RangeResponse { count: 3, ..RangeResponse::default() };
             let expected = RangeResponse { kvs: kvs.iter().map(whole).collect(), ..small.clone() };
-            let (mut reply, mut bytes) = (Reply::of(&small).with_list(KVS, kvs), Vec::new());
+            let mut reply = Reply::of(&small).with_list(KVS, kvs);
+            let mut bytes = Vec::new();
             assert_eq!(reply.remaining(), expected.encoded_len());
             while reply.remaining() > 0 {
                 let piece = reply.next_piece().expect("a list cannot fail");

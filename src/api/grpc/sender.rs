@@ -169,7 +169,8 @@ async fn wait<T>(
     call: &Call,
     has_reservation: bool,
 ) -> Result<T, Status> {
-    let (mut progress, since) = (pin!(progress), Instant::now());
+    let mut progress = pin!(progress);
+    let since = Instant::now();
     loop {
         call.check_deadline()?;
         if let Ok(done) = timeout(CONTENDED_READ_TIMEOUT, progress.as_mut()).await {

@@ -58,7 +58,8 @@ impl Trace {
 
     /// Reports one of the many requests of a stream.
     pub(super) fn report(&self, message: &impl Described, bytes: usize) {
-        let (subject, observers) = (&message.subject(&self.method.path, false), &self.calls.observers);
+        let subject = &message.subject(&self.method.path, false);
+        let observers = &self.calls.observers;
         let request = Request { subject, received_bytes: bytes as u64, sent_bytes: 0, ..self.request() };
         observers.received(&request);
         observers.audit.iter().filter(|_| subject.has_keys()).for_each(|audit| audit.write(&request, None));
@@ -66,7 +67,8 @@ impl Trace {
 
     /// Reports that a stream has denied a request, and goes on.
     pub(crate) fn report_denial(&self, status: &Status) {
-        let (code, error) = (status.code(), status.message());
+        let code = status.code();
+        let error = status.message();
         let ending = Ending { code, error, duration: Duration::ZERO, revision: None };
         self.calls.observers.ended(&self.request(), &ending);
     }

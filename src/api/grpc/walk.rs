@@ -179,7 +179,9 @@ fn index_bytes((key, row): &(Key, IndexRow)) -> usize {
 /// Runs `work` within the budget of a short walk. Returns `None` if it needs more.
 fn try_short<T>(view: &SharedEngine, work: impl Fn(&Walk<'_>) -> T) -> Option<T> {
     let bytes_max = if view.is_on_disk() { SHORT_DISK_BYTES } else { usize::MAX };
-    let (rows, bytes, is_long) = (Cell::new(0), Cell::new(0), Cell::new(false));
+    let rows = Cell::new(0);
+    let bytes = Cell::new(0);
+    let is_long = Cell::new(false);
     let step = |size| {
         // The row that crosses the limit passes, so that a read of one large value is short.
         is_long
@@ -217,7 +219,8 @@ impl Share {
                 return outcome;
             }
         }
-        let (view, (call, _waiting)) = (view.clone(), oneshot::channel::<()>());
+        let view = view.clone();
+        let (call, _waiting) = oneshot::channel::<()>();
         self.compute(false, move || work(&Walk::new(&view, &|_| !call.is_closed()))).await
     }
 }
@@ -257,7 +260,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_cancelled_walk_stops_reading() {
-        let (share, view) = (Share::of(&Arc::default()), store(10));
+        let share = Share::of(&Arc::default());
+        let view = store(10);
         let (passes, mut passed) = mpsc::channel(1);
         let endless = move |view: &Walk<'_>| -> Result<(), Status> {
             loop {

@@ -39,7 +39,8 @@ impl KvService {
         routing.is_serializable = request.serializable;
         let read = Read::of(&request)?;
         let Some(view) = self.backend.view(&read.range.keys, &routing).await? else {
-            let (op, step) = (Op::Range(read.range, read.revision), Step::Read(read.shape));
+            let op = Op::Range(read.range, read.revision);
+            let step = Step::Read(read.shape);
             return Box::pin(self.backend.execute(op, &routing, &share, encoder(step))).await;
         };
         let header = self.member.header(view.position().revision);

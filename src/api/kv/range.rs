@@ -37,7 +37,8 @@ impl Tally {
             None => shape.limit.saturating_add(1),
             Some(_) => shape.limit.saturating_mul(2),
         };
-        let (mut tally, mut kvs) = (Tally::default(), index_at(view, &range.keys, revision));
+        let mut tally = Tally::default();
+        let mut kvs = index_at(view, &range.keys, revision);
         while tally.passed < enough {
             let Some((key, row)) = kvs.next().transpose()? else { return Ok(tally) };
             tally.count += 1;
@@ -74,7 +75,8 @@ fn sorted(
     revision: Revision,
     capacity: usize,
 ) -> Result<Vec<KeyValue>, Status> {
-    let (mut kvs, mut bytes) = (Vec::with_capacity(capacity), 0);
+    let mut kvs = Vec::with_capacity(capacity);
+    let mut bytes = 0;
     let candidates = if range.limit == 0 { usize::MAX } else { range.limit as usize };
     for found in index_at(view, &range.keys, revision).take(candidates) {
         let (key, row) = found?;
@@ -103,12 +105,15 @@ pub(super) async fn reply(
     header: ResponseHeader,
     share: &Share,
 ) -> Result<Reply, Status> {
-    let (revision, shape, counted) = (readable(&view, read.revision)?, read.shape, read.clone());
+    let revision = readable(&view, read.revision)?;
+    let shape = read.shape;
+    let counted = read.clone();
     let tally = share.walk(&view, true, move |view| Tally::of(view, &counted, revision)).await?;
     let reply = move || range_response(header.clone(), tally.passed > shape.limit, tally.count);
     let Some((target, _)) = shape.order.filter(|_| tally.passed > 1) else {
         // A scan holds one value while its client reads it.
-        let (count, reservation) = (tally.passed.min(shape.limit), share.reserve(tally.largest).await?);
+        let count = tally.passed.min(shape.limit);
+        let reservation = share.reserve(tally.largest).await?;
         let scan = Scan { view, revision, keys: read.range.keys, filter: shape.filter, count };
         return Ok(reply().with_scan(shape.field, scan, tally.length).with_reservation(reservation));
     };
@@ -140,7 +145,9 @@ pub(super) async fn read_small_key(
     if !view.is_on_disk() {
         return Ok(Some(outcome(Vec::from_iter(view.get(key)?))));
     }
-    let (view, key, has_value) = (Arc::clone(view), key.clone(), read.shape.needs_values());
+    let view = Arc::clone(view);
+    let key = key.clone();
+    let has_value = read.shape.needs_values();
     let look_up = move || match view.index_get(&key)? {
         None => Ok(Some(outcome(Vec::new()))),
         Some((key, row)) if key.len() + row.value_bytes() > PIECE_BYTES => Ok(None),

@@ -43,7 +43,8 @@ impl Chunk {
     fn fill(
         &mut self,
         view: &SharedEngine,
-        (keys, revision): (&KeyRange, Revision),
+        keys: &KeyRange,
+        revision: Revision,
         shape: Shape,
         mut limit: usize,
     ) -> Result<Option<KeyRange>, Status> {
@@ -88,19 +89,23 @@ impl KvService {
         routing.is_serializable = request.serializable;
         let view = self.backend.view(&range.keys, &routing).await?;
         let view = Arc::unwrap_or_clone(view.ok_or_else(errors::shards::no_range_stream)?);
-        let (revision, latest) = (readable(&view, revision)?, view.position().revision);
+        let revision = readable(&view, revision)?;
+        let latest = view.position().revision;
         let send = async |response: Reply| {
             let sent = writer.send_reply(Reply::of(&()).with_nested(RANGE_RESPONSE, response));
             timeout(READ_TIMEOUT, sent).await.map_err(|_| errors::reply_unread())?
         };
 
         let limit = if range.count_only { 0 } else { shape.limit };
-        let (mut chunk, mut rest) = (Chunk::default(), Some(range.keys.clone()));
+        let mut chunk = Chunk::default();
+        let mut rest = Some(range.keys.clone());
         let mut found = 0;
         while let Some(keys) = rest.take().filter(|_| found < limit) {
-            let (is_on_disk, view, had) = (view.is_on_disk(), view.clone(), chunk.kvs.len());
+            let is_on_disk = view.is_on_disk();
+            let view = view.clone();
+            let had = chunk.kvs.len();
             let step =
-                move || chunk.fill(&view, (&keys, revision), shape, limit - found).map(|rest| (chunk, rest));
+                move || chunk.fill(&view, &keys, revision, shape, limit - found).map(|rest| (chunk, rest));
             (chunk, rest) = if is_on_disk { writer.share().read(step).await?? } else { step()? };
             found += chunk.kvs.len() - had;
             if chunk.is_complete {
@@ -109,7 +114,8 @@ impl KvService {
             yield_now().await;
         }
 
-        let (keys, mut count) = (range.keys, found as u64);
+        let keys = range.keys;
+        let mut count = found as u64;
         if found == limit {
             count =
                 writer.share().walk(&view, true, move |view| Ok(count_at(view, &keys, revision)?)).await?;

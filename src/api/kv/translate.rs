@@ -231,7 +231,8 @@ fn nested(request: TxnRequest, budget: usize) -> Result<(Txn, Shapes), Status> {
 }
 
 fn branch(requests: Vec<RequestOp>, budget: usize) -> Result<(Vec<Op>, Vec<Step>), Status> {
-    let (mut ops, mut steps) = (Vec::with_capacity(requests.len()), Vec::with_capacity(requests.len()));
+    let mut ops = Vec::with_capacity(requests.len());
+    let mut steps = Vec::with_capacity(requests.len());
     for RequestOp { request } in requests {
         let (op, step) = operation(request.ok_or_else(|| errors::refused(Refusal::KeyNotFound))?, budget)?;
         ops.push(op);

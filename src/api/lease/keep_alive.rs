@@ -73,7 +73,8 @@ impl LeaseService {
             let mut response =
                 LeaseKeepAliveResponse { header: Some(self.member.header(revision)), id: 0, ttl: 0 };
             for (id, ttl) in ids.into_iter().zip(ttls) {
-                (response.id, response.ttl) = (id.0, ttl.cast_signed());
+                response.id = id.0;
+                response.ttl = ttl.cast_signed();
                 writer.send(&response).await?;
             }
         }
@@ -83,7 +84,8 @@ impl LeaseService {
 
 /// Drives one [`Renewal`] at a time.
 async fn propose_batches(client: Client, mut queue: mpsc::Receiver<Group>) {
-    let (epoch, patience) = (Instant::now(), client.timeouts().patience);
+    let epoch = Instant::now();
+    let patience = client.timeouts().patience;
     while let Some(first) = queue.recv().await {
         let waiting = iter::once(first).chain(iter::from_fn(|| queue.try_recv().ok()));
         let mut renewal = Renewal::new(waiting, BATCH_LEASES, epoch.elapsed(), patience);

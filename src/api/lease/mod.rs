@@ -83,7 +83,8 @@ impl LeaseService {
         share: Arc<Share>,
     ) -> Result<Reply, Status> {
         self.member.require_history(FEATURE).await?;
-        let (id, view) = (LeaseId(request.id), self.member.read().await?);
+        let id = LeaseId(request.id);
+        let view = self.member.read().await?;
         let header = Some(self.member.header(view.position().revision));
         caller::require(&view, Need::User)?;
         if request.keys {
@@ -95,7 +96,8 @@ impl LeaseService {
         let Some((lease, remaining)) = lease.zip(remaining) else {
             return Ok(Reply::of(&unknown));
         };
-        let (ttl, granted_ttl) = (remaining.as_secs().cast_signed(), lease.ttl_seconds.cast_signed());
+        let ttl = remaining.as_secs().cast_signed();
+        let granted_ttl = lease.ttl_seconds.cast_signed();
         let response = LeaseTimeToLiveResponse { ttl, granted_ttl, ..unknown };
         if request.keys { with_keys(&response, view, id, &share).await } else { Ok(Reply::of(&response)) }
     }
@@ -103,11 +105,12 @@ impl LeaseService {
     /// Lists the leases, the next to expire first.
     pub(super) async fn leases(&self, share: Arc<Share>) -> Result<Reply, Status> {
         self.member.require_history(FEATURE).await?;
-        let (view, caller) = (self.member.read().await?, caller::current());
+        let view = self.member.read().await?;
+        let caller = caller::current();
         share.walk(&view, true, move |view| Ok(permits::<Shipped>(view, &caller, Need::AllLeases)?)).await?;
         let revision = view.position().revision;
-        let (header, ids) =
-            (Some(self.member.header(revision)), self.member.client.leases().await.map_err(errors::failed)?);
+        let header = Some(self.member.header(revision));
+        let ids = self.member.client.leases().await.map_err(errors::failed)?;
         let reservation = share.reserve(within_limit(ids.len() * LISTED_LEASE_BYTES)?).await?;
         let is_short = ids.len() <= SHORT_KEYS;
         let encode = move || {
@@ -125,7 +128,8 @@ async fn require_leases(
     ids: &[LeaseId],
     share: &Share,
 ) -> Result<(), Status> {
-    let (caller, ids) = (caller::current(), ids.to_vec());
+    let caller = caller::current();
+    let ids = ids.to_vec();
     let check = move |view: &Walk<'_>| {
         Ok(ids.iter().try_for_each(|id| permits::<Shipped>(view, &caller, Need::Lease(access, *id)))?)
     };

@@ -313,7 +313,8 @@ mod tests {
         // One that is compressed, one that is not.
         for written in [&[0x83, 0x9d, 0x29, 0xff][..], b"\x03h:/"] {
             for piece_bytes in [1, 2, 7, 1000] {
-                let (mut bytes, mut authorities) = (sent(written), Authorities::default());
+                let mut bytes = sent(written);
+                let mut authorities = Authorities::default();
                 bytes.chunks_mut(piece_bytes).for_each(|piece| authorities.replace(piece));
                 assert_eq!(bytes, sent(b"\x03xxx"), "in pieces of {piece_bytes}");
             }

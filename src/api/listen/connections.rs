@@ -122,7 +122,9 @@ pub(crate) async fn serve_on(
         };
         // A client that is turned away asks another member.
         let Some(permit) = api.connections.admit(&api.router, service, ends) else { continue };
-        let (server, api, credentials) = (Arc::clone(&server), Arc::clone(&api), credentials.clone());
+        let server = Arc::clone(&server);
+        let api = Arc::clone(&api);
+        let credentials = credentials.clone();
         spawn(Box::pin(async move {
             let opening = open(socket, ends, credentials.as_deref(), service);
             if let Ok(Ok(opened)) = timeout(BEGINNING_TIMEOUT, opening).await {

@@ -41,7 +41,8 @@ impl Buffered {
             }
         }
         ready!(Pin::new(&mut self.stream).poll_flush(context))?;
-        (self.buffer, self.written) = (Vec::new(), 0);
+        self.buffer = Vec::new();
+        self.written = 0;
         Poll::Ready(Ok(()))
     }
 }
@@ -90,12 +91,14 @@ impl AsyncWrite for Corked {
         if buffered.buffer.len() == BUFFER_BYTES {
             ready!(buffered.poll_send(context))?;
         }
-        let (before, buffer) = (buffered.buffer.len(), &mut buffered.buffer);
+        let before = buffered.buffer.len();
+        let buffer = &mut buffered.buffer;
         buffer.reserve_exact(BUFFER_BYTES - before);
         for part in parts {
             buffer.extend_from_slice(&part[..part.len().min(BUFFER_BYTES - buffer.len())]);
         }
-        let (count, first) = (buffer.len() - before, buffer.first().copied());
+        let count = buffer.len() - before;
+        let first = buffer.first().copied();
         buffered.is_http1 = buffered.is_http1.or(first.map(|byte| byte == b'H'));
         Poll::Ready(Ok(count))
     }
@@ -158,7 +161,8 @@ mod tests {
     async fn a_slow_reader_gets_every_byte_before_the_end() {
         let (near, mut far) = duplex(999);
         let sent: Vec<u8> = (0..3 * BUFFER_BYTES + 7).map(|at| (at % 251) as u8).collect();
-        let (corked, mut received) = (Corked::new(Box::new(near)), Vec::new());
+        let corked = Corked::new(Box::new(near));
+        let mut received = Vec::new();
         let write = async {
             corked.clone().write_all(&sent).await.expect("the pipe is open");
             corked.clone().shutdown().await.expect("the pipe is open");

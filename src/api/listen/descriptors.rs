@@ -62,10 +62,12 @@ impl Limits {
 
     /// The limit on client connections. It follows the groups that this member runs or is about to start.
     fn clients_max(&self, Router { member, backend, .. }: &Router) -> u64 {
-        let (Limits { open_files, unreserved, .. }, engine) = (self, member.client.engine());
+        let Limits { open_files, unreserved, .. } = self;
+        let engine = member.client.engine();
         let mut needed = engine.descriptors(*open_files);
         if let Some(shards) = backend.shards() {
-            let (running, own) = (shards.replicas(), member.client.raft_status().id);
+            let running = shards.replicas();
+            let own = member.client.raft_status().id;
             let listed = shards.map().map_or(0, |map| map.groups_at(own).count()) as u64;
             let starting = listed.saturating_sub(running.len() as u64);
             needed += running.values().map(|client| client.engine().descriptors(*open_files)).sum::<u64>();

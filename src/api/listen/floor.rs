@@ -34,7 +34,8 @@ pub(crate) async fn serve(
     threads: Option<NonZeroU16>,
     value_bytes: usize,
 ) -> io::Result<()> {
-    let (listener, workers) = (Listener::Tcp(listener), Workers::start(threads)?);
+    let listener = Listener::Tcp(listener);
+    let workers = Workers::start(threads)?;
     loop {
         let (socket, _) = listener.accept().await?;
         workers.spawn(Box::pin(async move {

@@ -29,7 +29,8 @@ where
         return answer(request).await;
     }
     let id = named(request.headers()).unwrap_or_else(drawn);
-    let (begun, uri) = (Instant::now(), request.uri().clone());
+    let begun = Instant::now();
+    let uri = request.uri().clone();
     let mut response = answer(request).await;
     let micros = u64::try_from(begun.elapsed().as_micros()).unwrap_or(u64::MAX);
     debug!(

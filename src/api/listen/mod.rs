@@ -56,8 +56,8 @@ impl Api {
     /// The API of the server that `client` leads to, in the cluster with this id.
     pub(crate) fn with_options(client: Client, cluster: u64, options: Options) -> Api {
         let router = Arc::new(Router::new(client, cluster, options.clone()));
-        let (web, connections) =
-            (Web::new(Arc::clone(&router), &options), Limits::of_process(options.worker_descriptors));
+        let web = Web::new(Arc::clone(&router), &options);
+        let connections = Limits::of_process(options.worker_descriptors);
         Api { router, options, web, connections }
     }
 

@@ -45,7 +45,8 @@ impl Workers {
         let (pool, inboxes) = pool(count.into());
         let running = Arc::new(());
         for (number, inbox) in inboxes.into_iter().enumerate() {
-            let (runtime, running) = (runtime::new()?, Arc::clone(&running));
+            let runtime = runtime::new()?;
+            let running = Arc::clone(&running);
             threads::spawn_with_large_stack(&format!("worker-{number}"), move || {
                 forbid_reads_on_this_thread();
                 runtime::run(runtime, work(inbox));

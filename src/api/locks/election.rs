@@ -36,7 +36,8 @@ impl LockService {
         let mut call = self.join(&name, lease, value, memory).await?;
         let revision = call.turn(writer.share()).await?;
         let revision = revision.ok_or_else(|| Status::unknown("election: session is expired"))?;
-        let (key, rev) = (call.candidate.key.to_vec(), call.candidate.created.0.cast_signed());
+        let key = call.candidate.key.to_vec();
+        let rev = call.candidate.created.0.cast_signed();
         let leader = Some(LeaderKey { name, key, rev, lease: call.lease.0 });
         writer.send(&CampaignResponse { header: Some(self.member.header(revision)), leader }).await?;
         call.keep();
@@ -96,7 +97,8 @@ impl LockService {
         let resumable = |error: Status| if needs_login(&error) { errors::login_outdated() } else { error };
         let mut observer = Observer::default();
         loop {
-            let (view, candidates) = (self.member.client.view(), candidates.clone());
+            let view = self.member.client.view();
+            let candidates = candidates.clone();
             caller::require(&view, Need::Read(&candidates))?;
             let look = move |view: &Walk<'_>| {
                 let mut observer = observer.clone();

@@ -68,8 +68,10 @@ impl LockService {
         // Without this permission the call could write its key, and then neither wait nor give the key up.
         caller::require(&self.member.client.view(), Need::Read(&candidates))?;
         let lease = self.lease_or_new(lease).await?;
-        let (put, name) = (lock::join(name, lease, value.into()), name.to_vec());
-        let (service, unsettled) = (Arc::clone(self), self.unsettled.subscribe());
+        let put = lock::join(name, lease, value.into());
+        let name = name.to_vec();
+        let service = Arc::clone(self);
+        let unsettled = self.unsettled.subscribe();
         // The task outlives a call that is cancelled during the write, and then gives the key up.
         let write = tokio::spawn(caller::inherit(async move {
             let response = service.member.submit(&put).await.map_err(as_in_etcd)?;
@@ -105,7 +107,8 @@ impl Call {
 
     /// Consumes the view, because a waiting call must not keep replaced values alive.
     async fn step(&mut self, view: SharedEngine, share: &Share) -> Result<Next, Status> {
-        let (candidate, caller) = (self.candidate.clone(), caller::current());
+        let candidate = self.candidate.clone();
+        let caller = caller::current();
         let step = move |view: &Walk<'_>| {
             let mut candidate = candidate.clone();
             if candidate.reads_candidates(view)? {
@@ -129,8 +132,9 @@ impl Drop for Call {
         let delete = if self.is_kept { None } else { self.candidate.give_up() };
         // Without a runtime the process is ending. The key then goes with its lease.
         let (Some(delete), Ok(runtime)) = (delete, tokio::runtime::Handle::try_current()) else { return };
-        let (member, caller, unsettled) =
-            (Arc::clone(&self.service.member), Arc::clone(&self.caller), self.unsettled.clone());
+        let member = Arc::clone(&self.service.member);
+        let caller = Arc::clone(&self.caller);
+        let unsettled = self.unsettled.clone();
         runtime.spawn(async move {
             while member.client.submit(&delete, &caller).await.is_err() && !*member.closing.borrow() {
                 sleep(member.client.timeouts().election).await;

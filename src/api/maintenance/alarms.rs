@@ -54,7 +54,9 @@ impl MaintenanceService {
         // A member without a name has been added, but has never run.
         let started = self.member.client.members().into_iter().filter(|member| !member.note.name.is_empty());
         let queries = started.map(|member| {
-            let (id, name, contact) = (member.id.0, member.note.name.clone(), self.member.contact(member));
+            let id = member.id.0;
+            let name = member.note.name.clone();
+            let contact = self.member.contact(member);
             async move { (id, name, alarms_of(id, &contact).await) }
         });
         let mut answers = queries.collect::<JoinSet<_>>().join_all().await;

@@ -34,7 +34,8 @@ pub(crate) struct MaintenanceService {
 
 impl MaintenanceService {
     pub(crate) async fn status(&self, _request: StatusRequest) -> Result<StatusResponse, Status> {
-        let (status, view) = (self.member.client.raft_status(), self.member.client.view());
+        let status = self.member.client.raft_status();
+        let view = self.member.client.view();
         let bytes = |count: u64| i64::try_from(count).unwrap_or(i64::MAX);
         let [db_size, db_size_in_use] =
             crate::node::quota::db_sizes(self.member.client.engine_monitor(), &view).map(bytes);
@@ -85,7 +86,8 @@ impl MaintenanceService {
         share: &Share,
     ) -> Result<HashKvResponse, Status> {
         let named = named_revision(revision);
-        let (revision, header) = (readable(&view, named)?, self.member.header(view.position().revision));
+        let revision = readable(&view, named)?;
+        let header = self.member.header(view.position().revision);
         let compact_revision = Meta::of(&view)?.compacted.map_or(-1, |compacted| compacted.0.cast_signed());
         let hash = move |view: &Walk<'_>| Ok(backup::hash_of(range_at(view, &KeyRange::all(), revision))?);
         let hash = share.walk(&view, false, hash).await?;
@@ -116,7 +118,9 @@ impl MaintenanceService {
         let header = self.member.header(revision);
         Ok(move |deliver: Deliver<'_, SnapshotResponse>| {
             write(&mut |blob, remaining_bytes| {
-                let (header, blob, version) = (Some(header.clone()), blob.to_vec(), ETCD_VERSION.to_owned());
+                let header = Some(header.clone());
+                let blob = blob.to_vec();
+                let version = ETCD_VERSION.to_owned();
                 deliver(&SnapshotResponse { header, remaining_bytes, blob, version })
             })
         })

@@ -33,13 +33,16 @@ impl MaintenanceService {
     /// Runs until it is dropped.
     pub(crate) async fn run_schedule(&self, backups: Arc<Backups>) {
         let Running(backups) = &Running(backups);
-        let (client, mut next, mut pause) = (&self.member.client, Instant::now(), RETRY_PAUSE);
+        let client = &self.member.client;
+        let mut next = Instant::now();
+        let mut pause = RETRY_PAUSE;
         loop {
             sleep(POLL_INTERVAL).await;
             let status = client.raft_status();
             if status.leader != Some(status.id) || !client.integrity().is_serving() {
                 backups.set_failure(None);
-                (next, pause) = (Instant::now(), RETRY_PAUSE);
+                next = Instant::now();
+                pause = RETRY_PAUSE;
             } else if Instant::now() >= next {
                 let wait = match self.take_if_due(backups).await {
                     Ok(wait) => {
@@ -48,7 +51,8 @@ impl MaintenanceService {
                     }
                     Err(error) => {
                         let wait = pause.min(backups.interval);
-                        let (location, time) = (&backups.location, humantime::format_duration(wait));
+                        let location = &backups.location;
+                        let time = humantime::format_duration(wait);
                         let failure = format!("the backup to {location} failed: {error}. Retrying in {time}");
                         backups.set_failure(Some(failure));
                         pause = 2 * wait;
@@ -62,7 +66,8 @@ impl MaintenanceService {
 
     /// Returns how long to wait.
     async fn take_if_due(&self, backups: &Arc<Backups>) -> io::Result<Duration> {
-        let (checking, taking) = (Arc::clone(backups), Arc::clone(backups));
+        let checking = Arc::clone(backups);
+        let taking = Arc::clone(backups);
         let wait = spawn_blocking(move || checking.time_until_due()).await??;
         if !wait.is_zero() {
             backups.set_failure(None);

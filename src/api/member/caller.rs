@@ -104,7 +104,8 @@ impl Member {
         if self.has_caught_up.load(Ordering::Acquire) {
             return Ok(());
         }
-        let (announced, status) = (self.client.announced_members(), self.client.raft_status());
+        let announced = self.client.announced_members();
+        let status = self.client.raft_status();
         if announced.is_empty() && status.configuration.is_voter(status.id) {
             // This is an initial member that has replayed nothing yet.
             return Ok(());

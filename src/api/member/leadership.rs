@@ -23,7 +23,8 @@ pub(crate) fn requires_leader(headers: &HeaderMap) -> bool {
 impl Member {
     /// Starts the task that notes the member's first leader.
     pub(crate) fn await_first_leader(&self) {
-        let (client, had_leader) = (self.client.clone(), self.had_leader.clone());
+        let client = self.client.clone();
+        let had_leader = self.had_leader.clone();
         tokio::spawn(async move {
             if client.await_leader().await.is_some() {
                 had_leader.send_replace(true);
@@ -33,7 +34,8 @@ impl Member {
 
     /// The error for a call that requires a leader, if the member has none.
     pub(crate) async fn leader_error(&self) -> Option<Status> {
-        let (mut had_leader, mut closing) = (self.had_leader.subscribe(), self.closing.subscribe());
+        let mut had_leader = self.had_leader.subscribe();
+        let mut closing = self.closing.subscribe();
         if *had_leader.borrow() && !*closing.borrow() {
             return self.client.raft_status().leader.is_none().then(errors::no_leader);
         }

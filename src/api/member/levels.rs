@@ -26,7 +26,8 @@ impl Member {
         if let Ok(Some(_)) = timeout(wait, client.reached_level(Level::HISTORY)).await {
             return Ok(());
         }
-        let (levels, members) = (client.advertised_levels(), client.members());
+        let levels = client.advertised_levels();
+        let members = client.members();
         let mut started = members.iter().filter(|member| !member.note.client_urls.is_empty());
         if client.max_level() >= Level::HISTORY
             && started.all(|member| levels.get(&member.id) >= Some(&Level::HISTORY))

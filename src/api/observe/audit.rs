@@ -82,7 +82,7 @@ impl Audit {
             Some("stderr") => Box::new(io::stderr()),
             _ => Box::new(open_to_append(path, 0o600)?),
         };
-        let output = Output::start(("audit", "audit log"), sink, BUFFER_BYTES, &DROPPED_AUDIT_LINES)?;
+        let output = Output::start("audit", "audit log", sink, BUFFER_BYTES, &DROPPED_AUDIT_LINES)?;
         Ok(Audit { output, member: member.to_owned(), has_all })
     }
 
@@ -92,7 +92,8 @@ impl Audit {
         if !(self.has_all || request.is_change() || is_event()) {
             return;
         }
-        let (subject, [detail, error]) = (request.subject, request.texts(ending));
+        let subject = request.subject;
+        let [detail, error] = request.texts(ending);
         let line = Line {
             time: humantime::format_rfc3339_micros(SystemTime::now()).to_string(),
             member: &self.member,

@@ -62,7 +62,8 @@ impl Request<'_> {
 
     /// The detail and the error message, without the passwords that a mistake may have put there.
     pub(super) fn texts(&self, ending: Option<&Ending<'_>>) -> [String; 2] {
-        let (detail, error) = (&self.subject.detail, ending.map_or("", |ending| ending.error));
+        let detail = &self.subject.detail;
+        let error = ending.map_or("", |ending| ending.error);
         let has_failed = ending.is_some_and(|ending| ending.code != Code::Ok);
         let detail = match detail.split_once(':') {
             // An unknown name may be `NAME:PASSWORD`.

@@ -51,7 +51,8 @@ impl Samples {
 
     /// Counts for `duration`.
     pub(crate) async fn take(&self, grouping: Grouping, duration: Duration) -> Result<TopResponse, Status> {
-        let (slot, start) = (self.begin(grouping)?, Instant::now());
+        let slot = self.begin(grouping)?;
+        let start = Instant::now();
         sleep(duration).await;
         let sample = self.lock().get_mut(&slot.1).map(std::mem::take).expect("the slot is in use");
         let micros = start.elapsed().as_micros() as u64;
@@ -107,12 +108,14 @@ impl Sample {
         if !key.unwrap_or_default().starts_with(&grouping.base) {
             return;
         }
-        let (method, user) = (request.method().as_bytes(), request.origin.user().unwrap_or_default());
+        let method = request.method().as_bytes();
+        let user = request.origin.user().unwrap_or_default();
         let address = request.origin.address();
         let host = address.rsplit_once(':').map_or(&*address, |(host, _)| host);
         let prefix = key.and_then(|key| grouping.prefixes(key).last()).unwrap_or_default();
         for (tally, name) in [(hosts, host), (connections, &address)] {
-            let (name, example) = (name.as_bytes().to_vec(), [method, prefix].join(&b' '));
+            let name = name.as_bytes().to_vec();
+            let example = [method, prefix].join(&b' ');
             let row = LoadRow { name, user: user.to_owned(), example, ..figures.clone() };
             tally.add([&[&row.name[..], user.as_bytes()].join(&b' ')[..]], &row.into());
         }

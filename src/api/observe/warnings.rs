@@ -85,13 +85,15 @@ impl Warnings {
             (None, ..) if request.is_unary && ending.duration > self.slow => (Level::WARN, "slow request"),
             (None, ..) => return,
         };
-        let (method, outcome) = (request.method(), code_name(ending.code));
+        let method = request.method();
+        let outcome = code_name(ending.code);
         let lines_max = if event.is_some() && ending.code == Code::Ok { CHANGE_LINES_MAX } else { LINES_MAX };
         if !self.admit((message, method.to_owned(), outcome), lines_max) {
             return;
         }
         let present = |text: &[u8]| (!text.is_empty()).then(|| String::from_utf8_lossy(text).into_owned());
-        let (keys, [detail, error]) = (request.subject.first.as_ref(), request.texts(Some(ending)));
+        let keys = request.subject.first.as_ref();
+        let [detail, error] = request.texts(Some(ending));
         macro_rules! log {
             ($level:expr) => {
                 tracing::event!(

@@ -56,18 +56,21 @@ impl Encoder<'_> {
         match &message.body {
             Body::Created => response.created = true,
             Body::Rejected(rejection) => {
-                (response.created, response.canceled, response.cancel_reason) =
-                    (true, true, reason(*rejection));
+                response.created = true;
+                response.canceled = true;
+                response.cancel_reason = reason(*rejection);
             }
             Body::Progress => {}
             Body::Cancelled => response.canceled = true,
             // The stream is about to end. Without this progress report, an idle watcher would resume from a compacted revision.
             Body::Denied(error) if is_cured_by_login(*error) => {}
             Body::Denied(error) => {
-                (response.canceled, response.cancel_reason) = (true, reason(Rejection::Denied(*error)))
+                response.canceled = true;
+                response.cancel_reason = reason(Rejection::Denied(*error))
             }
             Body::Compacted(revision) => {
-                (response.canceled, response.compact_revision) = (true, revision.0.cast_signed());
+                response.canceled = true;
+                response.compact_revision = revision.0.cast_signed();
                 // As in etcd: the watcher has reached no revision.
                 response.header = Some(ResponseHeader { revision: 0, ..self.header });
             }
@@ -162,7 +165,9 @@ impl Fields {
 fn fragments(events: &[Arc<Event>], prev_kv: bool, backlog: &Backlog) -> Vec<Bytes> {
     let fields = || events.iter().map(|event| Fields::of(event, prev_kv));
     let length = fields().map(|fields| field_len(fields.content_len())).sum();
-    let (mut bytes, mut ranges, mut start) = (Vec::with_capacity(length), Vec::new(), 0);
+    let mut bytes = Vec::with_capacity(length);
+    let mut ranges = Vec::new();
+    let mut start = 0;
     for fields in fields() {
         let end = bytes.len();
         fields.encode(&mut bytes);

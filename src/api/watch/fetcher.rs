@@ -51,7 +51,8 @@ pub(super) struct Fetcher {
 impl Fetcher {
     pub(super) fn start(&mut self, fetch: Fetch, source: &mut Source) {
         let unread = self.unread.clone();
-        let (watch, groups) = (fetch.watch, Arc::clone(&source.groups));
+        let watch = fetch.watch;
+        let groups = Arc::clone(&source.groups);
         let task = async move {
             loop {
                 let page = groups.read(&fetch.selector, Some(fetch.from)).await;

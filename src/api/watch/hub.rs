@@ -234,8 +234,10 @@ struct Worker {
 
 impl Worker {
     async fn run(mut self, mut inbox: mpsc::UnboundedReceiver<(StreamId, Command)>, interval: Duration) {
-        let (mut commands, mut progress_timer) = (Vec::new(), pin!(sleep(interval)));
-        let (mut revision, mut has_more) = (Revision(0), false);
+        let mut commands = Vec::new();
+        let mut progress_timer = pin!(sleep(interval));
+        let mut revision = Revision(0);
+        let mut has_more = false;
         loop {
             let has_watchers = self.watchers.count() > 0;
             let mut is_progress_due = false;
@@ -340,7 +342,7 @@ impl Worker {
     }
 
     fn create(&mut self, id: StreamId, create: Create, view: &SharedEngine) -> Result<(), EngineError> {
-        self.guard.create(&mut self.watchers, (id, create), view, &mut self.unencoded)
+        self.guard.create(&mut self.watchers, id, create, view, &mut self.unencoded)
     }
 
     fn close(&mut self, id: StreamId) -> Option<Sink> {

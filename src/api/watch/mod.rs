@@ -159,7 +159,8 @@ impl WatchService {
     async fn send_unless_stalled(&self, batch: &mut Batch, writer: &Writer) -> Result<(), Status> {
         let mut sending = pin!(writer.send_and_flush(std::mem::take(&mut batch.parts), batch.messages));
         loop {
-            let (before, was_backlog_full) = (writer.sent_bytes(), self.hub.backlog.observe());
+            let before = writer.sent_bytes();
+            let was_backlog_full = self.hub.backlog.observe();
             if let Ok(outcome) = timeout(STALL_PERIOD, &mut sending).await {
                 return outcome;
             }

@@ -141,7 +141,8 @@ impl Web {
     /// Makes the checks that the query does not exclude.
     pub(super) async fn probe(&self, probe: &'static str, checks: &[Check], query: &str) -> Response<Body> {
         let is_verbose = query.split('&').any(|part| part == "verbose" || part.starts_with("verbose="));
-        let (mut report, mut passes) = (String::new(), true);
+        let mut report = String::new();
+        let mut passes = true;
         for check in checks {
             let name = check.name();
             if excludes(query, name) {
@@ -173,8 +174,8 @@ impl Web {
         check.run(&self.router.member.client).await?;
         let mut replicas = shards.replicas();
         if check == Check::LinearizableRead {
-            let (map, own) =
-                (shards.map().ok_or(CheckError::NoMap)?, self.router.member.client.raft_status().id);
+            let map = shards.map().ok_or(CheckError::NoMap)?;
+            let own = self.router.member.client.raft_status().id;
             // A group that is new, or whose replicas are moving, must not make a working member unready.
             let is_needed = |group: &GroupId| {
                 map.groups

@@ -166,7 +166,8 @@ async fn get(One { name, options }: &One, has_details: bool) -> Output {
         submit(&options.endpoints, method::auth::USER_GET, request).await?;
     let list =
         if roles.is_empty() { "no roles".to_owned() } else { format!("the roles {}", roles.join(", ")) };
-    let (mut text, mut details) = (escape::line(format_args!("user {name} has {list}")) + "\n", Vec::new());
+    let mut text = escape::line(format_args!("user {name} has {list}")) + "\n";
+    let mut details = Vec::new();
     for name in roles.iter().filter(|_| has_details) {
         details.push(role::fetch(&options.endpoints, name).await?);
     }

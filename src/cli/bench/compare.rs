@@ -93,8 +93,9 @@ pub(super) async fn run(arguments: &Arguments) -> Result<ExitCode, Error> {
         return Ok(fail(USAGE, &"--svg names a directory: give the name of a file"));
     }
     create_directory(svg.as_deref().and_then(Path::parent))?;
-    let (data, engines, duration) =
-        (arguments.data.as_deref(), &arguments.engine, Duration::from_secs(seconds));
+    let data = arguments.data.as_deref();
+    let engines = &arguments.engine;
+    let duration = Duration::from_secs(seconds);
     let baseline = arguments.baseline.as_deref();
     let settings =
         Settings { data, engines, baseline, loads, rounds, duration, value_bytes, keys, rate, threads };

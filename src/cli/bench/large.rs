@@ -141,7 +141,8 @@ pub(super) async fn run(arguments: &Arguments) -> Result<ExitCode, Error> {
     let mut turns = Vec::new();
     let result = large::run(&settings, &mut turns, &notify).await;
     if json {
-        let (first, empty) = (turns.get(usize::from(arguments.etcd)), Report::default());
+        let first = turns.get(usize::from(arguments.etcd));
+        let empty = Report::default();
         let systems = turns.iter().map(|turn @ Turn { system, report, error }| SystemOutput {
             system: name(*system),
             report,

@@ -41,7 +41,8 @@ impl Advantage {
     pub(super) fn of(turn: &Turn, turns: &[Turn]) -> Option<Advantage> {
         let etcd = turns.iter().find(|other| other.system == System::Etcd && turn.system != System::Etcd)?;
         let ratios = |own: &Step| {
-            let (dkv, etcd) = (own.cost?, step(etcd, own.phase)?.cost?);
+            let dkv = own.cost?;
+            let etcd = step(etcd, own.phase)?.cost?;
             let ratios = Ratios {
                 speed: ratio(dkv.per_second, etcd.per_second),
                 cpu: ratio(etcd.cpu_micros_per_operation, dkv.cpu_micros_per_operation),

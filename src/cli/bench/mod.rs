@@ -308,7 +308,8 @@ async fn run_transports(
         return Ok(json::line(&rates));
     }
     let Transports { quic_per_second, tcp_per_second, ratio } = rates;
-    let (Load { clients, value_bytes, .. }, rounds) = (transports::LOAD, transports::ROUNDS);
+    let Load { clients, value_bytes, .. } = transports::LOAD;
+    let rounds = transports::ROUNDS;
     Ok(format!(
         "QUIC          {quic_per_second:>8.0} puts per second\n\
          TCP with TLS  {tcp_per_second:>8.0} puts per second\n\
@@ -334,7 +335,8 @@ fn report<T: Serialize>(
     let mut text =
         format!("{:<22}{:>14}{:>14}  dkv/etcd\n", "", "dkv", format!("etcd {}", results.etcd_version));
     for (name, decimals, figure) in figures {
-        let (dkv, etcd) = (figure(&results.dkv), figure(&results.etcd));
+        let dkv = figure(&results.dkv);
+        let etcd = figure(&results.etcd);
         let ratio = if etcd > 0.0 { format!("{:.2}", dkv / etcd) } else { "-".to_owned() };
         text += &format!("{name:<22}{dkv:>14.decimals$}{etcd:>14.decimals$}{ratio:>10}\n");
     }

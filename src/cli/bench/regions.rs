@@ -75,7 +75,8 @@ pub(super) async fn run(arguments: &Arguments) -> Result<ExitCode, Error> {
         json::line(&report)
     } else {
         let latencies = if has_latency { latency_table(&figures, samples) } else { String::new() };
-        let (targets, engine) = (target_table(&report.targets), local.engine);
+        let targets = target_table(&report.targets);
+        let engine = local.engine;
         format!(
             "{latencies}{targets}All members on this machine, engine {engine}; round trips {round_trips}\n"
         )

@@ -22,8 +22,10 @@ pub(super) async fn run(Arguments { seconds, local }: &Arguments) -> Result<Stri
         return Ok(json::line(&costs));
     }
     let Costs { unsharded_puts, sharded_puts, single_put, two_groups, before_move, during_move, .. } = &costs;
-    let (sharded, unsharded) = (sharded_puts.per_second, unsharded_puts.per_second);
-    let (two, one) = (two_groups.p50_ms, single_put.p50_ms);
+    let sharded = sharded_puts.per_second;
+    let unsharded = unsharded_puts.per_second;
+    let two = two_groups.p50_ms;
+    let one = single_put.p50_ms;
     let mut text = format!(
         "{MEMBERS} members with {GROUPS} groups on this machine, engine {}\n\
          puts from 64 clients: {sharded:.0} per second, {:.2} times the unsharded {unsharded:.0}\n\

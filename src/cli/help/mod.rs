@@ -24,7 +24,8 @@ const GROUPS: [(&str, &str); 6] = [
 
 /// The parser of the whole command line.
 pub(super) fn command() -> Command {
-    let (command, mut listing) = (super::Arguments::command(), String::new());
+    let command = super::Arguments::command();
+    let mut listing = String::new();
     let style = *command.get_styles().get_header();
     for (heading, names) in GROUPS {
         _ = writeln!(listing, "{style}{heading}:{style:#}");

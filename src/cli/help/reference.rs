@@ -27,7 +27,7 @@ fn escape(text: &(impl ToString + ?Sized)) -> String {
     let mut escaped = String::new();
     for character in text.to_string().replace("\n\n", ". ").replace(".. ", ". ").chars() {
         is_code ^= character == '`';
-        if character == '|' || !is_code && "<*".contains(character) {
+        if character == '|' || (!is_code && "<*".contains(character)) {
             escaped.push('\\');
         }
         escaped.push(character);
@@ -50,7 +50,8 @@ fn row(argument: &Arg) -> String {
     // A default that is not a value is described within the help.
     if let Some((before, rest)) = meaning.split_once(" [default: ") {
         let (described, after) = rest.split_once(']').expect("the bracket is closed");
-        (default, meaning) = (described.to_owned(), format!("{before}{after}"));
+        default = described.to_owned();
+        meaning = format!("{before}{after}");
     }
     if argument.get_action().takes_values() {
         let values =
@@ -105,7 +106,8 @@ fn page() -> String {
     let mut root = super::command();
     root.build();
     let find = |name: &str| root.find_subcommand(name).expect("the command exists");
-    let (mut index, mut sections) = (String::new(), String::new());
+    let mut index = String::new();
+    let mut sections = String::new();
     for (heading, names) in GROUPS {
         let links = Vec::from_iter(names.split(' ').map(|name| format!("[`{name}`](#dkv-{name})")));
         _ = writeln!(index, "- {heading}: {}", links.join(", "));

@@ -94,7 +94,8 @@ where
     O: Fn(usize) -> Result<S, String>,
 {
     let members: Vec<NodeId> = plan.members().collect();
-    let (mut together, mut happened) = (Together::<Raft>::default(), vec![0; members.len()]);
+    let mut together = Together::<Raft>::default();
+    let mut happened = vec![0; members.len()];
     let mut outcome = Outcome { unseen: plan.unseen, ..Outcome::default() };
     let mut out = io::BufWriter::new(io::stdout().lock());
     while let Some(member) = plan.next(&happened) {
@@ -108,7 +109,8 @@ where
         let line = arguments.shows(outcome.happened).then(|| happening.to_string());
         let verdict = guarded(|| together.happen(id, happening));
         if let Some(event) = line {
-            let (number, time) = (outcome.happened, clock(outcome.last_us));
+            let number = outcome.happened;
+            let time = clock(outcome.last_us);
             let node = together.node(id).map_or_else(|| format!("{id} down"), ToString::to_string);
             // Whoever closed the output has seen enough.
             drop(writeln!(out, "{number:>8} {time} {event:<28} {node}"));

@@ -87,7 +87,8 @@ fn toml(text: &str) -> Result<Vec<Entry>, Problem> {
     let table = DeTable::parse(text)
         .map_err(|error| (line(error.span().map_or(0, |span| span.start)), error.message().to_owned()))?;
     let entries = table.get_ref().iter().map(|(key, value)| {
-        let (line, setting) = (line(key.span().start), key.get_ref().to_string());
+        let line = line(key.span().start);
+        let setting = key.get_ref().to_string();
         let value = plain(value.get_ref()).ok_or_else(|| wrong_type(line, &setting))?;
         Ok(Entry { line, setting, value })
     });
@@ -113,7 +114,8 @@ fn plain(value: &DeValue<'_>) -> Option<String> {
 }
 
 fn yaml(text: &str) -> Result<Vec<Entry>, Problem> {
-    let (parser, anchors) = (Parser::new_from_str(text), BTreeMap::new());
+    let parser = Parser::new_from_str(text);
+    let anchors = BTreeMap::new();
     let mut yaml = Yaml { parser, anchors, aliased_bytes: 0, entries: Vec::new() };
     loop {
         match yaml.next()? {
@@ -176,7 +178,7 @@ impl Yaml<'_> {
                 Event::SequenceStart(..) => self.list(&key)?,
                 _ => return Err(wrong_type(line, &key)),
             };
-            let is_default = value.is_empty() || value == "0" && ZERO_IS_DEFAULT.contains(&key.as_str());
+            let is_default = value.is_empty() || (value == "0" && ZERO_IS_DEFAULT.contains(&key.as_str()));
             if !is_default {
                 self.entries.push(Entry { line, setting: flag(section, &key), value });
             }

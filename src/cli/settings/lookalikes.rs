@@ -21,7 +21,9 @@ fn describe(character: char) -> Option<(&'static str, &'static str)> {
 
 /// The characters of a line without its comment, with a placeholder for those inside quotes.
 fn syntax(line: &str, is_toml: bool) -> Vec<char> {
-    let (mut syntax, mut quote, mut is_escaped) = (Vec::new(), None, false);
+    let mut syntax = Vec::new();
+    let mut quote = None;
+    let mut is_escaped = false;
     for character in line.chars() {
         let previous = syntax.last().copied().unwrap_or(' ');
         match quote {

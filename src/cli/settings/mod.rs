@@ -236,7 +236,9 @@ impl<'a> Merge<'a> {
 
     /// Returns the command line, the notices and the origins. An overridden value is never checked: only etcd may accept it.
     fn finish(mut self) -> Result<(Vec<OsString>, Vec<String>, Origins), SettingsError> {
-        let (mut arguments, mut origins, mut parser) = (Vec::new(), Origins::default(), self.command.clone());
+        let mut arguments = Vec::new();
+        let mut origins = Origins::default();
+        let mut parser = self.command.clone();
         for found in self.values.into_values() {
             match etcd::treatment(&found.setting) {
                 Some(_) if found.is("") && !NEVER_UNSET.contains(&found.setting.as_str()) => {}

@@ -31,7 +31,7 @@ fn mentions(message: &str, found: &Found) -> bool {
     has_word(&format!("--{}", found.setting))
         || parts.chain([value.as_str()]).any(|part| {
             // A short name may also be a word of the sentence. A path or an address is not.
-            part.contains(['/', '.', ':']) && has_word(without_scheme(part))
+            (part.contains(['/', '.', ':']) && has_word(without_scheme(part)))
                 || message.contains(&format!("{part:?}"))
                 || message.strip_prefix(part).is_some_and(|rest| rest.starts_with([':', ' ']))
         })

@@ -14,8 +14,8 @@ fn is_flag(argument: &OsStr) -> bool {
 
 /// Splits a command line. As in etcd, a flag has one dash or two, and its value follows `=` or a space.
 pub(super) fn flags(arguments: &[OsString]) -> Result<Vec<Found>, SettingsError> {
-    let (mut arguments, mut found) =
-        (arguments.iter().filter(|argument| *argument != "--").peekable(), Vec::new());
+    let mut arguments = arguments.iter().filter(|argument| *argument != "--").peekable();
+    let mut found = Vec::new();
     while let Some(argument) = arguments.next() {
         if !is_flag(argument) {
             return Err(SettingsError::NotAFlag(argument.clone()));

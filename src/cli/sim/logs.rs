@@ -42,7 +42,8 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
     let Arguments { seed: first, seeds, steps, json } = *arguments;
     interrupt::watch();
     let mut progress = Progress::new(seeds.saturating_mul(steps), !json);
-    let (mut tally, mut failure) = (Tally::default(), None);
+    let mut tally = Tally::default();
+    let mut failure = None;
     for seed in (0..seeds).map(|place| first.wrapping_add(place)) {
         if interrupt::is_requested() {
             break;

@@ -173,14 +173,14 @@ fn search(arguments: &Arguments) -> ExitCode {
         campaign::servers::run(whole.of_servers().part(shard), &Plan::of_seed, Length::Steps(steps), !json);
     let is_interrupted = interrupt::is_requested();
     let mut output = if json {
-        summary::json(&campaign, &total, (&findings, &servers), is_interrupted)
+        summary::json(&campaign, &total, &findings, &servers, is_interrupted)
     } else {
         format!("{}{servers}\n", summary::text(&campaign, &total, &findings, is_interrupted))
     };
     if coverage && !json {
         output.push_str(&total.seen().tables());
     }
-    let report = report::line((&whole, shard), &total, (&findings, &servers), is_interrupted);
+    let report = report::line(&whole, shard, &total, &findings, &servers, is_interrupted);
     let written = write_report(arguments.report.as_deref(), &report).map_err(|error| fail(FAILED, &error));
     let printed = print(&output).and(written);
     match (printed, findings.len(), &servers.failure) {

@@ -102,10 +102,11 @@ fn simulate(
 ) -> ExitCode {
     let Shared { seed, threads, trace, json } = *shared;
     interrupt::watch();
-    let (mut totals, mut printed) = (Totals::default(), Ok(()));
+    let mut totals = Totals::default();
+    let mut printed = Ok(());
     if trace {
-        let (plan, mut show) =
-            (plan(seed), |line| printed = printed.and_then(|()| print(&format!("{line}\n"))));
+        let plan = plan(seed);
+        let mut show = |line| printed = printed.and_then(|()| print(&format!("{line}\n")));
         show(format!("-- seed {seed} has the features {}", plan.features));
         totals.add(servers::run_plan(&plan, length, Some(&mut show)));
     } else {

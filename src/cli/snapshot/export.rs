@@ -55,10 +55,9 @@ pub(super) fn export(Export { input, output, passwords_file }: &Export) -> Resul
         &mut progress("writing the snapshot"),
         &mut progress("computing the checksum"),
     ];
-    write((&store.view, &accounts), sorter, &staged, passes)
-        .map_err(|error| failed(scratch.explain(error)))?;
+    write(&store.view, &accounts, sorter, &staged, passes).map_err(|error| failed(scratch.explain(error)))?;
     let size_bytes = fs::metadata(&staged).map_err(failed)?.len();
-    let report = report(output, size_bytes, (&summary, &accounts), &locked)?;
+    let report = report(output, size_bytes, &summary, &accounts, &locked)?;
     fs::rename(&staged, output).and_then(|()| sync_parent(output)).map_err(failed)?;
     Ok(report)
 }
@@ -85,11 +84,13 @@ fn check_output<'a>(
 fn report(
     output: &Path,
     size_bytes: u64,
-    (Summary { head, keys, leases, .. }, accounts): (&Summary, &Accounts),
+    Summary { head, keys, leases, .. }: &Summary,
+    accounts: &Accounts,
     locked: &[String],
 ) -> Result<String, SnapshotError> {
-    let (place, revision, oldest) =
-        (output.display(), head.position().revision.0, oldest_revision(&Meta::of(head)?).0);
+    let place = output.display();
+    let revision = head.position().revision.0;
+    let oldest = oldest_revision(&Meta::of(head)?).0;
     let mut text = format!(
         "Exported {place} at revision {revision}, with {keys} keys, {leases} leases and history from revision {oldest}.\n"
     );

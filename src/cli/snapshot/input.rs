@@ -62,7 +62,8 @@ pub(super) fn refuse_sharded(
     Summary { head, leases, .. }: &Summary,
     remedy: &'static str,
 ) -> Result<(), SnapshotError> {
-    let (position, meta) = (head.position(), Meta::of(head)?);
+    let position = head.position();
+    let meta = Meta::of(head)?;
     let is_sharded = matches!(file, SnapshotFile::Backup(..))
         && meta.level >= Level::HISTORY
         && meta.first_event > position.revision

@@ -49,7 +49,8 @@ impl PasswordFile {
 
     /// Sets the file's passwords, and locks the other users whose hash is not bcrypt. Returns the locked users.
     pub(super) fn apply(&self, accounts: &mut Accounts) -> Result<Vec<String>, PasswordError> {
-        let (passwords, mut locked) = (self.parse(accounts)?, Vec::new());
+        let passwords = self.parse(accounts)?;
+        let mut locked = Vec::new();
         for (name, user) in &mut accounts.users {
             if let Some((_, password)) = passwords.get(name) {
                 user.password = Some(bcrypt_hash(password)?);

@@ -120,7 +120,7 @@ pub(super) fn restore(arguments: &Restore) -> Result<String, SnapshotError> {
     let bumped = bump.apply(&store.head)?;
     let options = input.options(nearest_directory(&directory));
     let rewound =
-        arguments.revision.map(|revision| rewind(input, (&file, &store), Revision(revision), &options));
+        arguments.revision.map(|revision| rewind(input, &file, &store, Revision(revision), &options));
     let rewound = rewound.transpose()?;
     store.head = match &rewound {
         Some(rewound) => {
@@ -146,16 +146,18 @@ pub(super) fn restore(arguments: &Restore) -> Result<String, SnapshotError> {
         drawn: random_ids().map_err(io_error(&directory))?,
         segment_bytes: SEGMENT_BYTES,
     };
-    let (revision, report) = (store.head.position().revision, &mut progress("restoring"));
+    let revision = store.head.position().revision;
+    let report = &mut progress("restoring");
     create_member(&directory, &founding, |put| match &layout {
         Some(layout) => {
-            let extract: Extract<'_> = &|part, progress, put| file.extract(&store, part, progress, put);
-            layout.write((&directory, &founding), (extract, revision), report, put)
+            let extract: Extract<'_> =
+                &|head, keeps, progress, put| file.extract(&store, head, keeps, progress, put);
+            layout.write(&directory, &founding, extract, revision, report, put)
         }
         None => file.rewrite(&store, report, put),
     })?;
-    let (revision, groups) =
-        (revision.0, shards.map(|count| format!(" with {count} shards")).unwrap_or_default());
+    let revision = revision.0;
+    let groups = shards.map(|count| format!(" with {count} shards")).unwrap_or_default();
     Ok(format!(
         "Restored member {name} of a new cluster{groups} into {place}, at revision {revision}.\n{notes}Restore the other \
          members, if any. Then start this one, adding your --listen-client-urls and TLS flags:\n  dkv serve --name {name} --data-dir {place} \
@@ -180,8 +182,10 @@ fn create_member(
     member: &NewMember<'_>,
     content: impl FnOnce(Put<'_>) -> io::Result<()>,
 ) -> Result<(), SnapshotError> {
-    let (failed, lock) = (io_error(path), path.join(LOCK));
-    let (new_directories, is_lock_new) = (missing_directories(path), !lock.exists());
+    let failed = io_error(path);
+    let lock = path.join(LOCK);
+    let new_directories = missing_directories(path);
+    let is_lock_new = !lock.exists();
     let created = Directory::take(path).map_err(failed).and_then(|disk| {
         // Another process may have used the directory before this one locked it.
         require_empty(&disk, path)?;

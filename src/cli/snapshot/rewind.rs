@@ -31,12 +31,14 @@ pub(super) struct Rewound {
 
 pub(super) fn rewind(
     input: &Input,
-    (file, summary): (&SnapshotFile, &Summary),
+    file: &SnapshotFile,
+    summary: &Summary,
     revision: Revision,
     options: &EtcdOptions<'_>,
 ) -> Result<Rewound, SnapshotError> {
     refuse_sharded(file, summary, "restore it without --revision")?;
-    let (oldest, latest) = (oldest_revision(&Meta::of(&summary.head)?), summary.head.position().revision);
+    let oldest = oldest_revision(&Meta::of(&summary.head)?);
+    let latest = summary.head.position().revision;
     if !(oldest..=latest).contains(&revision) {
         return Err(SnapshotError::OutsideHistory {
             revision: revision.0,
@@ -50,7 +52,8 @@ pub(super) fn rewind(
         return Ok(Rewound { head: summary.head.clone(), notes, _temporary: None });
     }
     let build = || {
-        let (backup, scratch) = (file.load(summary, options)?, options.scratch()?);
+        let backup = file.load(summary, options)?;
+        let scratch = options.scratch()?;
         let (store, left_out) = copy_keys(&backup.view, revision, scratch.empty_store(options.cache_bytes)?)
             .map_err(|error| scratch.explain(error.into()))?;
         io::Result::Ok((store, scratch, left_out))
@@ -81,8 +84,10 @@ fn copy_keys(
 ) -> Result<(StoredEngine, u64), EngineError> {
     let mut replay = Replay::new(empty, Some(backup.position().revision));
     replay.advance(revision);
-    let (all, mut report, mut done_bytes, mut left_out) =
-        (KeyRange::all(), progress("copying the keys"), 0, 0);
+    let all = KeyRange::all();
+    let mut report = progress("copying the keys");
+    let mut done_bytes = 0;
+    let mut left_out = 0;
     for kv in range_at(backup, &all, revision) {
         let kv = kv?;
         done_bytes += (kv.key.len() + kv.record.value.len()) as u64;

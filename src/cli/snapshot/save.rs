@@ -38,7 +38,8 @@ pub(super) async fn save(Save { file, endpoints: members }: &Save) -> Result<Vec
     let writing = PathBuf::from(writing);
     let outcome = async {
         let mut out = create_for_owner(&writing).map_err(here)?;
-        let (mut report, mut received_bytes) = (progress("receiving the backup"), 0);
+        let mut report = progress("receiving the backup");
+        let mut received_bytes = 0;
         let silent = |_| SnapshotError::Stalled;
         while let Some(message) =
             timeout(SILENCE_MAX, messages.message()).await.map_err(silent)?.map_err(ClientError::Rejected)?

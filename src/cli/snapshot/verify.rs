@@ -74,7 +74,9 @@ pub(super) fn verify(Verify { input, json }: &Verify) -> ExitCode {
             return fail(FAILED, &reason);
         }
     };
-    let (position, place, level) = (head.position(), file.display(), meta.level);
+    let position = head.position();
+    let place = file.display();
+    let level = meta.level;
     let oldest_revision = oldest_revision(&meta).0;
     let (origin, origin_text) = match opened {
         SnapshotFile::Backup(_, Frame { cluster, configuration, .. }) => (

@@ -261,7 +261,8 @@ impl Fact {
         let Some(replica) = member.replica() else {
             return matches!(self, Fact::Role(_)).then_some(Fact::Role(RoleName::Down));
         };
-        let (node, store) = (replica.node(), member.machine());
+        let node = replica.node();
+        let store = member.machine();
         let record = |key: &Bytes| store.get(key).ok().flatten().map(|kv| kv.record);
         Some(match self {
             Fact::Role(_) => Fact::Role(RoleName::of(node.role())),

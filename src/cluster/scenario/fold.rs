@@ -158,7 +158,8 @@ fn compare_answers<P: Policies, K: kv::Rules>(
             && told.index == id.index
             && (*told != id || submitted != command || response != expected)
         {
-            let (found, expected) = (Box::new(response.clone()), Box::new(expected.clone()));
+            let found = Box::new(response.clone());
+            let expected = Box::new(expected.clone());
             return Err(Divergence::Response { request: asked.request, entry: *told, found, expected });
         }
     }

@@ -88,7 +88,8 @@ struct Parser {
 
 impl Parser {
     fn read_line(&mut self, mut words: Words<'_>) -> Parsed<()> {
-        let (number, text) = (words.line, words.normalized());
+        let number = words.line;
+        let text = words.normalized();
         let verb = words.next("a command")?;
         match (&self.setup, verb.text) {
             (None, "cluster") => self.setup = Some(self.read_cluster(&mut words, text)?),

@@ -176,7 +176,8 @@ pub(super) fn store<K: kv::Rules>(store: &StoreOf<K>) -> Vec<String> {
     match store.range(&all_keys()) {
         Ok(all) => lines.extend(all.kvs.iter().map(|kv| {
             let kv::Record { value, create_revision, mod_revision, version, .. } = &kv.record;
-            let (key, value) = (kv.key.escape_ascii(), value.escape_ascii());
+            let key = kv.key.escape_ascii();
+            let value = value.escape_ascii();
             format!("{key}={value} create={} mod={} version={version}", create_revision.0, mod_revision.0)
         })),
         Err(error) => lines.push(format!("unreadable: {error:?}")),

@@ -101,7 +101,8 @@ impl<'a, P: Policies, K: kv::Rules> Run<'a, P, K> {
                 break;
             }
         }
-        let (steps, trace_hash) = (self.cluster.trace().steps(), self.cluster.trace().hash());
+        let steps = self.cluster.trace().steps();
+        let trace_hash = self.cluster.trace().hash();
         let time_ms = self.cluster.time_ms();
         self.output.push_str(&format!("= {steps} steps, {time_ms} ms\n"));
         for line in print::status(&self.cluster) {
@@ -183,7 +184,8 @@ impl<'a, P: Policies, K: kv::Rules> Run<'a, P, K> {
             Command::Ask(request, asking) => return self.ask(request, asking),
             Command::Cancel(name) => {
                 let asked = self.asked_as(name)?;
-                let (at, request) = (asked.at, asked.request);
+                let at = asked.at;
+                let request = asked.request;
                 self.cluster.cancel(at, request);
             }
             Command::Partition(ids) => cluster.partition(ids.iter().copied()),

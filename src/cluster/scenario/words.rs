@@ -167,7 +167,8 @@ pub(super) fn number(line: usize, word: Word<'_>, range: RangeInclusive<u64>) ->
     match plain_number(word.text).filter(|number| range.contains(number)) {
         Some(number) => Ok(number),
         None => {
-            let (low, high) = (range.start(), range.end());
+            let low = range.start();
+            let high = range.end();
             let reason = match *high {
                 u64::MAX => format!("expected a number, found {:?}", word.text),
                 high => format!("expected a number from {low} to {high}, found {:?}", word.text),
@@ -192,7 +193,8 @@ pub(super) fn duration_ms(line: usize, word: Word<'_>, range: RangeInclusive<u64
     match parsed.filter(|duration| range.contains(duration)) {
         Some(duration) => Ok(duration),
         None => {
-            let (low, high) = (range.start(), range.end());
+            let low = range.start();
+            let high = range.end();
             let reason = format!(
                 "expected a duration from {low}ms to {high}ms such as 500ms or 2s, found {:?}",
                 word.text

@@ -78,7 +78,8 @@ impl Start {
         applied: Index,
         effects: &Effects,
     ) -> Start {
-        let (program, output) = (env!("CARGO_PKG_VERSION").into(), Output::of(effects, &mut Vec::new()));
+        let program = env!("CARGO_PKG_VERSION").into();
+        let output = Output::of(effects, &mut Vec::new());
         Start { program, started_us, member, limits, snapshots, applied, output }
     }
 }
@@ -258,7 +259,8 @@ fn decode_steps(reader: &mut Reader<'_>, next: u64, steps: &mut VecDeque<Step>) 
         return Err(DecodeError::new(offset, "earlier steps are missing"));
     }
     while reader.remaining() > 0 {
-        let (time_us, input) = (reader.u64()?, Input::decode(reader)?);
+        let time_us = reader.u64()?;
+        let input = Input::decode(reader)?;
         steps.push_back(Step { time_us, input, output: Option::decode(reader)? });
     }
     Ok(())
@@ -292,7 +294,8 @@ impl<S: Source> Recording<S> {
     /// # Errors
     /// This is no recording, or it is damaged or cut off before the first step.
     pub fn open(source: S) -> Result<(Start, Durable<Bytes>, Recording<S>), Unreadable> {
-        let (record, steps) = (Vec::new(), VecDeque::new());
+        let record = Vec::new();
+        let steps = VecDeque::new();
         let mut recording = Recording { source, offset_bytes: 0, record, steps, next: 1, end: None };
         recording.fill(MAGIC.len())?;
         if recording.record != MAGIC {
@@ -313,7 +316,8 @@ impl<S: Source> Recording<S> {
                     let disk: Durable<Bytes> = from_bytes(&disk)
                         .map_err(|error| refuse(format!("invalid initial disk state: {error}")))?;
                     // What `Node::restore` takes for granted.
-                    let (first, last) = (disk.snapshot.last.index, disk.last().index);
+                    let first = disk.snapshot.last.index;
+                    let last = disk.last().index;
                     if start.applied < first || start.applied > last.max(first) {
                         return Err(refuse("the initial applied index is outside the log".into()));
                     }
@@ -376,7 +380,8 @@ impl<S: Source> Recording<S> {
     /// Reads the next frame and returns its tag; nothing if the file ends before the frame does.
     fn read_frame(&mut self) -> Result<Option<u8>, Unreadable> {
         self.fill(FRAME_HEADER_BYTES)?;
-        let (mut header, mut rest_bytes) = (Reader::new(&self.record), self.record.len() as u64);
+        let mut header = Reader::new(&self.record);
+        let mut rest_bytes = self.record.len() as u64;
         if let (Ok(length), Ok(check), Ok(checksum)) = (header.u32(), header.u32(), header.u32()) {
             let is_intact = crc32c(&length.to_le_bytes()) == check;
             if !is_intact || length == 0 || length as usize > RECORD_BYTES_MAX {

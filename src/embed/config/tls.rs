@@ -175,7 +175,8 @@ fn allowed_hosts(hosts: &[String]) -> Result<AllowedNames, TlsFlagsError> {
 impl MemberTls {
     /// The peer certificate, if peers would refuse it when they dial this address.
     pub(crate) fn peer_certificate_without(&self, address: &str) -> Option<&Path> {
-        let (file, host) = (self.peer_cert_file.as_deref()?, tls::host(address)?);
+        let file = self.peer_cert_file.as_deref()?;
+        let host = tls::host(address)?;
         let is_refused =
             !self.peer_auto_tls && !tls::names_host(tls::certificates(file).ok()?.first()?, &host);
         is_refused.then_some(file)
@@ -333,7 +334,8 @@ impl MemberTls {
     pub(crate) fn for_members(&self) -> Result<Option<Credentials>, TlsFlagsError> {
         let MemberTls { peer_cert_file, peer_key_file, peer_trusted_ca_file, peer_client_cert_auth, .. } =
             self.clone();
-        let (certificate, key) = (self.peer_client_cert_file.clone(), self.peer_client_key_file.clone());
+        let certificate = self.peer_client_cert_file.clone();
+        let key = self.peer_client_key_file.clone();
         let outgoing = files("peer-client-", certificate, key, None, false)?;
         let policy = Policy {
             suites: self.suites()?,

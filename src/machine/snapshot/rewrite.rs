@@ -13,11 +13,13 @@ use crate::machine::{Level, Meta, Row, Shipped, Table, Tables};
 /// in `more`. The position, the sessions, the members and the rows of the `Meta` table come from `head`, which holds nothing else.
 pub(crate) fn rewrite_snapshot<E: From<DecodeError> + From<EngineError>>(
     more: impl FnMut(&mut Vec<u8>) -> Result<bool, E>,
-    (head, key_count): (&impl Tables, usize),
+    head: &impl Tables,
+    key_count: usize,
     piece_bytes: usize,
     mut take: impl FnMut(&[u8]) -> Result<(), E>,
 ) -> Result<(), E> {
-    let (meta, mut piece) = (Meta::of(head)?, Vec::new());
+    let meta = Meta::of(head)?;
+    let mut piece = Vec::new();
     let is_tagged = meta.level > Level::FIRST;
     if is_tagged {
         put_head(head, &mut piece);
@@ -58,7 +60,8 @@ pub(crate) fn rewrite_snapshot<E: From<DecodeError> + From<EngineError>>(
 /// and has rows only in the `Meta` table.
 pub(crate) fn extract_snapshot<E: From<DecodeError> + From<EngineError>>(
     more: impl FnMut(&mut Vec<u8>) -> Result<bool, E>,
-    (head, keeps): (&impl Tables, impl Fn(&Key) -> bool),
+    head: &impl Tables,
+    keeps: impl Fn(&Key) -> bool,
     piece_bytes: usize,
     mut take: impl FnMut(&[u8]) -> Result<(), E>,
 ) -> Result<(), E> {

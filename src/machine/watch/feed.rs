@@ -144,7 +144,8 @@ impl<R: Rules> Watchers<R> {
                 .then(|| message(id, next, Body::Progress))
         } else if may_send {
             watcher.receive::<R>(
-                (stream, id),
+                stream,
+                id,
                 &Selection::of(events.into_iter().map(Arc::new), &selector),
                 next,
             )
@@ -153,7 +154,8 @@ impl<R: Rules> Watchers<R> {
             return;
         };
         if let Some(reply) = reply {
-            (cursor.reported, cursor.report_at) = (next, now + REPORT_INTERVAL);
+            cursor.reported = next;
+            cursor.report_at = now + REPORT_INTERVAL;
             send(credit, reply, out);
         }
         watcher.next = next;

@@ -120,7 +120,8 @@ impl Watcher {
     /// The message with those events of a pass that this watcher has not had.
     fn receive<R: Rules>(
         &mut self,
-        (stream, id): (StreamId, WatchId),
+        stream: StreamId,
+        id: WatchId,
         all: &Selection,
         end: Revision,
     ) -> Option<Message> {
@@ -163,7 +164,7 @@ impl<R: Rules> Watchers<R> {
         self.streams.remove(&stream);
         self.progress.remove(&stream);
         debug_assert!(
-            self.count > 0 || self.key_bytes == 0 && self.runnable.is_empty() && self.due.is_empty(),
+            self.count > 0 || (self.key_bytes == 0 && self.runnable.is_empty() && self.due.is_empty()),
             "the last watcher leaves nothing behind"
         );
     }
@@ -182,10 +183,12 @@ impl<R: Rules> Watchers<R> {
         &mut self,
         stream: StreamId,
         create: Create,
-        (view, seen): (&impl Tables, Revision),
+        view: &impl Tables,
+        seen: Revision,
         out: &mut Vec<Message>,
     ) -> Result<(), EngineError> {
-        let (latest, first_event) = (view.position().revision, Meta::of(view)?.first_event);
+        let latest = view.position().revision;
+        let first_event = Meta::of(view)?.first_event;
         let Some((id, watcher)) = self.admit(stream, create, Ok(latest.max(seen)), &view.sizes(), out) else {
             return Ok(());
         };
@@ -214,7 +217,8 @@ impl<R: Rules> Watchers<R> {
         sizes: &Sizes,
         out: &mut Vec<Message>,
     ) -> Option<(WatchId, Watcher)> {
-        let (now, bytes) = (latest.unwrap_or_default(), key_bytes(&selector.keys));
+        let now = latest.unwrap_or_default();
+        let bytes = key_bytes(&selector.keys);
         let open = self.streams.get_mut(&stream)?;
         let rejection = if matches!(&selector.keys, KeyRange::Between(from, until) if from >= until) {
             Some(Rejection::EmptyRange)
@@ -238,7 +242,8 @@ impl<R: Rules> Watchers<R> {
             open.next_id - 1
         });
         send(&mut open.credit, Message::new(stream, Some(id), now, Body::Created), out);
-        (self.count, self.key_bytes) = (self.count + 1, self.key_bytes + bytes);
+        self.count += 1;
+        self.key_bytes += bytes;
         let next = start.unwrap_or(now.next());
         Some((id, Watcher { selector, next, progress_notify, fragment, is_idle: true }))
     }
@@ -319,7 +324,8 @@ impl<R: Rules> Watchers<R> {
     /// Does a bounded amount of delivery. Call it after every other method and for every new view, and again at once while
     /// it returns true.
     pub fn advance(&mut self, view: &impl Tables, out: &mut Vec<Message>) -> Result<bool, EngineError> {
-        let (meta, end) = (Meta::of(view)?, view.position().revision.next());
+        let meta = Meta::of(view)?;
+        let end = view.position().revision.next();
         self.advance_synced(view, &meta, out)?;
         for _ in 0..view.sizes().streams_per_advance.min(self.runnable.len()) {
             let Some(&stream) = self.runnable.range(self.turn..).next().or(self.runnable.first()) else {
@@ -338,7 +344,8 @@ impl<R: Rules> Watchers<R> {
         meta: &Meta,
         out: &mut Vec<Message>,
     ) -> Result<(), EngineError> {
-        let (start, mut end) = (self.next, view.position().revision.next());
+        let start = self.next;
+        let mut end = view.position().revision.next();
         let mut fallen = Vec::new();
         // One view may bring both an event and its compaction. Such an event is delivered as long as it is not swept.
         if start < meta.first_event && start < first_unswept(view, meta)? {
@@ -355,7 +362,7 @@ impl<R: Rules> Watchers<R> {
                     }
                     let selection = selection.get_or_insert_with(|| pass.select(&group.selector));
                     let watcher = watchers.get_mut(&id).expect("it is indexed");
-                    if let Some(message) = watcher.receive::<R>((stream, id), selection, pass.end) {
+                    if let Some(message) = watcher.receive::<R>(stream, id, selection, pass.end) {
                         send(credit, message, out);
                     }
                 }
@@ -393,7 +400,8 @@ impl<R: Rules> Watchers<R> {
             self.streams.get_mut(&stream).expect("it is open");
         let Some(start) = behind.iter().map(|id| watchers[id].next).min() else { return Ok(()) };
         let pass = Pass::read::<R>(view, index, start..self.next, meta.compacted)?;
-        let (end, mut starved) = (pass.end, BTreeSet::new());
+        let end = pass.end;
+        let mut starved = BTreeSet::new();
         for group in pass.groups.values() {
             let mut selection = None;
             for &(_, id) in &group.watchers {
@@ -403,7 +411,7 @@ impl<R: Rules> Watchers<R> {
                 }
                 let selection = selection.get_or_insert_with(|| pass.select(&group.selector));
                 let watcher = watchers.get_mut(&id).expect("it is indexed");
-                if let Some(message) = watcher.receive::<R>((stream, id), selection, end) {
+                if let Some(message) = watcher.receive::<R>(stream, id, selection, end) {
                     send(credit, message, out);
                 }
             }
@@ -428,7 +436,7 @@ impl<R: Rules> Watchers<R> {
         let revision = before(self.next);
         self.progress.retain(|stream, ProgressRequest { least, blocked_by }| {
             let Stream { watchers, credit, behind, .. } = self.streams.get_mut(stream).expect("it is open");
-            if revision < *least || !behind.is_empty() && !R::reports_progress_while_behind() {
+            if revision < *least || (!behind.is_empty() && !R::reports_progress_while_behind()) {
                 return true;
             }
             let is_blocking = |next: &Revision| !R::progress_reaches(revision, *next);

@@ -47,8 +47,12 @@ impl<'a> Pass<'a> {
         revisions: core::ops::Range<Revision>,
         compacted: Option<Revision>,
     ) -> Result<Pass<'a>, EngineError> {
-        let (mut groups, mut events, mut end) = (BTreeMap::new(), Vec::new(), revisions.end);
-        let (sizes, mut work, mut bytes) = (view.sizes(), 0, 0);
+        let mut groups = BTreeMap::new();
+        let mut events = Vec::new();
+        let mut end = revisions.end;
+        let sizes = view.sizes();
+        let mut work = 0;
+        let mut bytes = 0;
         let mut previous_bytes = 0;
         for change in changes(view, ChangeId::first_of(revisions.start)) {
             let change = change?;
@@ -62,21 +66,24 @@ impl<'a> Pass<'a> {
                 end = if sequence == 0 { revision } else { revision.next() };
                 break;
             }
-            let (mut candidates, mut is_wanted, mut prev_kv) = (0, false, false);
+            let mut candidates = 0;
+            let mut is_wanted = false;
+            let mut prev_kv = false;
             for group @ Group { selector, .. } in index.candidates(&change.key) {
                 candidates += 1;
                 if selector.keys.contains(&change.key)
                     && passes_filter(selector, change.kind == Kind::Deleted)
                 {
                     groups.insert(selector, group);
-                    (is_wanted, prev_kv) = (true, prev_kv || selector.prev_kv);
+                    is_wanted = true;
+                    prev_kv = prev_kv || selector.prev_kv;
                 }
             }
             work += 1 + candidates / 16;
             if is_wanted {
                 let event = change.event(view, |previous| {
                     if Some(revision) <= compacted
-                        || !prev_kv && previous.value_bytes() >= sizes.apart_bytes_min
+                        || (!prev_kv && previous.value_bytes() >= sizes.apart_bytes_min)
                     {
                         return false;
                     }

@@ -41,7 +41,8 @@ pub(super) fn load() -> io::Result<Credentials> {
 }
 
 fn of(get: impl Fn(&str) -> Option<String>) -> Option<Credentials> {
-    let (key, secret) = (get("aws_access_key_id")?, get("aws_secret_access_key")?);
+    let key = get("aws_access_key_id")?;
+    let secret = get("aws_secret_access_key")?;
     Some(match get("aws_session_token") {
         Some(token) => Credentials::new_with_token(key, secret, token),
         None => Credentials::new(key, secret),

@@ -81,7 +81,8 @@ impl Store {
 
     /// The names and lengths of the objects right below the prefix.
     pub(super) fn list(&self) -> io::Result<Vec<(String, u64)>> {
-        let (mut objects, mut token) = (Vec::new(), None::<String>);
+        let mut objects = Vec::new();
+        let mut token = None::<String>;
         loop {
             let mut list = self.bucket.list_objects_v2(Some(&self.credentials));
             list.with_prefix(&self.prefix);
@@ -110,7 +111,8 @@ impl Store {
 
     /// Uploads what `write` produces, and returns its length. It holds one part in memory.
     pub(super) fn put(&self, name: &str, write: impl FnOnce(Put<'_>) -> io::Result<()>) -> io::Result<u64> {
-        let (key, credentials) = (self.key(name), Some(&self.credentials));
+        let key = self.key(name);
+        let credentials = Some(&self.credentials);
         let create = self.bucket.create_multipart_upload(credentials, &key);
         let created = self.send(Method::POST, &create, None, Bytes::new())?;
         let created = parse(&created, CreateMultipartUpload::parse_response)?;
@@ -126,7 +128,9 @@ impl Store {
         upload: &str,
         write: impl FnOnce(Put<'_>) -> io::Result<()>,
     ) -> io::Result<u64> {
-        let (mut part, mut tags, mut length_bytes) = (Vec::new(), Vec::<String>::new(), 0);
+        let mut part = Vec::new();
+        let mut tags = Vec::<String>::new();
+        let mut length_bytes = 0;
         let send = |part: Vec<u8>, tags: &mut Vec<String>| {
             let digest = STANDARD.encode(Md5::digest(&part));
             let mut action =
@@ -284,7 +288,8 @@ fn header_text(response: &Response<Bytes>, name: header::HeaderName) -> io::Resu
 
 /// The error for an unwanted response. The rest of its body may repeat the signature.
 fn refusal(response: &Response<Bytes>) -> io::Error {
-    let (body, status) = (String::from_utf8_lossy(response.body()), response.status());
+    let body = String::from_utf8_lossy(response.body());
+    let status = response.status();
     let element = |name: &str| Some(body.split_once(&format!("<{name}>"))?.1.split_once('<')?.0);
     let reason = match (element("Code"), element("Message")) {
         (Some(code), message) => {
@@ -326,7 +331,8 @@ impl DiskFile for Object<'_> {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
             bytes[..count].copy_from_slice(&available[..count]);
-            (offset, bytes) = (offset + count as u64, &mut bytes[count..]);
+            offset += count as u64;
+            bytes = &mut bytes[count..];
         }
         Ok(())
     }

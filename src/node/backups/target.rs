@@ -135,7 +135,8 @@ impl Target {
         if !directory.exists() {
             create_directory_for_owner(directory).and_then(|()| sync_parent(directory))?;
         }
-        let (path, unfinished) = (directory.join(name), directory.join(format!("{name}{UNFINISHED}")));
+        let path = directory.join(name);
+        let unfinished = directory.join(format!("{name}{UNFINISHED}"));
         let is_shared = directory.metadata()?.dev() == data_directory.metadata()?.dev();
         let written = write_file(&unfinished, is_shared, write).and_then(|length_bytes| {
             fs::rename(&unfinished, &path).and_then(|()| sync_parent(&path)).map(|()| length_bytes)
@@ -186,7 +187,9 @@ fn write_file(
     is_shared: bool,
     write: impl FnOnce(Put<'_>) -> io::Result<()>,
 ) -> io::Result<u64> {
-    let (mut file, mut length_bytes, mut synced_bytes) = (create_for_owner(path)?, 0, 0);
+    let mut file = create_for_owner(path)?;
+    let mut length_bytes = 0;
+    let mut synced_bytes = 0;
     write(&mut |chunk| {
         if is_shared {
             require_space(path, RESERVE_BYTES).map_err(|error| {

@@ -25,7 +25,8 @@ impl Grouping {
     /// The prefixes at which a key counts, the shortest first. A key without a separator after the base counts by
     /// itself. The key must start with the base.
     pub(crate) fn prefixes<'a>(&self, key: &'a [u8]) -> impl Iterator<Item = &'a [u8]> + use<'a> {
-        let (key, separator) = (&key[..key.len().min(self.base.len() + PREFIX_BYTES_MAX)], self.separator);
+        let key = &key[..key.len().min(self.base.len() + PREFIX_BYTES_MAX)];
+        let separator = self.separator;
         // A separator right after the base ends no part.
         let ends = (self.base.len() + 1..key.len()).filter(move |at| u32::from(key[*at]) == separator);
         let mut prefixes = ends.take(self.depth as usize).map(move |at| &key[..=at]);

@@ -63,7 +63,8 @@ impl Space {
     }
 
     fn add(&mut self, key: &[u8], value_bytes: usize, is_old: bool) {
-        let (bytes, none) = ((key.len() + value_bytes) as u64, SpaceRow::default());
+        let bytes = (key.len() + value_bytes) as u64;
+        let none = SpaceRow::default();
         let row = if is_old {
             SpaceRow { versions: 1, history_bytes: bytes, ..none }
         } else {

@@ -75,7 +75,8 @@ mod tests {
 
     #[test]
     fn a_full_table_keeps_the_rows_that_are_large_by_any_measure() {
-        let (mut tally, count) = (Tally::<[u64; 3]>::default(), 3 * ROWS_MAX as u64);
+        let mut tally = Tally::<[u64; 3]>::default();
+        let count = 3 * ROWS_MAX as u64;
         tally.add([&b"heavy"[..]], &[1, 1 << 30, 0]);
         for number in 0..count {
             tally.add([&number.to_be_bytes()[..]], &[1, 1, 0]);

@@ -25,7 +25,8 @@ pub(crate) struct Donations {
 impl Client {
     pub(crate) fn donations(&self) -> Donations {
         let source = Arc::clone(&self.store.source);
-        let (archive, stores) = (Arc::clone(&self.store.archive), Weak::clone(&self.store.stores));
+        let archive = Arc::clone(&self.store.archive);
+        let stores = Weak::clone(&self.store.stores);
         Donations {
             source,
             archive,

@@ -113,8 +113,8 @@ impl Client {
 
     /// The peers that this member refused at their last attempt, or at whose address it found another cluster.
     pub(crate) fn refusals(&self) -> Refusals {
-        let (mut refusals, roster) =
-            (self.published.refusals.latest().value, self.published.roster.latest().value);
+        let mut refusals = self.published.refusals.latest().value;
+        let roster = self.published.roster.latest().value;
         refusals.retain(|member, _| !roster.has_lost(*member));
         refusals
     }
@@ -128,8 +128,8 @@ impl Client {
 
     /// What gossip says of each current member.
     pub(crate) fn liveness(&self) -> BTreeMap<NodeId, Liveness> {
-        let (configuration, verdicts) =
-            (self.published.roster.latest().value.configuration, self.published.verdicts.lock());
+        let configuration = self.published.roster.latest().value.configuration;
+        let verdicts = self.published.verdicts.lock();
         let of = |id| verdicts.of_gossip.get(&id).copied().unwrap_or(Liveness::Unknown);
         configuration.members().map(|id| (id, of(id))).collect()
     }
@@ -147,8 +147,8 @@ impl Client {
     /// Takes the verdicts of gossip, and tells the host if the dead have changed. An overloaded host is told next time.
     pub(crate) fn report_liveness(&self, liveness: BTreeMap<NodeId, Liveness>) {
         let dead = liveness.iter().filter(|(_, state)| **state == Liveness::Dead);
-        let (dead, mut verdicts): (BTreeSet<NodeId>, _) =
-            (dead.map(|(id, _)| *id).collect(), self.published.verdicts.lock());
+        let dead: BTreeSet<NodeId> = dead.map(|(id, _)| *id).collect();
+        let mut verdicts = self.published.verdicts.lock();
         verdicts.of_gossip = liveness;
         if dead != verdicts.hinted && self.notify(Input::Hints(dead.clone())) {
             verdicts.hinted = dead;

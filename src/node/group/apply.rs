@@ -85,7 +85,9 @@ impl<D: Disk, F: DiskFile> Applier<D, F> {
         mut apply: ApplyLoop<SharedEngine>,
         mut work: Receiver<ApplyWork>,
     ) -> Result<(), ServerError> {
-        let (mut batch, mut bases, pulse) = (Vec::new(), Vec::new(), Arc::clone(&self.pulse));
+        let mut batch = Vec::new();
+        let mut bases = Vec::new();
+        let pulse = Arc::clone(&self.pulse);
         // A conversion goes on without waiting for an entry.
         let mut is_due = apply.machine().engine().awaits_conversion();
         loop {
@@ -176,7 +178,8 @@ impl<D: Disk, F: DiskFile> Executor<SharedEngine> for Applier<D, F> {
         &mut self,
         mut sweep: impl FnMut(usize) -> Result<bool, EngineError>,
     ) -> Result<bool, EngineError> {
-        let (begun, is_on_disk) = (Instant::now(), self.stores.options.is_on_disk());
+        let begun = Instant::now();
+        let is_on_disk = self.stores.options.is_on_disk();
         loop {
             let is_complete = sweep(if is_on_disk { SWEEP_CHANGES_ON_DISK } else { SWEEP_CHANGES })?;
             if is_complete || !is_on_disk || begun.elapsed() >= SWEEP_TIME_ON_DISK {
@@ -205,7 +208,8 @@ impl<D: Disk, F: DiskFile> Executor<SharedEngine> for Applier<D, F> {
             self.channels.flushes.send(flusher::Job::Switch(writer)).map_err(|_| End::Closed)?;
         }
         self.metrics.activity.loads_ended.add(1);
-        (self.begun, self.lease_count) = (None, engine.lease_count());
+        self.begun = None;
+        self.lease_count = engine.lease_count();
         Ok(engine)
     }
 

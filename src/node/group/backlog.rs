@@ -49,7 +49,8 @@ mod tests {
 
     #[test]
     fn the_backlog_is_full_until_enough_is_applied() {
-        let (mut backlog, command) = (Backlog::default(), Bytes::from(vec![0; 1 << 20]));
+        let mut backlog = Backlog::default();
+        let command = Bytes::from(vec![0; 1 << 20]);
         for index in 1..=65 {
             assert_eq!(backlog.is_full(), index == 65);
             let entry =

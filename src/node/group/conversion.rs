@@ -68,7 +68,8 @@ impl Conversion {
             && let Ok(left) = engine.unconverted_keys()
         {
             self.logged_at = Some(Instant::now());
-            let (all, what) = (engine.key_count() as u64, "moving large values apart from the index");
+            let all = engine.key_count() as u64;
+            let what = "moving large values apart from the index";
             match left {
                 0 => tracing::info!("{what}: all live keys are done, and their history follows"),
                 _ => tracing::info!("{what}: {} of {all} live keys are done", all - left),

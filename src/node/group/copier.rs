@@ -61,7 +61,8 @@ struct Copier {
 /// # Errors
 /// The disk failed.
 pub(super) fn run(stores: Arc<Stores>, channels: Channels) -> io::Result<()> {
-    let (recipient, answered_at) = (Recipient::default(), Instant::now());
+    let recipient = Recipient::default();
+    let answered_at = Instant::now();
     let mut copier = Copier {
         stores,
         channels,
@@ -80,8 +81,8 @@ pub(super) fn run(stores: Arc<Stores>, channels: Channels) -> io::Result<()> {
             let ordered = copier.channels.work.poll_take(context, &mut orders);
             if let Some(Poll::Ready(outcome)) = copier.call.as_mut().map(|call| Pin::new(call).poll(context))
             {
-                (copier.call, answer) =
-                    (None, Some(outcome.unwrap_or(Err(io::ErrorKind::NotConnected.into()))));
+                copier.call = None;
+                answer = Some(outcome.unwrap_or(Err(io::ErrorKind::NotConnected.into())));
             }
             if ordered.is_ready() || answer.is_some() {
                 Poll::Ready(!matches!(ordered, Poll::Ready(Err(_))))
@@ -111,7 +112,8 @@ impl Copier {
                     tracing::info!(
                         "copying the store of member {donor:x}: the log no longer reaches this member"
                     );
-                    (self.call, self.answered_at) = (None, Instant::now());
+                    self.call = None;
+                    self.answered_at = Instant::now();
                 }
             }
             CopyWork::Cancel => {
@@ -129,7 +131,9 @@ impl Copier {
                     copy.engine.size_bytes() >> 20
                 );
                 drop(self.channels.accepted.push(copy));
-                (self.goal, self.recipient, self.is_reported) = (None, Recipient::default(), false);
+                self.goal = None;
+                self.recipient = Recipient::default();
+                self.is_reported = false;
             }
             CopyWork::Declined => self.is_reported = false,
         }
@@ -195,7 +199,8 @@ impl Copier {
             return Ok(());
         }
         if self.goal.is_none() {
-            (self.recipient, self.call) = (Recipient::default(), None);
+            self.recipient = Recipient::default();
+            self.call = None;
             return self.copy.take().map_or(Ok(()), StoredEngine::discard);
         }
         if self.call.is_none() {

@@ -122,7 +122,8 @@ pub(crate) struct Driver<R> {
 impl<R: Rules> Driver<R> {
     /// Wraps a host that has just started at time zero, and carries out the effects of its start.
     pub(super) fn new(
-        (host, output): (Host<R>, Output),
+        host: Host<R>,
+        output: Output,
         channels: Channels,
         recorder: Recorder,
         metrics: Arc<Metrics>,
@@ -160,8 +161,11 @@ impl<R: Rules> Driver<R> {
 
     /// Runs until the worker threads are gone.
     pub(in crate::node) async fn run(mut self) {
-        let (mut calls, mut reports, mut packets) = (Vec::new(), Vec::new(), Vec::new());
-        let (mut levels, mut reads) = (Vec::new(), Vec::new());
+        let mut calls = Vec::new();
+        let mut reports = Vec::new();
+        let mut packets = Vec::new();
+        let mut levels = Vec::new();
+        let mut reads = Vec::new();
         let mut timer = pin!(sleep_until(self.sample_at));
         loop {
             let sample_by = self.sample_at + self.channels.sample_slack;
@@ -170,7 +174,8 @@ impl<R: Rules> Driver<R> {
             if wake_at < timer.deadline() || timer.is_elapsed() {
                 timer.as_mut().reset(wake_at);
             }
-            let (is_reading, mut has_waited) = (self.host.is_reading(), false);
+            let is_reading = self.host.is_reading();
+            let mut has_waited = false;
             let workers_are_gone = poll_fn(|context| {
                 if let Poll::Ready(Err(_)) = self.channels.reports.poll_take(context, &mut reports) {
                     return Poll::Ready(true);
@@ -323,7 +328,8 @@ impl<R: Rules> Driver<R> {
 
     /// Carries out the effects in order. A push fails only if its worker is gone, and then the server is stopping.
     fn execute(&mut self) {
-        let (mut effects, mut wakeups) = (take(&mut self.output.effects), Wakeups::default());
+        let mut effects = take(&mut self.output.effects);
+        let mut wakeups = Wakeups::default();
         // Whether the lease served the read whose reply comes next.
         let mut by_lease = None;
         for effect in drain_effects(&mut effects) {
@@ -346,7 +352,8 @@ impl<R: Rules> Driver<R> {
                     if let Packet::Raft { envelope, .. } = &packet
                         && let Message::Heartbeat { .. } = envelope.message
                     {
-                        let (term, now) = (self.status.term, Instant::now());
+                        let term = self.status.term;
+                        let now = Instant::now();
                         self.heartbeats.entry(envelope.to).or_insert(now);
                         if self
                             .last_heartbeat
@@ -458,7 +465,8 @@ impl<R: Rules> Driver<R> {
     }
 
     fn fetch_entries(&mut self, leader: NodeId, after: Index) {
-        let ((responder, call), metrics) = (answer(), Arc::clone(&self.metrics));
+        let (responder, call) = answer();
+        let metrics = Arc::clone(&self.metrics);
         drop(self.channels.fetches.push(FetchCall {
             donor: leader,
             fetch: Fetch::Entries(after),

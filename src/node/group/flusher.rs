@@ -69,8 +69,9 @@ impl Flusher {
     }
 
     fn work(&mut self, mut writer: Writer, jobs: &mpsc::Receiver<Job>) -> io::Result<()> {
-        let (monitor, mut rewrites, mut measure_at) =
-            (Arc::clone(&self.stores.monitor), Rewrites::default(), Instant::now());
+        let monitor = Arc::clone(&self.stores.monitor);
+        let mut rewrites = Rewrites::default();
+        let mut measure_at = Instant::now();
         let mut flushed_at = Instant::now();
         writer.go_live();
         self.source.follow(&writer, None);

@@ -27,7 +27,8 @@ impl Guard {
         host: Sender<Input>,
         process: &Process,
     ) -> io::Result<Guard> {
-        let ((request, mut requests), reporter) = (queue(1), process.clone());
+        let (request, mut requests) = queue(1);
+        let reporter = process.clone();
         process.spawn("directory", move || {
             let Some(tracker) = tracker else { return Ok(()) };
             if let Some(name) = tracker.copy_on_write_file_system() {

@@ -73,7 +73,9 @@ pub(super) fn run<D: Disk>(
 
 impl<D: Disk> Writer<'_, D> {
     fn sync(&mut self, jobs: &mut Vec<Job>) -> Result<(), Option<io::Error>> {
-        let (segment, mut reclaims, mut is_checked) = (self.wal.segment(), false, false);
+        let segment = self.wal.segment();
+        let mut reclaims = false;
+        let mut is_checked = false;
         for job in jobs.drain(..) {
             reclaims |= matches!(job, Job::Compact(_));
             match job {
@@ -152,7 +154,8 @@ mod tests {
         let genesis = Durable::genesis(NodeId(0), Configuration::of_voters([NodeId(0)]));
         let wal = Wal::create(disk.clone(), 1, &genesis, 2048).expect("the disk works");
         disk.fail_at(disk.operations() + 1, Fault::Full);
-        let ((to_log, writes), (reports, to_server)) = (queue(1), queue(1));
+        let (to_log, writes) = queue(1);
+        let (reports, to_server) = queue(1);
         let (spares, _wanted) = queue(1);
         let id = EntryId::new(Term(1), Index(1));
         let entry = Entry { id, payload: Payload::Command(Bytes::from(vec![7; 4096])) };

@@ -139,12 +139,15 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
     /// Restores the store and the replica from the directory. A conversion takes long, so it has a thread of its own.
     pub(crate) async fn new(
         directory: Arc<D>,
-        (wal, durable): (Wal<Arc<D>>, Durable<Bytes>),
-        (settings, extras): (&Settings, &Extras),
+        wal: Wal<Arc<D>>,
+        durable: Durable<Bytes>,
+        settings: &Settings,
+        extras: &Extras,
     ) -> Result<Self, ServerError> {
         let (hint, applied) = AppliedHint::open(&directory, wal.id())?;
         let stores = Arc::new(Stores::new(AnyDisk::new(Arc::clone(&directory)), extras.engine, wal.id())?);
-        let (running, quota_bytes) = (Running(Arc::clone(&stores.monitor)), settings.quota_bytes);
+        let running = Running(Arc::clone(&stores.monitor));
+        let quota_bytes = settings.quota_bytes;
         let restore = move || {
             let StoredEngine { engine, mut writer, .. } = start::open(&stores, &durable, quota_bytes)?;
             let mut store = StateMachine::open(engine);
@@ -163,7 +166,8 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
         };
         let (stores, durable, store, writer, roster) =
             tokio::task::spawn_blocking(restore).await.map_err(|_| ServerError::WorkerEnded)??;
-        let (id, applied) = (settings.identity.member, store.applied().index);
+        let id = settings.identity.member;
+        let applied = store.applied().index;
         let replica = Replica::restore(id, Limits::default(), settings.snapshots, &durable, applied);
         Ok(Restored { directory, wal, durable, hint, stores, store, writer, running, roster, replica })
     }
@@ -180,9 +184,11 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
     /// guard of its directory.
     pub(crate) fn spawn(
         self,
-        (settings, extras): (&Settings, &Extras),
+        settings: &Settings,
+        extras: &Extras,
         process: &Process,
-        (admission, refusals): (Sender<admission::Command>, Watch<u64, Refusals>),
+        admission: Sender<admission::Command>,
+        refusals: Watch<u64, Refusals>,
         admission_pulse: Arc<Pulse>,
     ) -> io::Result<(Standby<R>, Client, GroupQueues, Guard)> {
         let Restored {
@@ -197,7 +203,8 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
             roster,
             replica,
         } = self;
-        let (node, applied) = (replica.0.node(), store.applied().index);
+        let node = replica.0.node();
+        let applied = store.applied().index;
         let recorder = match &settings.recording {
             Some(recording) => {
                 let start = Start::new(
@@ -211,7 +218,8 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
             }
             None => Recorder::default(),
         };
-        let (archive, weak_stores) = (wal.open_archive()?, Arc::downgrade(&stores));
+        let archive = wal.open_archive()?;
+        let weak_stores = Arc::downgrade(&stores);
         let timers = timers::TimerFile::open(&directory, wal.id());
         let (report, reports) = queue(UNBOUNDED);
         let guard = Guard::spawn(directory.tracker(), report.clone(), process)?;
@@ -219,21 +227,24 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
         let [log_pulse, apply_pulse, snapshot_pulse] = pulses.clone();
         let files =
             |pulse: &Arc<Pulse>| Snapshots::new(Arc::new(Pulsing(Arc::clone(&directory), Arc::clone(pulse))));
-        let (apply_files, worker_files) = (files(&apply_pulse), files(&snapshot_pulse));
+        let apply_files = files(&apply_pulse);
+        let worker_files = files(&snapshot_pulse);
         drop(report.push(Input::StoreSize(store.engine().size_bytes())));
         store.take_report()?.into_iter().for_each(|machine| drop(report.push(Input::Machine(machine))));
 
         let (want_segment, wanted) = queue(1);
         want_segment.push(()).expect("the queue is empty");
         let (publish_space, has_space) = watch(0, true);
-        let (disk, segment_bytes) = (Arc::clone(&directory), settings.segment_bytes);
+        let disk = Arc::clone(&directory);
+        let segment_bytes = settings.segment_bytes;
         process.spawn("preallocator", move || {
             preallocator::run(&disk, segment_bytes, wanted, publish_space);
             Ok(())
         })?;
 
         let (log, writes) = queue(UNBOUNDED);
-        let (persisted, metrics) = (report.clone(), Arc::clone(&process.metrics));
+        let persisted = report.clone();
+        let metrics = Arc::clone(&process.metrics);
         process.spawn("log", move || {
             Ok(log_writer::run(wal, writes, &persisted, &want_segment, &metrics, &log_pulse)?)
         })?;
@@ -245,34 +256,38 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
         })?;
 
         let (snapshots, jobs) = queue(UNBOUNDED);
-        let (finished, is_on_disk) = (report.clone(), extras.engine.is_on_disk());
+        let finished = report.clone();
+        let is_on_disk = extras.engine.is_on_disk();
         let counted = Arc::clone(&process.metrics);
         process.spawn("snapshots", move || {
             Ok(snapshot_worker::run(worker_files, is_on_disk, jobs, &finished, &purged, &counted.activity)?)
         })?;
 
-        let (monitor, source) = (Arc::clone(&stores.monitor), Arc::<Source>::default());
-        let ((flushes, flush_jobs), (new_bases, bases)) = (mpsc::channel(), queue(UNBOUNDED));
+        let monitor = Arc::clone(&stores.monitor);
+        let source = Arc::<Source>::default();
+        let (flushes, flush_jobs) = mpsc::channel();
+        let (new_bases, bases) = queue(UNBOUNDED);
         let (defragment, defragments) = queue(WAITING_REQUESTS_MAX);
         if let Some(writer) = writer {
-            let (stores, source) = (Arc::clone(&stores), Arc::clone(&source));
+            let stores = Arc::clone(&stores);
+            let source = Arc::clone(&source);
             let flusher = Flusher { stores, source, bases: new_bases, defragments };
             process.spawn("flush", move || Ok(flusher.run(writer, &flush_jobs)?))?;
         }
 
-        let ((copy, work), (fetch, fetches), (accepted, copies)) =
-            (queue(UNBOUNDED), queue(UNBOUNDED), queue(UNBOUNDED));
-        let (of_copier, channels) = (
-            Arc::clone(&stores),
-            copier::Channels { work, fetches: fetch.clone(), accepted, reports: report.clone() },
-        );
+        let (copy, work) = queue(UNBOUNDED);
+        let (fetch, fetches) = queue(UNBOUNDED);
+        let (accepted, copies) = queue(UNBOUNDED);
+        let of_copier = Arc::clone(&stores);
+        let channels = copier::Channels { work, fetches: fetch.clone(), accepted, reports: report.clone() };
         process.spawn("copy", move || Ok(copier::run(of_copier, channels)?))?;
 
         let channels = StoreChannels { flushes, bases, copies, accepted: Vec::new() };
         let (apply, work) = queue(UNBOUNDED);
         let (views, view) = watch(applied, Arc::new(store.engine().clone()));
         let (rosters, latest_roster) = watch(applied, roster.clone());
-        let (files, jobs) = (apply_files, snapshots.clone());
+        let files = apply_files;
+        let jobs = snapshots.clone();
         let metrics = Arc::clone(&process.metrics);
         let apply_loop = ApplyLoop::new(store, roster.clone(), stores.options.flush_bytes());
         let applier = Applier {
@@ -368,7 +383,8 @@ impl<R: Rules> Standby<R> {
         let Standby { replica, roster, channels, recorder } = self;
         let mut output = Output { effects: Vec::new(), journal: recorder.is_on().then(Vec::new) };
         let config = host::Config { timers: channels.timers.saved.clone(), ..config };
-        let host = Host::start(Duration::ZERO, config, replica, roster, &mut output);
-        Driver::new((host, output), channels, recorder, Arc::clone(&process.metrics))
+        let (replica, effects) = replica;
+        let host = Host::start(Duration::ZERO, config, replica, effects, roster, &mut output);
+        Driver::new(host, output, channels, recorder, Arc::clone(&process.metrics))
     }
 }

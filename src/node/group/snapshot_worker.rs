@@ -48,7 +48,8 @@ pub(super) fn run<D: Disk>(
     purged: &Sender<()>,
     activity: &Activity,
 ) -> io::Result<()> {
-    let (mut worker, mut batch) = (Worker { files, is_on_disk, verified: None }, Vec::new());
+    let mut worker = Worker { files, is_on_disk, verified: None };
+    let mut batch = Vec::new();
     while block_on(work.take(&mut batch)).is_ok() {
         for job in batch.drain(..) {
             if let Job::RemoveBefore(_) = job {

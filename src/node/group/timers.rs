@@ -30,7 +30,8 @@ pub(super) struct TimerFile {
 impl TimerFile {
     /// Reads what was saved beside the log with this id.
     pub(super) fn open<D: Disk<File: Send> + Send + Sync + 'static>(disk: &Arc<D>, log: u64) -> TimerFile {
-        let (disk, (updates, received)) = (AnyDisk::new(Arc::clone(disk)), queue(1));
+        let disk = AnyDisk::new(Arc::clone(disk));
+        let (updates, received) = queue(1);
         let found = TwoSlotFile::open(&disk, FILE).ok().flatten();
         let saved = found.and_then(|(_, content)| decode(&content, log).ok()).unwrap_or_default();
         TimerFile { log, saved, updates, unstarted: Some((disk, received)) }
@@ -52,8 +53,8 @@ impl TimerFile {
 }
 
 fn write_all(disk: &AnyDisk, mut updates: Receiver<Vec<u8>>) {
-    let (mut file, mut batch) =
-        (TwoSlotFile::open(disk, FILE).ok().flatten().map(|(file, _)| file), Vec::new());
+    let mut file = TwoSlotFile::open(disk, FILE).ok().flatten().map(|(file, _)| file);
+    let mut batch = Vec::new();
     while block_on(updates.take(&mut batch)).is_ok() {
         for content in batch.drain(..) {
             match &mut file {
@@ -65,7 +66,8 @@ fn write_all(disk: &AnyDisk, mut updates: Receiver<Vec<u8>>) {
 }
 
 fn encode(timers: &SavedTimers, log: u64) -> Vec<u8> {
-    let (mut bytes, nanos) = (MAGIC.to_vec(), |time: Duration| time.as_nanos() as u64);
+    let mut bytes = MAGIC.to_vec();
+    let nanos = |time: Duration| time.as_nanos() as u64;
     let head = [log, timers.ticks, nanos(timers.since_tick), nanos(timers.uptime)];
     let samples = timers.samples.iter().flat_map(|(at, revision)| [nanos(*at), revision.0]);
     head.into_iter().chain(samples).for_each(|word| bytes.put_u64(word));
@@ -74,7 +76,8 @@ fn encode(timers: &SavedTimers, log: u64) -> Vec<u8> {
 
 /// The file of another log or of an unknown version counts as empty.
 fn decode(content: &[u8], log: u64) -> Result<SavedTimers, DecodeError> {
-    let (mut reader, mut timers) = (Reader::new(content), SavedTimers::default());
+    let mut reader = Reader::new(content);
+    let mut timers = SavedTimers::default();
     if reader.take(MAGIC.len())? == MAGIC && reader.u64()? == log {
         timers.ticks = reader.u64()?;
         [timers.since_tick, timers.uptime] = [reader.u64()?, reader.u64()?].map(Duration::from_nanos);

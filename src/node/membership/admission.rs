@@ -99,7 +99,8 @@ pub fn saved_positions(disk: &impl Disk) -> BTreeMap<NodeId, LogPosition> {
 fn decode_positions(content: &[u8]) -> BTreeMap<NodeId, LogPosition> {
     let mut reader = Reader::new(content);
     let mut read = || {
-        let (mut positions, is_known) = (BTreeMap::new(), reader.take(MAGIC.len())? == MAGIC);
+        let mut positions = BTreeMap::new();
+        let is_known = reader.take(MAGIC.len())? == MAGIC;
         while is_known && reader.remaining() > 0 {
             let member = NodeId(reader.u64()?);
             positions.insert(member, LogPosition { term: Term(reader.u64()?), last: Index(reader.u64()?) });
@@ -166,7 +167,8 @@ impl<F: DiskFile> AdmissionFiles<F> {
     fn save(&mut self, level: Level) -> io::Result<()> {
         let Found { file, record, level: saved_level } = &mut self.member_file;
         if self.admission.record() != record || level > *saved_level {
-            (*record, *saved_level) = (self.admission.record().clone(), level.max(*saved_level));
+            *record = self.admission.record().clone();
+            *saved_level = level.max(*saved_level);
             file.set(&record.to_bytes(*saved_level))?;
         }
         Ok(())
@@ -197,11 +199,13 @@ impl<F: DiskFile> AdmissionFiles<F> {
         process: &Process,
         mut publisher: Publisher<u64, Refusals>,
     ) -> io::Result<()> {
-        let (mut batch, mut refusals, mut version) = (Vec::new(), Refusals::new(), 0);
+        let mut batch = Vec::new();
+        let mut refusals = Refusals::new();
+        let mut version = 0;
         let mut note = |peer: NodeId, refusal: Option<PeerRefusal>, clears: fn(&PeerRefusal) -> bool| {
             let known = refusals.get(&peer).copied();
             // A refused peer may be started again and again.
-            if known == refusal || refusal.is_none() && !known.as_ref().is_some_and(clears) {
+            if known == refusal || (refusal.is_none() && !known.as_ref().is_some_and(clears)) {
                 return;
             }
             refusals.remove(&peer);
@@ -219,7 +223,8 @@ impl<F: DiskFile> AdmissionFiles<F> {
                         responder.answer(self.admission.claim(incarnation, position));
                     }
                     Command::Answer(claim, responder) => {
-                        let (roster, from) = (roster.latest().value, claim.from);
+                        let roster = roster.latest().value;
+                        let from = claim.from;
                         self.connections.retain(|peer, _| !roster.has_lost(*peer));
                         self.admission.make_room_for(from, &roster);
                         let answer =
@@ -287,7 +292,8 @@ mod tests {
     const PEER: NodeId = NodeId(2);
 
     fn begin(disk: &SimulatedDisk) -> (AdmissionFiles<<SimulatedDisk as Disk>::File>, Incarnation) {
-        let (mut next, found) = (disk.operations(), member_file::open(disk).expect("it is intact"));
+        let mut next = disk.operations();
+        let found = member_file::open(disk).expect("it is intact");
         let random = || {
             next += 1;
             Ok(next)

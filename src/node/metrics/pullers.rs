@@ -72,7 +72,8 @@ pub(crate) struct Pullers(Mutex<BTreeMap<(u64, Key), Weak<SharedProgress>>>);
 
 impl Pullers {
     pub(crate) fn register(&self, peer: u64, prefix: Key) -> Arc<SharedProgress> {
-        let (mut all, progress) = (self.0.lock().expect("the lock is not poisoned"), Arc::default());
+        let mut all = self.0.lock().expect("the lock is not poisoned");
+        let progress = Arc::default();
         all.retain(|_, progress| progress.strong_count() > 0);
         all.insert((peer, prefix), Arc::downgrade(&progress));
         progress

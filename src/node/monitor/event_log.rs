@@ -122,7 +122,8 @@ impl ClusterState {
             Some((name, _)) => name.clone(),
             None => format!("member {id:x}"),
         };
-        let (mut lines, term) = (Vec::new(), self.term);
+        let mut lines = Vec::new();
+        let term = self.term;
         match &self.leader {
             Some(_) if (self.leader, term) == (before.leader, before.term) => {}
             Some(leader) if *leader == self.own => {
@@ -179,7 +180,8 @@ mod tests {
 
     fn state(leader: Option<u64>, term: u64, members: &[(u64, bool)]) -> ClusterState {
         let members = members.iter().map(|(id, votes)| (NodeId(*id), (format!("n{id}"), *votes)));
-        let (own, leader) = (NodeId(1), leader.map(NodeId));
+        let own = NodeId(1);
+        let leader = leader.map(NodeId);
         ClusterState { own, term: Term(term), leader, members: members.collect(), ..ClusterState::default() }
     }
 

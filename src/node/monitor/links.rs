@@ -6,7 +6,9 @@ use crate::proto::dkv::LinkStatus;
 impl Client {
     /// What this member knows of each link and prefix.
     pub(crate) fn link_statuses(&self) -> Vec<LinkStatus> {
-        let (state, is_leader, mut statuses) = (self.geo(), self.role().is_leader, Vec::new());
+        let state = self.geo();
+        let is_leader = self.role().is_leader;
+        let mut statuses = Vec::new();
         for peer in &state.peers {
             for (space, link) in state.spaces.iter().filter_map(|space| Some((space, space.link(peer.id)?))) {
                 let progress = self.metrics().pullers.get(peer.id, space.prefix.clone());

@@ -18,7 +18,8 @@ const DISK_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Logs each stall when it begins and when it ends.
 pub(crate) async fn log_stalls<N>(client: &Client, log: &impl Fn(Level, &str)) -> N {
-    let (mut version, mut known) = (0, Vec::new());
+    let mut version = 0;
+    let mut known = Vec::new();
     while let Ok(now) = client.published.stalls.reached(version + 1).await {
         for stall in now.value.iter().filter(|stall| !known.contains(*stall)) {
             log(
@@ -29,7 +30,8 @@ pub(crate) async fn log_stalls<N>(client: &Client, log: &impl Fn(Level, &str)) -
         for Stall(thread) in known.iter().filter(|stall| !now.value.contains(stall)) {
             log(Level::INFO, &format!("the {thread} thread is making progress again"));
         }
-        (version, known) = (now.version, now.value);
+        version = now.version;
+        known = now.value;
     }
     // The event loop has ended, and the server reports why.
     pending().await
@@ -41,7 +43,7 @@ pub(crate) async fn log_quota<N>(client: &Client, log: &impl Fn(Level, &str)) ->
     loop {
         let usage = client.quota_usage();
         // A usage that oscillates around the quota is logged once.
-        if usage > logged || usage == QuotaUsage::Low && logged != QuotaUsage::Low {
+        if usage > logged || (usage == QuotaUsage::Low && logged != QuotaUsage::Low) {
             let warn = |line| log(Level::WARN, line);
             match (usage, logged) {
                 (QuotaUsage::Low, QuotaUsage::Full) => {

@@ -45,7 +45,8 @@ mod tests {
 
     #[test]
     fn the_tightest_limit_applies() {
-        let (own, parent) = ("/sys/fs/cgroup/pod/app/memory.max", "/sys/fs/cgroup/pod/memory.max");
+        let own = "/sys/fs/cgroup/pod/app/memory.max";
+        let parent = "/sys/fs/cgroup/pod/memory.max";
         assert_eq!(limit("0::/pod/app\n", &[(own, "max\n")]), Some(24000 << 10));
         assert_eq!(limit("0::/pod/app\n", &[(own, "1000\n"), (parent, "2000\n")]), Some(1000));
         assert_eq!(limit("0::/pod/app\n", &[(own, "max\n"), (parent, "2000\n")]), Some(2000));
@@ -55,8 +56,8 @@ mod tests {
 
     #[test]
     fn limits_of_cgroup_v1_apply() {
-        let (groups, root) =
-            ("5:cpu:/x\n4:memory:/docker/a\n0::/\n", "/sys/fs/cgroup/memory/memory.limit_in_bytes");
+        let groups = "5:cpu:/x\n4:memory:/docker/a\n0::/\n";
+        let root = "/sys/fs/cgroup/memory/memory.limit_in_bytes";
         assert_eq!(limit(groups, &[(root, "9223372036854771712\n")]), Some(24000 << 10));
         assert_eq!(limit(groups, &[(root, "4000\n")]), Some(4000));
         assert_eq!(limit(groups, &[("/sys/fs/cgroup/memory/docker/memory.limit_in_bytes", "5\n")]), Some(5));

@@ -105,7 +105,9 @@ mod tests {
     #[test]
     fn a_store_is_nearly_full_at_nine_tenths() {
         let usages = [0, 89, 90, 99, 100, 101].map(|size| QuotaUsage::of(size, 100));
-        let [low, high, full] = [QuotaUsage::Low, QuotaUsage::High, QuotaUsage::Full];
+        let low = QuotaUsage::Low;
+        let high = QuotaUsage::High;
+        let full = QuotaUsage::Full;
         assert_eq!(usages, [low, low, high, high, full, full]);
     }
 }

@@ -19,7 +19,8 @@ impl Shards {
         if accounts.summary.version == 0 {
             return;
         }
-        let (copy, mut pauses) = (Request::Entry(Command::Copy(accounts).to_entry().into()), 0u32);
+        let copy = Request::Entry(Command::Copy(accounts).to_entry().into());
+        let mut pauses = 0u32;
         while !matches!(self.call(group, &copy).await, Reply::Done | Reply::Removed) {
             self.pause(Pause::Unavailable, pauses).await;
             pauses = pauses.saturating_add(1);

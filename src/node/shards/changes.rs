@@ -53,7 +53,8 @@ impl Shards {
 
     /// What is not measured by the deadline counts in favour of the move.
     async fn measure(&self, intent: &Move, survey: &Survey, deadline: Instant) -> MoveSize {
-        let (mut added, mut rest) = (0, Some(Key::from("")));
+        let mut added = 0;
+        let mut rest = Some(Key::from(""));
         while let Some(from) = rest {
             let request = Request::Read(Query::Measure { slots: intent.slots.clone(), from });
             let Ok(Reply::Measured { bytes, next }) =
@@ -61,7 +62,8 @@ impl Shards {
             else {
                 return MoveSize { added, freed: survey.size_bytes(intent.from) };
             };
-            (added, rest) = (added + bytes, next);
+            added += bytes;
+            rest = next;
         }
         MoveSize { added, freed: added }
     }
@@ -77,7 +79,8 @@ impl Shards {
         // Most changes would fit even if each move brought all keys of its source.
         let at_worst = |intent: &Move| MoveSize { added: survey.size_bytes(intent.from), freed: 0 };
         if survey.check::<Shipped>([map, &after], at_worst).is_err() {
-            let (deadline, mut sizes) = (Instant::now() + MEASURE_WAIT, BTreeMap::new());
+            let deadline = Instant::now() + MEASURE_WAIT;
+            let mut sizes = BTreeMap::new();
             for intent in after.moves.iter().skip(map.moves.len()) {
                 sizes.insert(intent.epoch, self.measure(intent, survey, deadline).await);
             }
@@ -107,7 +110,8 @@ impl Shards {
 
     /// Takes a member out of all its data groups. An objection may pass, for example during an election.
     pub(crate) async fn take_out(self: &Arc<Self>, member: NodeId) -> Result<(), AdminError> {
-        let (deadline, mut has_begun) = (Instant::now() + LEAVE_WAIT, false);
+        let deadline = Instant::now() + LEAVE_WAIT;
+        let mut has_begun = false;
         while let Some(map) = self.current_map().await.map_err(AdminError::Failed)?
             && let count @ 1.. = map.groups_at(member).count()
         {

@@ -25,7 +25,8 @@ use crate::shard::{self, Cause, GroupId, Query, Reply, Shipped, Summary};
 const REPORT_WAIT: Duration = Duration::from_secs(1);
 
 fn state_of(group: GroupId, client: &Client, voters: Vec<u64>) -> ReplicaState {
-    let (view, role) = (client.view(), client.role());
+    let view = client.view();
+    let role = client.role();
     let summary = match shard::answer::<Shipped>(&view, &Query::Describe) {
         Ok(Reply::Summary(summary)) => summary,
         _ => Summary::default(),
@@ -74,7 +75,8 @@ fn survey_of(answers: &BTreeMap<NodeId, ReplicaStates>) -> Survey {
 impl Shards {
     /// The replicas that run on this member. This reads no disk.
     pub(crate) fn local_states(&self) -> Vec<ReplicaState> {
-        let (map, members) = (self.map(), local::members(&self.meta));
+        let map = self.map();
+        let members = local::members(&self.meta);
         let state = |(group, client): (GroupId, Arc<Client>)| {
             let placement =
                 map.as_ref().and_then(|map| map.groups.get(&group)).filter(|_| local::leads(&client));
@@ -90,7 +92,8 @@ impl Shards {
     }
 
     pub(super) fn own_states(&self) -> ReplicaStates {
-        let (member, quota_bytes) = (self.meta.raft_status().id.0, self.meta.quota_bytes());
+        let member = self.meta.raft_status().id.0;
+        let quota_bytes = self.meta.quota_bytes();
         ReplicaStates { member, states: self.local_states(), quota_bytes }
     }
 
@@ -119,13 +122,15 @@ impl Shards {
     /// Describes the cluster, unless it has no map yet.
     pub(crate) async fn report(self: &Arc<Self>) -> Option<ClusterReport> {
         let (read, states) = tokio::join!(timeout(REPORT_WAIT, self.current_map()), self.states_of_members());
-        let (map, members) = (self.reload_map()?, self.meta.members());
+        let map = self.reload_map()?;
+        let members = self.meta.members();
         let of_meta = || (!matches!(read, Ok(Ok(_)))).then(|| waiting::META_QUORUM.to_owned());
         let is_target =
             |it: &&Listed| !it.is_learner || it.note.is_to_vote || map.groups_at(it.id).next().is_some();
         let targets: Vec<NodeId> = members.iter().filter(is_target).map(|member| member.id).collect();
         let is_expected = |it: &Listed| it.is_learner && it.note.is_to_vote && !states.contains_key(&it.id);
-        let (survey, expects_member) = (survey_of(&states), members.iter().any(is_expected));
+        let survey = survey_of(&states);
+        let expects_member = members.iter().any(is_expected);
         let groups = map.groups.iter().map(|(group, placement)| {
             let replicas = placement.holders().map(|member| {
                 let listed = members.iter().find(|listed| listed.id == member);

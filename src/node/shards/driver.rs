@@ -102,15 +102,18 @@ impl Shards {
     /// Runs a client's transaction. See [`Coordinator::pinned`] and [`Coordinator::may_be_stale`].
     pub(crate) async fn execute(
         self: &Arc<Self>,
-        (txn, caller): (Txn, Arc<Caller>),
+        txn: Txn,
+        caller: Arc<Caller>,
         pinned: Option<GroupId>,
         may_be_stale: bool,
     ) -> Result<(Answer, Admission), TxnError> {
         self.await_map().await.ok_or(TxnError::Moving)?;
-        let (retry_time, busy) = (self.retry_time(), TxnError::Unavailable(Failure::Refused(Refusal::Busy)));
+        let retry_time = self.retry_time();
+        let busy = TxnError::Unavailable(Failure::Refused(Refusal::Busy));
         let admission = timeout(retry_time, self.limits.admit(&txn)).await.map_err(|_| busy)?;
         let coordinator: Coordinator = Coordinator::new(txn, self.random());
-        let (shards, coordinator) = (Arc::clone(self), coordinator.pinned(pinned).may_be_stale(may_be_stale));
+        let shards = Arc::clone(self);
+        let coordinator = coordinator.pinned(pinned).may_be_stale(may_be_stale);
         let (presence, _present) = oneshot::channel();
         let mut waiter = Waiter {
             caller,
@@ -157,7 +160,9 @@ impl Shards {
         mut procedure: P,
         mut waiter: Option<&mut Waiter>,
     ) -> P::Output {
-        let (mut replies, mut pauses, mut renewed_at) = (Vec::new(), 0u32, None);
+        let mut replies = Vec::new();
+        let mut pauses = 0u32;
+        let mut renewed_at = None;
         loop {
             let map = self.map().expect("a map is never removed");
             let step = procedure.step(&map, std::mem::take(&mut replies));

@@ -98,12 +98,14 @@ impl Launcher {
     pub(super) fn settings(
         &self,
         shards: &Shards,
-        (group, member): (GroupId, NodeId),
+        group: GroupId,
+        member: NodeId,
         founders: &[NodeId],
         held: &Held,
     ) -> (Settings, Extras) {
-        let (base, listed, share) =
-            (&self.settings, shards.meta.members(), held.share.map_or(1, |it| it.replicas));
+        let base = &self.settings;
+        let listed = shards.meta.members();
+        let share = held.share.map_or(1, |it| it.replicas);
         let addresses = listed.iter().filter_map(|member| {
             Some((member.note.name.clone(), Address::of(member.note.peer_urls.first()?).to_string()))
         });
@@ -144,8 +146,9 @@ impl Launcher {
     }
 
     /// Opening a directory blocks, so it has a thread of its own. The server's tasks run on the member's thread.
-    pub(super) async fn open(&self, (settings, extras): (Settings, Extras)) -> Result<Server, ServerError> {
-        let (runtime, transport) = (Handle::current(), self.port.transport());
+    pub(super) async fn open(&self, settings: Settings, extras: Extras) -> Result<Server, ServerError> {
+        let runtime = Handle::current();
+        let transport = self.port.transport();
         let start = move || runtime.block_on(Server::start_with(&settings, &extras, transport));
         let started = spawn_blocking(start).await.map_err(|_| ServerError::WorkerEnded)?;
         started.map_err(|error| error.downcast().unwrap_or_else(ServerError::Storage))
@@ -215,12 +218,13 @@ impl Held {
         launcher: Arc<Launcher>,
         group: GroupId,
     ) -> Option<impl Future<Output = (GroupId, Result<(), ServerError>)> + use<>> {
-        let (server, mut stop) = (self.opened.take()?, self.stop.subscribe());
+        let server = self.opened.take()?;
+        let mut stop = self.stop.subscribe();
         launcher.set_share(&server.client, self.share?);
         shards.replicas.write().expect("no holder panics").insert(group, Arc::new(server.client.clone()));
         Some(async move {
-            let (log, shutdown) =
-                (|level, line: &str| launcher.log(group, level, line), async { drop(stop.changed().await) });
+            let log = |level, line: &str| launcher.log(group, level, line);
+            let shutdown = async { drop(stop.changed().await) };
             let ended = server.with_own_task().try_run(log, shutdown).await;
             shards.replicas.write().expect("no holder panics").remove(&group);
             (group, ended)
@@ -253,13 +257,16 @@ pub(super) fn exit_of(launcher: &Launcher, group: GroupId, error: ServerError) -
 impl Shards {
     /// Asks a group which id its leader has given this member.
     pub(super) async fn identify(&self, group: GroupId) -> Option<rpc::Introduction> {
-        let (own, map, listed) = (self.meta.raft_status().id, self.map()?, self.meta.members());
+        let own = self.meta.raft_status().id;
+        let map = self.map()?;
+        let listed = self.meta.members();
         let placement = map.groups.get(&group)?;
         let peers =
             listed.iter().filter(|it| it.id != own && placement.holders().any(|holder| holder == it.id));
         let peers: Vec<String> = peers.flat_map(|member| member.note.peer_urls.clone()).collect();
         let url = listed.iter().find(|member| member.id == own)?.note.peer_urls.first()?;
-        let (cluster, wait) = (group_cluster(self.cluster, group), self.meta.timeouts().patience);
+        let cluster = group_cluster(self.cluster, group);
+        let wait = self.meta.timeouts().patience;
         rpc::introduce(&self.links, Some(cluster), url, &peers, wait)
             .await
             .ok()

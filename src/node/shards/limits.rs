@@ -62,7 +62,8 @@ fn compares_bytes(txn: &Txn) -> usize {
 
 /// The size of a request, and how many values it may fetch.
 fn weigh(txn: &Txn) -> (usize, usize) {
-    let (mut bytes, mut values) = (compares_bytes(txn), 0);
+    let mut bytes = compares_bytes(txn);
+    let mut values = 0;
     let of_range = |keys: &KeyRange, returns: bool| {
         (range_bytes(keys), if matches!(keys, KeyRange::One(_)) { returns.into() } else { VALUES_PER_RANGE })
     };
@@ -73,7 +74,8 @@ fn weigh(txn: &Txn) -> (usize, usize) {
             Op::Put(put) => (put.key.len() + put.value.len(), put.prev_kv.into()),
             Op::Txn(nested) => (compares_bytes(nested), 0),
         };
-        (bytes, values) = (bytes + more_bytes, values + more_values);
+        bytes += more_bytes;
+        values += more_values;
     });
     (bytes.clamp(REQUEST_BYTES_MIN, REQUESTS_BYTES_MAX), values.min(VALUES_PER_RANGE))
 }
@@ -133,7 +135,8 @@ mod tests {
 
     /// How many such requests a member takes at once.
     fn admitted(then: Vec<Op>) -> usize {
-        let (limits, txn) = (Limits::new(), Txn { compares: Vec::new(), then, otherwise: Vec::new() });
+        let limits = Limits::new();
+        let txn = Txn { compares: Vec::new(), then, otherwise: Vec::new() };
         let admit = || std::pin::pin!(limits.admit(&txn)).poll(&mut Context::from_waker(Waker::noop()));
         std::iter::repeat_with(admit).take_while(Poll::is_ready).collect::<Vec<_>>().len()
     }

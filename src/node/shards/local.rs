@@ -96,9 +96,11 @@ async fn read(
     query: &Query,
     caller: Option<&Caller>,
 ) -> Result<Reply, Failure> {
-    let (begun, mut later) = (Instant::now(), None);
+    let begun = Instant::now();
+    let mut later = None;
     loop {
-        let (position, query) = (view.position(), later.as_ref().unwrap_or(query));
+        let position = view.position();
+        let query = later.as_ref().unwrap_or(query);
         match caller.map_or(Ok(()), |caller| permits::<auth::Shipped>(&view, caller, need_of_query(query))) {
             Ok(()) => {}
             Err(Halt::Refused(refusal)) => return Ok(Reply::Refused(refusal)),

@@ -71,7 +71,8 @@ impl Shards {
         let own = self.meta.raft_status().id;
         let holders: Vec<NodeId> = placement.holders().filter(|member| *member != own).collect();
         let preferred = || self.routes.preferred.lock().expect("no holder panics");
-        let (first, mut bytes) = (preferred().get(&group).copied().unwrap_or(0), to_bytes(&group));
+        let first = preferred().get(&group).copied().unwrap_or(0);
+        let mut bytes = to_bytes(&group);
         request.encode(&mut bytes);
         caller.cloned().encode(&mut bytes);
         for at in (first..first + holders.len()).map(|at| at % holders.len()) {

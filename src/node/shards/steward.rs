@@ -80,7 +80,8 @@ impl Shards {
         launcher: Launcher,
         calls: mpsc::Receiver<Stream>,
     ) -> Result<(), GroupError> {
-        let (stored, launcher) = (launcher.stored_groups().await?, Arc::new(launcher));
+        let stored = launcher.stored_groups().await?;
+        let launcher = Arc::new(launcher);
         if !stored.is_empty() || launcher.initial_groups.is_some() {
             self.has_joined.store(true, Ordering::Relaxed);
         }
@@ -122,7 +123,8 @@ impl Shards {
 
 impl Steward {
     async fn run(&mut self) -> Result<(), GroupError> {
-        let (meta, mut applied) = (Arc::clone(&self.shards.meta), None);
+        let meta = Arc::clone(&self.shards.meta);
+        let mut applied = None;
         let [mut ticked_at, mut tick_at] = [Instant::now(); 2];
         loop {
             let has_news = tokio::select! {
@@ -159,10 +161,13 @@ impl Steward {
     }
 
     fn observe(&mut self) -> Observation {
-        let (map, meta) = (self.shards.map(), &self.shards.meta);
-        let (accounts, (dead, successors)) = (meta.accounts().version, meta.dead_members());
+        let map = self.shards.map();
+        let meta = &self.shards.meta;
+        let accounts = meta.accounts().version;
+        let (dead, successors) = meta.dead_members();
         let status = |(group, client): (GroupId, Arc<Client>)| {
-            let (held, is_leader) = (self.held.get(&group)?, local::leads(&client));
+            let held = self.held.get(&group)?;
+            let is_leader = local::leads(&client);
             let status = ReplicaStatus {
                 id: client.raft_status().id,
                 is_leader,
@@ -237,7 +242,8 @@ impl Steward {
 
     /// Returns `None` if the work cannot begin, for example because its replica has stopped.
     fn begin(&mut self, work: Work<Shipped>) -> Option<Running> {
-        let (shards, launcher) = (Arc::clone(&self.shards), Arc::clone(&self.launcher));
+        let shards = Arc::clone(&self.shards);
+        let launcher = Arc::clone(&self.launcher);
         let ready = |outcome: Outcome| -> Running { Box::pin(async move { Some(Finished::With(outcome)) }) };
         Some(match work {
             Work::Run(task) => Box::pin(async move { Some(Finished::With(shards.run_task(task).await)) }),
@@ -254,11 +260,11 @@ impl Steward {
             }
             Work::Open { group, id, founders, share } => {
                 let held = self.held.entry(group).or_default();
-                (held.share, held.cache_share) =
-                    (Some(share), launcher.extras.engine.is_on_disk().then_some(share.replicas));
-                let settings = launcher.settings(&shards, (group, id), &founders, held);
+                held.share = Some(share);
+                held.cache_share = launcher.extras.engine.is_on_disk().then_some(share.replicas);
+                let (settings, extras) = launcher.settings(&shards, group, id, &founders, held);
                 Box::pin(async move {
-                    Some(Finished::Opened(group, id, launcher.open(settings).await.map(Box::new)))
+                    Some(Finished::Opened(group, id, launcher.open(settings, extras).await.map(Box::new)))
                 })
             }
             Work::Serve(group) => {
@@ -277,8 +283,8 @@ impl Steward {
                 ready(Outcome::Done)
             }
             Work::ResizeCache(group) => {
-                let (client, Share { replicas, .. }) =
-                    (shards.replica(group)?, self.held.get(&group)?.share?);
+                let client = shards.replica(group)?;
+                let Share { replicas, .. } = self.held.get(&group)?.share?;
                 Box::pin(async move {
                     if client
                         .resize_cache(launcher.extras.engine.shared_among(replicas).cache_bytes)

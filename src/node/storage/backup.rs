@@ -72,7 +72,8 @@ pub(crate) fn write_content<E: From<EngineError>>(
     configuration: &Configuration,
     mut take: impl FnMut(&[u8]) -> Result<(), E>,
 ) -> Result<[Vec<u8>; 2], E> {
-    let (mut length_bytes, mut hash) = (0, Sha256::new());
+    let mut length_bytes = 0;
+    let mut hash = Sha256::new();
     let mut put = |chunk: &[u8]| {
         length_bytes += chunk.len() as u64;
         hash.update(chunk);
@@ -149,7 +150,9 @@ impl Frame {
     /// Verifies the store in bounded memory.
     pub(crate) fn summarize(&self, file: &impl DiskFile, progress: Progress<'_>) -> io::Result<Summary> {
         let mut head = SharedEngine::new(SESSION_TTL_ENTRIES);
-        let (mut keys, mut leases, mut hasher) = (0, 0, Hasher::new());
+        let mut keys = 0;
+        let mut leases = 0;
+        let mut hasher = Hasher::new();
         let take = |item| {
             match item {
                 Item::Head(snapshot) => head.replace(snapshot)?,
@@ -182,7 +185,7 @@ impl Frame {
         put: Put<'_>,
     ) -> io::Result<()> {
         self.decode(file, progress, |more| {
-            rewrite_snapshot(more, (&summary.head, summary.keys), CHUNK_BYTES, put)
+            rewrite_snapshot(more, &summary.head, summary.keys, CHUNK_BYTES, put)
         })
     }
 
@@ -195,7 +198,7 @@ impl Frame {
         progress: Progress<'_>,
         put: Put<'_>,
     ) -> io::Result<()> {
-        self.decode(file, progress, |more| extract_snapshot(more, (head, keeps), CHUNK_BYTES, put))
+        self.decode(file, progress, |more| extract_snapshot(more, head, keeps, CHUNK_BYTES, put))
     }
 
     /// Passes the pieces of the store's snapshot to `read`.
@@ -245,7 +248,9 @@ pub(crate) fn sha256(
     hashed_bytes: u64,
     progress: Progress<'_>,
 ) -> io::Result<[u8; HASH_BYTES as usize]> {
-    let (mut hash, mut at, mut chunk) = (Sha256::new(), 0, vec![0; CHUNK_BYTES]);
+    let mut hash = Sha256::new();
+    let mut at = 0;
+    let mut chunk = vec![0; CHUNK_BYTES];
     while at < hashed_bytes {
         let count = (hashed_bytes - at).min(CHUNK_BYTES as u64);
         let chunk = &mut chunk[..count as usize];
@@ -346,7 +351,8 @@ mod tests {
 
     fn backup(view: &SharedEngine) -> (SimulatedDisk, SimulatedFile) {
         let disk = SimulatedDisk::new();
-        let (mut file, mut at) = (disk.create("it").expect("the disk works"), 0);
+        let mut file = disk.create("it").expect("the disk works");
+        let mut at = 0;
         let members = Configuration::of_voters([1, 2].map(NodeId));
         write::<io::Error>(view, 7, &members, |chunk| {
             file.write_at(at, chunk)?;
@@ -375,7 +381,8 @@ mod tests {
     /// A store at level 2 with history, a compaction and a lease.
     fn store_with_history() -> SharedEngine {
         use crate::machine::{Command, Level, Machine, members_digest};
-        let (lease, digest) = (kv::LeaseId(5), members_digest(&kv::Members::default()));
+        let lease = kv::LeaseId(5);
+        let digest = members_digest(&kv::Members::default());
         let put = |key| Command::Put(Put { lease, ..Put::new(key, "value") });
         let commands = [
             Command::Raise { level: Level::HISTORY, digest },
@@ -400,13 +407,15 @@ mod tests {
     fn streaming_a_backup_gives_the_same_as_loading_it() -> io::Result<()> {
         for view in [store(0, 0), store(3, 100), store(3, 400_000), store_with_history()] {
             let (_, file) = backup(&view);
-            let (state, frame) = (read(&file)?.state, open(&file, &mut |_, _| ())?);
+            let state = read(&file)?.state;
+            let frame = open(&file, &mut |_, _| ())?;
             let mut summary = frame.summarize(&file, &mut |_, _| ())?;
             assert_eq!((summary.keys, summary.leases), (state.key_count(), state.lease_count()));
             assert_eq!(summary.hash, hash(&state)?);
             let bumped = (state.skipping_revisions(9), summary.head.skipping_revisions(9));
             for (state, head) in [(state, summary.head.clone()), bumped] {
-                let (mut loaded, mut streamed) = (Vec::new(), Vec::new());
+                let mut loaded = Vec::new();
+                let mut streamed = Vec::new();
                 write_snapshot::<Shipped, _>(&state, CHUNK_BYTES, |piece| {
                     io::Write::write_all(&mut loaded, piece)
                 })?;
@@ -439,7 +448,8 @@ mod tests {
 
     #[test]
     fn the_hash_is_of_keys_and_of_nothing_else() {
-        let (few, more) = (store(3, 10), store(4, 10));
+        let few = store(3, 10);
+        let more = store(4, 10);
         assert_eq!(hash(&few), hash(&store(3, 10)));
         assert_ne!(hash(&few), hash(&more));
         let mut later: Store<SharedEngine> = Store::open(few.clone());

@@ -86,7 +86,8 @@ pub(crate) fn create_member_with<D: Disk>(
     let NewMember { identity, members, state, drawn: [directory, log], segment_bytes } = member;
     // The `member` file comes first: with it and without a log no member starts, but without both a new one would.
     member_file::create(disk, &Record::new(*identity, *directory), Meta::of(*state)?.level)?;
-    let (last, voters) = (state.position().applied, Configuration::of_voters(members.iter().copied()));
+    let last = state.position().applied;
+    let voters = Configuration::of_voters(members.iter().copied());
     let (size_bytes, checksum) =
         if last == EntryId::ZERO { (0, 0) } else { Snapshots::new(disk).write(last, &voters, content)? };
     let base = Durable {
@@ -125,7 +126,8 @@ pub fn replace<D: Disk>(disk: &D, member: &NewMember<'_>) -> io::Result<()> {
 /// # Errors
 /// The disk failed. The call can be repeated.
 pub fn finish(disk: &impl Disk) -> io::Result<()> {
-    let (log, names) = (segment_name(1), disk.names()?);
+    let log = segment_name(1);
+    let names = disk.names()?;
     let staged_log = format!("{STAGED_PREFIX}{log}");
     if names.contains(&staged_log) {
         for name in names.iter().filter(|name| is_member_file(name)) {
@@ -151,7 +153,8 @@ pub fn finish(disk: &impl Disk) -> io::Result<()> {
 
 /// Whether a recovery has reached its commit point and is not finished.
 pub(super) fn is_recovering(disk: &impl Disk) -> io::Result<bool> {
-    let (first, names) = (segment_name(1), disk.names()?);
+    let first = segment_name(1);
+    let names = disk.names()?;
     if names.contains(&format!("{STAGED_PREFIX}{first}")) {
         return Ok(true);
     }
@@ -311,7 +314,8 @@ mod tests {
     /// Whatever a crash interrupts, the member is the old one with all it had, or the new one.
     #[test]
     fn a_member_is_replaced_as_a_whole_or_not_at_all() {
-        let (old, new) = ((OLD, 3, 21, Index(20)), (NEW, 1, 21, Index(20)));
+        let old = (OLD, 3, 21, Index(20));
+        let new = (NEW, 1, 21, Index(20));
         let replace = |disk: &SimulatedDisk| {
             let Survivor { state, .. } = read_survivor(&disk).expect("it is sound");
             let members = [NodeId(1)].into();
@@ -324,7 +328,8 @@ mod tests {
             };
             super::replace(&disk, &member)
         };
-        let (mut olds, mut news) = (0, 0);
+        let mut olds = 0;
+        let mut news = 0;
         for crash_at in 1.. {
             let disk = survivor();
             disk.fail_at(disk.operations() + crash_at, Fault::PowerLoss);

@@ -58,7 +58,7 @@ pub(crate) fn contents(disk: &impl Disk) -> io::Result<Contents> {
     };
     let is_ballot = |name: &str| {
         name == "bootstrap-writing"
-            || name == BOOTSTRAP && matches!(TwoSlotFile::open(disk, name), Ok(Some(_)))
+            || (name == BOOTSTRAP && matches!(TwoSlotFile::open(disk, name), Ok(Some(_))))
     };
     let is_ignored =
         |name: &str| name.starts_with('.') || ["lost+found", LOCK, BEFORE].contains(&name) || is_ballot(name);
@@ -85,7 +85,8 @@ fn is_first_file(disk: &impl Disk, name: &str) -> bool {
 
 /// The first bytes of a file, padded with zeros.
 pub(super) fn magic(disk: &impl Disk, name: &str) -> io::Result<[u8; 8]> {
-    let (file, mut magic) = (disk.open(name)?, [0; 8]);
+    let file = disk.open(name)?;
+    let mut magic = [0; 8];
     let length = file.length_bytes()?.min(8) as usize;
     file.read_at(0, &mut magic[..length])?;
     Ok(magic)

@@ -119,9 +119,11 @@ mod tests {
     #[test]
     fn names_are_matched_exactly() {
         let snapshot = format!("snapshot-{:020}-{:020}", 1, u64::MAX);
-        let (image, store) = (image_name(EntryId::ZERO), store_name(7, EngineKind::Fjall));
-        let (first, last, archived) =
-            (segment_name(1), segment_name(u64::MAX), archive_name(1, Index(u64::MAX)));
+        let image = image_name(EntryId::ZERO);
+        let store = store_name(7, EngineKind::Fjall);
+        let first = segment_name(1);
+        let last = segment_name(u64::MAX);
+        let archived = archive_name(1, Index(u64::MAX));
         for name in [&first, &last, &archived, &snapshot, &image, &store, "member", "told-writing"] {
             assert!(is_member_file(name), "{name}");
             for similar in [format!("{name}.bak"), format!("{name}0"), format!("old-{name}")] {

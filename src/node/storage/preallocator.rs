@@ -21,7 +21,9 @@ pub(crate) fn run<D: Disk>(
     mut requests: Receiver<()>,
     mut space: Publisher<u64, bool>,
 ) {
-    let (mut batch, mut changes, mut has_space) = (Vec::new(), 0, true);
+    let mut batch = Vec::new();
+    let mut changes = 0;
+    let mut has_space = true;
     while block_on(requests.take(&mut batch)).is_ok() {
         batch.clear();
         loop {
@@ -29,7 +31,8 @@ pub(crate) fn run<D: Disk>(
             let made = prepare_spare(disk, segment_bytes);
             let is_full = made.is_err_and(|error| is_full(&error));
             if has_space == is_full {
-                (has_space, changes) = (!is_full, changes + 1);
+                has_space = !is_full;
+                changes += 1;
                 space.publish(changes, has_space);
             }
             if has_space || requests.is_abandoned() {
@@ -50,7 +53,8 @@ mod tests {
     fn a_full_disk_does_not_outlive_its_log() {
         let disk = SimulatedDisk::new();
         disk.fail_at(1, Fault::Full);
-        let ((request, requests), (space, has_space)) = (queue(1), watch(0, true));
+        let (request, requests) = queue(1);
+        let (space, has_space) = watch(0, true);
         thread::scope(|scope| {
             scope.spawn(|| run(&disk, 4096, requests, space));
             request.push(()).expect("it is there");
@@ -64,7 +68,8 @@ mod tests {
     fn a_full_disk_is_noticed_before_its_log_needs_room() {
         let disk = SimulatedDisk::new();
         disk.fail_at(1, Fault::Full);
-        let ((request, requests), (space, has_space)) = (queue(1), watch(0, true));
+        let (request, requests) = queue(1);
+        let (space, has_space) = watch(0, true);
         thread::scope(|scope| {
             let kept = disk.clone();
             scope.spawn(move || run(&&kept, 4096, requests, space));

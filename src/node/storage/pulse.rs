@@ -116,7 +116,8 @@ mod tests {
 
     #[test]
     fn a_thread_is_stuck_only_between_two_busy_samples_without_progress() {
-        let (pulse, mut previous) = (Pulse::default(), None);
+        let pulse = Pulse::default();
+        let mut previous = None;
         let mut sample = || pulse.is_stuck(&mut previous);
         assert_eq!([sample(), sample()], [false, false], "it is idle");
         let busy = pulse.busy();

@@ -23,7 +23,7 @@ use crate::state_machine::StateMachine;
 
 /// Streams the snapshot of a store without keys, with those keys of the backup that a predicate accepts.
 pub(crate) type Extract<'a> =
-    &'a dyn Fn((&SharedEngine, &dyn Fn(&Key) -> bool), Progress<'_>, Put<'_>) -> io::Result<()>;
+    &'a dyn Fn(&SharedEngine, &dyn Fn(&Key) -> bool, Progress<'_>, Put<'_>) -> io::Result<()>;
 
 /// The groups of a new sharded cluster.
 pub(crate) struct Layout {
@@ -70,8 +70,10 @@ impl Layout {
     /// before the log is, when no member can start from the directory.
     pub(crate) fn write(
         &self,
-        (path, meta): (&Path, &NewMember<'_>),
-        (extract, revision): (Extract<'_>, Revision),
+        path: &Path,
+        meta: &NewMember<'_>,
+        extract: Extract<'_>,
+        revision: Revision,
         progress: Progress<'_>,
         put: Put<'_>,
     ) -> io::Result<()> {
@@ -95,7 +97,7 @@ impl Layout {
             let is_own = |key: &Key| slots.contains(slot_of(key));
             let mut progress = |at, size| progress(done * size + at, own.len() as u64 * size);
             create_member_with(&Directory::take(&groups.join(group.to_string()))?, &replica, |put| {
-                extract((&state, &is_own), &mut progress, put)
+                extract(&state, &is_own, &mut progress, put)
             })?;
         }
         write_snapshot::<Shipped, _>(&self.meta, CHUNK_BYTES, put)

@@ -79,7 +79,8 @@ impl<D: Disk> Snapshots<D> {
         state: impl FnOnce(Put<'_>) -> io::Result<()>,
     ) -> io::Result<(u64, u32)> {
         let mut file = self.disk.create(WRITING)?;
-        let (mut size_bytes, mut checksum) = (0, Crc32c::new());
+        let mut size_bytes = 0;
+        let mut checksum = Crc32c::new();
         let mut put = |piece: &[u8]| {
             file.write_at(size_bytes, piece)?;
             size_bytes += piece.len() as u64;
@@ -176,7 +177,8 @@ impl<D: Disk> Snapshots<D> {
         read: impl FnOnce(More<'_>) -> io::Result<T>,
     ) -> io::Result<T> {
         self.verify(snapshot)?;
-        let (name, file) = (snapshot_name(snapshot.last), self.open_marked(snapshot)?);
+        let name = snapshot_name(snapshot.last);
+        let file = self.open_marked(snapshot)?;
         let (last, _, from) = head(&file, snapshot.size_bytes).map_err(|error| {
             let wrong = |error: DecodeError| damaged(name.clone(), error.offset as u64, error.reason).into();
             error.downcast().map_or_else(|error| error, wrong)
@@ -229,9 +231,9 @@ impl<D: Disk> Snapshots<D> {
         let marked = snapshot_name(last);
         let names = self.disk.names()?;
         let has_file = names.contains(&marked);
-        let is_old_image = |name| image_end(name).is_some_and(|end| end < last || end == last && has_file);
+        let is_old_image = |name| image_end(name).is_some_and(|end| end < last || (end == last && has_file));
         let mut earlier =
-            names.iter().filter(|name| is_snapshot(name) && **name < marked || is_old_image(name));
+            names.iter().filter(|name| (is_snapshot(name) && **name < marked) || is_old_image(name));
         earlier.try_for_each(|name| self.disk.remove(name))
     }
 }
@@ -267,7 +269,8 @@ pub(crate) fn state<T>(
 
 /// Adds the piece at `at` of a file of this size, and returns how long it is.
 fn piece(file: &impl DiskFile, at: u64, size_bytes: u64, bytes: &mut Vec<u8>) -> io::Result<u64> {
-    let (start, count) = (bytes.len(), (size_bytes - at).min(CHUNK_BYTES as u64));
+    let start = bytes.len();
+    let count = (size_bytes - at).min(CHUNK_BYTES as u64);
     bytes.resize(start + count as usize, 0);
     file.read_at(at, &mut bytes[start..])?;
     Ok(count)
@@ -281,7 +284,8 @@ fn damaged(file: String, offset_bytes: u64, reason: impl Into<String>) -> Corrup
 
 /// The CRC-32C of a file.
 fn sum(file: &impl DiskFile, length_bytes: u64) -> io::Result<u32> {
-    let (mut checksum, mut offset) = (Crc32c::new(), 0);
+    let mut checksum = Crc32c::new();
+    let mut offset = 0;
     let mut piece = vec![0; CHUNK_BYTES];
     while offset < length_bytes {
         let count = (length_bytes - offset).min(CHUNK_BYTES as u64);

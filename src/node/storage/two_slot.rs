@@ -57,7 +57,8 @@ impl<F: DiskFile> TwoSlotFile<F> {
         let Some((file, bytes)) = read(disk, name)? else { return Ok(None) };
         let latest = bytes.chunks(SLOT_BYTES).filter_map(content_of).max_by_key(|(sequence, _)| *sequence);
         let Some((sequence, content)) = latest else {
-            let (file, reason) = (name.to_owned(), "both slots of the file are corrupt".to_owned());
+            let file = name.to_owned();
+            let reason = "both slots of the file are corrupt".to_owned();
             return Err(
                 Corruption { kind: Kind::Altered, file, offset_bytes: 0, reason, remedy: PUT_BACK }.into()
             );
@@ -133,7 +134,9 @@ fn checksum(sequence: u64, content: &[u8]) -> u32 {
 /// The sequence number and the content of a valid slot.
 fn content_of(slot: &[u8]) -> Option<(u64, &[u8])> {
     let mut reader = Reader::new(slot);
-    let (sequence, length, expected) = (reader.u64().ok()?, reader.u32().ok()?, reader.u32().ok()?);
+    let sequence = reader.u64().ok()?;
+    let length = reader.u32().ok()?;
+    let expected = reader.u32().ok()?;
     let content = reader.take(length as usize).ok()?;
     (sequence > 0 && checksum(sequence, content) == expected).then_some((sequence, content))
 }

@@ -93,16 +93,18 @@ where
     F: Future<Output = Vec<u8>> + Send + 'static,
 {
     send(&mut stream, &[1]).await?;
-    let ((stream, writer), (replies, unsent)) = (split(stream), mpsc::unbounded_channel());
-    let (mut frames, running) =
-        (Frames { stream, buffer: Vec::new(), taken: 0 }, Semaphore::new(RUNNING_MAX));
+    let (stream, writer) = split(stream);
+    let (replies, unsent) = mpsc::unbounded_channel();
+    let mut frames = Frames { stream, buffer: Vec::new(), taken: 0 };
+    let running = Semaphore::new(RUNNING_MAX);
     let running = Arc::new(running);
     let read = async {
         loop {
             frames.fill().await?;
             while let Some((id, request)) = frames.next()? {
                 let permit = Arc::clone(&running).acquire_owned().await.ok();
-                let (reply, replies) = ((id != PING).then(|| answer(request)), replies.clone());
+                let reply = (id != PING).then(|| answer(request));
+                let replies = replies.clone();
                 tokio::spawn(async move {
                     let reply = if let Some(reply) = reply { reply.await } else { Vec::new() };
                     drop(replies.send((id, reply, permit)));
@@ -139,10 +141,11 @@ impl Caller {
             send(&mut stream, &rpc::Request::Calls(cluster).to_bytes()).await?;
             stream.read_u8().await.map(|_| stream)
         };
-        let ((stream, writer), (requests, unsent)) =
-            (split(timeout(silence, open).await??), mpsc::unbounded_channel());
+        let (stream, writer) = split(timeout(silence, open).await??);
+        let (requests, unsent) = mpsc::unbounded_channel();
         let caller = Caller { requests, waiting: Arc::new(Mutex::new(Some((PING, HashMap::new())))) };
-        let (own, frames) = (caller.clone(), Frames { stream, buffer: Vec::new(), taken: 0 });
+        let own = caller.clone();
+        let frames = Frames { stream, buffer: Vec::new(), taken: 0 };
         tokio::spawn(async move {
             tokio::select! {
                 _ = own.read_replies(frames, silence) => {}
@@ -182,7 +185,8 @@ impl Caller {
 
     /// Sends a request. Returns `None`, and has sent nothing, if the connection has ended.
     pub(crate) fn send(&self, request: Vec<u8>) -> Option<oneshot::Receiver<Vec<u8>>> {
-        let ((caller, reply), mut waiting) = (oneshot::channel(), self.waiting());
+        let (caller, reply) = oneshot::channel();
+        let mut waiting = self.waiting();
         let (last_id, callers) = waiting.as_mut()?;
         *last_id += 1;
         self.requests.send((*last_id, request, None)).ok()?;

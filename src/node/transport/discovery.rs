@@ -195,8 +195,9 @@ pub(crate) async fn join(
     application: Application,
     wait: Duration,
 ) -> Result<(Introduction, bool), NotJoined> {
-    let (until, request, mut failures) =
-        (Instant::now() + JOIN_PATIENCE, Request::Join(application), BTreeMap::new());
+    let until = Instant::now() + JOIN_PATIENCE;
+    let request = Request::Join(application);
+    let mut failures = BTreeMap::new();
     for seed in seeds.iter().cycle().take_while(|_| Instant::now() < until) {
         let response = ask(links, seed, &request, wait).await.map_err(|error| explain(&error));
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).replace(char::is_control, " ");
@@ -225,7 +226,8 @@ pub(crate) async fn members(
     wait: Duration,
 ) -> Option<BTreeMap<NodeId, Metadata>> {
     let ask_one = |seed: &String| {
-        let (links, seed) = (links.clone(), seed.clone());
+        let links = links.clone();
+        let seed = seed.clone();
         timeout(wait, async move { ask(&links, &seed, &Request::Members(own.cluster), wait).await })
     };
     let mut calls: JoinSet<_> = seeds.iter().map(ask_one).collect();
@@ -260,7 +262,8 @@ impl Ballot {
         let text =
             |reader: &mut Reader<'_>| reader.bytes().map(|bytes| String::from_utf8_lossy(bytes).into_owned());
         let mut decode = || {
-            let (number, recorded) = (reader.u64()?, Wire::decode(&mut reader)?);
+            let number = reader.u64()?;
+            let recorded = Wire::decode(&mut reader)?;
             Ok(Ballot { number, recorded, peer: text(&mut reader)?, clients: reader.option(text)? })
         };
         let malformed = |_: DecodeError| io::Error::other(format!("the file `{BOOTSTRAP}` is malformed"));
@@ -306,7 +309,9 @@ fn describe(conflict: Conflict) -> &'static str {
 async fn answer_seeds(links: &Links, listener: &TcpListener, answer: watch::Receiver<Answer>) -> io::Error {
     let mut tasks = JoinSet::new();
     loop {
-        let (arrival, links, answer) = (links.arrival(listener).await, links.clone(), answer.clone());
+        let arrival = links.arrival(listener).await;
+        let links = links.clone();
+        let answer = answer.clone();
         while tasks.try_join_next().is_some() {}
         if tasks.len() < HANDSHAKES_MAX {
             tasks.spawn(timeout(HANDSHAKE_TIMEOUT, async move {
@@ -326,7 +331,8 @@ async fn answer_seeds(links: &Links, listener: &TcpListener, answer: watch::Rece
 
 async fn poll_seed(
     links: Links,
-    (at, seed): (usize, String),
+    at: usize,
+    seed: String,
     answers: mpsc::Sender<(usize, io::Result<Answer>)>,
 ) {
     loop {
@@ -342,15 +348,19 @@ async fn poll_seed(
 /// # Errors
 /// The disk failed.
 pub(crate) async fn bootstrap(
-    (links, listener): (&Links, &TcpListener),
-    (disk, ballot): (&impl Disk, Ballot),
+    links: &Links,
+    listener: &TcpListener,
+    disk: &impl Disk,
+    ballot: Ballot,
     Application { name, url, .. }: Application,
     terms: Terms,
 ) -> io::Result<Option<(u64, Vec<Candidate>)>> {
-    let (number, seeds) = (ballot.number, terms.seeds.clone());
+    let number = ballot.number;
+    let seeds = terms.seeds.clone();
     let mut bootstrap = <Bootstrap>::new(Candidate::new(number, name, url), terms, ballot.recorded.clone());
-    let (own_answer, (sender, mut answers)) = (watch::Sender::new(bootstrap.answer()), mpsc::channel(1));
-    let poll = |seed| poll_seed(links.clone(), seed, sender.clone());
+    let own_answer = watch::Sender::new(bootstrap.answer());
+    let (sender, mut answers) = mpsc::channel(1);
+    let poll = |(at, seed)| poll_seed(links.clone(), at, seed, sender.clone());
     let _polls: JoinSet<()> = seeds.iter().cloned().enumerate().map(poll).collect();
     let decide = async {
         let mut progress = interval_at(Instant::now() + PROGRESS_INTERVAL, PROGRESS_INTERVAL);

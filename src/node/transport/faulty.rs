@@ -81,7 +81,9 @@ impl<T: Transport> Transport for Faulty<T> {
     }
 
     async fn try_connect(self, mut member: Context) -> Result<(), ServerError> {
-        let (from, faults, mut seed) = (member.identity.member, self.faults, self.seed << 32);
+        let from = member.identity.member;
+        let faults = self.faults;
+        let mut seed = self.seed << 32;
         let (disturbed, outgoing) = queue(usize::MAX);
         let all = std::mem::replace(&mut member.queues.outgoing, outgoing);
         tokio::spawn(for_each(all, move |Outgoing { to, lane, packets }| {

@@ -22,7 +22,8 @@ pub(super) fn put_frame(bytes: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
     bytes.resize(start + FRAME_HEADER_BYTES, 0);
     write(bytes);
     let content = &bytes[start + FRAME_HEADER_BYTES..];
-    let (length, checksum) = (content.len() as u64 as u32, crc32c(content));
+    let length = content.len() as u64 as u32;
+    let checksum = crc32c(content);
     bytes[start..start + 4].copy_from_slice(&length.to_le_bytes());
     bytes[start + 4..start + FRAME_HEADER_BYTES].copy_from_slice(&checksum.to_le_bytes());
 }

@@ -121,16 +121,16 @@ fn config(election: Duration) -> foca::Config {
 impl<F: Fn(Outbox)> Gossip<F> {
     pub(super) fn new(
         client: Client,
-        (incarnation, advertised): (Incarnation, &str),
+        incarnation: Incarnation,
+        advertised: &str,
         addresses: Publisher<u64, Advertised>,
         connect: F,
     ) -> Gossip<F> {
-        let (member, generation) = (client.raft_status().id.0, incarnation.generation);
+        let member = client.raft_status().id.0;
+        let generation = incarnation.generation;
         let address = if advertised.len() <= ADDRESS_BYTES_MAX { advertised } else { "" }.to_owned();
-        let (identity, random) = (
-            Identity { member, generation, renewals: 0, address },
-            SmallRng::seed_from_u64(incarnation.token),
-        );
+        let identity = Identity { member, generation, renewals: 0, address };
+        let random = SmallRng::seed_from_u64(incarnation.token);
         Gossip {
             foca: Foca::new(identity, config(client.timeouts().election), random, PostcardCodec),
             effects: AccumulatingRuntime::new(),
@@ -147,7 +147,8 @@ impl<F: Fn(Outbox)> Gossip<F> {
 
     /// Runs until `incoming` closes. foca's errors concern single messages, which may be lost anyway.
     pub(super) async fn run(mut self, mut incoming: mpsc::Receiver<Vec<u8>>) {
-        let (period, mut greet_at) = (self.client.timeouts().election / 2, Duration::ZERO);
+        let period = self.client.timeouts().election / 2;
+        let mut greet_at = Duration::ZERO;
         loop {
             let due = self.timers.keys().next().map_or(greet_at, |(at, _)| greet_at.min(*at));
             tokio::select! {
@@ -210,8 +211,8 @@ impl<F: Fn(Outbox)> Gossip<F> {
         while let Some((Identity { member, .. }, message)) = self.effects.to_send() {
             let to = NodeId(member);
             if !self.peers.contains_key(&to) && !self.client.published.roster.latest().value.has_lost(to) {
-                let ((sender, messages), is_old) =
-                    (mpsc::channel(OUTGOING_MAX), Arc::<AtomicBool>::default());
+                let (sender, messages) = mpsc::channel(OUTGOING_MAX);
+                let is_old = Arc::<AtomicBool>::default();
                 (self.connect)(Outbox { to, messages, is_old: Arc::clone(&is_old) });
                 self.peers.insert(to, Peer { messages: sender, is_old, first_greeted: now });
             }
@@ -240,7 +241,8 @@ impl<F: Fn(Outbox)> Gossip<F> {
         self.client.report_liveness(liveness);
         let (version, known, publisher) = &mut self.addresses;
         if **known != addresses {
-            (*version, *known) = (*version + 1, Arc::new(addresses));
+            *version += 1;
+            *known = Arc::new(addresses);
             publisher.publish(*version, Arc::clone(known));
         }
     }

@@ -111,7 +111,9 @@ impl Hello {
 
     pub(super) fn decode(content: &[u8]) -> Result<Hello, DecodeError> {
         let mut reader = Reader::new(content);
-        let (cluster, from, to) = (reader.u64()?, NodeId(reader.u64()?), NodeId(reader.u64()?));
+        let cluster = reader.u64()?;
+        let from = NodeId(reader.u64()?);
+        let to = NodeId(reader.u64()?);
         let incarnation =
             Incarnation { directory: reader.u64()?, generation: reader.u64()?, token: reader.u64()? };
         let position = LogPosition { term: Term(reader.u64()?), last: Index(reader.u64()?) };

@@ -52,7 +52,8 @@ impl Hub {
 
 impl Transport for Hub {
     async fn connect(self, member: Context) -> Result<(), String> {
-        let (id, max_level) = (member.identity.member, member.client.max_level());
+        let id = member.identity.member;
+        let max_level = member.client.max_level();
         let donations = member.client.donations();
         let own = Member {
             incoming: member.queues.incoming,

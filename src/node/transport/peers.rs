@@ -108,7 +108,8 @@ mod tests {
     #[test]
     fn a_silent_peer_costs_bounded_packets_and_bytes() {
         for (size, expected) in [(1, WAITING_PACKETS_MAX), (1 << 20, 512)] {
-            let ((outgoing, mut opened), mut lanes) = (queue(2), Vec::new());
+            let (outgoing, mut opened) = queue(2);
+            let mut lanes = Vec::new();
             let mut peers = Peers::new(outgoing);
             let forward = Forward::Propose {
                 request: RequestId(1),

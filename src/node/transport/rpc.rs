@@ -112,7 +112,8 @@ fn put_change(change: MemberChange, bytes: &mut Vec<u8>) {
 }
 
 fn change(reader: &mut Reader<'_>) -> Result<MemberChange, DecodeError> {
-    let (kind, member) = (reader.tag(3)?, NodeId::decode(reader)?);
+    let kind = reader.tag(3)?;
+    let member = NodeId::decode(reader)?;
     Ok([MemberChange::AddLearner, MemberChange::Promote, MemberChange::Remove][usize::from(kind)](member))
 }
 
@@ -511,8 +512,9 @@ pub(crate) async fn introduce(
 ) -> Result<(Introduction, bool), JoinError> {
     let mut calls = JoinSet::new();
     for other in others {
-        let (other, request, links) =
-            (Address::of(other).to_string(), Request::Identify(group, own.to_owned()), links.clone());
+        let other = Address::of(other).to_string();
+        let request = Request::Identify(group, own.to_owned());
+        let links = links.clone();
         calls.spawn(async move {
             let identify = async {
                 let response = call(&mut links.connect(&other).await?, &request).await?;

@@ -44,7 +44,8 @@ impl<C: Command, R: Rules> Node<C, R> {
                 assert!(!leader.progress.contains_key(&self.id), "a leader must not track its own progress");
                 assert!(self.timers.contains(Timer::Heartbeat), "a leader must have a heartbeat timer");
                 let (since, members) = self.log.configuration();
-                let (count, own) = (members.voters.len() + members.learners.len(), members.contains(self.id));
+                let count = members.voters.len() + members.learners.len();
+                let own = members.contains(self.id);
                 let is_settled = since <= self.commit && !members.is_joint();
                 let others = count - usize::from(own);
                 assert!(!is_settled || leader.progress.len() == others, "progress must match membership");

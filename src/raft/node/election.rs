@@ -241,7 +241,8 @@ impl<C: Command, R: Rules> Node<C, R> {
     /// A leader that no quorum answered since the last check steps down (dissertation §6.2).
     pub(super) fn handle_check_quorum(&mut self, ready: &mut Ready<C>) {
         let term = self.term();
-        let (id, configuration) = (self.id, self.log.configuration().1);
+        let id = self.id;
+        let configuration = self.log.configuration().1;
         let Role::Leader(leader) = &mut self.role else { panic!("quorum check on a non-leader") };
         let heard = |peer| peer == id || leader.progress.get(&peer).is_some_and(|progress| progress.heard);
         if !R::keeps_leading(is_quorum::<R>(&R::electorate(configuration, id), heard)) {

@@ -39,7 +39,8 @@ impl<C: Command, R: Rules> Node<C, R> {
     fn append_configuration(&mut self, next: Configuration, ready: &mut Ready<C>) -> EntryId {
         let last = self.log.last().index;
         let entry = self.append_own([Payload::Configuration(Arc::new(next))], ready);
-        let (id, configuration) = (self.id, self.log.configuration().1);
+        let id = self.id;
+        let configuration = self.log.configuration().1;
         let Role::Leader(leader) = &mut self.role else { panic!("membership change on a non-leader") };
         for member in configuration.members().filter(|member| *member != id) {
             leader.progress.entry(member).or_insert_with(|| Progress::new(last.next(), Index::ZERO));

@@ -97,7 +97,8 @@ impl<C: Command, R: Rules> Node<C, R> {
     /// round's reads.
     #[must_use]
     pub fn is_round_confirmed(&self) -> bool {
-        let (id, configuration) = (self.id, self.log.configuration().1);
+        let id = self.id;
+        let configuration = self.log.configuration().1;
         let Role::Leader(leader) = &self.role else { return false };
         let round = leader.reads.round;
         let confirmed = |peer| {
@@ -116,7 +117,8 @@ impl<C: Command, R: Rules> Node<C, R> {
             return;
         }
         let Role::Leader(leader) = &mut self.role else { return };
-        let (round, index) = (leader.reads.round, leader.reads.index);
+        let round = leader.reads.round;
+        let index = leader.reads.index;
         let answered = core::mem::take(&mut leader.reads.open);
         ready.confirmed_round = Some(round);
         for (from, request) in answered {

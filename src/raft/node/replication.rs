@@ -9,7 +9,8 @@ impl<C: Command, R: Rules> Node<C, R> {
     // --- sending -----------------------------------------------------------------------------
 
     pub(super) fn broadcast_append(&mut self, ready: &mut Ready<C>) {
-        let (from, term) = (self.id, self.hard_state.term);
+        let from = self.id;
+        let term = self.hard_state.term;
         let Node { role: Role::Leader(leader), log, commit, limits, .. } = self else { return };
         for (to, progress) in &mut leader.progress {
             fill_pipeline::<C, R>(progress, log, *commit, limits, |message| {
@@ -20,7 +21,8 @@ impl<C: Command, R: Rules> Node<C, R> {
 
     /// Sends one follower as much as its flow allows.
     pub(super) fn send_append(&mut self, to: NodeId, ready: &mut Ready<C>) {
-        let (from, term) = (self.id, self.hard_state.term);
+        let from = self.id;
+        let term = self.hard_state.term;
         let Node { role: Role::Leader(leader), log, commit, limits, .. } = self else { return };
         let Some(progress) = leader.progress.get_mut(&to) else { return };
         fill_pipeline::<C, R>(progress, log, *commit, limits, |message| {
@@ -45,7 +47,8 @@ impl<C: Command, R: Rules> Node<C, R> {
 
     /// Heartbeats to the followers for which `wanted` holds.
     fn heartbeat_where(&mut self, wanted: impl Fn(&Progress) -> bool, ready: &mut Ready<C>) {
-        let (from, term) = (self.id, self.hard_state.term);
+        let from = self.id;
+        let term = self.hard_state.term;
         let Node { role: Role::Leader(leader), commit, .. } = self else { return };
         let round = leader.reads.round;
         for (to, progress) in leader.progress.iter_mut().filter(|(_, progress)| wanted(progress)) {

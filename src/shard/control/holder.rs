@@ -71,7 +71,7 @@ impl Holder {
     ) -> Option<Work<R>> {
         match (*self, outcome) {
             (_, Outcome::Synced(_)) => return self.next(own, group, map, true),
-            (_, Outcome::Identified { id, has_run }) => return self.join(own, group, map, (id, has_run)),
+            (_, Outcome::Identified { id, has_run }) => return self.join(own, group, map, id, has_run),
             (_, Outcome::Opened(id, admitted)) => {
                 *self = Holder::Opened(id);
                 admitted.unwrap_or_else(|exit| self.exit(exit));
@@ -83,13 +83,7 @@ impl Holder {
     }
 
     /// An id that has run belongs to a lost directory. A group's ids only grow, and it has one for each address.
-    fn join<R>(
-        self,
-        own: NodeId,
-        group: GroupId,
-        map: &Map,
-        (id, has_run): (NodeId, bool),
-    ) -> Option<Work<R>> {
+    fn join<R>(self, own: NodeId, group: GroupId, map: &Map, id: NodeId, has_run: bool) -> Option<Work<R>> {
         let placement = map.groups.get(&group)?;
         match self {
             Holder::Refused(refused) if id > refused => Some(Work::Delete(group)),

@@ -100,7 +100,7 @@ impl Leader {
         if let Some(intent) = map.moves.first().filter(|intent| intent.from == group) {
             let is_decided =
                 map.is_cancelled(epoch) || ownership.has_committed(epoch) || ownership.epoch >= epoch;
-            if is_decided || rest.is_zero() && resumptions < RESUMPTIONS_MAX {
+            if is_decided || (rest.is_zero() && resumptions < RESUMPTIONS_MAX) {
                 due.push(Work::begin_move(intent, map));
             } else if resumptions == RESUMPTIONS_MAX {
                 due.push((Job::GiveUp, Work::change(Change::Cancel { epoch, cause: Cause::TooSlow(group) })));
@@ -120,7 +120,8 @@ impl Leader {
         map: &Map,
         seen: &Observation,
     ) -> Option<Work<R>> {
-        let ((change, actual), unsettled) = (next_change(group, map, seen)?, map.groups[&group].unsettled);
+        let (change, actual) = next_change(group, map, seen)?;
+        let unsettled = map.groups[&group].unsettled;
         Some(match change {
             _ if unsettled > Some(version) => Work::Sync(Some(group)),
             ReplicaChange::Add(member) => Work::AddReplica(group, member),
@@ -143,7 +144,8 @@ impl Leader {
 
 /// The next change of a group's members, and those members. Only its leader has one.
 fn next_change(group: GroupId, map: &Map, seen: &Observation) -> Option<(ReplicaChange, Vec<Replica>)> {
-    let (placement, own) = (map.groups.get(&group)?, seen.replicas.get(&group).filter(|own| own.is_leader)?);
+    let placement = map.groups.get(&group)?;
+    let own = seen.replicas.get(&group).filter(|own| own.is_leader)?;
     let wanted: Vec<NodeId> = placement.replicas.iter().copied().filter(|id| seen.is_member(*id)).collect();
     let actual = replicas_of(placement, &own.members, &seen.members);
     Some((next_replica_change(&wanted, &actual, own.id), actual))

@@ -49,7 +49,8 @@ impl Relocator {
     /// A learner stays out of the data groups, unless it is about to vote or an operator has given it replicas.
     fn targets(&self, map: &Map, seen: &Observation) -> Vec<NodeId> {
         let targets = seen.members.iter().filter(|member| {
-            let (id, is_used) = (member.id, || map.groups_at(member.id).next().is_some());
+            let id = member.id;
+            let is_used = || map.groups_at(member.id).next().is_some();
             let is_staying = seen.alive.contains(&id) && !seen.dead.contains(&id) && !self.is_departing(id);
             is_staying && (member.is_voter || seen.successors.contains(&id) || is_used())
         });
@@ -79,8 +80,10 @@ impl Relocator {
         map: &Map,
         seen: &Observation,
     ) -> Option<Work<R>> {
-        let (survey, targets) = (seen.survey.as_ref()?, self.targets(map, seen));
-        let (mut planned, mut changes) = (map.clone(), Vec::new());
+        let survey = seen.survey.as_ref()?;
+        let targets = self.targets(map, seen);
+        let mut planned = map.clone();
+        let mut changes = Vec::new();
         for (&group, placement) in &map.groups {
             if let Some(from) = self.open_place(placement, seen)
                 && R::may_displace(survey.groups.contains_key(&group))

@@ -78,7 +78,8 @@ impl<R: Rules> Control<R> {
 
     /// Takes an input. `seen` must be no older than the input.
     pub(crate) fn step(&mut self, input: Input, seen: &Observation) -> Vec<Effect<R>> {
-        let (mut effects, mut due) = (Vec::new(), Vec::new());
+        let mut effects = Vec::new();
+        let mut due = Vec::new();
         match (input, seen.map.as_deref()) {
             (Input::Tick(_), None) => {
                 due.extend(
@@ -112,7 +113,8 @@ impl<R: Rules> Control<R> {
 
     /// The first work of each job that is due.
     fn due(&mut self, elapsed: Duration, map: &Map, seen: &Observation) -> Vec<(Job, Work<R>)> {
-        let (config, mut due) = (&self.config, Vec::new());
+        let config = &self.config;
+        let mut due = Vec::new();
         map.groups_at(config.own).for_each(|group| _ = self.holders.entry(group).or_insert(Holder::Absent));
         for (&group, holder) in &self.holders {
             due.extend(holder.next(config.own, group, map, false).map(|work| (Job::Hold(group), work)));

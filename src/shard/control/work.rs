@@ -153,7 +153,8 @@ impl<R> Work<R> {
 
     /// The beginning of a move. A new group gets the accounts before its first slots.
     pub(super) fn begin_move(intent: &Move, map: &Map) -> (Job, Work<R>) {
-        let (epoch, is_cancelled) = (intent.epoch, map.is_cancelled(intent.epoch));
+        let epoch = intent.epoch;
+        let is_cancelled = map.is_cancelled(intent.epoch);
         let work = if is_cancelled { Work::carry_out(intent) } else { Work::CopyAccounts(intent.to) };
         (Job::Move { epoch, is_cancelled }, work)
     }

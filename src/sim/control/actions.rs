@@ -85,7 +85,8 @@ impl<R: Rules> Cluster<R> {
         for (at, member, process) in self.running() {
             steps.extend(process.jobs.keys().map(|job| Action::Work(at, *job)));
             for (&id, _) in process.replicas.iter().filter(|(_, replica)| replica.is_serving) {
-                let (group, directory) = (&self.groups[&id], member.directories[&id]);
+                let group = &self.groups[&id];
+                let directory = member.directories[&id];
                 match group.peers.get(&directory.id).filter(|_| !directory.is_old) {
                     None if self.has_witness(id) => steps.push(Action::TurnAway(at, id)),
                     Some(peer) if !peer.is_voter && group.leader.is_some() => {
@@ -143,7 +144,9 @@ impl<R: Rules> Cluster<R> {
                         && self.can_spare(at),
                 )?;
                 let member = self.members.get_mut(&at)?;
-                (member.process, member.directories, member.is_destroyed) = (None, BTreeMap::new(), true);
+                member.process = None;
+                member.directories = BTreeMap::new();
+                member.is_destroyed = true;
             }
             Action::DeclareDead(at) => {
                 self.members.get_mut(&at).filter(|it| it.process.is_none())?.is_dead = true
@@ -172,8 +175,11 @@ impl<R: Rules> Cluster<R> {
             config,
             member.directories.iter().map(|(group, it)| (*group, Some(it.id))).collect(),
         );
-        let (jobs, replicas, released) = (BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
-        (member.process, member.is_dead) = (Some(Process { control, jobs, replicas, released }), false);
+        let jobs = BTreeMap::new();
+        let replicas = BTreeMap::new();
+        let released = BTreeSet::new();
+        member.process = Some(Process { control, jobs, replicas, released });
+        member.is_dead = false;
         Some(())
     }
 
@@ -198,7 +204,8 @@ impl<R: Rules> Cluster<R> {
     pub(super) fn put(&mut self, key: &'static str) -> Result<(), TxnError> {
         let at = self.running().next().ok_or(TxnError::Unknown)?.0;
         let txn = Txn { compares: Vec::new(), then: vec![Op::Put(Put::new(key, ""))], otherwise: Vec::new() };
-        let (mut coordinator, mut replies) = (Coordinator::<R>::new(txn, 0), Vec::new());
+        let mut coordinator = Coordinator::<R>::new(txn, 0);
+        let mut replies = Vec::new();
         for _ in 0..4 {
             match coordinator.step(&self.map_at(at), core::mem::take(&mut replies)).next {
                 Next::Round(calls) => replies.extend(calls.iter().map(|call| self.call(at, call))),
@@ -210,13 +217,15 @@ impl<R: Rules> Cluster<R> {
     }
 
     fn measure(&self, intent: &Move) -> MoveSize {
-        let (mut added, mut rest) = (0, Some(Key::from("")));
+        let mut added = 0;
+        let mut rest = Some(Key::from(""));
         while let Some(from) = rest.take() {
             let query = Query::Measure { slots: intent.slots.clone(), from };
             let reply =
                 shard::answer::<R>(self.groups[&intent.from].store.engine(), &query).expect(IN_MEMORY);
             let Reply::Measured { bytes, next } = reply else { unreachable!("any store can be measured") };
-            (added, rest) = (added + bytes, next);
+            added += bytes;
+            rest = next;
         }
         MoveSize { added, freed: added }
     }

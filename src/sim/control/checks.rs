@@ -40,7 +40,8 @@ impl<R: Rules> Cluster<R> {
     /// of its quota there, and all its running members hold fewer replicas.
     fn would_crowd(&self, map: &Map, member: NodeId, added: GroupId) -> bool {
         let load = |id: NodeId| map.groups.values().filter(|it| it.replicas.contains(&id)).count() as u64;
-        let (count, survey) = (load(member) + 1, self.survey());
+        let count = load(member) + 1;
+        let survey = self.survey();
         let share = self.setup.quota_bytes / count;
         let mut held = map.groups.iter().filter(|(id, it)| **id == added || it.replicas.contains(&member));
         held.any(|(id, placement)| {
@@ -160,7 +161,8 @@ impl<R: Rules> Cluster<R> {
 
     /// Whether a group has its slots, and as many voters as it can have, on the members that the map names.
     fn is_placed(&self, id: GroupId, placement: &Placement) -> bool {
-        let (group, is_wanted) = (&self.groups[&id], |member| placement.replicas.contains(&member));
+        let group = &self.groups[&id];
+        let is_wanted = |member| placement.replicas.contains(&member);
         let voters = group.voters().filter(|voter| self.serving(id, *voter).is_some());
         let placed = voters.filter_map(|voter| self.holder(id, voter)).filter(|it| is_wanted(it.id)).count();
         let could_join = |member: &Member<R>| !member.is_spare && !self.would_crowd(&self.map, member.id, id);
@@ -174,7 +176,8 @@ impl<R: Rules> Cluster<R> {
 
     /// Each key is in its own group only, and has had every acknowledged put.
     fn check_keys(&mut self) {
-        let (all, mut found) = (KeyRange::all(), Vec::new());
+        let all = KeyRange::all();
+        let mut found = Vec::new();
         for id in self.map.groups.keys() {
             let kvs = self.groups[id].store.engine().range(&all).flatten();
             found.extend(kvs.map(|kv| (kv.key, kv.record.version, *id)));

@@ -152,7 +152,9 @@ impl<R: Rules> Cluster<R> {
     pub fn new(setup: Setup) -> Cluster<R> {
         let ids: Vec<NodeId> = (1..=setup.members.into()).map(NodeId).collect();
         let map = Map::new(setup.groups, &ids).expect("the set-up is valid");
-        let (groups, members, versions) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        let groups = BTreeMap::new();
+        let members = BTreeMap::new();
+        let versions = BTreeMap::new();
         let mut cluster = Cluster {
             setup,
             map: map.clone().into(),
@@ -286,10 +288,12 @@ impl<R: Rules> Cluster<R> {
     }
 
     pub(super) fn observe(&self, at: u8) -> Observation {
-        let (member, leads_meta) = (&self.members[&at], self.meta_leader() == Some(at));
+        let member = &self.members[&at];
+        let leads_meta = self.meta_leader() == Some(at);
         let process = member.process.as_ref().expect("it runs");
         let status = |(id, replica): (&GroupId, &Replica)| {
-            let (group, own) = (&self.groups[id], member.directories[id].id);
+            let group = &self.groups[id];
+            let own = member.directories[id].id;
             let is_leader = group.leader == Some(own);
             let status = ReplicaStatus {
                 id: own,

@@ -49,7 +49,8 @@ fn draw<R: Rules>(cluster: &Cluster<R>, random: &mut Random) -> Action {
 pub fn walk<R: Rules>(seed: u64, mut trace: impl FnMut(Action)) -> Result<(), (&'static str, String)> {
     let random = &mut Random::new(seed);
     let mut setup = Setup::new(random.between(3, 5) as u8, random.between(1, 3) as u16);
-    (setup.quota_bytes, setup.compacts) = (*random.pick(&[1500, 2500, u64::MAX]), random.chance(500));
+    setup.quota_bytes = *random.pick(&[1500, 2500, u64::MAX]);
+    setup.compacts = random.chance(500);
     let mut cluster = Cluster::<R>::new(setup);
     if random.chance(500) {
         cluster.settle(|_| false);

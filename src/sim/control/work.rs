@@ -99,7 +99,8 @@ impl<R: Rules> Cluster<R> {
             }
             Work::Release(members) => self.process(at).released = members,
             Work::AddReplica(group, member) => {
-                let (address, group) = (self.address_of(member)?, self.group(group));
+                let address = self.address_of(member)?;
+                let group = self.group(group);
                 group.leader.filter(|_| group.peers.values().all(|peer| peer.address != address))?;
                 group.last_id += 1;
                 group.peers.insert(NodeId(group.last_id), Peer { address, is_voter: false, is_known: false });
@@ -146,7 +147,8 @@ impl<R: Rules> Cluster<R> {
     fn serve(&mut self, at: u8, group: GroupId) -> Outcome {
         self.process(at).replicas.get_mut(&group).expect("it was opened").is_serving = true;
         let directory = self.member(at).directories.get_mut(&group).expect("it was opened");
-        let (id, is_new) = (directory.id, !core::mem::replace(&mut directory.has_served, true));
+        let id = directory.id;
+        let is_new = !core::mem::replace(&mut directory.has_served, true);
         let is_founder = self.map.groups.get(&group).is_some_and(|it| it.founders.contains(&id));
         if is_new && is_founder && !self.group(group).bootstrapped.insert(id) {
             self.fail("bootstrapped_once", format!("member {at} bootstraps {group:?} again"));
@@ -178,11 +180,12 @@ impl<R: Rules> Cluster<R> {
         let Some(leader) = group.leader.and_then(|leader| self.serving(*id, leader)) else {
             return if self.map_at(at).is_removed(*id) { Reply::Removed } else { NO_LEADER };
         };
-        let (view, quota_bytes) = (group.store.engine(), self.setup.quota_bytes / leader.share.replicas);
+        let view = group.store.engine();
+        let quota_bytes = self.setup.quota_bytes / leader.share.replicas;
         let used_bytes = view.usage().live_bytes;
         let command = match request {
             Request::Propose(it)
-                if it.overfills(used_bytes, quota_bytes) || it.may_grow() && used_bytes >= quota_bytes =>
+                if it.overfills(used_bytes, quota_bytes) || (it.may_grow() && used_bytes >= quota_bytes) =>
             {
                 return Reply::Failed(Failure::Refused(Refusal::NoRoom));
             }

@@ -105,7 +105,8 @@ impl Graph {
 
     /// The nodes of some cycle, by depth-first search.
     fn any_cycle(&self, layer: Layer) -> Option<Vec<usize>> {
-        let (mut is_on_path, mut followed) = (vec![false; self.edges.len()], vec![0; self.edges.len()]);
+        let mut is_on_path = vec![false; self.edges.len()];
+        let mut followed = vec![0; self.edges.len()];
         for root in 0..self.transactions {
             let mut path = vec![root];
             while let Some(&node) = path.last() {
@@ -138,7 +139,8 @@ impl Graph {
                 }
             }
         }
-        let (mut cycle, mut node) = (Vec::new(), start);
+        let mut cycle = Vec::new();
+        let mut node = start;
         while cycle.is_empty() || node != start {
             let edge = reached_by[node]?;
             cycle.extend((edge.0 < self.transactions).then_some(edge));
@@ -164,7 +166,8 @@ fn name(cycle: &Cycle) -> &'static str {
 fn witness(cycle: &Cycle, history: &[Transaction]) -> String {
     let mut text = String::from("each of these transactions must precede the next:");
     for ((from, dependency), (to, _)) in cycle.iter().zip(cycle.iter().cycle().skip(1)) {
-        let (from, to) = (&history[*from], &history[*to]);
+        let from = &history[*from];
+        let to = &history[*to];
         text += "\n  ";
         text += &match dependency {
             Dependency::Write { key, element } => {

@@ -170,7 +170,8 @@ impl Checker<'_> {
                 let writer = writers[length - 1];
                 self.graph.add(writer, at, Dependency::Read { key, element });
                 if writers.get(length) == Some(&writer) && writer != at {
-                    let (read, writer) = (self.describe((at, access)), &self.history[writer]);
+                    let read = self.describe((at, access));
+                    let writer = &self.history[writer];
                     report(&mut self.anomalies, "G1b", || {
                         format!("{read}, but {writer} appended more to it")
                     });

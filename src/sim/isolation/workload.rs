@@ -80,7 +80,8 @@ pub struct Observation {
 impl Observation {
     /// Returns `None` unless the rows are selected keys in ascending order, and hold numbers.
     fn new(selection: Selection, rows: &[KeyValue]) -> Option<Observation> {
-        let (mut found, mut keys) = (BTreeMap::new(), selection.keys.iter());
+        let mut found = BTreeMap::new();
+        let mut keys = selection.keys.iter();
         for KeyValue { key, record } in rows {
             let number = *keys.find(|number| selection.load.key(**number)[..] == key[..])?;
             let numbers = core::str::from_utf8(&record.value).ok()?.split(',').map(|text| text.parse().ok());
@@ -258,7 +259,8 @@ impl Workload {
         let Some(part) = part.checked_sub(1) else {
             return Some(self.read(Selection::range(Load::Bank, 0..ACCOUNTS)));
         };
-        let (first, end) = (part * KEYS_PER_FINAL_READ, self.lists().end);
+        let first = part * KEYS_PER_FINAL_READ;
+        let end = self.lists().end;
         let keys = first..end.min(first + KEYS_PER_FINAL_READ);
         (first < end).then(|| self.read(Selection::range(Load::Lists, keys)))
     }
@@ -277,7 +279,8 @@ impl Workload {
     }
 
     fn select_lists(&mut self) -> Selection {
-        let (lists, count) = (self.lists(), self.random.between(1, 4));
+        let lists = self.lists();
+        let count = self.random.between(1, 4);
         if count == 1 || self.random.chance(600) {
             return self.select_keys(Load::Lists, lists, count);
         }
@@ -335,7 +338,8 @@ impl Workload {
                 self.write(seen, (0..ACCOUNTS).map(|account| set(account, OPENING_BALANCE)).collect()),
             );
         }
-        let (from, to) = (*self.random.pick(&seen.selection.keys), *self.random.pick(&seen.selection.keys));
+        let from = *self.random.pick(&seen.selection.keys);
+        let to = *self.random.pick(&seen.selection.keys);
         let balance = seen.balance(from);
         let amount = self.random.between(1, OPENING_BALANCE).min(balance);
         let ops = vec![set(from, balance - amount), set(to, seen.balance(to).saturating_add(amount))];
@@ -398,8 +402,8 @@ impl Workload {
         if seen.selection.load == Load::Bank && seen.selection.is_range && is_open {
             self.counts.audits += 1;
             let balances: Vec<u64> = (0..ACCOUNTS).map(|account| seen.balance(account)).collect();
-            let (total, expected) =
-                (balances.iter().copied().fold(0, u64::saturating_add), ACCOUNTS * OPENING_BALANCE);
+            let total = balances.iter().copied().fold(0, u64::saturating_add);
+            let expected = ACCOUNTS * OPENING_BALANCE;
             if total != expected {
                 report(&mut self.anomalies, "wrong-total", || {
                     format!(

@@ -177,7 +177,8 @@ fn explain(
 ) -> Violation {
     let Stuck { linearized, last, state, next } = stuck;
     let origins = |at: &[usize]| -> Vec<usize> { at.iter().map(|at| of_key.origins[*at]).collect() };
-    let (last, next) = (origins(last), origins(next));
+    let last = origins(last);
+    let next = origins(next);
     let state = match (state, of_key.value(*state)) {
         (None, _) => String::from("the key absent"),
         (Some(_), Some(value)) => format!("{value:?}"),

@@ -219,7 +219,8 @@ impl<'a> Ledger<'a> {
         let mut left_over: BTreeMap<&Bytes, LeftOver> = BTreeMap::new();
         let calls = self.moments.iter().filter(|(_, at, _)| self.roles[*at] == Role::LeftOver);
         for (invoked, at, _) in calls {
-            let (mut put, mut deleted) = (BTreeSet::new(), BTreeSet::new());
+            let mut put = BTreeSet::new();
+            let mut deleted = BTreeSet::new();
             for step in self.steps_that_may_be(*at) {
                 match step {
                     Doing::Put(key, _) => put.insert(key),

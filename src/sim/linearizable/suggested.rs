@@ -27,7 +27,8 @@ use crate::sim::history::{Doing, Operation};
 /// Whether the order that revisions suggest explains all that was seen of `key`.
 pub(super) fn explains(history: &[Operation], key: &Bytes, of_key: &KeyHistory<'_>) -> bool {
     let seen = revisions_of_values(history, key, &of_key.origins);
-    let (mut order, mut unknown) = (Vec::new(), Vec::new());
+    let mut order = Vec::new();
+    let mut unknown = Vec::new();
     for (at, access) in of_key.accesses.iter().enumerate() {
         let operation = &history[of_key.origins[at]];
         let revision = match &operation.returned {
@@ -45,7 +46,8 @@ pub(super) fn explains(history: &[Operation], key: &Bytes, of_key: &KeyHistory<'
         }
     }
     order.sort_unstable();
-    let (mut now, mut state) = (0, of_key.start);
+    let mut now = 0;
+    let mut state = of_key.start;
     order.into_iter().all(|(_, _, invoked, at)| {
         let access = &of_key.accesses[at];
         now = invoked.max(now);

@@ -252,7 +252,7 @@ impl<'a> Walker<'a> {
                 let LeftOver { putters, deleters, .. } = self.left_over;
                 let latest = self.latest();
                 let may_differ = self.may_happen(putters, latest.seen, revision)
-                    || value.is_some() && self.may_happen(deleters, latest.seen, revision);
+                    || (value.is_some() && self.may_happen(deleters, latest.seen, revision));
                 if latest.value == value && !may_differ {
                     self.walk.held.push(by);
                 }
@@ -323,7 +323,11 @@ impl<'a> Walker<'a> {
         if latest.value != Some(&found.value) || latest.at != found.mod_revision {
             return Err(self.misfit(mark, &format!("it was read as {found}")));
         }
-        let is_possible = if self.points.len() == 1 { self.born == Some(born) } else { self.may_be(born) };
+        let is_possible = if self.points.len() == 1 {
+            self.born == Some(born)
+        } else {
+            self.may_be(found.create_revision, found.version)
+        };
         if !is_possible {
             return Err(self.misfit(
                 mark,
@@ -338,7 +342,7 @@ impl<'a> Walker<'a> {
     }
 
     /// Whether the last of several points can have this create revision and this version.
-    fn may_be(&self, (created, version): (u64, u64)) -> bool {
+    fn may_be(&self, created: u64, version: u64) -> bool {
         let last = self.points.len() - 1;
         if self.born.is_some_and(|(same, _)| same == created) {
             let known = self.born.map_or(0, |(_, version)| version) + last as u64;

@@ -238,7 +238,8 @@ impl<'a, M: Model> Run<'a, M> {
                 let Some(frame) = self.stack.pop() else { break };
                 self.put_back(frame.place);
                 self.state = frame.before;
-                (place, alternative) = (frame.place, frame.alternative + 1);
+                place = frame.place;
+                alternative = frame.alternative + 1;
                 continue;
             };
             if self.steps == steps_max {
@@ -247,7 +248,8 @@ impl<'a, M: Model> Run<'a, M> {
             self.steps += 1;
             let timed = &self.history[at];
             let Some(next) = self.model.step(&self.state, &timed.operation).nth(alternative) else {
-                (place, alternative) = (self.after(place), 0);
+                place = self.after(place);
+                alternative = 0;
                 continue;
             };
             if timed.returned.is_none() && next == self.state {
@@ -259,7 +261,8 @@ impl<'a, M: Model> Run<'a, M> {
             if self.seen.insert(configuration) {
                 let before = core::mem::replace(&mut self.state, next);
                 self.stack.push(Frame { place, alternative, before });
-                (place, alternative) = (Place::Event(self.events[HEAD].next), 0);
+                place = Place::Event(self.events[HEAD].next);
+                alternative = 0;
             } else {
                 self.put_back(place);
                 alternative += 1;

@@ -72,12 +72,16 @@ impl Region {
     fn essence(&self) -> impl PartialEq + Hash + use<> {
         let mut state = self.state();
         for link in state.spaces.iter_mut().flat_map(|space| &mut space.links) {
-            (link.merged, link.conflicts, link.overwritten, link.state_merges) = (0, 0, 0, 0);
+            link.merged = 0;
+            link.conflicts = 0;
+            link.overwritten = 0;
+            link.state_merges = 0;
         }
         let rows = |table| {
             Vec::from_iter(self.machine.engine().rows(table, "".into()).map(|row| row.expect(IN_MEMORY)))
         };
-        let (view, term) = (self.machine.engine(), self.machine.applied().term);
+        let view = self.machine.engine();
+        let term = self.machine.applied().term;
         let is_compacted = machine::Meta::of(view).expect(IN_MEMORY).compacted.is_some();
         let others = (
             term,
@@ -173,7 +177,8 @@ impl Region {
         for space in self.state().spaces {
             let step =
                 |after| geo::revisit::<R>(self.machine.engine(), &space.prefix, after).expect(IN_MEMORY);
-            let (mut after, mut is_first) = (0, true);
+            let mut after = 0;
+            let mut is_first = true;
             while mem::take(&mut is_first) || after > 0 {
                 let (command, next) = step(after);
                 assert!(next == 0 || next > after, "the search for tombstones does not advance");
@@ -238,7 +243,8 @@ impl Region {
         let response = machine.apply(entry).expect("the entry is valid");
         mem::swap(engine, machine.engine_mut());
         let reply = response.and_then(Command::reply);
-        let (view, after) = (self.machine.engine(), Observation::of(self.machine.engine()));
+        let view = self.machine.engine();
+        let after = Observation::of(self.machine.engine());
         for change in after.versions.difference(&before.versions) {
             if let Some(Reply::Merged(_)) = reply {
                 let returns = change.version.value.is_some() && self.held.contains(change);

@@ -98,10 +98,13 @@ impl Accounts {
     pub(super) fn follow(
         &mut self,
         Expected { permissions, decision, of_client }: Expected,
-        (entry, response): (&Bytes, &Response),
-        (view, has_written): (&impl Tables, bool),
+        entry: &Bytes,
+        response: &Response,
+        view: &impl Tables,
+        has_written: bool,
     ) -> Result<bool, super::Violation> {
-        let (index, found) = (view.position().applied.index, decision_of(response));
+        let index = view.position().applied.index;
+        let found = decision_of(response);
         for expected in [decision, of_client] {
             authorized(check_decision(found, expected, || format!("entry {index}")))?;
         }
@@ -129,7 +132,8 @@ impl Accounts {
     pub(super) fn check_message(
         &self,
         view: &impl Tables,
-        (caller, keys): (&Caller, &KeyRange),
+        caller: &Caller,
+        keys: &KeyRange,
         body: &Body,
     ) -> Checked {
         let found = match *body {

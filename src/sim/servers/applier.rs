@@ -136,7 +136,7 @@ impl<E: Flushable, M: Rules, A: Audit> Executor<Engine<E>> for Applier<'_, E, M,
         if matches!(self.release, Release::Old | Release::Held) && needs_level_2(entry) {
             self.meet_level_2()?;
         }
-        Ok(self.audit.apply(self.id, (entry, configuration), response)?)
+        Ok(self.audit.apply(self.id, entry, configuration, response)?)
     }
 
     fn flush(&mut self, flush: Flush) -> Result<(), End> {
@@ -178,7 +178,8 @@ impl<E: Flushable, M: Rules, A: Audit> Executor<Engine<E>> for Applier<'_, E, M,
     }
 
     fn write_snapshot(&mut self, view: Engine<E>, configuration: Configuration) -> Result<(), End> {
-        let (last, state) = (view.position().applied, content::<M>(&view));
+        let last = view.position().applied;
+        let state = content::<M>(&view);
         if meta(&view).level > Level::FIRST {
             self.audit.snapshot(self.id, last.index, &state)?;
         }

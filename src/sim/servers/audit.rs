@@ -14,7 +14,8 @@ pub trait Audit {
     fn apply(
         &mut self,
         member: NodeId,
-        entry: (&Entry<Bytes>, &Configuration),
+        entry: &Entry<Bytes>,
+        configuration: &Configuration,
         response: Option<&Response>,
     ) -> Result<(), Violation>;
 

@@ -96,7 +96,8 @@ impl Call {
     pub(super) fn need(self, ticket: Ticket) -> Need {
         let put = |key: u64| Put::new(format!("{key}").as_str(), format!("{ticket}").as_str());
         let peer_urls = || vec![format!("http://url-{ticket}")];
-        let (command, request) = (Need::Command, Need::Request);
+        let command = Need::Command;
+        let request = Need::Request;
         let configure = |setting| command(Command::Configure(setting));
         match self {
             Call::Write => command(kv::Command::new(kv::Op::Put(put(ticket % 4))).into()),

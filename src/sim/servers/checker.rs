@@ -130,7 +130,8 @@ impl<M: Rules> Checker<M> {
 
     /// Applies the next entry to the reference, and checks its effects.
     fn advance(&mut self, entry: &Entry<Bytes>, configuration: &Configuration) -> Checked {
-        let (before, revision) = (meta(self.reference.engine()), self.reference.engine().position().revision);
+        let before = meta(self.reference.engine());
+        let revision = self.reference.engine().position().revision;
         let keys = (before.level > Level::FIRST && may_have_events(entry))
             .then(|| live_keys(self.reference.engine()));
         let bytes = if let Payload::Command(bytes) = &entry.payload { Some(bytes) } else { None };
@@ -142,10 +143,10 @@ impl<M: Rules> Checker<M> {
             .iter()
             .try_for_each(|before| check_purge([before, self.reference.engine()], &before.sizes()))?;
         let is_denied = expected.as_ref().is_some_and(|response| decision_of(response).is_err());
-        if let (Some(decided), Some(applied)) = (decided, bytes.zip(expected.as_ref())) {
+        if let (Some(decided), Some(bytes), Some(response)) = (decided, bytes, expected.as_ref()) {
             let view = self.reference.engine();
             let has_changed =
-                self.accounts.follow(decided, applied, (view, view.position().revision > revision))?;
+                self.accounts.follow(decided, bytes, response, view, view.position().revision > revision)?;
             self.seen.extend(has_changed.then_some(Situation::AccountsChanged));
         }
         self.seen
@@ -155,11 +156,12 @@ impl<M: Rules> Checker<M> {
             self.follow_move(entry, of_shard, reply)?;
         }
         self.log.push((entry.clone(), expected));
-        let (command, view) = (level_2_command(entry), self.reference.engine());
+        let command = level_2_command(entry);
+        let view = self.reference.engine();
         if let Some(keys) = keys {
             let after = live_keys(view);
             read_command(entry, |command| Some(check_quota(command, [&keys, &after]))).transpose()?;
-            self.events.record(revision.next(), command.as_ref(), (keys, after));
+            self.events.record(revision.next(), command.as_ref(), keys, after);
         }
         self.seen.extend(is_denied.then_some(Situation::RequestDenied));
         let Some(command) = command.filter(|_| !is_denied) else { return Ok(()) };
@@ -174,7 +176,7 @@ impl<M: Rules> Checker<M> {
             Command::Compact(_) if after != before => self.seen.push(Situation::Compaction),
             _ => {}
         }
-        self.leases.follow((entry, &command), (before, view), &mut self.seen)
+        self.leases.follow(entry, &command, before, view, &mut self.seen)
     }
 
     /// A move that waits for locks must keep new ones out, or steady traffic would starve it.
@@ -225,7 +227,8 @@ impl<M: Rules> Checker<M> {
         }
         let deadline = matches!(request, Request::Propose(_) | Request::Read).then_some(deadline);
         let compacted = compacted.filter(|_| *request == Request::Sweep);
-        let (request, floor) = (request.clone(), self.applied());
+        let request = request.clone();
+        let floor = self.applied();
         self.open.insert(ticket, Open { at, request, floor, deadline, compacted });
     }
 
@@ -241,7 +244,8 @@ impl<M: Rules> Checker<M> {
             return Err(Property::ExactlyOnce.violated(format!("request {ticket} got a second reply")));
         };
         let describe = || format!("{at} answered request {ticket} with {outcome:?}");
-        let (applied, has_leases) = (view.position().applied.index, meta(view).level >= Level::HISTORY);
+        let applied = view.position().applied.index;
+        let has_leases = meta(view).level >= Level::HISTORY;
         match (request, outcome) {
             (Request::Propose(command), Ok(Reply::Applied(id, response))) => {
                 let is_own = self.writes.get(&command).is_some_and(|fate| fate.applied.contains(&id.index));
@@ -296,7 +300,8 @@ impl<M: Rules> Audit for Checker<M> {
     fn apply(
         &mut self,
         member: NodeId,
-        (entry, configuration): (&Entry<Bytes>, &Configuration),
+        entry: &Entry<Bytes>,
+        configuration: &Configuration,
         response: Option<&Response>,
     ) -> Checked {
         let index = entry.id.index;
@@ -321,7 +326,8 @@ impl<M: Rules> Audit for Checker<M> {
     fn snapshot(&mut self, member: NodeId, last: Index, bytes: &[u8]) -> Checked {
         let of_reference =
             || (last == self.applied()).then(|| crc32c(&content::<M>(self.reference.engine())));
-        let (expected, checksum) = (self.snapshots.get(&last).copied().or_else(of_reference), crc32c(bytes));
+        let expected = self.snapshots.get(&last).copied().or_else(of_reference);
+        let checksum = crc32c(bytes);
         self.snapshots.insert(last, checksum);
         self.seen.extend(expected.map(|_| Situation::SnapshotCompared));
         Property::StateMachineSafety.require(expected.is_none_or(|expected| expected == checksum), || {

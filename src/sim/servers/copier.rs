@@ -44,8 +44,10 @@ pub(super) struct Piece {
 impl Piece {
     /// The answer of a donor to a recipient at `cursor`.
     pub(super) fn after(
-        (flusher, stores): (&mut Flusher, &Stores),
-        (to, cursor): (NodeId, Option<Cursor<RowKey>>),
+        flusher: &mut Flusher,
+        stores: &Stores,
+        to: NodeId,
+        cursor: Option<Cursor<RowKey>>,
         rows_max: usize,
     ) -> Option<Piece> {
         let base = &stores.get(flusher.lineage()).expect("the live store exists").content;
@@ -105,7 +107,8 @@ impl Copier {
             CopyWork::Cancel => self.goal = None,
             CopyWork::Accepted => {
                 self.accepted.push_back(self.durable.take().expect("the verdict follows a report"));
-                (self.goal, self.is_reported) = (None, false);
+                self.goal = None;
+                self.is_reported = false;
             }
             CopyWork::Declined => self.is_reported = false,
         }
@@ -133,14 +136,17 @@ impl Copier {
     pub(super) fn has_work(&self, now: Duration) -> bool {
         let is_due =
             |(_, last): (NodeId, EntryId)| self.call_at <= now || self.recipient.next(last.index).is_none();
-        self.report.is_some() || !self.is_reported && self.goal.is_some_and(is_due)
+        self.report.is_some() || (!self.is_reported && self.goal.is_some_and(is_due))
     }
 
     /// Asks for the next piece, makes a complete copy durable, or reports it.
     pub(super) fn work(
         &mut self,
-        (id, run, now): (NodeId, u64, Duration),
-        (stores, is_image): (&mut Stores, bool),
+        id: NodeId,
+        run: u64,
+        now: Duration,
+        stores: &mut Stores,
+        is_image: bool,
         writes_fail: bool,
     ) -> Option<Output> {
         if let Some(last) = self.report.take() {
@@ -161,7 +167,8 @@ impl Copier {
         }
         self.end_call(Duration::ZERO);
         let copy = self.copy.clone().expect("a complete copy has had a piece");
-        (self.is_reported, self.report) = (true, Some(copy.head.position.applied));
+        self.is_reported = true;
+        self.report = Some(copy.head.position.applied);
         self.durable.replace(stores.add(id, copy, is_image)).into_iter().for_each(|old| stores.remove(old));
         None
     }

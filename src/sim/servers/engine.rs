@@ -115,7 +115,7 @@ impl Content {
         let level =
             meta.filter(|((space, _), _)| *space == Space::Table(Table::Meta)).map(|(_, row)| row.words[0]);
         let level = level.and_then(|level| Level::new(level as u8)).unwrap_or(Level::FIRST);
-        values::check(rows, &self.head.values, (level, self.head.apart_bytes_min)).ok().flatten()
+        values::check(rows, &self.head.values, level, self.head.apart_bytes_min).ok().flatten()
     }
 }
 
@@ -193,8 +193,8 @@ impl<E: TableEngine + Clone, R: checkpoint::Rules> Spaces for Engine<E, R> {
         key: Key,
         row: Option<IndexRow>,
     ) -> Result<Option<IndexRow>, EngineError> {
-        let (disk, key) =
-            (self.disk.as_mut().expect("the engine in memory stores its own rows"), (space, key));
+        let disk = self.disk.as_mut().expect("the engine in memory stores its own rows");
+        let key = (space, key);
         let old = disk.get(&key)?;
         disk.account(&key, old.as_ref(), row.as_ref());
         disk.backlog_bytes +=
@@ -217,7 +217,8 @@ impl<E: TableEngine + Clone, R: checkpoint::Rules> Engine<E, R> {
 
     /// An engine over a store that has had no flush in this lineage.
     pub(super) fn on_disk(empty: &Self, content: Arc<Content>, lineage: u64) -> Self {
-        let (head, base) = (content.head.clone(), (Arc::clone(&content), FlushId { lineage, number: 0 }));
+        let head = content.head.clone();
+        let base = (Arc::clone(&content), FlushId { lineage, number: 0 });
         let mut disk =
             OnDisk { layers: Overlay::over(Some(base)), head, usage: Usage::default(), backlog_bytes: 0 };
         content.rows.iter().for_each(|(key, row)| disk.account(key, None, Some(row)));
@@ -226,7 +227,9 @@ impl<E: TableEngine + Clone, R: checkpoint::Rules> Engine<E, R> {
 
     /// An engine in memory with the content of a store.
     pub(super) fn of_image(empty: &Self, Content { rows, head }: Content) -> Self {
-        let (mut engine, mut keys, mut changes) = (empty.clone(), Vec::new(), Vec::new());
+        let mut engine = empty.clone();
+        let mut keys = Vec::new();
+        let mut changes = Vec::new();
         let on_disk = Engine::on_disk(empty, Arc::new(Content { rows: rows.clone(), head: head.clone() }), 0);
         for ((space, key), row) in rows {
             let row = row.load(&on_disk).expect("each reference has its value");

@@ -23,7 +23,8 @@ impl Events {
         &mut self,
         first: Revision,
         command: Option<&Command>,
-        (mut before, after): (BTreeMap<Key, Record>, BTreeMap<Key, Record>),
+        mut before: BTreeMap<Key, Record>,
+        after: BTreeMap<Key, Record>,
     ) {
         let start = self.0.len();
         for (key, record) in after {

@@ -84,8 +84,10 @@ impl Leases {
     /// The reference has applied a command of level 2, which led from `before` to `view`.
     pub(super) fn follow(
         &mut self,
-        (entry, command): (&Entry<Bytes>, &Command),
-        (before, view): (Meta, &impl Tables),
+        entry: &Entry<Bytes>,
+        command: &Command,
+        before: Meta,
+        view: &impl Tables,
         seen: &mut Vec<Situation>,
     ) -> Checked {
         let get = |id| Lease::get(view, id).expect("the engine is in memory");
@@ -117,7 +119,8 @@ impl Leases {
         let ended: Vec<_> = self.live.extract_if(.., |id, _| get(*id).is_none()).collect();
         for (LeaseId(id), (ttl, renewed)) in ended {
             let now = self.now();
-            let (age, running_age) = (now.total - renewed.total, now.running - renewed.running);
+            let age = now.total - renewed.total;
+            let running_age = now.running - renewed.running;
             let early = |age| format!("lease {id} of {ttl:?} ends {age:?} after its last renewal was sent");
             Property::LeaseLastsItsTtl.require(age >= ttl, || early(age))?;
             Property::PauseSparesLeases

@@ -48,7 +48,8 @@ pub(super) fn check_message(message: &Message, sizes: &Sizes, is_fed: bool) -> C
 pub(super) fn check_page(page: &Page, sizes: &Sizes) -> Checked {
     let puts = page.puts.iter().map(|kv| kv.key.len() + kv.record.value.len());
     let items = puts.chain(page.deletes.iter().map(|key| key.len()));
-    let (count, bytes) = (items.clone().count(), items.clone().sum::<usize>());
+    let count = items.clone().count();
+    let bytes = items.clone().sum::<usize>();
     let fits = count <= sizes.visits_per_page && bytes - items.max().unwrap_or(0) < sizes.page_bytes;
     // No simulated group has as many keys as a server visits for one page.
     let may_end = bytes >= sizes.page_bytes || sizes.visits_per_page < Sizes::PRODUCTION.visits_per_page;
@@ -58,7 +59,8 @@ pub(super) fn check_page(page: &Page, sizes: &Sizes) -> Checked {
 
 /// A step of a purge has led from `before` to `after`.
 pub(super) fn check_purge([before, after]: [&impl View; 2], sizes: &Sizes) -> Checked {
-    let (all, is_gone) = (KeyRange::all(), |kv: &KeyValue| after.get(&kv.key).expect(IN_MEMORY).is_none());
+    let all = KeyRange::all();
+    let is_gone = |kv: &KeyValue| after.get(&kv.key).expect(IN_MEMORY).is_none();
     let mut bytes = 0;
     before.range(&all).flatten().filter(is_gone).enumerate().try_for_each(|(count, kv)| {
         let fits = count < sizes.visits_per_page && bytes < 8 * sizes.page_bytes;

@@ -90,14 +90,15 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Member<E, H, M> {
         engine: E,
         audit: &mut impl Audit,
     ) -> Result<(Self, Vec<Message>), Violation> {
-        let (empty, server) =
-            (Engine::empty(engine, settings.sizes), Server::new(id, &settings, settings.release));
+        let empty = Engine::empty(engine, settings.sizes);
+        let server = Server::new(id, &settings, settings.release);
         let mut member = Member { id, settings, empty, server };
         let mut directory = member.server.directory.clone();
         let (mut process, effects, report) = member.start_on(&mut directory, audit)?;
         process.admission.confirm();
         directory.record.clone_from(process.admission.record());
-        (member.server.directory, member.server.process) = (directory, Some(process));
+        member.server.directory = directory;
+        member.server.process = Some(process);
         let mut sent = Vec::new();
         member.carry_out(effects, &mut sent);
         let level = member.settings.release.max_level();
@@ -189,7 +190,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Member<E, H, M> {
         audit: &mut impl Audit,
     ) -> Result<Started<E, H, M>, Violation> {
         let Member { id, ref settings, ref empty, .. } = *self;
-        let (release, is_on_disk) = (settings.release, settings.on_disk.contains(&id));
+        let release = settings.release;
+        let is_on_disk = settings.on_disk.contains(&id);
         let started =
             Start { id, settings, empty, release, is_on_disk, random: id.0 << 40 }.on(directory, audit)?;
         Ok(started.expect("a release can read its own directory"))

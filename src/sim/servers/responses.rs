@@ -13,7 +13,8 @@ use crate::{geo, shard};
 /// A follower gets its response over the wire, and the size of the returned keys and values counts against a budget.
 pub(super) fn check_response(response: &Response) -> Checked {
     let encoded = to_bytes(response);
-    let (decoded, size_bytes) = (from_bytes::<Response>(&encoded), response.size_bytes());
+    let decoded = from_bytes::<Response>(&encoded);
+    let size_bytes = response.size_bytes();
     let fits = outcomes(response)
         .map_or(size_bytes <= encoded.len() as u64, |found| size_bytes == returned_bytes(found));
     Property::RepliesMatchStore.require(decoded.as_ref() == Ok(response) && fits, || {

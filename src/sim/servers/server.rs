@@ -210,7 +210,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Server<E, H, M> {
     pub(super) fn sample(&mut self) -> Input {
         let awaits_flush = self.process.as_ref().is_some_and(|process| process.awaits_flush);
         let workers = [Worker::Log, Worker::Apply, Worker::Snapshots, Worker::Flush];
-        let is_busy = |worker: &Worker| self.has_work(*worker) || *worker == Worker::Apply && awaits_flush;
+        let is_busy = |worker: &Worker| self.has_work(*worker) || (*worker == Worker::Apply && awaits_flush);
         let busy = workers.into_iter().filter(is_busy).collect();
         let waiting = self.process.as_mut().map(|process| core::mem::replace(&mut process.waiting, busy));
         let [log, apply, snapshots, flush] =
@@ -243,8 +243,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Server<E, H, M> {
         settings: &Settings,
         audit: &mut impl Audit,
     ) -> (Option<Input>, Option<CopyMessage>) {
-        let (Directory { disk, stores, archive, runs, .. }, process) =
-            (&mut self.directory, self.process.as_mut().expect("it runs"));
+        let Directory { disk, stores, archive, runs, .. } = &mut self.directory;
+        let process = self.process.as_mut().expect("it runs");
         match message {
             CopyMessage::Fetch(..) | CopyMessage::FetchEntries(_)
                 if !process.host.replica().node().configuration().contains(from) =>
@@ -255,8 +255,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Server<E, H, M> {
                 (Some(Input::CheckpointWanted(least)), Some(CopyMessage::Piece(call, None)))
             }
             CopyMessage::Fetch(call, Fetch::After(cursor)) => {
-                let piece =
-                    |flusher| Piece::after((flusher, stores), (from, cursor), settings.rows_per_piece);
+                let piece = |flusher| Piece::after(flusher, stores, from, cursor, settings.rows_per_piece);
                 (None, Some(CopyMessage::Piece(call, process.flusher.as_mut().and_then(piece))))
             }
             CopyMessage::FetchEntries(after) => {
@@ -285,7 +284,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Server<E, H, M> {
         self.process.as_ref().is_some_and(|process| match worker {
             Worker::Log => self.directory.disk.pending() > 0,
             Worker::Apply => {
-                !process.awaits_flush && !process.apply_work.is_empty()
+                (!process.awaits_flush && !process.apply_work.is_empty())
                     || process.flusher.as_ref().is_some_and(|flusher| !flusher.bases.is_empty())
             }
             Worker::Snapshots => !process.snapshots.is_empty(),
@@ -306,8 +305,10 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Server<E, H, M> {
         empty: &Engine<E>,
         audit: &mut impl Audit,
     ) -> Result<Worked, Violation> {
-        let (directory, process) = (&mut self.directory, self.process.as_mut().expect("it has work"));
-        let (id, mut worked) = (process.host.replica().node().id(), Worked::default());
+        let directory = &mut self.directory;
+        let process = self.process.as_mut().expect("it has work");
+        let id = process.host.replica().node().id();
+        let mut worked = Worked::default();
         process.waiting.remove(&worker);
         match worker {
             Worker::Log => {
@@ -346,14 +347,22 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Server<E, H, M> {
                 }
             }
             Worker::Copy => {
-                let (member, stores) = ((id, directory.runs, process.clock), &mut directory.stores);
+                let run = directory.runs;
+                let stores = &mut directory.stores;
                 let writes_fail = process.snapshot_faults.writes_fail;
                 let output = if let Some(call) = process.fetch.take_if(|call| call.is_due(process.clock)) {
                     let (call, output) = call.work(process.clock);
                     process.fetch = call;
                     Some(output)
                 } else {
-                    process.copier.work(member, (stores, process.flusher.is_none()), writes_fail)
+                    process.copier.work(
+                        id,
+                        run,
+                        process.clock,
+                        stores,
+                        process.flusher.is_none(),
+                        writes_fail,
+                    )
                 };
                 match output {
                     Some(copier::Output::Fetch(donor, fetch)) => worked.fetch = Some((donor, fetch)),
@@ -367,7 +376,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Server<E, H, M> {
 
     /// Passes the completed flushes and the next item of work to the apply loop, and runs it.
     fn apply(&mut self, empty: &Engine<E>, audit: &mut impl Audit) -> Result<Worked, Violation> {
-        let (directory, process) = (&mut self.directory, self.process.as_mut().expect("it has work"));
+        let directory = &mut self.directory;
+        let process = self.process.as_mut().expect("it has work");
         let mut worked = Worked::default();
         let bases = process.flusher.iter_mut().flat_map(|flusher| flusher.bases.drain(..));
         bases.for_each(|base| process.apply.flushed(base));

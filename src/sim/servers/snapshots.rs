@@ -48,7 +48,9 @@ impl<E, H: Rules, M: state_machine::Rules> Process<E, H, M> {
         disk: &mut Disk<Bytes>,
         job: SnapshotJob,
     ) -> Result<Worked, Violation> {
-        let (now, faults, mut worked) = (self.clock, &mut self.snapshot_faults, Worked::default());
+        let now = self.clock;
+        let faults = &mut self.snapshot_faults;
+        let mut worked = Worked::default();
         let failure = |fault, last| Some(Input::SnapshotFailed(fault, last, "a simulated fault".into()));
         let input = match job {
             SnapshotJob::Write(last, _) if faults.writes_fail => {
@@ -60,7 +62,8 @@ impl<E, H: Rules, M: state_machine::Rules> Process<E, H, M> {
                 failure(SnapshotFault::Write, last)
             }
             SnapshotJob::Write(last, file) => {
-                let (size_bytes, checksum) = (file.len() as u64, crc32c(&file));
+                let size_bytes = file.len() as u64;
+                let checksum = crc32c(&file);
                 disk.keep_snapshot((last, file));
                 faults.damaged.take_if(|damaged| *damaged == last);
                 Some(Input::Report(ReplicaInput::SnapshotWritten { last, size_bytes, checksum }))

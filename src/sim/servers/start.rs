@@ -65,7 +65,8 @@ impl<E: Flushable> Start<'_, E> {
     ) -> Result<Option<Started<E, H, M>>, Violation> {
         let Start { settings, random, .. } = *self;
         let (engine, flusher) = self.open_engine::<M>(directory, audit)?;
-        let (durable, mut store) = (directory.disk.synced(), StateMachine::<_, M>::open(engine));
+        let durable = directory.disk.synced();
+        let mut store = StateMachine::<_, M>::open(engine);
         let is_old = self.release == Release::Old;
         if is_old && durable.committed_up_to(directory.applied).any(needs_level_2) {
             return Ok(None);
@@ -79,12 +80,12 @@ impl<E: Flushable> Start<'_, E> {
         let (admission, incarnation) =
             Admission::begin(directory.record.clone(), directory.positions.clone(), random);
         let Settings { flush_bytes, thresholds, is_recorded, .. } = *settings;
-        let replica = self.replica(directory, store.applied().index);
+        let (replica, effects) = self.replica(directory, store.applied().index);
         let replay = is_recorded.then(|| Box::new(self.replica(directory, store.applied().index).0));
         let config = Config { timers: directory.timers.clone(), ..self.config(incarnation.generation) };
         let mut output = Output { journal: is_recorded.then(Vec::new), ..Output::default() };
         let mut process = Process {
-            host: Host::start(Duration::ZERO, config, replica, roster.clone(), &mut output),
+            host: Host::start(Duration::ZERO, config, replica, effects, roster.clone(), &mut output),
             replay,
             waiters: Waiters::default(),
             admission,
@@ -122,8 +123,8 @@ impl<E: Flushable> Start<'_, E> {
         directory: &Directory,
         applied: Index,
     ) -> (Replica<Bytes, A, Raft>, Effects<Bytes, A>) {
-        let (&Settings { limits, snapshots, members, .. }, durable) =
-            (self.settings, directory.disk.synced());
+        let &Settings { limits, snapshots, members, .. } = self.settings;
+        let durable = directory.disk.synced();
         if self.id.0 <= members && directory.runs == 0 {
             Replica::bootstrap(self.id, limits, snapshots, durable)
         } else {
@@ -162,7 +163,8 @@ impl<E: Flushable> Start<'_, E> {
         Directory { disk, stores, .. }: &mut Directory,
         audit: &mut impl Audit,
     ) -> Result<(Engine<E>, Option<Flusher>), Violation> {
-        let (snapshot, is_on_disk) = (&disk.synced().snapshot, self.is_on_disk());
+        let snapshot = &disk.synced().snapshot;
+        let is_on_disk = self.is_on_disk();
         let content = if let Some(store) = stores.choose(disk.synced(), is_on_disk)? {
             if store.is_image == is_on_disk {
                 audit.see(Situation::EngineConverted);

@@ -79,7 +79,8 @@ impl Stores {
         )?;
         if let Some((.., Store { content, was_live: true, .. })) = &first {
             // A member that has lost its log must refuse to start, instead of discarding the store as an unused copy.
-            let (applied, empty) = (content.head.position.applied, Durable::<Bytes>::empty());
+            let applied = content.head.position.applied;
+            let empty = Durable::<Bytes>::empty();
             let is_noticed = applied == EntryId::ZERO
                 || fitness::<Shipped, _>(applied, true, &empty) == Fitness::LogIsShort;
             Property::StoreSurvives

@@ -86,7 +86,8 @@ fn concurrent_requests_add_one_peer_url_once() {
 /// The quorum depends on a follower that needs the damaged snapshot, so no later entry can commit.
 #[test]
 fn a_damaged_snapshot_is_repaired_without_a_quorum() {
-    let (mut cluster, lagging) = (started(3), NodeId(3));
+    let mut cluster = started(3);
+    let lagging = NodeId(3);
     let heartbeats = |count| alloc::vec![Action::Elapse(LEADER, Timeouts::default().heartbeat); count];
     let actions = [
         alloc::vec![Action::Cut((LEADER, lagging), true), Action::Call(LEADER, 1, Call::Write)],
@@ -212,7 +213,8 @@ fn a_joining_member_does_not_take_a_refused_removal_for_a_removal() {
 /// A cluster whose leader tries to hold its next announcement to each follower.
 fn holding(pause_max: u32) -> Servers {
     let mut settings = Settings::new(3);
-    (settings.commit_delay, settings.thresholds.announcement_pause_max) = (COMMIT_DELAY, pause_max);
+    settings.commit_delay = COMMIT_DELAY;
+    settings.thresholds.announcement_pause_max = pause_max;
     let mut cluster = Servers::new(settings, ReferenceEngine::default(), 1);
     drain(&mut cluster, |_| false);
     // An append follows each of these, so the pause shrinks to nothing.
@@ -259,8 +261,8 @@ fn no_write_or_linearizable_read_waits_for_a_held_commit() {
 #[test]
 fn a_slow_follower_hears_at_once_of_a_commit_that_its_client_waits_for() {
     for at in [FOLLOWER, LEADER] {
-        let (mut cluster, is_slow) =
-            (holding(4), |action: &Action| *action == Action::Work(FOLLOWER, Worker::Log));
+        let mut cluster = holding(4);
+        let is_slow = |action: &Action| *action == Action::Work(FOLLOWER, Worker::Log);
         cluster.perform(Action::Call(at, 100, Call::Write));
         drain(&mut cluster, is_slow);
         if at == LEADER {

@@ -308,8 +308,8 @@ impl<R: Rules> ValueStore<R> {
 
     /// The store as it will be when all changes are flushed.
     fn latest(&self) -> Content {
-        let (mut store, last) =
-            (Content::clone(&self.store), self.engine().clone().freeze(false, &mut Vec::new()));
+        let mut store = Content::clone(&self.store);
+        let last = self.engine().clone().freeze(false, &mut Vec::new());
         self.shell.flushes.iter().chain([&last]).for_each(|flush| store.write(&flush.layer, &flush.head));
         store
     }
@@ -323,7 +323,8 @@ impl<R: Rules> ValueStore<R> {
     /// How the responses or the content differ from those of the reference. The references must be intact.
     #[must_use]
     pub fn check_content(&self) -> Option<String> {
-        let (engine, reference) = (self.engine(), self.reference.engine());
+        let engine = self.engine();
+        let reference = self.reference.engine();
         let differs = || {
             content::<Shipped>(engine) != content::<Shipped>(reference)
                 || engine.usage().live_bytes != reference.usage().live_bytes

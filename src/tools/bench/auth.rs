@@ -90,9 +90,11 @@ async fn measure(
     };
     let clients = Clients::start(load, members, Duration::ZERO).await?;
     sleep(duration / 4).await;
-    let (before, begun) = (clients.completed(), Instant::now());
+    let before = clients.completed();
+    let begun = Instant::now();
     let (seconds, ()) = cluster.cpu_during(sleep(duration)).await?;
-    let (requests, elapsed) = ((clients.completed() - before).max(1) as f64, begun.elapsed());
+    let requests = (clients.completed() - before).max(1) as f64;
+    let elapsed = begun.elapsed();
     clients.stop().await.check()?;
     Ok(Figures {
         per_second: requests / elapsed.as_secs_f64(),
@@ -102,7 +104,8 @@ async fn measure(
 
 /// Runs each load for `duration` in each of at least one round. Fails if a request fails.
 pub(crate) async fn run(setup: Setup<'_>, rounds: u16, duration: Duration) -> Result<Vec<Row>, Error> {
-    let (data, mut results) = (data_directory(setup.data)?, LOADS.map(|_| [Vec::new(), Vec::new()]));
+    let data = data_directory(setup.data)?;
+    let mut results = LOADS.map(|_| [Vec::new(), Vec::new()]);
     for round in 1..=rounds {
         eprintln!("round {round} of {rounds}");
         for is_on in order(round, 2).map(|position| position == 1) {

@@ -68,8 +68,8 @@ pub(crate) async fn run(setup: Setup<'_>, load: Load, misses: u64) -> Result<Cat
 
     let interval = Interval::start(&clients);
     cluster.restart(follower, leader).await?;
-    let (during_per_second, catch_up_s) =
-        (interval.per_second(&clients), interval.start.elapsed().as_secs_f64());
+    let during_per_second = interval.per_second(&clients);
+    let catch_up_s = interval.start.elapsed().as_secs_f64();
 
     clients.stop().await.check()?;
     cluster.stop().await;

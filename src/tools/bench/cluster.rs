@@ -154,7 +154,8 @@ impl Cluster {
         let size = if let System::Sharded { members, .. } = system { members } else { MEMBERS };
         let ports = ports::assign(size, &[], first_port)?;
         let mut cluster = Cluster::empty(system, directory);
-        (cluster.program, cluster.is_tls) = (program.map(Path::to_owned), is_tls);
+        cluster.program = program.map(Path::to_owned);
+        cluster.is_tls = is_tls;
         for member in &ports {
             cluster.add(member, &ports, &flags)?;
         }
@@ -240,7 +241,8 @@ impl Cluster {
         let members = 0..self.members.len();
         let times =
             || members.clone().map(|member| Ok(self.usage(member)?.cpu)).collect::<Result<Vec<_>, Error>>();
-        let (before, output) = (times()?, work.await);
+        let before = times()?;
+        let output = work.await;
         Ok((
             times()?.into_iter().zip(before).map(|(after, before)| (after - before).as_secs_f64()).collect(),
             output,

@@ -43,7 +43,9 @@ pub(crate) async fn run(setup: Setup<'_>, rounds: u16) -> Result<Failover, Error
     }
     cluster.stop().await;
     seconds.sort_by(f64::total_cmp);
-    let (min_s, median_s, max_s) = (seconds[0], seconds[seconds.len() / 2], seconds[seconds.len() - 1]);
+    let min_s = seconds[0];
+    let median_s = seconds[seconds.len() / 2];
+    let max_s = seconds[seconds.len() - 1];
     Ok(Failover { rounds, min_s, median_s, max_s })
 }
 
@@ -54,7 +56,8 @@ pub(super) async fn round(cluster: &mut Cluster) -> Result<Duration, Error> {
     let killed = Instant::now();
     let mut remaining = cluster.endpoints();
     remaining.endpoints.remove(leader);
-    let (mut puts, mut ticks) = (JoinSet::new(), interval(PROBE_INTERVAL));
+    let mut puts = JoinSet::new();
+    let mut ticks = interval(PROBE_INTERVAL);
     let mut addresses = remaining.endpoints.iter().cycle();
     loop {
         tokio::select! {

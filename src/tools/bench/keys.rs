@@ -144,7 +144,8 @@ impl Requester for Pager {
         }
         self.first += page_keys;
         if self.first >= keys {
-            (self.first, self.revision) = (0, 0);
+            self.first = 0;
+            self.revision = 0;
         } else if revision == 0 {
             self.revision = page.header.unwrap_or_default().revision;
         }
@@ -168,7 +169,8 @@ pub(crate) async fn list(setup: Setup<'_>, load: List) -> Result<SideBySide<List
         let mut pager = Pager::new(channel.clone().into(), load, revision(&channel).await?);
         put(cluster, keys.min(CHANGED_KEYS), 1, value_bytes).await?;
 
-        let (start, pages) = (Instant::now(), keys.div_ceil(page_keys));
+        let start = Instant::now();
+        let pages = keys.div_ceil(page_keys);
         for _ in 0..pages {
             timeout(SILENCE_MAX, pager.request()).await.map_err(|_| Error::Silence)??;
         }

@@ -69,7 +69,8 @@ async fn keep_alive(
         Ok(())
     };
     let receive = async {
-        let (method, queued) = (method::lease::LEASE_KEEP_ALIVE, UnboundedReceiverStream::new(queued));
+        let method = method::lease::LEASE_KEEP_ALIVE;
+        let queued = UnboundedReceiverStream::new(queued);
         let mut responses = call_bidirectional(channel.clone(), method, queued).await?;
         while let Some(LeaseKeepAliveResponse { ttl, .. }) = responses.message().await? {
             if ttl <= 0 {
@@ -93,8 +94,9 @@ async fn measure(cluster: &Cluster, load: Leases, counters: &Counters) -> Result
     sleep(Duration::from_secs(1)).await;
     let cpu =
         || (0..MEMBERS.into()).map(|member| Ok(cluster.usage(member)?.cpu)).sum::<Result<Duration, Error>>();
-    let (start, cpu_before, renewed_before) =
-        (Instant::now(), cpu()?, counters.renewed.load(Ordering::Relaxed));
+    let start = Instant::now();
+    let cpu_before = cpu()?;
+    let renewed_before = counters.renewed.load(Ordering::Relaxed);
     sleep(load.duration).await;
     let seconds = start.elapsed().as_secs_f64();
     Ok(Upkeep {
@@ -106,7 +108,8 @@ async fn measure(cluster: &Cluster, load: Leases, counters: &Counters) -> Result
 /// Fails if a lease expires.
 pub(crate) async fn run(setup: Setup<'_>, load: Leases) -> Result<SideBySide<Upkeep>, Error> {
     side_by_side::run(setup, async |cluster| {
-        let (counters, mut streams) = (Arc::new(Counters::default()), JoinSet::new());
+        let counters = Arc::new(Counters::default());
+        let mut streams = JoinSet::new();
         for stream in 0..load.leases.min(load.streams.into()) {
             let channel = cluster.connect(stream as usize % usize::from(MEMBERS)).await?;
             streams.spawn(keep_alive(channel, load, stream, Arc::clone(&counters)));

@@ -200,10 +200,11 @@ impl Client {
 impl Requester for Client {
     async fn request(&mut self) -> Result<(), Status> {
         let Load { operation, keys, value_bytes, .. } = self.load;
-        let (key, channel) = (dataset::key(self.random.below(keys)), self.channels[0].clone());
+        let key = dataset::key(self.random.below(keys));
+        let channel = self.channels[0].clone();
         self.channels.rotate_left(1);
         let is_put =
-            operation == Operation::Put || operation == Operation::Mixed && self.random.below(10) == 0;
+            operation == Operation::Put || (operation == Operation::Mixed && self.random.below(10) == 0);
         let put = |key| PutRequest { key, value: vec![b'v'; value_bytes as usize], ..PutRequest::default() };
         if is_put {
             call::<_, Skipped>(channel, method::kv::PUT, put(key)).await.map(drop)
@@ -261,8 +262,10 @@ pub(super) struct Clients {
 impl Clients {
     /// Connects the clients and starts them. Skips unreachable members with a warning.
     pub(super) async fn start(load: Load, members: &Endpoints, warm_up: Duration) -> Result<Clients, Error> {
-        let (clients, addresses) = (usize::from(load.clients), &members.endpoints);
-        let (mut channels, mut unreachable) = (Vec::new(), BTreeSet::new());
+        let clients = usize::from(load.clients);
+        let addresses = &members.endpoints;
+        let mut channels = Vec::new();
+        let mut unreachable = BTreeSet::new();
         for address in addresses.iter().cycle().take(load.connections.total(clients, addresses.len())) {
             let endpoint = members.endpoint(address)?;
             match endpoint.tcp_nodelay(true).connect().await {

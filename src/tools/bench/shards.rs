@@ -72,7 +72,8 @@ fn checked(measurement: Measurement) -> Result<Measurement, Error> {
 /// Waits until no slots move and every group has a leader and all its replicas.
 async fn settle(cluster: &mut Cluster) -> Result<(), Error> {
     cluster.wait_for_leader().await?;
-    let (channel, begun) = (cluster.connect(0).await?, Instant::now());
+    let channel = cluster.connect(0).await?;
+    let begun = Instant::now();
     let serves = |group: &GroupReport| {
         let states = || group.replicas.iter().map(|replica| replica.state.as_ref());
         states().all(|state| state.is_some_and(|state| state.applied > 1))

@@ -38,12 +38,15 @@ pub(super) async fn during<T, F>(
 where
     F: Future<Output = Result<(), Error>> + Send + 'static,
 {
-    let (mut requests, mut samples) = (JoinSet::new(), Samples::default());
+    let mut requests = JoinSet::new();
+    let mut samples = Samples::default();
     let mut record = |result: Result<Duration, Error>| match result {
         Ok(latency) => samples.push(latency),
         Err(error) => samples.failures.push(error.into()),
     };
-    let (start, mut ticks, mut work) = (Instant::now(), schedule(rate), pin!(work));
+    let start = Instant::now();
+    let mut ticks = schedule(rate);
+    let mut work = pin!(work);
     let output = loop {
         tokio::select! {
             output = &mut work => break output?,

@@ -172,7 +172,8 @@ impl Svg {
             let mut points = Vec::new();
             for (number, value) in numbers.iter().zip(&series.values) {
                 let Some(value) = value else { continue };
-                let (x, y) = (across.place(*number as f64, LEFT, RIGHT), up.place(*value, BOTTOM, TOP));
+                let x = across.place(*number as f64, LEFT, RIGHT);
+                let y = up.place(*value, BOTTOM, TOP);
                 self.elements +=
                     &format!("<circle cx=\"{x:.0}\" cy=\"{y:.0}\" r=\"3\" fill=\"{colour}\"/>\n");
                 points.push(format!("{x:.0},{y:.0}"));

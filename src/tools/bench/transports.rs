@@ -36,7 +36,8 @@ pub(crate) struct Transports {
 
 /// Runs each round of each transport for `duration`. Fails if a request fails.
 pub(crate) async fn run(setup: Setup<'_>, duration: Duration) -> Result<Transports, Error> {
-    let (data, mut rates) = (data_directory(setup.data)?, [Vec::new(), Vec::new()]);
+    let data = data_directory(setup.data)?;
+    let mut rates = [Vec::new(), Vec::new()];
     for _ in 0..ROUNDS {
         for (transport, rates) in ["quic", "tcp"].into_iter().zip(&mut rates) {
             let mut cluster =

@@ -53,7 +53,8 @@ impl Stream {
 
     /// Publishes the number of events that every watcher of the stream has received, until the stream fails.
     async fn count(mut self, received: watch::Sender<Result<i64, Status>>) {
-        let (mut counts, mut published) = (BTreeMap::new(), 0);
+        let mut counts = BTreeMap::new();
+        let mut published = 0;
         let error = loop {
             match self.next().await {
                 Ok(response) => *counts.entry(response.watch_id).or_insert(0) += response.events.len() as i64,
@@ -81,7 +82,8 @@ impl Stream {
 async fn open_streams(
     cluster: &Cluster,
     members: u16,
-    (watchers, streams): (u32, u16),
+    watchers: u32,
+    streams: u16,
     create: impl Fn(u32) -> WatchCreateRequest,
 ) -> Result<Vec<Stream>, Error> {
     let mut opened = Vec::new();
@@ -94,7 +96,8 @@ async fn open_streams(
     Ok(opened)
 }
 
-fn watcher((key, range_end): (Vec<u8>, Vec<u8>)) -> WatchCreateRequest {
+fn prefix_watcher(prefix: &[u8]) -> WatchCreateRequest {
+    let (key, range_end) = prefix_range(prefix);
     WatchCreateRequest { key, range_end, ..WatchCreateRequest::default() }
 }
 
@@ -108,23 +111,22 @@ pub(super) struct Watchers {
 }
 
 impl Watchers {
-    /// Spreads the watchers over all members. `counts` has the numbers of watchers and of streams.
+    /// Spreads the watchers over all members.
     pub(super) async fn start(
         cluster: &Cluster,
-        counts: (u32, u16),
+        watchers: u32,
+        streams: u16,
         prev_kv: bool,
     ) -> Result<Watchers, Error> {
         let base = keys::revision(&cluster.connect(0).await?).await?;
-        let create =
-            |_| WatchCreateRequest { start_revision: base + 1, prev_kv, ..watcher(prefix_range(PREFIX)) };
-        Ok(Watchers::of_streams(base, open_streams(cluster, MEMBERS, counts, create).await?))
+        let create = |_| WatchCreateRequest { start_revision: base + 1, prev_kv, ..prefix_watcher(PREFIX) };
+        Ok(Watchers::of_streams(base, open_streams(cluster, MEMBERS, watchers, streams, create).await?))
     }
 
     /// One watcher of a prefix, with `prev_kv`.
     pub(super) async fn one(channel: Channel, prefix: &[u8]) -> Result<Watchers, Error> {
         let base = keys::revision(&channel).await?;
-        let create =
-            WatchCreateRequest { start_revision: base + 1, prev_kv: true, ..watcher(prefix_range(prefix)) };
+        let create = WatchCreateRequest { start_revision: base + 1, prev_kv: true, ..prefix_watcher(prefix) };
         Ok(Watchers::of_streams(base, vec![Stream::open(channel, vec![create]).await?]))
     }
 
@@ -170,8 +172,7 @@ pub(crate) struct Delivery {
 pub(crate) async fn fan_out(setup: Setup<'_>, load: FanOut) -> Result<SideBySide<Delivery>, Error> {
     let FanOut { watchers, streams, puts, value_bytes } = load;
     side_by_side::run(setup, async |cluster| {
-        let streams =
-            open_streams(cluster, MEMBERS, (watchers, streams), |_| watcher(prefix_range(PREFIX))).await?;
+        let streams = open_streams(cluster, MEMBERS, watchers, streams, |_| prefix_watcher(PREFIX)).await?;
         let mut receivers = JoinSet::new();
         for mut stream in streams {
             receivers
@@ -179,7 +180,8 @@ pub(crate) async fn fan_out(setup: Setup<'_>, load: FanOut) -> Result<SideBySide
         }
         let start = Instant::now();
         tokio::try_join!(keys::put(cluster, puts, 1, value_bytes), join(receivers))?;
-        let (events, seconds) = (u64::from(watchers) * u64::from(puts), start.elapsed().as_secs_f64());
+        let events = u64::from(watchers) * u64::from(puts);
+        let seconds = start.elapsed().as_secs_f64();
         Ok(Delivery { events, seconds, events_per_second: events as f64 / seconds })
     })
     .await
@@ -201,9 +203,11 @@ pub(crate) async fn memory(
 ) -> Result<SideBySide<Memory>, Error> {
     side_by_side::run(setup, async |cluster| {
         let before = cluster.usage(0)?.resident_bytes as f64;
-        let mut streams =
-            open_streams(cluster, 1, (watchers, streams), |number| watcher((keys::key(number), Vec::new())))
-                .await?;
+        let mut streams = open_streams(cluster, 1, watchers, streams, |number| WatchCreateRequest {
+            key: keys::key(number),
+            ..WatchCreateRequest::default()
+        })
+        .await?;
         // Each stream watches one of the first keys. Its event shows that the watchers are alive.
         keys::put(cluster, streams.len() as u32, 1, 0).await?;
         for stream in &mut streams {

@@ -152,7 +152,8 @@ pub(crate) fn measure(steps: u64, seeds: u64, repetitions: u64, json: bool) -> R
         }
         short_rates.push(rate(short_steps, stopwatch.worked()));
     }
-    let (long, short) = (Rates::of(long_rates), Rates::of(short_rates));
+    let long = Rates::of(long_rates);
+    let short = Rates::of(short_rates);
     if json {
         let short = ShortRunsJson {
             seeds,
@@ -173,7 +174,8 @@ pub(crate) fn measure(steps: u64, seeds: u64, repetitions: u64, json: bool) -> R
     let mut text = String::new();
     let clock = stopwatch::clock();
     let _ = writeln!(text, "one thread, all checks on, {repetitions} repetitions, {clock} time");
-    let (short_seeds, short_steps) = (grouped(seeds), grouped(short_steps));
+    let short_seeds = grouped(seeds);
+    let short_steps = grouped(short_steps);
     let _ = writeln!(text, "short  {short_seeds} seeds, {short_steps} steps in total: {short}");
     let _ = writeln!(text, "long   seed {LONG_SEED}, {} steps: {long}", grouped(long_steps));
     let _ = writeln!(text, "\nlong run{:>12}{:>12}{:>16}{:>16}", "step", "steps/s", "resident kB", "peak kB");
@@ -184,7 +186,8 @@ pub(crate) fn measure(steps: u64, seeds: u64, repetitions: u64, json: bool) -> R
     };
     let _ = writeln!(text, "{:>20}{:>12}{}", "before", "-", memory(before));
     for sample in samples {
-        let (step, rate) = (grouped(sample.step), grouped(sample.steps_per_second));
+        let step = grouped(sample.step);
+        let rate = grouped(sample.steps_per_second);
         let _ = writeln!(text, "{step:>20}{rate:>12}{}", memory(sample.memory));
     }
     Ok(text)

@@ -21,7 +21,9 @@ pub(crate) fn grouped(number: u64) -> String {
 /// Virtual time, in what a person counts it in.
 pub(crate) fn duration(time_ms: u64) -> String {
     let seconds = time_ms / 1000;
-    let (minutes, hours, days) = (seconds / 60, seconds / 3600, seconds / 86_400);
+    let minutes = seconds / 60;
+    let hours = seconds / 3600;
+    let days = seconds / 86_400;
     match (days, hours, minutes) {
         (0, 0, 0) => format!("{}.{:03} s", seconds, time_ms % 1000),
         (0, 0, _) => format!("{minutes} min {} s", seconds % 60),

@@ -204,7 +204,8 @@ impl Campaign {
         let (sender, endings) = mpsc::channel();
         thread::scope(|scope| {
             for number in 0..self.threads.min(self.seeds) {
-                let (sender, shared) = (sender.clone(), &shared);
+                let sender = sender.clone();
+                let shared = &shared;
                 let work = move || self.work::<P, K>(shared, &sender);
                 match thread::Builder::new().spawn_scoped(scope, work) {
                     Err(error) if number == 0 => return Err(error),
@@ -311,7 +312,8 @@ impl Campaign {
                 break false;
             }
         };
-        let (report, failure) = (trial.report(), trial.failure());
+        let report = trial.report();
+        let failure = trial.failure();
         SeedResult { place, report, rules: Outcomes::take(), failure, is_complete, busy: Duration::ZERO }
     }
 }

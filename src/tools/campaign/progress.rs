@@ -98,7 +98,8 @@ impl Shrinking {
         if let Some(bar) = &self.bar {
             let [actions, shortest, tries] =
                 [self.actions as u64, shortest as u64, tries.into()].map(grouped);
-            let (seed, seconds) = (self.seed, elapsed.as_secs());
+            let seed = self.seed;
+            let seconds = elapsed.as_secs();
             bar.set_message(format!(
                 "shrinking seed {seed}: {shortest} of {actions} actions left after {tries} replays, {seconds} s"
             ));

@@ -12,9 +12,11 @@ use crate::sim::split::Shard;
 
 /// The report of one shard as a line of JSON. `whole` is the campaign of all shards together.
 pub(crate) fn line(
-    (whole, shard): (&Campaign, Shard),
+    whole: &Campaign,
+    shard: Shard,
     total: &Total,
-    (findings, servers): (&[Finding], &servers::Totals),
+    findings: &[Finding],
+    servers: &servers::Totals,
     is_interrupted: bool,
 ) -> String {
     let seen = total.seen();
@@ -90,8 +92,9 @@ mod tests {
         let whole = Campaign { first_seed: 7, seeds: 8, steps: 900, threads: 1 };
         let shard = "1/2".parse().expect("it is a shard");
         let report = |seeds, findings: &[Finding], is_interrupted| -> Value {
-            let (total, servers) = (Total { seeds, ..Total::default() }, servers::Totals::default());
-            let line = line((&whole, shard), &total, (findings, &servers), is_interrupted);
+            let total = Total { seeds, ..Total::default() };
+            let servers = servers::Totals::default();
+            let line = line(&whole, shard, &total, findings, &servers, is_interrupted);
             serde_json::from_str(&line).expect("it is JSON")
         };
         assert_eq!(report(4, &[], false)["truncated"], false);

@@ -142,7 +142,8 @@ where
     let limit = SHRINKING_MAX.min(SHRINKING + begun.elapsed() * SHRINKING_RUNS);
     let begun = Instant::now();
     let progress = Shrinking::new(seed, before, may_draw);
-    let (mut tries, mut shortest) = (0, before);
+    let mut tries = 0;
+    let mut shortest = before;
     let mut fails = |plan: &Plan, steps: &[Step]| {
         if interrupt::is_requested() || begun.elapsed() > limit {
             return ControlFlow::Break(());

@@ -81,13 +81,15 @@ pub(crate) fn run_plan(
     if trace.is_some() {
         run = run.traced();
     }
-    let (mut outcome, mut rounds) = (Ok(true), 0);
+    let mut outcome = Ok(true);
+    let mut rounds = 0;
     let goes_on = |run: &Run<_, _>, rounds| match length {
         Length::Steps(steps) => run.report().steps < steps,
         Length::Rounds(wanted) => rounds < wanted,
     };
     while matches!(outcome, Ok(true)) && goes_on(&run, rounds) && !interrupt::is_requested() {
-        (outcome, rounds) = (catch(|| run.round()), rounds + 1);
+        outcome = catch(|| run.round());
+        rounds += 1;
         trace.iter_mut().for_each(|trace| run.take_trace().into_iter().for_each(trace));
     }
     let report = run.report();
@@ -109,7 +111,8 @@ pub(crate) fn run_plan(
 impl Failure {
     /// The smallest run that is found to violate the same property. An interrupt ends the search.
     fn shrunk(self) -> Failure {
-        let ((plan, rounds), name) = (self.run.clone(), self.name);
+        let (plan, rounds) = self.run.clone();
+        let name = self.name;
         let mut smallest = self;
         shrink(plan, rounds, |plan| {
             let failure =

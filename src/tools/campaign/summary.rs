@@ -104,7 +104,8 @@ pub(crate) fn replay(seed: u64, steps: u64) -> String {
 pub(crate) fn json(
     campaign: &Campaign,
     total: &Total,
-    (findings, servers): (&[Finding], &servers::Totals),
+    findings: &[Finding],
+    servers: &servers::Totals,
     is_interrupted: bool,
 ) -> String {
     let seen = total.seen();
@@ -200,11 +201,13 @@ pub(crate) fn activity(total: &Total) -> String {
     line(&mut text, "virtual time", duration(total.time_ms));
     line(&mut text, "rounds", format!("{} (faults, then recovery)", grouped(total.rounds)));
     let calm = format!("{} ms (limit {} ms)", grouped(total.longest_calm_ms), grouped(CALM_MS_MAX));
-    let (steps, most) = (grouped(total.longest_calm_steps), grouped(CALM_STEPS_MAX));
+    let steps = grouped(total.longest_calm_steps);
+    let most = grouped(CALM_STEPS_MAX);
     line(&mut text, "max recovery", format!("{calm}; {steps} steps (limit {most})"));
     line(&mut text, "committed", format!("{} entries", grouped(total.committed)));
     line(&mut text, "terms", format!("{} with a leader", grouped(total.terms)));
-    let (operations, answered) = (grouped(total.work.operations), grouped(total.work.answered));
+    let operations = grouped(total.work.operations);
+    let answered = grouped(total.work.answered);
     let operations = format!("{operations}, {answered} answered ({} reads)", grouped(total.work.reads));
     line(&mut text, "operations", operations);
     let undecided = format!(
@@ -254,13 +257,8 @@ mod tests {
     fn a_failure_is_an_object_too() {
         let (campaign, total, mut findings) = found();
         let parse = |findings: &[Finding]| -> Value {
-            serde_json::from_str(&super::json(
-                &campaign,
-                &total,
-                (findings, &servers::Totals::default()),
-                true,
-            ))
-            .expect("it is JSON")
+            serde_json::from_str(&super::json(&campaign, &total, findings, &servers::Totals::default(), true))
+                .expect("it is JSON")
         };
         let object = parse(&findings);
         assert_eq!(object["interrupted"], true);

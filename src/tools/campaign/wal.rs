@@ -265,7 +265,8 @@ mod tests {
     fn a_world_that_is_ended_early_counts_for_nothing() {
         // In the middle of the world itself, and while it is done once more.
         for questions in [0, 1, 2, 50] {
-            let (mut tally, asked) = (Tally::default(), Cell::new(0));
+            let mut tally = Tally::default();
+            let asked = Cell::new(0);
             let is_interrupted = || asked.replace(asked.get() + 1) >= questions;
             let result = tally.add(7, 1000, is_interrupted);
             assert!(matches!(result, Ok(false)), "after {questions} questions: {result:?}");

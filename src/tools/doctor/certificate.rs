@@ -18,8 +18,10 @@ pub(super) const RENEW: &str =
 /// # Errors
 /// The file cannot be read.
 pub(super) fn examine(path: &Path) -> io::Result<Vec<Finding>> {
-    let (place, bytes) = (path.display(), crate::tls::read_pem(path)?.into_bytes());
-    let (mut findings, mut count) = (Vec::new(), 0);
+    let place = path.display();
+    let bytes = crate::tls::read_pem(path)?.into_bytes();
+    let mut findings = Vec::new();
+    let mut count = 0;
     let mut find = |problem, reason: String, remedy: &str| {
         findings.push(Finding::new(place.to_string(), problem, reason, remedy));
     };
@@ -42,7 +44,9 @@ pub(super) fn examine(path: &Path) -> io::Result<Vec<Finding>> {
                 continue;
             }
         };
-        let (subject, validity, now) = (certificate.subject(), certificate.validity(), ASN1Time::now());
+        let subject = certificate.subject();
+        let validity = certificate.validity();
+        let now = ASN1Time::now();
         let days_left = (validity.not_after.timestamp() - now.timestamp()) / DAY_SECONDS;
         if validity.not_after < now {
             let reason = format!("{subject} expired on {}, {} days ago", validity.not_after, -days_left);

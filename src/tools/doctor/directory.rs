@@ -69,7 +69,8 @@ impl DataDirectory {
     }
 
     pub(super) fn json(&self) -> DirectoryJson<'_> {
-        let (cluster, member) = (self.cluster(), self.record.identity.member);
+        let cluster = self.cluster();
+        let member = self.record.identity.member;
         DirectoryJson {
             directory: &self.place,
             member: format!("{member:x}"),
@@ -85,7 +86,9 @@ impl DataDirectory {
 
 impl fmt::Display for DataDirectory {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (place, cluster, member) = (&self.place, self.cluster(), self.record.identity.member);
+        let place = &self.place;
+        let cluster = self.cluster();
+        let member = self.record.identity.member;
         match self.group {
             None | Some(0) => write!(f, "{place}: member {member:x} of cluster {cluster:016x}")?,
             Some(group) => write!(f, "{place}: replica {member:x} of group {group}")?,
@@ -144,7 +147,9 @@ pub(super) fn examine(place: &str, findings: &mut Vec<Finding>) -> io::Result<Op
                       member";
         find(Problem::DamagedBytes, reason.to_owned(), remedy);
     }
-    let (mut snapshot_bytes, mut found, mut store) = (0, None, None);
+    let mut snapshot_bytes = 0;
+    let mut found = None;
+    let mut store = None;
     let content = retry_until_stable(|| read(&disk));
     match content.and_then(|content| Ok((inspect::verify_store(Path::new(place), &content)?, content))) {
         Ok((verdict, Content { log, durable, committed, .. })) => {
@@ -239,12 +244,15 @@ fn summarize(
     found: Option<(Durable<Bytes>, EntryId)>,
     store: Option<StoreState>,
 ) -> Option<DataDirectory> {
-    let (engine, group) = (inspect::engine(disk).unwrap_or_default(), inspect::group_of(Path::new(place)));
+    let engine = inspect::engine(disk).unwrap_or_default();
+    let group = inspect::group_of(Path::new(place));
     // An unreadable member file is already reported.
-    let (record, place, peer_positions) =
-        (record.unwrap_or_default()?, place.to_owned(), saved_positions(disk));
+    let record = record.unwrap_or_default()?;
+    let place = place.to_owned();
+    let peer_positions = saved_positions(disk);
     let Some((durable, committed)) = found else {
-        let (members, position) = (Configuration::default(), LogPosition::default());
+        let members = Configuration::default();
+        let position = LogPosition::default();
         return Some(DataDirectory {
             place,
             group,
@@ -265,7 +273,8 @@ fn summarize(
     };
     let was_member =
         durable.snapshot.configuration.contains(member) || durable.committed_up_to(committed).any(is_in);
-    let (ends, members) = (Some((durable.last(), committed)), durable.configuration_after(committed).clone());
+    let ends = Some((durable.last(), committed));
+    let members = durable.configuration_after(committed).clone();
     Some(DataDirectory {
         place,
         group,
@@ -314,7 +323,8 @@ pub(super) fn compare(all: &[DataDirectory], running: Option<&RunningCluster>, f
     let expected = running.map(|running| running.cluster).or_else(|| common_cluster(all));
     for directory in all {
         let DataDirectory { place, record, ends, position, .. } = directory;
-        let (own, member) = (directory.cluster(), record.identity.member);
+        let own = directory.cluster();
+        let member = record.identity.member;
         if Some(own) != expected {
             let reason = format!(
                 "the directory belongs to member {member:x} of cluster {own:016x}, but the other members \

@@ -52,7 +52,8 @@ impl MemberEngine {
 
     /// The finding if the store is full or nearly full. `is_mixed` says whether other members are on disk.
     pub(super) fn check_quota(&self, place: &str, is_mixed: bool) -> Option<Finding> {
-        let (size, quota) = (self.used_bytes, self.quota_bytes?);
+        let size = self.used_bytes;
+        let quota = self.quota_bytes?;
         let (problem, effect) = match QuotaUsage::of(size, quota) {
             _ if self.is_full => (Problem::FullStore, "rejects puts"),
             QuotaUsage::Low => return None,

@@ -29,7 +29,8 @@ pub(super) async fn examine(
     hosts: &BTreeMap<u64, Host>,
     findings: &mut Vec<Finding>,
 ) -> Option<ClusterReport> {
-    let (end, mut first) = (Instant::now() + SETTLE_TIMEOUT, None);
+    let end = Instant::now() + SETTLE_TIMEOUT;
+    let mut first = None;
     let last = loop {
         let (report, found) = match list(asked).await {
             Ok(report) => {
@@ -86,7 +87,8 @@ fn missing_replicas(report: &ClusterReport) -> Option<Finding> {
 }
 
 fn quorum(group: &GroupReport) -> Option<Finding> {
-    let (running, all) = (group.running().count(), group.replicas.len());
+    let running = group.running().count();
+    let all = group.replicas.len();
     // A leader that has lost its quorum takes a while to step down. During a move, not every replica votes.
     if group.leader().is_some() && (running > all / 2 || group.is_moving_replicas) {
         return None;
@@ -305,7 +307,8 @@ mod tests {
         assert_eq!(found(|now| state(now, 2, 2).size_bytes = 95), [Problem::NearlyFullStore]);
         let fill = |now: &mut ClusterReport| {
             let full = state(now, 2, 2);
-            (full.size_bytes, full.lacks_space) = (100, true);
+            full.size_bytes = 100;
+            full.lacks_space = true;
         };
         assert_eq!(found(fill), [Problem::FullStore]);
     }
@@ -333,7 +336,8 @@ mod tests {
 
     #[test]
     fn hashes_count_only_at_one_applied_index() {
-        let (before, hashes) = (healthy(), [((1, 1), 7), ((1, 2), 7), ((1, 3), 8)].into());
+        let before = healthy();
+        let hashes = [((1, 1), 7), ((1, 2), 7), ((1, 3), 8)].into();
         let mut after = healthy();
         assert!(differences(&before.groups[0], &after, &hashes).is_some());
         state(&mut after, 1, 3).applied += 1;

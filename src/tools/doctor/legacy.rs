@@ -44,7 +44,8 @@ mod tests {
         assert_eq!((problems.is_disk_full, problems.is_store_full), (true, false));
         assert_eq!(problems.status_errors(10).collect::<Vec<_>>(), LEGACY_ERRORS);
 
-        (status.db_size_in_use, status.db_size_quota) = (100, 100);
+        status.db_size_in_use = 100;
+        status.db_size_quota = 100;
         let problems = parse_legacy_status(&status);
         assert_eq!((problems.is_disk_full, problems.is_store_full), (false, true));
         assert_eq!(problems.status_errors(10).collect::<Vec<_>>(), LEGACY_ERRORS);

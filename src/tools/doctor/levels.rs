@@ -85,7 +85,8 @@ mod tests {
     fn each_member_that_holds_the_level_back_is_named_with_its_reason() {
         let members = [1, 2, 3, 4].map(|id| Member { id, name: format!("n{id}"), ..Member::default() });
         let levels = |cluster, highest| Levels { cluster, highest, advertised: [(4, 2)].into() };
-        let (ready, limited) = (levels(1, 2), levels(1, 1));
+        let ready = levels(1, 2);
+        let limited = levels(1, 1);
         let report = LevelReport::of(&members, &[(1, Some(&ready)), (2, Some(&limited)), (3, None)]);
         let found: Vec<_> = report.members.iter().map(|one| (one.highest, one.obstacle.as_deref())).collect();
         let expected = [

@@ -119,7 +119,8 @@ fn is_expired(cause: &Unreachable) -> bool {
 /// Adds the findings for the members at these addresses, and for all members that they list. Returns the
 /// cluster as seen by the member with the highest applied index.
 pub(super) async fn examine(members: &Endpoints, findings: &mut Vec<Finding>) -> Option<RunningCluster> {
-    let (end, mut reached) = (Instant::now() + SETTLE_TIMEOUT, BTreeMap::new());
+    let end = Instant::now() + SETTLE_TIMEOUT;
+    let mut reached = BTreeMap::new();
     loop {
         let answers = query_all(members).await;
         if reached.is_empty() {
@@ -229,7 +230,8 @@ async fn query(address: &str, members: &Endpoints) -> Result<Answer, Unreachable
         Unreachable::Closed { may_need_certificate: members.credentials.may_need_certificate() }
     };
     timeout(client::TIMEOUT, channel.log_in()).await.map_err(silent)?.map_err(refused)?;
-    let (before, method) = (SystemTime::now(), method::maintenance::STATUS);
+    let before = SystemTime::now();
+    let method = method::maintenance::STATUS;
     let status = call_with_metadata::<_, StatusResponse>(channel.clone(), method, StatusRequest {});
     let status = timeout(TIMEOUT, status).await.map_err(silent)?.map_err(refused)?;
     let date =
@@ -269,7 +271,8 @@ fn clocks_apart(before: SystemTime, date: SystemTime, after: SystemTime) -> Opti
 fn diagnose(answers: &Answers, reached: &BTreeMap<u64, u64>) -> (Vec<Finding>, bool) {
     // A member that timed out may only be busy.
     let has_timeout = answers.values().any(|answer| answer.as_ref().is_err_and(is_timeout));
-    let (mut findings, mut is_transient) = (Vec::new(), has_timeout);
+    let mut findings = Vec::new();
+    let mut is_transient = has_timeout;
     let answered: Vec<(&String, &Answer)> =
         answers.iter().filter_map(|(address, answer)| Some((address, answer.as_ref().ok()?))).collect();
     let has_leader = answered.iter().any(|(_, answer)| answer.status.leader != 0);
@@ -319,14 +322,16 @@ fn diagnose(answers: &Answers, reached: &BTreeMap<u64, u64>) -> (Vec<Finding>, b
             findings.push(Finding::new(address, Problem::FailedBackup, failure, remedy));
         }
         if let Some((gap, is_ahead)) = clock {
-            let (seconds, way) = (gap.as_secs(), if *is_ahead { "ahead of" } else { "behind" });
+            let seconds = gap.as_secs();
+            let way = if *is_ahead { "ahead of" } else { "behind" };
             let reason =
                 format!("the member's clock is at least {seconds} seconds {way} this machine's clock");
             let remedy = "Synchronize both clocks with a time server. Data is not at risk, because dkv \
                           does not order writes by time, but certificate checks need a correct clock";
             findings.push(Finding::new(address, Problem::ClockStep, reason, remedy));
         }
-        let (applied, lacks_leader) = (status.raft_applied_index, status.leader == 0);
+        let applied = status.raft_applied_index;
+        let lacks_leader = status.leader == 0;
         // Only a leader of its own cluster can replicate to it.
         let has_leader =
             answered.iter().any(|(_, other)| other.status.leader != 0 && other.cluster() == answer.cluster());
@@ -355,7 +360,7 @@ fn diagnose(answers: &Answers, reached: &BTreeMap<u64, u64>) -> (Vec<Finding>, b
     let is_majority = answering > voters / 2;
     let elsewhere = refused.values().filter(|peer| peer.kind() == RefusalKind::OtherCluster).count();
     // The missing members run in another cluster, so this is not a lost quorum.
-    let is_elsewhere = several.is_some() || elsewhere > 0 && answering + elsewhere > voters / 2;
+    let is_elsewhere = several.is_some() || (elsewhere > 0 && answering + elsewhere > voters / 2);
     findings.extend(several);
     // A leader that has lost its quorum takes a while to step down.
     let is_stable = has_leader && is_majority;
@@ -519,7 +524,8 @@ fn differences(answered: &[(&String, &Answer)]) -> Option<Finding> {
         let others = answered[at + 1..].iter().filter(|(_, second)| first.cluster() == second.cluster());
         others.clone().find_map(|(other, second)| {
             let revision = |answer: &Answer| answer.status.header.as_ref().map(|header| header.revision);
-            let (applied, revisions) = (first.status.raft_applied_index, [revision(first), revision(second)]);
+            let applied = first.status.raft_applied_index;
+            let revisions = [revision(first), revision(second)];
             let same_entry = applied == second.status.raft_applied_index && revisions[0] != revisions[1];
             let same_revision =
                 first.hash.zip(second.hash).is_some_and(|((a, at), (b, then))| at == then && a != b);
@@ -577,7 +583,8 @@ mod tests {
 
     #[test]
     fn different_releases_do_not_fail_the_check_between_the_steps_of_an_upgrade() {
-        let (place, mut old) = (String::new(), answer(1, 10, 4, 7));
+        let place = String::new();
+        let mut old = answer(1, 10, 4, 7);
         old.status.version = "3.5.13".to_owned();
         let finding = versions(&[(&place, &old), (&place, &answer(1, 10, 4, 7))]).expect("it is reported");
         assert!(finding.problem.is_harmless());

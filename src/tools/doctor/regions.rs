@@ -10,7 +10,8 @@ pub(super) fn placement(problems: &Problems, members: &[Member]) -> Vec<Finding>
     let voters = members.iter().filter(|member| !member.is_learner);
     let regions: Vec<_> = voters.map(|voter| problems.members.get(&voter.id)?.region.as_ref()).collect();
     let finding = |region| {
-        let (count, all) = (regions.iter().filter(|other| **other == Some(region)).count(), regions.len());
+        let count = regions.iter().filter(|other| **other == Some(region)).count();
+        let all = regions.len();
         let reason = format!(
             "the cluster would not survive the loss of region {region}: it has {count} of {all} voters, and a \
              quorum is {}",

@@ -31,15 +31,17 @@ const EMPTY_BUCKETS: [&str; 4] = ["alarm", "cluster", "members", "members_remove
 ///
 /// The progress is that of sorting, of writing, and of computing the checksum.
 pub(crate) fn write(
-    (store, accounts): (&SharedEngine, &Accounts),
+    store: &SharedEngine,
+    accounts: &Accounts,
     mut sorter: StoredEngine,
     path: &Path,
     [sorting, writing, hashing]: [Progress<'_>; 3],
 ) -> io::Result<()> {
-    let (file, meta) = (create_for_owner(path)?, Meta::of(store)?);
+    let file = create_for_owner(path)?;
+    let meta = Meta::of(store)?;
     let mut database = Writer::new(&file)?;
     sort_survivors(store, &meta, &mut sorter, sorting)?;
-    write_keys(&mut database, (store, &meta), &sorter, writing)?;
+    write_keys(&mut database, store, &meta, &sorter, writing)?;
     for lease in Lease::all(store) {
         let Lease { id, ttl_seconds, .. } = lease?;
         database.put(&id.0.to_be_bytes(), StoredLease { id: id.0, ttl_seconds }.encode_to_vec())?;
@@ -87,11 +89,13 @@ fn sort_survivors(
 
 fn write_keys(
     database: &mut Writer<'_>,
-    (store, meta): (&SharedEngine, &Meta),
+    store: &SharedEngine,
+    meta: &Meta,
     sorter: &StoredEngine,
     progress: Progress<'_>,
 ) -> io::Result<()> {
-    let (mut last, mut sequence) = (Revision::FIRST, 0);
+    let mut last = Revision::FIRST;
+    let mut sequence = 0;
     let mut put = |revision: Revision, key: &[u8], record: Option<Record>| {
         sequence = if revision == last { sequence + 1 } else { 0 };
         last = revision;

@@ -111,7 +111,8 @@ fn exit_on_signals() -> io::Result<()> {
         let watched = tokio::runtime::Builder::new_current_thread().enable_io().build().and_then(|runtime| {
             runtime.block_on(async {
                 let kinds = [SignalKind::interrupt(), SignalKind::terminate()];
-                let (mut interrupt, mut terminate) = (signal(kinds[0])?, signal(kinds[1])?);
+                let mut interrupt = signal(kinds[0])?;
+                let mut terminate = signal(kinds[1])?;
                 sender.send(Ok(())).ok();
                 Ok(tokio::select! {
                     _ = interrupt.recv() => kinds[0],

@@ -75,7 +75,8 @@ pub(crate) struct Status {
 pub(crate) fn status(file: &File, progress: Progress<'_>) -> io::Result<Status> {
     let database = Database::open(file)?;
     let mut status = Status { total_size: database.size_bytes(), ..Status::default() };
-    let (mut sum, mut done_bytes) = (Crc32c::new(), 0);
+    let mut sum = Crc32c::new();
+    let mut done_bytes = 0;
     for bucket in database.buckets()? {
         sum = sum.update(bucket.as_bytes());
         database.for_each(&bucket, &mut |key, value| {
@@ -113,7 +114,8 @@ fn replay(
 ) -> io::Result<(StoredEngine, usize)> {
     let database = Database::open(file)?;
     let mut replay = Replay::new(empty, compacted(&database)?);
-    let (mut done_bytes, total_bytes) = (0, file.metadata()?.len());
+    let mut done_bytes = 0;
+    let total_bytes = file.metadata()?.len();
     database.for_each("key", &mut |key, value| {
         done_bytes += (key.len() + value.len()) as u64;
         progress(done_bytes, total_bytes);
@@ -170,7 +172,8 @@ fn change(revision: Revision, is_delete: bool, value: &[u8]) -> io::Result<Chang
     if !is_possible {
         return Err(corrupt(format_args!("a key at revision {} has inconsistent revisions", revision.0)));
     }
-    let (value, lease) = (kv.value.into(), LeaseId(kv.lease));
+    let value = kv.value.into();
+    let lease = LeaseId(kv.lease);
     let record = Record { value, create_revision: Revision(created), mod_revision: revision, version, lease };
     Ok(Change::Put(KeyValue { key, record }))
 }

@@ -85,7 +85,8 @@ impl Mesh {
         regions: Vec<Region>,
         round_trip: &dyn Fn(usize, usize) -> Duration,
     ) -> Result<Mesh, Error> {
-        let (mut lines, mut urls) = (BTreeMap::new(), BTreeMap::<_, Vec<_>>::new());
+        let mut lines = BTreeMap::new();
+        let mut urls = BTreeMap::<_, Vec<_>>::new();
         for (a, b) in pairs(regions.len()) {
             let mut line = Line::new(round_trip(a, b) / 2);
             for (from, to) in [(a, b), (b, a)] {
@@ -114,7 +115,8 @@ impl Mesh {
             }
         }
         for ((from, to), urls) in &self.urls {
-            let (from, to) = (&self.regions[*from], &self.regions[*to].name);
+            let from = &self.regions[*from];
+            let to = &self.regions[*to].name;
             let request = LinkRequest { name: to.clone(), urls: urls.clone(), prefixes: prefixes.to_vec() };
             let mut members =
                 Endpoints { login: self.login.clone(), ..Endpoints::plain(from.addresses.clone()) };

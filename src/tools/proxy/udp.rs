@@ -98,7 +98,8 @@ impl UdpProxy {
 
     /// Applies the link's faults to a datagram, and queues what remains.
     fn enqueue(&self, from: usize, to: usize, datagram: &[u8]) {
-        let (faults, mut counts) = (*self.proxy.link(from, to).faults.borrow(), self.counts());
+        let faults = *self.proxy.link(from, to).faults.borrow();
+        let mut counts = self.counts();
         let mut random = self.proxy.random.lock().expect("no holder of the lock panics");
         counts.received += 1;
         if faults.is_cut {
@@ -154,7 +155,8 @@ mod tests {
 
     impl Network {
         async fn new(loss: u64) -> Network {
-            let (mut members, mut slots) = (Vec::new(), Vec::new());
+            let mut members = Vec::new();
+            let mut slots = Vec::new();
             for _ in 0..3 {
                 let socket = bind().await;
                 let member = socket.local_addr().expect("the socket is bound");

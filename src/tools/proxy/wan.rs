@@ -73,7 +73,8 @@ impl State {
         let mut target = TcpStream::connect(target).await?;
         source.set_nodelay(true)?;
         target.set_nodelay(true)?;
-        let ((requests, back), (responses, forth)) = (source.split(), target.split());
+        let (requests, back) = source.split();
+        let (responses, forth) = target.split();
         tokio::try_join!(self.carry(requests, forth), self.carry(responses, back)).map(drop)
     }
 
@@ -112,7 +113,8 @@ mod tests {
 
     #[tokio::test]
     async fn bytes_are_delayed_and_wait_out_a_cut() -> io::Result<()> {
-        let (listener, mut line) = (TcpListener::bind("127.0.0.1:0").await?, Line::new(DELAY));
+        let listener = TcpListener::bind("127.0.0.1:0").await?;
+        let mut line = Line::new(DELAY);
         let mut near = TcpStream::connect(line.route_to(&listener.local_addr()?.to_string()).await?).await?;
         let (mut far, _) = timeout(DEADLINE, listener.accept()).await??;
 

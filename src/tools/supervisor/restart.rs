@@ -104,8 +104,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_member_that_never_serves_is_given_up() {
-        let (desired, (sender, mut receiver)) =
-            (watch::Sender::new(Desired::Running), mpsc::unbounded_channel());
+        let desired = watch::Sender::new(Desired::Running);
+        let (sender, mut receiver) = mpsc::unbounded_channel();
         keep_running(script("exit 1"), desired.subscribe(), sender).await;
         let changes: Vec<_> = std::iter::from_fn(|| Some(receiver.try_recv().ok()?.1)).collect();
         let expected =

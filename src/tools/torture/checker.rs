@@ -49,8 +49,8 @@ impl Finding {
 /// Returns the violations in a history, and whether the linearizability search reached its limit.
 pub(super) fn check(entries: &[Entry]) -> (Vec<Finding>, bool) {
     let mut findings = Vec::new();
-    let (with_all, without): (Vec<_>, Vec<_>) =
-        (history(entries, |_| true), history(entries, |entry| entry.serializable.is_none()));
+    let with_all: Vec<_> = history(entries, |_| true);
+    let without: Vec<_> = history(entries, |entry| entry.serializable.is_none());
     let find = |violation: linearizable::Violation, what: &str, history: &[(usize, Operation)]| Finding {
         what: what.to_owned(),
         detail: violation.detail,
@@ -98,14 +98,16 @@ fn find_regression(entries: &[Entry]) -> Option<Finding> {
         if let (Some(Some(generation)), Some((returned, answer))) =
             (entry.serializable, &entry.operation.returned)
         {
-            let (of, revision) = ((entry.member, generation), answer.revision.unwrap_or_default());
+            let of = (entry.member, generation);
+            let revision = answer.revision.unwrap_or_default();
             events.push((entry.operation.invoked, at, of, revision, false));
             events.push((*returned, at, of, revision, true));
         }
     }
     events.sort_unstable();
     // Each member's highest revision with the read that saw it, and that pair at the invocation of each open read.
-    let (mut highest, mut floors) = (BTreeMap::new(), BTreeMap::new());
+    let mut highest = BTreeMap::new();
+    let mut floors = BTreeMap::new();
     for (_, at, of, revision, is_return) in events {
         let seen = highest.entry(of).or_insert((0, at));
         if !is_return {
@@ -131,7 +133,8 @@ pub(super) fn first_difference(contents: &[Content]) -> Option<Finding> {
     let (first, others) = contents.split_first()?;
     for (member, other) in (2..).zip(others) {
         let all = |content: &Content| content.keys.iter().cloned().collect::<BTreeMap<_, _>>();
-        let (left, right) = (all(first), all(other));
+        let left = all(first);
+        let right = all(other);
         let key = left.keys().chain(right.keys()).find(|key| left.get(*key) != right.get(*key));
         if let Some(key) = key {
             let describe = |found: Option<&Found>| found.map_or("nothing".to_owned(), ToString::to_string);

@@ -89,7 +89,8 @@ impl Nemesis<'_> {
 
     /// Requests a change of the member in `slot` until the member list shows it. Returns the member's id.
     async fn change(&mut self, slot: usize, change: Change<'_>) -> Result<u64, Error> {
-        let (deadline, mut last) = (Instant::now() + CHANGE_TIMEOUT, None);
+        let deadline = Instant::now() + CHANGE_TIMEOUT;
+        let mut last = None;
         while Instant::now() < deadline {
             if let Some(id) = self.list_members().await.ok().and_then(|listed| change.find_in(&listed)) {
                 return Ok(id);
@@ -109,7 +110,8 @@ impl Nemesis<'_> {
             self.members.check()?;
             sleep(RETRY_PAUSE).await;
         }
-        let (name, change) = (self.name(slot), change.participle());
+        let name = self.name(slot);
+        let change = change.participle();
         Err(ClusterError::Membership { name, change, timeout: CHANGE_TIMEOUT, last }.into())
     }
 
@@ -157,8 +159,9 @@ impl Nemesis<'_> {
                 }
             };
             if Instant::now() > deadline {
-                let (name, change, last) =
-                    (self.name(slot), "in groups with three voters", Some(last.into()));
+                let name = self.name(slot);
+                let change = "in groups with three voters";
+                let last = Some(last.into());
                 return Err(ClusterError::Membership { name, change, timeout: CHANGE_TIMEOUT, last }.into());
             }
             self.wait(RETRY_PAUSE).await?;
@@ -168,7 +171,8 @@ impl Nemesis<'_> {
 
     /// Deletes the replicas of a member, or all its data. The next faults strike while the groups repair themselves.
     pub(super) async fn wipe(&mut self) -> Result<String, Error> {
-        let (slot, is_whole_disk) = (self.random_member(), self.random.chance(500));
+        let slot = self.random_member();
+        let is_whole_disk = self.random.chance(500);
         if !self.await_replicas(slot).await? {
             return Ok(String::new());
         }

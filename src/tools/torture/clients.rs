@@ -73,7 +73,8 @@ impl Client {
         recorder: Recorder,
         random: Random,
     ) -> Client {
-        let (channels, seen) = (vec![None; addresses.len()], vec![None; KEYS as usize]);
+        let channels = vec![None; addresses.len()];
+        let seen = vec![None; KEYS as usize];
         Client {
             number,
             addresses,
@@ -134,7 +135,8 @@ impl Client {
             0..=4 => Call::Read(vec![self.any_key().0]),
             5 => Call::Read(self.two_keys().map(|(key, _)| key).to_vec()),
             6..=8 => {
-                let (key, value) = (self.any_key().0, self.value());
+                let key = self.any_key().0;
+                let value = self.value();
                 write(Vec::new(), vec![Step::Get(key.clone()), Step::Put(key, value)], Vec::new())
             }
             9 => {
@@ -143,18 +145,21 @@ impl Client {
             }
             // Compare and swap.
             10..=12 => {
-                let ((key, seen), value) = (self.any_key(), self.value());
+                let (key, seen) = self.any_key();
+                let value = self.value();
                 write(vec![(key.clone(), seen)], vec![Step::Put(key.clone(), value)], vec![Step::Get(key)])
             }
             // Put one key if another is unchanged.
             13 => {
-                let ([(first, seen), (second, _)], value) = (self.two_keys(), self.value());
+                let [(first, seen), (second, _)] = self.two_keys();
+                let value = self.value();
                 let then = vec![Step::Get(second.clone()), Step::Put(second, value)];
                 write(vec![(first.clone(), seen)], then, vec![Step::Get(first)])
             }
             // Put two keys atomically.
             _ => {
-                let ([(first, _), (second, _)], values) = (self.two_keys(), [self.value(), self.value()]);
+                let [(first, _), (second, _)] = self.two_keys();
+                let values = [self.value(), self.value()];
                 let [one, other] = values;
                 write(Vec::new(), vec![Step::Put(first, one), Step::Put(second, other)], Vec::new())
             }
@@ -227,7 +232,8 @@ impl Client {
     /// Reads all shared keys, serializably or linearizably.
     async fn read_all(&mut self, serializable: bool) {
         let Some((member, channel)) = self.connect().await else { return };
-        let (generation, keys) = (self.generations.of(member), (0..KEYS).map(key).collect::<Vec<_>>());
+        let generation = self.generations.of(member);
+        let keys = (0..KEYS).map(key).collect::<Vec<_>>();
         let invocation = self.recorder.invoke(Call::Read(keys.clone()));
         let outcome = match timeout(READ_TIMEOUT, read_all(channel, serializable)).await {
             Ok(Ok((revision, all))) => {
@@ -249,7 +255,8 @@ impl Client {
 
     /// Puts a key, and retries until the outcome is known.
     async fn put_with_retries(&mut self) {
-        let (put, value) = (self.any_key().0, self.value());
+        let put = self.any_key().0;
+        let value = self.value();
         let (epoch, before) = self.session.clone();
         let own = Bytes::from(format!("s{}.{epoch}", self.number).into_bytes());
         let call = Call::Write {
@@ -257,7 +264,8 @@ impl Client {
             then: vec![Step::Put(put, value.clone()), Step::Put(own.clone(), value.clone())],
             otherwise: vec![Step::Get(own)],
         };
-        let (invocation, end) = (self.recorder.invoke(call.clone()), Instant::now() + RETRY_TIMEOUT);
+        let invocation = self.recorder.invoke(call.clone());
+        let end = Instant::now() + RETRY_TIMEOUT;
         let mut member = 0;
         loop {
             let mut outcome = Outcome::Unknown(String::new());

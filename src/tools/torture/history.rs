@@ -174,7 +174,8 @@ impl Recorder {
         let mut state = self.state();
         state.clock += 1;
         let now = self.now();
-        let (end, took) = (state.clock, now - at);
+        let end = state.clock;
+        let took = now - at;
         let second = state.history.second(now);
         let (returned, refused, unknown) = match outcome {
             Outcome::Answered(answer) => {
@@ -190,7 +191,7 @@ impl Recorder {
                 (None, None, Some(reason))
             }
         };
-        let is_checked = returned.is_some() || unknown.is_some() && !matches!(call, Call::Read(_));
+        let is_checked = returned.is_some() || (unknown.is_some() && !matches!(call, Call::Read(_)));
         let operation = Operation { call, invoked: clock, returned };
         let entry = Entry { operation, invoked: at, took, client, member, serializable };
         state.write(&OperationLine::new(&entry, refused.as_deref(), unknown.as_deref()).stamped(stamp));
@@ -221,8 +222,9 @@ impl Recorder {
     pub(super) fn lease_end(&self, granted: u64, call: Call, answer: Option<Return>, member: usize) {
         let unknown = answer.is_none().then_some("no watcher saw the end");
         let returned = answer.map(|answer| (self.tick(), answer));
-        let (operation, invoked, took) =
-            (Operation { call, invoked: granted, returned }, self.now(), Duration::ZERO);
+        let operation = Operation { call, invoked: granted, returned };
+        let invoked = self.now();
+        let took = Duration::ZERO;
         let entry = Entry { operation, invoked, took, client: LEASE_END, member, serializable: None };
         let mut state = self.state();
         state.write(&OperationLine::new(&entry, None, unknown));

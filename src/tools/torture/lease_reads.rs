@@ -66,7 +66,8 @@ impl LeaderReads {
 
 impl fmt::Display for LeaderReads {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (lease, all) = (self.lease, self.lease + self.quorum);
+        let lease = self.lease;
+        let all = self.lease + self.quorum;
         let percent = 100.0 * lease as f64 / all.max(1) as f64;
         write!(f, "{lease} of the leaders' {all} reads ({percent:.1} %) were served from the lease")
     }

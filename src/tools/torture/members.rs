@@ -200,7 +200,8 @@ fn remove_data(directory: &Path) {
 /// Removes the files whose name and path pass `is_ours`, and then the directory if it is empty.
 fn remove_files(directory: &Path, is_ours: fn(&str, &Path) -> bool) {
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
-        let (name, path) = (entry.file_name().into_string().unwrap_or_default(), entry.path());
+        let name = entry.file_name().into_string().unwrap_or_default();
+        let path = entry.path();
         if is_ours(&name, &path) {
             let is_directory = matches!(store_of(&name), Some((_, EngineKind::Fjall)));
             drop(if is_directory { fs::remove_dir_all(path) } else { fs::remove_file(path) });
@@ -281,7 +282,9 @@ impl Slot {
 impl Members {
     /// Creates a slot for each of the proxy's, and prepares the initial members. Starts none of them.
     pub(super) async fn new(settings: Settings, proxy: &Arc<Proxy>) -> Result<Members, HarnessError> {
-        let (nodes, mut slots, mut udp_slots) = (settings.nodes, Vec::new(), Vec::new());
+        let nodes = settings.nodes;
+        let mut slots = Vec::new();
+        let mut udp_slots = Vec::new();
         for number in 0..proxy.slots() {
             if settings.quic_loss.is_some() {
                 let (slot, udp_slot) = Slot::for_quic().await.map_err(HarnessError::Port)?;
@@ -365,12 +368,14 @@ impl Members {
 
     /// Prepares the process of a member that is down, with this release.
     pub(super) fn install(&mut self, slot: usize, release: Release) -> Result<(), HarnessError> {
-        let (settings, slot) = (&self.settings, &mut self.slots[slot]);
+        let settings = &self.settings;
+        let slot = &mut self.slots[slot];
         let initial_cluster = match &slot.entrance {
             Entrance::Listed { cluster, .. } => cluster,
             Entrance::Spare { .. } => "",
         };
-        let (name, data_dir) = (&slot.name, &settings.out.join(&slot.name));
+        let name = &slot.name;
+        let data_dir = &settings.out.join(&slot.name);
         let flags = MemberFlags { name, client_url: &slot.client_address, initial_cluster, data_dir };
         let old = settings.old_release.as_ref().filter(|_| release == Release::Old);
         let mut process = Process::dkv(old.map_or(&settings.program, |old| &old.program), &flags);
@@ -419,7 +424,8 @@ impl Members {
         }
         // Ctrl-C must reach only the harness.
         command.process_group(0);
-        (slot.release, slot.process) = (release, Some(process));
+        slot.release = release;
+        slot.process = Some(process);
         Ok(())
     }
 

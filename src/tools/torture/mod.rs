@@ -142,7 +142,8 @@ impl Options {
     fn kinds(&self, old_release: Option<&OldRelease>) -> Vec<Kind> {
         let mut kinds = self.faults.clone();
         if kinds.is_empty() {
-            let (has_regions, has_links) = (self.regions.is_some(), !self.links.is_empty());
+            let has_regions = self.regions.is_some();
+            let has_links = !self.links.is_empty();
             kinds.extend(<Kind as clap::ValueEnum>::value_variants());
             kinds.retain(|kind| old_release.is_none_or(|old| old.tolerates(*kind)));
             kinds.retain(|kind| *kind != Kind::InterruptCopy || self.engines.any_on_disk());
@@ -150,7 +151,7 @@ impl Options {
                 *kind != Kind::Transfer || has_regions || has_links || self.read_lease.is_some()
             });
             kinds.retain(|kind| self.shards.is_none() || !kind.needs_one_group());
-            kinds.retain(|kind| *kind != Kind::Wipe || self.shards.is_some() && self.nodes >= 3);
+            kinds.retain(|kind| *kind != Kind::Wipe || (self.shards.is_some() && self.nodes >= 3));
             kinds.retain(|kind| kind.suits(self.spares.is_some()));
             kinds.retain(|kind| kind.region_conflict(has_regions, has_links).is_none());
         }
@@ -159,7 +160,8 @@ impl Options {
 
     fn recorder(&self, kinds: &[Kind]) -> Result<Recorder, HarnessError> {
         let Options { seed, clients, shards, .. } = *self;
-        let (faults, links) = (kinds.iter().map(|kind| kind.name()).collect(), self.links.clone());
+        let faults = kinds.iter().map(|kind| kind.name()).collect();
+        let links = self.links.clone();
         let header =
             Header { version: lines::VERSION, seed, members: self.members(), clients, faults, shards, links };
         Recorder::new(&self.out.join(HISTORY), &header)
@@ -250,7 +252,8 @@ async fn torture(options: &Options) -> Result<Run, HarnessError> {
         None => None,
     };
     let is_upgrade = old_release.is_some();
-    let (mut random, mut kinds) = (Random::new(seed), options.kinds(old_release.as_ref()));
+    let mut random = Random::new(seed);
+    let mut kinds = options.kinds(old_release.as_ref());
     let progress = Progress::new(options);
     progress.log(&format!("seed {seed}, {nodes} members, output in {}", out.display()));
     if let Some(old) = &old_release {
@@ -286,11 +289,21 @@ async fn torture(options: &Options) -> Result<Run, HarnessError> {
     members.revive().await.map_err(|error| HarnessError::Bootstrap(Box::new(error)))?;
 
     let addresses: Vec<_> = members.slots.iter().map(|slot| slot.client_address.clone()).collect();
-    let (stop_clients, stop_nemesis) = (watch::Sender::new(false), watch::Sender::new(false));
+    let stop_clients = watch::Sender::new(false);
+    let stop_nemesis = watch::Sender::new(false);
     let mut tasks = JoinSet::new();
     let sharded = shards.map(|groups| {
-        let cluster = (addresses[..if spares.is_some() { slots } else { nodes }].to_vec(), groups, clients);
-        shards::Load::start(cluster, recorder.clone(), &mut random, &mut tasks, &stop_clients)
+        let reachable = if spares.is_some() { slots } else { nodes };
+        let addresses = addresses[..reachable].to_vec();
+        shards::Load::start(
+            addresses,
+            groups,
+            clients,
+            recorder.clone(),
+            &mut random,
+            &mut tasks,
+            &stop_clients,
+        )
     });
     for number in (0..usize::from(clients)).filter(|_| sharded.is_none()) {
         let random = Random::new(random.next_u64());
@@ -313,13 +326,14 @@ async fn torture(options: &Options) -> Result<Run, HarnessError> {
     };
     configure(&mut nemesis, options).await.map_err(|error| HarnessError::Bootstrap(Box::new(error)))?;
     let sampler = options.read_lease.map(|_| Sampler::start(&addresses));
-    let stop = (&stop_clients, recorder.now() + duration);
+    let end = recorder.now() + duration;
     let streams = sharded
         .is_none()
-        .then(|| Streams::start(addresses.clone(), recorder.clone(), random, &mut tasks, stop));
+        .then(|| Streams::start(addresses.clone(), recorder.clone(), random, &mut tasks, &stop_clients, end));
     let (result, is_interrupted) =
-        inject_faults(nemesis.run(), &stop_nemesis, duration, (&progress, &recorder), disk.as_ref()).await;
-    let (elapsed, leader_reads) = (recorder.now(), sampler.map(Sampler::finish));
+        inject_faults(nemesis.run(), &stop_nemesis, duration, &progress, &recorder, disk.as_ref()).await;
+    let elapsed = recorder.now();
+    let leader_reads = sampler.map(Sampler::finish);
     let mut findings = match result {
         Ok(()) => Vec::new(),
         Err(Error::Cluster(error)) => vec![Finding::new(error.what(), error.to_string())],
@@ -359,7 +373,8 @@ async fn torture(options: &Options) -> Result<Run, HarnessError> {
     members.kill_all().await;
     let datagrams = members.datagrams();
     let stores = options.engines.any_on_disk().then(|| StoreActivity::of(members.logs()));
-    let (answered, history) = (recorder.answered(), recorder.finish()?);
+    let answered = recorder.answered();
+    let history = recorder.finish()?;
     let count = if sharded.is_some() { answered } else { history.entries.len() };
     progress.log(&format!("checking {count} operations"));
     let (violations, is_undecided) = checker::check(&history.entries);
@@ -423,7 +438,8 @@ async fn inject_faults<T>(
     nemesis: impl Future<Output = T>,
     stop: &watch::Sender<bool>,
     duration: Duration,
-    (progress, recorder): (&Progress, &Recorder),
+    progress: &Progress,
+    recorder: &Recorder,
     disk: Option<&SmallDisk>,
 ) -> (T, bool) {
     let mut faults = std::pin::pin!(nemesis);
@@ -495,9 +511,11 @@ impl Progress {
         let mut before = 0;
         loop {
             sleep(Duration::from_secs(1)).await;
-            let (answered, now) = (recorder.answered(), recorder.now().as_secs());
+            let answered = recorder.answered();
+            let now = recorder.now().as_secs();
             if let Some(bar) = &self.bar {
-                let (rate, left) = (answered - before, duration.as_secs().saturating_sub(now));
+                let rate = answered - before;
+                let left = duration.as_secs().saturating_sub(now);
                 bar.set_position(now);
                 bar.set_message(format!("{answered} answered, {rate} in the last second, {left} s left"));
             }

@@ -175,7 +175,8 @@ impl Nemesis<'_> {
     async fn inject(&mut self, kind: Kind) -> Result<String, Error> {
         match kind {
             Kind::Kill => {
-                let ((victim, name), down) = (self.victim().await, self.between(0, 1500));
+                let (victim, name) = self.victim().await;
+                let down = self.between(0, 1500);
                 let what =
                     self.announce(format!("{name} is killed and restarted after {} ms", down.as_millis()));
                 self.members.process(victim).kill().await;
@@ -296,7 +297,8 @@ impl Nemesis<'_> {
     /// Pauses a member. Half of the time the member is also isolated, so after resuming it does not learn at once that it
     /// was replaced.
     async fn pause(&mut self) -> Result<String, Error> {
-        let ((victim, name), is_cut) = (self.victim().await, self.random.chance(500));
+        let (victim, name) = self.victim().await;
+        let is_cut = self.random.chance(500);
         let still = self.between(if is_cut { 2 * ELECTION_MS } else { 100 }, self.pause_ms_max());
         let how = if is_cut { " and stays isolated for a while after it resumes" } else { "" };
         let what = self.announce(format!("{name} is paused for {} ms{how}", still.as_millis()));
@@ -318,7 +320,8 @@ impl Nemesis<'_> {
             EngineKind::Memory => &["log", "apply", "snapshots"],
             _ => &["log", "apply", "snapshots", "flush"],
         };
-        let (thread, duration) = (*self.random.pick(threads), self.between(500, 5000));
+        let thread = *self.random.pick(threads);
+        let duration = self.between(500, 5000);
         let stopped = self.members.process(victim).id().and_then(|id| StoppedThread::stop(id, thread));
         let name = self.name(victim);
         let what = self.announce(match stopped {
@@ -341,7 +344,7 @@ impl Nemesis<'_> {
         };
         let what = self.announce(format!("{name} {how}"));
         self.proxy.set(|from, to| {
-            let is_cut = to == victim && !hears || from == victim && !is_heard;
+            let is_cut = (to == victim && !hears) || (from == victim && !is_heard);
             is_cut.then_some(CUT)
         });
         self.wait_for_elections().await?;
@@ -351,14 +354,16 @@ impl Nemesis<'_> {
     /// Asks the leader to transfer its leadership. Half of the time the leader stops receiving during the transfer, so it
     /// may get reads without knowing that it has a successor.
     async fn transfer(&mut self) -> Result<String, Error> {
-        let (is_cut, cut_after) = (self.random.chance(500), self.between(0, 30));
+        let is_cut = self.random.chance(500);
+        let cut_after = self.between(0, 30);
         let leader = self.leader().await;
         let others: Vec<_> =
             self.members.occupied().into_iter().filter(|slot| Some(*slot) != leader).collect();
         let (Some(leader), false) = (leader, others.is_empty()) else {
             return Ok(self.announce("no transfer is possible without a leader and a follower".to_owned()));
         };
-        let (from, to) = (&self.members.slots[leader], &self.members.slots[*self.random.pick(&others)]);
+        let from = &self.members.slots[leader];
+        let to = &self.members.slots[*self.random.pick(&others)];
         let how = if is_cut { " and stops receiving" } else { "" };
         let what = self.announce(format!("{} transfers the leadership to {}{how}", from.name, to.name));
         let request = MoveLeaderRequest { target_id: to.id.unwrap_or_default() };
@@ -403,7 +408,8 @@ impl Nemesis<'_> {
         for _ in 0..self.random.between(2, 6) {
             self.members.kill_all().await;
             self.members.revive().await?;
-            let (end, mut disturbed) = (Instant::now() + Duration::from_millis(6 * ELECTION_MS), 0);
+            let end = Instant::now() + Duration::from_millis(6 * ELECTION_MS);
+            let mut disturbed = 0;
             while Instant::now() < end && !self.is_stopped() {
                 let statuses = self.statuses().await;
                 let term = statuses.iter().map(|status| status.raft_term).max().unwrap_or(0);

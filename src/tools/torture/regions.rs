@@ -100,7 +100,8 @@ impl Nemesis<'_> {
             while let Err(last) = self.write_at(*slot).await {
                 self.members.check()?;
                 if Instant::now() > deadline {
-                    let (name, region) = (self.name(*slot), lost_region.to_owned());
+                    let name = self.name(*slot);
+                    let region = lost_region.to_owned();
                     return Err(
                         ClusterError::Unavailable { name, region, timeout: FAILOVER_TIMEOUT, last }.into()
                     );

@@ -65,7 +65,8 @@ pub(super) fn html(run: &Run, summary: &Summary) -> String {
     page.push_str(&timeline(run));
     page.push_str("<h2>Faults</h2><table>");
     for fault in &run.history.faults {
-        let (from, to) = (fault.from.as_secs_f64(), fault.to.as_secs_f64());
+        let from = fault.from.as_secs_f64();
+        let to = fault.to.as_secs_f64();
         let _ = write!(page, "<tr><td>{from:.1} – {to:.1} s<td>{}", escape(&fault.what));
     }
     page.push_str("</table></html>\n");
@@ -80,14 +81,17 @@ fn timeline(run: &Run) -> String {
     let length = run.elapsed.as_secs_f64().max(seconds.len() as f64).max(1.0);
     let x = |second: f64| LEFT + WIDTH * second / length;
     let rows = run.kinds.len() as f64 * ROW;
-    let (rates, latencies) = (rows + 20.0 + CHART, rows + 60.0 + 2.0 * CHART);
+    let rates = rows + 20.0 + CHART;
+    let latencies = rows + 60.0 + 2.0 * CHART;
     let mut drawing = format!("<svg viewBox=\"0 0 {} {}\">", LEFT + WIDTH + 10.0, latencies + 20.0);
     for (row, kind) in run.kinds.iter().enumerate() {
         let y = row as f64 * ROW;
         let _ = write!(drawing, "<text x=0 y={}>{kind}</text>", y + 12.0);
         for fault in run.history.faults.iter().filter(|fault| fault.kind == kind.name()) {
-            let (from, to) = (x(fault.from.as_secs_f64()), x(fault.to.as_secs_f64()));
-            let (width, what) = ((to - from).max(1.5), escape(&fault.what));
+            let from = x(fault.from.as_secs_f64());
+            let to = x(fault.to.as_secs_f64());
+            let width = (to - from).max(1.5);
+            let what = escape(&fault.what);
             let _ = write!(
                 drawing,
                 "<rect class=fault x={from:.1} y={} width={width:.1} height=11><title>{what}</title></rect>",
@@ -104,7 +108,8 @@ fn timeline(run: &Run) -> String {
     );
     for (at, second) in seconds.iter().enumerate() {
         let height = CHART * second.latencies.len() as f64 / most as f64;
-        let (from, to) = (x(at as f64), x(at as f64 + 1.0));
+        let from = x(at as f64);
+        let to = x(at as f64 + 1.0);
         let _ = write!(
             drawing,
             "<rect class=rate x={from:.1} y={:.1} width={:.1} height={height:.1}><title>{at} s: {} answered, {} refused, {} \
@@ -179,7 +184,8 @@ fn lanes(entries: &[Entry], proof: &[usize]) -> String {
         let _ = write!(drawing, "<text x=0 y={}>{name}</text>", y + 12.0);
         for at in shown.iter().filter(|at| entries[**at].client == *client) {
             let entry = &entries[*at];
-            let (left, right) = (x(entry.invoked), x(end(entry)));
+            let left = x(entry.invoked);
+            let right = x(end(entry));
             let class = if proof.contains(at) { "proof" } else { "operation" };
             let _ = write!(
                 drawing,
@@ -190,7 +196,8 @@ fn lanes(entries: &[Entry], proof: &[usize]) -> String {
             );
         }
     }
-    let (begin, end) = (from.as_secs_f64(), to.as_secs_f64());
+    let begin = from.as_secs_f64();
+    let end = to.as_secs_f64();
     let y = (clients.len() as f64 + 0.7) * ROW;
     let _ = write!(
         drawing,

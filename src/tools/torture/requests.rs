@@ -109,7 +109,8 @@ pub(super) async fn read_all(
 
 /// The hash at the end of a member's snapshot. It covers the member's whole state and its applied index.
 pub(super) async fn snapshot_hash(channel: Channel) -> Result<Vec<u8>, Status> {
-    let (mut messages, mut end) = (stream(channel).await?, Vec::new());
+    let mut messages = stream(channel).await?;
+    let mut end = Vec::new();
     while let Some(message) = messages.message().await? {
         end.extend(message.blob);
         end.drain(..end.len().saturating_sub(HASH_BYTES));
@@ -145,7 +146,8 @@ pub(super) async fn execute_stamped(
         },
         Call::Write { compares, then, otherwise } => match &then[..] {
             [Step::Get(read), Step::Put(key, value)] if compares.is_empty() && read == key => {
-                let (key_bytes, value) = (key.to_vec(), value.to_vec());
+                let key_bytes = key.to_vec();
+                let value = value.to_vec();
                 let put = PutRequest { key: key_bytes, value, prev_kv: true, ..PutRequest::default() };
                 let answer: PutResponse =
                     take_stamp(call_with_metadata(channel, method::kv::PUT, put).await?, stamp);

@@ -48,7 +48,8 @@ struct Disturbance {
 
 /// Inverts the byte in the middle of a file.
 fn invert_byte(file: &File) -> std::io::Result<()> {
-    let (offset, mut byte) = (file.metadata()?.len() / 2, [0]);
+    let offset = file.metadata()?.len() / 2;
+    let mut byte = [0];
     file.read_exact_at(&mut byte, offset)?;
     file.write_all_at(&[!byte[0]], offset)
 }
@@ -106,7 +107,8 @@ impl Nemesis<'_> {
 
     /// Keeps the member that needs a snapshot, or all members, from storing snapshots.
     pub(super) async fn block_snapshots(&mut self) -> Result<String, Error> {
-        let (victim, are_all_blocked) = (self.random_member(), self.random.chance(500));
+        let victim = self.random_member();
+        let are_all_blocked = self.random.chance(500);
         let (slots, effect) = match are_all_blocked {
             true => (self.members.occupied(), "no member can"),
             false => (vec![victim], "cannot"),
@@ -118,7 +120,8 @@ impl Nemesis<'_> {
 
     /// Restarts a member that has fallen behind, and kills it or the leader a few times. A slow network prolongs the copy.
     pub(super) async fn interrupt_copy(&mut self) -> Result<String, Error> {
-        let (victim, kills) = (self.random_member(), self.random.between(1, 3));
+        let victim = self.random_member();
+        let kills = self.random.between(1, 3);
         let what = self.announce(format!(
             "{} falls behind, and it or the leader is killed while it catches up",
             self.name(victim)

@@ -101,7 +101,8 @@ impl Nemesis<'_> {
         change: &'static str,
         find: impl Fn(&[Member]) -> Option<T>,
     ) -> Result<T, Error> {
-        let (timeout, mut last) = (CHANGE_TIMEOUT + self.dead_after(), None);
+        let timeout = CHANGE_TIMEOUT + self.dead_after();
+        let mut last = None;
         let deadline = Instant::now() + timeout;
         while Instant::now() < deadline {
             match self.list_members().await {
@@ -143,7 +144,9 @@ impl Nemesis<'_> {
     pub(super) async fn lose_voters(&mut self) -> Result<String, Error> {
         let mut names = Vec::new();
         for slot in self.check_members().await? {
-            let (name, id, from) = (self.name(slot), self.members.vacate(slot), Instant::now());
+            let name = self.name(slot);
+            let id = self.members.vacate(slot);
+            let from = Instant::now();
             self.announce(format!("{name} is killed for good"));
             self.members.process(slot).kill().await;
             self.watch_list(name.clone(), "replaced", |listed| (!has(listed, id)).then_some(())).await?;
@@ -161,7 +164,9 @@ impl Nemesis<'_> {
         let others: Vec<_> = self.members.occupied().into_iter().filter(|slot| *slot != victim).collect();
         let other = *self.random.pick(&others);
         let link = if self.random.chance(500) { (victim, other) } else { (other, victim) };
-        let (from, to, duration) = (self.name(link.0), self.name(link.1), self.long_time());
+        let from = self.name(link.0);
+        let to = self.name(link.1);
+        let duration = self.long_time();
         let what = self.announce(format!("{from} cannot send to {to} for {} ms", duration.as_millis()));
         self.proxy.set(|from, to| ((from, to) == link).then_some(CUT));
         self.wait(duration).await.map(|()| what)
@@ -169,7 +174,8 @@ impl Nemesis<'_> {
 
     /// Takes each link of one member down and up at random.
     pub(super) async fn flap(&mut self) -> Result<String, Error> {
-        let ((victim, name), duration) = (self.victim().await, self.long_time());
+        let (victim, name) = self.victim().await;
+        let duration = self.long_time();
         let what = self.announce(format!("the links of {name} flap for {} ms", duration.as_millis()));
         let end = Instant::now() + duration;
         // Only real time decides how many steps there are, so they must not draw from the sequence of faults.
@@ -177,7 +183,7 @@ impl Nemesis<'_> {
         while Instant::now() < end && !self.is_stopped() {
             let is_down: Vec<_> = self.members.slots.iter().map(|_| random.chance(500)).collect();
             self.proxy.set(|from, to| {
-                let is_cut = from == victim && is_down[to] || to == victim && is_down[from];
+                let is_cut = (from == victim && is_down[to]) || (to == victim && is_down[from]);
                 Some(LinkFaults { is_cut, ..LinkFaults::default() })
             });
             self.wait(Duration::from_millis(random.between(ELECTION_MS / 5, 2 * ELECTION_MS))).await?;

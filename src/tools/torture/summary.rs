@@ -129,7 +129,8 @@ impl Summary {
         if self.enough {
             return "no violation found".to_owned();
         }
-        let (answered, faults) = (self.answered, self.faults.values().sum::<u64>());
+        let answered = self.answered;
+        let faults = self.faults.values().sum::<u64>();
         format!("no violation found, but {answered} operations and {faults} faults are too few to rely on")
     }
 }

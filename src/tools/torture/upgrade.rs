@@ -118,7 +118,8 @@ impl Nemesis<'_> {
     /// Upgrades all members one at a time, and waits until the cluster has accepted a watch or a lease.
     pub(super) async fn finish_upgrade(&mut self) -> Result<(), Error> {
         self.upgrade_at = None;
-        let (from, what) = (self.recorder.now(), self.announce("all members are upgraded".to_owned()));
+        let from = self.recorder.now();
+        let what = self.announce("all members are upgraded".to_owned());
         let recorder = self.recorder.clone();
         let has_risen = || recorder.observe(|observed| observed.has_history());
         let must_rise = self.members.old_release().is_some_and(OldRelease::is_first);

@@ -203,7 +203,8 @@ mod tests {
         assert_ne!(settings(Some(1)).token, settings(Some(1)).token, "no member has run yet");
 
         let mut file = open(Some(1)).expect("the directory is writable");
-        let (identity, member) = (Identity { cluster: 1, member: NodeId(1) }, path.join("n1"));
+        let identity = Identity { cluster: 1, member: NodeId(1) };
+        let member = path.join("n1");
         let start = Start { directory: 1, generation: 1, token: 1 };
         let record = Record { identity, start, others: [].into() };
         record.write(&Directory::take(&member).expect("it is writable")).expect("it is writable");

@@ -250,7 +250,8 @@ impl Demo {
             );
         };
         self.proxy.set(|from, to| {
-            let (from, to) = (&self.names[from], &self.names[to]);
+            let from = &self.names[from];
+            let to = &self.names[to];
             let is_slow = faults.slow.contains(from) || faults.slow.contains(to);
             Some(LinkFaults {
                 is_cut: faults.apart.contains(from) != faults.apart.contains(to),

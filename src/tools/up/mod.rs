@@ -283,7 +283,8 @@ impl<'a> Cluster<'a> {
     }
 
     fn process(&self, program: &Path, number: usize) -> Process {
-        let (member, engines) = (&self.slots[number].ports, &self.engines);
+        let member = &self.slots[number].ports;
+        let engines = &self.engines;
         let nodes = usize::from(self.file.settings().nodes);
         let is_spare = number >= nodes;
         // The names of the initial members determine the cluster's id. A spare asks the current members.
@@ -299,7 +300,8 @@ impl<'a> Cluster<'a> {
             data_dir: &self.data.join(&member.name),
         };
         let mut process = Process::dkv(program, &flags);
-        let (command, settings) = (process.command(), self.file.settings());
+        let command = process.command();
+        let settings = self.file.settings();
         command.args(["--initial-cluster-token", &settings.token]);
         let state = if is_spare { "existing" } else { settings.initial_cluster_state(flags.data_dir) };
         command.args(["--initial-cluster-state", state]).args(is_spare.then_some("--spare"));
@@ -345,7 +347,8 @@ impl<'a> Cluster<'a> {
             None => None,
         };
         let (page, proxy) = demo.unzip();
-        let ((sender, changes), mut tasks) = (mpsc::unbounded_channel(), JoinSet::new());
+        let (sender, changes) = mpsc::unbounded_channel();
+        let mut tasks = JoinSet::new();
         for (number, Slot { desired, .. }) in self.slots.iter().enumerate() {
             tasks.spawn(keep_running(self.process(&program, number), desired.subscribe(), sender.clone()));
         }
@@ -384,7 +387,8 @@ impl<'a> Cluster<'a> {
         let initial = starting.clone();
         let joined = self.slots.iter().filter(|slot| slot.stage() == Stage::Joined);
         let mut supervised: BTreeSet<_> = joined.map(|slot| slot.ports.name.clone()).collect();
-        let (mut serving, mut announced) = (BTreeSet::new(), 0);
+        let mut serving = BTreeSet::new();
+        let mut announced = 0;
         let begun = Instant::now();
         let mut deadline = begun + ANNOUNCE_DELAY;
         loop {

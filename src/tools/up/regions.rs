@@ -30,7 +30,8 @@ pub(crate) fn run(
     notify: Notify<'_>,
     linked: &dyn Fn(&Path, &[Region]),
 ) -> Result<(), Error> {
-    let (data, names) = (data_directory(options.data.as_deref())?.join("regions"), round_trips.names());
+    let data = data_directory(options.data.as_deref())?.join("regions");
+    let names = round_trips.names();
     refuse_omitted(&data, names)?;
     let mut directories = Vec::new();
     for name in names {
@@ -39,7 +40,9 @@ pub(crate) fn run(
     }
     // A new region must not take the ports of an existing one.
     directories.sort_by_cached_key(|(_, _, path)| kept_in(path).is_empty());
-    let (mut clusters, mut regions, mut reserved) = (Vec::new(), Vec::new(), Vec::new());
+    let mut clusters = Vec::new();
+    let mut regions = Vec::new();
+    let mut reserved = Vec::new();
     for &(name, ref directory, ref path) in &directories {
         let notify = |notice: Notice<'_>| notify(name, notice);
         let file = ClusterFile::open(directory, path, options.nodes, None, &notify)?;

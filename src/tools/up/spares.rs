@@ -76,7 +76,7 @@ impl Slot {
         let has_address = |member: &Member| member.peer_urls.iter().any(|url| Address::of(url) == address);
         members
             .iter()
-            .find(|member| member.name == self.ports.name || member.name.is_empty() && has_address(member))
+            .find(|member| member.name == self.ports.name || (member.name.is_empty() && has_address(member)))
     }
 }
 

@@ -50,8 +50,8 @@ fn decode<T: Wire>(bytes: &[u8]) -> Option<T> {
 /// out, so the bytes may differ from the input.
 fn machine_loads(bytes: &[u8]) {
     let rewritten = |snapshot: machine::Snapshot| {
-        let (mut machine, revision): (machine::Machine, _) =
-            (Default::default(), snapshot.position().revision);
+        let mut machine: machine::Machine = Default::default();
+        let revision = snapshot.position().revision;
         let swept = machine.restore(snapshot).and_then(|()| machine.sweep(revision, usize::MAX));
         swept.and_then(|_| machine.snapshot()).expect("an engine in memory does not fail")
     };
@@ -73,7 +73,8 @@ fn newcomer_takes(envelope: Envelope<Bytes>) {
 
 /// A server without a log takes any packet that another member may send it, and campaigns afterwards if it may.
 fn newcomer_is_sent(packet: Packet<Bytes, kv::Response>) {
-    let (disk, policy) = (Durable::empty(), SnapshotPolicy::default());
+    let disk = Durable::empty();
+    let policy = SnapshotPolicy::default();
     let (mut replica, _) =
         Replica::<Bytes, kv::Response>::restore(packet.to(), Limits::default(), policy, &disk, Index::ZERO);
     for input in [replica::Input::Packet(packet), replica::Input::Timeout(Timer::Election)] {

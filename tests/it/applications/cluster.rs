@@ -92,7 +92,8 @@ impl Cluster {
     }
 
     fn spawn_etcd(&self, member: usize) -> Process {
-        let (name, client) = (NAMES[member], self.endpoint(member));
+        let name = NAMES[member];
+        let client = self.endpoint(member);
         let peer = format!("http://{}:{}", address(member), self.machines.peer_port);
         let flags = format!(
             "--name {name} --listen-client-urls https://{client} --advertise-client-urls https://{client} \

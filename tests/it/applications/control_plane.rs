@@ -59,7 +59,8 @@ impl ControlPlane {
     }
 
     pub(super) fn start_api_server(bin: &Path, cluster: &Cluster, flags: &[&str]) -> (Api, Process) {
-        let (directory, port) = (cluster.directory(), free_port());
+        let directory = cluster.directory();
+        let port = free_port();
         let api = Api { url: format!("https://127.0.0.1:{port}"), directory: directory.to_owned() };
         let kubeconfig = json!({
             "clusters": [{

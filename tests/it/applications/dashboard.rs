@@ -117,7 +117,8 @@ fn every_query_has_a_result_with_and_without_shards() {
 
 #[test]
 fn the_checks_find_wrong_names_values_and_syntax() {
-    let (dkv, series) = (Program::current("dashboard-checks"), [r#"calls{job="dkv",code="OK"}"#.to_owned()]);
+    let dkv = Program::current("dashboard-checks");
+    let series = [r#"calls{job="dkv",code="OK"}"#.to_owned()];
     let query = r#"sum by (job, zone) (calls{job="dkv",kind!="OK"}) / sum(cals{job="dkv"})"#;
     assert_eq!(unknown_names(query, "{{code}} {{host}}", &series), ["kind", "zone", "host", "cals"]);
     for (query, is_right) in

@@ -82,12 +82,14 @@ fn kubernetes_creates_restricted_pods_under_the_disruption_budget() {
     };
     let cluster = Cluster::start("deployment");
     let control_plane = ControlPlane::start(&tools.join("bin"), &cluster);
-    let (api, labels) = (&control_plane.api, json!({ "pod-security.kubernetes.io/enforce": "restricted" }));
+    let api = &control_plane.api;
+    let labels = json!({ "pod-security.kubernetes.io/enforce": "restricted" });
     let create = |path: &str, object: &Value| api.create(&format!("{path}?fieldValidation=Strict"), object);
     create("/api/v1/namespaces", &json!({ "metadata": { "name": "store", "labels": labels } }))
         .expect("the namespace is valid");
     for mut object in documents("kubernetes.yaml") {
-        let (version, kind) = (text(&object["apiVersion"]), text(&object["kind"]).to_lowercase());
+        let version = text(&object["apiVersion"]);
+        let kind = text(&object["kind"]).to_lowercase();
         let path =
             format!("/{}/{version}/namespaces/store/{kind}s", if version == "v1" { "api" } else { "apis" });
         create(&path, &object).expect("the object is valid");
@@ -111,7 +113,8 @@ fn members_with_the_pods_arguments_pass_the_probes_and_export_the_alerts_metrics
     if !has("curl") {
         return;
     }
-    let (scratch, ports) = (Scratch::new("deployment-pods"), [free_port(), free_port(), free_port()]);
+    let scratch = Scratch::new("deployment-pods");
+    let ports = [free_port(), free_port(), free_port()];
     let address = |pod: usize| format!("127.0.0.{}", pod + 1);
     let resolve = |words: String| {
         (0..3).fold(words, |words, pod| words.replace(&format!("dkv-{pod}.dkv"), &address(pod)))

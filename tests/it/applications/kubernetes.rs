@@ -86,7 +86,8 @@ fn pages_show_one_revision(api: &Api) -> Value {
     eventually("a complete list", || {
         let expected = current.clone();
         let first = api.get(&format!("{PAGED}?limit=5"))?;
-        let (mut page, mut listed) = (first.clone(), Vec::new());
+        let mut page = first.clone();
+        let mut listed = Vec::new();
         loop {
             assert_eq!(revision(&page), revision(&first));
             listed.extend(versions(&page));

@@ -83,7 +83,8 @@ impl Process {
     #[track_caller]
     pub(crate) fn wait_for_lines(&mut self, count: usize) -> Vec<String> {
         eventually(&format!("{count} lines from {}", self.name), || {
-            let (status, lines) = (self.status(), self.lines());
+            let status = self.status();
+            let lines = self.lines();
             if lines.len() >= count {
                 return Ok(lines);
             }

@@ -127,7 +127,8 @@ impl World {
         let applied = node.applied_index();
         if let Some(last) = node.log().id_at(applied).filter(|last| last.index > Index::ZERO) {
             self.snapshots_written += 1;
-            let (size_bytes, checksum) = (self.dice.roll(30) as u64, self.dice.roll(1 << 30) as u32);
+            let size_bytes = self.dice.roll(30) as u64;
+            let checksum = self.dice.roll(1 << 30) as u32;
             let purge_to = Index(applied.0.saturating_sub(self.dice.roll(4) as u64));
             self.step(at, Input::SnapshotTaken { last, size_bytes, checksum, purge_to });
         }

@@ -34,7 +34,8 @@ pub(super) fn all_harmless(bytes: &[u8]) {
 }
 
 fn rewritten(snapshot: Snapshot) -> Vec<u8> {
-    let (mut machine, revision): (Machine, _) = (Machine::default(), snapshot.position().revision);
+    let mut machine: Machine = Machine::default();
+    let revision = snapshot.position().revision;
     machine.restore(snapshot).expect(IN_MEMORY);
     machine.sweep(revision, usize::MAX).expect(IN_MEMORY);
     machine.snapshot().expect(IN_MEMORY)
@@ -93,7 +94,8 @@ fn leased_put(value: &str) -> Put {
 
 #[test]
 fn commands_keep_their_bytes() {
-    let (id, one) = (LeaseId(7), || KeyRange::One("k".into()));
+    let id = LeaseId(7);
+    let one = || KeyRange::One("k".into());
     let then = vec![Op::Range(Range::new(one()), Some(Revision(9))), Op::Put(leased_put("v"))];
     let otherwise =
         vec![Op::Delete(Delete::new(one())), Op::Txn(always(vec![Op::Range(Range::new(one()), None)]))];

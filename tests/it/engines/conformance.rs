@@ -72,7 +72,8 @@ impl Engines {
     /// Compares all content, and reads of `ranges` now and at revision `old`. Then does so again after a reopen. Large keys
     /// would drown a message, so the messages name none.
     fn compare(&mut self, ranges: &[KeyRange], old: Revision) {
-        let (reference, now) = (self.reference.engine(), self.revision());
+        let reference = self.reference.engine();
+        let now = self.revision();
         let snapshot = self.reference.snapshot();
         for is_reopened in [false, true] {
             for stored in &mut self.all {
@@ -83,7 +84,8 @@ impl Engines {
                         assert_eq!(stored.machine.sweep(now, usize::MAX), Ok(true));
                     }
                 }
-                let (view, kind) = (stored.machine.engine(), stored.options.kind);
+                let view = stored.machine.engine();
+                let kind = stored.options.kind;
                 assert!(stored.machine.snapshot() == snapshot, "{kind}, reopened: {is_reopened}");
                 assert_eq!(view.usage(), reference.usage(), "{kind}");
                 for (number, keys) in ranges.iter().enumerate() {
@@ -104,13 +106,15 @@ impl Engines {
 #[test]
 #[ignore = "slow"]
 fn long_keys_with_common_prefixes_keep_their_order() {
-    let (mut engines, mut random) = (Engines::new(16 << 20), Random::new(0));
+    let mut engines = Engines::new(16 << 20);
+    let mut random = Random::new(0);
     let lengths = [(16 << 10) - 12, (16 << 10) - 2, (16 << 10) - 1, 16 << 10, (64 << 10) - 2, 70_000];
     let endings: [&[u8]; 5] = [b"", b"\0", b"a", b"k\xff", b"\xff"];
     let keys_of = |length| endings.map(|ending| Bytes::from([&vec![b'k'; length], ending].concat()));
     let keys: Vec<Bytes> = lengths.into_iter().flat_map(keys_of).collect();
     let between = |random: &mut Random| {
-        let (a, b) = (random.pick(&keys).clone(), random.pick(&keys).clone());
+        let a = random.pick(&keys).clone();
+        let b = random.pick(&keys).clone();
         KeyRange::Between(a.clone().min(b.clone()), a.max(b))
     };
     let mut ranges: Vec<_> = keys.iter().cloned().map(KeyRange::One).collect();
@@ -170,8 +174,8 @@ fn redb_works_with_direct_io() {
 #[test]
 #[ignore = "slow"]
 fn counts_survive_splits_merges_and_reopens() {
-    let (mut engines, name) =
-        (Engines::new(2 << 20), |number: u32| Bytes::from(format!("{number:04}").as_str()));
+    let mut engines = Engines::new(2 << 20);
+    let name = |number: u32| Bytes::from(format!("{number:04}").as_str());
     let between = |from, until| KeyRange::Between(name(from), name(until));
     let ranges = [KeyRange::all(), between(250, 1700), between(1500, 1510), KeyRange::From(name(1234))];
     (0..2000).for_each(|number| engines.apply(put(name(number * 7 % 2000), "value")));

@@ -46,11 +46,14 @@ fn sweep_flushes(fault: Fault) -> Vec<String> {
         states.push(reference.snapshot());
     }
 
-    let (empty, mut random, mut problems) = (SimulatedDisk::new(), Random::new(0), Vec::new());
+    let empty = SimulatedDisk::new();
+    let mut random = Random::new(0);
+    let mut problems = Vec::new();
     open(&empty).expect(WORKS);
     for operation in 1.. {
         let disk = duplicate(&empty);
-        let (fails_at, mut durable) = (disk.operations() + operation, Index::ZERO);
+        let fails_at = disk.operations() + operation;
+        let mut durable = Index::ZERO;
         disk.fail_at(fails_at, fault);
         if let Ok(mut machine) = open(&disk) {
             for (index, command) in (1..).zip(&log).take_while(|_| disk.operations() < fails_at) {
@@ -104,17 +107,13 @@ fn the_sweep_finds_a_flush_that_a_lying_disk_lost() {
 
 /// Starts a server of kind `kind` on a disk with `known` keys, and puts `more`. Injects a fault at each operation, and then
 /// cuts the power. A server of each kind in `after` must then have every acknowledged key.
-fn sweep_server(
-    before: &SimulatedDisk,
-    (known, more): (usize, usize),
-    kind: EngineKind,
-    after: &[EngineKind],
-) {
+fn sweep_server(before: &SimulatedDisk, known: usize, more: usize, kind: EngineKind, after: &[EngineKind]) {
     let mut random = Random::new(0);
     for fault in FAULTS {
         for operation in 1.. {
             let disk = duplicate(before);
-            let (fails_at, mut count) = (disk.operations() + operation, known);
+            let fails_at = disk.operations() + operation;
+            let mut count = known;
             disk.fail_at(fails_at, fault);
             if let Ok(server) = Running::start(&disk, &alone(4), &extras(kind)) {
                 count += (known..known + more).take_while(|number| server.try_put(*number).is_ok()).count();
@@ -149,7 +148,7 @@ fn sweep_server(
 #[ignore = "slow"]
 fn a_store_of_level_2_moves_its_values_apart_after_any_fault() {
     let before = disk_with_keys(&extras(Redb).max_level(2), 6);
-    sweep_server(&before, (6, 6), Redb, &[Redb]);
+    sweep_server(&before, 6, 6, Redb, &[Redb]);
     let server = Running::start(&before, &alone(4), &extras(Redb)).expect(WORKS);
     eventually("the store is converted", || {
         let view = server.read();
@@ -162,18 +161,18 @@ fn a_store_of_level_2_moves_its_values_apart_after_any_fault() {
 #[test]
 #[ignore = "slow"]
 fn a_server_on_redb_keeps_what_it_acknowledged_after_any_fault() {
-    sweep_server(&SimulatedDisk::new(), (0, 12), Redb, &[Redb]);
+    sweep_server(&SimulatedDisk::new(), 0, 12, Redb, &[Redb]);
 }
 
 #[test]
 #[ignore = "slow"]
 fn a_conversion_to_redb_survives_any_fault() {
-    sweep_server(&disk_with_keys(&extras(Memory), 10), (10, 3), Redb, &[Redb, Memory]);
+    sweep_server(&disk_with_keys(&extras(Memory), 10), 10, 3, Redb, &[Redb, Memory]);
 }
 
 #[test]
 fn a_conversion_to_memory_survives_any_fault() {
-    sweep_server(&disk_with_keys(&extras(Redb), 10), (10, 3), Memory, &[Redb, Memory]);
+    sweep_server(&disk_with_keys(&extras(Redb), 10), 10, 3, Memory, &[Redb, Memory]);
 }
 
 /// A disk that lies about syncs can leave a valid store without its last flushes.
@@ -197,7 +196,8 @@ fn a_store_behind_the_checkpoint_is_refused() {
 /// The log has space throughout, so only the store meets the full disk.
 #[test]
 fn a_full_disk_refuses_writes_serves_reads_and_loses_nothing() {
-    let (disk, mut settings) = (SimulatedDisk::new(), alone(0));
+    let disk = SimulatedDisk::new();
+    let mut settings = alone(0);
     settings.segment_bytes = 4 << 20;
     let server = Running::start(&disk, &settings, &extras(Redb)).expect(WORKS);
     server.await_level_2();

@@ -23,7 +23,8 @@ const BLOCK_BYTES: usize = 4096;
 
 /// A closed store after a few flushes, and its content.
 fn filled(kind: EngineKind) -> (Place, Machine) {
-    let (mut stored, mut reference) = (Stored::new(kind, CACHE_BYTES), Machine::default());
+    let mut stored = Stored::new(kind, CACHE_BYTES);
+    let mut reference = Machine::default();
     let puts = (0..KEYS).map(|number| put(key(number).as_str(), value(number)));
     let changes = [put(key(3).as_str(), "changed"), delete(KeyRange::One(key(5).as_str().into()))];
     for command in [raise()].into_iter().chain(puts.chain(changes).map(Into::into)) {
@@ -41,7 +42,8 @@ fn reports_damage(place: &Place, kind: EngineKind, name: &str, reference: &Machi
             Ok(engine) => dkv::kv::Engine::view(&engine),
             Err(error) => return vec![Err(error.to_string())],
         };
-        let (expected, keys) = (reference.engine(), KeyRange::From(key(KEYS / 2).as_str().into()));
+        let expected = reference.engine();
+        let keys = KeyRange::From(key(KEYS / 2).as_str().into());
         let get = |number| {
             view.get(key(number).as_bytes()).map(|kv| Ok(kv) == expected.get(key(number).as_bytes()))
         };
@@ -73,7 +75,8 @@ fn assert_harmless(outcomes: &[(String, Result<bool, String>)], noticed_min: usi
 #[test]
 fn no_damaged_block_of_redb_gives_a_wrong_answer() {
     let (Place::Simulated(disk), reference) = filled(Redb) else { unreachable!("redb is simulated") };
-    let (name, mut random) = (store_name(&disk), Random::new(0));
+    let name = store_name(&disk);
+    let mut random = Random::new(0);
     let length = read_file(&disk, &name).len();
     let mut outcomes = Vec::new();
     let mut check = |what: String, damage: &dyn Fn(&mut Vec<u8>)| {
@@ -134,10 +137,12 @@ fn write_tree(items: &[Item]) -> Place {
 #[ignore = "slow"]
 fn no_damaged_file_of_fjall_gives_a_wrong_answer() {
     let (Place::Real(scratch), reference) = filled(Fjall) else { unreachable!("fjall needs a directory") };
-    let (name, mut items) = (store_name(&Directory::look_at(&scratch.0).expect(WORKS)), Vec::new());
+    let name = store_name(&Directory::look_at(&scratch.0).expect(WORKS));
+    let mut items = Vec::new();
     read_tree(&scratch.0, Path::new(""), &mut items);
     assert_eq!(reports_damage(&write_tree(&items), Fjall, &name, &reference), Ok(false));
-    let (flips, mut outcomes) = (config(12).cases as usize, Vec::new());
+    let flips = config(12).cases as usize;
+    let mut outcomes = Vec::new();
     for (number, (path, file)) in items.iter().enumerate() {
         let Some((bytes, _)) = file else { continue };
         let mut check = |what: String, damage: &dyn Fn(&mut Vec<Item>)| {
@@ -163,7 +168,8 @@ fn flip_every_block(disk: &SimulatedDisk, name: &str) {
 #[test]
 fn a_server_stops_at_a_damaged_block_and_does_not_start_again() {
     let disk = disk_with_keys(&extras(Redb), 500);
-    let (name, start) = (store_name(&disk), || Running::start(&disk, &alone(0), &extras(Redb)));
+    let name = store_name(&disk);
+    let start = || Running::start(&disk, &alone(0), &extras(Redb));
     let server = start().expect(WORKS);
     let view = server.read();
     flip_every_block(&disk, &name);

@@ -42,7 +42,8 @@ fn a_member_that_is_killed_during_a_conversion_loses_nothing() {
     let scratch = scratch();
     let member = start(&scratch.0, Memory);
     (0..3).for_each(|number| put_large(&member, &format!("large/{number}")));
-    let (expected, disk) = (get(&member, "large/"), Directory::look_at(&scratch.0).expect(WORKS));
+    let expected = get(&member, "large/");
+    let disk = Directory::look_at(&scratch.0).expect(WORKS);
     assert!(expected.len() > 3_000_000);
     eventually("there is a snapshot", || !names(&disk, "snapshot-0").is_empty());
     drop(member);
@@ -86,7 +87,8 @@ fn defragmenting_shrinks_a_store_after_deletes() {
     }
     for kind in [Redb, Fjall] {
         let scratch = scratch();
-        let (member, disk) = (start(&scratch.0, kind), Directory::look_at(&scratch.0).expect(WORKS));
+        let member = start(&scratch.0, kind);
+        let disk = Directory::look_at(&scratch.0).expect(WORKS);
         (0..8).for_each(|number| put_large(&member, &format!("large/{number}")));
         for request in [&["del", "large/", "--prefix"][..], &["put", "kept", "value"]] {
             assert!(member.asked(request).0, "{request:?}");

@@ -23,7 +23,8 @@ fn limited(open_files: u32) -> Command {
 }
 
 fn start(open_files: u32, directory: &Path, flags: &[&str]) -> Result<Serve, String> {
-    let (mut dkv, clients) = (limited(open_files), format!("127.0.0.1:{}", free_port()));
+    let mut dkv = limited(open_files);
+    let clients = format!("127.0.0.1:{}", free_port());
     dkv.args(["serve", "--threads=1", "--cache-bytes=1MiB", "--listen-client-urls", &clients]).args(flags);
     dkv.arg(format!("--initial-cluster=default=127.0.0.1:{}", free_port())).arg("--data-dir").arg(directory);
     Serve::begin(&mut dkv, clients).map_err(|(_, log)| log)
@@ -35,7 +36,8 @@ fn fjall_may_have_more_tables_than_the_process_may_open() {
     if !has("etcdctl") {
         return;
     }
-    let (scratch, value) = (scratch(), "v".repeat(70_000));
+    let scratch = scratch();
+    let value = "v".repeat(70_000);
     let member = start(96, &scratch.0, &["--engine=fjall"]).expect(WORKS);
     for number in 0..100 {
         eventually("a put succeeds", || member.asked(&["put", &format!("k{number}"), &value]).0);
@@ -63,7 +65,8 @@ fn clients_leave_descriptors_for_every_group() {
 #[ignore = "slow"]
 fn a_lack_of_descriptors_is_not_taken_for_damage() {
     for engine in ["--engine=redb", "--engine=fjall"] {
-        let (scratch, flags) = (scratch(), [engine, "--snapshot-count=2"]);
+        let scratch = scratch();
+        let flags = [engine, "--snapshot-count=2"];
         let verify = |open_files| {
             let output =
                 limited(open_files).args(["wal", "verify"]).arg(&scratch.0).output().expect("it runs");
@@ -93,7 +96,8 @@ fn a_transfer_waits_for_space(engine: &str) {
     let cluster = Cluster::new(&format!("no-space-{engine}"));
     let flags = ["--engine", engine, "--snapshot-count=2"];
     let start = |member| cluster.start(member, &[0, 1, 2], &flags).expect(WORKS);
-    let (directory, ballast) = (disk.0.0.join("member"), disk.0.0.join("ballast"));
+    let directory = disk.0.0.join("member");
+    let ballast = disk.0.0.join("ballast");
     fs::create_dir(&directory).expect(WORKS);
     std::os::unix::fs::symlink(directory, cluster.directory(2)).expect(WORKS);
     // The log takes 32 MiB, so 3 MiB remain.
@@ -146,7 +150,8 @@ fn a_conversion_waits_for_space_and_the_member_keeps_serving() {
     let Some(disk) = SmallDisk::new(700).filter(|_| has("etcdctl")) else {
         return;
     };
-    let (directory, ballast) = (disk.0.0.join("member"), disk.0.0.join("ballast"));
+    let directory = disk.0.0.join("member");
+    let ballast = disk.0.0.join("ballast");
     let start = |level| {
         let flags = ["--engine=redb", "--cache-bytes=16MiB", "--max-level", level];
         crate::faults::lost_directory::serve(&directory, &flags).expect(WORKS)

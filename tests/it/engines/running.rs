@@ -89,7 +89,8 @@ impl Running {
     }
 
     pub(super) fn start_at(site: Site, settings: Settings, extras: Extras) -> io::Result<Running> {
-        let ((started, start), (stop, stopped)) = (mpsc::channel(), oneshot::channel());
+        let (started, start) = mpsc::channel();
+        let (stop, stopped) = oneshot::channel();
         let thread = thread::spawn(move || {
             let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime starts");
             let ended = runtime.block_on(async {
@@ -143,7 +144,8 @@ impl Running {
         let client = self.client.clone();
         let all = self.runtime.spawn(async move {
             let one = |number| {
-                let (client, command) = (client.clone(), put(key(number).as_str(), value(number)));
+                let client = client.clone();
+                let command = put(key(number).as_str(), value(number));
                 async move {
                     while client.propose(&command).await.is_err() {
                         tokio::time::sleep(Duration::from_millis(5)).await;

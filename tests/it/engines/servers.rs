@@ -59,7 +59,8 @@ impl Cluster {
 }
 
 fn make_leader(members: &[Option<Running>], id: usize) {
-    let (wanted, running) = (NodeId(id as u64), || members.iter().flatten());
+    let wanted = NodeId(id as u64);
+    let running = || members.iter().flatten();
     eventually("leadership is transferred", || {
         for member in
             running().filter(|member| member.client.standing().leader == Some(member.client.standing().id))
@@ -76,7 +77,8 @@ fn followers_catch_up(kinds: [EngineKind; 3], pairs: &[(usize, usize)]) {
     let cluster = Cluster::new(3);
     let start =
         |id: usize| Some(cluster.start(id, &extras(kinds[id]).cache_bytes(256 << 10).archive_bytes(0)));
-    let (mut members, mut count) = ([0, 1, 2].map(start), 0);
+    let mut members = [0, 1, 2].map(start);
+    let mut count = 0;
     fn member(members: &[Option<Running>], id: usize) -> &Running {
         members[id].as_ref().expect("it runs")
     }
@@ -91,8 +93,8 @@ fn followers_catch_up(kinds: [EngineKind; 3], pairs: &[(usize, usize)]) {
         members[follower].take().expect("it runs").stop();
         // Otherwise the entries would wait in the queue of the connection.
         cluster.faults.cut(NodeId(leader as u64), NodeId(follower as u64));
-        let (old_store, missed) =
-            (cluster.names(follower, "store-"), member(&members, leader).client.standing().last);
+        let old_store = cluster.names(follower, "store-");
+        let missed = member(&members, leader).client.standing().last;
         eventually("the leader purges what the follower lacks", || {
             put(member(&members, leader), 30);
             member(&members, leader).snapshot().0 > missed.0 + 2 * SNAPSHOT_ENTRIES
@@ -158,7 +160,8 @@ fn a_follower_catches_up_from_the_archive(kinds: [EngineKind; 3]) {
     let start = |id: usize| {
         Some(cluster.start(id, &extras(kinds[id]).cache_bytes(256 << 10).archive_bytes(ARCHIVE_BYTES)))
     };
-    let (mut members, mut count) = ([0, 1, 2].map(start), 0);
+    let mut members = [0, 1, 2].map(start);
+    let mut count = 0;
     let mut put = |at: &Option<Running>, batches: usize| {
         for _ in 0..batches {
             at.as_ref().expect("it runs").put_all(count..count + 10);
@@ -197,7 +200,8 @@ fn a_follower_catches_up_from_the_archive(kinds: [EngineKind; 3]) {
         assert!((1..=ARCHIVE_BYTES).contains(&archived.map(size).sum()));
 
         members[2] = start(2);
-        let (goal, mut has_copied) = (read(&members[0]).position().applied.index, false);
+        let goal = read(&members[0]).position().applied.index;
+        let mut has_copied = false;
         // The writes that go on must fit into the archive, however long the follower takes.
         let mut batches = 0..10;
         eventually("the follower catches up", || {
@@ -206,7 +210,8 @@ fn a_follower_catches_up_from_the_archive(kinds: [EngineKind; 3]) {
             members[2].as_ref().expect("it runs").client.view().position().applied.index >= goal
         });
         assert_eq!(has_copied || stores() != old_stores, copies);
-        let (count, mut views) = (put(&members[0], 1), Vec::new());
+        let count = put(&members[0], 1);
+        let mut views = Vec::new();
         eventually("all members are at one entry", || {
             views = members.iter().map(read).collect();
             views.iter().all(|view| view.position() == views[0].position())
@@ -234,7 +239,9 @@ fn a_follower_in_memory_catches_up_from_the_archive() {
 }
 
 fn restarts_convert_the_store(level: u8) {
-    let (cluster, mut count, mut hash) = (Cluster::new(1), 0, None);
+    let cluster = Cluster::new(1);
+    let mut count = 0;
+    let mut hash = None;
     for kind in CONVERSIONS {
         // The second start finds what the first has converted.
         for more in [0, 50] {
@@ -278,8 +285,8 @@ fn a_restart_converts_between_all_engines_at_level_1() {
 fn readers_see_whole_transactions_while_writers_cause_flushes() {
     for kind in [Redb, Fjall] {
         let cluster = Cluster::new(1);
-        let (server, is_done) =
-            (cluster.start(0, &extras(kind).cache_bytes(128 << 10)), AtomicBool::new(false));
+        let server = cluster.start(0, &extras(kind).cache_bytes(128 << 10));
+        let is_done = AtomicBool::new(false);
         server.await_level_2();
         let write = |writer: u8| {
             for number in 0..30 {
@@ -312,7 +319,8 @@ fn readers_see_whole_transactions_while_writers_cause_flushes() {
 #[test]
 fn many_puts_share_their_syncs_and_a_checkpoint_writes_no_file() {
     const PUTS: usize = 2000;
-    let (disk, mut settings) = (SimulatedDisk::new(), alone(500));
+    let disk = SimulatedDisk::new();
+    let mut settings = alone(500);
     settings.segment_bytes = 2 << 20;
     let server = Running::start(&disk, &settings, &extras(Redb).cache_bytes(4 << 20)).expect(WORKS);
     server.await_level_2();

@@ -40,7 +40,8 @@ fn a_read_passes_no_tombstones_outside_its_range() {
     stored.apply(&put("z", "").into());
     stored.flush();
 
-    let (view, before) = (stored.view(), KeyRange::Between("a".into(), "b".into()));
+    let view = stored.view();
+    let before = KeyRange::Between("a".into(), "b".into());
     let cost = |expected: usize, read: &dyn Fn() -> usize| {
         let begun = reads().expect("it was read before");
         assert_eq!(read(), expected);
@@ -61,7 +62,8 @@ fn a_read_passes_no_tombstones_outside_its_range() {
 #[ignore = "slow"]
 fn an_idle_member_drops_its_tombstones() {
     const KEYS: usize = 10_100;
-    let (scratch, addresses) = (scratch(), [format!("127.0.0.1:{}", free_port())]);
+    let scratch = scratch();
+    let addresses = [format!("127.0.0.1:{}", free_port())];
     let settings = settings(0, &addresses, scratch.0.clone(), KEYS as u64 + 50);
     let extras = extras(Fjall).cache_bytes(256 << 20).max_level(1);
     let server = Running::start_at(Site::Real(Faults::default()), settings, extras).expect(WORKS);

@@ -20,7 +20,8 @@ fn txn(compares: Vec<Compare>, then: Vec<Op>) -> Command {
 fn draw(random: &mut Random, revision: Revision) -> Command {
     let key = vec![b'a' + random.below(6) as u8];
     let value = vec![random.below(3) as u8; *random.pick(&[0, 511, 512, 5000])];
-    let (keys, prev_kv) = (KeyRange::From(key.clone().into()), random.chance(500));
+    let keys = KeyRange::From(key.clone().into());
+    let prev_kv = random.chance(500);
     let leased =
         Put { lease: LeaseId(random.below(2) as i64), prev_kv, ..Put::new(key.clone(), value.clone()) };
     let compare = Compare {
@@ -28,8 +29,8 @@ fn draw(random: &mut Random, revision: Revision) -> Command {
         relation: Relation::NotEqual,
         target: Target::Value(value.clone().into()),
     };
-    let (removal, read) =
-        (Delete { prev_kv, ..Delete::new(keys.clone()) }, Range { keys_only: !prev_kv, ..Range::new(keys) });
+    let removal = Delete { prev_kv, ..Delete::new(keys.clone()) };
+    let read = Range { keys_only: !prev_kv, ..Range::new(keys) };
     match random.below(12) {
         0 => Command::Put(Put { ignore_value: true, prev_kv, ..Put::new(key, "") }),
         1 => kv::Command::new(kv::Op::Del(removal)).into(),
@@ -54,8 +55,10 @@ fn draw(random: &mut Random, revision: Revision) -> Command {
 #[ignore = "slow"]
 fn no_reference_dangles_and_no_value_leaks_while_an_old_store_converts() {
     for (kind, seed) in (0..12).map(|seed| (if seed < 9 { Redb } else { Fjall }, seed)) {
-        let (mut random, mut stored) = (Random::new(seed), Stored::new(kind, SMALL_CACHE_BYTES));
-        let (mut reference, mut steps): (Machine, _) = (Machine::default(), 0);
+        let mut random = Random::new(seed);
+        let mut stored = Stored::new(kind, SMALL_CACHE_BYTES);
+        let mut reference: Machine = Machine::default();
+        let mut steps = 0;
         for step in 0..150 {
             let command = match step {
                 0 => raise(),
@@ -110,7 +113,8 @@ fn deletes_counts_compares_and_lists_of_keys_touch_no_value() {
         }
         stored.flush();
         stored.reopen();
-        let (before, filled) = (traffic(), stored.view().position().revision);
+        let before = traffic();
+        let filled = stored.view().position().revision;
 
         let compare =
             Compare { keys: KeyRange::all(), relation: Relation::Greater, target: Target::ModRevision(1) };
@@ -125,11 +129,12 @@ fn deletes_counts_compares_and_lists_of_keys_touch_no_value() {
         let view = stored.view();
         assert_eq!(dkv::machine::read_at(&view, &keys, filled).expect(WORKS).kvs.len() as u64, KEYS);
 
-        let (mut watchers, mut messages): (Watchers, _) = (Watchers::default(), Vec::new());
+        let mut watchers: Watchers = Watchers::default();
+        let mut messages = Vec::new();
         let mut create = Create::new(KeyRange::all());
         create.start = Some(view.position().revision);
         watchers.open(0, 1 << 20);
-        watchers.create(0, create, (&view, view.position().revision), &mut messages).expect(WORKS);
+        watchers.create(0, create, &view, view.position().revision, &mut messages).expect(WORKS);
         while watchers.advance(&view, &mut messages).expect(WORKS) {}
         let events = messages
             .iter()

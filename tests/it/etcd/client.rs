@@ -144,15 +144,16 @@ impl Client {
             Step::Grant { id, ttl } => self.grant(id, ttl).await.map(text),
             Step::Revoke { id } => self.revoke(id).await.map(text),
             Step::KeepAlive { id } => {
-                let (path, request) = ("/etcdserverpb.Lease/LeaseKeepAlive", LeaseKeepAliveRequest { id });
+                let path = "/etcdserverpb.Lease/LeaseKeepAlive";
+                let request = LeaseKeepAliveRequest { id };
                 let mut stream = responses(&self.server.channel, path, request).await?;
                 let mut response: LeaseKeepAliveResponse = next(&mut stream).await?;
                 anonymize(&mut response.header);
                 Ok(text(response))
             }
             Step::TimeToLive { id, keys } => {
-                let (path, request) =
-                    ("/etcdserverpb.Lease/LeaseTimeToLive", LeaseTimeToLiveRequest { id, keys });
+                let path = "/etcdserverpb.Lease/LeaseTimeToLive";
+                let request = LeaseTimeToLiveRequest { id, keys };
                 let mut response = call!(self, path, request => LeaseTimeToLiveResponse)?;
                 // etcd lists the keys in the order of a hash map.
                 response.keys.sort();
@@ -205,7 +206,8 @@ impl Client {
                 call!(self, "/v3electionpb.Election/Leader", request => LeaderResponse).map(text)
             }
             Step::Observe { name } => {
-                let (path, request) = ("/v3electionpb.Election/Observe", LeaderRequest { name: name.into() });
+                let path = "/v3electionpb.Election/Observe";
+                let request = LeaderRequest { name: name.into() };
                 let mut response: LeaderResponse =
                     next(&mut responses(&self.server.channel, path, request).await?).await?;
                 anonymize(&mut response.header);
@@ -315,13 +317,15 @@ impl Client {
 
     /// The keys of a lock or an election.
     async fn holders(&mut self, name: &str) -> Result<Vec<KeyValue>, Status> {
-        let (key, range_end) = (format!("{name}/").into(), format!("{name}0").into());
+        let key = format!("{name}/").into();
+        let range_end = format!("{name}0").into();
         Ok(self.range(RangeRequest { key, range_end, ..RangeRequest::default() }).await?.kvs)
     }
 
     async fn leader_key(&mut self, claim: Claim) -> Result<Option<LeaderKey>, Status> {
         let (Claim::Current(candidate) | Claim::Stale(candidate)) = claim else { return Ok(None) };
-        let (key, holders) = (candidate.key(), self.holders(candidate.name).await?);
+        let key = candidate.key();
+        let holders = self.holders(candidate.name).await?;
         let holder = holders.iter().find(|holder| holder.key == key && matches!(claim, Claim::Current(_)));
         let rev = holder.map_or(1, |holder| holder.create_revision);
         Ok(Some(LeaderKey { name: candidate.name.into(), key, rev, lease: candidate.lease }))

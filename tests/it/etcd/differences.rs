@@ -81,7 +81,8 @@ fn assert_difference(case: &str, etcd: Version, actual: &[String], expected: [&s
 
 async fn run(script: &str) -> Option<(Version, [Server; 2])> {
     let version = comparable_etcd()?;
-    let (servers, mut tokens) = ([Server::etcd(&[]), dkv(&[]).await], [None::<String>, None]);
+    let servers = [Server::etcd(&[]), dkv(&[]).await];
+    let mut tokens = [None::<String>, None];
     for line in script.lines().filter(|line| !line.starts_with('#')) {
         let (call, pointer, expected) = match Vec::from_iter(line.split(" | "))[..] {
             [call, pointer, etcd, dkv] => (call, pointer, [etcd, dkv]),
@@ -91,7 +92,8 @@ async fn run(script: &str) -> Option<(Version, [Server; 2])> {
         let mut actual = Vec::new();
         for (server, token) in servers.iter().zip(&mut tokens) {
             let header = token.as_deref().map(|token| ("authorization", token));
-            let (mut answer, mut replies) = (post(server, path, header.as_slice(), body).await, Vec::new());
+            let mut answer = post(server, path, header.as_slice(), body).await;
+            let mut replies = Vec::new();
             for _ in 0..=pointer[1..2].parse().expect("the pointer starts with a digit") {
                 replies.push(answer.json().await);
             }
@@ -123,7 +125,8 @@ async fn authorization_differs_as_documented() {
 #[tokio::test]
 async fn compacted_revisions_differ_as_documented() {
     let Some((version, servers)) = run(COMPACTIONS).await else { return };
-    let (mut hashes, mut reasons) = (Vec::new(), Vec::new());
+    let mut hashes = Vec::new();
+    let mut reasons = Vec::new();
     for Server { channel, .. } in &servers {
         let hash = unary(channel, "/etcdserverpb.Maintenance/HashKV", HashKvRequest { revision: 2 }).await;
         hashes.push(format!("{:?}", hash.map_or_else(|status| status.code(), |_: HashKvResponse| Code::Ok)));

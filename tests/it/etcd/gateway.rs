@@ -185,9 +185,12 @@ async fn outcome(server: &Server, line: &str) -> Value {
 
 async fn compare(script: &str) -> Option<[Server; 2]> {
     comparable_etcd()?;
-    let (etcd, dkv, mut differences) = (Server::etcd(&[]), dkv(&[]).await, String::new());
+    let etcd = Server::etcd(&[]);
+    let dkv = dkv(&[]).await;
+    let mut differences = String::new();
     for line in script.lines() {
-        let (expected, actual) = (outcome(&etcd, line).await, outcome(&dkv, line).await);
+        let expected = outcome(&etcd, line).await;
+        let actual = outcome(&dkv, line).await;
         if expected != actual {
             differences += &format!("{line}\n  etcd: {expected}\n  dkv:  {actual}\n");
         }
@@ -200,8 +203,8 @@ async fn compare(script: &str) -> Option<[Server; 2]> {
 async fn replies_are_as_in_etcd() {
     for server in compare(SCRIPT).await.iter().flatten() {
         let list = send(server, "POST", "/v3beta/cluster/member/list", &[], Body::empty()).await.json().await;
-        let (member, status) =
-            (&list["members"][0], post(server, "maintenance/status", &[], "{}").await.json().await);
+        let member = &list["members"][0];
+        let status = post(server, "maintenance/status", &[], "{}").await.json().await;
         assert_eq!(member["clientURLs"], json!([format!("http://127.0.0.1:{}", server.port)]));
         assert_eq!(member["ID"], status["leader"]);
         for field in
@@ -302,8 +305,8 @@ async fn a_web_page_cannot_write_by_default() {
     // After DNS rebinding, the origin agrees with the host, and the page may send any content type.
     for origin in ["https://other.example", "null", "http://127.0.0.1"] {
         assert_eq!(post(&server, "kv/put", &[("origin", origin)], KEY).await.status, 403);
-        let (headers, put) =
-            ([("origin", origin), ("content-type", "application/grpc")], "\0\0\0\0\x03\n\x01a".to_owned());
+        let headers = [("origin", origin), ("content-type", "application/grpc")];
+        let put = "\0\0\0\0\x03\n\x01a".to_owned();
         assert_eq!(send(&server, "POST", "/etcdserverpb.KV/Put", &headers, Body::new(put)).await.status, 403);
         let version = send(&server, "GET", "/version", &headers[..1], Body::empty()).await;
         assert!(version.status == 200 && !version.headers.contains_key("access-control-allow-origin"));

@@ -97,7 +97,8 @@ struct Pair {
 
 impl Pair {
     async fn start() -> Pair {
-        let (etcd, dkv) = (Client::start(System::Etcd).await, Client::start(System::Dkv).await);
+        let etcd = Client::start(System::Etcd).await;
+        let dkv = Client::start(System::Dkv).await;
         Pair { etcd, dkv, tallies: BTreeMap::new() }
     }
 
@@ -114,7 +115,9 @@ impl Pair {
             let current = self.etcd.revisions.current;
             let (etcd, dkv) = tokio::join!(self.etcd.run(step), self.dkv.run(step));
             if etcd != dkv {
-                let [step, etcd, dkv] = [format!("{step:?}"), format!("{etcd:?}"), format!("{dkv:?}")];
+                let step = format!("{step:?}");
+                let etcd = format!("{etcd:?}");
+                let dkv = format!("{dkv:?}");
                 return Err(format!(
                     "step {number} differs, at revision {current}\n\n{step:.4000}\n\netcd: {etcd:.4000}\n\ndkv:  {dkv:.4000}"
                 ));
@@ -151,7 +154,8 @@ fn compare_cases(seed: u64, operations: usize) -> (usize, usize) {
     let runtime = runtime();
     let pair = RefCell::new(runtime.block_on(Pair::start()));
     let limits = Config { max_shrink_iters: 5_000, max_shrink_time: 30_000, ..config(1) };
-    let (mut runner, case) = (TestRunner::new(Config { rng_seed: RngSeed::Fixed(seed), ..limits }), case());
+    let mut runner = TestRunner::new(Config { rng_seed: RngSeed::Fixed(seed), ..limits });
+    let case = case();
     // Some kinds of steps rarely succeed, so an unlucky seed needs further cases.
     let goal = |pair: &Pair| if pair.covers_all() { operations } else { operations * 10 };
     while pair.borrow().compared() < goal(&pair.borrow()) {

@@ -233,7 +233,10 @@ fn removes_endlessly(txn: &TxnRequest) -> bool {
 fn keep_nothing(txn: &mut TxnRequest) {
     for step in txn.success.iter_mut().chain(&mut txn.failure) {
         match &mut step.request {
-            Some(Request::Put(put)) => (put.ignore_value, put.ignore_lease) = (false, false),
+            Some(Request::Put(put)) => {
+                put.ignore_value = false;
+                put.ignore_lease = false;
+            }
             Some(Request::Txn(nested)) => keep_nothing(nested),
             _ => {}
         }

@@ -52,7 +52,8 @@ pub(crate) fn wait_for_line(words: &str, matches: impl Fn(&str) -> bool, output:
 
 impl Server {
     pub(super) fn etcd(flags: &[&str]) -> Server {
-        let (clients, peers) = (free_port(), free_port());
+        let clients = free_port();
+        let peers = free_port();
         let directory = new_directory("etcd");
         let [clients_url, peers_url] = [clients, peers].map(|port| format!("http://127.0.0.1:{port}"));
         let mut etcd = program("etcd");
@@ -72,7 +73,8 @@ impl Server {
     }
 
     pub(super) fn dkv(flags: &[&str]) -> Server {
-        let (clients, peers) = (free_port(), free_port());
+        let clients = free_port();
+        let peers = free_port();
         let directory = new_directory("dkv");
         let mut dkv = Command::new(env!("CARGO_BIN_EXE_dkv"));
         dkv.args([

@@ -25,8 +25,11 @@ const OPERATIONS: usize = 4_000;
 fn restrict(request: &mut Request) -> usize {
     match request {
         Request::Range(range) => {
-            (range.revision, range.min_mod_revision, range.max_mod_revision) = (0, 0, 0);
-            (range.min_create_revision, range.max_create_revision) = (0, 0);
+            range.revision = 0;
+            range.min_mod_revision = 0;
+            range.max_mod_revision = 0;
+            range.min_create_revision = 0;
+            range.max_create_revision = 0;
             // The targets 2 and 3 are revisions.
             range.sort_target = if matches!(range.sort_target, 2 | 3) { 1 } else { range.sort_target };
         }
@@ -58,7 +61,10 @@ fn anonymize(response: &mut Response) {
         }
     };
     *header = None;
-    kvs.iter_mut().for_each(|kv| (kv.create_revision, kv.mod_revision) = (0, 0));
+    kvs.iter_mut().for_each(|kv| {
+        kv.create_revision = 0;
+        kv.mod_revision = 0;
+    });
 }
 
 async fn send(channel: &Channel, request: &Request) -> Result<Response, (Code, String)> {
@@ -77,11 +83,15 @@ async fn send(channel: &Channel, request: &Request) -> Result<Response, (Code, S
 }
 
 async fn compare(operations: usize) {
-    let (whole, sharded, dkv) =
-        (Server::dkv(&[]), Server::dkv(&["--shards", "4"]), Program::current("sharded"));
+    let whole = Server::dkv(&[]);
+    let sharded = Server::dkv(&["--shards", "4"]);
+    let dkv = Program::current("sharded");
     let shard = |line: &str| dkv.run(&format!("shard {line} --endpoints 127.0.0.1:{}", sharded.port));
-    let (mut runner, strategy) = (TestRunner::new(config(1)), requests::request());
-    let (mut compared, mut succeeded, mut moves) = (0, 0, 0);
+    let mut runner = TestRunner::new(config(1));
+    let strategy = requests::request();
+    let mut compared = 0;
+    let mut succeeded = 0;
+    let mut moves = 0;
     while compared < operations {
         let mut request = strategy.new_tree(&mut runner).expect("nothing is filtered").current();
         // The client cannot decode deeper responses.
@@ -91,9 +101,11 @@ async fn compare(operations: usize) {
         let (expected, found) =
             tokio::join!(send(&whole.channel, &request), send(&sharded.channel, &request));
         assert_eq!(found, expected, "request {compared}: {request:?}");
-        (compared, succeeded) = (compared + 1, succeeded + usize::from(found.is_ok()));
+        compared += 1;
+        succeeded += usize::from(found.is_ok());
         if compared % 250 == 0 {
-            let (first, to) = (moves * 1103 % 2700, moves % 4 + 1);
+            let first = moves * 1103 % 2700;
+            let to = moves % 4 + 1;
             let line = format!("move --slots {first}-{} --to {to} --no-wait", first + 1300);
             moves += usize::from(shard(&line).status.success());
         }

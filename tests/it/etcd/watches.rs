@@ -42,7 +42,8 @@ struct Watcher {
 impl Watcher {
     fn wants(&self, event: &Event) -> bool {
         let WatchCreateRequest { key, range_end, filters, .. } = &self.request;
-        let (first, kv) = (if key.is_empty() { &[0] } else { &key[..] }, kv(event));
+        let first = if key.is_empty() { &[0] } else { &key[..] };
+        let kv = kv(event);
         let is_in_range = match &range_end[..] {
             [] => kv.key == first,
             [0] => &kv.key[..] >= first,

@@ -23,7 +23,8 @@ fn invalid_peer_urls_are_explained() {
 #[test]
 fn a_member_is_added_once_and_joins_under_another_spelling() {
     let scratch = Scratch::new("spellings");
-    let [a, b] = [free_port(), free_port()];
+    let a = free_port();
+    let b = free_port();
     let start = |name: &str, flags: [&str; 2]| {
         let started = Serve::start(&scratch.0.join(name), free_port(), &["--name", name, flags[0], flags[1]]);
         started.unwrap_or_else(|(_, said)| panic!("{said}"))
@@ -41,7 +42,8 @@ fn a_member_is_added_once_and_joins_under_another_spelling() {
 
 #[test]
 fn a_clash_among_the_addresses_of_one_member_is_named() {
-    let (scratch, port) = (Scratch::new("own-addresses"), free_port());
+    let scratch = Scratch::new("own-addresses");
+    let port = free_port();
     let peers = format!("--initial-advertise-peer-urls=127.0.0.1:{}", free_port());
     for (kind, host, purpose) in [
         ("peer", "localhost", "peers"),

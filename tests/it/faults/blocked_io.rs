@@ -55,7 +55,8 @@ impl Drop for Running {
 }
 
 fn get(address: &str, path: &str) -> String {
-    let (mut stream, mut reply) = (TcpStream::connect(address).expect("the member listens"), String::new());
+    let mut stream = TcpStream::connect(address).expect("the member listens");
+    let mut reply = String::new();
     stream.set_read_timeout(Some(HANG)).expect("the timeout is valid");
     write!(stream, "GET {path} HTTP/1.0\r\n\r\n").expect("the connection is open");
     stream.read_to_string(&mut reply).expect("the member replies");
@@ -68,7 +69,8 @@ fn put(address: &str) {
 
 #[test]
 fn a_member_whose_output_is_full_serves_and_stops() {
-    let (scratch, clients) = (Scratch::new("full-output"), free_address());
+    let scratch = Scratch::new("full-output");
+    let clients = free_address();
     let (mut full, _unread) = UnixStream::pair().expect("there are descriptors");
     full.set_nonblocking(true).expect("the socket is open");
     while full.write(&[0; 512]).is_ok() {}
@@ -84,7 +86,8 @@ fn a_member_whose_output_is_full_serves_and_stops() {
 
 #[test]
 fn lost_log_lines_are_counted() {
-    let (scratch, clients) = (Scratch::new("lost-lines"), free_address());
+    let scratch = Scratch::new("lost-lines");
+    let clients = free_address();
     let (_, closed) = io::pipe().expect("there are descriptors");
     let mut command = serve(&scratch.0, &clients, &free_address());
     command.arg("--log-level=debug").stdout(Stdio::null()).stderr(closed);
@@ -99,7 +102,8 @@ fn lost_log_lines_are_counted() {
 
 #[test]
 fn a_member_whose_recording_hangs_serves_and_stops() {
-    let (scratch, clients) = (Scratch::new("stuck-recording"), free_address());
+    let scratch = Scratch::new("stuck-recording");
+    let clients = free_address();
     succeed(program("mkfifo").arg(scratch.0.join("stuck")));
     let mut command = serve(&scratch.0, &clients, &free_address());
     let member = Running::start(command.arg("--record=stuck").stdout(Stdio::null()), &scratch.0);
@@ -123,7 +127,8 @@ fn sigterm_ends_a_member_whose_main_thread_hangs() {
     let scratch = Scratch::new("stuck-start");
     let mut command = Command::new(env::current_exe().expect("the test has a path"));
     command.args(["--nocapture", "sigterm_ends_a_member_whose_main_thread_hangs"]).current_dir(&scratch.0);
-    let (clients, peers) = (free_address(), free_address());
+    let clients = free_address();
+    let peers = free_address();
     command.env(ARGUMENTS, format!("--listen-client-urls {clients} --initial-advertise-peer-urls {peers}"));
     let mut member = Running(command.stdout(Stdio::piped()).spawn().expect("the test runs"));
     let mut lines =

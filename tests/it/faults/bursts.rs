@@ -12,7 +12,8 @@ async fn every_put_succeeds_once(name: &str, connections: usize, count: usize, p
     // A busy machine must not cause an election, which would fail some writes.
     let start = |member| cluster.start(member, &[0, 1, 2], &["--election-timeout=5000"]);
     let members = [0, 1, 2].map(|member| start(member).expect("the member starts"));
-    let (mut clients, mut before) = (Vec::new(), 0);
+    let mut clients = Vec::new();
+    let mut before = 0;
     for member in members.iter().cycle().take(3 * connections) {
         let connection = Connection::to(member).await;
         before = connection.put("k", vec![7; if put.prev_kv { 1_100_000 } else { 1 }]).await;
@@ -20,7 +21,8 @@ async fn every_put_succeeds_once(name: &str, connections: usize, count: usize, p
     }
     let mut puts = JoinSet::new();
     for connection in clients.iter().cycle().take(clients.len() * count) {
-        let (connection, put) = (connection.clone(), PutRequest { key: "k".into(), ..put.clone() });
+        let connection = connection.clone();
+        let put = PutRequest { key: "k".into(), ..put.clone() };
         puts.spawn(async move {
             let reply = connection.call::<PutResponse>("/etcdserverpb.KV/Put", put).await;
             reply.expect("the put succeeds").header.expect("it has a header").revision

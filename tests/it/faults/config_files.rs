@@ -33,7 +33,9 @@ fn harmless_settings_get_a_notice_in_the_log_format_of_etcd() {
 
 #[test]
 fn an_error_has_its_line_and_its_cause() {
-    let (scratch, clients, peers) = (Scratch::new("file-errors"), free_address(), free_address());
+    let scratch = Scratch::new("file-errors");
+    let clients = free_address();
+    let peers = free_address();
     for (text, cause) in [
         ("name\u{a0}= 'a'", "column 5 has a no-break space"),
         ("name\u{a0}: a", "column 5 has a no-break space"),

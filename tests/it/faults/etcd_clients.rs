@@ -31,7 +31,8 @@ pub(crate) async fn stream<I: Message + 'static, O: Message + Default + 'static>
     let endpoint = Endpoint::from_shared(format!("http://{}", member.clients)).expect("it is an address");
     let mut client = Grpc::new(endpoint.connect().await.expect("the member listens"));
     client.ready().await.expect("it is connected");
-    let (method, codec) = (PathAndQuery::from_static(method), ProstCodec::<I, O>::default());
+    let method = PathAndQuery::from_static(method);
+    let codec = ProstCodec::<I, O>::default();
     Ok(client.server_streaming(request.into_request(), method, codec).await?.into_inner())
 }
 
@@ -150,7 +151,8 @@ async fn reads_and_maintenance_calls_answer_as_etcd_does() {
     assert_eq!((whole.header, whole.hash), (keys.header, keys.hash));
 
     let backup = stream(&a, "/etcdserverpb.Maintenance/Snapshot", SnapshotRequest {}).await;
-    let (mut backup, mut pieces) = (backup.expect("it answers"), Vec::<SnapshotResponse>::new());
+    let mut backup = backup.expect("it answers");
+    let mut pieces = Vec::<SnapshotResponse>::new();
     while let Some(piece) = backup.message().await.expect("it is whole") {
         pieces.push(piece);
     }

@@ -104,7 +104,8 @@ fn the_table_agrees_with_the_help_and_the_manual() {
         assert!(treatment(flag).is_some(), "{flag}");
         gates.push(format!("| `{gate}` | `--{flag}` |"));
     }
-    let (rows, gates) = (rows.join("\n"), gates.join("\n"));
+    let rows = rows.join("\n");
+    let gates = gates.join("\n");
     let page = format!(
         "<!-- Generated from the table of flags by `UPDATE_GOLDENS=1 cargo test --test it etcd_flags`. -->
 
@@ -135,7 +136,8 @@ These gates in `--feature-gates=GATE=true,…` stand for flags. Any other gate, 
 #[test]
 fn a_refusal_is_the_same_for_a_flag_a_variable_and_a_key() {
     let scratch = Scratch::new("refused-flags");
-    let (clients, peers) = (free_address(), free_address());
+    let clients = free_address();
+    let peers = free_address();
     let member = || serve(&scratch.0, &clients, &peers);
     for (names, treatment) in FLAGS {
         let Treatment::Refused { advice, .. } = treatment else { continue };
@@ -176,7 +178,8 @@ fn a_refusal_is_the_same_for_a_flag_a_variable_and_a_key() {
 
 #[test]
 fn the_sample_file_starts_a_member_however_it_was_saved() {
-    let (scratch, clients) = (Scratch::new("sample-file"), format!("localhost:{}", free_port()));
+    let scratch = Scratch::new("sample-file");
+    let clients = format!("localhost:{}", free_port());
     let text = read("tests/fixtures/etcd.conf.yml").replace("localhost:2379", &clients);
     let text = text.replace("localhost:2380", &format!("localhost:{}", free_port()));
     let windows = format!("\u{feff}{}", text.replace('\n', "\r\n"));
@@ -196,9 +199,12 @@ fn the_sample_file_starts_a_member_however_it_was_saved() {
 
 #[test]
 fn a_link_named_etcd_takes_the_spellings_of_etcd() {
-    let (scratch, clients, peers) = (Scratch::new("etcd-link"), free_address(), free_address());
+    let scratch = Scratch::new("etcd-link");
+    let clients = free_address();
+    let peers = free_address();
     assert!(succeed(as_etcd(&scratch.0).arg("--version")).starts_with("etcd Version: 3.5."));
-    let [replaced, http] = [free_port(), free_port()];
+    let replaced = free_port();
+    let http = free_port();
     let line = format!(
         "-name x --name=a -listen-client-urls=http://127.0.0.1:{replaced} --listen-client-urls http://{clients} \
          --listen-client-http-urls http://127.0.0.1:{http} -initial-advertise-peer-urls {peers} -enable-pprof \
@@ -221,7 +227,8 @@ fn clients_connect_over_unix_sockets() {
     if !has("etcdctl") {
         return;
     }
-    let (scratch, peers) = (Scratch::new("unix-sockets"), free_address());
+    let scratch = Scratch::new("unix-sockets");
+    let peers = free_address();
     make_certificates(&scratch.0);
     let mut command = serve(&scratch.0, "unix://plain:0,unixs://127.0.0.1:0", &peers);
     command.args(["--cert-file=certs/a.crt", "--key-file=certs/a.key", "--engine=disk"]);
@@ -244,7 +251,8 @@ fn clients_connect_over_unix_sockets() {
 /// Member `b` keeps the default limits. It reaches `a` at the second of its peer listeners.
 #[tokio::test]
 async fn a_member_applies_what_another_accepted_under_raised_limits() {
-    let (scratch, [a, unused, b]) = (Scratch::new("raised-limits"), [(); 3].map(|()| free_address()));
+    let scratch = Scratch::new("raised-limits");
+    let [a, unused, b] = [(); 3].map(|()| free_address());
     let cluster = format!("--initial-cluster=a={a},a={unused},b={b}");
     let raised =
         format!("--name=a --listen-peer-urls={unused},{a} --max-request-bytes=10485760 --max-txn-ops=500");
@@ -279,7 +287,9 @@ async fn a_member_applies_what_another_accepted_under_raised_limits() {
 #[test]
 fn the_limit_on_streams_reaches_the_client() {
     const MAX_CONCURRENT_STREAMS: u8 = 3;
-    let (scratch, clients, peers) = (Scratch::new("stream-limit"), free_address(), free_address());
+    let scratch = Scratch::new("stream-limit");
+    let clients = free_address();
+    let peers = free_address();
     for (flag, expected) in [("7", 7_u32), ("4294967295", 8192)] {
         let _member =
             start(serve(&scratch.0, &clients, &peers).args(["--max-concurrent-streams", flag]), &clients);
@@ -298,7 +308,8 @@ fn the_limit_on_streams_reaches_the_client() {
 #[test]
 #[ignore = "slow"]
 fn a_new_cluster_is_forced_once_even_if_the_flag_stays() {
-    let (scratch, [a, b, c]) = (Scratch::new("force-new-cluster"), [(); 3].map(|()| free_address()));
+    let scratch = Scratch::new("force-new-cluster");
+    let [a, b, c] = [(); 3].map(|()| free_address());
     let member = |peers: &str, flags: &str| {
         let clients = free_address();
         start(serve(&scratch.0, &clients, peers).args(flags.split(' ')), &clients)
@@ -310,7 +321,8 @@ fn a_new_cluster_is_forced_once_even_if_the_flag_stays() {
         let list = answer(member, "member list");
         [&a, &b, &c].map(|address| list.contains(address))
     };
-    let (lost, survivor) = (member(&a, &format!("{plain} --name=a")), member(&b, &forced));
+    let lost = member(&a, &format!("{plain} --name=a"));
+    let survivor = member(&b, &forced);
     answer(&survivor, "put k v");
     drop(survivor);
     assert_eq!(peers(&member(&b, &forced)), [true, true, false], "the flag was there from the start");

@@ -55,8 +55,8 @@ fn discarding_a_member_that_was_never_admitted_keeps_other_files() {
     let scratch = Scratch::new("foreign-unused");
     let disk = Directory::take(&scratch.0).expect("the directory is writable");
     Wal::create(&disk, 1, &Durable::empty(), 4096).expect("the directory is writable");
-    let (identity, start) =
-        (Identity { cluster: 1, member: NodeId(9) }, Start { directory: 1, generation: 0, token: 0 });
+    let identity = Identity { cluster: 1, member: NodeId(9) };
+    let start = Start { directory: 1, generation: 0, token: 0 };
     Record { identity, start, others: [].into() }.write(&disk).expect("it is writable");
     drop(disk);
     write(&scratch.0, SIMILAR);
@@ -67,7 +67,8 @@ fn discarding_a_member_that_was_never_admitted_keeps_other_files() {
 #[test]
 fn restarts_snapshots_and_recovery_keep_other_files() {
     let scratch = backed_up("foreign-used");
-    let (old, recover) = (scratch.0.join("old"), "recover old --force-new-cluster --yes");
+    let old = scratch.0.join("old");
+    let recover = "recover old --force-new-cluster --yes";
     write(&old, SIMILAR);
     write(&old, &["recovered"]);
     put(&serve(&old, &[]).expect("the member starts"), "later");
@@ -120,7 +121,8 @@ fn up_and_torture_keep_other_files() {
 
 #[test]
 fn a_data_directory_of_etcd_is_recognized() {
-    let (scratch, files) = (backed_up("foreign-etcd"), ["etcd/member/snap/db", "etcd/member/wal/0.wal"]);
+    let scratch = backed_up("foreign-etcd");
+    let files = ["etcd/member/snap/db", "etcd/member/wal/0.wal"];
     write(&scratch.0, &files);
     let restore = format!("{RESTORE} --data-dir etcd");
     let commands = [&restore, "recover etcd --force-new-cluster --yes", "wal verify etcd", "doctor etcd"];

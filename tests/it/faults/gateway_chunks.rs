@@ -8,7 +8,8 @@ use crate::release::program::connect;
 use crate::watch::client::{Connection, single_member};
 
 fn chunks(port: u16, path: &str, body: &str) -> impl Iterator<Item = Value> + use<> {
-    let (mut stream, length) = (connect(port), body.len());
+    let mut stream = connect(port);
+    let length = body.len();
     write!(stream, "POST /v3/{path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {length}\r\n\r\n{body}")
         .expect("the member reads");
     let mut reader = BufReader::new(stream);
@@ -25,7 +26,8 @@ fn chunks(port: u16, path: &str, body: &str) -> impl Iterator<Item = Value> + us
 #[tokio::test]
 async fn each_response_is_one_chunk() {
     let (cluster, member) = single_member("gateway-chunks", &[]);
-    let (connection, port) = (Connection::to(&member).await, cluster.ports[0].0);
+    let connection = Connection::to(&member).await;
+    let port = cluster.ports[0].0;
     for bytes in [0, 200, 30_000, 100_000, 1 << 20, 1] {
         connection.put("a", vec![7; bytes]).await;
     }

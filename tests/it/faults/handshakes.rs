@@ -12,7 +12,9 @@ use crate::directory::Scratch;
 
 #[tokio::test]
 async fn refused_handshakes_are_logged_with_a_remedy() {
-    let (scratch, clients, peers) = (Scratch::new("handshakes"), free_address(), free_address());
+    let scratch = Scratch::new("handshakes");
+    let clients = free_address();
+    let peers = free_address();
     let other = scratch.0.join("other");
     fs::create_dir(&other).expect("there is room");
     make_certificates(&scratch.0);

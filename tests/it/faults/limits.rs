@@ -151,7 +151,8 @@ fn connect(address: &str) -> TcpStream {
 
 /// Sends `request`, and returns what arrives until the connection ends.
 fn exchange(address: &str, request: &[u8]) -> String {
-    let (mut stream, mut response) = (connect(address), String::new());
+    let mut stream = connect(address);
+    let mut response = String::new();
     drop(stream.write_all(request).and_then(|()| stream.read_to_string(&mut response)));
     response
 }
@@ -188,7 +189,8 @@ pub(crate) fn connect_http2(address: &str) -> Option<TcpStream> {
 
 #[test]
 fn metrics_ports_have_their_own_connection_limit_and_refusals_are_logged() {
-    let (logs, metrics) = (new_directory("limits"), format!("127.0.0.1:{}", free_port()));
+    let logs = new_directory("limits");
+    let metrics = format!("127.0.0.1:{}", free_port());
     fs::create_dir_all(&logs).expect("the directory is created");
     let mut dkv = program("sh");
     dkv.args(["-c", "ulimit -n 400 && exec \"$@\"", "sh", env!("CARGO_BIN_EXE_dkv"), "serve"]);

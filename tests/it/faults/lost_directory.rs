@@ -78,7 +78,8 @@ fn a_replaced_file_stops_the_member() {
 #[test]
 fn an_older_copy_written_over_the_segment_stops_the_member() {
     let scratch = Scratch::new("lost-overwritten");
-    let (member, segment) = (serve(&scratch.0, &[]).expect("the member starts"), scratch.0.join(SEGMENT));
+    let member = serve(&scratch.0, &[]).expect("the member starts");
+    let segment = scratch.0.join(SEGMENT);
     let older = fs::read(&segment).expect("the segment exists");
     put(&member, "value");
     let mut file = fs::OpenOptions::new().write(true).open(&segment).expect("the segment exists");

@@ -59,7 +59,8 @@ async fn a_watch_outlasts_the_start_of_a_cluster() {
 #[tokio::test]
 async fn a_stream_over_the_limit_is_retried() {
     let (_cluster, member) = single_member("passing-streams", &[]);
-    let (connection, mut streams) = (Connection::to(&member).await, Vec::new());
+    let connection = Connection::to(&member).await;
+    let mut streams = Vec::new();
     connection.put("a", "").await;
     for _ in 0..2048 {
         streams.push(connection.watch().await);
@@ -78,7 +79,8 @@ async fn a_deadline_inside_a_message_resets_the_stream() {
     }
     let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{}", member.clients));
     let endpoint = endpoint.expect("the URL is valid").initial_stream_window_size(64 << 10);
-    let (channel, mut calls) = (endpoint.connect().await.expect("the member listens"), JoinSet::new());
+    let channel = endpoint.connect().await.expect("the member listens");
+    let mut calls = JoinSet::new();
     for method in ["KV/Range", "KV/RangeStream"] {
         let mut request = http_request(
             method,

@@ -16,8 +16,8 @@ fn put(member: &Serve, value: &str) {
 fn the_true_directory_works_after_a_copy_was_refused_late() {
     let cluster = Cluster::new("withdrawn");
     let starts = |member| cluster.starts(member, &[0, 1, 2]);
-    let (directory, [older, kept]) =
-        (cluster.directory(2), ["older", "kept"].map(|name| cluster.scratch.0.join(name)));
+    let directory = cluster.directory(2);
+    let [older, kept] = ["older", "kept"].map(|name| cluster.scratch.0.join(name));
     let [a, b, c] = [0, 1, 2].map(starts);
     put(&c, "first");
     c.stop();

@@ -47,7 +47,8 @@ impl Member {
 
     /// Like [`Member::start`], with a command that runs `dkv serve`.
     pub(super) fn spawn(mut dkv: Command, others: &str) -> Member {
-        let (directory, address) = (new_directory("replies"), format!("127.0.0.1:{}", free_port()));
+        let directory = new_directory("replies");
+        let address = format!("127.0.0.1:{}", free_port());
         let cluster = format!("a=127.0.0.1:{}{others}", free_port());
         dkv.args(["--name=a", "--initial-cluster", &cluster, "--listen-client-urls", &address]);
         let mut process =
@@ -85,7 +86,8 @@ impl Member {
 
     /// The sum of the samples whose line contains all of `parts`, if there are any.
     pub(super) fn metric(&self, parts: &[&str]) -> Option<u64> {
-        let (mut stream, mut page) = (TcpStream::connect(&self.address).expect("it listens"), String::new());
+        let mut stream = TcpStream::connect(&self.address).expect("it listens");
+        let mut page = String::new();
         stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").expect("it reads");
         stream.read_to_string(&mut page).expect("it answers");
         let lines = page.lines().filter(|line| parts.iter().all(|part| line.contains(part)));
@@ -126,7 +128,8 @@ pub(super) async fn begin(mut channel: Channel, request: http::Request<Body>) ->
 
 /// Reads a response without keeping it, and returns its length.
 pub(super) async fn drain(response: http::Response<Body>) -> Result<usize, Status> {
-    let (mut status, mut length) = (Status::from_header_map(response.headers()), 0);
+    let mut status = Status::from_header_map(response.headers());
+    let mut length = 0;
     let mut body = response.into_body();
     while let Some(frame) = body.frame().await {
         let frame = frame?;
@@ -179,8 +182,8 @@ async fn concurrent_lists_take_little_memory() {
     let lists = async {
         let mut lists = JoinSet::new();
         for order in [SortOrder::None, SortOrder::Descend].repeat(4) {
-            let (channel, list) =
-                (member.connect().await, RangeRequest { sort_order: order.into(), ..prefix("k") });
+            let channel = member.connect().await;
+            let list = RangeRequest { sort_order: order.into(), ..prefix("k") };
             lists.spawn(async move { ask(&channel, "KV/Range", &list).await.expect("the keys are listed") });
         }
         assert!(lists.join_all().await.iter().all(|length| *length > 24 * MIB));
@@ -202,7 +205,8 @@ async fn long_ranges_are_filtered_sorted_and_limited_correctly() {
     let late = read(RangeRequest { min_mod_revision: all[2560].mod_revision, limit: 9, ..prefix("k") }).await;
     assert_eq!((&late.kvs[..], late.more, late.count), (&all[2560..2569], true, 3000));
 
-    let (sort_order, sort_target) = (SortOrder::Descend.into(), SortTarget::Mod.into());
+    let sort_order = SortOrder::Descend.into();
+    let sort_target = SortTarget::Mod.into();
     let newest = read(RangeRequest { sort_order, sort_target, limit: 700, ..prefix("k") }).await;
     let mut expected = all;
     expected.sort_by_key(|kv| -kv.mod_revision);
@@ -259,7 +263,8 @@ async fn requests_past_a_limit_are_refused_and_change_nothing() {
     let ranges = |name, count| vec![Request::Range(prefix(name)); count];
     let refusals = async {
         let send = async |request: TxnRequest| ask(&channel, "KV/Txn", &request).await;
-        let (invalid, exhausted) = (Code::InvalidArgument, Code::ResourceExhausted);
+        let invalid = Code::InvalidArgument;
+        let exhausted = Code::ResourceExhausted;
         assert_refused(
             ask(&channel, "KV/Put", &put("x", 3 * MIB / 2)).await,
             invalid,

@@ -41,13 +41,14 @@ fn a_lost_window_does_not_hold_up_later_writes() {
 /// Relays a connection. If armed, it closes the connection instead of passing the marker on.
 async fn relay(mut from: TcpStream, port: u16, is_armed: Arc<AtomicBool>) -> std::io::Result<()> {
     let mut to = TcpStream::connect(("127.0.0.1", port)).await?;
-    let ((mut requests, mut back), (mut replies, mut forth)) = (from.split(), to.split());
+    let (mut requests, mut back) = from.split();
+    let (mut replies, mut forth) = to.split();
     let screen = async {
         let mut bytes = vec![0; 1 << 16];
         loop {
             let length = requests.read(&mut bytes).await?;
             let has_marker = String::from_utf8_lossy(&bytes[..length]).contains(MARKER);
-            if length == 0 || has_marker && is_armed.swap(false, Ordering::SeqCst) {
+            if length == 0 || (has_marker && is_armed.swap(false, Ordering::SeqCst)) {
                 return Ok(());
             }
             forth.write_all(&bytes[..length]).await?;
@@ -61,7 +62,8 @@ async fn relay(mut from: TcpStream, port: u16, is_armed: Arc<AtomicBool>) -> std
 
 #[tokio::test]
 async fn a_write_whose_forward_is_lost_with_its_connection_succeeds() {
-    let ([proxy, a, b], is_armed) = ([(); 3].map(|()| free_port()), Arc::new(AtomicBool::new(false)));
+    let [proxy, a, b] = [(); 3].map(|()| free_port());
+    let is_armed = Arc::new(AtomicBool::new(false));
     let listener = TcpListener::bind(("127.0.0.1", proxy)).await.expect("the port is free");
     let trigger = Arc::clone(&is_armed);
     tokio::spawn(async move {
@@ -70,7 +72,8 @@ async fn a_write_whose_forward_is_lost_with_its_connection_succeeds() {
         }
     });
     let test = tokio::task::spawn_blocking(move || {
-        let (dkv, flags) = (Program::current("lost-forward"), initial_cluster(&[("a", proxy), ("b", b)]));
+        let dkv = Program::current("lost-forward");
+        let flags = initial_cluster(&[("a", proxy), ("b", b)]);
         let leader = dkv.serve("a", &format!("{flags} --listen-peer-urls 127.0.0.1:{a}"), &[]);
         let follower = dkv.serve("b", &flags, &[]);
         eventually("a write across a broken connection", || {

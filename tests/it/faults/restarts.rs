@@ -16,9 +16,12 @@ use crate::network::settings;
 
 /// Starts member 0 as the only voter, or member 1 as its learner, so that the term never changes.
 async fn start(id: u64, scratch: &Scratch, hub: &Hub) -> (Client, JoinHandle<Option<String>>) {
-    let (addresses, path) = (["a", "b"].map(str::to_owned), scratch.0.join(id.to_string()));
+    let addresses = ["a", "b"].map(str::to_owned);
+    let path = scratch.0.join(id.to_string());
     let mut settings = settings(id, Duration::from_secs(60), path.clone(), &addresses[..=id as usize]);
-    (settings.is_founder, settings.snapshots.every_entries, settings.segment_bytes) = (id == 0, 0, 1 << 20);
+    settings.is_founder = id == 0;
+    settings.snapshots.every_entries = 0;
+    settings.segment_bytes = 1 << 20;
     std::fs::create_dir_all(&path).expect("the directory can be made");
     // The threads of the previous run hold the directory until they have ended.
     let mut directory = Directory::take(&path);
@@ -37,7 +40,8 @@ async fn start(id: u64, scratch: &Scratch, hub: &Hub) -> (Client, JoinHandle<Opt
 #[tokio::test]
 #[ignore = "slow"]
 async fn a_follower_writes_after_restarts_although_the_leader_has_forgotten_its_old_requests() {
-    let (hub, scratch) = (Hub::default(), Scratch::new("follower-restarts"));
+    let hub = Hub::default();
+    let scratch = Scratch::new("follower-restarts");
     let (leader, _running) = start(0, &scratch, &hub).await;
     leader.add_member(vec!["b".to_owned()], true).await.expect("the learner is added");
     let term = leader.standing().term;

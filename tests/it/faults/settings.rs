@@ -36,7 +36,9 @@ pub(super) fn make_certificates(directory: &Path) {
 
 #[test]
 fn etcd_variables_turn_on_tls_and_client_certificates() {
-    let (scratch, clients, plain) = (Scratch::new("etcd-variables"), free_address(), free_address());
+    let scratch = Scratch::new("etcd-variables");
+    let clients = free_address();
+    let plain = free_address();
     make_certificates(&scratch.0);
     let mut command = serve(&scratch.0, &format!("{clients},http://{plain}"), &free_address());
     command.envs([
@@ -77,7 +79,8 @@ fn what_cannot_be_honoured_stops_the_start() {
 
 #[test]
 fn etcd_values_are_accepted_and_unknown_variables_get_a_warning() {
-    let (scratch, clients) = (Scratch::new("etcd-values"), free_address());
+    let scratch = Scratch::new("etcd-values");
+    let clients = free_address();
     let mut command = serve(&scratch.0, &clients, &free_address());
     command.args(["--log-format=console", "--quota-backend-bytes", "-1", "--listen-metrics-urls="]);
     command.envs([("ETCD_AUTO_TLS", "false"), ("ETCD_TLS_MIN_VERSION", "TLS1.2")]);
@@ -108,7 +111,9 @@ fn members_of_a_local_cluster_ignore_the_variables_of_another_server() {
 
 #[test]
 fn client_variables_stand_in_for_flags_and_those_of_etcdctl_get_a_warning() {
-    let (scratch, clients, unused) = (Scratch::new("client-variables"), free_address(), free_address());
+    let scratch = Scratch::new("client-variables");
+    let clients = free_address();
+    let unused = free_address();
     make_certificates(&scratch.0);
     let shared = [
         ("DKV_CERT_FILE", "certs/a.crt"),

@@ -27,8 +27,8 @@ async fn alarms_and_the_page_do_not_depend_on_the_client_port() {
     succeed(cert.args(["cert", "--directory", &certificates, "c=127.0.0.1"]));
     let [a, _b] = [0, 1].map(|member| cluster.starts(member, &[0, 1, 2]));
     // The others have no certificate, so they cannot use this member's client port.
-    let (cert, key) =
-        (format!("--cert-file={certificates}/c.crt"), format!("--key-file={certificates}/c.key"));
+    let cert = format!("--cert-file={certificates}/c.crt");
+    let key = format!("--key-file={certificates}/c.key");
     put(&a, "large", &"v".repeat(110_000));
     let c = cluster.start(2, &[0, 1, 2], &[&cert, &key, "--quota-backend-bytes=100000"]).expect("it starts");
     let full = [AlarmMember { member_id: 3, alarm: AlarmType::Nospace.into() }];

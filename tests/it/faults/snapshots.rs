@@ -53,8 +53,8 @@ fn get(member: &Serve, path: &str) -> String {
 }
 
 fn failures(member: &Serve, operation: &str) -> u64 {
-    let (metrics, name) =
-        (get(member, "/metrics"), format!("dkv_snapshot_failures_total{{operation=\"{operation}\"}} "));
+    let metrics = get(member, "/metrics");
+    let name = format!("dkv_snapshot_failures_total{{operation=\"{operation}\"}} ");
     metrics.lines().find_map(|line| line.strip_prefix(&name)?.parse().ok()).expect("the metric exists")
 }
 
@@ -188,7 +188,8 @@ fn a_member_that_cannot_write_a_snapshot_says_so_and_recovers() {
     }
     let scratch = Scratch::new("snapshot-unwritable");
     let directory = scratch.0.join("a");
-    let (mut member, obstacle) = (single_member(&directory), directory.join("snapshot-writing"));
+    let mut member = single_member(&directory);
+    let obstacle = directory.join("snapshot-writing");
     put_large(&member, "key");
     fs::create_dir(&obstacle).expect("the directory exists");
     let refused = defragment(&member);

@@ -118,7 +118,8 @@ impl Member {
         let switch = Arc::new(Switch::default());
         let disk = Faulty(SimulatedDisk::new(), switch.clone(), String::new());
         let server = Server::<Raft>::start_on(disk, &settings, transport).await.expect("it starts");
-        let (client, log) = (server.client.clone(), Arc::new(Mutex::new(String::new())));
+        let client = server.client.clone();
+        let log = Arc::new(Mutex::new(String::new()));
         let lines = log.clone();
         tokio::spawn(
             server.run(move |_, line| lines.lock().expect("it is not poisoned").push_str(line), pending()),
@@ -139,8 +140,8 @@ impl Member {
     }
 
     async fn get(&self, path: &str) -> String {
-        let (mut stream, mut page) =
-            (TcpStream::connect(self.address).await.expect("it listens"), String::new());
+        let mut stream = TcpStream::connect(self.address).await.expect("it listens");
+        let mut page = String::new();
         stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).await.expect("it reads");
         stream.read_to_string(&mut page).await.expect("it answers");
         page
@@ -197,7 +198,8 @@ async fn a_leader_with_a_stalled_thread_resigns_and_fails_its_probes_until_it_re
 
 /// The addresses and transports of three members. Only TCP admits peers and saves their log positions.
 async fn tcp() -> (Vec<String>, Vec<Tcp>) {
-    let (mut addresses, mut transports) = (Vec::new(), Vec::new());
+    let mut addresses = Vec::new();
+    let mut transports = Vec::new();
     for _ in 0..3 {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
         addresses.push(listener.local_addr().expect("it is bound").to_string());

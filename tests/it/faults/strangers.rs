@@ -19,9 +19,10 @@ fn start_all(cluster: &Cluster, value: &str) -> [Serve; 3] {
 #[test]
 #[ignore = "slow"]
 fn a_recycled_address_stops_no_member_of_either_cluster() {
-    let (first, mut second) = (Cluster::new("crossed-first"), Cluster::new("crossed-second"));
-    let ([mut a, b, c], [_other_a, _other_b, other_c]) =
-        (start_all(&first, "first"), start_all(&second, "second"));
+    let first = Cluster::new("crossed-first");
+    let mut second = Cluster::new("crossed-second");
+    let [mut a, b, c] = start_all(&first, "first");
+    let [_other_a, _other_b, other_c] = start_all(&second, "second");
     assert!((0..50).any(|_| a.asked(&["move-leader", "a"]).0));
     c.stop();
     other_c.stop();

@@ -30,12 +30,15 @@ fn sleeps(member: &Member, prefix: &str) -> Vec<u64> {
 async fn a_write_on_one_worker_is_visible_on_every_other() {
     let mut command = dkv();
     command.args(["serve", &format!("--threads={WORKERS}")]).stderr(Stdio::null());
-    let (member, mut channels, mut clients) = (Member::spawn(command, ""), Vec::new(), JoinSet::new());
+    let member = Member::spawn(command, "");
+    let mut channels = Vec::new();
+    let mut clients = JoinSet::new();
     for _ in 0..2 * WORKERS {
         channels.push(member.connect().await);
     }
     for client in 0..channels.len() {
-        let (channels, key) = (channels.clone(), vec![client as u8]);
+        let channels = channels.clone();
+        let key = vec![client as u8];
         clients.spawn(async move {
             for round in 0..100 {
                 let put = PutRequest { key: key.clone(), value: vec![round], ..PutRequest::default() };

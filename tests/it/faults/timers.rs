@@ -98,7 +98,8 @@ fn a_lease_ends_while_leadership_keeps_moving() {
 fn a_member_that_is_killed_again_and_again_compacts_and_advances_the_lease_clock() {
     let dkv = Program::current("saved-timers");
     let flags = format!("{} --auto-compaction-retention 4s", initial_cluster(&[("a", free_port())]));
-    let (member, begun) = (dkv.serve("a", &flags, &[]), Instant::now());
+    let member = dkv.serve("a", &flags, &[]);
+    let begun = Instant::now();
     for line in ["put key old", "put key new", "lease grant 600"] {
         dkv.retry(&member, line);
     }

@@ -96,7 +96,8 @@ fn a_stale_read() {
 
 #[test]
 fn reads_that_go_back() {
-    let (old, new) = (Some(("x", [2, 2, 1])), Some(("y", [2, 3, 2])));
+    let old = Some(("x", [2, 2, 1]));
+    let new = Some(("y", [2, 3, 2]));
     let history = |first, second| {
         vec![
             wrote(1, 2, put("a", "x"), 2),
@@ -174,7 +175,8 @@ fn a_read_that_is_torn() {
 /// Two readers see two writes in different orders.
 #[test]
 fn a_long_fork() {
-    let (x, y) = (Some(("x", [2, 2, 1])), Some(("y", [3, 3, 1])));
+    let x = Some(("x", [2, 2, 1]));
+    let y = Some(("y", [3, 3, 1]));
     let history = |second: [Seen<'_>; 2]| {
         vec![
             wrote(1, 10, put("a", "x"), 2),

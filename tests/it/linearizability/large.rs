@@ -255,7 +255,8 @@ pub(crate) fn porcupine_refuses(history: &[Operation]) -> bool {
 #[test]
 #[ignore = "slow"]
 fn the_search_agrees_with_porcupine() {
-    let (mut right, mut wrong) = (0, 0);
+    let mut right = 0;
+    let mut wrong = 0;
     for seed in 0..60 {
         let unknown_in_1000 = [0, 2, 5][seed as usize % 3];
         let shape = Shape { operations: 2000, clients: 2 + seed % 7, keys: 5, kinds: 9, unknown_in_1000 };
@@ -276,7 +277,9 @@ fn the_search_agrees_with_porcupine() {
 #[test]
 #[ignore = "slow"]
 fn both_checks_agree_with_porcupine_on_transactions() {
-    let (mut right, mut wrong, mut missed) = (0, 0, 0);
+    let mut right = 0;
+    let mut wrong = 0;
+    let mut missed = 0;
     for seed in 0..60 {
         let unknown_in_1000 = [0, 3, 6][seed as usize % 3];
         let shape = Shape { operations: 1000, clients: 2 + seed % 5, keys: 4, kinds: 18, unknown_in_1000 };

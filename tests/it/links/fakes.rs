@@ -43,16 +43,19 @@ fn listen<F: Future<Output: Send> + Send + 'static>(
 
 /// While the flag is set, a connection that gets an answer goes silent for good.
 pub(super) fn proxy(target: &str) -> (Listener, Arc<AtomicBool>) {
-    let (target, is_cut) = (target.to_owned(), Arc::new(AtomicBool::new(false)));
+    let target = target.to_owned();
+    let is_cut = Arc::new(AtomicBool::new(false));
     let flag = Arc::clone(&is_cut);
     (listen(move |stream| forward(stream, target.clone(), Arc::clone(&is_cut))), flag)
 }
 
 async fn forward(mut client: TcpStream, target: String, is_cut: Arc<AtomicBool>) -> io::Result<u64> {
     let mut server = TcpStream::connect(target).await?;
-    let ((mut requests, mut to_client), (mut answers, mut to_server)) = (client.split(), server.split());
+    let (mut requests, mut to_client) = client.split();
+    let (mut answers, mut to_server) = server.split();
     let answering = async {
-        let (mut buffer, mut was_cut) = (vec![0; 1 << 16], false);
+        let mut buffer = vec![0; 1 << 16];
+        let mut was_cut = false;
         while let count @ 1.. = answers.read(&mut buffer).await? {
             was_cut |= is_cut.load(Ordering::SeqCst);
             to_client.write_all(if was_cut { &[] } else { &buffer[..count] }).await?;
@@ -94,7 +97,8 @@ async fn answer(request: Request<Incoming>, skew_seconds: Option<i64>) -> Result
     } else {
         let pull: Vec<u8> = Message::decode(&body[5..]).expect("it is a request");
         let mut batch: Batch = from_bytes(&[0; Batch::MIN_BYTES]).expect("zeros are an empty batch");
-        (batch.pull, batch.clock) = (from_bytes(&pull).expect("it is a pull"), clock);
+        batch.pull = from_bytes(&pull).expect("it is a pull");
+        batch.clock = clock;
         to_bytes(&batch).encode_to_vec()
     };
     prost::encoding::uint64::encode(2, &clock, &mut message);

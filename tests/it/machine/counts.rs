@@ -59,7 +59,8 @@ proptest! {
 
 #[test]
 fn the_server_counts_many_buckets_at_old_revisions_and_after_a_restore() {
-    let (mut machine, name) = (server(), |number: u32| format!("{number:04}"));
+    let mut machine = server();
+    let name = |number: u32| format!("{number:04}");
     let between = |from, until| KeyRange::Between(name(from).as_str().into(), name(until).as_str().into());
     apply(&mut machine, &raise());
     for number in 0..2000 {

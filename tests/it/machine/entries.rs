@@ -42,7 +42,8 @@ proptest! {
         let mut machine = at_level_2();
         apply(&mut machine, &Command::Grant { id: LeaseId(1), ttl_seconds: 5 });
         apply(&mut machine, &kv::Command::new(kv::Op::OpenSession).into());
-        let (mut store, client) = (machine.clone(), ClientId(machine.applied().index.0));
+        let mut store = machine.clone();
+        let client = ClientId(machine.applied().index.0);
         for ((leased, op), sequence) in steps.into_iter().zip(1..) {
             if let Some(leased) = leased.map(Command::Put) {
                 prop_assert_eq!(apply(&mut machine, &leased), apply(&mut store, &leased));
@@ -95,8 +96,10 @@ fn the_caller_of_a_wrapped_command_is_checked_even_if_the_command_is_undecodable
     use Fate::{Denied, Evaluated, Undecodable};
     let [root, guest] = [ROOT, "guest"].map(|name| Caller::Certificate(name.to_owned()));
     let timed = |inner: &[u8]| geo::Command::Write { clock: 1, command: inner.into() }.to_entry();
-    let (put, tick) = (to_bytes(&put("a")), to_bytes(&Command::Tick(0)));
-    let (purge, nameless) = (shard::Command::Purge.to_entry(), Denied(AuthError::NoUserName));
+    let put = to_bytes(&put("a"));
+    let tick = to_bytes(&Command::Tick(0));
+    let purge = shard::Command::Purge.to_entry();
+    let nameless = Denied(AuthError::NoUserName);
     // Each entry has its fate as it is, and as a command of root.
     let entries = [
         (put.clone(), nameless, Evaluated),
@@ -123,7 +126,8 @@ fn the_caller_of_a_wrapped_command_is_checked_even_if_the_command_is_undecodable
 
 #[test]
 fn the_replies_of_shards_and_links_travel_within_a_response_of_the_machine() {
-    let (conflict, id) = (shard::Reply::Conflict, geo::Reply::Id(9));
+    let conflict = shard::Reply::Conflict;
+    let id = geo::Reply::Id(9);
     let responses = [
         (Outcome::Shard(to_bytes(&conflict).into()), Response::Shard(Revision(7), conflict.into())),
         (Outcome::Geo(to_bytes(&id).into()), Response::Geo(Revision(7), id.into())),

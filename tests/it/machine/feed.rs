@@ -45,11 +45,12 @@ impl Group {
 
     /// Reads up to so many revisions, with an ordinary watcher.
     fn page(&self, Fetch { selector, from, .. }: &Fetch, revisions: u64) -> Page {
-        let (mut reader, mut create, mut out) =
-            (<Watchers>::default(), Create::new(selector.keys.clone()), Vec::new());
+        let mut reader = <Watchers>::default();
+        let mut create = Create::new(selector.keys.clone());
+        let mut out = Vec::new();
         create.start = Some(*from);
         reader.open(0, 1 << 30);
-        reader.create(0, create, (self.machine.engine(), Revision(0)), &mut out).expect(IN_MEMORY);
+        reader.create(0, create, self.machine.engine(), Revision(0), &mut out).expect(IN_MEMORY);
         while reader.advance(self.machine.engine(), &mut out).expect(IN_MEMORY) {}
         let mut events = Vec::new();
         for message in out {
@@ -139,7 +140,8 @@ impl Run {
 
     fn check(&mut self, message: &Message) {
         let id = message.watch.expect("a fed watcher names itself");
-        let (group, watch) = (&self.groups[id as usize % 2], self.watches.get_mut(&id).expect("it exists"));
+        let group = &self.groups[id as usize % 2];
+        let watch = self.watches.get_mut(&id).expect("it exists");
         assert_eq!(watch.receive(message, &group.reference, &group.meta()), Ok(()));
         if self.unsent.iter().sum::<usize>() < self.credit {
             self.overdrawn = 0;
@@ -179,7 +181,8 @@ proptest! {
 
 /// A stream with one watcher at each of these revisions.
 fn watchers_at(revisions: &[u64], progress_notify: bool) -> Watchers {
-    let (mut watchers, mut create) = (Watchers::default(), Create::new(KeyRange::all()));
+    let mut watchers = Watchers::default();
+    let mut create = Create::new(KeyRange::all());
     create.progress_notify = progress_notify;
     watchers.open_fed(0, 1 << 20);
     for revision in revisions {
@@ -190,7 +193,8 @@ fn watchers_at(revisions: &[u64], progress_notify: bool) -> Watchers {
 
 /// Answers the next fetch, and returns the revisions of the messages.
 fn answer(watchers: &mut Watchers, page: Page, millis: u64) -> Vec<u64> {
-    let (fetch, mut out) = (watchers.next_fetch().expect("one is due"), Vec::new());
+    let fetch = watchers.next_fetch().expect("one is due");
+    let mut out = Vec::new();
     watchers.feed(fetch, page, Duration::from_millis(millis), &mut out);
     out.iter().map(|message| message.revision.0).collect()
 }
@@ -201,7 +205,8 @@ fn empty_up_to(revision: u64) -> Page {
 
 #[test]
 fn a_progress_request_is_answered_once_from_a_later_fetch() {
-    let (mut watchers, mut out) = (watchers_at(&[5], false), Vec::new());
+    let mut watchers = watchers_at(&[5], false);
+    let mut out = Vec::new();
     let earlier = watchers.next_fetch().expect("it is due");
     watchers.request_progress(0, server().engine());
     watchers.feed(earlier, empty_up_to(6), Duration::ZERO, &mut out);
@@ -224,7 +229,8 @@ fn a_new_revision_is_reported_once_a_second_and_an_old_one_periodically() {
 
 #[test]
 fn an_early_fed_watcher_reports_no_progress_until_its_group_has_reached_it() {
-    let (mut watchers, mut create) = (<Watchers>::default(), Create::new(KeyRange::all()));
+    let mut watchers = <Watchers>::default();
+    let mut create = Create::new(KeyRange::all());
     create.start = Some(Revision(9));
     watchers.open_fed(0, 1 << 20);
     watchers.create_fed(0, create, Ok(Revision(5)), &mut Vec::new());

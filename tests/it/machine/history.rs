@@ -289,7 +289,8 @@ fn a_sweep_that_was_asked_for_early_starts_anew_after_the_next_compaction() {
 
 #[test]
 fn one_expiry_takes_a_revision_for_each_lease() {
-    let (mut machine, mut leases) = (server(), Vec::new());
+    let mut machine = server();
+    let mut leases = Vec::new();
     apply(&mut machine, &raise());
     for id in (1..=3).map(LeaseId) {
         apply(&mut machine, &Command::Grant { id, ttl_seconds: 1 });

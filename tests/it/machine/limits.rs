@@ -9,7 +9,8 @@ use super::{TERM, apply, put, raise, raise_to_3};
 /// At level 2, with the leases 1 and 2. Its limits are three keys, and the bytes of two keys.
 fn machine() -> Machine {
     let mut sizes = Sizes::PRODUCTION;
-    (sizes.removed_keys_max, sizes.loaded_bytes_max) = (3, 2 * (80 + 1 + 5));
+    sizes.removed_keys_max = 3;
+    sizes.loaded_bytes_max = 2 * (80 + 1 + 5);
     let mut machine = Machine::open(ReferenceEngine::with_sizes(sizes));
     apply(&mut machine, &raise());
     (1..=2).for_each(|id| drop(apply(&mut machine, &Command::Grant { id: LeaseId(id), ttl_seconds: 5 })));

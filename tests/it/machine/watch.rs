@@ -99,7 +99,8 @@ pub(super) fn request() -> impl Strategy<Value = Create> {
             KeyRange::Between(from, until) if from >= until => KeyRange::From(until),
             keys => keys,
         });
-        (create.selector.no_put, create.selector.no_delete) = (filter == 0, filter == 1);
+        create.selector.no_put = filter == 0;
+        create.selector.no_delete = filter == 1;
         [create.selector.prev_kv, create.progress_notify, create.fragment] = flags;
         create.start = start.map(Revision);
         create
@@ -142,7 +143,9 @@ impl Run {
     fn perform(&mut self, step: Step) -> bool {
         let Run { reference, server, watchers, clients } = self;
         let machine = &mut server.machine;
-        let (now, mut out, mut is_busy) = (reference.revision(), Vec::new(), true);
+        let now = reference.revision();
+        let mut out = Vec::new();
+        let mut is_busy = true;
         match step {
             Step::Apply(command) => {
                 let command = aim(command, reference);
@@ -162,7 +165,7 @@ impl Run {
                 (create.id, create.start) =
                     (Some(id), create.start.map(|age| Revision((now.0 + 3).saturating_sub(age.0))));
                 let request = watches.entry(id).or_insert(Subscriber::new(create)).request(now);
-                watchers.create(*stream, request, (machine.engine(), now), &mut out).expect(IN_MEMORY);
+                watchers.create(*stream, request, machine.engine(), now, &mut out).expect(IN_MEMORY);
             }
             Step::Cancel(client, id) => {
                 clients[client].watches.get_mut(&id).into_iter().for_each(Subscriber::cancel);
@@ -185,12 +188,13 @@ impl Run {
             Step::Reconnect(client) => {
                 let Client { stream, in_flight, watches } = &mut clients[client];
                 watchers.close(*stream);
-                (*stream, *in_flight) = (*stream + STREAMS as StreamId, VecDeque::new());
+                *stream += STREAMS as StreamId;
+                *in_flight = VecDeque::new();
                 watchers.open(*stream, credit(client));
                 watches.values_mut().for_each(Subscriber::disconnect);
                 for watch in watches.values_mut().filter(|watch| watch.phase == Phase::Unsent) {
                     watchers
-                        .create(*stream, watch.request(now), (machine.engine(), now), &mut out)
+                        .create(*stream, watch.request(now), machine.engine(), now, &mut out)
                         .expect(IN_MEMORY);
                 }
             }
@@ -222,7 +226,9 @@ fn credit(client: usize) -> usize {
 #[test]
 fn every_watcher_gets_the_events_of_the_reference() {
     on_every_engine(&vec(step(), 0..300), |server, steps| {
-        let (reference, watchers, clients) = (Reference::new(), Watchers::default(), Default::default());
+        let reference = Reference::new();
+        let watchers = Watchers::default();
+        let clients = Default::default();
         let mut run = Run { reference, server, watchers, clients };
         for (number, client) in run.clients.iter_mut().enumerate() {
             client.stream = number as StreamId;
@@ -243,7 +249,8 @@ fn every_watcher_gets_the_events_of_the_reference() {
 
 /// A server at level 2, and its watchers with one stream that never lacks credit.
 fn one_stream() -> (Machine<SharedEngine>, Watchers) {
-    let (mut machine, mut watchers) = (server(), Watchers::default());
+    let mut machine = server();
+    let mut watchers = Watchers::default();
     apply(&mut machine, &raise());
     watchers.open(0, 1 << 30);
     (machine, watchers)
@@ -255,7 +262,7 @@ fn create(
     request: Create,
 ) -> (Option<WatchId>, Body) {
     let mut out = Vec::new();
-    watchers.create(0, request, (machine.engine(), Revision(0)), &mut out).expect(IN_MEMORY);
+    watchers.create(0, request, machine.engine(), Revision(0), &mut out).expect(IN_MEMORY);
     let [message] = <[Message; 1]>::try_from(out).expect("a request has one answer");
     (message.watch, message.body)
 }
@@ -292,7 +299,9 @@ fn the_limit_on_key_bytes_counts_only_current_watchers() {
 #[test]
 fn a_progress_request_waits_for_a_future_watcher_only_while_it_exists() {
     let (machine, mut watchers) = one_stream();
-    let (view, mut future, mut out) = (machine.engine(), Create::new(KeyRange::all()), Vec::new());
+    let view = machine.engine();
+    let mut future = Create::new(KeyRange::all());
+    let mut out = Vec::new();
     future.start = Some(Revision(100));
     create(&mut watchers, &machine, future);
     watchers.request_progress(0, view);

@@ -78,7 +78,8 @@ fn top_finds_the_noisy_client_at_any_member() {
     let scratch = Scratch::new("top");
     let nodes = Node::cluster(&scratch.0, "");
     let watch = Process::start("watch", &mut nodes[1].command("watch /noisy/ --prefix"));
-    let (is_done, port) = (AtomicBool::new(false), nodes[2].port);
+    let is_done = AtomicBool::new(false);
+    let port = nodes[2].port;
     let found = thread::scope(|scope| {
         scope.spawn(|| {
             // The key is /noisy/a/k.

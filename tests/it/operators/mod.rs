@@ -62,7 +62,8 @@ impl Node {
     }
 
     fn launch(directory: &Path, name: &str, flags: &str, variables: &[(&str, &str)]) -> Node {
-        let (mut serve, port) = (dkv(directory), free_port());
+        let mut serve = dkv(directory);
+        let port = free_port();
         let line = format!("serve --data-dir {name} --listen-client-urls 127.0.0.1:{port} {flags}");
         serve.args(words(&line)).envs(variables.iter().copied());
         Node { process: Process::start(name, &mut serve), serve, directory: directory.to_owned(), port }

@@ -27,7 +27,8 @@ struct Seaweed {
 impl Seaweed {
     /// Starts a store with the bucket `bucket`. Its CA is `certs/ca.crt`.
     fn start(directory: &Path) -> Option<Seaweed> {
-        let (tool, first) = (installed("seaweedfs").filter(|_| has("curl"))?, cluster_ports());
+        let tool = installed("seaweedfs").filter(|_| has("curl"))?;
+        let first = cluster_ports();
         run(dkv(directory).args(["cert", "s3=127.0.0.1"])).expect("the directory is writable");
         let identity = serde_json::json!({ "identities": [{
             "name": "dkv",
@@ -110,7 +111,7 @@ fn backups_go_to_a_bucket_over_tls_and_come_back() {
     ] {
         let error = offline(&line, count).expect_err(&line);
         // Without AWS_CA_BUNDLE, a system that has no CAs at all gives another error.
-        assert!(error.contains(reason) || count < 4 && error.contains("found no CA"), "{line}: {error}");
+        assert!(error.contains(reason) || (count < 4 && error.contains("found no CA")), "{line}: {error}");
     }
 }
 
@@ -122,8 +123,8 @@ fn proxy(port: u16, stalls: Arc<AtomicBool>, has_stalled: Arc<AtomicBool>) -> u1
         let mut stalled = Vec::new();
         for mut client in listener.incoming().flatten() {
             let Ok(mut server) = TcpStream::connect(("127.0.0.1", port)) else { return };
-            let (mut from, mut to) =
-                (server.try_clone().expect("it is open"), client.try_clone().expect("it is open"));
+            let mut from = server.try_clone().expect("it is open");
+            let mut to = client.try_clone().expect("it is open");
             thread::spawn(move || io::copy(&mut from, &mut to));
             let limit = if stalls.load(Ordering::Relaxed) { 1 << 20 } else { u64::MAX };
             if io::copy(&mut (&mut client).take(limit), &mut server).is_ok_and(|bytes| bytes == limit) {
@@ -142,12 +143,13 @@ fn proxy(port: u16, stalls: Arc<AtomicBool>, has_stalled: Arc<AtomicBool>) -> u1
 fn wrong_credentials_a_stalled_store_and_a_kill_cost_no_backup_and_no_request() {
     let scratch = Scratch::new("s3-faults");
     let Some(store) = Seaweed::start(&scratch.0) else { return };
-    let (stalls, has_stalled) = (Arc::<AtomicBool>::default(), Arc::<AtomicBool>::default());
+    let stalls = Arc::<AtomicBool>::default();
+    let has_stalled = Arc::<AtomicBool>::default();
     let direct = format!("http://127.0.0.1:{}", store.http);
     let proxied =
         format!("http://127.0.0.1:{}", proxy(store.http, Arc::clone(&stalls), Arc::clone(&has_stalled)));
-    let (flags, variables) =
-        ("--backup-to s3://bucket --backup-interval 1s --backup-keep 1", with_keys(&direct, SECRET));
+    let flags = "--backup-to s3://bucket --backup-interval 1s --backup-keep 1";
+    let variables = with_keys(&direct, SECRET);
 
     let refused = Node::start(&scratch.0, "refused", flags, &with_keys(&direct, "s3cret-wrong"));
     refused.logs(&["the backup to s3://bucket/ failed", "403", "Check the credentials"]);

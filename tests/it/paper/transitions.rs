@@ -169,7 +169,8 @@ fn table() -> String {
                 }
                 host.is_disk_slow = true;
                 let before = host.node.clone();
-                let (from, to) = (n(2), n(1));
+                let from = n(2);
+                let to = n(1);
                 let _ =
                     host.step(Input::Message(Envelope { from, to, term: t(term), message: message.clone() }));
                 let now = summarize(&host.envelopes());

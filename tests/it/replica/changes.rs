@@ -38,7 +38,8 @@ fn a_change_that_the_cluster_cannot_carry_should_not_begin() {
     leader.receive(N1, 1, Message::AppendAccepted { matched: leader.last() });
     let objects =
         |host: &Host, change, there: &[NodeId]| host.replica.objection(&[change], |id| there.contains(&id));
-    let (promote, all) = (MemberChange::Promote(learner), [N1, N2, learner]);
+    let promote = MemberChange::Promote(learner);
+    let all = [N1, N2, learner];
     assert_eq!(objects(&leader, promote, &all), Some(Objection::NotInSync), "it has nothing yet");
     leader.receive(learner, 1, Message::AppendAccepted { matched: leader.last() });
     for (change, there, expected) in [

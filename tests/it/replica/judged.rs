@@ -20,7 +20,8 @@ fn a_leader_that_forgets_a_read_and_a_follower_that_forgets_its_leader_are_notic
         let Effects { set, cancelled, .. } = before.replica.clone().step(heartbeat());
         told(before, after, &Effects { set, cancelled, ..Effects::default() })
     };
-    let (mut leader, mut silent) = (member(), member());
+    let mut leader = member();
+    let mut silent = member();
     leader.step(Input::Request(Request::Read(RequestId(4))));
     silent.step(heartbeat());
     silent.step(Input::Request(Request::Read(RequestId(4))));
@@ -42,7 +43,8 @@ fn a_read_of_another_member_that_is_neither_kept_nor_answered_is_noticed() {
     let mut follower = Host::new(N0, &[N0, N1, N2], SnapshotPolicy::default());
     follower.receive(N1, 2, Message::Heartbeat { commit: Index(0), round: 0 });
     for (Host { replica, .. }, answers) in [(leader, 0), (follower, 1)] {
-        let (before, mut after) = (Before::of(&replica, &read), replica.clone());
+        let before = Before::of(&replica, &read);
+        let mut after = replica.clone();
         let effects = after.step(read.clone());
         let is_answer = |sent: &&Envelope<u8>| matches!(sent.message, Message::ReadIndexResponse { .. });
         assert_eq!(effects.messages.iter().filter(is_answer).count(), answers);

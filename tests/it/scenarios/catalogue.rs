@@ -48,7 +48,8 @@ fn every_scenario_holds_and_ends_in_its_golden() {
 fn a_trace_changes_nothing_but_the_text() {
     for name in names("scn") {
         let scenario = read(&name);
-        let (plain, traced) = (scenario.run(false), scenario.run(true));
+        let plain = scenario.run(false);
+        let traced = scenario.run(true);
         assert_eq!(plain.trace_hash, traced.trace_hash, "{name}");
         assert_eq!(plain.steps, traced.steps, "{name}");
         assert!(plain.output.len() <= traced.output.len(), "{name}");
@@ -95,7 +96,8 @@ pub(super) fn scenario(text: &str) -> Scenario {
 
 /// The lines that differ, between what both begin and end with.
 fn diff(expected: &str, found: &str) -> String {
-    let (expected, found): (Vec<_>, Vec<_>) = (expected.lines().collect(), found.lines().collect());
+    let expected: Vec<_> = expected.lines().collect();
+    let found: Vec<_> = found.lines().collect();
     let same = expected.iter().zip(&found).take_while(|(a, b)| a == b).count();
     let rest = expected.len().min(found.len()) - same;
     let tail = expected.iter().rev().zip(found.iter().rev()).take(rest).take_while(|(a, b)| a == b).count();

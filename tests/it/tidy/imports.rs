@@ -70,7 +70,8 @@ pub(super) fn circles(graph: &Graph) -> BTreeSet<Vec<&str>> {
 }
 
 fn reachable<'a>(graph: &'a Graph, from: &'a str) -> BTreeSet<&'a str> {
-    let (mut reached, mut pending) = (BTreeSet::new(), vec![from]);
+    let mut reached = BTreeSet::new();
+    let mut pending = vec![from];
     while let Some(file) = pending.pop() {
         let is_own = |next: &str| file.strip_suffix("mod.rs").is_some_and(|folder| next.starts_with(folder));
         pending.extend(

@@ -337,7 +337,8 @@ fn anchors(text: &str) -> Vec<String> {
             continue;
         }
         let base = slug(title);
-        let (mut anchor, mut repeats) = (base.clone(), 0);
+        let mut anchor = base.clone();
+        let mut repeats = 0;
         while anchors.contains(&anchor) {
             repeats += 1;
             anchor = format!("{base}-{repeats}");
@@ -417,7 +418,8 @@ fn listed(text: &str, key: &str) -> Vec<String> {
 #[test]
 fn mutants_are_of_what_exists() {
     let read = |name: &str| fs::read_to_string(root().join(name)).unwrap_or_else(|e| panic!("{name}: {e}"));
-    let (settings, workspace) = (read(".cargo/mutants.toml"), read("Cargo.toml"));
+    let settings = read(".cargo/mutants.toml");
+    let workspace = read("Cargo.toml");
     let globs = listed(&settings, "examine_globs");
     assert_eq!(globs.len(), 3, "consensus, replica and store");
     for glob in globs {

@@ -49,7 +49,7 @@ fn what_ships_keeps_its_promises() {
     assert!(!porcupine_refuses(&history.operations), "Porcupine shows that there is no order");
     let checked = |what: &str| summary["checked"][what].as_u64().expect("it is a number");
     assert!(checked("watches") > 0, "{summary}");
-    assert!(summary["enough"] == false || checked("events") > 0 && checked("leases") > 0, "{summary}");
+    assert!(summary["enough"] == false || (checked("events") > 0 && checked("leases") > 0), "{summary}");
     let report = fs::read_to_string(out.join("report.html")).expect("there is a report");
     // How much happens in that time depends on the machine.
     let verdict = if summary["enough"] == true {
@@ -191,7 +191,8 @@ fn planted_mistakes_are_convicted() {
         let program = program_with(mistake, &scratch.0);
         let program = program.to_str().expect("it is text");
         let found = (0..ATTEMPTS).find_map(|seed| {
-            let (out, seed) = (scratch.0.join(seed.to_string()), seed.to_string());
+            let out = scratch.0.join(seed.to_string());
+            let seed = seed.to_string();
             let arguments = ["--server", program, "--faults", faults, "--minutes", "0.25", "--seed", &seed];
             let (status, summary) = torture(&out, &arguments);
             let is_found = summary["findings"].as_array().is_some_and(|findings| !findings.is_empty());

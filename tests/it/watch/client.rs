@@ -89,7 +89,8 @@ impl Connection {
     }
 
     async fn open<O: Message + Default + 'static>(&self, method: &str) -> Call<O> {
-        let ((requests, body), mut channel) = (channel::Channel::<Bytes>::new(1), self.channel.clone());
+        let (requests, body) = channel::Channel::<Bytes>::new(1);
+        let mut channel = self.channel.clone();
         let mut request = http::Request::post(method).header("content-type", "application/grpc");
         for (name, value) in &self.metadata {
             request = request.header(*name, *value);
@@ -166,7 +167,8 @@ impl<O: Message + Default + 'static> Call<O> {
             if let Some(status) = Status::from_header_map(response.headers()) {
                 return Err(status);
             }
-            let (decoder, code) = (ProstCodec::<(), O>::default().decoder(), response.status());
+            let decoder = ProstCodec::<(), O>::default().decoder();
+            let code = response.status();
             self.replies =
                 Some(Streaming::new_response(decoder, response.into_body(), code, None, Some(usize::MAX)));
         }

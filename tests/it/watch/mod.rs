@@ -187,7 +187,8 @@ async fn a_stalled_stream_loses_nothing_and_blocks_nothing() {
     const WATCHERS: i64 = 40;
     let (_cluster, member) = single_member("watch-stalled", &[]);
     let connection = Connection::to(&member).await;
-    let (mut stalled, mut other) = (connection.watch().await, connection.watch().await);
+    let mut stalled = connection.watch().await;
+    let mut other = connection.watch().await;
     // Different ranges share no bytes, so a queue of all events would take 320 MiB.
     for at in 0..WATCHERS {
         stalled.create(WatchCreateRequest { range_end: format!("z{at}").into(), ..key("k/") }).await;
@@ -218,7 +219,8 @@ async fn a_stalled_stream_loses_nothing_and_blocks_nothing() {
 async fn the_requests_of_a_stalled_stream_wait() {
     let (_cluster, member) = single_member("watch-unread", &[]);
     let connection = Connection::to(&member).await;
-    let (mut stalled, mut other) = (connection.watch().await, connection.watch().await);
+    let mut stalled = connection.watch().await;
+    let mut other = connection.watch().await;
     connection.put("k/a", vec![7; MIB]).await;
     stalled.create(prefix(2)).await;
     await_metric(&member, "etcd_debugging_mvcc_events_total", |count| count == 1).await;
@@ -244,7 +246,8 @@ async fn stalled_streams_end_when_they_fill_the_backlog() {
     }
     delete_prefix(&connection).await;
     // Each stream reads the history by itself and holds 16 MiB, which makes 1 GiB.
-    let (before, mut streams) = (metric(&member, MEMORY), Vec::new());
+    let before = metric(&member, MEMORY);
+    let mut streams = Vec::new();
     for _ in 0..64 {
         let mut stream = connection.watch().await;
         stream.request(CreateRequest(WatchCreateRequest { prev_kv: true, ..prefix(18) })).await;
@@ -340,8 +343,8 @@ async fn a_client_resumes_at_another_member_until_the_quorum_is_lost() {
     writer.put("k/b", "").await;
     let last = writer.put("k/c", "").await;
     let connection = Connection::to(&c).await;
-    let (mut strict, mut lenient) =
-        (connection.with("hasleader", "true").watch().await, connection.watch().await);
+    let mut strict = connection.with("hasleader", "true").watch().await;
+    let mut lenient = connection.watch().await;
     for stream in [&mut lenient, &mut strict] {
         stream.create(prefix(received + 1)).await;
         expect_revisions(stream, received + 1..=last).await;
@@ -356,7 +359,8 @@ async fn a_client_resumes_at_another_member_until_the_quorum_is_lost() {
 async fn a_member_with_open_streams_stops_gracefully() {
     let (_cluster, member) = single_member("watch-stop", &[]);
     let connection = Connection::to(&member).await;
-    let (mut idle, mut stalled) = (connection.watch().await, connection.watch().await);
+    let mut idle = connection.watch().await;
+    let mut stalled = connection.watch().await;
     idle.create(key("a")).await;
     stalled.create(prefix(0)).await;
     connection.put("k/a", vec![7; MIB]).await;

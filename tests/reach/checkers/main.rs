@@ -146,7 +146,8 @@ fn main() {
     };
     let watch = Arc::new(Watch::default());
     if let Some(limit) = env::args().nth(2) {
-        let (limit, watch) = (limit.parse().expect("the limit is a number of seconds"), watch.clone());
+        let limit = limit.parse().expect("the limit is a number of seconds");
+        let watch = watch.clone();
         thread::spawn(move || {
             while cpu_seconds() < limit {
                 thread::sleep(Duration::from_millis(200));

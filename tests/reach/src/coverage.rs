@@ -70,7 +70,8 @@ impl fmt::Display for Tally {
 
 /// For each file, whether each of its executable lines ran.
 fn parse(lcov: &str) -> Result<BTreeMap<PathBuf, BTreeMap<usize, bool>>> {
-    let (mut files, mut file) = (BTreeMap::<_, BTreeMap<_, _>>::new(), PathBuf::new());
+    let mut files = BTreeMap::<_, BTreeMap<_, _>>::new();
+    let mut file = PathBuf::new();
     for record in lcov.lines() {
         if let Some(path) = record.strip_prefix("SF:") {
             file = fs::canonicalize(path).unwrap_or_default();

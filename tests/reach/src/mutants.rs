@@ -30,7 +30,8 @@ struct Options {
 
 fn parse(arguments: &[&str]) -> Option<Options> {
     let jobs = thread::available_parallelism().map_or(1, NonZeroUsize::get);
-    let (mut options, mut arguments) = (Options { count: 60, jobs, ..Options::default() }, arguments.iter());
+    let mut options = Options { count: 60, jobs, ..Options::default() };
+    let mut arguments = arguments.iter();
     while let Some(&argument) = arguments.next() {
         match argument {
             "--seed" => options.seed = arguments.next()?.parse().ok()?,
@@ -82,7 +83,8 @@ pub(crate) fn run(place: &Path, arguments: &[&str]) -> Result<bool> {
     if !only_list {
         log.try_lock().map_err(|_| format!("another run is using {}", place.display()))?;
     }
-    let (tree, program) = (file("tree"), file("checkers"));
+    let tree = file("tree");
+    let program = file("checkers");
     let digest = if only_list { String::new() } else { schemata::copy_tree(&tree)? };
     let sources = source::read_all(if only_list { Path::new(".") } else { &tree })?;
     let all: Vec<_> = sources.iter().flat_map(operators::find).collect();
@@ -150,14 +152,16 @@ pub(crate) fn run(place: &Path, arguments: &[&str]) -> Result<bool> {
         trial::in_parallel(&pending, jobs, |(number, id, module, description)| {
             let start = Instant::now();
             let result = trial::test(&program, &checkers, *number, module)?;
-            let (done, seconds) = (done.fetch_add(1, Ordering::Relaxed) + 1, start.elapsed().as_secs());
+            let done = done.fetch_add(1, Ordering::Relaxed) + 1;
+            let seconds = start.elapsed().as_secs();
             eprintln!("[{done}/{}] {} after {seconds} s: {description}", pending.len(), verdict(&result).0);
             Ok((&log).write_all(format!("{id} {digest} {result}\n").as_bytes())?)
         })?;
     }
 
     let results = read_results(&file("results"))?;
-    let (mut totals, mut missed) = (BTreeMap::<&str, usize>::new(), 0);
+    let mut totals = BTreeMap::<&str, usize>::new();
+    let mut missed = 0;
     for (_, mutant) in &sample {
         let (verdict, detail) = verdict(&results[&mutant.id].1);
         println!("{mutant}\n    {verdict}: {detail}");
@@ -174,7 +178,8 @@ pub(crate) fn run(place: &Path, arguments: &[&str]) -> Result<bool> {
         println!("{verdict:<10} {:>4}", totals.get(verdict).unwrap_or(&0));
     }
     let found: usize = FOUND.iter().filter_map(|verdict| totals.get(verdict)).sum();
-    let (size, harmless) = (sample.len(), sample.len() - found - missed);
+    let size = sample.len();
+    let harmless = sample.len() - found - missed;
     println!("{size} of {} mutants: {found} found, {harmless} harmless, {missed} missed", all.len());
     Ok(missed == 0)
 }

@@ -88,7 +88,8 @@ impl Finder<'_> {
         after: &str,
     ) {
         let Some((function, function_lines)) = self.function.clone() else { return };
-        let (source, bytes) = (self.source, bytes(node));
+        let source = self.source;
+        let bytes = bytes(node);
         let original = source.text[bytes.clone()].split_whitespace().collect::<Vec<_>>().join(" ");
         let description = format!("{function}: {change} `{original}`");
         let key = format!("{} {}", source.path, description.replace(' ', ""));
@@ -256,7 +257,8 @@ pub(crate) fn write_switches(source: &Source, mutants: &[&Mutant<'_>]) -> String
         changes.extend(operator.iter().map(|(old, new)| (old.start, 2, 0, old.end, fill(new))));
     }
     changes.sort();
-    let (mut text, mut copied) = (String::new(), 0);
+    let mut text = String::new();
+    let mut copied = 0;
     for (start, _, _, end, new) in changes {
         text.extend([&source.text[copied..start], &new]);
         copied = end;

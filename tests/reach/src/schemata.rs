@@ -24,7 +24,8 @@ pub(crate) fn copy_tree(tree: &Path) -> Result<String> {
         fs::remove_dir_all(tree)?;
     }
     for path in paths.into_iter().filter(|path| Path::new(path).is_file()) {
-        let (content, copy) = (fs::read(path)?, tree.join(path));
+        let content = fs::read(path)?;
+        let copy = tree.join(path);
         fs::create_dir_all(copy.parent().unwrap_or(tree))?;
         fs::write(copy, &content)?;
         if INPUTS.iter().any(|input| path.starts_with(input)) && !path.ends_with(".md") {
@@ -91,7 +92,8 @@ impl Builder<'_> {
         count: usize,
         program: &Path,
     ) -> Result<Vec<&'m Mutant<'m>>> {
-        let (mut candidates, mut sample) = (candidates.iter(), Vec::new());
+        let mut candidates = candidates.iter();
+        let mut sample = Vec::new();
         loop {
             // Spare mutants usually save a round.
             if sample.len() < count {

@@ -42,7 +42,8 @@ pub(crate) fn in_parallel<T: Sync, R: Send>(
     jobs: usize,
     work: impl Fn(&T) -> Result<R> + Sync,
 ) -> Result<Vec<R>> {
-    let (queue, results) = (Mutex::new(items.iter()), Mutex::new(Vec::new()));
+    let queue = Mutex::new(items.iter());
+    let results = Mutex::new(Vec::new());
     let next = || queue.lock().expect("no thread panics").next();
     thread::scope(|scope| {
         for _ in 0..jobs {

@@ -172,7 +172,8 @@ impl Shared<'_> {
     }
 
     fn line(&self) -> String {
-        let (name, seconds) = (self.configuration.name, self.start.elapsed().as_secs_f64());
+        let name = self.configuration.name;
+        let seconds = self.start.elapsed().as_secs_f64();
         let steps = self.steps.load(Ordering::Relaxed) as f64;
         let memory = resident_bytes().map_or(String::new(), |bytes| format!(" | {} MiB", bytes >> 20));
         format!("{name} {:.1} M steps, {:.0} k/s{memory}", steps / 1e6, steps / seconds.max(1e-3) / 1e3)
@@ -213,7 +214,9 @@ pub fn simulate<P: Subject>(
 ) -> Report {
     // Every state names it. There are as many as runs.
     let configuration = configuration.kept();
-    let (start, start_core, bug) = (Instant::now(), process_seconds(), active());
+    let start = Instant::now();
+    let start_core = process_seconds();
+    let bug = active();
     let shared = Shared {
         configuration,
         seed,

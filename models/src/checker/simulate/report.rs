@@ -162,7 +162,8 @@ pub fn summary(reports: &[Report]) -> String {
 #[must_use]
 pub fn json(reports: &[Report]) -> Value {
     let sum = |of: fn(&Report) -> f64| reports.iter().map(of).sum::<f64>();
-    let (steps, core_seconds) = (sum(|report| report.tally.steps as f64), sum(|report| report.core_seconds));
+    let steps = sum(|report| report.tally.steps as f64);
+    let core_seconds = sum(|report| report.core_seconds);
     let run = RunJson {
         steps: reports.iter().map(|report| report.tally.steps).sum(),
         seconds: sum(|report| report.seconds),

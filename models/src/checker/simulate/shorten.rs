@@ -29,7 +29,8 @@ impl<P: Subject> Shortening<P> {
         self.tries += 1;
         let memo = &mut self.memo;
         let mut state = environment::found(memo, self.configuration);
-        let (mut played, mut possible) = (Vec::new(), Vec::new());
+        let mut played = Vec::new();
+        let mut possible = Vec::new();
         for action in actions {
             if state.violated.is_some() {
                 break;
@@ -64,12 +65,16 @@ pub(super) fn shorten<P: Subject>(configuration: &'static Configuration, failure
     let mut best = failure;
     let mut chunk = best.actions.len().div_ceil(2);
     while chunk > 0 && shortening.tries < TRIES_MAX {
-        let (mut at, mut is_shorter) = (0, false);
+        let mut at = 0;
+        let mut is_shorter = false;
         while at < best.actions.len() && shortening.tries < TRIES_MAX {
             let end = (at + chunk).min(best.actions.len());
             let rest = [&best.actions[..at], &best.actions[end..]].concat();
             match shortening.play(&rest) {
-                Some(shorter) => (best, is_shorter) = (shorter, true),
+                Some(shorter) => {
+                    best = shorter;
+                    is_shorter = true;
+                }
                 None => at = end,
             }
         }

@@ -123,7 +123,8 @@ impl Choices {
         if is_other {
             let find = |actions: &mut _| environment::between_members(state, outlook, actions);
             self.places[BETWEEN].look(inclination, find);
-            (self.outlook, self.of_a_packet) = (Some(*outlook), None);
+            self.outlook = Some(*outlook);
+            self.of_a_packet = None;
         }
     }
 
@@ -134,7 +135,8 @@ impl Choices {
         inclination: &Inclination,
         random: &mut Random,
     ) -> Option<Action> {
-        let (outlook, busy) = (self.outlook.as_ref()?, state.parts.busy());
+        let outlook = self.outlook.as_ref()?;
+        let busy = state.parts.busy();
         let [on_link, others @ ..] = &mut self.places;
         let look_at = |link, place: &mut Place| {
             place.look(inclination, |actions| environment::on_link(state, outlook, link, actions));

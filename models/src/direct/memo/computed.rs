@@ -12,9 +12,12 @@ impl<P: Subject> Memo<P> {
         id: usize,
         event: &Event,
     ) -> Result<bool, Broken> {
-        let (bug, configuration, count, losing) =
-            (self.bug, state.configuration, state.count(), self.losing(state));
-        let (parts, is_plain) = (state.parts.owned_mut(), self.stepping == Stepping::Plain);
+        let bug = self.bug;
+        let configuration = state.configuration;
+        let count = state.count();
+        let losing = self.losing(state);
+        let parts = state.parts.owned_mut();
+        let is_plain = self.stepping == Stepping::Plain;
         let member = &mut parts.members[id];
         // A replica knows what it asked for and has not heard of. So if it is the same, so is all around it.
         let hash = |member: &Member<P>| match is_plain {
@@ -41,7 +44,8 @@ impl<P: Subject> Memo<P> {
         if is_plain || has_moved {
             // It learns where it is.
             std::mem::swap(&mut parts.ledger, &mut self.no_ledger);
-            let (known, replay) = (&mut self.no_ledger, &mut self.tables.replay);
+            let known = &mut self.no_ledger;
+            let replay = &mut self.tables.replay;
             let before = before.as_ref().unwrap_or(&state.member(id).standing);
             let learns =
                 || guarded_check(|| check_cluster(before, midway.as_deref(), id, state, told, known, replay));

@@ -81,12 +81,14 @@ impl<P: Subject> Tables<P> {
     ) -> Result<Vec<(VerdictKey, Learned)>, Broken> {
         let mut images: Vec<(VerdictKey, Learned)> = Vec::new();
         for (number, renaming) in renamings.iter() {
-            let (mut image, row) = (state.clone(), state.parts.row());
+            let mut image = state.clone();
+            let row = state.parts.row();
             let image_of = |member: Interned<Member<P>>| self.members.named(member.image_hash(number));
             let mut members: Vec<_> =
                 (0..state.count()).map(|at| image_of(row.member(renaming.origin(at)))).collect();
             // The context is still that of before the step.
-            let (before, id) = (image_of(before), renaming.position(id));
+            let before = image_of(before);
+            let id = renaming.position(id);
             let after = std::mem::replace(&mut members[id], before);
             let ledger = self.ledgers.named(row.context().ledger.image_hash(number));
             *image.parts.row_mut() = Row::new(&members, self.context(members.iter().copied(), ledger));

@@ -35,7 +35,8 @@ impl<K: Hash + Eq, V> Lookup<K, V> {
     /// Where a key is, with its value, or else where it belongs.
     #[inline(always)]
     fn find(&self, key: &K) -> (usize, Option<&V>) {
-        let (mut hasher, mask) = (Mixed::default(), self.places.len().wrapping_sub(1));
+        let mut hasher = Mixed::default();
+        let mask = self.places.len().wrapping_sub(1);
         key.hash(&mut hasher);
         #[allow(clippy::cast_possible_truncation)] // only its low bits are used
         let mut at = hasher.finish() as usize & mask;
@@ -83,7 +84,8 @@ mod tests {
         /// Some keys come again, and many want the last place, after which comes the first.
         #[test]
         fn it_is_a_map(keys in prop::collection::vec(prop_oneof![0_u64..40, (0_u64..40).prop_map(|key| !(key << 32))], 0..200)) {
-            let (mut lookup, mut map) = (Lookup::default(), HashMap::new());
+            let mut lookup = Lookup::default();
+            let mut map = HashMap::new();
             for (value, key) in keys.into_iter().enumerate() {
                 prop_assert_eq!(lookup.get(&key), map.get(&key));
                 lookup.insert(key, value);

@@ -225,7 +225,8 @@ impl<P: Subject> Memo<P> {
         to: usize,
         position: u8,
     ) -> Shared<Packet> {
-        let (network, at) = (state.configuration.network, state.link(from, to));
+        let network = state.configuration.network;
+        let at = state.link(from, to);
         if self.stepping != Stepping::Memoised {
             return state.parts.owned_mut().on_link(at, |queue| queue.take(position));
         }

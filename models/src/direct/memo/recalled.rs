@@ -149,7 +149,8 @@ impl<P: Subject> Tables<P> {
         before: Interned<Member<P>>,
         event: &Event,
     ) -> (StepKey, Known<P>) {
-        let (mut member, mut outcome) = (Member::clone(&before), Outcome::default());
+        let mut member = Member::clone(&before);
+        let mut outcome = Outcome::default();
         P::run(configuration, sync, &mut member, event, &mut outcome);
         let Outcome { before: stood, midway, sent, told, noted, verdict, .. } = outcome;
         let has_panicked = verdict.as_ref().is_err_and(|broken| broken.property == NO_PANIC);
@@ -172,7 +173,8 @@ impl<P: Subject> Tables<P> {
 
     #[cold]
     fn learn_push(&mut self, network: Network, link: Link, packet: Interned<Packet>) -> Interned<Queue> {
-        let (mut packets, mut rest) = (Vec::new(), Link::default());
+        let mut packets = Vec::new();
+        let mut rest = Link::default();
         if let Some(queue) = link.queue() {
             packets.clone_from(&queue.packets);
             if network == Network::Fifo {
@@ -209,8 +211,10 @@ impl<P: Subject> Tables<P> {
         moved: Interned<Move<P>>,
         state: &State<P>,
     ) -> (VerdictKey, Learned) {
-        let (Move { told, id, midway, .. }, mut ledger) = (&*moved, state.ledger().clone());
-        let (before, midway) = (&before.standing, midway.as_deref());
+        let Move { told, id, midway, .. } = &*moved;
+        let mut ledger = state.ledger().clone();
+        let before = &before.standing;
+        let midway = midway.as_deref();
         let verdict =
             guarded_check(|| check_cluster(before, midway, *id, state, told, &mut ledger, &mut self.replay));
         let learned = verdict.map(|()| {
@@ -231,7 +235,8 @@ impl<P: Subject> Memo<P> {
         id: usize,
         event: &Event,
     ) -> Result<bool, Broken> {
-        let (configuration, losing) = (state.configuration, self.losing(state));
+        let configuration = state.configuration;
+        let losing = self.losing(state);
         let row = state.parts.row_mut();
         let before = row.member(id);
         let key = StepKey::new(id, before, event, sync);

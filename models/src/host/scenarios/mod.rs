@@ -453,7 +453,8 @@ impl Scenario {
         settings.limits.remembered_forwards_max = 1;
         settings.ids_per_generation = 2;
         settings.initial_releases = self.releases.to_vec();
-        (settings.first_spare, settings.is_sharded) = (self.first_spare, self.is_sharded);
+        settings.first_spare = self.first_spare;
+        settings.is_sharded = self.is_sharded;
         settings.regions = self.regions;
         settings.forwards_max = self.forwards_max.unwrap_or(settings.forwards_max);
         let mut cluster = Cluster::new(settings, empty_engine(), FIRST_SEED);

@@ -113,8 +113,10 @@ fn ensure(holds: bool, refusal: &'static str) -> Verdict {
 impl<V: Clone + Debug + Ord + Hash> Cluster<V> {
     /// A cluster of replicas that hold nothing.
     pub fn new(count: usize) -> Cluster<V> {
-        let (committed, open, cuts, electorate) =
-            (vec![], BTreeSet::new(), Links::new(), vec![(0..count).collect()]);
+        let committed = vec![];
+        let open = BTreeSet::new();
+        let cuts = Links::new();
+        let electorate = vec![(0..count).collect()];
         let start = |id: usize| (id, Obey(PhantomData).on_start(id.into(), &None, &mut Out::new()));
         Cluster { committed, open, cuts, replicas: (0..count).map(start).collect(), electorate }
     }

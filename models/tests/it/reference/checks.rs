@@ -110,7 +110,8 @@ where
             ensure(applied.index <= durable, || {
                 format!("{id} applied {applied} and synced only up to {durable}")
             })?;
-            let (held, expected) = (State::of_store(member.machine()), self.reference.state(applied.index));
+            let held = State::of_store(member.machine());
+            let expected = self.reference.state(applied.index);
             ensure(Some(&held) == expected.as_ref(), || {
                 format!("{id} holds at {applied}\n{held:?}\nand not\n{expected:?}")
             })?;

@@ -65,7 +65,8 @@ fn config() -> Config {
 #[test]
 fn a_cluster_follows_the_abstract_reference() {
     let config = config();
-    let (cases, seed) = (config.cases, config.rng_seed);
+    let cases = config.cases;
+    let seed = config.rng_seed;
     let mut totals = Stats::default();
     let totals_of = std::cell::RefCell::new(&mut totals);
     let failed = quietly(|| {

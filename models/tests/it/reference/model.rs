@@ -154,7 +154,8 @@ impl State {
             Target::ModRevision(right) => (row.map_or(0, |row| row.modified), *right),
             Target::Lease(_) => unreachable!("this test has no leases"),
         };
-        let (left, right) = (i128::from(left), i128::from(right));
+        let left = i128::from(left);
+        let right = i128::from(right);
         match compare.relation {
             Relation::Equal => left == right,
             Relation::NotEqual => left != right,

@@ -336,7 +336,8 @@ where
         }
         let (request, waiting) =
             self.waiting.iter().nth(place % self.waiting.len()).expect("counted modulo the length");
-        let (request, at) = (*request, waiting.at);
+        let request = *request;
+        let at = waiting.at;
         self.note(format!("cancel r{}", request.0));
         self.cluster.cancel(at, request);
     }

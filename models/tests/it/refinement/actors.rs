@@ -30,7 +30,8 @@ fn counts(report: &Report) -> (usize, usize, usize) {
 #[test]
 fn the_actor_model_is_exhausted_with_frozen_counts() {
     let layer = auxiliary::named("actors-quick").expect("it exists");
-    let (first, second) = (layer.check(None, &Watch::default()), layer.check(None, &Watch::default()));
+    let first = layer.check(None, &Watch::default());
+    let second = layer.check(None, &Watch::default());
     assert_eq!(first.verdict, Verdict::Holds, "{}", first.line());
     assert_eq!(counts(&first), (31_827, 90_817, 29), "the reachable states changed");
     assert_eq!(counts(&first), counts(&second), "two runs differ");

@@ -88,7 +88,9 @@ proptest! {
     /// The abstract cluster runs by itself here, and predicts each server's log, commit index and value.
     #[test]
     fn the_abstract_cluster_predicts_the_servers(operations in operations()) {
-        let (mut walk, mut cluster, mut proposed) = (Walk::new(Workload::Copy), Cluster::<u8>::new(IDS.len()), 0);
+        let mut walk = Walk::new(Workload::Copy);
+        let mut cluster = Cluster::<u8>::new(IDS.len());
+        let mut proposed = 0;
         let setup = walk.state.committed().len();
         for operation in operations {
             let (text, action) = match operation {

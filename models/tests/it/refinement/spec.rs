@@ -14,7 +14,8 @@ const FROZEN: &[(usize, u8, (usize, usize, usize))] =
 fn the_abstract_cluster_is_exhausted_with_frozen_counts() {
     for (replicas, values, frozen) in FROZEN {
         let run = || exhaust("abstract", None, || Bounds::new(*replicas, *values));
-        let (first, second) = (run(), run());
+        let first = run();
+        let second = run();
         let counts = (first.distinct_states, first.transitions, first.depth);
         assert_eq!(first.verdict, Verdict::Holds, "{}", first.line());
         assert_eq!(counts, *frozen, "{replicas} replicas, {values} values");

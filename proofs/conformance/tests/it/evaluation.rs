@@ -109,7 +109,8 @@ fn actions_do_what_their_text_says() {
     let spec = spec();
     let protocol = Protocol::new(&spec, &sizes()).expect("every formula has a reading");
     let mut random = Random::new(7);
-    let (mut state, mut taken) = (protocol.initial().clone(), 0);
+    let mut state = protocol.initial().clone();
+    let mut taken = 0;
     for _ in 0..60_000 {
         let action = random.pick(&spec.actions);
         let draw = |(_, sort): &(String, String)| {
@@ -126,7 +127,8 @@ fn actions_do_what_their_text_says() {
         let expected = literal.take(action, &parameters);
         assert_eq!(fast.clone().map_err(|refusal| refusal.guard), expected, "{} {parameters:?}", action.name);
         if let Ok(next) = fast {
-            (state, taken) = (next, taken + 1);
+            state = next;
+            taken += 1;
         }
     }
     assert!(taken > 30, "only {taken} actions happened");
@@ -140,7 +142,8 @@ fn invariants_say_what_their_text_says() {
     let protocol = Protocol::new(&spec, &sizes()).expect("every formula has a reading");
     let mut random = Random::new(11);
     let formulas: Vec<_> = spec.invariants.iter().chain(&spec.theorems).collect();
-    let (mut kept, mut broken) = (0, 0);
+    let mut kept = 0;
+    let mut broken = 0;
     for round in 0..12 {
         let mut state = protocol.initial().clone();
         for table in protocol.layout.tables() {

@@ -12,11 +12,13 @@ const STEPS: u64 = 2000;
 #[test]
 fn steps_of_simulated_worlds_are_steps_of_the_protocol_and_keep_what_is_proved() {
     let simulation = Simulation::new(STEPS, 500).expect("the spec can be read");
-    let (mut steps, mut judged) = (0, 0);
+    let mut steps = 0;
+    let mut judged = 0;
     for seed in 0..40 {
         let world = simulation.follow(seed);
         assert!(!matches!(world.end, End::Found { .. }), "{world:#?}");
-        (steps, judged) = (steps + world.steps, judged + world.judged);
+        steps += world.steps;
+        judged += world.judged;
     }
     assert!(steps > 2_000 && judged > 0, "only {steps} steps, and {judged} of them judged");
 }

@@ -34,7 +34,7 @@ impl Local {
     ) -> Result<(), Status> {
         let engine = self.member.client.engine();
         let is_paused = self.member.client.engine_monitor().conversion_needs_bytes().is_some();
-        if !engine.is_on_disk() || !is_paused && self.member.client.level() >= Level::QUEUES {
+        if !engine.is_on_disk() || (!is_paused && self.member.client.level() >= Level::QUEUES) {
             return Ok(());
         }
         let (limit_bytes, condition) = if is_paused {

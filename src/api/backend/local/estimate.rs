@@ -82,7 +82,8 @@ impl Footprint {
 
     /// The size of the response, or some size above the limit.
     fn size(&self, view: &Walk<'_>) -> Result<usize, Status> {
-        let (latest, mut bytes) = (view.position().revision, 0);
+        let latest = view.position().revision;
+        let mut bytes = 0;
         for (range, named) in &self.returned {
             if named.is_some() && *named < Meta::of(view)?.compacted {
                 continue;

@@ -45,7 +45,8 @@ pub(crate) struct Local {
 impl Local {
     /// Returns the view that a read sees, if it gives the caller what the read needs.
     pub(super) async fn view(&self, need: Need<'_>, routing: &Routing) -> Result<Arc<SharedEngine>, Status> {
-        let (client, least) = (&self.member.client, routing.min_revision()?.unwrap_or(Revision::FIRST));
+        let client = &self.member.client;
+        let least = routing.min_revision()?.unwrap_or(Revision::FIRST);
         if !routing.is_serializable {
             client.catch_up().await.map_err(errors::failed)?;
         }
@@ -90,8 +91,8 @@ impl Local {
         let reservation = self.reserve_for_write(Footprint::of_delete(&delete), share).await?;
         let (response, stamp) =
             self.member.submit_stamped(&kv::Command::new(kv::Op::Del(delete)).into()).await?;
-        let (header, is_short) =
-            (self.member.header(response.revision), response.size_bytes() <= SHORT_BYTES);
+        let header = self.member.header(response.revision);
+        let is_short = response.size_bytes() <= SHORT_BYTES;
         let Outcome::Store(kv::Outcome::Deleted(outcome)) = response.outcome else {
             unreachable!("unexpected response to a delete: {response:?}")
         };
@@ -107,7 +108,8 @@ impl Local {
         share: &Share,
         encode: impl Fn(TxnOutcome, ResponseHeader) -> Reply + Send + 'static,
     ) -> Result<Reply, Status> {
-        let (mut writes, mut is_deep) = (false, false);
+        let mut writes = false;
+        let mut is_deep = false;
         for_each_op(&txn, &mut |op| match op.key_use() {
             KeyUse::Reads(_) => {}
             KeyUse::Sets(_) | KeyUse::Deletes(_) => writes = true,
@@ -119,7 +121,8 @@ impl Local {
         if !writes {
             let view = self.view(Need::Txn(&txn), routing).await?;
             let reservation = reserve_for_read(&txn, &view, share).await?;
-            let (header, is_short) = (self.member.header(view.position().revision), reads_single_keys(&txn));
+            let header = self.member.header(view.position().revision);
+            let is_short = reads_single_keys(&txn);
             let reply = share
                 .walk(&view, is_short, move |view| Ok(encode(evaluate_txn(view, &txn)?, header.clone())));
             return Ok(reply.await?.with_reservation(reservation));
@@ -132,8 +135,8 @@ impl Local {
         } else {
             (Box::pin(self.submit_at_level_1(txn, share)).await?, None)
         };
-        let (header, is_short) =
-            (self.member.header(response.revision), response.size_bytes() <= SHORT_BYTES);
+        let header = self.member.header(response.revision);
+        let is_short = response.size_bytes() <= SHORT_BYTES;
         let Response { outcome: Outcome::Txn(outcome), .. } = response else {
             unreachable!("unexpected response to a transaction: {response:?}")
         };
@@ -159,14 +162,16 @@ impl Local {
     }
 
     pub(super) fn backup(&self) -> Result<(WriteBackup, Revision), Status> {
-        let (view, configuration) =
-            (self.member.client.view(), self.member.client.raft_status().configuration.clone());
+        let view = self.member.client.view();
+        let configuration = self.member.client.raft_status().configuration.clone();
         caller::require(&view, Need::Root)?;
-        let (cluster, revision) = (self.member.cluster, view.position().revision);
+        let cluster = self.member.cluster;
+        let revision = view.position().revision;
         let write = move |send: SendChunk<'_>| {
             // As in etcd, the checksum at the end does not count.
             let remaining = Cell::new(backup::content_bytes(&view, &configuration)?);
-            let (send, sent_at) = (RefCell::new(send), Cell::new(Instant::now()));
+            let send = RefCell::new(send);
+            let sent_at = Cell::new(Instant::now());
             let send = |blob: &[u8]| {
                 remaining.set(remaining.get().saturating_sub(blob.len() as u64));
                 let sent = send.borrow_mut()(blob, remaining.get());

@@ -38,7 +38,8 @@ fn overlaps(txn: &Txn) -> Vec<(KeyRange, usize)> {
     });
     edges.sort_unstable();
 
-    let (mut overlaps, mut depth) = (Vec::new(), 0);
+    let mut overlaps = Vec::new();
+    let mut depth = 0;
     for (at, (key, starts)) in edges.iter().enumerate() {
         depth = if *starts { depth + 1 } else { depth - 1 };
         let next = edges.get(at + 1).map(|(next, _)| next);
@@ -62,7 +63,8 @@ fn check(
 ) -> Result<(), Status> {
     let mut puts: Vec<&Bytes> = puts.iter().collect();
     puts.sort_unstable();
-    let (mut puts, mut left) = (&puts[..], EXTRA_VISITS_MAX);
+    let mut puts = &puts[..];
+    let mut left = EXTRA_VISITS_MAX;
     for (keys, extra) in overlaps {
         let (KeyRange::One(from) | KeyRange::Between(from, _) | KeyRange::From(from)) = keys;
         puts = &puts[puts.partition_point(|key| *key < from)..];
@@ -81,7 +83,8 @@ impl Local {
         if overlaps.is_empty() {
             return Ok(());
         }
-        let (mut puts, mut walks_history) = (Vec::new(), false);
+        let mut puts = Vec::new();
+        let mut walks_history = false;
         for_each_op(txn, &mut |op| match op {
             _ if let KeyUse::Sets(key) = op.key_use() => puts.push(key.clone()),
             Op::Range(range, Some(_)) => walks_history |= !matches!(range.keys, KeyRange::One(_)),

@@ -49,7 +49,8 @@ impl Source {
     ) -> Result<(RangeOutcome, Answer), TxnError> {
         let txn = to_txn(Op::Range(range, at.map(|(_, revision)| revision)));
         let (mut answer, _) = self.runtime.block_on(self.shards.execute(
-            (txn, Arc::clone(&self.caller)),
+            txn,
+            Arc::clone(&self.caller),
             at.map(|(group, _)| group),
             false,
         ))?;
@@ -158,7 +159,8 @@ impl View for Merged {
     }
 
     fn range(&self, _: &KeyRange) -> impl Iterator<Item = Result<KeyValue, EngineError>> {
-        let (mut firsts, mut due) = (BTreeMap::new(), Vec::from_iter(0..self.groups.borrow().len()));
+        let mut firsts = BTreeMap::new();
+        let mut due = Vec::from_iter(0..self.groups.borrow().len());
         std::iter::from_fn(move || {
             let failed = |status: Status| {
                 let reason = status.message().to_owned();
@@ -203,13 +205,14 @@ impl Sharded {
             caller: caller::current(),
             runtime: Handle::current(),
         };
-        let (member, configuration) =
-            (Arc::clone(&self.member), self.member.client.raft_status().configuration.clone());
+        let member = Arc::clone(&self.member);
+        let configuration = self.member.client.raft_status().configuration.clone();
         Box::new(move |send_chunk| {
             let meta = source.runtime.block_on(member.read())?;
             permits::<Shipped>(&meta, &source.caller, Need::Root)?;
             let merged = Merged::open(source, &Accounts::of(&meta)?)?;
-            let (keys, mut sent_bytes) = (merged.keys_left.get(), 0);
+            let keys = merged.keys_left.get();
+            let mut sent_bytes = 0;
             let mut send = |blob: &[u8]| {
                 sent_bytes += blob.len() as u64;
                 // An estimate, from the keys so far.

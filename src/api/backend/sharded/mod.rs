@@ -65,9 +65,10 @@ impl Sharded {
         let mut writes = false;
         for_each_op(&txn, &mut |op| writes |= matches!(op, Op::Put(_) | Op::Delete(_)));
         let (Answer { outcome, revisions }, _admission) =
-            self.shards.execute((txn, caller::current()), pinned, may_be_stale).await?;
+            self.shards.execute(txn, caller::current(), pinned, may_be_stale).await?;
         let revision = if let [(_, Some(revision))] = revisions[..] { revision } else { Revision(0) };
-        let (header, size_bytes) = (self.member.header(revision), txn_bytes(&outcome));
+        let header = self.member.header(revision);
+        let size_bytes = txn_bytes(&outcome);
         if size_bytes <= SHORT_BYTES {
             return Ok(encode(outcome, header));
         }

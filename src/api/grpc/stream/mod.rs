@@ -56,7 +56,8 @@ impl Streams {
         I: Bounded + 'static,
         F: Future<Output = Result<(), Status>> + Send + 'static,
     {
-        let (intake, service) = (Arc::clone(&self.intake), Arc::clone(service));
+        let intake = Arc::clone(&self.intake);
+        let service = Arc::clone(service);
         let run = |body, writer: Writer| async move {
             let (feeder, reader) = reader::new(&intake, Arc::clone(&writer.trace));
             tokio::select! {
@@ -81,7 +82,8 @@ impl Streams {
         I: Bounded + 'static,
         F: Future<Output = Result<(), Status>> + Send + 'static,
     {
-        let (intake, service) = (Arc::clone(&self.intake), Arc::clone(service));
+        let intake = Arc::clone(&self.intake);
+        let service = Arc::clone(service);
         let run = |body, writer: Writer| async move {
             let (message, memory) = intake.read_in_time(body, &writer.trace).await?;
             handle(service, message, memory, writer).await

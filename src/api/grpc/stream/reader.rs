@@ -114,7 +114,8 @@ impl Feeder<'_> {
         body: &mut (impl Body<Data = Bytes> + Unpin),
     ) -> Result<(Vec<u8>, OwnedSemaphorePermit), Status> {
         let queued = QUEUE_BYTES - self.space.available_permits();
-        let (mut bytes, mut held) = (Vec::new(), self.intake.hold(OVERHEAD_BYTES, queued)?);
+        let mut bytes = Vec::new();
+        let mut held = self.intake.hold(OVERHEAD_BYTES, queued)?;
         loop {
             let length = match bytes.first_chunk::<PREFIX_BYTES>() {
                 Some(&[_, length @ ..]) => u32::from_be_bytes(length) as usize,
@@ -219,7 +220,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_cancelled_read_loses_nothing() {
-        let (intake, (mut client, body)) = (Intake::default(), Channel::<Bytes>::new(1));
+        let intake = Intake::default();
+        let (mut client, body) = Channel::<Bytes>::new(1);
         let (feeder, mut reader) = new::<UnlockRequest>(&intake, Arc::default());
         let mut feeder = pin!(feeder.run(body));
         for byte in framed(&request(9)) {

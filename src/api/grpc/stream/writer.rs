@@ -313,7 +313,8 @@ mod tests {
 
     #[test]
     fn an_abort_frees_the_replies_of_a_stalled_stream() {
-        let ((writer, _ending, mut outbox), message) = (stream(), Bytes::from(vec![1; 100_000]));
+        let (writer, _ending, mut outbox) = stream();
+        let message = Bytes::from(vec![1; 100_000]);
         assert!(now(writer.send_and_flush(vec![message.clone()], 1)).is_none());
         assert!(frame(&mut outbox).is_some() && !message.is_unique());
         writer.abort(errors::stopped());

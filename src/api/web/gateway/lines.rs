@@ -49,7 +49,7 @@ impl Lines {
     pub(super) async fn take(&mut self, json: &mut Bytes, message_bytes: usize) -> Option<Bytes> {
         let end = json.iter().position(|byte| *byte == b'\n');
         let part = json.split_to(end.map_or(json.len(), |end| end + 1));
-        if self.is_split || self.start.is_empty() && end.is_some() {
+        if self.is_split || (self.start.is_empty() && end.is_some()) {
             self.is_split = end.is_none();
             return Some(part);
         }
@@ -57,7 +57,8 @@ impl Lines {
         if end.is_none() && self.reserve(message_bytes).await {
             return None;
         }
-        (self.is_split, self.reserved_bytes) = (end.is_none(), 0);
+        self.is_split = end.is_none();
+        self.reserved_bytes = 0;
         Some(charged(mem::take(&mut self.start), mem::take(&mut self.permits)))
     }
 
@@ -72,7 +73,8 @@ impl Lines {
             return false;
         };
         self.permits.push(permit);
-        (self.reserved_bytes, self.wait) = (self.reserved_bytes + bytes, MEMORY_WAIT);
+        self.reserved_bytes += bytes;
+        self.wait = MEMORY_WAIT;
         true
     }
 }
@@ -87,7 +89,8 @@ mod tests {
         for (message_bytes, expected) in
             [(10_000, &[2, 2, 150_001, 2][..]), (1 << 30, &[2, 2, 99_996, 50_000, 5, 2])]
         {
-            let (mut lines, mut lengths) = (Lines::new(Arc::default()), Vec::new());
+            let mut lines = Lines::new(Arc::default());
+            let mut lengths = Vec::new();
             for mut piece in json.as_bytes().chunks(50_000).map(Bytes::copy_from_slice) {
                 while !piece.is_empty() {
                     lengths.extend(lines.take(&mut piece, message_bytes).await.map(|chunk| chunk.len()));

@@ -59,7 +59,8 @@ impl Printer {
     pub(super) fn print(&mut self, piece: &[u8]) -> Result<String, Status> {
         let mut input = mem::take(&mut self.pending);
         input.extend_from_slice(piece);
-        let (mut rest, mut out) = (input.as_slice(), String::new());
+        let mut rest = input.as_slice();
+        let mut out = String::new();
         while let Some(used) = self.step(rest, &mut out)? {
             rest = &rest[used..];
         }
@@ -102,7 +103,8 @@ impl Printer {
         let Ok(number) = decode_varint(&mut rest) else { return Ok(None) };
         let object = self.open.last_mut().ok_or_else(unexpected)?;
         let field = object.descriptor.get_field((key >> 3) as u32).ok_or_else(unexpected)?;
-        let (kind, head) = (field.kind(), input.len() - rest.len());
+        let kind = field.kind();
+        let head = input.len() - rest.len();
         let length =
             if matches!(kind, Kind::Message(_) | Kind::Bytes | Kind::String) { number as usize } else { 0 };
         if kind == Kind::String && rest.len() < length {

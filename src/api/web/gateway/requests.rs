@@ -85,7 +85,8 @@ impl Requests {
         }
         let (json, held) =
             timeout(REQUEST_TIMEOUT, self.read_object()).await.map_err(|_| errors::request_late())??;
-        let (descriptor, is_short) = (self.descriptor.clone(), json.len() <= SHORT_BYTES);
+        let descriptor = self.descriptor.clone();
+        let is_short = json.len() <= SHORT_BYTES;
         self.share.compute(is_short, move || Ok(Some(charged(encode(descriptor, &json)?, held)))).await
     }
 
@@ -99,7 +100,9 @@ impl Requests {
     }
 
     async fn read_object(&mut self) -> Result<(Vec<u8>, OwnedSemaphorePermit), Status> {
-        let (mut json, mut held, mut scanner) = (Vec::new(), self.intake.hold(0, 0)?, Scanner::default());
+        let mut json = Vec::new();
+        let mut held = self.intake.hold(0, 0)?;
+        let mut scanner = Scanner::default();
         loop {
             let last = self.rest.iter().position(|&byte| scanner.is_last(byte));
             let length = last.map_or(self.rest.len(), |last| last + 1);
@@ -139,7 +142,10 @@ impl Scanner {
             _ if self.is_escaped => self.is_escaped = false,
             b'"' => self.is_in_string = !self.is_in_string,
             _ if self.is_in_string => self.is_escaped = byte == b'\\',
-            b'{' | b'[' => (self.depth, self.values) = (self.depth + 1, self.values + 1),
+            b'{' | b'[' => {
+                self.depth += 1;
+                self.values += 1;
+            }
             b'}' | b']' => self.depth -= 1,
             b',' => self.values += 1,
             _ => {}

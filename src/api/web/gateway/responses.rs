@@ -132,7 +132,8 @@ impl hyper::body::Body for Chunks {
 
 /// The response to a failed call with one reply.
 pub(super) fn error(status: &Status) -> Response<Body> {
-    let (code, message) = (status.code(), status.message());
+    let code = status.code();
+    let message = status.message();
     let body = json!({ "error": message, "code": code as i32, "message": message });
     let mut response = text(http_status(code), JSON, body.to_string());
     if let (Code::Unauthenticated, Ok(challenge)) = (code, HeaderValue::try_from(message)) {
@@ -143,7 +144,8 @@ pub(super) fn error(status: &Status) -> Response<Body> {
 
 /// The last line of a failed stream.
 fn stream_error(status: &Status) -> String {
-    let (code, http) = (status.code() as i32, http_status(status.code()));
+    let code = status.code() as i32;
+    let http = http_status(status.code());
     let error = json!({
         "code": code,
         "message": status.message(),

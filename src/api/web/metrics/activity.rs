@@ -11,7 +11,8 @@ use crate::node::client::Client;
 use crate::proto::method;
 
 pub(super) fn of_group(out: &mut Exporter<'_>, client: &Client) -> fmt::Result {
-    let (metrics, work) = (client.metrics(), &client.metrics().activity);
+    let metrics = client.metrics();
+    let work = &client.metrics().activity;
     for (name, help, counter) in [
         ("etcd_mvcc_put_total", "Keys written.", &work.puts),
         ("etcd_mvcc_delete_total", "Keys deleted.", &work.deletes),

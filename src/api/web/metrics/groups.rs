@@ -41,8 +41,10 @@ impl Collector for GroupMetrics {
 
 impl GroupMetrics {
     fn consensus(&self, out: &mut Exporter<'_>) -> fmt::Result {
-        let (status, metrics) = (self.client.raft_status(), self.client.metrics());
-        let (id, leader) = (status.id, status.leader);
+        let status = self.client.raft_status();
+        let metrics = self.client.metrics();
+        let id = status.id;
+        let leader = status.leader;
         out.counter("dkv_lease_reads_total", "Reads served from the read lease.", metrics.lease_reads.get())?;
         out.counter(
             "dkv_quorum_reads_total",
@@ -74,7 +76,8 @@ impl GroupMetrics {
     }
 
     fn storage(&self, out: &mut Exporter<'_>) -> fmt::Result {
-        let (client, view) = (&self.client, self.client.view());
+        let client = &self.client;
+        let view = self.client.view();
         let revision = view.position().revision;
         out.gauge("etcd_debugging_mvcc_current_revision", "The revision of the store.", revision.0)?;
         let [size, size_in_use] = db_sizes(client.engine_monitor(), &view);
@@ -106,7 +109,8 @@ impl GroupMetrics {
     }
 
     fn engine(&self, out: &mut Exporter<'_>) -> fmt::Result {
-        let (kind, monitor) = (self.client.engine().kind, self.client.engine_monitor());
+        let kind = self.client.engine().kind;
+        let monitor = self.client.engine_monitor();
         out.info(
             "dkv_engine_info",
             "The storage engine, in the label engine.",
@@ -182,7 +186,8 @@ impl GroupMetrics {
     }
 
     fn peers(&self, out: &mut Exporter<'_>) -> fmt::Result {
-        let (status, traffic) = (self.client.raft_status(), self.client.metrics().traffic());
+        let status = self.client.raft_status();
+        let traffic = self.client.metrics().traffic();
         out.family(
             MetricType::Counter,
             "etcd_network_peer_sent_bytes_total",

@@ -72,7 +72,8 @@ impl Web {
 
 fn render(group: Option<GroupId>, collector: Box<dyn Collector>) -> String {
     let label = group.map(|group| ("group".into(), group.to_string().into()));
-    let (mut registry, mut body) = (Registry::with_labels(label.into_iter()), String::new());
+    let mut registry = Registry::with_labels(label.into_iter());
+    let mut body = String::new();
     registry.register_collector(collector);
     text::encode_registry(&mut body, &registry).expect("writing to a string cannot fail");
     body
@@ -80,10 +81,12 @@ fn render(group: Option<GroupId>, collector: Box<dyn Collector>) -> String {
 
 /// Joins bodies. The format allows a metric one description, which all its samples must follow.
 fn merge(bodies: &[String]) -> String {
-    let (mut families, mut positions) = (Vec::<String>::new(), BTreeMap::new());
+    let mut families = Vec::<String>::new();
+    let mut positions = BTreeMap::new();
     for family in bodies.iter().flat_map(|body| body.split("# HELP ").skip(1)) {
         let mut lines = family.splitn(3, '\n');
-        let (help, samples) = (lines.next(), lines.nth(1).unwrap_or_default());
+        let help = lines.next();
+        let samples = lines.nth(1).unwrap_or_default();
         match *positions.entry(help).or_insert(families.len()) {
             at if at < families.len() => families[at].push_str(samples),
             _ => families.push(format!("# HELP {family}")),
@@ -247,7 +250,8 @@ impl MemberMetrics {
     }
 
     fn repair(&self, out: &mut Exporter<'_>) -> fmt::Result {
-        let (members, counts) = (self.client.liveness(), self.client.metrics());
+        let members = self.client.liveness();
+        let counts = self.client.metrics();
         let states = [Liveness::Alive, Liveness::Suspect, Liveness::Dead, Liveness::Unknown].map(|state| {
             (
                 vec![("state", state.to_string())],
@@ -261,7 +265,8 @@ impl MemberMetrics {
             states.into(),
         )?;
         out.counter("dkv_gossip_sent_bytes_total", "Bytes of gossip sent.", counts.gossip_sent_bytes.get())?;
-        let (checks, is_corrupt) = (&counts.integrity, counts.integrity.alarm().is_some());
+        let checks = &counts.integrity;
+        let is_corrupt = counts.integrity.alarm().is_some();
         out.gauge("dkv_corrupt", "Whether this member has the alarm CORRUPT.", u64::from(is_corrupt))?;
         let help = "Corruption checks that a majority confirmed.";
         out.counter("dkv_corruption_checks_passed_total", help, checks.passed.get())?;
@@ -331,7 +336,8 @@ impl MemberMetrics {
 
     fn grpc(&self, out: &mut Exporter<'_>) -> fmt::Result {
         let calls = &*self.calls;
-        let (received, sent) = (calls.received_bytes.get(), calls.sent_bytes.get());
+        let received = calls.received_bytes.get();
+        let sent = calls.sent_bytes.get();
         out.counter(
             "etcd_network_client_grpc_received_bytes_total",
             "Bytes received from clients.",

@@ -29,7 +29,8 @@ impl Probes {
     }
 
     pub(super) fn export(&self, out: &mut Exporter<'_>) -> fmt::Result {
-        let (mut latest, mut totals) = (Vec::new(), Vec::new());
+        let mut latest = Vec::new();
+        let mut totals = Vec::new();
         for (&(probe, check), results) in &*self.0.lock().expect("no holder panics") {
             let labels = vec![("type", probe.to_owned()), ("name", check.to_owned())];
             for (status, count) in [("success", results.successes), ("error", results.errors)] {

@@ -117,7 +117,9 @@ enum MemberEvent<'a> {
 
 async fn follow(contact: Contact, events: mpsc::Sender<Bytes>) {
     let Place { name, source } = &contact.place;
-    let (mut told, mut way, mut uses_peer_port) = (None, None, false);
+    let mut told = None;
+    let mut way = None;
+    let mut uses_peer_port = false;
     let mut period = interval(PERIOD);
     period.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -129,7 +131,8 @@ async fn follow(contact: Contact, events: mpsc::Sender<Bytes>) {
             match source.status(&mut way).await {
                 Ok(status) => Ok(status),
                 Err(fault) => {
-                    (way, uses_peer_port) = (None, true);
+                    way = None;
+                    uses_peer_port = true;
                     contact.ask_peer_port().await.ok_or(fault)
                 }
             }
@@ -169,7 +172,8 @@ mod tests {
 
     #[tokio::test]
     async fn one_that_says_nothing_delays_nobody_and_is_left_alone_when_nobody_listens() {
-        let ((silent, hears), (well, asked)) = (member("silent").await, member("well").await);
+        let (silent, hears) = member("silent").await;
+        let (well, asked) = member("well").await;
         tokio::spawn(async move {
             while let Ok((mut stream, _)) = asked.accept().await {
                 while stream.read(&mut [0; 1000]).await.is_ok_and(|count| count > 0) {

@@ -39,7 +39,8 @@ async fn run(router: Weak<Router>) {
     let mut previous: Option<(Instant, Totals)> = None;
     while let Some(router) = router.upgrade() {
         let recent = &router.member.client.metrics().activity.recent;
-        let (now, totals) = (Instant::now(), Totals::of(&router.intake.calls));
+        let now = Instant::now();
+        let totals = Totals::of(&router.intake.calls);
         if let Some((then, earlier)) = &previous {
             recent.push(totals.since(earlier, now - *then));
         }
@@ -51,7 +52,8 @@ async fn run(router: Weak<Router>) {
 }
 
 fn usage(router: &Router) -> Usage {
-    let (member, groups) = (&router.member.client, router.backend.local_groups());
+    let member = &router.member.client;
+    let groups = router.backend.local_groups();
     let any = |holds: fn(&Client) -> bool| groups.iter().any(|(_, client)| holds(client));
     let alarms = [
         ("CORRUPT", member.integrity().alarm().is_some()),
@@ -89,7 +91,8 @@ struct Totals {
 
 impl Totals {
     fn of(calls: &Calls) -> Totals {
-        let (methods, mut totals) = (calls.methods(), Totals::default());
+        let methods = calls.methods();
+        let mut totals = Totals::default();
         for path in READS.iter().chain(WRITES) {
             let method = &methods[*path];
             let succeeded = if READS.contains(path) { &mut totals.reads } else { &mut totals.writes };
@@ -141,7 +144,8 @@ mod tests {
 
     #[test]
     fn a_period_has_the_percentiles_of_its_own_unary_calls() {
-        let (calls, idle) = (Calls::default(), Period { period_ms: 5000, ..Period::default() });
+        let calls = Calls::default();
+        let idle = Period { period_ms: 5000, ..Period::default() };
         let ended =
             [(kv::RANGE, Code::Ok, 1, 50), (kv::PUT, Code::Ok, 30, 49), (kv::TXN, Code::Aborted, 900, 1)];
         let busy =

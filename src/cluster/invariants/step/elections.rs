@@ -73,8 +73,11 @@ impl Before {
         node: &Node<C, R>,
         sent: &[Envelope<C>],
     ) -> Verdict {
-        let (id, term, Elections { call, occasion, heard, .. }) = (node.id(), node.term(), &self.elections);
-        let (before, after) = (self.vitals.hard_state, node.hard_state());
+        let id = node.id();
+        let term = node.term();
+        let Elections { call, occasion, heard, .. } = &self.elections;
+        let before = self.vitals.hard_state;
+        let after = node.hard_state();
         if let Some(call) = call {
             leader_stability(*call, before, node, sent)?;
         }
@@ -114,14 +117,16 @@ impl Before {
         started: TimerSet,
         cancelled: TimerSet,
     ) -> Verdict {
-        let (id, before, after) = (node.id(), self.vitals.hard_state, node.hard_state());
+        let id = node.id();
+        let before = self.vitals.hard_state;
+        let after = node.hard_state();
         let Elections { occasion, heard, candidate, stands: stood, timers, .. } = self.elections;
         let of_contact = |is_made| timer_if(is_made, Timer::Election) | timer_if(is_made, Timer::LeaderFresh);
         let has_voted = after != before && after.voted_for.is_some();
         let must_restart = of_contact(heard.is_some()) | timer_if(has_voted, Timer::Election);
         // Whom its leader calls hears it. And whoever gave its vote away may do so once more.
         let gives_again = candidate.is_some() && after.voted_for == candidate;
-        let may_wait = after != before || gives_again || stood && !stands(node);
+        let may_wait = after != before || gives_again || (stood && !stands(node));
         let may_restart = must_restart
             | of_contact(occasion == Some(Occasion::Transfer))
             | timer_if(may_wait, Timer::Election);

@@ -111,7 +111,8 @@ impl Leading {
     }
 
     fn judge_followers<C: Command, R: Rules>(&self, node: &Node<C, R>) -> Verdict {
-        let (id, limits) = (node.id(), node.limits());
+        let id = node.id();
+        let limits = node.limits();
         let Some(followers) = node.progress() else { return Ok(()) };
         ensure(!self.is_unheard, Invariant::LeaderStability, || {
             format!("{id} is still leader after a failed quorum check")
@@ -159,13 +160,16 @@ impl Leading {
         sent: &[Envelope<C>],
         envelope: &Envelope<C>,
     ) -> Verdict {
-        let (id, to, limits) = (node.id(), envelope.to, node.limits());
+        let id = node.id();
+        let to = envelope.to;
+        let limits = node.limits();
         match &envelope.message {
             Message::TimeoutNow => ensure(has_all(node, to), Invariant::LeaderStability, || {
                 format!("{id} sent TimeoutNow to a member that lacks part of its log")
             }),
             Message::AppendEntries { entries, .. } if entries.len() > 1 => {
-                let (count, bytes) = (entries.len(), entries.iter().map(Entry::size_bytes).sum::<usize>());
+                let count = entries.len();
+                let bytes = entries.iter().map(Entry::size_bytes).sum::<usize>();
                 let fits =
                     count <= limits.append_entries_max as usize && bytes as u64 <= limits.append_bytes_max;
                 ensure(fits, Invariant::LimitsHold, || {
@@ -209,7 +213,8 @@ impl Before {
 
     /// What a leader tells its followers, and until when it keeps them and leads.
     fn judge_duties<C: Command, R: Rules>(&self, node: &Node<C, R>, sent: &[Envelope<C>]) -> Verdict {
-        let (id, is_told) = (node.id(), |to: &NodeId| is_told(node, sent, *to, MessageKind::Heartbeat));
+        let id = node.id();
+        let is_told = |to: &NodeId| is_told(node, sent, *to, MessageKind::Heartbeat);
         if let (Some(Timer::Heartbeat), Some(followers)) = (self.fired, node.progress()) {
             ensure(followers.keys().all(is_told), Invariant::LeaderStability, || {
                 format!("{id} did not send a heartbeat to every follower")
@@ -223,20 +228,22 @@ impl Before {
         let (since, members) = node.log().configuration();
         let is_committed = since <= node.commit_index();
         let lets_go = node.progress().is_some_and(|progress| progress.len() < self.leading.followers);
-        ensure(!lets_go || is_committed && !members.is_joint(), Invariant::LeaderStability, || {
+        ensure(!lets_go || (is_committed && !members.is_joint()), Invariant::LeaderStability, || {
             format!("{id} stopped tracking followers before their removal was committed")
         })?;
         let abdicates = self.vitals.leads == Some(node.term())
             && !node.is_leader()
             && self.fired != Some(Timer::CheckQuorum);
-        ensure(!abdicates || is_committed && !members.is_voter(id), Invariant::LeaderStability, || {
+        ensure(!abdicates || (is_committed && !members.is_voter(id)), Invariant::LeaderStability, || {
             format!("{id} stepped down before its removal was committed")
         })
     }
 
     /// The proposals and reads that a leader takes.
     fn judge_taken<C: Command, R: Rules>(&self, node: &Node<C, R>) -> Verdict {
-        let (id, limits, last) = (node.id(), node.limits(), node.log().last());
+        let id = node.id();
+        let limits = node.limits();
+        let last = node.log().last();
         let is_proposal = |entry: &Entry<C>| matches!(entry.payload, Payload::Command(_));
         if last.index > self.vitals.last.index
             && self.vitals.leads == Some(last.term)
@@ -261,7 +268,9 @@ impl Before {
         node: &Node<C, R>,
         announced: Option<Leadership>,
     ) -> Verdict {
-        let (log, term, applied) = (node.log(), node.term(), node.applied_index());
+        let log = node.log();
+        let term = node.term();
+        let applied = node.applied_index();
         let expected = if node.is_leader() {
             let began = applied > self.applied
                 && log.term_at(applied) == Some(term)

@@ -88,7 +88,8 @@ impl Before {
         replica: &Replica<C, A, R>,
         effects: &Effects<C, A>,
     ) -> Verdict {
-        let (node, sent) = (replica.node(), &effects.messages);
+        let node = replica.node();
+        let sent = &effects.messages;
         self.judge_elections(node, sent)?;
         self.judge_leading(node, sent)?;
         self.judge_timers(node, effects.set, effects.cancelled)?;

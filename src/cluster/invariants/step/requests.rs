@@ -92,7 +92,7 @@ impl Requests {
                 Forward::Propose { request, term, .. } => {
                     before.waiting += 1;
                     // Only who leads the term in which it was sent remembers whom it has answered.
-                    before.may_be_copy = node.is_leader() && node.term() == *term
+                    before.may_be_copy = (node.is_leader() && node.term() == *term)
                         || replica.waiting().any(|waiting| waiting == (*from, *request));
                 }
                 Forward::Answer { request, outcome } => {
@@ -130,7 +130,8 @@ impl Requests {
         ensure(remembered <= most, Invariant::LimitsHold, || {
             format!("{id} remembers {remembered} forwarded requests, over the limit")
         })?;
-        let (waited, waiting) = (self.waiting, replica.waiting_requests());
+        let waited = self.waiting;
+        let waiting = replica.waiting_requests();
         let is_copy = self.may_be_copy && waiting + answered + 1 == waited;
         ensure(is_copy || waiting + answered == waited, Invariant::ExactlyOnce, || {
             format!("{id} had {waited} pending requests and answered {answered}, but {waiting} remain")
@@ -166,8 +167,10 @@ impl Before {
         replica: &Replica<C, A, R>,
         effects: &Effects<C, A>,
     ) -> Verdict {
-        let (node, Requests { reads_elsewhere, owed, .. }) = (replica.node(), &self.requests);
-        let (id, term) = (node.id(), self.vitals.hard_state.term);
+        let node = replica.node();
+        let Requests { reads_elsewhere, owed, .. } = &self.requests;
+        let id = node.id();
+        let term = self.vitals.hard_state.term;
         self.requests.judge_answers(replica, effects)?;
         let forgets = self.vitals.leads.is_some() && replica.reads_elsewhere() > *reads_elsewhere;
         ensure(!forgets, Invariant::ExactlyOnce, || format!("leader {id} lost a client's read"))?;
@@ -175,14 +178,16 @@ impl Before {
         let mut kept = Owed::of(node, term);
         effects.messages.iter().for_each(|sent| kept.count(&sent.message, true));
         ensure(kept.answers == owed.answers, Invariant::ExactlyOnce, || {
-            let (asked, kept) = (owed.answers, kept.answers);
+            let asked = owed.answers;
+            let kept = kept.answers;
             format!("{id} received {asked} read index requests, but kept or answered {kept}")
         })?;
         ensure(kept.questions >= owed.questions, Invariant::ExactlyOnce, || {
             format!("{id} dropped a read index request before sending it")
         })?;
         ensure(node.term() > term || kept.of_term >= owed.of_term, Invariant::ExactlyOnce, || {
-            let (held, kept) = (owed.of_term, kept.of_term);
+            let held = owed.of_term;
+            let kept = kept.of_term;
             format!("{id} held {held} messages for a sync, but only {kept} are still held or were sent")
         })?;
         if let Some(asked) = self.requests.round {

@@ -55,7 +55,8 @@ impl Snapshots {
 impl Before {
     /// Whether a node that has applied something since its last snapshot has applied so many times what makes the next one due.
     fn is_behind<C: Command, R: Rules>(&self, node: &Node<C, R>, policy: SnapshotPolicy, times: u64) -> bool {
-        let (snapshot, applied) = (node.log().snapshot(), node.applied_index());
+        let snapshot = node.log().snapshot();
+        let applied = node.applied_index();
         let periods =
             |to: Index| to.0.saturating_sub(snapshot.last.index.0).checked_div(policy.every_entries);
         let size_bytes = |entry: &Entry<C>| match &entry.payload {
@@ -71,7 +72,7 @@ impl Before {
             periods(applied) > periods(self.applied)
                 && sizes().sum::<u64>() >= snapshot.size_bytes.saturating_mul(times)
         };
-        are_large || periods(applied) >= Some(times) && (!policy.by_size || has_grown())
+        are_large || (periods(applied) >= Some(times) && (!policy.by_size || has_grown()))
     }
 
     pub(super) fn judge_snapshots<C: Command, A: Clone + Eq + Ord, R: replica::Rules>(
@@ -79,7 +80,8 @@ impl Before {
         replica: &Replica<C, A, R>,
         effects: &Effects<C, A>,
     ) -> Verdict {
-        let (node, Snapshots { chunk, arriving, is_asked, steps }) = (replica.node(), &self.snapshots);
+        let node = replica.node();
+        let Snapshots { chunk, arriving, is_asked, steps } = &self.snapshots;
         let id = node.id();
         if let Some((Stage { snapshot, offset, .. }, _)) = &effects.stage {
             ensure(*chunk == Some((snapshot.clone(), *offset)), Invariant::StateMachineSafety, || {
@@ -97,7 +99,7 @@ impl Before {
         let forgets = *is_asked && behind > 0 && !effects.take_snapshot && !replica.is_asked_for_snapshot();
         ensure(!forgets, Invariant::ExactlyOnce, || format!("{id} dropped an operator's snapshot request"))?;
         let is_behind = |times| behind > 0 && self.is_behind(node, replica.snapshot_policy(), times);
-        let is_due = is_behind(1) || *is_asked && behind > 0;
+        let is_due = is_behind(1) || (*is_asked && behind > 0);
         if !is_due || !steps || replica.is_taking_snapshot() {
             return Ok(());
         }
@@ -106,7 +108,7 @@ impl Before {
             || followers.any(|progress| matches!(progress.flow, Flow::Snapshot { .. }));
         // Who has just joined could not say in a snapshot who the members are.
         let knows_nobody = node.log().configuration_at(node.applied_index()).voters.is_empty();
-        let may_wait = knows_nobody || transfers && !is_behind(SnapshotPolicy::OVERDUE_FACTOR);
+        let may_wait = knows_nobody || (transfers && !is_behind(SnapshotPolicy::OVERDUE_FACTOR));
         ensure(may_wait, Invariant::LimitsHold, || {
             format!("{id} did not take a due snapshot, {behind} entries after its last one")
         })

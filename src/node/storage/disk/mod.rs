@@ -189,7 +189,8 @@ pub(crate) fn free_bytes(path: &Path) -> Option<u64> {
 /// Fails as a full disk does, if the file system that holds `path` has less free space than this.
 pub(crate) fn require_space(path: &Path, needed_bytes: u64) -> io::Result<()> {
     let Some(free_bytes) = free_bytes(path).filter(|free| *free < needed_bytes) else { return Ok(()) };
-    let (error, needed) = (io::Error::from(nix::errno::Errno::ENOSPC), needed_bytes.div_ceil(1 << 20));
+    let error = io::Error::from(nix::errno::Errno::ENOSPC);
+    let needed = needed_bytes.div_ceil(1 << 20);
     let message = format!("{error}: at least {needed} MiB are needed, and {} MiB are free", free_bytes >> 20);
     Err(io::Error::new(error.kind(), message))
 }

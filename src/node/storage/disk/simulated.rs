@@ -108,9 +108,10 @@ impl SimulatedDisk {
         for content in &mut state.files {
             for (offset, bytes) in std::mem::take(&mut content.unsynced) {
                 // All, nothing, or some of its sectors.
-                let (kept, sectors) = (random.below(3), bytes.chunks(SECTOR_BYTES).enumerate());
+                let kept = random.below(3);
+                let sectors = bytes.chunks(SECTOR_BYTES).enumerate();
                 for (number, sector) in sectors {
-                    if kept == 0 || kept == 1 && random.chance(500) {
+                    if kept == 0 || (kept == 1 && random.chance(500)) {
                         write(&mut content.durable, offset + number * SECTOR_BYTES, sector);
                     }
                 }
@@ -123,7 +124,8 @@ impl SimulatedDisk {
         changes.into_iter().take(kept).for_each(|change| change.apply(&mut names));
         state.durable_names.clone_from(&names);
         state.names = names;
-        (state.is_off, state.is_lying) = (false, false);
+        state.is_off = false;
+        state.is_lying = false;
         state.fault = None;
     }
 
@@ -292,8 +294,8 @@ impl DiskFile for SimulatedFile {
         if let Some(Fault::PowerLoss | Fault::Broken) = state.begin()? {
             return Err(broken("the length cannot be changed"));
         }
-        let (is_full, length) =
-            (state.is_full, usize::try_from(length_bytes).map_err(|_| io::ErrorKind::FileTooLarge)?);
+        let is_full = state.is_full;
+        let length = usize::try_from(length_bytes).map_err(|_| io::ErrorKind::FileTooLarge)?;
         let content = &mut state.files[self.number];
         if is_full && length > content.bytes.len() {
             return Err(io::ErrorKind::StorageFull.into());

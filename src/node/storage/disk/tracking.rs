@@ -133,7 +133,7 @@ impl Tracker {
             let newest = &mut self.state().snapshot;
             *newest = newest.filter(|(known, _)| *known >= last).or(Some((last, length_bytes)));
         }
-        if name != MEMBER && segment_number(name).is_none() || self.state().files.contains_key(name) {
+        if (name != MEMBER && segment_number(name).is_none()) || self.state().files.contains_key(name) {
             return Ok(());
         }
         let file = File::open(self.path.join(name))?;

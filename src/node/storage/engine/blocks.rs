@@ -211,7 +211,8 @@ impl Blocks {
         if is_whole && !self.is_direct {
             return self.read_blocks(offset / BLOCK, out);
         }
-        let (first, mut buffer) = (offset / BLOCK, Vec::new());
+        let first = offset / BLOCK;
+        let mut buffer = Vec::new();
         let blocks = aligned(&mut buffer, (end.div_ceil(BLOCK) - first) as usize);
         self.read_blocks(first, blocks)?;
         out.copy_from_slice(&blocks[(offset % BLOCK) as usize..][..out.len()]);
@@ -285,8 +286,9 @@ impl Blocks {
         }
         let mut pending = 0;
         for (block, bytes) in (offset / BLOCK..).zip(blocks) {
-            let (group, sum, bytes) =
-                (block / GROUP_BLOCKS, crc32c(bytes).to_le_bytes(), Arc::from(&bytes[..]));
+            let group = block / GROUP_BLOCKS;
+            let sum = crc32c(bytes).to_le_bytes();
+            let bytes = Arc::from(&bytes[..]);
             let mut state = self.state_with(group)?;
             state.sums.get_mut(&group).expect("they are loaded")[sum_range(block)].copy_from_slice(&sum);
             state.changed.insert(group);

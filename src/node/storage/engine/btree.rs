@@ -35,7 +35,8 @@ fn failure(blocks: &Blocks, error: impl Into<redb::Error>) -> io::Error {
 impl BTree {
     /// Opens the tree in a file, or creates it if the file is empty.
     pub(super) fn open(blocks: Blocks, cache_bytes: u64) -> io::Result<BTree> {
-        let (is_new, blocks) = (blocks.length_bytes() == 0, Arc::new(blocks));
+        let is_new = blocks.length_bytes() == 0;
+        let blocks = Arc::new(blocks);
         let mut builder = Database::builder();
         builder.set_cache_size(usize::try_from(cache_bytes).unwrap_or(usize::MAX));
         let database = builder.create_with_backend(Backend(Arc::clone(&blocks)));
@@ -92,7 +93,8 @@ fn change(table: &mut OpenTable<'_>, writes: &[Write]) -> Result<(), redb::Error
 
 /// Writes rows that lie between the last row before `end` and that bound. redb builds their pages once.
 fn append(table: &mut OpenTable<'_>, end: Bound<&[u8]>, writes: &[Write]) -> Result<(), redb::Error> {
-    let (mut cursor, mut value) = (table.upper_bound_mut(end)?, Vec::new());
+    let mut cursor = table.upper_bound_mut(end)?;
+    let mut value = Vec::new();
     for (key, row) in writes {
         let Some(row) = row else { continue };
         value.clear();

@@ -69,7 +69,8 @@ fn encode_cursor(Cursor { flush, applied, rest }: &Cursor, out: &mut Vec<u8>) {
 }
 
 fn decode_cursor(reader: &mut Reader<'_>) -> Result<Cursor, DecodeError> {
-    let (flush, applied) = (FlushId { lineage: reader.u64()?, number: reader.u64()? }, Index(reader.u64()?));
+    let flush = FlushId { lineage: reader.u64()?, number: reader.u64()? };
+    let applied = Index(reader.u64()?);
     Ok(Cursor { flush, applied, rest: reader.option(|reader| reader.bytes().map(<[u8]>::to_vec))? })
 }
 
@@ -150,7 +151,8 @@ impl Piece {
         let kind = reader.tag(HAS_SIZE + CHANGES + 1)?;
         let size_bytes = (kind > HAS_SIZE).then(|| reader.u64()).transpose()?;
         let cursor = decode_cursor(&mut reader)?;
-        let (replicated, mut writes) = (Replicated::decode(&mut reader)?, Vec::new());
+        let replicated = Replicated::decode(&mut reader)?;
+        let mut writes = Vec::new();
         while reader.remaining() > 0 {
             let (space, key) = split(reader.bytes()?).ok_or(reader.error("unknown table"))?;
             let tag = reader.tag(if space.has_records() { 3 } else { 2 })?;
@@ -175,7 +177,8 @@ impl Piece {
 
     /// Adds the piece to a copy. A flush may follow only when all of it is added.
     pub(crate) fn add_to(self, copy: &mut StoredEngine) -> io::Result<()> {
-        let (engine, apart_bytes_min) = (&mut copy.engine, Sizes::PRODUCTION.apart_bytes_min);
+        let engine = &mut copy.engine;
+        let apart_bytes_min = Sizes::PRODUCTION.apart_bytes_min;
         for (space, key, row) in self.writes {
             row.iter().for_each(|row| engine.values().note::<Shipped>(space, &key, row, apart_bytes_min));
             match row {
@@ -188,7 +191,8 @@ impl Piece {
                 row => drop(engine.set(space, key, row)?),
             }
         }
-        (engine.head.replicated, copy.total_bytes) = (self.summary.replicated, self.summary.size_bytes);
+        engine.head.replicated = self.summary.replicated;
+        copy.total_bytes = self.summary.size_bytes;
         Ok(())
     }
 }
@@ -231,8 +235,9 @@ impl Source {
     pub(crate) fn piece(&self, to: NodeId, cursor: Option<Cursor>) -> io::Result<Vec<u8>> {
         let mut guard = self.state();
         let Some(state) = &mut *guard else { return Ok(Piece::nothing()) };
-        let (answer, base, summary) =
-            (state.donor.answer(to, cursor), state.base.clone(), state.summary.clone());
+        let answer = state.donor.answer(to, cursor);
+        let base = state.base.clone();
+        let summary = state.summary.clone();
         drop(guard);
         let (kind, id, from) = match answer {
             Answer::UpToDate => return Ok(Piece::nothing()),

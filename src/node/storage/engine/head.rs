@@ -80,7 +80,8 @@ pub(super) struct Head {
 impl Head {
     /// The head of an engine without rows.
     pub(super) fn new(replicated: Replicated) -> Head {
-        let (usage, counts) = (Usage::default(), Counts::of([].into_iter()));
+        let usage = Usage::default();
+        let counts = Counts::of([].into_iter());
         Head { replicated, usage, keys: 0, leases: 0, counts, values: Values::default(), meta: OrdMap::new() }
     }
 

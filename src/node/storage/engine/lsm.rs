@@ -178,7 +178,8 @@ impl Lsm {
     fn ingest(&self, batch: &[Write]) -> fjall::Result<()> {
         let mut sorted: Vec<_> = batch.iter().map(|(key, row)| (stored_key(key), key, row)).collect();
         sorted.sort_by(|a, b| a.0.cmp(&b.0));
-        let (mut ingestion, mut value) = (self.keyspace.start_ingestion()?, Vec::new());
+        let mut ingestion = self.keyspace.start_ingestion()?;
+        let mut value = Vec::new();
         for (stored, key, row) in sorted {
             self.role.monitor.pulse.beat();
             let Some(row) = row else {
@@ -293,7 +294,8 @@ impl TreeView for View {
             self.snapshot.range(&self.keyspace, (first, end)).map(|guard| guard.into_inner()).peekable();
         let is_inside = move |key: &[u8]| *from <= *key && until.as_deref().is_none_or(|until| key < until);
         // The long keys that come next, in descending order.
-        let (mut prefix, mut suffixes) = (Vec::new(), Vec::<Suffix>::new());
+        let mut prefix = Vec::new();
+        let mut suffixes = Vec::<Suffix>::new();
         let mut next = move || -> io::Result<Option<(Key, IndexRow)>> {
             loop {
                 while let Some(key) = suffixes.pop().map(|suffix| suffix.after(&prefix)) {

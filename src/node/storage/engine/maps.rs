@@ -121,10 +121,14 @@ mod tests {
     #[test]
     #[ignore = "slow"]
     fn switches_change_neither_the_maps_nor_their_views() {
-        let (mut random, mut maps, mut views, mut retired) = (Random::new(1), Maps::default(), Vec::new(), 0);
+        let mut random = Random::new(1);
+        let mut maps = Maps::default();
+        let mut views = Vec::new();
+        let mut retired = 0;
         let mut model = USED.map(|_| BTreeMap::new());
         for step in 0..4 * DIVERGENCE_MAX as u64 {
-            let (space, key) = (random.below(3) as usize, Key::from(&random.below(300).to_be_bytes()[..]));
+            let space = random.below(3) as usize;
+            let key = Key::from(&random.below(300).to_be_bytes()[..]);
             let (expected, change) = match random.below(4) {
                 0 => (model[space].remove(&key), Change::Remove(key)),
                 1 => (model[space].insert(key.clone(), None), Change::Insert(key, None)),
@@ -146,7 +150,8 @@ mod tests {
 
     #[test]
     fn a_published_view_causes_no_copies() {
-        let (mut maps, key) = (Maps::default(), Key::from("key"));
+        let mut maps = Maps::default();
+        let key = Key::from("key");
         let address = |maps: &Maps| maps.of(Space::Live).get(&key).map(std::ptr::from_ref);
         let mut published = maps.clone();
         for step in 0..10 {

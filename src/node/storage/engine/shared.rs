@@ -131,7 +131,8 @@ impl SharedEngine {
             }
         }
         let mut skipped = self.clone();
-        (skipped.head.replicated.position, skipped.head.replicated.sessions) = (position, Arc::new(sessions));
+        skipped.head.replicated.position = position;
+        skipped.head.replicated.sessions = Arc::new(sessions);
         machine::forget_history(&mut skipped).expect("the Meta table is in memory");
         skipped
     }
@@ -172,7 +173,7 @@ impl SharedEngine {
             .inspect(|found| found.iter().for_each(|(_, key, row)| progress(key.len() + row.inline_bytes())));
         // An engine in memory converts nothing.
         let apart_bytes_min = if self.is_on_disk() { self.sizes().apart_bytes_min } else { usize::MAX };
-        values::check(rows, &self.head.values, (self.head.level(), apart_bytes_min))
+        values::check(rows, &self.head.values, self.head.level(), apart_bytes_min)
     }
 
     /// Adds a row whose key is greater than all that its space ever had. This reads nothing.
@@ -184,9 +185,9 @@ impl SharedEngine {
     }
 
     /// Appends a row of a snapshot or of another engine, whose state is at this level.
-    pub(super) fn append_whole(&mut self, level: Level, (space, key): (Space, Key), row: Row) {
+    pub(super) fn append_whole(&mut self, level: Level, space: Space, key: Key, row: Row) {
         let separates = values::separates::<checkpoint::Shipped>(self, level);
-        let row = values::place::<checkpoint::Shipped>(self, separates, (space, &key), row.into());
+        let row = values::place::<checkpoint::Shipped>(self, separates, space, &key, row.into());
         self.append(space, key, row);
     }
 

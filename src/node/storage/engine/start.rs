@@ -147,7 +147,8 @@ pub(crate) fn open(
     log: &Durable<Bytes>,
     quota_bytes: u64,
 ) -> Result<StoredEngine, ServerError> {
-    let (wanted, needs_store) = (stores.options.kind, is_checkpoint(&log.snapshot));
+    let wanted = stores.options.kind;
+    let needs_store = is_checkpoint(&log.snapshot);
     let mut search = if needs_store || stores.options.is_on_disk() {
         Search::run(stores, log)?
     } else {
@@ -155,7 +156,8 @@ pub(crate) fn open(
     };
     let opened = match search.usable.take() {
         Some((found, _)) if search.log_is_short => {
-            let (last, applied) = (log.last(), found.position().applied);
+            let last = log.last();
+            let applied = found.position().applied;
             let reason = format!(
                 "the log ends at entry {last}, but the store has entry {applied}. Nothing was changed. {GO_ON_WITHOUT}"
             );
@@ -196,7 +198,8 @@ fn convert(
     kind: EngineKind,
     quota_bytes: u64,
 ) -> io::Result<StoredEngine> {
-    let (wanted, size_bytes) = (stores.options.kind, old.size_bytes());
+    let wanted = stores.options.kind;
+    let size_bytes = old.size_bytes();
     if wanted == EngineKind::Memory && size_bytes > quota_bytes {
         return Err(io::Error::other(format!(
             "the {kind} store holds {size_bytes} bytes, more than the quota of {quota_bytes} bytes for the memory engine. \

@@ -226,7 +226,8 @@ impl Base {
         until: Option<Vec<u8>>,
         bytes_max: u64,
     ) -> Result<(Vec<Write>, Option<Vec<u8>>), EngineError> {
-        let (mut piece, mut size_bytes) = (Vec::new(), 0);
+        let mut piece = Vec::new();
+        let mut size_bytes = 0;
         for found in self.scan(from, until, true) {
             let (key, row) = found?;
             if size_bytes >= bytes_max {
@@ -267,7 +268,8 @@ mod tests {
                 .expect("the disk works");
         }
         engine.flush().expect("the disk works");
-        let (pulse, mut sample) = (Arc::<Pulse>::default(), None);
+        let pulse = Arc::<Pulse>::default();
+        let mut sample = None;
         report_reads_on_this_thread(Arc::clone(&pulse));
         pulse.during(|| {
             let stuck: Vec<_> = engine.range(&KeyRange::all()).map(|_| pulse.is_stuck(&mut sample)).collect();

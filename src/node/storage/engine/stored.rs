@@ -157,9 +157,9 @@ impl StoredEngine {
                         new.engine.head.replicated =
                             Replicated { position, sessions: Arc::new(sessions), members };
                     }
-                    Item::Key(kv) => new.engine.append_whole(level, (Space::Live, kv.key), kv.record.into()),
+                    Item::Key(kv) => new.engine.append_whole(level, Space::Live, kv.key, kv.record.into()),
                     Item::Row(table, key, row) => {
-                        new.engine.append_whole(level, (Space::Table(table), key), row)
+                        new.engine.append_whole(level, Space::Table(table), key, row)
                     }
                 }
                 new.make_room("loading the snapshot")
@@ -171,7 +171,8 @@ impl StoredEngine {
     pub(super) fn of_view(stores: &Arc<Stores>, view: &SharedEngine) -> io::Result<StoredEngine> {
         StoredEngine::filled(stores, |new| {
             new.engine.head.replicated = view.head.replicated.clone();
-            let (all, level) = (KeyRange::all(), view.head.level());
+            let all = KeyRange::all();
+            let level = view.head.level();
             let live = view.range(&all).map(|kv| kv.map(|kv| (Space::Live, kv.key, Row::from(kv.record))));
             let rows_of = |table| {
                 view.rows(table, "".into())
@@ -179,7 +180,7 @@ impl StoredEngine {
             };
             for found in live.chain(Table::ALL.into_iter().flat_map(rows_of)) {
                 let (space, key, row) = found?;
-                new.engine.append_whole(level, (space, key), row);
+                new.engine.append_whole(level, space, key, row);
                 new.make_room("converting the store")?;
             }
             Ok(())
@@ -191,8 +192,8 @@ impl StoredEngine {
         self.stores.monitor.check_running()?;
         if self.reported_at.elapsed() >= PROGRESS_INTERVAL {
             self.reported_at = Instant::now();
-            let (keys, done) =
-                (self.engine.key_count(), self.engine.size_bytes().saturating_sub(self.awaited_bytes));
+            let keys = self.engine.key_count();
+            let done = self.engine.size_bytes().saturating_sub(self.awaited_bytes);
             match self.total_bytes.map(|total| total.max(done).max(1)) {
                 Some(total) => {
                     tracing::info!("{work}: {} of {} MiB, {}%", done >> 20, total >> 20, done * 100 / total)
@@ -214,7 +215,8 @@ impl StoredEngine {
         if self.writer.is_some() {
             return self.flush();
         }
-        let (disk, mut length_bytes) = (&self.stores.disk, 0);
+        let disk = &self.stores.disk;
+        let mut length_bytes = 0;
         let mut file = disk.create(IMAGE_WRITING)?;
         let written = backup::write(&self.engine, 0, &Configuration::default(), |chunk| {
             self.stores.monitor.check_running()?;

@@ -54,7 +54,8 @@ impl Writer {
     ) -> io::Result<Writer> {
         let (head, origin) = found.unzip();
         let origin = origin.unwrap_or(Origin { log: stores.log, was_live: false, packed_percent: 0 });
-        let (base, id) = (store.base()?, FlushId { lineage: random()?, number: 0 });
+        let base = store.base()?;
+        let id = FlushId { lineage: random()?, number: 0 };
         Ok(Writer {
             stores: Arc::clone(stores),
             store,
@@ -105,7 +106,8 @@ impl Writer {
                 self.name()
             )));
         }
-        (self.base, self.id.number) = (self.store.base()?, self.id.number + 1);
+        self.base = self.store.base()?;
+        self.id.number += 1;
         Ok(batch)
     }
 
@@ -118,7 +120,8 @@ impl Writer {
 
     /// Updates the monitor's figures, and returns the disk space of the store.
     pub(crate) fn measure(&self) -> io::Result<u64> {
-        let (monitor, disk_bytes) = (&self.stores.monitor, self.store.tree.disk_bytes()?);
+        let monitor = &self.stores.monitor;
+        let disk_bytes = self.store.tree.disk_bytes()?;
         monitor.disk_bytes.store(disk_bytes, Ordering::Relaxed);
         monitor.packed_percent.store(self.origin.packed_percent, Ordering::Relaxed);
         for (figure, count) in monitor.cache_reads.iter().zip(self.store.tree.cache_reads()) {
@@ -185,8 +188,10 @@ impl Writer {
             return Ok(None);
         }
         let new = Arc::clone(new);
-        let (base, disk_bytes) = (new.base()?, new.tree.lasting_bytes()?);
-        (self.base, self.rewrite) = (base, None);
+        let base = new.base()?;
+        let disk_bytes = new.tree.lasting_bytes()?;
+        self.base = base;
+        self.rewrite = None;
         // A small store is mostly overhead, which says nothing about a large one.
         self.origin.packed_percent = disk_bytes * 100 / self.rewritten_bytes.max(SLACK_BYTES);
         new.role.is_live.store(self.store.role.is_live(), Ordering::Relaxed);
@@ -250,9 +255,10 @@ mod tests {
     }
 
     /// Alternates flushes with the steps of a rewrite, as the flusher does. Sets `durable` after each flush.
-    fn rewrite(disk: &SimulatedDisk, (operation, fault): (u64, Fault), durable: &mut u64) -> io::Result<()> {
+    fn rewrite(disk: &SimulatedDisk, operation: u64, fault: Fault, durable: &mut u64) -> io::Result<()> {
         let (stores, StoredEngine { engine, writer, .. }) = open(disk, &Durable::empty());
-        let (mut machine, mut writer) = (Machine::open(engine), writer.expect("it is on disk"));
+        let mut machine = Machine::open(engine);
+        let mut writer = writer.expect("it is on disk");
         writer.go_live();
         (0..FIRST_ENTRIES).try_for_each(|_| apply_next(&mut machine))?;
         writer.flush(machine.engine_mut(), true)?;
@@ -276,8 +282,8 @@ mod tests {
     fn damage_that_is_found_before_a_store_is_live_is_reported() {
         let disk = SimulatedDisk::new();
         let (_stores, StoredEngine { engine, writer, .. }) = open(&disk, &Durable::empty());
-        let (mut machine, mut writer) =
-            (Machine::<SharedEngine>::open(engine), writer.expect("it is on disk"));
+        let mut machine = Machine::<SharedEngine>::open(engine);
+        let mut writer = writer.expect("it is on disk");
         for index in 1..=100 {
             let put = Command::new(Op::Put(Put::new(vec![index as u8], vec![0; 2000])));
             machine.apply(id(index), &to_bytes(&put).into()).expect("the disk works");
@@ -316,8 +322,9 @@ mod tests {
         let mut random = Random::new(0);
         for fault in [Fault::PowerLoss, Fault::Broken] {
             for operation in 1.. {
-                let (disk, mut durable) = (SimulatedDisk::new(), 0);
-                let outcome = rewrite(&disk, (operation, fault), &mut durable);
+                let disk = SimulatedDisk::new();
+                let mut durable = 0;
+                let outcome = rewrite(&disk, operation, fault, &mut durable);
                 disk.crash(&mut random);
                 let log = Durable {
                     snapshot: SnapshotMeta { last: id(durable), ..SnapshotMeta::default() },

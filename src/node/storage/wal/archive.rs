@@ -128,10 +128,13 @@ fn read_header(file: &impl DiskFile, log: u64, number: u64) -> io::Result<Header
 impl Catalog {
     /// Opens the segment with the last write that replaced the entry at `index`.
     fn find<D: Disk>(&self, disk: &D, index: Index) -> io::Result<Option<Found<D::File>>> {
-        let (log, mut last, mut next) = (self.log, self.purged, None::<&Listed>);
+        let log = self.log;
+        let mut last = self.purged;
+        let mut next = None::<&Listed>;
         for listed in self.archived.iter().map(|(listed, _)| listed).chain(&self.live).rev() {
             if listed.lowest > index {
-                (last, next) = (last.min(listed.lowest.prev()), Some(listed));
+                last = last.min(listed.lowest.prev());
+                next = Some(listed);
                 continue;
             }
             let first_batch = |next: &Listed| {
@@ -152,7 +155,8 @@ impl<F: DiskFile> Found<F> {
         let header = read_header(&self.file, self.log, self.listed.number)?;
         let mut bytes = vec![0; usize::try_from(self.file.length_bytes()?).map_err(io::Error::other)?];
         self.file.read_at(0, &mut bytes)?;
-        let (mut entries, mut offset) = (Vec::<Entry<Bytes>>::new(), HEADER_BYTES);
+        let mut entries = Vec::<Entry<Bytes>>::new();
+        let mut offset = HEADER_BYTES;
         for batch in header.first_batch..self.end_batch {
             let frame = frame_at(&bytes, offset, header).filter(|frame| frame.batch == batch);
             let frame = frame.ok_or_else(|| corrupt(&format!("batch {batch} is corrupt")))?;
@@ -186,7 +190,8 @@ impl<D: Disk> Wal<D> {
     /// # Errors
     /// The disk failed.
     pub(crate) fn open_archive(&mut self) -> io::Result<Arc<Archive>> {
-        let (mut catalog, mut size_bytes) = (Catalog::default(), 0);
+        let mut catalog = Catalog::default();
+        let mut size_bytes = 0;
         let mut next = self.segments.front().expect("a log has a segment").number;
         for name in self.disk.names()?.into_iter().rev() {
             let Some((number, lowest)) = archive_of(&name) else { continue };
@@ -194,7 +199,8 @@ impl<D: Disk> Wal<D> {
             match self.disk.open(&name).and_then(length_bytes) {
                 Ok(length_bytes) if number == next - 1 && number > 0 => {
                     catalog.archived.push_front((Listed { name, number, lowest }, length_bytes));
-                    (next, size_bytes) = (number, size_bytes + length_bytes);
+                    next = number;
+                    size_bytes += length_bytes;
                 }
                 _ => self.disk.remove(&name)?,
             }
@@ -210,7 +216,8 @@ impl<D: Disk> Wal<D> {
         let listed = |&Segment { number, lowest, .. }| Listed { name: segment_name(number), number, lowest };
         let is_on = self.archive_budget_bytes >= self.segment_bytes as u64;
         catalog.live = self.segments.iter().filter(|_| is_on).map(listed).collect();
-        (catalog.log, catalog.purged, catalog.next_batch) =
-            (self.id, self.base.purged.index, self.next_batch);
+        catalog.log = self.id;
+        catalog.purged = self.base.purged.index;
+        catalog.next_batch = self.next_batch;
     }
 }

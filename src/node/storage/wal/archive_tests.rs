@@ -90,7 +90,8 @@ fn a_busy_log_zeroes_no_segment() {
     for budget_segments in [0, 6] {
         let mut log = Log::new(budget_segments);
         (0..10).for_each(|_| log.cycle(45));
-        let (zeroed, segment) = (log.zeroed, log.wal.segment());
+        let zeroed = log.zeroed;
+        let segment = log.wal.segment();
         (0..20).for_each(|_| log.cycle(45));
         assert!(log.wal.segment() > segment + 80);
         assert_eq!(log.zeroed, zeroed);
@@ -114,7 +115,8 @@ fn a_log_that_shrinks_or_idles_frees_its_segments() {
 #[test]
 fn only_the_final_version_of_an_overwritten_entry_is_read() {
     for seed in 0..20 {
-        let (mut log, mut random) = (Log::new(1000), Random::new(seed));
+        let mut log = Log::new(1000);
+        let mut random = Random::new(seed);
         (0..150).for_each(|_| log.write(next_write(&log.state, &mut random)));
         assert!(log.names("archive-").len() > 5);
         assert_eq!(log.reach(), log.purged.len(), "seed {seed}");
@@ -127,7 +129,8 @@ fn only_the_final_version_of_an_overwritten_entry_is_read() {
 fn a_crash_at_any_operation_leaves_a_log_and_no_wrong_entry() {
     let mut reached = 0;
     for crash_at in 1..500 {
-        let (mut log, mut random) = (Log::new(3), Random::new(crash_at % 4));
+        let mut log = Log::new(3);
+        let mut random = Random::new(crash_at % 4);
         log.disk.fail_at(log.disk.operations() + crash_at, Fault::PowerLoss);
         while log.try_write(next_write(&log.state, &mut random)).is_some() {}
         log.disk.crash(&mut Random::new(crash_at));
@@ -154,9 +157,11 @@ fn entries_before_an_installed_snapshot_are_not_read() {
 
 #[test]
 fn a_damaged_or_missing_file_yields_no_wrong_entry_and_stops_nothing() {
-    let (mut log, mut random) = (Log::new(1000), Random::new(1));
+    let mut log = Log::new(1000);
+    let mut random = Random::new(1);
     (0..100).for_each(|_| log.write(next_write(&log.state, &mut random)));
-    let (name, mut noticed) = (log.names("archive-")[2].clone(), 0);
+    let name = log.names("archive-")[2].clone();
+    let mut noticed = 0;
     for at in 0..SEGMENT {
         log.disk.damage(&name, |bytes| bytes[at] ^= 1);
         noticed += usize::from(!log.reaches_back_to(Index::ZERO));

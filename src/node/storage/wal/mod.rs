@@ -171,7 +171,8 @@ impl<D: Disk> Wal<D> {
         let header = Header { log: id, number: 1, first_batch: 1 };
         let (file, capacity, offset) = begin(&disk, header, &base, segment_bytes, 0)?;
         let segments = VecDeque::from([Segment::new(1, base.purged.index)]);
-        let (next_batch, buffer) = (2, Vec::new());
+        let next_batch = 2;
+        let buffer = Vec::new();
         Ok(Wal {
             disk,
             id,
@@ -202,7 +203,8 @@ impl<D: Disk> Wal<D> {
         // A process that was killed may have left the last batch with the system alone.
         file.sync()?;
         let capacity = usize::try_from(file.length_bytes()?).unwrap_or(usize::MAX);
-        let (base, buffer) = (Base::of(&durable), Vec::new());
+        let base = Base::of(&durable);
+        let buffer = Vec::new();
         let wal = Wal {
             disk,
             id,
@@ -334,7 +336,9 @@ impl<D: Disk> Wal<D> {
         match begin(&self.disk, header, &self.base, self.segment_bytes, frame_bytes(self.buffer.len())) {
             Ok((file, capacity, offset)) => {
                 self.segments.push_back(Segment::new(number, self.base.purged.index));
-                (self.file, self.capacity, self.offset) = (file, capacity, offset);
+                self.file = file;
+                self.capacity = capacity;
+                self.offset = offset;
                 self.next_batch += 1;
                 Ok(())
             }

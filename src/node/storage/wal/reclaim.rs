@@ -30,8 +30,9 @@ impl<D: Disk> Wal<D> {
     pub(crate) fn reclaim(&mut self) -> io::Result<bool> {
         self.set_archive_budget(self.archive_budget_bytes)?;
         let purged = self.segments.iter().take_while(|segment| segment.highest <= self.base.purged.index);
-        let (purged, free) = (purged.count(), self.free_segments(0));
-        if self.failure.is_some() || free == 0 && purged < PURGED_SEGMENTS_MIN {
+        let purged = purged.count();
+        let free = self.free_segments(0);
+        if self.failure.is_some() || (free == 0 && purged < PURGED_SEGMENTS_MIN) {
             return Ok(false);
         }
         // The buffer is as large as the largest batch so far.
@@ -97,7 +98,8 @@ impl<D: Disk> Wal<D> {
 
     /// Moves a segment that has left the log to the archive, or discards it.
     fn retire(&self, segment: Segment, catalog: &mut Catalog, has_spare: &mut bool) -> io::Result<()> {
-        let (name, limit_bytes) = (segment_name(segment.number), self.archive_limit());
+        let name = segment_name(segment.number);
+        let limit_bytes = self.archive_limit();
         let size_bytes = if limit_bytes == 0 { u64::MAX } else { self.disk.open(&name)?.length_bytes()? };
         self.trim_archive(catalog, limit_bytes.saturating_sub(size_bytes), has_spare)?;
         if size_bytes > limit_bytes {

@@ -125,7 +125,8 @@ pub(super) fn read(
     let last = *numbers.last().ok_or(OpenError::Missing)?;
     let damaged = |number| {
         move |(offset, kind, reason)| {
-            let (file, offset_bytes) = (segment_name(number), offset as u64);
+            let file = segment_name(number);
+            let offset_bytes = offset as u64;
             OpenError::Damaged(Corruption { kind, file, offset_bytes, reason, remedy: REPLACE })
         }
     };
@@ -155,7 +156,8 @@ fn read_file(disk: &impl Disk, number: u64) -> Result<Vec<u8>, OpenError> {
     file.read_at(0, &mut bytes)?;
     let Some(version) = Header::other_version(&bytes) else { return Ok(bytes) };
     let reason = format!("unsupported log format version {version}");
-    let (kind, remedy) = (Kind::OtherVersion, USE_ITS_VERSION);
+    let kind = Kind::OtherVersion;
+    let remedy = USE_ITS_VERSION;
     Err(OpenError::Damaged(Corruption { kind, file: name, offset_bytes: 0, reason, remedy }))
 }
 
@@ -189,7 +191,9 @@ impl LogReader {
         let Base { hard_state, snapshot, .. } = base.clone();
         let durable = Durable { hard_state, snapshot, purged, entries: VecDeque::new() };
         let next_batch = header.first_batch + 1;
-        let (is_torn, is_cut, segments) = (false, false, [segment].into());
+        let is_torn = false;
+        let is_cut = false;
+        let segments = [segment].into();
         Ok(LogReader { header, offset, next_batch, is_torn, is_cut, segments, base, durable })
     }
 
@@ -217,7 +221,9 @@ impl LogReader {
             );
         }
         self.segments.push_back(Segment::new(number, base.purged.index));
-        (self.header, self.offset, self.next_batch) = (header, offset, header.first_batch + 1);
+        self.header = header;
+        self.offset = offset;
+        self.next_batch = header.first_batch + 1;
         Ok(self)
     }
 
@@ -259,7 +265,8 @@ impl LogReader {
                 }
                 self.durable.apply(write);
             }
-            (self.offset, self.next_batch) = (frame.end, frame.batch + 1);
+            self.offset = frame.end;
+            self.next_batch = frame.batch + 1;
         }
         if let Some((at, batch)) = later_frame(bytes, self.offset, self.header, self.next_batch) {
             let reason = format!(

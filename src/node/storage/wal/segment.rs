@@ -96,7 +96,9 @@ pub(super) struct Frame<'a> {
 /// The batch that begins at `offset`, if there is one and it is intact.
 pub(super) fn frame_at(segment: &[u8], offset: usize, header: Header) -> Option<Frame<'_>> {
     let mut reader = Reader::new(segment.get(offset..)?);
-    let (length, expected, batch) = (reader.u32().ok()?, reader.u32().ok()?, reader.u64().ok()?);
+    let length = reader.u32().ok()?;
+    let expected = reader.u32().ok()?;
+    let batch = reader.u64().ok()?;
     if length == 0 || batch < header.first_batch {
         return None;
     }

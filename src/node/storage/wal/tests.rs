@@ -18,7 +18,8 @@ pub(super) fn genesis() -> Durable<Bytes> {
 /// What a node might write next: entries, over others too; a term and a vote; a snapshot's mark and a purge.
 pub(super) fn next_write(disk: &Durable<Bytes>, random: &mut Random) -> Write<Bytes> {
     let mut write = Write::default();
-    let (last, snapshot) = (disk.last(), disk.snapshot.last);
+    let last = disk.last();
+    let snapshot = disk.snapshot.last;
     match random.below(10) {
         0 => {
             let term = disk.hard_state.term.next();
@@ -84,7 +85,8 @@ fn open(disk: &SimulatedDisk) -> Result<(Wal<SimulatedDisk>, Durable<Bytes>), Op
 /// opened once more.
 #[test]
 fn a_crash_at_any_operation_loses_nothing_that_was_acknowledged() {
-    let (mut points, mut with_one_more) = (0, 0);
+    let mut points = 0;
+    let mut with_one_more = 0;
     for seed in 0.. {
         let mut operations = u64::MAX;
         for crash_at in 1.. {
@@ -127,7 +129,8 @@ fn a_crash_at_any_operation_loses_nothing_that_was_acknowledged() {
 
 #[test]
 fn after_a_failure_nothing_is_taken_any_more() {
-    let (mut stopped, operations) = (0, 120);
+    let mut stopped = 0;
+    let operations = 120;
     for fail_at in 1..=operations {
         let disk = SimulatedDisk::new();
         let mut wal = Wal::create(disk.clone(), 1, &genesis(), SEGMENT).expect("the disk works");
@@ -155,7 +158,8 @@ fn a_full_disk_refuses_a_batch_and_takes_it_later() {
         id: EntryId::new(Term(1), Index(index)),
         payload: Payload::Command(Bytes::from(vec![7; 500])),
     };
-    let (mut expected, mut refused) = (genesis(), 0);
+    let mut expected = genesis();
+    let mut refused = 0;
     for index in 1..=20 {
         let write = Write { entries: vec![entry(index)], ..Write::default() };
         expected.apply(write.clone());
@@ -176,10 +180,12 @@ fn a_changed_byte_is_noticed() {
     let disk = SimulatedDisk::new();
     let mut wal = Wal::create(disk.clone(), 1, &genesis(), SEGMENT).expect("the disk works");
     let written = work(&mut wal, genesis(), 25, &mut Random::new(3));
-    let (complete, shorter) = (&written.states[25], &written.states[24]);
+    let complete = &written.states[25];
+    let shorter = &written.states[24];
     let (summary, _) = inspect(&disk, |_| ()).expect("it is intact");
     assert!(summary.segment_count() >= 2, "there is a segment behind another");
-    let (mut refused, mut short) = (0, 0);
+    let mut refused = 0;
+    let mut short = 0;
     for segment in &summary.segments {
         let name = segment_name(segment.number);
         let is_last = segment.number == summary.segments.back().expect("there are some").number;
@@ -263,7 +269,8 @@ fn a_segment_that_is_missing_or_foreign_is_noticed() {
 fn segments_that_were_purged_are_used_again() {
     let disk = SimulatedDisk::new();
     let mut wal = Wal::create(disk.clone(), 1, &genesis(), SEGMENT).expect("the disk works");
-    let (mut state, mut most) = (genesis(), 0);
+    let mut state = genesis();
+    let mut most = 0;
     for index in 1..=400 {
         let id = EntryId::new(Term(1), Index(index));
         let mut write = Write {

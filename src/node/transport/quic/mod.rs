@@ -143,7 +143,8 @@ fn transport_config() -> TransportConfig {
 /// The settings for incoming connections, with the current certificate.
 fn server_config(credentials: &Credentials, transport: &Arc<TransportConfig>) -> io::Result<ServerConfig> {
     let mut tls = Arc::unwrap_or_clone(credentials.configs().server);
-    (tls.alpn_protocols, tls.send_tls13_tickets) = (vec![PROTOCOL.to_vec()], 0);
+    tls.alpn_protocols = vec![PROTOCOL.to_vec()];
+    tls.send_tls13_tickets = 0;
     let mut config =
         ServerConfig::with_crypto(Arc::new(QuicServerConfig::try_from(tls).map_err(io::Error::other)?));
     config
@@ -172,12 +173,15 @@ impl Quic {
             .grease_quic_bit(false)
             .max_udp_payload_size(DATAGRAM_BYTES_MAX)
             .map_err(io::Error::other)?;
-        let (counters, transport) = (Arc::<QuicCounters>::default(), Arc::new(transport_config()));
+        let counters = Arc::<QuicCounters>::default();
+        let transport = Arc::new(transport_config());
         let socket = Arc::new(Screened::new(socket, id_key, Arc::clone(&counters))?);
         let server = Some(server_config(&credentials, &transport)?);
         let endpoint = Endpoint::new_with_abstract_socket(config, server, socket, Arc::new(TokioRuntime))?;
         let (streams, accepted) = mpsc::channel(HANDSHAKES_MAX);
-        let (runtime, peers, accepted) = (Handle::current(), Mutex::default(), accepted.into());
+        let runtime = Handle::current();
+        let peers = Mutex::default();
+        let accepted = accepted.into();
         let quic = Arc::new(Quic { endpoint, credentials, transport, runtime, peers, accepted, counters });
         tokio::spawn(Arc::clone(&quic).accept_connections(streams));
         Ok(quic)
@@ -201,7 +205,8 @@ impl Quic {
                 self.counters.failed_handshakes.add(1);
                 continue;
             };
-            let (quic, streams) = (Arc::clone(&self), streams.clone());
+            let quic = Arc::clone(&self);
+            let streams = streams.clone();
             tokio::spawn(async move {
                 let Ok(Some((connection, fit))) = timeout(SILENCE_MAX, quic.handshake(incoming)).await else {
                     return quic.counters.failed_handshakes.add(1);
@@ -252,7 +257,8 @@ impl Quic {
     /// Reconnects to an address for as long as a [`Wanted`] for it exists.
     async fn keep_connected(self: Arc<Self>, address: String, route: Arc<Route>) {
         loop {
-            let (begun, had_used_tcp) = (Instant::now(), route.has_used_tcp.load(Ordering::Relaxed));
+            let begun = Instant::now();
+            let had_used_tcp = route.has_used_tcp.load(Ordering::Relaxed);
             match timeout(DIAL_TIMEOUT, self.dial(&address)).await {
                 Ok(Ok(connection)) => {
                     route.has_used_tcp.store(false, Ordering::Relaxed);

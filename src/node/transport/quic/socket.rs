@@ -126,13 +126,16 @@ mod tests {
     #[test]
     fn datagrams_are_sorted_by_their_headers() {
         let mut ids = HashedConnectionIdGenerator::from_key(1);
-        let (own, other) = (ids.generate_cid(), HashedConnectionIdGenerator::from_key(2).generate_cid());
+        let own = ids.generate_cid();
+        let other = HashedConnectionIdGenerator::from_key(2).generate_cid();
         let fault = |head: &[u8], id: &[u8], size_bytes| {
             let mut datagram = [head, id].concat();
             datagram.resize(size_bytes, 0);
             fault_of(&datagram, &ids)
         };
-        let (short, initial, handshake) = (&[0x41], &[0xc0, 0, 0, 0, 1, 8], &[0xe0, 0, 0, 0, 1, 8]);
+        let short = &[0x41];
+        let initial = &[0xc0, 0, 0, 0, 1, 8];
+        let handshake = &[0xe0, 0, 0, 0, 1, 8];
         assert_eq!(fault(short, &own, 1472), None);
         assert_eq!(fault(short, &own, 1473), Some(Fault::Oversized));
         assert_eq!(fault(short, &own, 5), Some(Fault::Stray));

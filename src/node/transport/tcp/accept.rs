@@ -81,8 +81,12 @@ impl Acceptor {
         mut connections: mpsc::Receiver<(Stream, Opening)>,
         mut publisher: Publisher<u64, Advertised>,
     ) {
-        let (mut advertised, mut version, mut connected) = (BTreeMap::new(), 0, BTreeSet::new());
-        let (acceptor, mut handshakes, mut receivers) = (Arc::new(self), JoinSet::new(), JoinSet::new());
+        let mut advertised = BTreeMap::new();
+        let mut version = 0;
+        let mut connected = BTreeSet::new();
+        let acceptor = Arc::new(self);
+        let mut handshakes = JoinSet::new();
+        let mut receivers = JoinSet::new();
         loop {
             tokio::select! {
                 opened = connections.recv() => match opened {
@@ -94,7 +98,8 @@ impl Acceptor {
                 },
                 Some(opened) = handshakes.join_next() => {
                     let Ok(Ok(Some(connection))) = opened else { continue };
-                    let (peer, address) = (connection.hello.claim.from, &connection.advertised);
+                    let peer = connection.hello.claim.from;
+                    let address = &connection.advertised;
                     if advertised.insert(peer, address.clone()).as_ref() != Some(address) {
                         version += 1;
                         publisher.publish(version, Arc::new(advertised.clone()));
@@ -210,7 +215,8 @@ impl Acceptor {
 
     async fn receive_packets(&self, connection: Connection) -> io::Result<()> {
         let Connection { hello, mut acknowledged, stream, .. } = connection;
-        let (from, lane) = (hello.claim.from, hello.lane);
+        let from = hello.claim.from;
+        let lane = hello.lane;
         let frame_bytes_max = match lane {
             Lane::Packets => PACKET_BYTES_MAX,
             Lane::Bulk => BULK_BYTES_MAX,
@@ -218,7 +224,8 @@ impl Acceptor {
         };
         let traffic = self.metrics.traffic_with(from);
         let mut stream = BufReader::with_capacity(frame_bytes_max.min(1 << 16), stream);
-        let (mut bytes, mut highest) = (Vec::new(), LogPosition::default());
+        let mut bytes = Vec::new();
+        let mut highest = LogPosition::default();
         let mut acknowledge = |position| {
             if position > highest {
                 highest = position;

@@ -189,12 +189,13 @@ impl Dialer {
     /// Sends a queue's packets, reconnecting as needed, until the queue closes or the peer is removed.
     pub(super) async fn send_all(self: Arc<Self>, Outgoing { to, lane, mut packets }: Outgoing) {
         let send = async {
-            let (mut last_address, mut was_connected) = (None, false);
+            let mut last_address = None;
+            let mut was_connected = false;
             while let Some((link, version)) = self.reconnect(to, lane, &mut last_address).await {
                 if std::mem::replace(&mut was_connected, true) && lane == Lane::Packets {
                     self.client.notify(Input::Reconnected(to));
                 }
-                if self.stream_packets(link, version, (to, lane), &mut packets).await.is_ok() {
+                if self.stream_packets(link, version, to, lane, &mut packets).await.is_ok() {
                     return;
                 }
             }
@@ -215,10 +216,13 @@ impl Dialer {
         lane: Lane,
         last_address: &mut Option<Address>,
     ) -> Option<(Link, u16)> {
-        let (mut backoff, mut last_warning, mut found_other_cluster) = (BACKOFF_MIN, String::new(), false);
+        let mut backoff = BACKOFF_MIN;
+        let mut last_warning = String::new();
+        let mut found_other_cluster = false;
         let mut addresses: Vec<Address> = last_address.take().into_iter().collect();
         while !self.is_withdrawn.load(Ordering::SeqCst) {
-            let (mut refusal, tries_all) = (None, addresses.is_empty());
+            let mut refusal = None;
+            let tries_all = addresses.is_empty();
             if tries_all {
                 addresses = self.addresses.of(to);
                 // This member may have taken over the peer's old address.
@@ -342,12 +346,15 @@ impl Dialer {
         &self,
         mut link: Link,
         version: u16,
-        (to, lane): (NodeId, Lane),
+        to: NodeId,
+        lane: Lane,
         packets: &mut Receiver<Packet>,
     ) -> io::Result<()> {
         self.send_address(&mut link.stream).await?;
         let traffic = self.process.metrics.traffic_with(to);
-        let (mut batch, mut bytes, mut sent_position) = (Vec::new(), Vec::new(), LogPosition::default());
+        let mut batch = Vec::new();
+        let mut bytes = Vec::new();
+        let mut sent_position = LogPosition::default();
         loop {
             tokio::select! {
                 biased;
@@ -361,7 +368,8 @@ impl Dialer {
             }
             // A chunk is sent when the previous one has arrived. Earlier chunks in a batch are repetitions.
             let is_chunk = |packet: &Packet| lane == Lane::Bulk && matches!(packet, Packet::Raft { .. });
-            let (last_chunk, count) = (batch.iter().rposition(is_chunk), batch.len());
+            let last_chunk = batch.iter().rposition(is_chunk);
+            let count = batch.len();
             for (at, packet) in batch.drain(..).enumerate() {
                 if !is_chunk(&packet) || Some(at) == last_chunk {
                     put_frame(&mut bytes, |bytes| packet.encode(bytes));

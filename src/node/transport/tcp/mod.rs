@@ -110,17 +110,25 @@ impl Transport for Tcp {
             spawn_for(&dialer.client, Arc::clone(&dialer).introduce(*peer));
         }
         if gossips {
-            let (sender, seeds) = (Arc::clone(&dialer), self.port.seeds);
+            let sender = Arc::clone(&dialer);
+            let seeds = self.port.seeds;
             let connect = move |outbox| {
                 spawn_for(&sender.client, Arc::clone(&sender).send_gossip(outbox, seeds.clone()))
             };
-            let own = (incarnation, dialer.advertised.as_str());
             spawn_for(
                 &dialer.client,
-                Gossip::new(dialer.client.clone(), own, publish_gossiped, connect).run(heard),
+                Gossip::new(
+                    dialer.client.clone(),
+                    incarnation,
+                    &dialer.advertised,
+                    publish_gossiped,
+                    connect,
+                )
+                .run(heard),
             );
         }
-        let (withdrawer, mut withdrawals) = (Arc::clone(&dialer), member.withdrawals);
+        let withdrawer = Arc::clone(&dialer);
+        let mut withdrawals = member.withdrawals;
         tokio::spawn(async move {
             let mut waiting = Vec::new();
             if withdrawals.take(&mut waiting).await.is_ok() {
@@ -168,7 +176,8 @@ async fn fetch_all(
 ) {
     let known = Arc::new(Mutex::new(None));
     for_each(calls, |FetchCall { donor, fetch, responder }| {
-        let (dialer, known) = (Arc::clone(&dialer), Arc::clone(&known));
+        let dialer = Arc::clone(&dialer);
+        let known = Arc::clone(&known);
         tokio::spawn(async move {
             let last = known.lock().await.take();
             let address = match last {

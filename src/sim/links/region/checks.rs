@@ -61,7 +61,8 @@ pub(super) struct Transition<'a, V> {
 
 impl<V: Tables> Transition<'_, V> {
     pub(super) fn check(&self, entry: &Bytes) -> Result<(), Anomaly> {
-        let (envelope, Transition { before, after, .. }) = (Envelope::open(entry), self);
+        let envelope = Envelope::open(entry);
+        let Transition { before, after, .. } = self;
         let events = changes(self.view, ChangeId::first_of(before.revision.next()));
         let changed = BTreeSet::from_iter(events.map(|change| Key::from(&change.expect(IN_MEMORY).key)));
         let new = Vec::from_iter(after.versions.difference(&before.versions));
@@ -132,7 +133,8 @@ impl<V: Tables> Transition<'_, V> {
     }
 
     fn check_merge(&self, batch: &Batch, changed: &BTreeSet<Key>, new: &[&Change]) -> Result<(), Anomaly> {
-        let (Transition { before, after, .. }, prefix) = (self, &batch.pull.prefix);
+        let Transition { before, after, .. } = self;
+        let prefix = &batch.pull.prefix;
         let is_sent = |it: &&Change| {
             it.key.starts_with(prefix) && (it.version.value.is_none() || batch.changes.contains(it))
         };
@@ -185,7 +187,8 @@ impl<V: Tables> Transition<'_, V> {
         let frontier = &self.before.state.space(&batch.pull.prefix).expect("it has merged").frontier;
         let conflict = |Change { key, version: remote }: &Change| {
             let local = self.before.version(key).filter(|local| local.value != remote.value)?;
-            let (own, other) = (local.stamp, remote.stamp);
+            let own = local.stamp;
+            let other = remote.stamp;
             let is_ordered =
                 own.origin == other.origin || frontier.covers(other) || batch.frontier.covers(own);
             let (winner, loser) = if own > other { (own, other) } else { (other, own) };

@@ -52,10 +52,12 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         if self.process(id).is_some() || self.retired.contains(&id) {
             return Ok(false);
         }
-        let (release, is_on_disk) = (self.installed(id), self.on_disk.contains(&id));
+        let release = self.installed(id);
+        let is_on_disk = self.on_disk.contains(&id);
         let server =
             self.servers.entry(id).or_insert_with(|| Arc::new(Server::new(id, &self.settings, release)));
-        let (mut directory, previous) = (server.directory.clone(), server.release);
+        let mut directory = server.directory.clone();
+        let previous = server.release;
         let start = Start { id, settings: &self.settings, empty: &self.engine, release, is_on_disk, random };
         let Some((mut process, effects, report)) = start.on::<H, M>(&mut directory, &mut self.checker)?
         else {
@@ -73,7 +75,9 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         process.admission.confirm();
         directory.record = process.admission.record().clone();
         let server = self.server_mut(id).expect("it was inserted");
-        (server.directory, server.release, server.process) = (directory, release, Some(process));
+        server.directory = directory;
+        server.release = release;
+        server.process = Some(process);
         let max_level = release.max_level();
         if max_level > previous.max_level() {
             self.checker.seen.push(Situation::Upgrade);
@@ -124,7 +128,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         let stale =
             if from_copy { server.copy.clone() } else { Some(Directory::new(id, 2, Durable::empty())) };
         let Some(Directory { disk, record, runs, .. }) = stale else { return Ok(false) };
-        let (position, token) = (LogPosition::by(disk.synced()), !server.directory.runs);
+        let position = LogPosition::by(disk.synced());
+        let token = !server.directory.runs;
         let knows_better = |peer: &NodeId| {
             let Server { met, process, .. } = &*self.servers[peer];
             let acknowledged = process.as_ref().and_then(|process| process.seen.get(&id));
@@ -148,7 +153,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         };
         let roster = apply.roster();
         let foreign = Incarnation { directory: 3, generation: 1, token: 1 };
-        let (claim, voters) = (admission.claim(*incarnation, *position), &roster.configuration.voters);
+        let claim = admission.claim(*incarnation, *position);
+        let voters = &roster.configuration.voters;
         for peer in roster.configuration.members().filter(|peer| *peer != id) {
             let mut record = Record::new(Identity { cluster: 1, member: peer }, foreign.directory);
             record.others.extend(self.members().chain([id]).map(|member| (member, foreign)));

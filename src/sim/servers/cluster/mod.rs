@@ -355,7 +355,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
                 let process = self.process_mut(to).expect("it runs");
                 process.admission.observe(from, position);
                 let (heard, highest) = process.seen.entry(from).or_default();
-                (*heard, *highest) = (process.clock, position.max(*highest));
+                *heard = process.clock;
+                *highest = position.max(*highest);
                 Input::Packet(packet)
             }
             Body::Change(request, changes) => {
@@ -386,7 +387,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         if worked.is_fatal {
             return Ok(self.crash(id, usize::MAX));
         }
-        self.send_to_watches((id, id), worked.messages)?;
+        self.send_to_watches(id, id, worked.messages)?;
         if worker == Worker::Watch && self.settings.is_data_group {
             self.feed_watchers(id)?;
         }
@@ -426,7 +427,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         let process = self.process_mut(id).expect("only a running member steps");
         let protected = process.protected_snapshot(&input);
         process.observer.watch(process.clock, process.host.replica().node(), &input);
-        let (is_request, transfers) = (matches!(input, Input::Requests(_)), process.transfers());
+        let is_request = matches!(input, Input::Requests(_));
+        let transfers = process.transfers();
         let was_holding = process.host.announcement_deadline().is_some();
         let effects = process.step(input)?;
         process.check_transfer(protected)?;
@@ -448,8 +450,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
             if let Effect::Write(write) = &effect {
                 let process = self.process(id).expect("only a running member has effects");
                 check_write(process, write, self.settings.timeouts.election)?;
-                let (raise, change) =
-                    (appended_raise(&process.host, write), appended_change(&process.host, write));
+                let raise = appended_raise(&process.host, write);
+                let change = appended_change(&process.host, write);
                 raise.into_iter().for_each(|index| self.note_raise(id, index));
                 change.map_or(Ok(()), |(previous, next)| self.check_removals(id, &previous, &next))?;
             }
@@ -508,8 +510,10 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         let max_level = |id: NodeId| self.release_at(id).map(|release| self.settings.max_level(release));
         let agreed = leader.configuration().members().map(max_level).min().flatten();
         self.configured().find_map(|id| {
-            let (host, store) = (self.host(id)?, self.view(id)?);
-            let (node, applied) = (host.replica().node(), store.position().applied.index);
+            let host = self.host(id)?;
+            let store = self.view(id)?;
+            let node = host.replica().node();
+            let applied = store.position().applied.index;
             if node.leader() != Some(leader.id()) || applied != leader.log().last().index {
                 return Some(format!("{id} is behind: {node}; the leader is {leader}"));
             }
@@ -519,7 +523,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
             } else if level > Level::FIRST && awaits_sweep::<_, M>(store, meta(store).compacted) {
                 return Some(format!("{id} has not swept its compacted history"));
             }
-            let (snapshot, is_on_disk) = (node.log().snapshot(), store.backlog_bytes().is_some());
+            let snapshot = node.log().snapshot();
+            let is_on_disk = store.backlog_bytes().is_some();
             if level > Level::FIRST
                 && is_checkpoint(snapshot) != is_on_disk
                 && (Index(1)..applied).contains(&snapshot.last.index)
@@ -544,7 +549,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
     pub(super) fn close_round(&mut self) {
         let expected = content::<M>(self.reference());
         let checked = self.configured().try_for_each(|id| {
-            let (disk, store) = (&self.servers[&id].directory.disk, self.view(id).expect("it runs"));
+            let disk = &self.servers[&id].directory.disk;
+            let store = self.view(id).expect("it runs");
             Property::StateMachineSafety.require(content::<M>(store) == expected, || {
                 format!("the store of {id} differs from the reference store")
             })?;

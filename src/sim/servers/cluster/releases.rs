@@ -36,7 +36,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
     pub(super) fn drop_advertisements(&mut self, id: NodeId) -> Checked {
         let roster = self.process(id).expect("it runs").apply.roster();
         let edits = self.settings.initial_members().filter_map(|member| {
-            let (known, note) = (roster.members.get(member)?.clone(), roster.note(member)?.to_bytes());
+            let known = roster.members.get(member)?.clone();
+            let note = roster.note(member)?.to_bytes();
             let edit = (known != note).then_some(MemberNote { member, known: Some(known), note })?;
             let command = Bytes::from(to_bytes(&Command::new(Op::Note(edit))));
             Some((UNCHECKED | member.0, Request::Propose(command)))

@@ -63,7 +63,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
 
     fn check_repair(&mut self, leader: NodeId, dead: NodeId, spare: Option<NodeId>) -> Checked {
         let process = self.process(leader).expect("it runs");
-        let (now, observer) = (process.clock, &process.observer);
+        let now = process.clock;
+        let observer = &process.observer;
         let committed = observer.check_dead(now, dead)?;
         Property::AlertsMatch.require(observer.dead.contains(&dead), || {
             format!("{leader} removes {dead}, and has not reported it as dead")

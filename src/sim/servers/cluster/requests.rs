@@ -74,8 +74,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
 
     fn begin(&mut self, at: NodeId, ticket: Ticket, request: &Request) {
         let process = self.process(at).expect("only a running member takes a request");
-        let (deadline, compacted) =
-            (process.clock + self.settings.timeouts.patience, meta(process.view()).compacted);
+        let deadline = process.clock + self.settings.timeouts.patience;
+        let compacted = meta(process.view()).compacted;
         self.checker.begin(ticket, at, request, deadline, compacted);
     }
 
@@ -117,7 +117,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
             self.checker.seen.extend((count > 1).then_some(Situation::ReadsShared));
         }
         let process = self.servers[&at].process.as_ref().expect("it runs");
-        let (view, has_left) = (process.view(), !process.host.replica().node().configuration().contains(at));
+        let view = process.view();
+        let has_left = !process.host.replica().node().configuration().contains(at);
         replies
             .iter()
             .try_for_each(|(ticket, outcome)| self.checker.reply(*ticket, outcome, view, has_left))?;
@@ -128,7 +129,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
     /// The client of a request goes away, and so do those of all earlier requests that came in a turn.
     pub(super) fn abandon(&mut self, at: NodeId, ticket: Ticket) -> Result<bool, Violation> {
         let Some(host) = self.host(at) else { return Ok(false) };
-        let (mut cancelled, mut gone) = (Vec::new(), Vec::new());
+        let mut cancelled = Vec::new();
+        let mut gone = Vec::new();
         for waiting in host.cancellable().collect::<Vec<_>>() {
             if waiting == ticket {
                 cancelled.push(waiting);

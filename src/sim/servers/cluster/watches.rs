@@ -54,8 +54,8 @@ impl Watch {
         checker: &mut Checker<M>,
         is_fed: bool,
     ) -> Checked {
-        let (bounds, latest) =
-            (meta(checker.reference().engine()), checker.reference().engine().position().revision);
+        let bounds = meta(checker.reference().engine());
+        let latest = checker.reference().engine().position().revision;
         // The delivery has checked the denial. The client may log in again, and resume.
         if let Body::Denied(_) | Body::Rejected(Rejection::Denied(_)) = message.body {
             self.stream = None;
@@ -71,7 +71,8 @@ impl Watch {
             Body::Progress => (&[][..], Situation::WatchProgress),
             &Body::Compacted(oldest) => {
                 Property::WatchHistory.require(next < oldest && oldest <= bounds.first_event, describe)?;
-                (self.next, self.stream) = (Some(oldest), None);
+                self.next = Some(oldest);
+                self.stream = None;
                 checker.seen.push(Situation::WatchCompacted);
                 return Ok(());
             }
@@ -91,7 +92,7 @@ impl Watch {
             .collect();
         let agrees = |event: &Event, expected: &Event| {
             let may_lack_previous = Some(event.revision) <= bounds.compacted;
-            event == expected || may_lack_previous && *event == Event { previous: None, ..expected.clone() }
+            event == expected || (may_lack_previous && *event == Event { previous: None, ..expected.clone() })
         };
         let is_complete = events.len() == expected.len()
             && events.iter().zip(&expected).all(|(event, expected)| agrees(event, expected));
@@ -129,17 +130,25 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
             return Ok(false);
         }
         let reference = self.checker.reference();
-        let (oldest, latest) = (meta(reference.engine()).first_event, reference.engine().position().revision);
+        let oldest = meta(reference.engine()).first_event;
+        let latest = reference.engine().position().revision;
         let known = self.watches.remove(&client);
         self.checker.seen.extend(known.as_ref().map(|_| Situation::WatchResumed));
         let mut watch = known.unwrap_or_else(|| Watch::new(client, oldest, latest));
         self.close_stream(watch.stream);
         self.streams_opened += 1;
-        let (stream, mut create) = (self.streams_opened, Create::new(watch.keys.clone()));
-        (create.start, create.progress_notify, create.selector.prev_kv) = (watch.next, true, true);
-        (watch.stream, watch.unread, watch.caller) = (Some((at, stream)), Vec::new(), caller.clone());
+        let stream = self.streams_opened;
+        let mut create = Create::new(watch.keys.clone());
+        create.start = watch.next;
+        create.progress_notify = true;
+        create.selector.prev_kv = true;
+        watch.stream = Some((at, stream));
+        watch.unread = Vec::new();
+        watch.caller = caller.clone();
         self.watches.insert(client, watch);
-        let (is_fed, sizes, mut messages) = (self.settings.is_data_group, self.settings.sizes, Vec::new());
+        let is_fed = self.settings.is_data_group;
+        let sizes = self.settings.sizes;
+        let mut messages = Vec::new();
         let Process { watchers, guard, apply, published, has_watch_work, .. } =
             self.process_mut(at).expect("it runs");
         *has_watch_work = true;
@@ -150,9 +159,9 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
             watchers.open(stream, CREDIT_BYTES);
             guard.open(stream, caller);
             let view = published.as_ref().unwrap_or(apply.machine().engine());
-            guard.create(watchers, (stream, create), view, &mut messages).expect(IN_MEMORY);
+            guard.create(watchers, stream, create, view, &mut messages).expect(IN_MEMORY);
         }
-        self.send_to_watches((at, at), messages).map(|()| true)
+        self.send_to_watches(at, at, messages).map(|()| true)
     }
 
     /// As [`Action::Watch`](crate::sim::servers::Action::Watch), for a caller other than root.
@@ -176,7 +185,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
             let view = self.view(source).expect("it runs");
             let watch = self.watches.values().find(|watch| watch.stream == Some((at, fetch.stream)));
             let caller = &watch.expect("a closed stream has no fetches").caller;
-            let (keys, prev_kv) = (fetch.selector.keys.clone(), fetch.selector.prev_kv);
+            let keys = fetch.selector.keys.clone();
+            let prev_kv = fetch.selector.prev_kv;
             let query = Query::Changes { keys, slot: None, from: Some(fetch.from), prev_kv };
             let page = match permits::<M::Auth>(view, caller, need_of_query(&query)) {
                 Err(Halt::Refused(Refusal::Auth(error))) => Page::Denied(error),
@@ -191,7 +201,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
             process.has_watch_work |= matches!(&page, Page::Events { next, .. } if *next > fetch.from);
             let mut messages = Vec::new();
             process.watchers.feed(fetch, page, now, &mut messages);
-            self.send_to_watches((at, source), messages)?;
+            self.send_to_watches(at, source, messages)?;
         }
         Ok(())
     }
@@ -205,18 +215,14 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
     }
 
     /// Queues messages for their clients. The member `at` has made them from the view of `source`.
-    pub(super) fn send_to_watches(
-        &mut self,
-        (at, source): (NodeId, NodeId),
-        messages: Vec<Message>,
-    ) -> Checked {
+    pub(super) fn send_to_watches(&mut self, at: NodeId, source: NodeId, messages: Vec<Message>) -> Checked {
         for message in messages {
             let watch = self.watches.values_mut().find(|watch| watch.stream == Some((at, message.stream)));
             let watch = watch.expect("a closed stream has no messages");
             // A fed watcher is checked with its first page.
             if !(self.settings.is_data_group && message.body == Body::Created) {
                 let view = self.servers[&source].process.as_ref().expect("it runs").view();
-                self.checker.accounts.check_message(view, (&watch.caller, &watch.keys), &message.body)?;
+                self.checker.accounts.check_message(view, &watch.caller, &watch.keys, &message.body)?;
             }
             check_message(&message, &self.settings.sizes, self.settings.is_data_group)?;
             watch.unread.push(message);
@@ -250,11 +256,12 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         let Some((at, stream)) = self.watches.get(&client).and_then(|watch| watch.stream) else {
             return Ok(false);
         };
-        let (process, mut messages) = (self.process_mut(at).expect("a crash ends the streams"), Vec::new());
+        let process = self.process_mut(at).expect("a crash ends the streams");
+        let mut messages = Vec::new();
         let view = process.published.as_ref().unwrap_or(process.apply.machine().engine());
         process.watchers.request_progress(stream, view);
         process.watchers.notify_progress(&mut messages);
         process.has_watch_work = true;
-        self.send_to_watches((at, at), messages).map(|()| true)
+        self.send_to_watches(at, at, messages).map(|()| true)
     }
 }

@@ -90,10 +90,12 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Run<E, H, M> {
 
     /// Runs one round. Returns whether all properties still hold.
     pub fn round(&mut self) -> bool {
-        let (journal, plan) = (self.groups.journal.clone(), self.groups.plan.clone());
+        let journal = self.groups.journal.clone();
+        let plan = self.groups.plan.clone();
         let round = journal.report().rounds;
         let mut random = Random::new(plan.stream(Stream::Round, round));
-        let (first, seed) = (round * TURNS_PER_ROUND, random.next_u64());
+        let first = round * TURNS_PER_ROUND;
+        let seed = random.next_u64();
         let turns = first..first + random.between(TURNS_PER_ROUND / 10, TURNS_PER_ROUND);
 
         journal.trace(format_args!("-- round {round}: set-up"));

@@ -286,7 +286,8 @@ impl Plan {
 
     /// The size limits of all state machines. The limits on watchers, prefixes and links admit what a run needs.
     pub(super) fn sizes(&self) -> Sizes {
-        let (random, all) = (&mut Random::new(self.stream(Stream::Sizes, 0)), Sizes::PRODUCTION);
+        let random = &mut Random::new(self.stream(Stream::Sizes, 0));
+        let all = Sizes::PRODUCTION;
         Sizes {
             steps_before_seek: tiny(random, all.steps_before_seek, &[0, 1, 2]),
             changes_per_pass: tiny(random, all.changes_per_pass, &[1, 2, 5]),
@@ -338,10 +339,11 @@ impl Plan {
         let on_disk = (1..=2 * members + 8).map(NodeId).filter(|_| random.chance(permille));
         settings.on_disk = on_disk.filter(|_| self.has(Feature::Disk)).collect();
         // Most members that are added offer themselves as spares.
-        let (first_spare, waits_for_release) = (NodeId(members + random.between(1, 2)), random.chance(200));
+        let first_spare = NodeId(members + random.between(1, 2));
+        let waits_for_release = random.chance(200);
         let has_repairs = self.has(Feature::Repairs) && !settings.is_data_group;
         settings.first_spare = has_repairs.then_some(first_spare);
-        settings.is_sharded = self.has(Feature::Shards) || has_repairs && waits_for_release;
+        settings.is_sharded = self.has(Feature::Shards) || (has_repairs && waits_for_release);
         settings.regions =
             *random.pick(&[2, REGIONS_MAX, REGIONS_MAX]) * u64::from(self.has(Feature::LeaseReads));
         // Moves and locks have other commands at level 2. The meta group decides that for all groups.
@@ -354,7 +356,8 @@ impl Plan {
 
 /// Draws the size limits of a group outside its state machine.
 fn draw_limits(random: &mut Random, settings: &mut Settings) {
-    let (limits, thresholds) = (settings.limits, settings.thresholds);
+    let limits = settings.limits;
+    let thresholds = settings.thresholds;
     settings.limits = Limits {
         append_entries_max: tiny(random, limits.append_entries_max, &[1, 3, 20]),
         append_bytes_max: tiny(random, limits.append_bytes_max, &[100, 2000]),

@@ -42,7 +42,8 @@ impl<'a> Generator<'a> {
         leader: usize,
         round: u16,
     ) -> Result<Generator<'a>, Error> {
-        let (members, is_kubernetes) = (usize::from(MEMBERS), plan.traffic == Traffic::Kubernetes);
+        let members = usize::from(MEMBERS);
+        let is_kubernetes = plan.traffic == Traffic::Kubernetes;
         let connections =
             if is_kubernetes { members } else { plan.connections.total(plan.clients.into(), members) };
         let mut channels = Vec::new();
@@ -51,10 +52,10 @@ impl<'a> Generator<'a> {
         }
         let (watchers, cache) = match plan.traffic {
             Traffic::FanOut(watchers) => {
-                (Watchers::start(cluster, (watchers, FAN_OUT_STREAMS), false).await?, None)
+                (Watchers::start(cluster, watchers, FAN_OUT_STREAMS, false).await?, None)
             }
             Traffic::Kubernetes => (
-                Watchers::start(cluster, (MEMBERS.into(), MEMBERS), true).await?,
+                Watchers::start(cluster, MEMBERS.into(), MEMBERS, true).await?,
                 Some(Arc::new(Cache::load(&channels[0], plan.keys).await?)),
             ),
             _ => (Watchers::default(), None),

@@ -90,7 +90,8 @@ impl Bench<'_> {
         let Settings { loads: names, rounds, threads, .. } = *self.settings;
         let sync_ms =
             sync_ms(&self.data).map_err(|source| Error::Sync { path: self.data.clone(), source })?;
-        let (mut loads, mut idle) = (Vec::new(), Vec::new());
+        let mut loads = Vec::new();
+        let mut idle = Vec::new();
         for (number, &name) in (1..).zip(names) {
             let plan = Plan::new(name, self.settings);
             let title = plan.as_ref().map_or("idle", |plan| &plan.title);
@@ -118,7 +119,8 @@ impl Bench<'_> {
 
     /// Starts a cluster of each system, writes the keys of the plan, and waits until all members are idle.
     async fn start(&mut self, systems: &[System], plan: Option<&Plan>) -> Result<Vec<Cluster>, Error> {
-        let (mut clusters, is_tls) = (Vec::new(), plan.is_some_and(|plan| plan.is_tls));
+        let mut clusters = Vec::new();
+        let is_tls = plan.is_some_and(|plan| plan.is_tls);
         for (&system, port) in systems.iter().zip((FIRST_PORT..).step_by(100)) {
             let program = self.settings.baseline.filter(|_| matches!(system, System::Baseline(_)));
             clusters.push(Cluster::start_with(
@@ -154,20 +156,23 @@ impl Bench<'_> {
     /// Returns a row for each engine.
     async fn load(&mut self, plan: &Plan, step: &str) -> Result<Vec<Row>, Error> {
         let Settings { rounds, duration, .. } = *self.settings;
-        let (filled, keys) = (plan.filled_keys(), plan.keys);
+        let filled = plan.filled_keys();
+        let keys = plan.keys;
         if u64::from(filled) < keys {
             self.progress.suspend(|| eprintln!("dkv: {step} starts with only {filled} of its {keys} keys"));
         }
         let mut systems = self.systems.clone();
         systems.extend(matches!(plan.name, Name::Sget | Name::SgetOwn).then_some(System::Floor));
-        let (mut results, mut clusters) = (vec![Vec::new(); systems.len()], Vec::new());
+        let mut results = vec![Vec::new(); systems.len()];
+        let mut clusters = Vec::new();
         for round in 1..=rounds {
             if clusters.is_empty() {
                 clusters = self.start(&systems, Some(plan)).await?;
             }
             let mut is_reused = round < rounds;
             for position in order(round, systems.len()) {
-                let (system, cluster) = (systems[position], &mut clusters[position]);
+                let system = systems[position];
+                let cluster = &mut clusters[position];
                 self.progress.show(format_args!("{step}: round {round} of {rounds}, {system}"));
                 let result = turn::run(plan, cluster, round, duration).await.map_err(failed(system, plan))?;
                 if !result.settled {
@@ -207,10 +212,12 @@ impl Bench<'_> {
         let mut results = vec![(Vec::new(), Vec::new()); clusters.len()];
         for round in 1..=rounds {
             self.progress.show(format_args!("{step}: round {round} of {rounds}"));
-            let (begin, before) = (Instant::now(), Vec::from_iter(clusters.iter().map(turn::usages)));
+            let begin = Instant::now();
+            let before = Vec::from_iter(clusters.iter().map(turn::usages));
             sleep(duration).await;
             for ((cluster, before), (memory, cpu)) in clusters.iter().zip(before).zip(&mut results) {
-                let (after, elapsed) = (turn::usages(cluster)?, begin.elapsed());
+                let after = turn::usages(cluster)?;
+                let elapsed = begin.elapsed();
                 let times = after.iter().zip(before?).map(|(after, before)| after.cpu - before.cpu);
                 cpu.push(100.0 * times.max().unwrap_or_default().div_duration_f64(elapsed));
                 memory.push(Spread::of(after.iter().map(|usage| usage.resident_bytes as f64 / MIB)).max);

@@ -83,7 +83,8 @@ impl Plan {
                 ..plan
             })
         };
-        let (fewer, more) = (keys.div_ceil(10), 10 * keys);
+        let fewer = keys.div_ceil(10);
+        let more = 10 * keys;
         Some(match name {
             Name::Put => closed("puts, 64 clients", Put, 64),
             Name::PutOne => closed("puts, 1 client", Put, 1),

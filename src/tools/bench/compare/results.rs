@@ -142,7 +142,8 @@ impl Row {
         let advantage = Spreads::of_advantage(dkv, etcd);
         let gain = baseline.map(|baseline| Spreads::of_advantage(dkv, baseline));
         let cpu_over_floor = floor.map(|floor| Spread::of_ratios(dkv, floor, |round| round.cpu_micros));
-        let (dkv, etcd) = (Summary::new(dkv), Summary::new(etcd));
+        let dkv = Summary::new(dkv);
+        let etcd = Summary::new(etcd);
         Row {
             name: plan.name,
             load: plan.title.clone(),

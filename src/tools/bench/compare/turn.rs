@@ -54,7 +54,8 @@ pub(super) async fn run(
     settle(cluster, SETTLE_MAX).await?;
 
     let syncs = cluster.log_syncs().await;
-    let (before, packets) = (usages(cluster)?, sent_packets());
+    let before = usages(cluster)?;
+    let packets = sent_packets();
     let measurement = generator.run(duration).await?;
     let packets = packets.zip(sent_packets());
     let settled = settle(cluster, SETTLE_MAX).await?;

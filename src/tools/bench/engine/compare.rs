@@ -66,14 +66,17 @@ fn try_direct_io(lab: &Lab) -> io::Result<()> {
 
 /// Reads and sizes are those of the store with scattered puts, after it was opened again.
 fn measure(lab: &Lab, options: EngineOptions) -> Result<Results, Error> {
-    let (name, keys, failed) = (name(&options), lab.dataset.keys, |error| lab.scratch.failed(error));
+    let name = name(&options);
+    let keys = lab.dataset.keys;
+    let failed = |error| lab.scratch.failed(error);
     let open =
         |path: &_| Directory::take(path).and_then(|disk| StoredEngine::open(disk, options)).map_err(failed);
     let sequential_puts = fill(lab, &name, &mut open(&lab.empty_directory()?)?, lab.dataset.sequential())?;
     let path = lab.empty_directory()?;
     let mut engine = open(&path)?;
     let scattered_puts = fill(lab, &name, &mut engine, lab.dataset)?;
-    let (mut disk_over_data, mut open_ms) = (None, None);
+    let mut disk_over_data = None;
+    let mut open_ms = None;
     if options.is_on_disk() {
         drop(engine);
         disk_over_data = Some(disk_bytes(&path) as f64 / lab.data_bytes() as f64);
@@ -83,12 +86,14 @@ fn measure(lab: &Lab, options: EngineOptions) -> Result<Results, Error> {
     }
 
     lab.progress.show(format_args!("{name}: reading"));
-    let (count, mut random) = (keys / 4, Random::new(0));
+    let count = keys / 4;
+    let mut random = Random::new(0);
     let mut get = |key: fn(u64) -> Vec<u8>, expected| {
         let found = (0..count).map(|_| Ok(engine.get(&key(random.below(keys)))?.is_some()));
         rate(lab, found, expected)
     };
-    let (reads, misses) = (get(key, count)?, get(absent_key, 0)?);
+    let reads = get(key, count)?;
+    let misses = get(absent_key, 0)?;
     let all = KeyRange::all();
     let scan = rate(lab, engine.range(&all).map(|pair| Ok(pair.map(|_| true)?)), keys)?;
     Ok(Results { scattered_puts, sequential_puts, reads, misses, scan, disk_over_data, open_ms })
@@ -96,7 +101,9 @@ fn measure(lab: &Lab, options: EngineOptions) -> Result<Results, Error> {
 
 /// Puts all keys, and returns the rate.
 fn fill(lab: &Lab, name: &str, engine: &mut StoredEngine, dataset: Dataset) -> Result<f64, Error> {
-    let (start, mut random, mut position) = (Instant::now(), Random::new(0), engine.position());
+    let start = Instant::now();
+    let mut random = Random::new(0);
+    let mut position = engine.position();
     for first in (0..dataset.keys).step_by(BATCH_KEYS as usize) {
         lab.check_running()?;
         lab.progress.show(format_args!("{name}: {first} of {} keys written", dataset.keys));
@@ -114,7 +121,9 @@ fn fill(lab: &Lab, name: &str, engine: &mut StoredEngine, dataset: Dataset) -> R
 
 /// The rate of some reads, of which `expected` must find a key.
 fn rate(lab: &Lab, reads: impl Iterator<Item = Result<bool, Error>>, expected: u64) -> Result<f64, Error> {
-    let (start, mut count, mut actual) = (Instant::now(), 0.0, 0);
+    let start = Instant::now();
+    let mut count = 0.0;
+    let mut actual = 0;
     for is_found in reads {
         lab.check_running()?;
         (count, actual) = (count + 1.0, actual + u64::from(is_found?));

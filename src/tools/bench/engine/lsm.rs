@@ -74,10 +74,12 @@ impl<'a> Tree<'a> {
 
     /// Reads keys that all exist, or of which none exists.
     fn read(&self, count: u64, exist: bool, mut next: impl FnMut() -> Vec<u8>) -> Result<Times, Error> {
-        let (mut times, mut actual) = (Vec::new(), 0);
+        let mut times = Vec::new();
+        let mut actual = 0;
         for _ in 0..count {
             self.lab.check_running()?;
-            let (key, start) = (next(), Instant::now());
+            let key = next();
+            let start = Instant::now();
             actual += u64::from(self.keyspace.get(key)?.is_some());
             times.push(start.elapsed());
         }
@@ -121,9 +123,13 @@ fn grow(lab: &Lab, has_filters: bool, exist: bool) -> Result<Vec<Reads>, Error> 
     let options = if has_filters { options } else { options.filter_policy(FilterPolicy::disabled()) };
     let tree = Tree::open(lab, &lab.empty_directory()?, lab.cache_bytes(), options)?;
     tree.fill()?;
-    let (dataset, mut random, metrics) = (lab.dataset, Random::new(0), tree.keyspace.metrics());
-    let (run_keys, count) = (dataset.keys / RUN_SHARE, dataset.keys.div_ceil(25));
-    let (mut written, mut points) = (0, Vec::new());
+    let dataset = lab.dataset;
+    let mut random = Random::new(0);
+    let metrics = tree.keyspace.metrics();
+    let run_keys = dataset.keys / RUN_SHARE;
+    let count = dataset.keys.div_ceil(25);
+    let mut written = 0;
+    let mut points = Vec::new();
     for runs in LEVEL_0_RUNS {
         lab.progress.show(format_args!("reading with {runs} runs in level 0"));
         for run in written..runs {
@@ -141,8 +147,8 @@ fn grow(lab: &Lab, has_filters: bool, exist: bool) -> Result<Vec<Reads>, Error> 
         tree.read(count, exist, &mut next)?;
         let before = [metrics.io_skipped_by_filter(), metrics.filter_queries()];
         let times = tree.read(count, exist, &mut next)?;
-        let (skipped, queries) =
-            (metrics.io_skipped_by_filter() - before[0], metrics.filter_queries() - before[1]);
+        let skipped = metrics.io_skipped_by_filter() - before[0];
+        let queries = metrics.filter_queries() - before[1];
         points.push(Reads {
             runs: tree.keyspace.tree.l0_run_count() as u64,
             times,
@@ -174,7 +180,8 @@ pub(super) fn level_0(lab: &Lab) -> Result<Figure, Error> {
 }
 
 pub(super) fn bloom(lab: &Lab) -> Result<[Figure; 2], Error> {
-    let (with, without) = (grow(lab, true, false)?, grow(lab, false, false)?);
+    let with = grow(lab, true, false)?;
+    let without = grow(lab, false, false)?;
     let figure = |name, title, y_label, series| Figure {
         name,
         title,
@@ -223,13 +230,17 @@ impl Zipf {
 }
 
 pub(super) fn cache(lab: &Lab) -> Result<Figure, Error> {
-    let (path, dataset) = (lab.empty_directory()?, lab.dataset);
+    let path = lab.empty_directory()?;
+    let dataset = lab.dataset;
     Tree::open(lab, &path, lab.cache_bytes(), keyspace_options())?.fill()?;
-    let (zipf, mut all, mut data) = (Zipf::new(dataset.keys), Vec::new(), Vec::new());
+    let zipf = Zipf::new(dataset.keys);
+    let mut all = Vec::new();
+    let mut data = Vec::new();
     for percent in CACHE_PERCENTS {
         lab.progress.show(format_args!("reading with a cache of {percent} %"));
         let tree = Tree::open(lab, &path, lab.data_bytes() * percent / 100, keyspace_options())?;
-        let (metrics, mut random) = (tree.keyspace.metrics(), Random::new(0));
+        let metrics = tree.keyspace.metrics();
+        let mut random = Random::new(0);
         // The popular keys are scattered over the blocks.
         let mut next = || key(dataset.number_at(zipf.sample(&mut random)));
         let counts = || {
@@ -261,7 +272,8 @@ pub(super) fn flush(lab: &Lab) -> Result<Figure, Error> {
     let flushes = (lab.dataset.keys / FLUSH_POINTS / 16).clamp(1, FLUSHES_PER_POINT);
     let flush_keys = lab.dataset.keys / FLUSH_POINTS / flushes;
     let numbers = |flush: u64| -> Range<u64> { flush * flush_keys..(flush + 1) * flush_keys };
-    let (mut tables, mut points) = (Vec::new(), Vec::new());
+    let mut tables = Vec::new();
+    let mut points = Vec::new();
     for point in 0..FLUSH_POINTS {
         lab.progress.show(format_args!("flushing with {} tables", tree.keyspace.table_count()));
         let mut times = Vec::new();
@@ -293,7 +305,9 @@ mod tests {
 
     #[test]
     fn a_rank_is_sampled_in_proportion_to_its_weight() {
-        let (zipf, mut random, mut counts) = (Zipf::new(10), Random::new(1), [0.0_f64; 10]);
+        let zipf = Zipf::new(10);
+        let mut random = Random::new(1);
+        let mut counts = [0.0_f64; 10];
         (0..100_000).for_each(|_| counts[zipf.sample(&mut random) as usize] += 1.0);
         for (rank, count) in (1..).zip(counts) {
             let expected = counts[0] / f64::from(rank).powf(ZIPF_EXPONENT);

@@ -107,7 +107,8 @@ impl Lab {
     }
 
     fn conditions(&self, detail: &str) -> String {
-        let (keys, mib) = (self.dataset.keys, self.data_bytes() as f64 / f64::from(1 << 20));
+        let keys = self.dataset.keys;
+        let mib = self.data_bytes() as f64 / f64::from(1 << 20);
         format!("{keys} keys, values of {VALUE_BYTES} bytes, {mib:.1} MiB; {detail}")
     }
 
@@ -141,7 +142,8 @@ pub(crate) async fn run(
     data_bytes: u64,
     directory: Option<&Path>,
 ) -> Result<Vec<Figure>, Error> {
-    let (interrupted, is_stopping) = (interrupted()?, Arc::new(AtomicBool::new(false)));
+    let interrupted = interrupted()?;
+    let is_stopping = Arc::new(AtomicBool::new(false));
     let lab = Lab {
         dataset: Dataset::new(data_bytes, VALUE_BYTES),
         scratch: Scratch::create(directory, SPACE_FACTOR * data_bytes)?,

@@ -57,7 +57,8 @@ impl Bench<'_> {
         let Work { operations, time } = work.await?;
         let settled = self.wait_until_idle().await?;
         let after = self.members[0].totals().await?;
-        let (seconds, count) = (time.as_secs_f64(), operations.max(1) as f64);
+        let seconds = time.as_secs_f64();
+        let count = operations.max(1) as f64;
         let cpu_s = after.cpu.saturating_sub(before.cpu).as_secs_f64();
         let written_bytes = after.written_bytes.saturating_sub(before.written_bytes);
         Ok(Cost {

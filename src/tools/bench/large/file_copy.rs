@@ -19,8 +19,10 @@ pub(super) async fn time(
     total_bytes: u64,
     progress: &Progress,
 ) -> io::Result<f64> {
-    let (mut copy, mut chunk) = (File::create(target)?, vec![0; CHUNK_BYTES as usize]);
-    let (start, mut done_bytes) = (Instant::now(), 0);
+    let mut copy = File::create(target)?;
+    let mut chunk = vec![0; CHUNK_BYTES as usize];
+    let start = Instant::now();
+    let mut done_bytes = 0;
     while done_bytes < total_bytes {
         let before = done_bytes;
         // The member may remove a file meanwhile.

@@ -58,12 +58,16 @@ struct Pipeline {
 impl Bench<'_> {
     /// Sets `revisions` to those of the keys. The time of the work excludes the restarts.
     pub(super) async fn fill(&self, report: &mut Report, revisions: &mut Revisions) -> Result<Work, Error> {
-        let (member, pair_bytes) = (&self.members[0], self.dataset.pair_bytes());
+        let member = &self.members[0];
+        let pair_bytes = self.dataset.pair_bytes();
         let batch_keys = (TXN_BYTES / pair_bytes).clamp(1, TXN_PUTS);
-        let (mut pipeline, mut time) = (Pipeline::default(), Duration::ZERO);
+        let mut pipeline = Pipeline::default();
+        let mut time = Duration::ZERO;
         let mut goal = self.settings.first_bytes.div_ceil(pair_bytes).max(1);
         while pipeline.written < self.dataset.keys {
-            let (first, end, start) = (pipeline.written, goal.min(self.dataset.keys), Instant::now());
+            let first = pipeline.written;
+            let end = goal.min(self.dataset.keys);
+            let start = Instant::now();
             let batches = (first..end).step_by(batch_keys as usize);
             pipeline.waiting.extend(batches.map(|first| first..end.min(first + batch_keys)));
             let restarts = self.settings.has(Phase::Restart);
@@ -95,17 +99,19 @@ impl Bench<'_> {
             while pipeline.sent.len() < WINDOW
                 && let Some(batch) = pipeline.waiting.pop_front()
             {
-                let (channel, txn) = (self.members[0].channel.clone(), self.transaction(batch.clone()));
+                let channel = self.members[0].channel.clone();
+                let txn = self.transaction(batch.clone());
                 pipeline.sent.spawn(async move { (batch, request(&channel, method::kv::TXN, txn).await) });
             }
             let Some(answer) = pipeline.sent.join_next().await else { return Ok(()) };
             match answer.expect("a request does not panic") {
                 (batch, Ok(response)) => {
                     pipeline.revisions.record_fill(batch.start, response);
-                    (pipeline.written, acknowledged_at) =
-                        (pipeline.written + batch.end - batch.start, Instant::now());
+                    pipeline.written = pipeline.written + batch.end - batch.start;
+                    acknowledged_at = Instant::now();
                     let mib = |keys: u64| (keys * self.dataset.pair_bytes()) >> 20;
-                    let (done, all) = (mib(pipeline.written), mib(self.dataset.keys));
+                    let done = mib(pipeline.written);
+                    let all = mib(self.dataset.keys);
                     self.progress.show(format_args!("filling: {done} of {all} MiB"));
                     if pipeline.waiting.is_empty() && pipeline.sent.len() <= left {
                         return Ok(());
@@ -126,7 +132,8 @@ impl Bench<'_> {
     fn transaction(&self, batch: Batch) -> TxnRequest {
         let mut random = Random::new(batch.start);
         let put = |position| {
-            let (key, value) = (key(self.dataset.number_at(position)), self.dataset.value(&mut random));
+            let key = key(self.dataset.number_at(position));
+            let value = self.dataset.value(&mut random);
             RequestOp { request: Some(Request::Put(PutRequest { key, value, ..PutRequest::default() })) }
         };
         TxnRequest { success: batch.map(put).collect(), ..TxnRequest::default() }

@@ -34,8 +34,8 @@ pub(crate) struct Joined {
 impl Bench<'_> {
     pub(super) async fn join(&self) -> Result<Joined, Error> {
         let [leader, new] = &self.members;
-        let (data_bytes, target) =
-            (self.live_keys.get() * self.dataset.pair_bytes(), self.scratch.path.join("copy"));
+        let data_bytes = self.live_keys.get() * self.dataset.pair_bytes();
+        let target = self.scratch.path.join("copy");
         let copied = file_copy::time(&leader.directory, &target, data_bytes, &self.progress).await;
         let file_copy_s = copied.map_err(|error| self.scratch.failed(error))?;
 
@@ -44,8 +44,10 @@ impl Bench<'_> {
 
         let mut random = Random::new(u64::MAX);
         let put = || {
-            let (key, value) = (key(random.below(self.dataset.keys)), self.dataset.value(&mut random));
-            let (channel, put) = (leader.channel.clone(), PutRequest { key, value, ..PutRequest::default() });
+            let key = key(random.below(self.dataset.keys));
+            let value = self.dataset.value(&mut random);
+            let channel = leader.channel.clone();
+            let put = PutRequest { key, value, ..PutRequest::default() };
             async move { request::<_, Skipped>(&channel, method::kv::PUT, put).await.map(drop) }
         };
         let catch_up = self.limited("the catch-up", self.catch_up());
@@ -77,7 +79,9 @@ impl Bench<'_> {
 
     /// Starts the new member and waits until it is a voter. Returns the seconds until it had caught up.
     async fn catch_up(&self) -> Result<f64, Error> {
-        let ([leader, new], start, mut caught_up) = (&self.members, Instant::now(), None);
+        let [leader, new] = &self.members;
+        let start = Instant::now();
+        let mut caught_up = None;
         new.start().await?;
         loop {
             let goal = leader.status().await?.raft_applied_index;

@@ -58,8 +58,10 @@ impl Member {
         let peer_url = |member: &MemberPorts| format!("http://{}", member.peer_address());
         let peers: Vec<_> =
             cluster.iter().map(|member| format!("{}={}", member.name, peer_url(member))).collect();
-        let (name, client_url) = (&ports.name, &format!("http://{}", ports.client_address()));
-        let (directory, log) = (scratch.path.join(name), scratch.path.join(format!("{name}.log")));
+        let name = &ports.name;
+        let client_url = &format!("http://{}", ports.client_address());
+        let directory = scratch.path.join(name);
+        let log = scratch.path.join(format!("{name}.log"));
         let mut process = system.process(None, ports, &peers.join(","), &scratch.path, false)?;
         let command = process.command();
         command
@@ -114,7 +116,8 @@ impl Member {
 
     /// Returns the peak of resident memory. Fails if that exceeds the limit, or if the member has exited on its own.
     pub(super) async fn check(&self) -> Result<u64, Error> {
-        let (name, mut process) = (self.name.clone(), self.process.lock().await);
+        let name = self.name.clone();
+        let mut process = self.process.lock().await;
         if let Some(status) = process.try_wait() {
             let log = fs::read_to_string(&self.log).unwrap_or_default();
             let lines: Vec<_> = log.lines().collect();
@@ -143,7 +146,8 @@ impl Member {
     /// Repeats a linearizable read until it succeeds, and returns the revision.
     pub(super) async fn wait_for_read(&self, settings: &Settings) -> Result<i64, Error> {
         let read = RangeRequest { key: super::PROBE_KEY.to_vec(), ..RangeRequest::default() };
-        let (start, limit) = (Instant::now(), settings.step_timeout());
+        let start = Instant::now();
+        let limit = settings.step_timeout();
         let retry = async {
             loop {
                 match request(&self.channel, method::kv::RANGE, read.clone()).await {

@@ -118,7 +118,7 @@ pub(crate) struct Settings {
 impl Settings {
     pub(crate) fn has(&self, phase: Phase) -> bool {
         self.phases.contains(&phase)
-            || self.phases.contains(&Phase::Kubernetes) && Phase::KUBERNETES.contains(&phase)
+            || (self.phases.contains(&Phase::Kubernetes) && Phase::KUBERNETES.contains(&phase))
     }
 
     fn member_count(&self) -> usize {
@@ -197,7 +197,8 @@ pub(crate) async fn run(
     Usage::of(std::process::id()).map_err(|source| Error::Usage { name: "n1".to_owned(), source })?;
     let mut outcome = Ok(());
     for &system in &settings.systems {
-        let (bench, mut report) = (Bench::new(settings, system, notify)?, Report::default());
+        let bench = Bench::new(settings, system, notify)?;
+        let mut report = Report::default();
         let result = bench.run(&mut report, &mut interrupted).await;
         turns.push(Turn { system, report, error: result.as_ref().err().map(Error::to_string) });
         if matches!(result, Err(Error::Interrupted | Error::Supervisor(_))) {
@@ -251,13 +252,14 @@ impl<'a> Bench<'a> {
         for member in &self.members {
             member.kill().await;
         }
-        (report.peak_memory_bytes, report.disk_bytes) =
-            (self.members[0].peak_bytes.get(), self.members[0].disk_bytes());
+        report.peak_memory_bytes = self.members[0].peak_bytes.get();
+        report.disk_bytes = self.members[0].disk_bytes();
         result
     }
 
     async fn phases(&self, report: &mut Report) -> Result<(), Error> {
-        let (system, is_dkv) = (self.system, self.system != System::Etcd);
+        let system = self.system;
+        let is_dkv = self.system != System::Etcd;
         self.members[0].start().await?;
         self.members[0].wait_for_read(self.settings).await?;
         wait_for_history(&self.members[0].channel).await?;
@@ -327,7 +329,8 @@ impl<'a> Bench<'a> {
         I: Message + Clone + 'static,
         O: Message + Default + 'static,
     {
-        let (start, mut response) = (Instant::now(), pin!(call(member.channel.clone(), method, request)));
+        let start = Instant::now();
+        let mut response = pin!(call(member.channel.clone(), method, request));
         let wait = async {
             loop {
                 self.progress.show(format_args!("{what}: {} s", start.elapsed().as_secs()));

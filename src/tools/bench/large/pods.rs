@@ -9,7 +9,8 @@ const NAMESPACE_PODS: u64 = 10_000;
 
 /// Keys sort like their numbers, because each pod of a namespace has its own interval of hashes.
 pub(super) fn key(number: u64) -> Vec<u8> {
-    let (namespace, interval) = (number / NAMESPACE_PODS, u64::MAX / NAMESPACE_PODS);
+    let namespace = number / NAMESPACE_PODS;
+    let interval = u64::MAX / NAMESPACE_PODS;
     let hash = number % NAMESPACE_PODS * interval + Random::new(number).below(interval);
     [PREFIX, format!("ns{namespace:06}/pod-{hash:016x}").as_bytes()].concat()
 }

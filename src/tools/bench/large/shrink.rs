@@ -66,9 +66,11 @@ impl Bench<'_> {
         let ((live_keys, delete_s, settle_s), probes) = steady::during(PROBE_RATE, probe, work).await?;
         self.check_count(live_keys).await?;
 
-        let (live_bytes, mut members) = (live_keys * self.dataset.pair_bytes(), Vec::new());
+        let live_bytes = live_keys * self.dataset.pair_bytes();
+        let mut members = Vec::new();
         for member in running {
-            let (disk_bytes, peak_memory_bytes) = (member.disk_bytes(), member.check().await?);
+            let disk_bytes = member.disk_bytes();
+            let peak_memory_bytes = member.check().await?;
             let disk_over_live = disk_bytes as f64 / live_bytes as f64;
             members.push(Space { name: member.name.clone(), disk_bytes, disk_over_live, peak_memory_bytes });
         }
@@ -96,7 +98,8 @@ impl Bench<'_> {
     /// Waits until no member's history or disk space changes any more. Returns the seconds until the last change.
     async fn settle(&self, running: &[Member]) -> Result<f64, Error> {
         let start = Instant::now();
-        let (mut changed_at, mut before) = (start, vec![0; 2 * running.len()]);
+        let mut changed_at = start;
+        let mut before = vec![0; 2 * running.len()];
         while changed_at.elapsed() < self.settings.settle {
             let mut sizes = Vec::new();
             for member in running {
@@ -108,7 +111,8 @@ impl Bench<'_> {
                 sizes[1] >> 20
             ));
             if sizes.iter().zip(&before).any(|(new, old)| new.abs_diff(*old) > CHANGE_BYTES.max(old / 100)) {
-                (changed_at, before) = (Instant::now(), sizes);
+                changed_at = Instant::now();
+                before = sizes;
             }
             sleep(POLL).await;
         }

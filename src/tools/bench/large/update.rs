@@ -86,11 +86,13 @@ impl Requester for Updater {
 impl Bench<'_> {
     /// The time ends when the watcher has the last event, so no system gains by letting it lag.
     pub(super) async fn update(&self, revisions: Revisions) -> Result<Work, Error> {
-        let (member, revisions) = (&self.members[0], Arc::new(Mutex::new(revisions)));
+        let member = &self.members[0];
+        let revisions = Arc::new(Mutex::new(revisions));
         let watcher = Watchers::one(member.connect(), PREFIX).await?;
         let channels =
             Vec::from_iter((0..load::Connections::Shared.total(CLIENTS.into(), 1)).map(|_| member.connect()));
-        let (mut number, mut seeds) = (0, Random::new(u64::MAX - 1));
+        let mut number = 0;
+        let mut seeds = Random::new(u64::MAX - 1);
         let updater = || {
             number += 1;
             Updater {
@@ -100,13 +102,15 @@ impl Bench<'_> {
                 random: Random::new(seeds.next_u64()),
             }
         };
-        let (start, duration) = (Instant::now(), self.settings.update);
+        let start = Instant::now();
+        let duration = self.settings.update;
         let mut clients = std::pin::pin!(Clients::run(CLIENTS, duration, updater));
         let updates = loop {
             tokio::select! {
                 updates = &mut clients => break updates?,
                 () = sleep(POLL) => {
-                    let (done, all) = (start.elapsed().as_secs(), duration.as_secs());
+                    let done = start.elapsed().as_secs();
+                    let all = duration.as_secs();
                     self.progress.show(format_args!("updating: {done} of {all} s"));
                 }
             }

@@ -21,7 +21,8 @@ const KEYS_ONLY_PAGE_KEYS: u64 = 50_000;
 impl Bench<'_> {
     /// Runs the chosen phases. A failed one is reported, and the next one runs.
     pub(super) async fn workload(&self, mut revisions: Revisions, report: &mut Report) -> Result<(), Error> {
-        let (keys, quarter) = (self.dataset.keys, self.dataset.keys.div_ceil(4));
+        let keys = self.dataset.keys;
+        let quarter = self.dataset.keys.div_ceil(4);
         for phase in Phase::KUBERNETES.into_iter().filter(|phase| self.settings.has(*phase)) {
             let work = async {
                 match phase {

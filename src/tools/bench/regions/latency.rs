@@ -27,7 +27,8 @@ pub(super) enum Operation {
 impl Operation {
     /// Makes one request, and returns its latency.
     pub(super) async fn time(self, client: &Channel) -> Result<Duration, Error> {
-        let (key, start) = (format!("{PREFIX}latency").into_bytes(), Instant::now());
+        let key = format!("{PREFIX}latency").into_bytes();
+        let start = Instant::now();
         if self == Operation::Put {
             put(client.clone(), key, Vec::new()).await?;
         } else {
@@ -84,7 +85,8 @@ impl Row {
             }
             Ok::<_, Error>(Summary::of(times).p50_ms)
         };
-        let (put_ms, get_ms) = (median(Operation::Put).await?, median(Operation::Get).await?);
+        let put_ms = median(Operation::Put).await?;
+        let get_ms = median(Operation::Get).await?;
         let sget_ms = median(Operation::SerializableGet).await?;
         self.regions.push(Medians { region, put_ms, get_ms, sget_ms });
         Ok(())
@@ -94,7 +96,8 @@ impl Row {
 /// Measures a layout with and without learners and a read lease.
 pub(super) async fn stretched(lab: &Lab<'_>, layout: Layout, report: &mut Report) -> Result<(), Error> {
     let mut cluster = Stretched::start(lab, 0, layout).await?;
-    let (layout, mut slowest_ms) = (layout.map(|voters| voters.to_string()).join("+"), 0.0_f64);
+    let layout = layout.map(|voters| voters.to_string()).join("+");
+    let mut slowest_ms = 0.0_f64;
     for learners in [false, true] {
         if learners {
             cluster.add_learners().await?;

@@ -33,7 +33,8 @@ async fn read(
     let client = cluster.cluster.connect(LEADER).await?;
     Operation::Put.time(&client).await?;
     Operation::Get.time(&client).await?;
-    let (start, mut times) = (Instant::now(), Vec::new());
+    let start = Instant::now();
+    let mut times = Vec::new();
     while times.is_empty() || start.elapsed() < duration {
         lab.progress.show(format_args!("{step}"));
         times.push(Operation::Get.time(&client).await?);
@@ -73,7 +74,8 @@ pub(super) async fn failover(lab: &Lab<'_>, report: &mut Report) -> Result<(), E
 async fn kill_leaders(lab: &Lab<'_>, has_lease: bool) -> Result<Summary, Error> {
     let mut cluster = Stretched::start(lab, has_lease.into(), LAYOUT).await?;
     cluster.set_lease(has_lease).await?;
-    let (rounds, mut times) = (lab.settings.rounds, Vec::new());
+    let rounds = lab.settings.rounds;
+    let mut times = Vec::new();
     for round in 1..=rounds {
         cluster.place_leader().await?;
         read(lab, &cluster, READS_BEFORE_KILL, &format!("failover: round {round} of {rounds}")).await?;

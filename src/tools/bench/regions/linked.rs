@@ -39,7 +39,9 @@ impl Linked {
     /// Returns when a write from each region has reached the others.
     pub(super) async fn start(lab: &Lab<'_>) -> Result<Linked, Error> {
         lab.progress.show(format_args!("linking three clusters"));
-        let (mut clusters, mut regions, mut clients) = (Vec::new(), Vec::new(), Vec::new());
+        let mut clusters = Vec::new();
+        let mut regions = Vec::new();
+        let mut clients = Vec::new();
         for (number, name) in (0..).zip(REGIONS) {
             let (mut cluster, ports) = lab.cluster(number, MEMBERS)?;
             for member in &ports {
@@ -162,7 +164,9 @@ struct LinkLag {
 pub(super) async fn lag(lab: &Lab<'_>, report: &mut Report) -> Result<(), Error> {
     let linked = Linked::start(lab).await?;
     let clients = &linked.clients;
-    let (eu, us, ap) = (watch(&clients[0]).await?, watch(&clients[1]).await?, watch(&clients[2]).await?);
+    let eu = watch(&clients[0]).await?;
+    let us = watch(&clients[1]).await?;
+    let ap = watch(&clients[2]).await?;
     let load = Schedule::new(lab.settings.rate, lab.settings.duration);
     // A link skips a value that was overwritten, so each put has its own key.
     let write = load.write(lab, clients, load.puts, "lag");
@@ -173,7 +177,9 @@ pub(super) async fn lag(lab: &Lab<'_>, report: &mut Report) -> Result<(), Error>
     for (to, lags) in [eu, us, ap].into_iter().enumerate() {
         for (from, times) in lags.into_iter().enumerate().filter(|(from, _)| *from != to) {
             let limit_ms = millis(lab.round_trip(from, to)) + LAG_MARGIN_MS;
-            let (from, to, lag) = (REGIONS[from], REGIONS[to], Summary::of(times));
+            let from = REGIONS[from];
+            let to = REGIONS[to];
+            let lag = Summary::of(times);
             let detail = format!("median {:.0} ms", lag.p50_ms);
             let target = Target::new(format!("lag from {from} to {to}, p99"), lag.p99_ms, limit_ms, detail);
             report.targets.push(load.qualify(target, puts_per_second));
@@ -202,7 +208,8 @@ pub(super) async fn partition(lab: &Lab<'_>, report: &mut Report) -> Result<(), 
     let mut hashes = linked.mesh.hashes().await?;
     hashes.dedup();
     if hashes.len() < REGIONS.len() {
-        let (expected, actual) = (REGIONS.len() as u64, hashes.len() as u64);
+        let expected = REGIONS.len() as u64;
+        let actual = hashes.len() as u64;
         return Err(Error::Count { what: "different hashes during the partition", expected, actual });
     }
     let seconds = load.start.elapsed().as_secs_f64();

@@ -120,7 +120,8 @@ impl Summary {
     /// There must be at least one time.
     fn of(mut times: Vec<Duration>) -> Summary {
         times.sort();
-        let (count, n) = (times.len(), times.len() as f64);
+        let count = times.len();
+        let n = times.len() as f64;
         let [p50_ms, p99_ms] = [50, 99].map(|percent| millis(times[count * percent / 100]));
         let mean_ms = millis(times.iter().sum()) / n;
         let squares: f64 = times.iter().map(|time| (millis(*time) - mean_ms).powi(2)).sum();

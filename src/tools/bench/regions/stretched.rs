@@ -70,7 +70,8 @@ impl<'a> Stretched<'a> {
     }
 
     fn start_member(&mut self, member: usize, state: &str) -> Result<(), Error> {
-        let (ports, region) = (&self.ports[member], REGIONS[self.regions[member]]);
+        let ports = &self.ports[member];
+        let region = REGIONS[self.regions[member]];
         let listen = ports.proxied_address();
         let flags = ["--region", region, "--listen-peer-urls", &listen, "--initial-cluster-state", state];
         self.cluster.add(ports, &self.ports[..self.voters.max(member + 1)], &flags)
@@ -86,7 +87,8 @@ impl<'a> Stretched<'a> {
             }
             let target_id = self.cluster.status(LEADER).await?.header.unwrap_or_default().member_id;
             let leader = self.cluster.endpoints().only(&self.ports[leader].client_address());
-            let (method, request) = (method::maintenance::MOVE_LEADER, MoveLeaderRequest { target_id });
+            let method = method::maintenance::MOVE_LEADER;
+            let request = MoveLeaderRequest { target_id };
             if submit::<_, MoveLeaderResponse>(&leader, method, request).await.is_err() {
                 sleep(RETRY).await;
             }
@@ -96,11 +98,12 @@ impl<'a> Stretched<'a> {
 
     /// Adds a learner to each distant region.
     pub(super) async fn add_learners(&mut self) -> Result<(), Error> {
-        let (voters, deadline) = (self.cluster.endpoints(), Instant::now() + TIMEOUT);
+        let voters = self.cluster.endpoints();
+        let deadline = Instant::now() + TIMEOUT;
         for member in self.voters..self.ports.len() {
             let peer_urls = vec![format!("http://{}", self.ports[member].peer_address())];
-            let (method, request) =
-                (method::cluster::MEMBER_ADD, MemberAddRequest { peer_urls, is_learner: true });
+            let method = method::cluster::MEMBER_ADD;
+            let request = MemberAddRequest { peer_urls, is_learner: true };
             while let Err(error) = submit::<_, MemberAddResponse>(&voters, method, request.clone()).await {
                 if Instant::now() > deadline {
                     return Err(error.into());

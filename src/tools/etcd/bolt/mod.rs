@@ -70,7 +70,8 @@ struct PageSet(Vec<u64>);
 impl PageSet {
     /// Returns whether the page is new.
     fn insert(&mut self, id: u64) -> bool {
-        let (word, bit) = (&mut self.0[(id / 64) as usize], 1 << (id % 64));
+        let word = &mut self.0[(id / 64) as usize];
+        let bit = 1 << (id % 64);
         let is_new = *word & bit == 0;
         *word |= bit;
         is_new
@@ -95,13 +96,16 @@ impl<'a> Database<'a> {
     }
 
     fn of_meta_page(file: &'a dyn DiskFile, offset: u64) -> io::Result<Database<'a>> {
-        let (mut page, file_bytes) = ([0; PAGE_HEADER_BYTES + META_BYTES], file.length_bytes()?);
+        let mut page = [0; PAGE_HEADER_BYTES + META_BYTES];
+        let file_bytes = file.length_bytes()?;
         if offset + page.len() as u64 > file_bytes {
             return Err(corrupt("the file is truncated"));
         }
         file.read_at(offset, &mut page)?;
         let meta = &page[PAGE_HEADER_BYTES..];
-        let (version, page_bytes, pages) = (number(meta, 4, 4)?, number(meta, 8, 4)?, number(meta, 40, 8)?);
+        let version = number(meta, 4, 4)?;
+        let page_bytes = number(meta, 8, 4)?;
+        let pages = number(meta, 40, 8)?;
         if number(meta, 56, 8)? != fnv1a(&meta[..56]) || page_bytes < PAGE_BYTES_MIN {
             Err(corrupt("a meta page is invalid"))
         } else if version != VERSION {
@@ -162,7 +166,8 @@ impl<'a> Database<'a> {
 
     fn walk(&self, root: u64, visit: Visitor<'_>) -> io::Result<()> {
         let words = usize::try_from(self.pages.div_ceil(64)).map_err(corrupt)?;
-        let (mut pending, mut seen) = (vec![root], PageSet(vec![0; words]));
+        let mut pending = vec![root];
+        let mut seen = PageSet(vec![0; words]);
         while let Some(id) = pending.pop() {
             let page = self.page(id, &mut seen)?;
             if number(&page, 8, 2)? == BRANCH {

@@ -138,13 +138,15 @@ impl<'a> Writer<'a> {
 
     /// Returns the first page of the node.
     fn write_node(&mut self, height: usize, node: &[Element]) -> io::Result<u64> {
-        let (id, pages) = (self.pages, node_bytes(node).div_ceil(PAGE_BYTES));
+        let id = self.pages;
+        let pages = node_bytes(node).div_ceil(PAGE_BYTES);
         let kind = if height == 0 { LEAF } else { BRANCH };
         let mut page = Vec::with_capacity(pages * PAGE_BYTES);
         put_numbers(&mut page, &[(id, 8), (kind, 2), (node.len() as u64, 2), (pages as u64 - 1, 4)]);
         let mut key_at = PAGE_HEADER_BYTES + node.len() * ELEMENT_BYTES;
         for Element { key, value, word } in node {
-            let (offset, key_bytes) = ((key_at - page.len()) as u64, key.len() as u64);
+            let offset = (key_at - page.len()) as u64;
+            let key_bytes = key.len() as u64;
             if kind == LEAF {
                 put_numbers(&mut page, &[(*word, 4), (offset, 4), (key_bytes, 4), (value.len() as u64, 4)]);
             } else {

@@ -122,11 +122,13 @@ pub(crate) async fn run(plan: &Plan<'_>) -> Result<(), Error> {
     }
     // The revision comes first, so that a write after the count is noticed.
     let written = target.revision().await?;
-    let (keys, existing) = (target.count(0).await?, target.leases().await?);
+    let keys = target.count(0).await?;
+    let existing = target.leases().await?;
     if !plan.overwrites && (keys > 0 || !existing.is_empty()) {
         return Err(Error::NotEmpty { keys, leases: existing.len() });
     }
-    let (leases, renewer) = (&Leases::new(existing), target.fork());
+    let leases = &Leases::new(existing);
+    let renewer = target.fork();
     let mut import = Import { plan, source, target, leases, applied: 0, written };
     tokio::select! {
         result = import.run() => result,
@@ -183,9 +185,13 @@ impl Import<'_> {
 
     /// Walks the keys of both clusters in step. Returns the number of keys in the source.
     async fn compare(&mut self, pass: Pass) -> Result<i64, Error> {
-        let (mut wanted, mut present) = (Scan::at(self.applied), Scan::at(0));
-        let (mut batch, mut keys, mut differences) = (Batch::default(), 0, 0);
-        let (total, mut report_at) = (self.source.count(self.applied).await?, Instant::now());
+        let mut wanted = Scan::at(self.applied);
+        let mut present = Scan::at(0);
+        let mut batch = Batch::default();
+        let mut keys = 0;
+        let mut differences = 0;
+        let total = self.source.count(self.applied).await?;
+        let mut report_at = Instant::now();
         loop {
             if Instant::now() >= report_at {
                 report_at = Instant::now() + CHECK_INTERVAL;
@@ -196,7 +202,8 @@ impl Import<'_> {
             }
             let next = [wanted.peek(&mut self.source).await?, present.peek(&mut self.target).await?];
             let Some(key) = next.into_iter().flatten().min().map(<[u8]>::to_vec) else { break };
-            let (new, old) = (wanted.take(&key), present.take(&key));
+            let new = wanted.take(&key);
+            let old = present.take(&key);
             keys += i64::from(new.is_some());
             match pass {
                 _ if new == old => {}
@@ -251,7 +258,8 @@ impl Import<'_> {
             // early, and fails if the first needed revision is the compacted one.
             None => self.source.watch(self.applied).await?,
         };
-        let (mut batch, deadline) = (Batch::default(), Instant::now() + CHECK_INTERVAL);
+        let mut batch = Batch::default();
+        let deadline = Instant::now() + CHECK_INTERVAL;
         while self.applied < goal && Instant::now() < deadline {
             let until = if batch.is_empty() { deadline } else { Instant::now() + LINGER };
             let Ok(message) = timeout_at(until, responses.message()).await else {

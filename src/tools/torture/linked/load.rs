@@ -179,7 +179,7 @@ impl Load {
             if let Ok(channel) = endpoint.connect().await {
                 while !*stop.borrow() {
                     let write = random_write(&mut random, self.recorder.tick());
-                    let Some(revision) = self.send(&channel, &write, client, (cluster, slot)).await else {
+                    let Some(revision) = self.send(&channel, &write, client, cluster, slot).await else {
                         break;
                     };
                     if random.chance(5) {
@@ -198,13 +198,15 @@ impl Load {
         channel: &Channel,
         write: &Call,
         client: usize,
-        (cluster, slot): (usize, usize),
+        cluster: usize,
+        slot: usize,
     ) -> Option<u64> {
         let mut invocation = self.recorder.invoke(write.clone());
         let answer =
             within(REQUEST_TIMEOUT, execute_stamped(channel.clone(), write, &mut invocation.stamp)).await;
         let revision = answer.as_ref().ok().and_then(|answer| answer.revision);
-        let (outcome, stamp) = (Outcome::from(answer), invocation.stamp.as_deref().and_then(Stamp::parse));
+        let outcome = Outcome::from(answer);
+        let stamp = invocation.stamp.as_deref().and_then(Stamp::parse);
         let members = &self.clusters[cluster];
         self.results().record(&members[slot].region, write, &outcome, stamp);
         self.recorder.complete(invocation, outcome, client, cluster * members.len() + slot, None);
@@ -234,14 +236,16 @@ impl Load {
             }
             sleep(Duration::from_millis(100)).await;
         }
-        let (took, activity) = (from.elapsed(), &mut self.results().activity);
+        let took = from.elapsed();
+        let activity = &mut self.results().activity;
         activity.checks += 1;
         activity.convergence_ms_max = activity.convergence_ms_max.max(took.as_millis() as u64);
         Ok(took)
     }
 
     async fn check(&self) -> Result<(), Finding> {
-        let (mut states, mut conflicts) = (Vec::new(), 0);
+        let mut states = Vec::new();
+        let mut conflicts = 0;
         for members in &self.clusters {
             for member in members {
                 states.push(member.answer(member.state()).await?);

@@ -49,10 +49,14 @@ async fn start_cluster(
 
 pub(super) async fn torture(options: &Options) -> Result<Run, HarnessError> {
     let Options { seed, nodes, links, out, .. } = options;
-    let (mut random, kinds, progress) = (Random::new(*seed), options.kinds(None), Progress::new(options));
+    let mut random = Random::new(*seed);
+    let kinds = options.kinds(None);
+    let progress = Progress::new(options);
     progress.log(&format!("seed {seed}, {} clusters of {nodes}, output in {}", links.len(), out.display()));
     let recorder = options.recorder(&kinds)?;
-    let (mut clusters, mut regions, mut targets) = (Vec::new(), Vec::new(), Vec::new());
+    let mut clusters = Vec::new();
+    let mut regions = Vec::new();
+    let mut targets = Vec::new();
     for region in links {
         let (members, proxy) = start_cluster(options, region, random.next_u64()).await?;
         regions.push(Region {
@@ -66,7 +70,8 @@ pub(super) async fn torture(options: &Options) -> Result<Run, HarnessError> {
     let mesh = Mesh::start(regions, &round_trip).await?;
     mesh.link(&[PREFIX.to_owned()], CHANGE_TIMEOUT).await?;
 
-    let (load, stop) = (Load::new(targets, recorder.clone()), watch::Sender::new(false));
+    let load = Load::new(targets, recorder.clone());
+    let stop = watch::Sender::new(false);
     let log = |what: &str| progress.log_at(recorder.now(), what);
     let (cuts, local): (Vec<_>, Vec<_>) =
         kinds.iter().partition(|kind| matches!(kind, Kind::CutRegion | Kind::CutPair));
@@ -85,8 +90,9 @@ pub(super) async fn torture(options: &Options) -> Result<Run, HarnessError> {
     let nemeses = nemeses.collect();
     let rounds = Rounds { options, mesh, nemeses, cuts, load: &load, recorder: &recorder, random, log: &log };
     let (result, is_interrupted) =
-        inject_faults(rounds.run(), &stop, options.duration, (&progress, &recorder), None).await;
-    let (elapsed, activity) = (recorder.now(), load.activity());
+        inject_faults(rounds.run(), &stop, options.duration, &progress, &recorder, None).await;
+    let elapsed = recorder.now();
+    let activity = load.activity();
     let finding = match result {
         Ok(finding) => finding.or_else(|| activity.check_enough().filter(|_| !is_interrupted)),
         Err(Error::Cluster(error)) => Some(Finding::new(error.what(), error.to_string())),
@@ -146,13 +152,15 @@ impl Rounds<'_> {
 
     /// Runs the clients through a few faults. One cut follows another at once, so links also break while they catch up.
     async fn write_under_faults(&mut self) -> Result<(), Error> {
-        let (stop, mut clients) = (watch::Sender::new(false), JoinSet::new());
+        let stop = watch::Sender::new(false);
+        let mut clients = JoinSet::new();
         for number in 0..usize::from(self.options.clients) {
             let random = Random::new(self.random.next_u64());
             clients.spawn(Arc::clone(self.load).client(number, random, stop.subscribe()));
         }
         while !clients.is_empty() {
-            let (from, cut) = (self.recorder.now(), self.maybe_cut());
+            let from = self.recorder.now();
+            let cut = self.maybe_cut();
             self.maybe_attack_a_cluster().await?;
             if self.random.chance(400) || self.is_stopped() {
                 stop.send_replace(true);
@@ -171,7 +179,8 @@ impl Rounds<'_> {
         if self.cuts.is_empty() || self.random.chance(250) {
             return None;
         }
-        let (kind, regions) = (*self.random.pick(&self.cuts), &self.options.links);
+        let kind = *self.random.pick(&self.cuts);
+        let regions = &self.options.links;
         let one = self.random.below(regions.len() as u64) as usize;
         let what = if kind == Kind::CutRegion {
             self.mesh.isolate(one);

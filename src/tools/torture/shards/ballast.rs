@@ -31,7 +31,8 @@ impl Ballast {
         let mut prefixes = (0..u16::MAX).map(|tag| format!("ballast/{{{tag}}}"));
         let prefix = prefixes.find(|prefix| slots.contains(slot_of(prefix.as_bytes())))?;
         for number in 0..(state.quota_bytes / 20 * 19).saturating_sub(state.size_bytes) / VALUE_BYTES {
-            let (key, value) = (format!("{prefix}/{number}").into(), vec![0; VALUE_BYTES as usize]);
+            let key = format!("{prefix}/{number}").into();
+            let value = vec![0; VALUE_BYTES as usize];
             let put = PutRequest { key, value, ..PutRequest::default() };
             if call_at::<_, PutResponse>(address, method::kv::PUT, None, put).await.is_err() {
                 break;

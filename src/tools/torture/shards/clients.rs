@@ -51,21 +51,23 @@ impl Client {
             if seen.is_none() {
                 sleep(Duration::from_millis(self.random.below(PAUSE_MS_MAX))).await;
             }
-            let Some(connection) = self.connect().await else { continue };
+            let Some((member, channel)) = self.connect().await else { continue };
             let operation = lock(&self.load.workload).invoke(seen.take());
             let limit = if self.random.chance(100) { TIMEOUT } else { SHORT_TIMEOUT };
-            seen = self.send(connection, operation, limit).await;
+            seen = self.send(member, channel, operation, limit).await;
         }
     }
 
     /// Reads all keys, so that a lost write shows in the history.
     pub(super) async fn read_all_keys(mut self) -> Option<Finding> {
-        let (mut part, mut deadline) = (0, Instant::now() + RECOVERY_TIMEOUT);
+        let mut part = 0;
+        let mut deadline = Instant::now() + RECOVERY_TIMEOUT;
         while Instant::now() < deadline {
-            let Some(connection) = self.connect().await else { continue };
+            let Some((member, channel)) = self.connect().await else { continue };
             let operation = lock(&self.load.workload).invoke_final_read(part)?;
-            if self.send(connection, operation, TIMEOUT).await.is_some() {
-                (part, deadline) = (part + 1, Instant::now() + RECOVERY_TIMEOUT);
+            if self.send(member, channel, operation, TIMEOUT).await.is_some() {
+                part += 1;
+                deadline = Instant::now() + RECOVERY_TIMEOUT;
             }
         }
         let detail = format!("they failed for {RECOVERY_TIMEOUT:?}; the end of the history has the errors");
@@ -89,11 +91,13 @@ impl Client {
     /// Sends a request, and records its outcome.
     async fn send(
         &mut self,
-        (member, channel): (usize, Channel),
+        member: usize,
+        channel: Channel,
         operation: Operation,
         limit: Duration,
     ) -> Option<Observation> {
-        let (recorder, at) = (&self.load.recorder, self.load.recorder.now());
+        let recorder = &self.load.recorder;
+        let at = self.load.recorder.now();
         let result = timeout(limit, execute(channel, &operation.txn)).await;
         let (outcome, error) = match result.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer"))) {
             Ok(answer) => (answer, None),

@@ -108,7 +108,9 @@ where
 impl Load {
     /// Starts the clients and the operator of a cluster that begins with `groups` data groups.
     pub(super) fn start(
-        (addresses, groups, clients): (Vec<String>, u16, u16),
+        addresses: Vec<String>,
+        groups: u16,
+        clients: u16,
         recorder: Recorder,
         random: &mut Random,
         tasks: &mut JoinSet<()>,

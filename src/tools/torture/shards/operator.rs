@@ -89,7 +89,8 @@ impl Operator {
                 continue;
             };
             self.count(&report);
-            let (method, list) = (method::cluster::MEMBER_LIST, MemberListRequest { linearizable: false });
+            let method = method::cluster::MEMBER_LIST;
+            let list = MemberListRequest { linearizable: false };
             let listed =
                 call_at::<_, MemberListResponse>(&address, method, None, list).await.unwrap_or_default();
             let names = listed.members.into_iter().map(|member| member.name).collect();
@@ -125,12 +126,14 @@ impl Operator {
         let mut changes = lock(&self.load.changes);
         self.version = report.version;
         if let Some(current) = report.moves.first().filter(|it| it.is_switched && it.epoch > self.epoch) {
-            (self.epoch, changes.slot_moves) = (current.epoch, changes.slot_moves + 1);
+            self.epoch = current.epoch;
+            changes.slot_moves += 1;
         }
         if let Some(it) =
             report.cancellation.as_ref().filter(|it| report.moves.is_empty() && it.version > self.cancelled)
         {
-            (self.cancelled, changes.cancelled_moves) = (it.version, changes.cancelled_moves + 1);
+            self.cancelled = it.version;
+            changes.cancelled_moves += 1;
             changes.full_targets += u64::from(it.reason.contains("no space"));
         }
         for group in report.groups.iter().filter(|group| !group.is_moving_replicas) {
@@ -151,7 +154,8 @@ impl Operator {
         if !report.moves.is_empty() || report.groups.iter().any(|group| group.is_retiring) {
             return None;
         }
-        let (count, initial) = (report.groups.len(), usize::from(self.initial_groups));
+        let count = report.groups.len();
+        let initial = usize::from(self.initial_groups);
         let group = self.random.pick(&report.groups).group;
         Some(match if count == 1 { 0 } else { self.random.below(8) } {
             0 if count <= initial => Action::Add(()),

@@ -94,7 +94,8 @@ fn changes(operation: &Operation, succeeded: bool) -> Changes<'_> {
 }
 
 fn check_writes(entries: &[Entry], log: &Log<'_>) -> Result<(), Finding> {
-    let (mut acknowledged, mut unknown) = (BTreeMap::new(), BTreeMap::<Changes<'_>, usize>::new());
+    let mut acknowledged = BTreeMap::new();
+    let mut unknown = BTreeMap::<Changes<'_>, usize>::new();
     for (at, Entry { operation, .. }) in entries.iter().enumerate() {
         if let Some((_, answer)) = &operation.returned {
             let changes = changes(operation, answer.succeeded);
@@ -166,7 +167,8 @@ fn check_records(log: &Log<'_>) -> Result<(), Finding> {
 
 /// Compares a watch with the log, and returns the number of its events.
 fn check_watch(watch: &Watch, log: &Log<'_>, observed: &Observed) -> Result<usize, Finding> {
-    let (mut next, mut count) = (watch.start, 0);
+    let mut next = watch.start;
+    let mut count = 0;
     for message in &watch.messages {
         let fail = |what, detail: String| {
             Err(Finding::new(what, format!("{watch} needed revision {next} next, and {detail}")))
@@ -227,7 +229,8 @@ fn check_watch(watch: &Watch, log: &Log<'_>, observed: &Observed) -> Result<usiz
         if received.next().is_some() {
             return fail(WRONG, format!("{}\nbut watcher {REFERENCE} got fewer", got()));
         }
-        (next, count) = (revision + 1, count + events.len());
+        next = revision + 1;
+        count += events.len();
     }
     Ok(count)
 }

@@ -68,7 +68,8 @@ impl LeaseClient {
             self.renew(id).await?;
         }
         if self.cluster.random.chance(250) {
-            let ((_, channel), now) = (self.cluster.connect().await?, self.cluster.recorder.now());
+            let (_, channel) = self.cluster.connect().await?;
+            let now = self.cluster.recorder.now();
             self.update(id, |lease| lease.revoked = Some(now));
             call::<_, LeaseRevokeResponse>(channel, method::lease::LEASE_REVOKE, LeaseRevokeRequest { id })
                 .await
@@ -81,8 +82,8 @@ impl LeaseClient {
     async fn grant(&mut self, id: i64) -> Option<Duration> {
         let (_, channel) = self.cluster.connect().await?;
         let Cluster { random, recorder, .. } = &mut self.cluster;
-        let (seconds, sent) =
-            (if random.chance(200) { random.between(6, 14) } else { random.between(1, 3) }, recorder.now());
+        let seconds = if random.chance(200) { random.between(6, 14) } else { random.between(1, 3) };
+        let sent = recorder.now();
         let ttl = seconds.min(self.end.saturating_sub(sent).as_secs() + 1).cast_signed();
         let granted: LeaseGrantResponse =
             call(channel, method::lease::LEASE_GRANT, LeaseGrantRequest { ttl, id }).await.ok()?;
@@ -94,7 +95,8 @@ impl LeaseClient {
 
     async fn attach(&mut self, id: i64, number: u64) {
         let Some((member, channel)) = self.cluster.connect().await else { return };
-        let (key, recorder) = (leased_key(id, number), &self.cluster.recorder);
+        let key = leased_key(id, number);
+        let recorder = &self.cluster.recorder;
         self.update(id, |lease| lease.keys.push(key.clone()));
         let put = PutRequest { key: key.to_vec(), value: key.to_vec(), lease: id, ..PutRequest::default() };
         let invocation = recorder.invoke(write(vec![Step::Put(key.clone(), key)]));

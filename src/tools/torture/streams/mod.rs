@@ -157,11 +157,14 @@ impl Streams {
         recorder: Recorder,
         random: Random,
         clients: &mut JoinSet<()>,
-        (stop, end): (&watch::Sender<bool>, Duration),
+        stop: &watch::Sender<bool>,
+        end: Duration,
     ) -> Streams {
-        let (mut cluster, mut tasks) = (Cluster { addresses, recorder, random }, JoinSet::new());
+        let mut cluster = Cluster { addresses, recorder, random };
+        let mut tasks = JoinSet::new();
         for number in (clients.len()..).take(leases::CLIENTS) {
-            let (cluster, stop) = (cluster.fork(), stop.subscribe());
+            let cluster = cluster.fork();
+            let stop = stop.subscribe();
             clients.spawn(LeaseClient { number, cluster, end, stop, keep_alive: None }.run());
         }
         clients.spawn(watchers::compact(cluster.fork(), stop.subscribe()));

@@ -115,7 +115,8 @@ impl Observed {
         for (position, message) in watches.flat_map(|watch| &watch.messages).enumerate() {
             match message {
                 Message::Compacted(first) if position == 0 => {
-                    (log.first, log.last) = (*first, first.saturating_sub(1));
+                    log.first = *first;
+                    log.last = first.saturating_sub(1);
                 }
                 Message::Compacted(_) => {}
                 Message::Events { revision, events } => {

@@ -34,11 +34,14 @@ fn seconds(seconds: u64) -> Duration {
 
 impl Run {
     fn of(writes: &[&[(&str, Option<&str>)]]) -> Run {
-        let (mut entries, mut log) = (Vec::new(), Vec::<Vec<Event>>::new());
+        let mut entries = Vec::new();
+        let mut log = Vec::<Vec<Event>>::new();
         for (revision, changes) in (2..).zip(writes) {
-            let (mut then, mut events) = (Vec::new(), Vec::new());
+            let mut then = Vec::new();
+            let mut events = Vec::new();
             for (key, value) in *changes {
-                let (key, value) = (Bytes::from(*key), value.map(Bytes::from));
+                let key = Bytes::from(*key);
+                let value = value.map(Bytes::from);
                 let last = log.iter().flatten().rfind(|event| event.key == key);
                 let previous = last.and_then(|event| event.current.clone());
                 then.push(

@@ -101,7 +101,8 @@ impl Watcher {
     /// Runs one watch at one member. Returns `None` if the member fails or refuses.
     async fn watch(&mut self) -> Option<()> {
         let Profile { prefix, is_one_key, prev_kv, .. } = PROFILES[self.number];
-        let (start, (key, range_end)) = (self.start(), prefix_range(prefix.as_bytes()));
+        let start = self.start();
+        let (key, range_end) = prefix_range(prefix.as_bytes());
         let create = request(RequestUnion::CreateRequest(WatchCreateRequest {
             key,
             range_end: if is_one_key { Vec::new() } else { range_end },
@@ -122,7 +123,8 @@ impl Watcher {
             observed.watches.len() - 1
         });
 
-        let (end, mut heard) = (Instant::now() + self.cluster.between(500, 6000), Instant::now());
+        let end = Instant::now() + self.cluster.between(500, 6000);
+        let mut heard = Instant::now();
         while Instant::now() < end && heard.elapsed() < TIMEOUT {
             let response = timeout(PROGRESS_INTERVAL, responses.message()).await;
             // Some requests for progress race with events.

@@ -25,7 +25,8 @@ fn in_ascii(text: &str) -> String {
 #[test]
 fn status_prints_what_the_real_program_prints() {
     let Some(scratch) = scratch("etcdutl-status") else { return };
-    let (directory, mut etcd) = (&scratch.0, Server::etcd(&scratch.0, "first"));
+    let directory = &scratch.0;
+    let mut etcd = Server::etcd(&scratch.0, "first");
     etcd.run("snapshot save empty.db");
     etcd.fill("key/");
     etcd.grant(3000);
@@ -76,7 +77,8 @@ fn a_backup_job_checks_and_restores_a_backup_of_dkv() {
     let first = start();
     first.fill("key/");
     first.run("snapshot save dkv.backup");
-    let (keys, cluster_id) = (first.keys(0), first.cluster_id());
+    let keys = first.keys(0);
+    let cluster_id = first.cluster_id();
     drop(first);
 
     let status = parse(&succeeds(link("etcdutl", directory, "snapshot status dkv.backup -w json")));
@@ -97,8 +99,8 @@ fn a_backup_job_checks_and_restores_a_backup_of_dkv() {
     succeeds(dkv(directory, "snapshot export dkv.backup etcd.db"));
     let real = program("etcdutl", directory, &format!("snapshot restore etcd.db --data-dir real {flags}"));
     assert_eq!(succeeds(restore()), succeeds(real));
-    let (restored, etcd) =
-        (start(), Server::etcd_with(directory, "http", "--data-dir real --wal-dir wal", ""));
+    let restored = start();
+    let etcd = Server::etcd_with(directory, "http", "--data-dir real --wal-dir wal", "");
     for server in [&restored, &etcd] {
         assert_eq!((server.revision(), &server.keys(0)), (102, &keys));
     }

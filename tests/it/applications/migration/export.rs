@@ -82,7 +82,9 @@ fn has_two_branch_levels(snapshot: &Path) -> bool {
 #[ignore = "slow"]
 fn etcd_gets_the_revisions_history_and_leases_of_a_random_workload() {
     let Some(scratch) = scratch("export") else { return };
-    let (directory, source, random) = (&scratch.0, Server::new_dkv(&scratch.0, "dkv"), &mut Random::new(63));
+    let directory = &scratch.0;
+    let source = Server::new_dkv(&scratch.0, "dkv");
+    let random = &mut Random::new(63);
     write_randomly(&source, random, 25);
     let compacted = source.revision();
     write_randomly(&source, random, 25);
@@ -91,7 +93,8 @@ fn etcd_gets_the_revisions_history_and_leases_of_a_random_workload() {
         if oldest > 1 {
             source.run(&format!("compaction {oldest}"));
         }
-        let (name, expected) = (format!("from-{oldest}"), events(&source, oldest));
+        let name = format!("from-{oldest}");
+        let expected = events(&source, oldest);
         let (copy, _) = move_to_etcd(&source, &name, "--cache-bytes 1MiB");
         assert!(has_two_branch_levels(&directory.join(format!("{name}.db"))));
         succeeds(restore(directory, &format!("{name}.db"), &format!("again-{oldest}")));
@@ -131,7 +134,8 @@ fn etcd_continues_from_a_latest_revision_that_has_left_no_put() {
     let Some(scratch) = scratch("export-edges") else { return };
     let directory = &scratch.0;
     let check = |source: &Server, name: &str| {
-        let (latest, (mut etcd, _)) = (source.revision(), move_to_etcd(source, name, ""));
+        let latest = source.revision();
+        let (mut etcd, _) = move_to_etcd(source, name, "");
         succeeds(restore(directory, &format!("{name}.db"), &format!("{name}-again")));
         let again = Server::dkv(directory, &format!("{name}-again"), "");
         for copy in [&etcd, &again] {
@@ -164,7 +168,8 @@ fn etcd_continues_from_a_latest_revision_that_has_left_no_put() {
 #[ignore = "slow"]
 fn users_get_new_passwords_or_are_locked() {
     let Some(scratch) = scratch("export-accounts") else { return };
-    let (directory, first) = (&scratch.0, Server::etcd(&scratch.0, "first"));
+    let directory = &scratch.0;
+    let first = Server::etcd(&scratch.0, "first");
     first.run("user add veteran:bcrypt");
     first.run("snapshot save first.db");
     succeeds(restore(directory, "first.db", "dkv"));
@@ -235,7 +240,8 @@ fn users_get_new_passwords_or_are_locked() {
 #[test]
 fn the_output_is_private_and_replaces_only_a_regular_file() {
     let Some(scratch) = scratch("export-output") else { return };
-    let (directory, source) = (&scratch.0, Server::new_dkv(&scratch.0, "dkv"));
+    let directory = &scratch.0;
+    let source = Server::new_dkv(&scratch.0, "dkv");
     source.run("snapshot save dkv.backup");
     let export = |output: &str| dkv(directory, &format!("snapshot export dkv.backup {output}"));
     fs::write(directory.join("old.db"), "old").expect("the directory is writable");
@@ -261,7 +267,8 @@ fn the_output_is_private_and_replaces_only_a_regular_file() {
 #[test]
 fn the_backup_of_a_sharded_cluster_is_refused() {
     let Some(scratch) = scratch("export-shards") else { return };
-    let (directory, sharded) = (&scratch.0, Server::dkv_with(&scratch.0, "sharded", "--shards 2", ""));
+    let directory = &scratch.0;
+    let sharded = Server::dkv_with(&scratch.0, "sharded", "--shards 2", "");
     for keys in [0, 5] {
         (0..keys).for_each(|key| drop(sharded.run(&format!("put {key} value"))));
         sharded.run("snapshot save sharded.backup");
@@ -278,7 +285,8 @@ fn the_backup_of_a_sharded_cluster_is_refused() {
 #[ignore = "slow"]
 fn a_larger_backup_needs_no_more_memory_and_an_interrupt_leaves_nothing() {
     let Some(scratch) = scratch("export-memory") else { return };
-    let (directory, source) = (&scratch.0, Server::new_dkv(&scratch.0, "dkv"));
+    let directory = &scratch.0;
+    let source = Server::new_dkv(&scratch.0, "dkv");
     let value = "v".repeat(50_000);
     let [small, large] = [("small", 0..24), ("large", 24..96)].map(|(name, rounds)| {
         for round in rounds {

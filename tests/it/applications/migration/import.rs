@@ -79,7 +79,8 @@ fn an_import_follows_through_restarts_and_leads_back_to_etcd() {
 #[test]
 fn an_import_destroys_data_only_when_told_to() {
     let Some(scratch) = scratch("refusals") else { return };
-    let (target, etcd) = (Server::dkv(&scratch.0, "dkv", ""), Server::etcd(&scratch.0, "etcd"));
+    let target = Server::dkv(&scratch.0, "dkv", "");
+    let etcd = Server::etcd(&scratch.0, "etcd");
     etcd.run("put shared old");
     target.run("put own 1");
     fails(import(&etcd, &target, "--once"), "the target has 1 keys");
@@ -99,7 +100,8 @@ fn an_import_destroys_data_only_when_told_to() {
 #[test]
 fn an_import_recovers_from_a_compaction() {
     let Some(scratch) = scratch("compaction") else { return };
-    let (mut target, etcd) = (Server::dkv(&scratch.0, "dkv", ""), Server::etcd(&scratch.0, "etcd"));
+    let mut target = Server::dkv(&scratch.0, "dkv", "");
+    let etcd = Server::etcd(&scratch.0, "etcd");
     etcd.fill("key/");
     let mut running = Process::start("the import", &mut import(&etcd, &target, "--json"));
     wait_until_caught_up(&mut running, &etcd);
@@ -133,7 +135,8 @@ fn grant_with_id(server: &Server, id: u8, ttl_seconds: u32) {
 #[ignore = "slow"]
 fn an_import_compares_the_leases_themselves() {
     let Some(scratch) = scratch("leases") else { return };
-    let (target, etcd) = (Server::dkv(&scratch.0, "dkv", ""), Server::etcd(&scratch.0, "etcd"));
+    let target = Server::dkv(&scratch.0, "dkv", "");
+    let etcd = Server::etcd(&scratch.0, "etcd");
     (1..=4).for_each(|id| grant_with_id(&etcd, id, 1000));
     etcd.run("put first value --lease 1");
     grant_with_id(&target, 1, 2000);

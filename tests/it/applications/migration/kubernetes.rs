@@ -91,7 +91,8 @@ fn a_control_plane_moves_to_dkv_and_back_and_keeps_its_resource_versions() {
     else {
         return;
     };
-    let (bin, mut cluster) = (tools.join("bin"), Cluster::start_etcd("migration"));
+    let bin = tools.join("bin");
+    let mut cluster = Cluster::start_etcd("migration");
     // Without compactions, the revisions that the test reads stay readable.
     let flags = ["--etcd-compaction-interval=0"];
     let (api, server) = ControlPlane::start_api_server(&bin, &cluster, &flags);

@@ -52,7 +52,8 @@ fn restore(directory: &Path, arguments: &str, name: &str) -> Command {
 /// The events from a revision on, with their previous values.
 fn events(server: &Server, from: u64) -> Vec<Value> {
     let line = format!("watch ! ~ --rev {from} --prev-kv -w json");
-    let (watch, last) = (Process::start("the watch", &mut server.etcdctl(&line)), server.revision());
+    let watch = Process::start("the watch", &mut server.etcdctl(&line));
+    let last = server.revision();
     eventually("the last event", || {
         let lists = watch.lines().into_iter().filter_map(|line| parse(&line)["Events"].as_array().cloned());
         let events = Vec::from_iter(lists.flatten());
@@ -156,7 +157,8 @@ impl<'a> Server<'a> {
     }
 
     fn run_with_input(&self, line: &str, input: &str) {
-        let (path, mut etcdctl) = (self.directory.join("input"), self.etcdctl(line));
+        let path = self.directory.join("input");
+        let mut etcdctl = self.etcdctl(line);
         etcdctl.stdin(
             fs::write(&path, input).and_then(|()| File::open(&path)).expect("the directory is writable"),
         );

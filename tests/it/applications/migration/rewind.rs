@@ -46,8 +46,8 @@ fn undoes_a_delete(mut source: Server) {
 
     let mut cluster_ids = Vec::new();
     for (revision, bump) in [(3, 0), (good, 0), (good, 50), (latest, 0)] {
-        let (flags, name) =
-            (format!("--revision {revision} --bump-revision {bump}"), format!("at-{revision}-{bump}"));
+        let flags = format!("--revision {revision} --bump-revision {bump}");
+        let name = format!("at-{revision}-{bump}");
         let output = rewind(&flags, &name).output().expect("it starts");
         let [report, errors] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
         assert!(output.status.success(), "{errors}");

@@ -12,7 +12,8 @@ use crate::programs::kill;
 #[test]
 fn a_restore_keeps_revisions_history_and_leases() {
     let Some(scratch) = scratch("history") else { return };
-    let (directory, etcd) = (&scratch.0, Server::etcd(&scratch.0, "etcd"));
+    let directory = &scratch.0;
+    let etcd = Server::etcd(&scratch.0, "etcd");
     let [lease, revoked, _without_keys] = [3000, 4000, 5000].map(|ttl| etcd.grant(ttl));
     etcd.fill("old/");
     etcd.run(&format!("put moved 1 --lease {revoked}"));
@@ -61,7 +62,8 @@ fn a_restore_keeps_revisions_history_and_leases() {
 #[ignore = "slow"]
 fn a_restore_keeps_users_roles_and_passwords() {
     let Some(scratch) = scratch("accounts") else { return };
-    let (directory, mut etcd) = (&scratch.0, Server::etcd(&scratch.0, "etcd"));
+    let directory = &scratch.0;
+    let mut etcd = Server::etcd(&scratch.0, "etcd");
     etcd.fill("app/");
     for line in [
         "user add reader:word",
@@ -105,7 +107,8 @@ fn a_restore_keeps_users_roles_and_passwords() {
 #[ignore = "slow"]
 fn a_damaged_file_is_refused() {
     let Some(scratch) = scratch("damage") else { return };
-    let (directory, mut etcd) = (&scratch.0, Server::etcd(&scratch.0, "etcd"));
+    let directory = &scratch.0;
+    let mut etcd = Server::etcd(&scratch.0, "etcd");
     etcd.fill("key/");
     etcd.run("snapshot save etcd.db");
     etcd.process.kill();
@@ -149,7 +152,8 @@ fn a_damaged_file_is_refused() {
 
 /// Runs a command that must succeed, and returns the peak of its resident memory.
 pub(super) fn peak_bytes(mut command: Command) -> u64 {
-    let (mut child, mut peak_kib) = (command.stdout(Stdio::null()).spawn().expect("it starts"), 0);
+    let mut child = command.stdout(Stdio::null()).spawn().expect("it starts");
+    let mut peak_kib = 0;
     loop {
         let status = fs::read_to_string(format!("/proc/{}/status", child.id())).unwrap_or_default();
         let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.split_whitespace().next());
@@ -167,7 +171,8 @@ pub(super) fn peak_bytes(mut command: Command) -> u64 {
 #[ignore = "slow"]
 fn a_larger_snapshot_needs_no_more_memory_and_leaves_no_temporary_store() {
     let Some(scratch) = scratch("memory") else { return };
-    let (directory, etcd) = (&scratch.0, Server::etcd(&scratch.0, "etcd"));
+    let directory = &scratch.0;
+    let etcd = Server::etcd(&scratch.0, "etcd");
     let value = "v".repeat(10_000);
     let [small, large] = [("small.db", 0..24), ("large.db", 24..96)].map(|(file, rounds)| {
         for round in rounds {
@@ -197,7 +202,8 @@ fn a_larger_snapshot_needs_no_more_memory_and_leaves_no_temporary_store() {
 #[ignore = "slow"]
 fn a_restore_attaches_many_keys_to_their_lease() {
     let Some(scratch) = scratch("attached") else { return };
-    let (directory, etcd) = (&scratch.0, Server::etcd(&scratch.0, "etcd"));
+    let directory = &scratch.0;
+    let etcd = Server::etcd(&scratch.0, "etcd");
     let lease = etcd.grant(3000);
     // More keys than the conversion attaches in one step.
     for round in 0..21 {

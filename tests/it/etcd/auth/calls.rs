@@ -22,8 +22,8 @@ const KEYS: [&[u8]; 7] = [b"\0", b"a", b"a\0", b"ab", b"b", b"c", b"\xff"];
 pub(super) const METHODS: usize = 30;
 
 pub(super) fn add_user(name: &str, no_password: bool) -> Call {
-    let (password, options) =
-        (if no_password { "" } else { PASSWORD }.into(), Some(UserAddOptions { no_password }));
+    let password = if no_password { "" } else { PASSWORD }.into();
+    let options = Some(UserAddOptions { no_password });
     Call::new(
         "Auth/UserAdd",
         AuthUserAddRequest { name: name.into(), password, options, ..Default::default() },
@@ -51,7 +51,8 @@ impl Calls {
 
     /// One key, an open-ended range, or a range between two keys, which may be empty or inverted.
     fn range(&mut self) -> (Vec<u8>, Vec<u8>) {
-        let (key, end) = (self.key(), self.key());
+        let key = self.key();
+        let end = self.key();
         match self.0.below(20) {
             0..8 => (key, Vec::new()),
             8..12 => (key, vec![0]),
@@ -68,14 +69,16 @@ impl Calls {
     }
 
     fn get(&mut self) -> RangeRequest {
-        let ((key, range_end), serializable, count_only) =
-            (self.range(), self.0.chance(300), self.0.chance(100));
+        let (key, range_end) = self.range();
+        let serializable = self.0.chance(300);
+        let count_only = self.0.chance(100);
         RangeRequest { key, range_end, serializable, count_only, ..Default::default() }
     }
 
     fn put(&mut self) -> PutRequest {
         let lease = if self.0.chance(400) { self.lease() } else { 0 };
-        let (prev_kv, ignore_lease) = (self.0.chance(300), lease == 0 && self.0.chance(50));
+        let prev_kv = self.0.chance(300);
+        let ignore_lease = lease == 0 && self.0.chance(50);
         PutRequest { key: self.key(), value: self.key(), lease, prev_kv, ignore_lease, ..Default::default() }
     }
 
@@ -108,7 +111,8 @@ impl Calls {
 
     /// A call of any service but `Auth`.
     pub(super) fn of_store(&mut self) -> Call {
-        let (id, (key, range_end)) = (self.lease(), self.range());
+        let id = self.lease();
+        let (key, range_end) = self.range();
         match self.0.below(50) {
             0..7 => Call::new("KV/Range", self.get()),
             7..16 => Call::new("KV/Put", self.put()),
@@ -142,7 +146,9 @@ impl Calls {
 
     /// A call of the `Auth` service. Those that hash a password are slow, and therefore rare.
     pub(super) fn of_accounts(&mut self) -> Call {
-        let (name, role, (key, range_end)) = (self.name(&USERS), self.name(&ROLES), self.range());
+        let name = self.name(&USERS);
+        let role = self.name(&ROLES);
+        let (key, range_end) = self.range();
         match self.0.below(100) {
             0..25 => {
                 let range_end = if self.0.chance(50) { self.key() } else { range_end };

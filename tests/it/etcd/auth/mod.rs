@@ -149,7 +149,8 @@ impl Pair {
     async fn compare(&mut self, caller: &'static str, call: &Call) {
         self.history.push(format!("{caller}: {}", call.text));
         let dkv = self.send(DKV, caller, call).await;
-        let (refused, tally) = (refusal(call, &dkv), self.methods.entry(call.method).or_default());
+        let refused = refusal(call, &dkv);
+        let tally = self.methods.entry(call.method).or_default();
         if self.is_enabled && USERS.contains(&caller) {
             tally[0] += u64::from(refused.is_none());
             tally[1] += u64::from(refused.as_ref().is_some_and(|text| text.ends_with("permission denied")));
@@ -231,11 +232,12 @@ fn setting(name: &str, default: u64) -> u64 {
 #[ignore = "slow"]
 fn requests_are_allowed_and_denied_as_in_etcd() {
     let Some(version) = comparable_etcd() else { return };
-    let (count, seed) =
-        (setting("AUTH_OPERATIONS", size(OPERATIONS / 2, OPERATIONS)), setting("PROPTEST_RNG_SEED", 0));
+    let count = setting("AUTH_OPERATIONS", size(OPERATIONS / 2, OPERATIONS));
+    let seed = setting("PROPTEST_RNG_SEED", 0);
     println!("etcd {version:?}, PROPTEST_RNG_SEED={seed}");
     runtime().block_on(async {
-        let (mut pair, mut calls) = (Pair::start(), Calls(Random::new(seed)));
+        let mut pair = Pair::start();
+        let mut calls = Calls(Random::new(seed));
         for (user, role) in USERS.into_iter().zip(ROLES) {
             for call in [add_user(user, false), add_role(role), grant_role(user, role)] {
                 pair.compare(ANONYMOUS, &call).await;

@@ -15,7 +15,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
     /// Writes succeed exactly while the voters with space are a quorum. Reads always do.
     pub(super) fn fill_disks(&mut self) -> Result {
         let full: Vec<NodeId> = self.voters.iter().copied().filter(|_| self.random.chance(500)).collect();
-        let (at, with_space) = (self.any_voter(), self.voters.len() - full.len());
+        let at = self.any_voter();
+        let with_space = self.voters.len() - full.len();
         // The leader learns of its followers' disks first, so its first transfer must succeed.
         let first_leader = self.leader()?;
         for is_leader in [false, true] {
@@ -53,7 +54,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
         require!(!self.holds_within(SECOND - 1, is_reported), "{id} reports a stall of less than a second");
         require!(self.holds_within(4, is_reported), "{id} does not report that its {thread} thread stalls");
 
-        let (write, transfer) = (self.send(id, Call::Write), self.send(leader, Call::Transfer(id)));
+        let write = self.send(id, Call::Write);
+        let transfer = self.send(leader, Call::Transfer(id));
         require!(self.outcome_within(ELECTION + 1, transfer)?.is_err(), "{id} has stalled, and takes over");
         let outcome = self.outcome_within(REQUEST_TIMEOUT, write)?;
         require!(
@@ -69,7 +71,10 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
 
     /// A follower that cannot store a snapshot reports that, and tries again at growing intervals.
     pub(super) fn fail_transfer(&mut self) -> Result {
-        self.restart(|settings| (settings.snapshots.keep_entries, settings.archive_bytes) = (0, 0))?;
+        self.restart(|settings| {
+            settings.snapshots.keep_entries = 0;
+            settings.archive_bytes = 0;
+        })?;
         let (leader, id) = self.leader_and_follower()?;
         self.isolate(id, true);
         self.perform(Action::FailSnapshotWrites(id, true));

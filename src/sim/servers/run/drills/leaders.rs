@@ -17,8 +17,10 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
         self.expect_success(ELECTION, read)?;
 
         self.isolate(old, true);
-        let (term, deadline) = (self.node(at)?.term(), self.now + REQUEST_TIMEOUT);
-        let (read, write) = (self.send(at, Call::Read), self.send(at, Call::Write));
+        let term = self.node(at)?.term();
+        let deadline = self.now + REQUEST_TIMEOUT;
+        let read = self.send(at, Call::Read);
+        let write = self.send(at, Call::Write);
         let has_failed_over = |drill: &Self| {
             drill.node(at).is_ok_and(|node| node.log().term_at(node.applied_index()) > Some(term))
         };
@@ -42,7 +44,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
     /// A transfer and a resignation need no timeout, and neither does a write that meets them.
     pub(super) fn move_leader(&mut self) -> Result {
         let (old, target) = self.leader_and_follower()?;
-        let (transfer, write) = (self.send(old, Call::Transfer(target)), self.send(old, Call::Write));
+        let transfer = self.send(old, Call::Transfer(target));
+        let write = self.send(old, Call::Write);
         self.expect_success(0, transfer)?;
         self.expect_success(0, write)?;
         require!(self.leader()? == target, "{target} does not lead after its transfer");

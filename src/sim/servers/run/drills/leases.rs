@@ -27,7 +27,9 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
 
     pub(super) fn time_leases(&mut self) -> Result {
         self.revoke_leases()?;
-        let (long, short, at) = (self.grant(4)?, self.grant(3)?, self.any_voter());
+        let long = self.grant(4)?;
+        let short = self.grant(3)?;
+        let at = self.any_voter();
         // The API catches up before it asks the host about leases.
         self.call(at, Call::Read)?;
         self.expect(at, Call::ListLeases, 0, Ok(Reply::Leases(vec![lease_of(short), lease_of(long)])))?;
@@ -38,7 +40,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
             "after 1 s of 3 s, {at} gives a lease {remaining} heartbeat intervals"
         );
 
-        let (voters, leader) = (self.voters.clone(), self.leader()?);
+        let voters = self.voters.clone();
+        let leader = self.leader()?;
         let mut slack = 0;
         match self.random.below(5) {
             0 => return self.restart_until_expiry(),

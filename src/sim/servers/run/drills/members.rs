@@ -46,7 +46,9 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
 
     /// Adds a member beside a competing request, makes it a voter, and removes one.
     pub(super) fn change_members(&mut self) -> Result {
-        let (at, other, is_learner) = (self.any_voter(), self.any_voter(), self.random.chance(500));
+        let at = self.any_voter();
+        let other = self.any_voter();
+        let is_learner = self.random.chance(500);
         if self.voters.len() == 1 {
             self.expect(at, Call::Remove(at), 2 * ELECTION, Ok(Reply::Rejected(TooFewStarted)))?;
             require!(!self.listed(at, at)?.note.is_removed, "{at} stays marked after a refused removal");
@@ -125,7 +127,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
         }
         self.restart(|settings| settings.ids_per_generation = IDS)?;
         let others: Vec<NodeId> = self.voters.iter().copied().filter(|id| *id != last).collect();
-        let (leader, at) = (others[0], others[1]);
+        let leader = others[0];
+        let at = others[1];
         self.call(self.leader()?, Call::Transfer(leader))?;
         self.stalled = vec![(leader, Worker::Admission)];
         for _ in 0..2 * IDS {
@@ -150,10 +153,12 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
     /// An operator's update of a peer URL holds until the member's flag names another address or scheme.
     pub(super) fn change_url(&mut self) -> Result {
         const UPDATED: &str = "http://updated";
-        let (at, id, ([first, mut second], mut is_same)) =
-            (self.any_voter(), self.any_voter(), self.draw_urls());
+        let at = self.any_voter();
+        let id = self.any_voter();
+        let ([first, mut second], mut is_same) = self.draw_urls();
         if self.random.chance(200) {
-            (second, is_same) = ("https://peer:7", false);
+            second = "https://peer:7";
+            is_same = false;
         }
         self.restart(|settings| _ = settings.peer_urls.insert(id, first))?;
         self.expect_url(at, id, first)?;

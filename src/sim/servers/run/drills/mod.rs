@@ -77,12 +77,14 @@ pub(super) fn run<E: Flushable, H: Rules, M: state_machine::Rules>(
 ) {
     use Property::{Progress, RepliesMatchStore, SpaceReclaimed};
     let Some(leader) = cluster.leader().and_then(|id| cluster.host(id)) else { return };
-    let (leader, mut random) = (leader.replica().node(), Random::new(seed));
+    let leader = leader.replica().node();
+    let mut random = Random::new(seed);
     let voters: Vec<NodeId> = leader.configuration().voters.iter().copied().collect();
     if journal.has_failed() || voters.iter().any(|id| cluster.host(*id).is_none()) {
         return;
     }
-    let (has_history, has_three) = (cluster.level_at(leader.id()) >= Some(Level::HISTORY), voters.len() >= 3);
+    let has_history = cluster.level_at(leader.id()) >= Some(Level::HISTORY);
+    let has_three = voters.len() >= 3;
     let kinds: [Kind<Drill<E, H, M>>; _] = [
         (Situation::MembersDrill, RepliesMatchStore, true, Drill::change_members),
         (Situation::MembersDrill, RepliesMatchStore, true, Drill::change_url),

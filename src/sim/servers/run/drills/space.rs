@@ -63,7 +63,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
         }
         self.stalled.extend(self.outcomes.get(&ticket).map(|_| (at, Worker::Snapshots)));
         self.expect_success(2 * REQUEST_TIMEOUT, ticket)?;
-        let (latest, oldest) = (self.node(at)?.log().snapshot().last, self.cluster.oldest_snapshot(at));
+        let latest = self.node(at)?.log().snapshot().last;
+        let oldest = self.cluster.oldest_snapshot(at);
         let is_done = oldest.unwrap_or(latest).min(latest).index >= applied;
         require!(is_done, "{at} has defragmented at entry {applied}, and keeps {oldest:?} and {latest}");
         Ok(())
@@ -127,7 +128,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
             settings.thresholds =
                 Thresholds { size_step_bytes: 100, shrunk_bytes, kept_bytes, ..settings.thresholds };
         })?;
-        let (before, is_large) = (self.node(at)?.log().snapshot().last, self.random.chance(800));
+        let before = self.node(at)?.log().snapshot().last;
+        let is_large = self.random.chance(800);
         self.call(at, Call::Resize(if is_large { 2 * size_bytes + 2000 } else { size_bytes / 4 }))?;
         let written = self.node(at)?.applied_index();
         self.call(at, Call::Resize(0))?;
@@ -147,11 +149,11 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
             "{at} should take a snapshot: {has_shrunk}"
         );
         // No-ops push a large entry out of the log of a member in memory.
-        let must_purge = has_shrunk && (keep_entries == 0 || kept_bytes == SMALL && !self.is_on_disk(at));
+        let must_purge = has_shrunk && (keep_entries == 0 || (kept_bytes == SMALL && !self.is_on_disk(at)));
         let has_purged = self.node(at)?.log().purged().index >= written;
         let others_may_push = has_shrunk && kept_bytes == SMALL && self.cluster.configured().count() > 1;
         require!(
-            has_purged == must_purge || has_purged && others_may_push,
+            has_purged == must_purge || (has_purged && others_may_push),
             "{at} should purge entry {written}: {must_purge}"
         );
 
@@ -175,12 +177,14 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
     }
 
     fn keep_revisions(&mut self) -> Result {
-        let (count, mut expected) = (*self.random.pick(&[0, 3, 10]), self.compacted().0);
+        let count = *self.random.pick(&[0, 3, 10]);
+        let mut expected = self.compacted().0;
         self.restart(|settings| settings.retention.keep = Some(Keep::Revisions(count)))?;
         for _ in 0..count + 5 {
             self.call(self.leader()?, Call::Write)?;
             self.wait(2);
-            let (Revision(latest), Revision(compacted)) = (self.revision(), self.compacted());
+            let Revision(latest) = self.revision();
+            let Revision(compacted) = self.compacted();
             if latest - expected > count + count / 10 {
                 expected = latest - count;
             }
@@ -197,7 +201,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
         const PERIOD: Duration = Duration::from_secs(3);
         let mut written: Vec<(Revision, u64)> = vec![];
         self.restart(|settings| settings.retention.keep = Some(Keep::Period(PERIOD)))?;
-        let (period, restarts) = (beats_in(PERIOD), self.random.chance(500));
+        let period = beats_in(PERIOD);
+        let restarts = self.random.chance(500);
         let mut slack = period / 10 + 2;
         for beat in 0..2 * period {
             if beat < SECOND {
@@ -210,7 +215,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
             }
             self.wait(1);
             for &(revision, at) in &written {
-                let (age, is_compacted) = (self.now - at, revision <= self.compacted());
+                let age = self.now - at;
+                let is_compacted = revision <= self.compacted();
                 let is_right = if is_compacted { age >= period } else { age <= period + slack };
                 require!(
                     is_right,
@@ -236,7 +242,9 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
             let before = meta(self.cluster.reference()).compacted.unwrap_or(Revision(0));
             self.call(self.leader()?, Call::Write)?;
             // The sweep begins later, so this is the usage that the leader has decided on.
-            let (usage, latest, compacted) = (self.usage()?, self.revision(), self.compacted());
+            let usage = self.usage()?;
+            let latest = self.revision();
+            let compacted = self.compacted();
             let expected = if fits(usage) {
                 before.max(Revision::FIRST)
             } else {

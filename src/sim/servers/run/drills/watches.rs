@@ -18,17 +18,22 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
     pub(super) fn catch_up_streams(&mut self) -> Result {
         self.revoke_leases()?;
         self.restart(|settings| settings.retention = Retention::default())?;
-        let (at, start) = (self.any_voter(), self.cluster.reference().position().revision.next());
+        let at = self.any_voter();
+        let start = self.cluster.reference().position().revision.next();
         (0..WRITES).try_for_each(|_| self.call(at, Call::Write).map(drop))?;
-        let (view, sizes) = (self.cluster.view(at).expect("it has answered"), self.cluster.settings().sizes);
-        let (mut watchers, mut messages) = (Watchers::<M::Machine>::default(), Vec::new());
+        let view = self.cluster.view(at).expect("it has answered");
+        let sizes = self.cluster.settings().sizes;
+        let mut watchers = Watchers::<M::Machine>::default();
+        let mut messages = Vec::new();
         for stream in 0..STREAMS {
             let mut create = Create::new(KeyRange::all());
-            (create.start, create.selector.prev_kv) = (Some(start), true);
+            create.start = Some(start);
+            create.selector.prev_kv = true;
             watchers.open(stream, usize::MAX >> 1);
-            watchers.create(stream, create, (view, Revision::FIRST), &mut messages).expect(IN_MEMORY);
+            watchers.create(stream, create, view, Revision::FIRST, &mut messages).expect(IN_MEMORY);
         }
-        let (mut turns, mut left) = ((0..STREAMS).cycle(), [WRITES; STREAMS as usize]);
+        let mut turns = (0..STREAMS).cycle();
+        let mut left = [WRITES; STREAMS as usize];
         while let behind @ 1.. = left.iter().filter(|left| **left > 0).count() {
             require!(
                 watchers.count_behind() == behind,
@@ -41,7 +46,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
             for (message, turn) in messages.iter().zip(&mut turns) {
                 let count = if let Body::Events { events, .. } = &message.body { events.len() } else { 0 };
                 let most = left[turn as usize].min(sizes.changes_per_pass);
-                let is_full = count == most || (1..most).contains(&count) && message.cost >= sizes.pass_bytes;
+                let is_full =
+                    count == most || ((1..most).contains(&count) && message.cost >= sizes.pass_bytes);
                 require!(message.stream == turn && is_full, "the turn of stream {turn} brings {message:?}");
                 left[turn as usize] -= count;
             }

@@ -24,15 +24,18 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         let Sizes { watchers_max, watched_key_bytes_max, .. } = self.cluster.settings().sizes;
         let admits_all = watchers_max.min(watched_key_bytes_max) > 16 * WATCHERS as usize;
         let Some(before) = self.cluster.view(at).filter(|_| admits_all).cloned() else { return };
-        let (mut watchers, mut messages) = (Watchers::<M::Machine>::default(), Vec::new());
+        let mut watchers = Watchers::<M::Machine>::default();
+        let mut messages = Vec::new();
         let mut ranges = BTreeMap::new();
         watchers.open(0, usize::MAX >> 1);
         for id in 0..WATCHERS {
-            let [first, end] = [format!("{}", id % 3 / 2), format!("{}{id}", self.random.between(1, 5))];
+            let first = format!("{}", id % 3 / 2);
+            let end = format!("{}{id}", self.random.between(1, 5));
             let mut create = Create::new(KeyRange::Between(first.as_str().into(), end.as_str().into()));
-            (create.id, create.progress_notify) = (Some(id.cast_signed()), true);
+            create.id = Some(id.cast_signed());
+            create.progress_notify = true;
             ranges.insert(create.id, create.selector.keys.clone());
-            watchers.create(0, create, (&before, Revision::FIRST), &mut messages).expect(IN_MEMORY);
+            watchers.create(0, create, &before, Revision::FIRST, &mut messages).expect(IN_MEMORY);
         }
         while watchers.advance(&before, &mut messages).expect(IN_MEMORY) {}
         self.call(at, Call::Txn);
@@ -45,12 +48,13 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         (0..2).for_each(|_| watchers.notify_progress(&mut messages));
 
         let mut events = Events::default();
-        events.record(revision, None, (live_keys(&before), live_keys(after)));
+        events.record(revision, None, live_keys(&before), live_keys(after));
         let change = |event: &Event| (event.key.clone(), event.record.clone());
         for (id, keys) in ranges {
             let expected: Vec<_> =
                 events.between(revision, revision).filter(|it| keys.contains(&it.key)).map(change).collect();
-            let (mut found, mut has_progress) = (Vec::new(), false);
+            let mut found = Vec::new();
+            let mut has_progress = false;
             for message in messages.iter().filter(|message| message.watch == id) {
                 match &message.body {
                     Body::Events { events, .. } => found.extend(events.iter().map(|event| change(event))),

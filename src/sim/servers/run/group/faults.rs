@@ -162,7 +162,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
             }
             (Event::Drop | Event::Duplicate | Event::Reorder, None) => self.progress(),
             (Event::Partition, _) => {
-                let (is_cut, is_total) = (self.random.chance(400), self.random.chance(700));
+                let is_cut = self.random.chance(400);
+                let is_total = self.random.chance(700);
                 if is_cut {
                     self.count(if is_total { Situation::Partition } else { Situation::OneWayPartition });
                 }
@@ -173,7 +174,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
             }
             (Event::Crash, _) => self.crash(id),
             (Event::DiskFull, _) => {
-                let (id, is_full) = (*self.random.pick(&[id, leader]), self.random.chance(400));
+                let id = *self.random.pick(&[id, leader]);
+                let is_full = self.random.chance(400);
                 self.perform(Action::DiskFull(id, is_full));
             }
             (Event::Stall, _) => {

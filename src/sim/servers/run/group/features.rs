@@ -186,7 +186,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         // The leader pauses after each `Expire` entry, so each further entry takes a stride.
         let per_entry = self.cluster.settings().thresholds.expired_per_entry;
         let further_entries = self.cluster.leases().count().saturating_sub(1) / per_entry;
-        let (slack, mut waited) = (EXPIRY_SLACK + STRIDE * further_entries as u32, Duration::ZERO);
+        let slack = EXPIRY_SLACK + STRIDE * further_entries as u32;
+        let mut waited = Duration::ZERO;
         while let Some((LeaseId(id), ttl)) = { self.cluster.leases().next() } {
             if waited > limit + slack || self.journal.has_failed() {
                 let detail =
@@ -200,7 +201,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
 
     /// Lets a lease grow old, and then replaces the leader or restarts all members. The lease must keep its age.
     fn age_lease(&mut self, leader: NodeId) {
-        let (ttl, age) = (Duration::from_secs(14), 2 * TICK + 3 * STRIDE);
+        let ttl = Duration::from_secs(14);
+        let age = 2 * TICK + 3 * STRIDE;
         self.call(leader, Call::Grant(ttl.as_secs()));
         self.drain();
         (0..age.div_duration_f32(STRIDE) as u64).for_each(|_| self.pass(STRIDE));

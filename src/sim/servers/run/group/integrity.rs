@@ -48,7 +48,8 @@ pub(super) struct Comparison {
 
 /// Changes the value of the first key that a hash covers, if there is one.
 fn corrupt<E: Flushable>(view: &mut Engine<E>) -> bool {
-    let (slots, all) = (served_slots(view).expect(IN_MEMORY), KeyRange::all());
+    let slots = served_slots(view).expect(IN_MEMORY);
+    let all = KeyRange::all();
     let is_served = |key: &[u8]| slots.as_ref().is_none_or(|slots| slots.contains(slot_of(key)));
     let found = view.range(&all).map(|found| found.expect(IN_MEMORY)).find(|kv| is_served(&kv.key));
     let Some(mut kv) = found else { return false };
@@ -70,20 +71,21 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
 
     pub(super) fn begin_comparison(&mut self, id: NodeId) {
         let (Some(host), Some(view)) = (self.cluster.host(id), self.cluster.view(id)) else { return };
-        let (node, mut view) = (host.replica().node(), view.clone());
-        let (configuration, last) = (node.configuration(), node.log().last().index);
+        let node = host.replica().node();
+        let mut view = view.clone();
+        let configuration = node.configuration();
+        let last = node.log().last().index;
         let voters = configuration.members().filter(|member| configuration.is_voter(*member)).count();
         // The only voter is compared with nothing.
         let is_corrupt = self.random.chance(300) && voters > 1 && corrupt(&mut view);
         let point = self.sample(&view).point;
-        let (check, hash) = (
-            Check::new(id, configuration, configuration.members(), point, last),
-            self.hash(&view, point.revision),
-        );
+        let check = Check::new(id, configuration, configuration.members(), point, last);
+        let hash = self.hash(&view, point.revision);
         self.trace(format_args!(
             "{id} begins a corruption check at {point:?}; it has a changed key: {is_corrupt}"
         ));
-        let (is_current, lacking) = (point.applied >= last, voters / 2 + 1);
+        let is_current = point.applied >= last;
+        let lacking = voters / 2 + 1;
         self.comparison = Some(Comparison { id, check, point, hash, is_corrupt, is_current, lacking });
     }
 
@@ -135,7 +137,9 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
 
     /// A check without a result is repeated, but not at once. Any other is followed only by the configured ones.
     fn check_schedule(&self, verdict: Verdict) {
-        let (mut schedule, now, hour) = (Schedule::FIRST, Duration::from_secs(7), Duration::from_secs(3600));
+        let mut schedule = Schedule::FIRST;
+        let now = Duration::from_secs(7);
+        let hour = Duration::from_secs(3600);
         let compacted = meta(self.cluster.reference()).compacted;
         let checks = Checks { initial: true, periodic: Some(3 * hour), after_compaction: Some(2 * hour) };
         let is_first_due = schedule.is_due(checks, now, compacted);

@@ -78,7 +78,7 @@ fn first_event(view: &impl Tables, create: &Create) -> Option<Option<KeyEvent>> 
     create.start.filter(|start| *start <= view.position().revision)?;
     let (mut watchers, mut messages): (Watchers, _) = Default::default();
     watchers.open(0, usize::MAX >> 1);
-    watchers.create(0, create.clone(), (view, Revision::FIRST), &mut messages).expect(IN_MEMORY);
+    watchers.create(0, create.clone(), view, Revision::FIRST, &mut messages).expect(IN_MEMORY);
     while watchers.advance(view, &mut messages).expect(IN_MEMORY) {}
     Vec::into_iter(messages).find_map(|message| match message.body {
         Body::Events { events, .. } => Some(events.first().map(|event| KeyEvent::clone(event))),
@@ -299,8 +299,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         };
         let Observation { leader, watcher } =
             observation.unwrap_or_else(|| observer.take_view(view, &candidates).expect(IN_MEMORY));
-        let (reference, last) =
-            (self.cluster.reference(), leader.as_ref().map_or(reported, |(_, kv)| kv.record.mod_revision));
+        let reference = self.cluster.reference();
+        let last = leader.as_ref().map_or(reported, |(_, kv)| kv.record.mod_revision);
         if let Some((revision, kv)) = leader {
             let is_compacted = Some(revision) < meta(reference).compacted;
             let keys = || read_at(reference, &Range::new(queue()), revision).expect(IN_MEMORY).kvs;

@@ -112,7 +112,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
     /// Starts a group. It has no faults before its first [round](Group::begin_round).
     pub(super) fn new(number: u16, plan: &Plan, engine: E, journal: Journal) -> Self {
         let mut random = Random::new(mix(plan.stream(Stream::Settings, number.into()), 1));
-        let (settings, mut features) = (plan.settings(number), plan.features.clone());
+        let settings = plan.settings(number);
+        let mut features = plan.features.clone();
         if settings.is_data_group {
             features.0.remove(&Feature::Repairs);
         }
@@ -166,7 +167,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
     /// Turns the features on, and draws the rates of a fault phase.
     pub(super) fn begin_round(&mut self, seed: u64) {
         self.reseed(seed, 0);
-        let (burst, random) = (u64::from(self.has_groups()), &mut self.random);
+        let burst = u64::from(self.has_groups());
+        let random = &mut self.random;
         self.rates = Rates {
             faults: draw_rates(random, faults::RATES),
             features: draw_rates(random, features::RATES),

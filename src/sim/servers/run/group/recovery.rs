@@ -111,8 +111,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
     /// Stalls the leader's log or store in a healthy cluster. Writes must resume within five election timeouts.
     pub(super) fn stall_leader(&mut self) {
         let Some(host) = self.cluster.leader().and_then(|leader| self.cluster.host(leader)) else { return };
-        let (leader, voters) =
-            (host.replica().node().id(), host.replica().node().configuration().voters.clone());
+        let leader = host.replica().node().id();
+        let voters = host.replica().node().configuration().voters.clone();
         let others: Vec<NodeId> =
             self.cluster.configured().filter(|id| *id != leader && voters.contains(id)).collect();
         let Some(at) = self.pick(&others).filter(|_| 2 * others.len() > voters.len()) else { return };
@@ -145,7 +145,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         }
         let members: Vec<NodeId> = self.cluster.configured().collect();
         if let Some(id) = self.pick(&members) {
-            let (calls, expected) = ([self.write(), self.write(), Call::Read], self.succeeded + 3);
+            let calls = [self.write(), self.write(), Call::Read];
+            let expected = self.succeeded + 3;
             let last = self.cluster.host(id).expect("it runs").replica().node().log().last().index;
             self.call_in_one_turn(id, calls);
             self.drain();

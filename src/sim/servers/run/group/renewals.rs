@@ -59,7 +59,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         let Some(mut state) = self.renewals.take().filter(|state| self.view_at(state.home).is_some()) else {
             return false;
         };
-        let (at, now) = (state.home.id, self.cluster.clock(state.home.id));
+        let at = state.home.id;
+        let now = self.cluster.clock(state.home.id);
         let term = self.cluster.host(at).expect("it has a view").replica().node().term();
         state.current = match state.current.take() {
             current if now < state.resume_at => current,

@@ -45,7 +45,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         let members: Vec<NodeId> = self.cluster.members().collect();
         let (Some(id), Some(other)) = (self.pick(&members), self.pick(&members)) else { return };
         let leader = self.cluster.leader().unwrap_or(other);
-        let (at, is_on) = (*self.random.pick(&[leader, other]), self.random.chance(650));
+        let at = *self.random.pick(&[leader, other]);
+        let is_on = self.random.chance(650);
         match event {
             Event::Hint => self.perform(Action::Hint(at, id, is_on)),
             Event::Isolate => {

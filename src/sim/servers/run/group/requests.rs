@@ -77,7 +77,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         caller: &Caller,
     ) -> bool {
         self.next_ticket += 1;
-        let (ticket, clock) = (self.next_ticket, self.now_micros);
+        let ticket = self.next_ticket;
+        let clock = self.now_micros;
         let line = format_args!("request {ticket} at {at} by {caller:?}: {command:?}");
         self.step(line, |cluster| cluster.submit(at, ticket, command, caller, clock))
     }

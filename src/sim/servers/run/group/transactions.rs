@@ -58,8 +58,8 @@ impl Generator<'_> {
     }
 
     fn compare(&mut self) -> Compare {
-        let (first, revision) =
-            (self.random.below(7), self.revision.0.cast_signed() - self.random.below(4) as i64);
+        let first = self.random.below(7);
+        let revision = self.revision.0.cast_signed() - self.random.below(4) as i64;
         let targets = [
             Target::Version(self.random.below(3) as i64),
             Target::ModRevision(revision),
@@ -73,7 +73,7 @@ impl Generator<'_> {
     }
 
     /// An operation that writes no key outside `first..=last`.
-    fn op(&mut self, (first, last): (u64, u64), may_nest: bool) -> Op {
+    fn op(&mut self, first: u64, last: u64, may_nest: bool) -> Op {
         let prev_kv = self.random.chance(300);
         match self.random.below(8) {
             0 | 1 if may_nest => Op::Txn(self.txn(first..=last, false)),
@@ -99,7 +99,7 @@ impl Generator<'_> {
         let width = if may_nest { 4 } else { 2 };
         let [then, otherwise] = [(); 2].map(|()| {
             let parts: Vec<u64> = keys.clone().step_by(width).filter(|_| self.random.chance(700)).collect();
-            parts.into_iter().map(|first| self.op((first, first + width as u64 - 1), may_nest)).collect()
+            parts.into_iter().map(|first| self.op(first, first + width as u64 - 1, may_nest)).collect()
         });
         Txn { compares, then, otherwise }
     }
@@ -110,9 +110,11 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
     pub(super) fn begin_transaction(&mut self, at: NodeId) {
         let Some(home) = self.home(at).filter(|_| !self.has(Feature::Shards)) else { return };
         let position = self.cluster.reference().position();
-        let (value, lease) = (key(self.next_ticket + 1), lease_of(self.leases.first().copied().unwrap_or(1)));
+        let value = key(self.next_ticket + 1);
+        let lease = lease_of(self.leases.first().copied().unwrap_or(1));
         let mut generator = Generator { random: &mut self.random, value, lease, revision: position.revision };
-        let (txn, keys) = (generator.txn(0..=7, true), generator.keys(2, 4));
+        let txn = generator.txn(0..=7, true);
+        let keys = generator.keys(2, 4);
         if self.random.chance(200) {
             let client = ClientId(position.applied.index.0.saturating_sub(self.random.below(6)).max(1));
             let ops =

@@ -116,7 +116,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         random: &mut Random,
         root_permille: u64,
     ) -> Caller {
-        let (user, kind) = (*random.pick(&[USERS[0], USERS[1], USERS[1]]), random.below(12));
+        let user = *random.pick(&[USERS[0], USERS[1], USERS[1]]);
+        let kind = random.below(12);
         match kind {
             _ if random.chance(root_permille) || !self.has(Feature::Users) => root(),
             0 => Caller::Anonymous,
@@ -167,7 +168,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
                         Call::Grant(1),
                     ]);
                 }
-                let (call, caller) = (*self.random.pick(&calls), self.any_caller(0));
+                let call = *self.random.pick(&calls);
+                let caller = self.any_caller(0);
                 let Need::Command(command) = call.need(self.next_ticket + 1) else {
                     unreachable!("each is a write")
                 };

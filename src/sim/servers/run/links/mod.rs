@@ -77,8 +77,8 @@ impl Links {
         groups: &mut Groups<E, H, M>,
     ) -> Links {
         (0..REGIONS).for_each(|number| _ = groups.start(number));
-        let (mut random, limits) =
-            (Random::new(groups.plan.stream(Stream::Layer, 0)), RoundLimits::default());
+        let mut random = Random::new(groups.plan.stream(Stream::Layer, 0));
+        let limits = RoundLimits::default();
         Links {
             journal: groups.journal.clone(),
             now_ms: 0,
@@ -128,7 +128,8 @@ impl Links {
         groups: &mut Groups<E, H, M>,
         seed: u64,
     ) {
-        (self.random, self.has_faults) = (Random::new(mix(seed, u64::MAX)), false);
+        self.random = Random::new(mix(seed, u64::MAX));
+        self.has_faults = false;
         self.now_ms += SKEW_MS_MAX;
         self.skews_ms.fill(0);
         let deadline_ms = self.now_ms + RECOVERY_MS;
@@ -136,7 +137,7 @@ impl Links {
             self.tick(groups, 10 * TICK_MS);
             groups.settle(ticks % 4 == 0);
             self.follow_logs::<E, H, M>(groups);
-            if self.journal.has_failed() || self.link_all(groups) && self.is_quiescent(groups) {
+            if self.journal.has_failed() || (self.link_all(groups) && self.is_quiescent(groups)) {
                 break;
             } else if self.now_ms > deadline_ms {
                 self.journal
@@ -172,9 +173,11 @@ impl Links {
         &mut self,
         groups: &mut Groups<E, H, M>,
     ) -> bool {
-        let (states, mut is_linked) = (self.regions.each_ref().map(Region::state), true);
+        let states = self.regions.each_ref().map(Region::state);
+        let mut is_linked = true;
         for (from, to) in pairs() {
-            let (id, state) = (states[usize::from(from)].id, &states[usize::from(to)]);
+            let id = states[usize::from(from)].id;
+            let state = &states[usize::from(to)];
             if state
                 .space(PREFIX.as_bytes())
                 .is_none_or(|space| space.links.iter().all(|link| link.peer != id))
@@ -194,7 +197,8 @@ impl Links {
     fn any_write(&mut self) -> machine::Command {
         let first = self.random.below(KEYS);
         let [key, next, end] = [0, 1, 3].map(|offset| format!("{PREFIX}{}", first + offset));
-        let (value, key) = (format!("{}", self.now_ms), key.as_str());
+        let value = format!("{}", self.now_ms);
+        let key = key.as_str();
         let put = |key: &str| Put::new(key, value.as_str());
         let delete = |keys| kv::Command::new(kv::Op::Del(Delete::new(keys))).into();
         match self.random.below(10) {
@@ -219,9 +223,10 @@ impl Links {
         let heal_ms = self.now_ms + self.random.between(50, 700);
         let fault = match self.random.below(1000) {
             0..120 => {
-                let (command, group) = (self.any_write(), groups.start(at));
-                let (member, caller) =
-                    (group.pick_member(&mut self.random), group.pick_caller(&mut self.random, 800));
+                let command = self.any_write();
+                let group = groups.start(at);
+                let member = group.pick_member(&mut self.random);
+                let caller = group.pick_caller(&mut self.random, 800);
                 if group.cluster.level_at(member) >= Some(Level::HISTORY) {
                     group.send(member, &command, &caller);
                 }
@@ -249,7 +254,8 @@ impl Links {
                 return;
             }
             176..186 if at == 0 => {
-                let (name, prefix) = (format!("r{other}"), LONE_PREFIX.into());
+                let name = format!("r{other}");
+                let prefix = LONE_PREFIX.into();
                 let command = match self.random.below(3) {
                     0 => Command::Link {
                         peer: Peer::new(name, self.region(other).state().id, Vec::new()),
@@ -302,7 +308,8 @@ impl Links {
     ) {
         let group = &groups.all[&at];
         let Some(view) = group.cluster.view(group.pick_member(&mut self.random)) else { return };
-        let (state, place) = (State::of(view).expect(IN_MEMORY), &mut self.revisited[usize::from(at)]);
+        let state = State::of(view).expect(IN_MEMORY);
+        let place = &mut self.revisited[usize::from(at)];
         let command = if state.is_tidy_due::<M::Geo>() {
             Some(Command::Tidy(self.random.next_u64()))
         } else if state.space(PREFIX.as_bytes()).is_some_and(|space| space.tombstones > 0) && self.has_faults
@@ -321,7 +328,8 @@ impl Links {
         let tombstones = |region: &Region| region.state().spaces.iter().map(|it| it.tombstones).sum::<u64>();
         for (at, group) in groups.all.values_mut().enumerate() {
             for entry in core::mem::take(&mut group.committed) {
-                let (before, writes) = (tombstones(&self.regions[at]), self.writes.len());
+                let before = tombstones(&self.regions[at]);
+                let writes = self.writes.len();
                 match self.regions[at].apply::<M::Geo>(&entry, &mut self.writes) {
                     Err(anomaly) => return self.check(Err(anomaly)),
                     Ok(Some(Reply::Merged(conflicts))) => {

@@ -71,11 +71,12 @@ impl Links {
                 {
                     continue;
                 }
-                let (source, state) =
-                    (self.region(from).state().id, State::of(group.view_at(home).expect("it runs")));
+                let source = self.region(from).state().id;
+                let state = State::of(group.view_at(home).expect("it runs"));
                 if state.expect(IN_MEMORY).pull(source, PREFIX.as_bytes()).is_some() {
-                    let (puller, in_flight, tickets) =
-                        (Puller::new(source, PREFIX.into(), URLS), VecDeque::new(), VecDeque::new());
+                    let puller = Puller::new(source, PREFIX.into(), URLS);
+                    let in_flight = VecDeque::new();
+                    let tickets = VecDeque::new();
                     self.pullers.push(Pulling {
                         from,
                         to,
@@ -117,9 +118,12 @@ impl Links {
 
     /// The pause doubles each time that all URLs have failed, from 50 to 500 ms.
     fn back_off(&self, pulling: &mut Pulling) {
-        (pulling.source, pulling.stream, pulling.has_round) = (None, None, false);
+        pulling.source = None;
+        pulling.stream = None;
+        pulling.has_round = false;
         pulling.failures += 1;
-        let (cycles, found) = (pulling.failures / URLS, pulling.puller.fail());
+        let cycles = pulling.failures / URLS;
+        let found = pulling.puller.fail();
         let pause_ms = 500.min(50 << cycles.min(4));
         self.expect(found, Backoff { pause: Duration::from_millis(pause_ms), is_broken: cycles > 0 });
         pulling.wake_ms = self.now_ms + pause_ms;
@@ -156,7 +160,10 @@ impl Links {
                         .get(pulling.puller.url() % members.len().max(1))
                         .and_then(|id| source.home(*id));
                 }
-                Next::Open(pull) => (pulling.stream, pulling.in_flight) = (Some(pull), VecDeque::new()),
+                Next::Open(pull) => {
+                    pulling.stream = Some(pull);
+                    pulling.in_flight = VecDeque::new();
+                }
                 Next::Receive => {
                     self.receive(groups.start(pulling.to), pulling)?;
                     return self.read_source(&groups.all[&pulling.from], pulling).map(|()| true);
@@ -175,7 +182,8 @@ impl Links {
                 Next::Progress(complete_at) => self.expect(Some(complete_at), pulling.progress.pop_front()),
                 Next::Hold(_, pause) => {
                     self.journal.count(Situation::BatchHeld, 1);
-                    (pulling.stream, pulling.wake_ms) = (None, self.now_ms + pause.as_millis() as u64);
+                    pulling.stream = None;
+                    pulling.wake_ms = self.now_ms + pause.as_millis() as u64;
                     return Ok(true);
                 }
                 Next::Stop => return Ok(false),
@@ -225,7 +233,8 @@ impl Links {
         target: &mut Group<E, H, M>,
         pulling: &mut Pulling,
     ) -> Result<(), Failed> {
-        let (mut round, mut bytes) = (Vec::new(), 0);
+        let mut round = Vec::new();
+        let mut bytes = 0;
         while self.limits.admits_more(round.len(), bytes)
             && let Some((batch, clock)) = pulling.in_flight.pop_front()
         {
@@ -246,7 +255,8 @@ impl Links {
         };
         let taken = round.iter().take_while(|(batch, _)| hold(batch).is_none());
         pulling.progress = taken.map(|(batch, clock)| batch.is_complete.then_some(*clock)).collect();
-        (pulling.hold, pulling.has_round) = (round.iter().find_map(|(batch, _)| hold(batch)), true);
+        pulling.hold = round.iter().find_map(|(batch, _)| hold(batch));
+        pulling.has_round = true;
         let commands = pulling.puller.take_round(round, &State::of(view).expect(IN_MEMORY), conditions);
         pulling.tickets.clear();
         for command in self.unless_refused(commands)? {

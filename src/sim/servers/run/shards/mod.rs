@@ -155,8 +155,8 @@ impl<R: Rules> Shards<R> {
     ) {
         self.reseed(seed);
         for (map, seen) in core::mem::take(&mut self.idle_clients) {
-            let (operation, caller) =
-                (self.workload.invoke(seen), groups.start(0).pick_caller(&mut self.random, 800));
+            let operation = self.workload.invoke(seen);
+            let caller = groups.start(0).pick_caller(&mut self.random, 800);
             self.start(operation, caller, map);
         }
         self.operate(groups);
@@ -170,10 +170,12 @@ impl<R: Rules> Shards<R> {
         seed: u64,
     ) {
         self.reseed(seed);
-        (self.rates, self.round) = (Rates::default(), None);
+        self.rates = Rates::default();
+        self.round = None;
         self.quiesce(groups);
-        let (clients, deadline_ms, mut part) =
-            (core::mem::take(&mut self.idle_clients), self.now_ms + RECOVERY_MS, 0);
+        let clients = core::mem::take(&mut self.idle_clients);
+        let deadline_ms = self.now_ms + RECOVERY_MS;
+        let mut part = 0;
         while !self.journal.has_failed()
             && let Some(operation) = self.workload.invoke_final_read(part)
         {
@@ -250,7 +252,8 @@ impl<R: Rules> Shards<R> {
         &mut self,
         groups: &mut Groups<E, H, M>,
     ) {
-        let (deadline_ms, mut idle_ticks) = (self.now_ms + RECOVERY_MS, 0);
+        let deadline_ms = self.now_ms + RECOVERY_MS;
+        let mut idle_ticks = 0;
         while !self.journal.has_failed() {
             self.tick(groups, MAINTENANCE_MS / 2);
             // A request that is still open after its group has drained needs the clocks.
@@ -283,8 +286,8 @@ impl<R: Rules> Shards<R> {
         ensure(map.as_ref() == Some(&self.map), format_args!("the map still changes"))?;
         for (id, placement) in &self.map.groups {
             let view = groups.all.get(&id.0).ok_or("a group has not started")?.cluster.reference();
-            let (open, slots) =
-                (open_transactions(view).expect(IN_MEMORY), served_slots(view).expect(IN_MEMORY));
+            let open = open_transactions(view).expect(IN_MEMORY);
+            let slots = served_slots(view).expect(IN_MEMORY);
             ensure(open.is_empty(), format_args!("group {id} has locks or records of {open:?}"))?;
             ensure(
                 slots.as_ref() == Some(&placement.slots),

@@ -29,7 +29,8 @@ pub(super) fn accounts_to_copy<E: Flushable, H: host::Rules, M: state_machine::R
     groups: &Groups<E, H, M>,
     id: GroupId,
 ) -> Option<Call> {
-    let (meta, group) = (groups.all[&0].cluster.reference(), groups.all.get(&id.0)?.cluster.reference());
+    let meta = groups.all[&0].cluster.reference();
+    let group = groups.all.get(&id.0)?.cluster.reference();
     let [latest, copied] = [meta, group].map(|view| Summary::of(view).expect(IN_MEMORY).version);
     let copy = || auth::Command::Copy(Accounts::of(meta).expect(IN_MEMORY)).to_entry();
     (copied < latest).then(|| (id, Request::Entry(copy().into())))
@@ -45,7 +46,8 @@ impl<R: Rules> Shards<R> {
             return;
         }
         let ids: Vec<GroupId> = self.map.groups.keys().copied().collect();
-        let (group, first) = (*self.random.pick(&ids), self.random.below(SLOTS.into()) as u16);
+        let group = *self.random.pick(&ids);
+        let first = self.random.below(SLOTS.into()) as u16;
         let call = match self.random.below(7) {
             0 if ids.len() < GROUPS_MAX => {
                 change(Change::AddGroup { group: self.map.next_group(), members: MEMBERS.to_vec() })
@@ -115,7 +117,8 @@ impl<R: Rules> Shards<R> {
         };
         let replicas =
             groups.all.keys().skip(1).filter_map(|id| Some((GroupId(*id), status(GroupId(*id))?))).collect();
-        let (map, members) = (map.map(Into::into), members.to_vec());
+        let map = map.map(Into::into);
+        let members = members.to_vec();
         Observation { map, members, leads_meta: true, replicas, ..Observation::default() }
     }
 
@@ -127,11 +130,13 @@ impl<R: Rules> Shards<R> {
         // Another member takes over, and the work of the deposed one goes on.
         if self.random.chance(self.rates.duplication / 4) {
             self.control = Control::new(self.config.clone(), BTreeMap::new());
-            (self.jobs, self.ended) = (BTreeMap::new(), Vec::new());
+            self.jobs = BTreeMap::new();
+            self.ended = Vec::new();
         }
         let map = self.follow_map(groups);
         let seen = Self::observe(groups, map.clone());
-        let (map, tick) = (map.unwrap_or_else(|| self.map.clone()), Duration::from_millis(MAINTENANCE_MS));
+        let map = map.unwrap_or_else(|| self.map.clone());
+        let tick = Duration::from_millis(MAINTENANCE_MS);
         let mut inputs = Vec::from([Input::Tick(tick)]);
         while let Some(input) = self.ended.pop().or_else(|| inputs.pop()) {
             for effect in self.control.step(input, &seen) {
