@@ -27,7 +27,7 @@ mod memo;
 mod mistakes;
 mod old_paths;
 mod paths;
-#[path = "../../../tests/it/programs.rs"]
+#[path = "../../../tests/it/kit/programs.rs"]
 mod programs;
 mod quorum;
 mod recorded;

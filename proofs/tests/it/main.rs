@@ -5,7 +5,7 @@
 mod driver;
 mod executions;
 mod interleavings;
-#[path = "../../../tests/it/programs.rs"]
+#[path = "../../../tests/it/kit/programs.rs"]
 mod programs;
 mod proof;
 mod quorums;

@@ -33,9 +33,9 @@ fn unchecked_programs(text: &str) -> Vec<&str> {
 #[test]
 fn tests_start_other_programs_in_one_way() {
     for (name, text) in files(TESTS, "rs") {
-        if !["tests/it/programs.rs", "tests/it/tidy/processes.rs"].contains(&name.as_str()) {
+        if !["tests/it/kit/programs.rs", "tests/it/tidy/processes.rs"].contains(&name.as_str()) {
             let lines = unchecked_programs(&text);
-            assert!(lines.is_empty(), "{name} must use tests/it/programs.rs: {lines:#?}");
+            assert!(lines.is_empty(), "{name} must use tests/it/kit/programs.rs: {lines:#?}");
         }
     }
 }
