@@ -1,6 +1,6 @@
-//! `cargo model`: checks the models, shows them in a browser, measures their speed.
+//! The `cargo model` command: checks the models, serves them in the Explorer and measures the checker's speed.
 
-/// Says something on standard error. Whoever closed that does not want to know.
+/// Prints a line to standard error. Unlike `eprintln!`, it does not panic if the stream is closed.
 macro_rules! tell {
     ($($text:tt)*) => {
         _ = ::std::io::Write::write_fmt(&mut ::std::io::stderr(), format_args!("{}\n", format_args!($($text)*)))
@@ -33,8 +33,8 @@ use crate::cli::sharding::Sharding;
 use crate::cli::simulate::Simulation;
 use crate::cli::{figures, names};
 
-/// Walks make and drop a member at every other step. Sets of states are in large pages where the environment allows it
-/// (`.cargo/config.toml`).
+/// Random walks allocate and free a member at about every other step. The allocator also puts the sets of visited
+/// states in huge pages if the environment allows it (see `.cargo/config.toml`).
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -137,7 +137,7 @@ enum Command {
         /// Inject this bug.
         #[arg(long, value_name = "NAME", value_parser = names::explorable_bug)]
         bug: Option<ExplorableBug>,
-        /// Show the actor model with this property alone, and so with refinement off.
+        /// Show the actor model with this property alone. Refinement is then off.
         #[arg(long, value_name = "NAME", value_parser = names::property)]
         property: Option<&'static str>,
         #[command(flatten)]
@@ -221,61 +221,67 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    match Arguments::parse().command {
+    let status = match Arguments::parse().command {
         Command::Check { selection, all, json, states_max, save, sharding } => {
-            let status = check::check(&selection, all, &sharding, json, states_max, save.as_deref());
-            ExitCode::from(status.unwrap_or_else(refuse))
+            check::check(&selection, all, &sharding, json, states_max, save.as_deref()).unwrap_or_else(refuse)
         }
         Command::Difference { configuration, file, write, budgets } => {
-            let configuration = configurations::named(configuration).expect("it is one of them");
-            let compared = budgets.change(configuration);
+            let configuration = configurations::named(configuration).expect("the parser checked the name");
             let run = if write { check::write_states } else { check::difference };
-            let status = compared.and_then(|configuration| run(&configuration, &file));
-            ExitCode::from(status.unwrap_or_else(refuse))
+            let status = budgets.change(configuration).and_then(|configuration| run(&configuration, &file));
+            status.unwrap_or_else(refuse)
         }
-        Command::Widen(arguments) => ExitCode::from(cli::widen::run(&arguments)),
-        Command::Simulate(simulation) => ExitCode::from(simulation.run()),
-        Command::Host(arguments) => ExitCode::from(cli::scenarios::run(&arguments)),
-        Command::Machine(arguments) => ExitCode::from(cli::scenarios::run(&arguments)),
-        Command::Engine(arguments) => ExitCode::from(cli::scenarios::run(&arguments)),
-        Command::Auth(arguments) => ExitCode::from(cli::scenarios::run(&arguments)),
-        Command::Geo(arguments) => ExitCode::from(cli::scenarios::run(&arguments)),
-        Command::Shard(arguments) => ExitCode::from(cli::scenarios::run(&arguments)),
+        Command::Widen(arguments) => cli::widen::run(&arguments),
+        Command::Simulate(simulation) => simulation.run(),
+        Command::Host(arguments) => cli::scenarios::run(&arguments),
+        Command::Machine(arguments) => cli::scenarios::run(&arguments),
+        Command::Engine(arguments) => cli::scenarios::run(&arguments),
+        Command::Auth(arguments) => cli::scenarios::run(&arguments),
+        Command::Geo(arguments) => cli::scenarios::run(&arguments),
+        Command::Shard(arguments) => cli::scenarios::run(&arguments),
         Command::Bugs { bugs, json, save, threads, sharding } => {
             let threads = threads.unwrap_or_else(cores);
-            ExitCode::from(cli::bugs::search(bugs, &sharding, json, save.as_deref(), threads))
+            cli::bugs::search(bugs, &sharding, json, save.as_deref(), threads)
         }
-        Command::Merge { files, json } => {
-            ExitCode::from(cli::merge::run(&files, json).unwrap_or_else(refuse))
+        Command::Merge { files, json } => cli::merge::run(&files, json).unwrap_or_else(refuse),
+        Command::Explore { configuration, bug, property, budgets, address } => {
+            explore(configuration, bug, property, &budgets, &address).map_or_else(refuse, |()| 0)
         }
-        Command::Explore { configuration, bug, property, budgets, address } => ExitCode::from(
-            explore(configuration, bug, property, &budgets, &address).map_or_else(refuse, |()| 0),
-        ),
         Command::Replay { files, window, shipped, states } => {
-            ExitCode::from(replay::replay(&files, &window, shipped, states))
+            replay::replay(&files, &window, shipped, states)
         }
-        Command::Bench { selection } => ExitCode::from(check::bench(&selection).unwrap_or_else(refuse)),
-        Command::List { bugs: true } => {
-            Bug::ALL.iter().for_each(|bug| say(&format!("{:<36} {}", bug.name(), bug.summary())));
-            ExitCode::SUCCESS
-        }
-        Command::Accept { configurations } => {
-            ExitCode::from(figures::accept(configurations).unwrap_or_else(refuse))
-        }
-        Command::Figures { configurations } => ExitCode::from(figures::print(configurations)),
-        Command::List { bugs: false } => {
-            say(&format!("{:<24} {:<10} {:>11}", "config", "set", "states"));
-            let tell = |name: &str, set: Set, states: Option<usize>, reason: &str| {
-                let states = states.map_or("–".to_owned(), |states| states.to_string());
-                say(&format!("{name:<24} {:<10} {states:>11}  {reason}", format!("{set:?}").to_lowercase()));
-            };
-            for Configuration { name, set, pinned, reason, .. } in configurations::all() {
-                tell(name, set, pinned.map(|(states, _)| states), reason);
+        Command::Bench { selection } => check::bench(&selection).unwrap_or_else(refuse),
+        Command::Accept { configurations } => figures::accept(configurations).unwrap_or_else(refuse),
+        Command::Figures { configurations } => figures::print(configurations),
+        Command::List { bugs } => {
+            if bugs {
+                list_bugs();
+            } else {
+                list_configurations();
             }
-            auxiliary::ALL
-                .iter()
-                .for_each(|layer| tell(layer.name, layer.set, Some(layer.frozen.0), layer.reason));
-            ExitCode::SUCCESS
+            0
         }
+    };
+    ExitCode::from(status)
+}
+
+fn list_bugs() {
+    for bug in Bug::ALL {
+        say(&format!("{:<36} {}", bug.name(), bug.summary()));
+    }
+}
+
+fn list_configurations() {
+    let print_row = |name: &str, set: Set, states: Option<usize>, reason: &str| {
+        let states = states.map_or("–".to_owned(), |states| states.to_string());
+        say(&format!("{name:<24} {:<10} {states:>11}  {reason}", format!("{set:?}").to_lowercase()));
+    };
+
+    say(&format!("{:<24} {:<10} {:>11}", "config", "set", "states"));
+    for Configuration { name, set, pinned, reason, .. } in configurations::all() {
+        print_row(name, set, pinned.map(|(states, _)| states), reason);
+    }
+    for model in auxiliary::ALL {
+        print_row(model.name, model.set, Some(model.frozen.0), model.reason);
     }
 }

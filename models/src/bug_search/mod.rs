@@ -36,41 +36,65 @@ use crate::inputs::actions::Action;
 use crate::properties::{BEGINS, NO_PANIC};
 use crate::support::guard::guarded;
 
-/// Steps of a simulated world, before its calm.
-const WORLD_STEPS: u64 = 2_000;
-/// Generated states of one search. The quick configurations are smaller.
+/// The length of a simulation run's fault phase, in steps.
+const RUN_STEPS: u64 = 2_000;
+/// The maximum number of states that one exhaustive search generates. The quick configurations stay below it.
 const STATES_MAX: usize = 60_000_000;
-/// Generated states of the search for a shorter path.
+/// The maximum number of states that the search for a shorter path generates.
 const SHORTEN_STATES_MAX: usize = 500_000;
-/// Replays that shrink one simulated world.
+/// The maximum number of replays spent on shrinking one simulation run.
 const TRIES_MAX: u32 = 3_000;
 
-/// Failures that are tried until one shows when its actions are replayed, each among so many worlds.
+/// [`scenario`] tries at most this many failures to find one that replays from its actions alone.
 const FAILURES_MAX: usize = 10;
-const WORLDS_MAX: u64 = 1_000;
+/// The maximum number of seeds that [`scenario`] tries to find the next failure.
+const SEEDS_MAX: u64 = 1_000;
 
-/// One search of the hunt.
+/// One stage of the search for a bug.
 #[derive(Clone, Debug)]
-enum Search {
-    /// The configurations of a set that are in no smaller one.
+enum Stage {
+    /// Exhausts the configurations that this set adds to the smaller sets.
     Configurations(Set),
-    /// The worlds of these seeds.
-    Worlds(Range<u64>),
+    /// Runs the simulation with each of these seeds.
+    Simulation(Range<u64>),
 }
 
-const SEARCHES: [Search; 4] = [
-    Search::Configurations(Set::Quick),
-    Search::Worlds(0..5_000),
-    Search::Configurations(Set::Ci),
-    Search::Worlds(5_000..20_000),
+/// One search of a stage.
+enum Attempt {
+    Configuration(Box<Configuration>),
+    Simulation(Range<u64>),
+}
+
+impl Stage {
+    fn attempts(self) -> Vec<Attempt> {
+        match self {
+            Stage::Configurations(set) => {
+                // Under symmetry reduction, a bug that depends on member ids violates `symmetry`, which hides the
+                // property that it really breaks. A replay ends with a convergence check, so that must be on.
+                let is_suitable = |configuration: &Configuration| {
+                    configuration.set == set && !configuration.symmetry && configuration.converge_every > 0
+                };
+                let suitable = all().into_iter().filter(is_suitable);
+                suitable.map(|configuration| Attempt::Configuration(Box::new(configuration))).collect()
+            }
+            Stage::Simulation(seeds) => vec![Attempt::Simulation(seeds)],
+        }
+    }
+}
+
+const STAGES: [Stage; 4] = [
+    Stage::Configurations(Set::Quick),
+    Stage::Simulation(0..5_000),
+    Stage::Configurations(Set::Ci),
+    Stage::Simulation(5_000..20_000),
 ];
 
-/// What found a bug.
+/// The search that found a bug.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Method {
     /// The exhaustive search of this configuration.
     Exhaustive(&'static str),
-    /// The simulated world of this seed.
+    /// The simulation run with this seed.
     Simulation(u64),
 }
 
@@ -83,79 +107,78 @@ impl fmt::Display for Method {
     }
 }
 
-/// A bug that was found.
+/// A bug that a search has detected.
 #[derive(Clone, Debug)]
 pub struct Found {
-    /// Which.
+    /// The injected bug.
     pub bug: Bug,
-    /// The property that it breaks.
+    /// The violated property.
     pub property: String,
-    /// How it breaks it.
+    /// The description of the violation.
     pub detail: String,
-    /// What found it.
+    /// The search that found it.
     pub method: Method,
-    /// Distinct states of the exhaustive search, or steps of all simulated worlds, until it was found.
+    /// The distinct states that the successful search visited, or the steps of all its simulation runs.
     pub searched: u64,
-    /// How long that search took, from its start to the violation; searches before it that found nothing are
-    /// not in it.
+    /// The time from the start of the successful search to the violation.
     pub duration: Duration,
-    /// How long all searches took together.
+    /// The time of all searches together, including the unsuccessful ones.
     pub total: Duration,
-    /// The evidence.
+    /// The counterexample.
     pub evidence: Evidence,
 }
 
-/// What became of the hunt for one bug.
+/// The result of the search for one bug.
 #[derive(Clone, Debug)]
 pub enum Verdict {
-    /// It was found.
+    /// A search found the bug.
     Found(Box<Found>),
-    /// Every search was made to its end, and none found it.
+    /// Every search ran to its end, and none found the bug.
     NotFound,
-    /// Somebody ended the hunt before that, or a search met its bound. It says nothing of the bug.
+    /// The search was interrupted or truncated, so it shows nothing about the bug.
     Unknown,
 }
 
 impl Verdict {
-    /// The bug, if it was found.
+    /// The finding, if there is one.
     #[must_use]
     pub fn found(&self) -> Option<&Found> {
         if let Verdict::Found(found) = self { Some(found) } else { None }
     }
 }
 
-/// What shows a bug, to be kept.
+/// A counterexample that can be saved.
 #[derive(Clone, Debug)]
 pub enum Evidence {
     /// A path through a configuration.
     Path(Box<Trace>),
-    /// A simulated world, which [`scenario`] makes a scenario of.
-    World {
-        /// Its seed.
+    /// A failed simulation run, which [`scenario`] can shrink to a scenario.
+    Simulation {
+        /// The run's seed.
         seed: u64,
-        /// What failed.
+        /// The run's failure.
         failure: Failure,
     },
 }
 
 impl Evidence {
-    /// How many actions or steps there are up to the violation.
+    /// The number of actions or simulation steps up to the violation.
     #[must_use]
     pub fn steps(&self) -> u64 {
         match self {
             Evidence::Path(trace) => trace.actions.len() as u64,
-            Evidence::World { failure, .. } => failure.step,
+            Evidence::Simulation { failure, .. } => failure.step,
         }
     }
 }
 
-/// Bugs that break a promise, and so can be found.
+/// The bugs that violate a property. No search can find the others.
 #[must_use]
 pub fn detectable_bugs() -> Vec<Bug> {
     Bug::ALL.iter().copied().filter(|bug| !bug.killed_by().is_empty()).collect()
 }
 
-/// Looks for a bug. `is_stopped` is asked between searches.
+/// Searches for one bug. Polls `is_stopped` before each configuration and each simulation run.
 #[must_use]
 pub fn search(bug: Bug, is_stopped: impl Fn() -> bool) -> Verdict {
     search_dyn(bug, &is_stopped)
@@ -165,19 +188,7 @@ pub fn search(bug: Bug, is_stopped: impl Fn() -> bool) -> Verdict {
 fn search_dyn(bug: Bug, is_stopped: &dyn Fn() -> bool) -> Verdict {
     let start = Instant::now();
     let mut is_truncated = false;
-    let mut searches = SEARCHES.into_iter().flat_map(|search| match search {
-        Search::Configurations(set) => {
-            // A bug that tells members apart shows as a lack of symmetry, which says nothing of what it breaks. And whoever
-            // plays a path goes on from its end, where convergence must be something that can be judged.
-            let is_in = |configuration: &Configuration| {
-                configuration.set == set && !configuration.symmetry && configuration.converge_every > 0
-            };
-            let of_set = all().into_iter().filter(is_in);
-            of_set.map(|configuration| Attempt::Configuration(Box::new(configuration))).collect::<Vec<_>>()
-        }
-        Search::Worlds(seeds) => vec![Attempt::Worlds(seeds)],
-    });
-    let found = searches.find_map(|attempt| {
+    let found = STAGES.into_iter().flat_map(Stage::attempts).find_map(|attempt| {
         if is_stopped() {
             return None;
         }
@@ -188,10 +199,11 @@ fn search_dyn(bug: Bug, is_stopped: &dyn Fn() -> bool) -> Verdict {
                     None
                 })
             }
-            Attempt::Worlds(seeds) => simulate(bug, seeds, is_stopped),
+            Attempt::Simulation(seeds) => simulate(bug, seeds, is_stopped),
         })?;
         Some(Found { total: start.elapsed(), ..found })
     });
+
     match found {
         Some(found) => Verdict::Found(Box::new(found)),
         None if is_truncated || is_stopped() => Verdict::Unknown,
@@ -199,7 +211,8 @@ fn search_dyn(bug: Bug, is_stopped: &dyn Fn() -> bool) -> Verdict {
     }
 }
 
-/// Looks for bugs side by side, and tells of each of which something is known then. In the order of the bugs.
+/// Searches for the bugs in parallel, and returns the verdicts in the order of `bugs`. Calls `on_verdict` as each
+/// search ends, unless the verdict is [`Verdict::Unknown`].
 #[must_use]
 pub fn search_all(
     bugs: &[Bug],
@@ -217,35 +230,34 @@ pub fn search_all(
                     if !matches!(verdict, Verdict::Unknown) {
                         on_verdict(*bug, &verdict);
                     }
-                    verdicts.lock().expect("nobody panics with it").push((*bug, verdict));
+                    verdicts.lock().expect("no thread panics with the lock").push((*bug, verdict));
                 }
             });
         }
     });
-    let mut verdicts = verdicts.into_inner().expect("nobody panics with it");
+
+    let mut verdicts = verdicts.into_inner().expect("no thread panics with the lock");
     verdicts.sort_by_key(|(bug, _)| bugs.iter().position(|other| other == bug));
     verdicts
 }
 
-enum Attempt {
-    Configuration(Box<Configuration>),
-    Worlds(Range<u64>),
-}
-
-/// Searches a configuration depth first until a property breaks, then breadth first for a shorter way.
+/// Searches a configuration depth-first for a violation, then breadth-first for a shorter path to it.
 fn exhaust(bug: Bug, configuration: &Configuration) -> Result<Option<Found>, Truncated> {
     let start = Instant::now();
     let Some((actions, searched)) = first_violation::<Injected>(configuration, STATES_MAX)? else {
         return Ok(None);
     };
     let duration = start.elapsed();
-    let first = Path::of(bug, configuration, actions).expect("what the checker found breaks something");
+
+    let first =
+        Counterexample::of(bug, configuration, actions).expect("the checker's path ends in a violation");
     if first.trace.property == BEGINS {
-        // That it does not begin as it did says nothing of what the bug breaks.
+        // The bug only disables a setup step, which does not show what property it violates.
         return Ok(None);
     }
+
     let shortest = shorten::<Injected>(configuration, &first.trace.property, SHORTEN_STATES_MAX)
-        .and_then(|(_, actions)| Path::of(bug, configuration, actions))
+        .and_then(|(_, actions)| Counterexample::of(bug, configuration, actions))
         .filter(|other| other.trace.property == first.trace.property && other.rank() < first.rank())
         .unwrap_or(first);
     Ok(Some(Found {
@@ -260,32 +272,32 @@ fn exhaust(bug: Bug, configuration: &Configuration) -> Result<Option<Found>, Tru
     }))
 }
 
-/// A path that breaks something.
-struct Path {
+/// A path that ends in a violation.
+struct Counterexample {
     trace: Trace,
     detail: String,
-    /// Whether its last action breaks it, and not what follows when all is healed.
-    is_shown_by_a_step: bool,
+    /// Whether the last action violates the property, rather than the convergence check after it.
+    ends_in_violation: bool,
 }
 
-impl Path {
-    fn of(bug: Bug, configuration: &Configuration, actions: Vec<Action>) -> Option<Path> {
+impl Counterexample {
+    fn of(bug: Bug, configuration: &Configuration, actions: Vec<Action>) -> Option<Counterexample> {
         let mut trace =
             Trace { configuration: configuration.clone(), bug: Some(bug), property: String::new(), actions };
         let played = trace.play::<Injected>();
         let End::Broken(broken) = played.end else { return None };
         trace.property = broken.property.to_owned();
-        let is_shown_by_a_step = played.states.last().is_some_and(|state| state.violated.is_some());
-        Some(Path { trace, detail: broken.detail, is_shown_by_a_step })
+        let ends_in_violation = played.states.last().is_some_and(|state| state.violated.is_some());
+        Some(Counterexample { trace, detail: broken.detail, ends_in_violation })
     }
 
-    /// The better, the smaller.
+    /// A sort key, lowest first: a violation by a step beats one in the convergence check, then the shorter path wins.
     fn rank(&self) -> (bool, usize) {
-        (!self.is_shown_by_a_step, self.trace.actions.len())
+        (!self.ends_in_violation, self.trace.actions.len())
     }
 }
 
-/// Simulates worlds until one fails.
+/// Runs the simulation with one seed after another until a run fails.
 fn simulate(bug: Bug, seeds: Range<u64>, is_stopped: &dyn Fn() -> bool) -> Option<Found> {
     let start = Instant::now();
     let mut steps = 0;
@@ -293,12 +305,13 @@ fn simulate(bug: Bug, seeds: Range<u64>, is_stopped: &dyn Fn() -> bool) -> Optio
         if is_stopped() {
             return None;
         }
-        let mut run: Run<Injected, BriefSessions<Injected>> = Run::new(seed, WORLD_STEPS);
+        let mut run: Run<Injected, BriefSessions<Injected>> = Run::new(seed, RUN_STEPS);
         let failure = match guarded(|| run.finish()) {
             Ok(report) => report.failure,
             Err(detail) => Some(Failure { name: NO_PANIC, detail, step: run.world().steps() }),
         };
         steps += run.world().steps();
+
         let Some(failure) = failure else { continue };
         let duration = start.elapsed();
         return Some(Found {
@@ -309,46 +322,48 @@ fn simulate(bug: Bug, seeds: Range<u64>, is_stopped: &dyn Fn() -> bool) -> Optio
             searched: steps,
             duration,
             total: duration,
-            evidence: Evidence::World { seed, failure },
+            evidence: Evidence::Simulation { seed, failure },
         });
     }
     None
 }
 
-/// Runs a scenario whose members have the [bug](with_bug) that is active, if one is.
+/// Runs a scenario with the [active](with_bug) bug, if there is one.
 #[must_use]
 pub fn play(scenario: &Scenario, trace: bool) -> Report {
     scenario.run_with::<Injected, Injected>(trace)
 }
 
-/// The shortest scenario that shrinking makes of a simulated world that fails, or of the next one that fails
-/// when its actions are replayed, for `dkv::cluster::scenario` to play.
+/// Shrinks a failed simulation run to a scenario for `dkv::cluster::scenario`. If the failure does not replay from the
+/// run's actions, tries the next failing seeds.
 ///
 /// # Errors
-/// None of several failures shows in a replay of its actions alone.
+/// None of the failures that were tried replays from its actions alone.
 pub fn scenario(bug: Bug, seed: u64, failure: &Failure) -> Result<String, String> {
-    let mut result = shrunk(bug, seed, failure);
+    let mut result = shrink_run(bug, seed, failure);
     let mut next = seed + 1;
     for _ in 1..FAILURES_MAX {
         if result.is_ok() {
             break;
         }
-        let found = with_bug(Some(bug), || simulate(bug, next..next + WORLDS_MAX, &|| false));
-        let Some(Evidence::World { seed, failure }) = found.map(|found| found.evidence) else { break };
+        let found = with_bug(Some(bug), || simulate(bug, next..next + SEEDS_MAX, &|| false));
+        let Some(Evidence::Simulation { seed, failure }) = found.map(|found| found.evidence) else { break };
         next = seed + 1;
-        result = shrunk(bug, seed, &failure);
+        result = shrink_run(bug, seed, &failure);
     }
     result
 }
 
-fn shrunk(bug: Bug, seed: u64, failure: &Failure) -> Result<String, String> {
+/// Shrinks the failed run of one seed, and returns it as the text of a scenario.
+fn shrink_run(bug: Bug, seed: u64, failure: &Failure) -> Result<String, String> {
     type Rules = BriefSessions<Injected>;
     with_bug(Some(bug), || {
-        let mut run: Run<Injected, Rules> = Run::remembered(seed, WORLD_STEPS);
-        // How it ends is known.
+        let mut run: Run<Injected, Rules> = Run::remembered(seed, RUN_STEPS);
+        // This run only records the actions. Its failure is already known.
         let _ = guarded(|| run.finish());
         let plan = run.plan().clone();
-        let (mut rounds, calm) = run.take_rounds();
+        let (mut rounds, recovery) = run.take_rounds();
+
         let fails = |plan: &_, steps: &[Step]| {
             let mut kept = Vec::new();
             let result = guarded(|| reproduce::<Injected, Rules>(plan, steps, failure.name, seed, &mut kept));
@@ -356,25 +371,28 @@ fn shrunk(bug: Bug, seed: u64, failure: &Failure) -> Result<String, String> {
             ControlFlow::<(), _>::Continue(is_same.then_some(kept))
         };
         let mut shrunk = shrink(&plan, rounds.clone(), fails, TRIES_MAX);
-        if shrunk.actions.is_none() && !calm.is_empty() {
-            rounds.push(calm);
+        // A replay draws its own recovery phase, but this liveness failure may need the recorded one.
+        if shrunk.actions.is_none() && !recovery.is_empty() {
+            rounds.push(recovery);
             shrunk = shrink(&plan, rounds, fails, TRIES_MAX);
         }
         let Some(actions) = shrunk.actions else {
             return Err(format!("seed {seed}: replaying its actions does not reproduce the failure"));
         };
-        let shown = guarded(|| replay::<Injected, Rules>(&shrunk.plan, &actions).failure().cloned());
-        let shown = shown.ok().flatten().filter(|shown| shown.name == failure.name);
-        let failure = shown.as_ref().unwrap_or(failure);
-        let plays = |scenario: &Scenario| {
+
+        let replayed = guarded(|| replay::<Injected, Rules>(&shrunk.plan, &actions).failure().cloned());
+        let replayed = replayed.ok().flatten().filter(|replayed| replayed.name == failure.name);
+        let failure = replayed.as_ref().unwrap_or(failure);
+        let reproduces = |scenario: &Scenario| {
             guarded(|| play(scenario, false))
                 .is_ok_and(|report| report.failure.is_some() && scenario.run(false).failure.is_none())
         };
-        let text = guarded(|| script::<Injected, Rules>(&shrunk.plan, &actions, failure, seed, plays))?;
-        // A panic shows in the last line; anything else in a run to the end.
-        let is_shown =
-            failure.name == NO_PANIC || Scenario::parse(&text).is_ok_and(|scenario| plays(&scenario));
-        is_shown
+        let text = guarded(|| script::<Injected, Rules>(&shrunk.plan, &actions, failure, seed, reproduces))?;
+
+        // A panic ends the scenario at its last line. Any other failure must recur when the whole scenario runs.
+        let is_reproduced =
+            failure.name == NO_PANIC || Scenario::parse(&text).is_ok_and(|scenario| reproduces(&scenario));
+        is_reproduced
             .then_some(text)
             .ok_or_else(|| format!("seed {seed}: the shrunk scenario does not reproduce the failure"))
     })

@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::{Evidence, Found, Method, Verdict, scenario};
 use crate::bugs::Bug;
 
-/// The head of the table of [`line()`]s.
+/// The header of the table whose rows [`line()`] formats.
 #[must_use]
 pub fn head() -> String {
     format!(
@@ -19,7 +19,7 @@ pub fn head() -> String {
     )
 }
 
-/// One line.
+/// The table row of one bug.
 #[must_use]
 pub fn line(bug: Bug, verdict: &Verdict) -> String {
     let seen_in = if bug.seen_in().is_empty() { "–".to_owned() } else { bug.seen_in().join(", ") };
@@ -38,7 +38,7 @@ pub fn line(bug: Bug, verdict: &Verdict) -> String {
     }
 }
 
-/// How many were found of those that were tried, the median time, the longest.
+/// The summary line: how many bugs were found, and the median and maximum time of the successful searches.
 #[must_use]
 pub fn summary(verdicts: &[(Bug, Verdict)], seconds: f64) -> String {
     let mut durations: Vec<f64> = verdicts
@@ -59,7 +59,7 @@ pub fn summary(verdicts: &[(Bug, Verdict)], seconds: f64) -> String {
     text
 }
 
-/// One JSON object. Whether a bug was found is null if it was not tried to the end.
+/// All results as one JSON object. A bug's `found` is null if its search was incomplete.
 #[must_use]
 pub fn json(verdicts: &[(Bug, Verdict)], seconds: f64) -> Value {
     let is_truncated = verdicts.iter().any(|(_, verdict)| matches!(verdict, Verdict::Unknown));
@@ -132,10 +132,10 @@ fn json_of(bug: Bug, verdict: &Verdict) -> BugJson<'_> {
     BugJson { name: bug.name(), summary: bug.summary(), seen_in: bug.seen_in(), found, finding }
 }
 
-/// Sees to it that evidence can be kept in a folder, before hours are spent on it.
+/// Creates `folder` and checks that it is writable, so that a bad path fails before a long search.
 ///
 /// # Errors
-/// No file can be written there.
+/// The folder cannot be created or written.
 pub fn prepare(folder: &Path) -> io::Result<()> {
     fs::create_dir_all(folder)?;
     let probe = folder.join(".writable");
@@ -143,14 +143,14 @@ pub fn prepare(folder: &Path) -> io::Result<()> {
     fs::remove_file(probe)
 }
 
-/// Keeps the evidence in a folder, as `NAME.trace` or `NAME.scn`, in place of what was there of this bug.
+/// Saves the counterexample in `folder` as `NAME.trace` or `NAME.scn`, and removes the bug's file of the other kind.
 ///
 /// # Errors
-/// The file cannot be written, or a simulated world does not fail when its actions are replayed.
+/// A file cannot be written or removed, or the simulation run's failure does not replay from its actions.
 pub fn save(found: &Found, folder: &Path) -> io::Result<PathBuf> {
     let (extension, other, text) = match &found.evidence {
         Evidence::Path(trace) => ("trace", "scn", trace.to_string()),
-        Evidence::World { seed, failure } => {
+        Evidence::Simulation { seed, failure } => {
             ("scn", "trace", scenario(found.bug, *seed, failure).map_err(io::Error::other)?)
         }
     };

@@ -11,7 +11,7 @@ use dkv::raft::{Command, Durable, Entry, Write};
 
 use super::{Bug, Injected, is};
 
-/// Which entries a disk with a write error never gets.
+/// A swallowed write error hits every entry whose index is a multiple of this.
 const LOST_EVERY: u64 = 8;
 
 impl DiskRules for Injected {
@@ -23,14 +23,14 @@ impl DiskRules for Injected {
         }
     }
 
-    /// The file ends where the first entry is missing: what is written behind it is not found again.
+    /// After a swallowed error the log ends at the first missing entry, so all later entries are lost too.
     fn persist<C: Command>(synced: &mut Durable<C>, mut write: Write<C>) {
         if is(Bug::WriteErrorSwallowed) {
             let end = synced.last().index;
             let is_lost = |entry: &Entry<C>| entry.id.index.0.is_multiple_of(LOST_EVERY);
-            let is_behind_a_gap = write.entries.first().is_some_and(|first| first.id.index > end.next());
+            let follows_a_gap = write.entries.first().is_some_and(|first| first.id.index > end.next());
             let kept = write.entries.iter().position(is_lost).unwrap_or(write.entries.len());
-            write.entries.truncate(if is_behind_a_gap { 0 } else { kept });
+            write.entries.truncate(if follows_a_gap { 0 } else { kept });
         }
         FaithfulDisk::persist(synced, write);
     }
@@ -39,18 +39,18 @@ impl DiskRules for Injected {
         FaithfulDisk::survivors(pending, wanted)
     }
 
-    fn tear<C: Command>(left: &mut Durable<C>, write: Write<C>) {
+    fn tear<C: Command>(surviving: &mut Durable<C>, write: Write<C>) {
         if is(Bug::TruncatesAfterAppending) {
-            // New entries are written over the old ones, and what stood behind them still does.
-            let behind = write.entries.last().map_or(left.last().index, |last| last.id.index);
+            // The new entries overwrite the old ones in place, and the old entries after them survive.
+            let written_to = write.entries.last().map_or(surviving.last().index, |last| last.id.index);
             let old: Vec<Entry<C>> =
-                left.entries.iter().filter(|entry| entry.id.index > behind).cloned().collect();
-            left.apply(write);
-            left.entries.extend(old);
+                surviving.entries.iter().filter(|entry| entry.id.index > written_to).cloned().collect();
+            surviving.apply(write);
+            surviving.entries.extend(old);
         } else if is(Bug::EntriesBeforeTheirTerm) {
-            left.apply(Write { hard_state: None, ..write });
+            surviving.apply(Write { hard_state: None, ..write });
         } else {
-            FaithfulDisk::tear(left, write);
+            FaithfulDisk::tear(surviving, write);
         }
     }
 

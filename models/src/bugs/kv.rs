@@ -8,7 +8,7 @@ use dkv::raft::Index;
 
 use super::{Bug, Injected, is};
 
-/// For how many entries an unused session lives where sessions expire early.
+/// The lifetime of an idle session under [`Bug::SessionsExpireEarly`], in entries.
 const SHORT_TTL_ENTRIES: u64 = 8;
 
 impl Rules for Injected {
@@ -44,9 +44,9 @@ impl Rules for Injected {
     fn restored<V: View>(before: &V, snapshot: Snapshot) -> Result<Snapshot, EngineError> {
         let mut restored = Shipped::restored(before, snapshot)?;
         if is(Bug::SnapshotMerged) {
-            let is_lacking = |key: &[u8]| restored.keys.iter().all(|kv| kv.key.as_slice() != key);
+            let is_missing = |key: &[u8]| restored.keys.iter().all(|kv| kv.key.as_slice() != key);
             let mut kept = before.range(&KeyRange::all()).collect::<Result<Vec<_>, _>>()?;
-            kept.retain(|kv| is_lacking(kv.key.as_slice()));
+            kept.retain(|kv| is_missing(kv.key.as_slice()));
             restored.keys.extend(kept);
         } else if is(Bug::RevisionNotInSnapshot) {
             restored.position.revision = before.position().revision;

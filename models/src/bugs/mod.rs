@@ -25,7 +25,7 @@ use dkv::raft::Invariant;
 /// The name of the property that a failed assertion violates.
 pub(crate) const NO_PANIC: &str = "no_panic";
 
-/// The rules that ship, but for the bug that is active in this thread.
+/// The production rules, except for the bug that is active in this thread.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Injected;
 
@@ -39,14 +39,14 @@ thread_local! {
     static ACTIVE: Cell<Option<Bug>> = const { Cell::new(None) };
 }
 
-/// The bug of a process that shows one, whichever thread asks.
+/// The bug that is active in every thread that has none of its own.
 static EVERYWHERE: OnceLock<Bug> = OnceLock::new();
 
-/// Makes a bug active in every thread for good, where no other is. For a process that serves it to others, and
-/// does not start the threads that answer them.
+/// Activates a bug for the rest of the process, in every thread that has none of its own. The Explorer needs this,
+/// because its web server starts the threads that run the model.
 ///
 /// # Errors
-/// The bug that is active already.
+/// Returns the bug that an earlier call activated.
 pub fn inject_everywhere(bug: Bug) -> Result<(), Bug> {
     EVERYWHERE.set(bug).map_err(|_| *EVERYWHERE.get().expect("it is set already"))
 }
@@ -62,20 +62,19 @@ fn is(bug: Bug) -> bool {
     active() == Some(bug)
 }
 
-/// Runs `body` with this bug, or with none. What was active before is so again afterwards, after a panic
-/// too.
+/// Runs `body` with `bug` active in this thread. Restores the previous bug afterwards, even after a panic.
 pub fn with_bug<T>(bug: Option<Bug>, body: impl FnOnce() -> T) -> T {
-    struct Outer(Option<Bug>);
-    impl Drop for Outer {
+    struct Restore(Option<Bug>);
+    impl Drop for Restore {
         fn drop(&mut self) {
             ACTIVE.set(self.0);
         }
     }
-    let _outer = Outer(ACTIVE.replace(bug));
+    let _restore = Restore(ACTIVE.replace(bug));
     body()
 }
 
-/// Who notices a bug.
+/// A check that can detect a bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Killer {
     /// An invariant is violated.
@@ -85,7 +84,7 @@ pub enum Killer {
 }
 
 impl Killer {
-    /// The name of the invariant, or of the property that nothing panics.
+    /// The name of the violated property.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -95,8 +94,8 @@ impl Killer {
     }
 }
 
-/// What is known of a bug.
-struct Facts {
+/// One row of the catalogue.
+struct Row {
     name: &'static str,
     summary: &'static str,
     seen_in: &'static [&'static str],
@@ -105,40 +104,40 @@ struct Facts {
 }
 
 impl Bug {
-    /// The bug of this name.
+    /// The bug with this name.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Bug> {
         Bug::ALL.iter().copied().find(|bug| bug.name() == name)
     }
 
-    /// Its name, in kebab-case.
+    /// The bug's name, in kebab-case.
     #[must_use]
     pub fn name(self) -> &'static str {
-        self.facts().name
+        self.row().name
     }
 
-    /// What goes wrong, in a sentence.
+    /// One sentence that describes the bug.
     #[must_use]
     pub fn summary(self) -> &'static str {
-        self.facts().summary
+        self.row().summary
     }
 
-    /// Published systems and specifications in which it was found.
+    /// The published systems and specifications that had the bug.
     #[must_use]
     pub fn seen_in(self) -> &'static [&'static str] {
-        self.facts().seen_in
+        self.row().seen_in
     }
 
-    /// The rules whose answers it changes.
+    /// The names of the rules that the bug changes.
     #[must_use]
     pub fn rules(self) -> &'static [&'static str] {
-        self.facts().rules
+        self.row().rules
     }
 
-    /// Who may notice it; nobody, if it breaks no invariant.
+    /// The checks that may detect the bug. Empty if it violates no property.
     #[must_use]
     pub fn killed_by(self) -> &'static [Killer] {
-        self.facts().killed_by
+        self.row().killed_by
     }
 }
 
@@ -174,12 +173,12 @@ macro_rules! bugs {
         }
 
         impl Bug {
-            /// Every bug.
+            /// All bugs, in the order of the catalogue.
             pub const ALL: &[Bug] = &[$(Bug::$bug),*];
 
-            fn facts(self) -> &'static Facts {
+            fn row(self) -> &'static Row {
                 match self {
-                    $(Bug::$bug => &Facts {
+                    $(Bug::$bug => &Row {
                         name: $name,
                         summary: $summary,
                         seen_in: &$seen,
@@ -520,7 +519,7 @@ bugs! {
         "The compares of a nested transaction see the effects of earlier operations."
         seen [] rules ["compares_see_earlier_steps"] by [LIN]
 
-    // The world's own.
+    // The simulated network.
 
     CutLinksCarry "cut-links-carry"
         "A cut link still delivers messages. This bug tests the checks of the simulated network."

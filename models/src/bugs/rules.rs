@@ -18,14 +18,14 @@ impl Rules for Injected {
     // --- quorums -----------------------------------------------------------------------------
 
     fn electorate(configuration: &Members, own: NodeId) -> Cow<'_, Members> {
-        let counted_too = if is(Bug::LearnersCounted) {
+        let extra_voters = if is(Bug::LearnersCounted) {
             configuration.learners.clone()
         } else if is(Bug::RemovedLeaderCounts) {
             BTreeSet::from([own])
         } else {
             return Raft::electorate(configuration, own);
         };
-        let voters = configuration.voters.union(&counted_too).copied().collect();
+        let voters = configuration.voters.union(&extra_voters).copied().collect();
         Cow::Owned(Members { voters, ..configuration.clone() })
     }
 
@@ -44,7 +44,7 @@ impl Rules for Injected {
             let furthest = reached.iter().copied().max().unwrap_or_default();
             reached.fill(furthest);
         } else if is(Bug::ProgressOutOfOrder) {
-            // Two passes of a sort that needs as many as there are voters.
+            // Two passes of bubble sort, which are enough for only three voters.
             for _ in 0..2 {
                 for at in 1..reached.len() {
                     if reached[at - 1] < reached[at] {
@@ -134,7 +134,7 @@ impl Rules for Injected {
     fn record_vote(votes: &mut BTreeSet<NodeId>, from: NodeId) {
         let is_counted = votes.contains(&from);
         if is(Bug::VotesCountedTwice) && is_counted {
-            // A set cannot count twice: the vote goes to the first who has not voted.
+            // A set cannot hold a voter twice, so the duplicate counts for the lowest id that has not voted.
             votes.extend((0..).map(NodeId).find(|id| !votes.contains(id)));
         } else {
             Raft::record_vote(votes, from);
@@ -178,14 +178,14 @@ impl Rules for Injected {
     }
 
     fn route(kind: MessageKind) -> Route {
-        let leaves_now = match kind {
+        let is_sent_now = match kind {
             MessageKind::RequestVote => is(Bug::RequestVoteBeforeSync),
             MessageKind::RequestVoteResponse => is(Bug::VoteBeforeSync),
             MessageKind::AppendAccepted => is(Bug::AcknowledgesBeforeSync),
             MessageKind::InstallSnapshotResponse => is(Bug::SnapshotAcknowledgedBeforeSync),
             _ => false,
         };
-        if leaves_now { Route::Now } else { Raft::route(kind) }
+        if is_sent_now { Route::Now } else { Raft::route(kind) }
     }
 
     fn may_leave(term: Term, durable: Term) -> bool {
@@ -231,13 +231,13 @@ impl Rules for Injected {
     }
 
     fn acknowledged(prev: Index, entries: u64, own_last: Index) -> Index {
-        let proved = Raft::acknowledged(prev, entries, own_last);
+        let matched = Raft::acknowledged(prev, entries, own_last);
         if is(Bug::AcknowledgesItsLast) {
-            proved.max(own_last)
+            matched.max(own_last)
         } else if is(Bug::AcknowledgesOneMore) {
-            proved.next()
+            matched.next()
         } else {
-            proved
+            matched
         }
     }
 

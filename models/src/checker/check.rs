@@ -28,17 +28,17 @@ use crate::search::progress::{Progress, Watch, resident_bytes, thread_seconds};
 use crate::search::visited::Visited;
 use crate::search::{Extent, Space, depth_first};
 
-/// States that the search for a shorter path may generate.
+/// The maximum number of states that the search for a shorter path generates.
 const SHORTEN_STATES_MAX: usize = 3_000_000;
 
-/// Visits every reachable state of a configuration, depth first on one thread. `states_max` bounds the
-/// states that are generated; a run that it ends is truncated and never passes for exhausted.
+/// Visits every reachable state of a configuration, depth-first on one thread. A run that generates `states_max` states
+/// stops and is reported as truncated.
 #[must_use]
 pub fn check<P: Subject>(configuration: &Configuration, states_max: Option<NonZeroUsize>) -> Report {
     check_by::<P>(configuration, states_max, Stepping::Memoised)
 }
 
-/// [`check`], with every step remembered or none.
+/// Like [`check`], but `stepping` chooses whether steps are cached.
 #[must_use]
 pub fn check_by<P: Subject>(
     configuration: &Configuration,
@@ -68,29 +68,33 @@ pub(crate) fn run_noting_limits<P: Subject>(
     let resident_before = resident_bytes();
     let start = Instant::now();
     let core_start = thread_seconds();
-    let pace = Arc::<Progress>::default();
+    let progress = Arc::<Progress>::default();
     let expected = configuration.pinned.map(|(states, _)| states);
-    let watched = watch.begin(configuration.name, expected, &pace);
-    let mut clusters = Clusters::<P>::new(configuration, stepping, states_max, &pace);
+    let watched = watch.begin(configuration.name, expected, &progress);
+
+    let mut space = ClusterSpace::<P>::new(configuration, stepping, states_max, &progress);
     let waived = configuration.waived_witnesses();
-    clusters.unseen.extend(waived);
-    let founded = clusters.found();
-    let mut visited = Visited::with_room_for(expected.unwrap_or(0).min(clusters.steps_max));
-    let (extent, end) = depth_first(&mut clusters, founded, &mut visited);
+    space.unseen.extend(waived);
+    let initial = space.initial_state();
+    let mut visited = Visited::with_room_for(expected.unwrap_or(0).min(space.steps_max));
+    let (extent, end) = depth_first(&mut space, initial, &mut visited);
     drop(watched);
+
     let seconds = start.elapsed().as_secs_f64();
     let core_seconds = thread_seconds().zip(core_start).map_or(seconds, |(end, start)| end - start);
     let bytes = resident_bytes().zip(resident_before).map(|(after, before)| after.saturating_sub(before));
-    let mut unseen = clusters.unseen();
-    let mut unspent: Vec<String> = clusters.unspent.iter().map(|budget| budget.name()).collect();
+
+    let mut unseen = space.unseen();
+    let mut unspent: Vec<String> = space.unspent.iter().map(|budget| budget.name()).collect();
+    // With a lowered budget, missed witnesses are listed but do not fail the run.
     if end.is_none() && !waived.is_empty() {
         unspent.extend(unseen.drain(..).map(str::to_owned));
     }
     let verdict = match end {
-        Some((state, actions)) if let Some(last) = clusters.closes => {
-            endless(configuration, &state, actions, last)
+        Some((state, actions)) if let Some(last) = space.cycle_closer => {
+            livelock(configuration, &state, actions, last)
         }
-        Some((state, actions)) if clusters.is_broken => violated(configuration, &state, actions),
+        Some((state, actions)) if space.is_violated => violated(configuration, &state, actions),
         Some(_) => Verdict::Truncated,
         None if !unseen.is_empty() => Verdict::Vacuous(unseen),
         None => match configuration.pinned {
@@ -100,92 +104,93 @@ pub(crate) fn run_noting_limits<P: Subject>(
             _ => Verdict::Holds,
         },
     };
+
     let report = Report {
         name: configuration.name,
         distinct_states: extent.distinct_states,
         represented_states: match configuration.symmetry {
-            true => clusters.represented,
+            true => space.represented,
             false => extent.distinct_states as u64,
         },
         transitions: extent.transitions,
         depth: extent.depth,
         seconds,
         core_seconds,
-        actions: Action::KINDS.into_iter().zip(clusters.actions).collect(),
-        convergence: clusters.convergence,
-        memo: clusters.memo.sizes(),
+        actions: Action::KINDS.into_iter().zip(space.actions).collect(),
+        convergence: space.convergence,
+        memo: space.memo.sizes(),
         bytes,
         unspent,
         verdict,
     };
-    (report, clusters.unreached)
+    (report, space.unreached)
 }
 
-/// A search ended before it had seen everything.
+/// The search stopped before it had visited every reachable state.
 pub(crate) struct Truncated;
 
-/// The way to the first violation that the search meets, and how many distinct states it has met by then; nothing if there is
-/// none. It ends when so many states are generated.
+/// Searches for a violation, generating at most `states_max` states. Returns the path to the first one and the number
+/// of distinct states visited, or `None` if every property holds.
 pub(crate) fn first_violation<P: Subject>(
     configuration: &Configuration,
     states_max: usize,
 ) -> Result<Option<(Vec<Action>, usize)>, Truncated> {
-    let pace = Progress::default();
-    let mut clusters =
-        Clusters::<P>::new(configuration, Stepping::Memoised, NonZeroUsize::new(states_max), &pace);
-    let founded = clusters.found();
-    let (extent, end) = depth_first(&mut clusters, founded, &mut Visited::with_room_for(0));
+    let progress = Progress::default();
+    let mut space =
+        ClusterSpace::<P>::new(configuration, Stepping::Memoised, NonZeroUsize::new(states_max), &progress);
+    let initial = space.initial_state();
+    let (extent, end) = depth_first(&mut space, initial, &mut Visited::with_room_for(0));
     match end {
-        // No trace shows a cycle that a fair run leaves.
+        // The fair run escapes this cycle, so no trace could reproduce it.
         Some((state, _))
-            if clusters.closes.is_some() && converge::healed(&mut clusters.memo, &state).is_ok() =>
+            if space.cycle_closer.is_some() && converge::healed(&mut space.memo, &state).is_ok() =>
         {
             Err(Truncated)
         }
-        Some((_, actions)) if clusters.is_broken => Ok(Some((actions, extent.distinct_states))),
+        Some((_, actions)) if space.is_violated => Ok(Some((actions, extent.distinct_states))),
         Some(_) => Err(Truncated),
         None => Ok(None),
     }
 }
 
-/// Every state of a configuration, as a [search](crate::search) asks for them.
-pub(crate) struct Clusters<'a, P: Subject> {
+/// The state space of a configuration, in the form that a [search](crate::search) explores.
+pub(crate) struct ClusterSpace<'a, P: Subject> {
     configuration: &'static Configuration,
     memo: Memo<P>,
-    pace: &'a Progress,
+    progress: &'a Progress,
     steps_max: usize,
     /// How often each kind of action was taken.
     actions: [u64; Action::KINDS.len()],
-    /// How many states those stand for that were expanded, where [`symmetry`] joins some.
+    /// Under [`symmetry`] reduction, the total size of the orbits of the expanded states.
     represented: u64,
-    /// Fair runs to judge convergence, and the most rounds that one took.
+    /// The number of convergence runs, and the most rounds that one of them took.
     convergence: (u64, u64),
-    /// What must be seen and was not yet.
+    /// The required witnesses that have not been reached yet.
     unseen: Vec<Witness>,
-    /// Bounds that somebody changed, and of which nothing was used yet.
+    /// Changed budgets that no state has used yet.
     unspent: Vec<Budget>,
     /// Changed budgets that no state has spent in full yet.
     unreached: Vec<Budget>,
-    /// What was spent when the run began.
+    /// The budget that the setup steps spent.
     spent_before: Counts,
-    /// The state that the search ended at breaks something.
-    is_broken: bool,
-    /// What leads from there back onto the path, if that is what is broken.
-    closes: Option<Action>,
+    /// Whether the search stopped at a violation.
+    is_violated: bool,
+    /// The action that leads back onto the current path, if the violation is a cycle.
+    cycle_closer: Option<Action>,
 }
 
-impl<'a, P: Subject> Clusters<'a, P> {
+impl<'a, P: Subject> ClusterSpace<'a, P> {
     pub(crate) fn new(
         configuration: &Configuration,
         stepping: Stepping,
         states_max: Option<NonZeroUsize>,
-        pace: &'a Progress,
-    ) -> Clusters<'a, P> {
+        progress: &'a Progress,
+    ) -> ClusterSpace<'a, P> {
         let raised = configuration.raised();
-        Clusters {
+        ClusterSpace {
             configuration: configuration.kept(),
             memo: Memo::new(stepping),
-            pace,
+            progress,
             steps_max: states_max.map_or(usize::MAX, NonZeroUsize::get),
             actions: [0; Action::KINDS.len()],
             represented: 0,
@@ -194,42 +199,50 @@ impl<'a, P: Subject> Clusters<'a, P> {
             unspent: raised.clone(),
             unreached: raised,
             spent_before: Counts::default(),
-            is_broken: false,
-            closes: None,
+            is_violated: false,
+            cycle_closer: None,
         }
     }
 
-    /// Where a run begins.
-    pub(crate) fn found(&mut self) -> State<P> {
+    /// Bootstraps the cluster and runs the setup steps.
+    pub(crate) fn initial_state(&mut self) -> State<P> {
         let state = environment::found(&mut self.memo, self.configuration);
         self.spent_before = state.spent;
         state
     }
 
-    /// Whether a search through it was ended, by somebody or by what is broken.
-    pub(crate) fn is_ended(&self) -> bool {
-        self.is_broken || self.pace.stopped.load(Ordering::Relaxed)
+    /// Whether an interrupt or a violation stopped the search.
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.is_violated || self.progress.stopped.load(Ordering::Relaxed)
     }
 
-    /// The situations that it must have met and has not.
+    /// The names of the required witnesses that were not reached.
     fn unseen(&self) -> Vec<&'static str> {
         let unseen = self.unseen.iter().filter(|witness| !self.memo.noted.has(**witness));
         unseen.map(|witness| witness.name()).collect()
     }
 
-    /// Whether everything holds at a state, before which so many were judged.
+    /// Whether every property holds in `state`. `number` counts the states expanded before it, and selects the sample
+    /// for the convergence check.
     fn holds(&mut self, state: &State<P>, number: usize) -> bool {
-        if state.violated.is_some() || !converge::is_checked(state, number as u64) {
-            return state.violated.is_none();
+        if state.violated.is_some() {
+            return false;
         }
+        if !converge::is_checked(state, number as u64) {
+            return true;
+        }
+
         let rounds = converge::healed(&mut self.memo, state);
-        let (runs, most) = self.convergence;
-        self.convergence = (runs + 1, most.max(rounds.as_ref().map_or(0, |rounds| u64::from(*rounds))));
+        let (runs, rounds_max) = &mut self.convergence;
+        *runs += 1;
+        if let Ok(rounds) = &rounds {
+            *rounds_max = u64::from(*rounds).max(*rounds_max);
+        }
         rounds.is_ok()
     }
 
-    /// Notes what this state shows of what was not seen yet.
-    fn look_at(&mut self, state: &State<P>) {
+    /// Removes the witnesses that `state` or an earlier step shows from the unseen ones.
+    fn note_witnesses(&mut self, state: &State<P>) {
         let memo = &mut self.memo;
         self.unseen.retain(|witness| {
             if memo.noted.has(*witness) {
@@ -241,17 +254,18 @@ impl<'a, P: Subject> Clusters<'a, P> {
     }
 }
 
-impl<P: Subject> Space for Clusters<'_, P> {
+impl<P: Subject> Space for ClusterSpace<'_, P> {
     type State = State<P>;
     type Action = Action;
 
     fn expand(&mut self, state: &State<P>, extent: &Extent, actions: &mut Vec<Action>) -> ControlFlow<()> {
-        self.is_broken = !self.holds(state, extent.expanded);
-        if self.is_broken || !self.pace.goes_on(extent) || extent.transitions >= self.steps_max {
+        self.is_violated = !self.holds(state, extent.expanded);
+        if self.is_violated || !self.progress.goes_on(extent) || extent.transitions >= self.steps_max {
             return ControlFlow::Break(());
         }
+
         if !self.unseen.is_empty() {
-            self.look_at(state);
+            self.note_witnesses(state);
         }
         if !self.unreached.is_empty() {
             let limits = &self.configuration.budgets;
@@ -261,6 +275,7 @@ impl<P: Subject> Space for Clusters<'_, P> {
         if self.configuration.symmetry {
             self.represented += orbit(state).1 as u64;
         }
+
         environment::enabled(state, actions);
         ControlFlow::Continue(())
     }
@@ -276,21 +291,22 @@ impl<P: Subject> Space for Clusters<'_, P> {
     }
 
     fn closes_a_cycle(&mut self, _: &State<P>, action: &Action) -> ControlFlow<()> {
-        // These spend a budget unless they change nothing, and no cycle spends any.
+        // These actions spend a budget unless they change nothing. A cycle spends none, so this is a harmless
+        // self-loop.
         if matches!(action, Action::Fire { .. } | Action::Compact { .. }) {
             return ControlFlow::Continue(());
         }
-        self.is_broken = true;
-        self.closes = Some(*action);
+        self.is_violated = true;
+        self.cycle_closer = Some(*action);
         ControlFlow::Break(())
     }
 }
 
-/// What is said of a state that breaks something, and of the way there.
+/// The verdict for a violation in `state`, which `actions` lead to. Uses a shorter path if one is found.
 fn violated<P: Subject>(configuration: &Configuration, state: &State<P>, actions: Vec<Action>) -> Verdict {
     let mut broken = explain(configuration, state);
     let mut actions = actions;
-    // A path to what is broken says more than one from which it would break.
+    // If only the convergence check failed, prefer the new path even if it is longer: it may show the violating step.
     if let Some((short, path)) = shorten::<P>(configuration, broken.property, SHORTEN_STATES_MAX)
         && short.property == broken.property
         && (state.violated.is_none() || path.len() < actions.len())
@@ -298,6 +314,7 @@ fn violated<P: Subject>(configuration: &Configuration, state: &State<P>, actions
         broken = short;
         actions = path;
     }
+
     let path = actions.iter().map(Action::to_string).collect();
     let configuration = configuration.clone();
     let property = broken.property.to_owned();
@@ -305,8 +322,9 @@ fn violated<P: Subject>(configuration: &Configuration, state: &State<P>, actions
     Verdict::Violated { broken, path, trace: Some(Box::new(trace)) }
 }
 
-/// What is said of a cycle, which `last` closes. It can be played again if a fair run gets into it too, since a trace ends with one.
-fn endless<P: Subject>(
+/// The verdict for a livelock: a cycle that `last` closes. A replay ends with a fair run, so the verdict has a trace
+/// only if that run fails too.
+fn livelock<P: Subject>(
     configuration: &Configuration,
     state: &State<P>,
     actions: Vec<Action>,
@@ -324,8 +342,8 @@ fn endless<P: Subject>(
     Verdict::Violated { broken: Broken { property: CONVERGENCE, detail }, path, trace }
 }
 
-/// Looks breadth first for the shortest way to break a property. One that a step breaks is looked for
-/// without runs to judge convergence, which would meet it ahead of the path.
+/// Searches breadth-first for the shortest path to a violation. The convergence check is off unless `property` is
+/// convergence, because its fair run would hit the violation before the path reaches it.
 #[inline(never)]
 pub(crate) fn shorten<P: Subject>(
     configuration: &Configuration,
@@ -336,6 +354,7 @@ pub(crate) fn shorten<P: Subject>(
     if property != CONVERGENCE {
         configuration.converge_every = 0;
     }
+
     let checker = Replication::<P>::new(configuration.clone(), Stepping::Memoised)
         .checker()
         .threads(1)
@@ -347,13 +366,13 @@ pub(crate) fn shorten<P: Subject>(
     Some((explain(&configuration, path.last_state()), path.into_actions()))
 }
 
-/// What is broken at a state.
+/// The violation in a state that failed a check.
 fn explain<P: Subject>(configuration: &Configuration, state: &State<P>) -> Broken {
     if let Some(broken) = &state.violated {
         return Broken::clone(broken);
     }
     let rounds = converge::healed(&mut Memo::new(Stepping::Plain), state);
-    // If it converges by itself, its images do something else on the way.
+    // If the state converges here, then a step of the fair run differed under a permutation of member ids.
     let asymmetric = || configuration.symmetry.then(|| symmetry::asymmetric("a step has a different result"));
     let unknown = || Broken { property: HOLDS, detail: format!("in configuration {}", configuration.name) };
     rounds.err().or_else(asymmetric).unwrap_or_else(unknown)

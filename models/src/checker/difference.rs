@@ -15,7 +15,7 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 use std::sync::Arc;
 
-use crate::checker::check::Clusters;
+use crate::checker::check::ClusterSpace;
 use crate::checker::trace::Trace;
 use crate::cluster::member::Subject;
 use crate::configurations::Configuration;
@@ -26,54 +26,55 @@ use crate::search::progress::{Progress, Watch};
 use crate::search::visited::Visited;
 use crate::search::{depth_first, nearest};
 
-/// More than the first line of a file has.
-const HEAD_BYTES_MAX: u64 = 1000;
+/// An upper bound on the length of a file's header line.
+const HEADER_BYTES_MAX: u64 = 1000;
 
-/// The states that some version reaches.
+/// The fingerprints of the states that one version of the code reaches.
 pub struct States(Visited);
 
-/// What another version makes of them.
+/// How the states of the current code differ from the saved ones.
 pub enum Difference {
-    /// All that it reaches was reached before, and so many more were.
+    /// Every reachable state is among the saved ones.
     NothingNew {
-        /// How many are not reached any more.
+        /// The number of saved states that are no longer reachable.
         missing: usize,
     },
-    /// It reaches another state.
+    /// The current code reaches a new state.
     New {
-        /// The way there. No property need be broken at its end.
+        /// A shortest path to the new state. It need not violate a property.
         trace: Box<Trace>,
-        /// The state, as a person reads it.
+        /// The new state, as text.
         state: String,
     },
-    /// Somebody ended the search, or a property is broken.
+    /// An interrupt or a violation stopped the search.
     Unknown,
 }
 
 impl States {
-    /// Every state that can be reached, or nothing if the search was ended: by somebody, or by a property that is broken.
+    /// Collects every reachable state. Returns `None` if an interrupt or a violation stops the search.
     #[must_use]
     pub fn of<P: Subject>(configuration: &Configuration, watch: &Watch) -> Option<States> {
-        let pace = Arc::<Progress>::default();
+        let progress = Arc::<Progress>::default();
         let expected = configuration.pinned.map(|(states, _)| states);
-        let _watched = watch.begin(configuration.name, expected, &pace);
-        let mut clusters = Clusters::<P>::new(&one_by_one(configuration), Stepping::Memoised, None, &pace);
-        let founded = clusters.found();
+        let _watched = watch.begin(configuration.name, expected, &progress);
+        let mut space =
+            ClusterSpace::<P>::new(&without_convergence(configuration), Stepping::Memoised, None, &progress);
+        let initial = space.initial_state();
         let mut visited = Visited::with_room_for(expected.unwrap_or(0));
-        let (_, end) = depth_first(&mut clusters, founded, &mut visited);
+        let (_, end) = depth_first(&mut space, initial, &mut visited);
         end.is_none().then_some(States(visited))
     }
 
-    /// How many there are.
+    /// The number of states.
     #[must_use]
     pub fn count(&self) -> usize {
         self.0.len()
     }
 
-    /// Writes them down: a line that says what they are and how many, and eight bytes for each.
+    /// Writes a header line with the configuration and the number of states, then eight bytes per state.
     ///
     /// # Errors
-    /// It cannot be written.
+    /// The file cannot be written.
     pub fn write(&self, configuration: &Configuration, file: &File) -> io::Result<()> {
         let mut buffered = BufWriter::new(file);
         writeln!(buffered, "{}: {}", title(configuration), self.count())?;
@@ -82,26 +83,28 @@ impl States {
         file.sync_all()
     }
 
-    /// Reads what [`States::write`] wrote for this configuration.
+    /// Reads a file that [`States::write`] wrote for this configuration.
     ///
     /// # Errors
-    /// It cannot be read, or is something else, or a part of that.
+    /// The file cannot be read, is not for this configuration and its budgets, or has the wrong length.
     pub fn read(configuration: &Configuration, file: &File) -> io::Result<States> {
         let title = title(configuration);
-        let mut head = String::new();
+        let mut header = String::new();
         let bytes = file.metadata()?.len();
         let mut buffered = BufReader::new(file);
-        buffered.by_ref().take(HEAD_BYTES_MAX).read_line(&mut head)?;
+        buffered.by_ref().take(HEADER_BYTES_MAX).read_line(&mut header)?;
         let count =
-            head.strip_prefix(&title).and_then(|rest| rest.strip_prefix(": ")?.trim_end().parse().ok());
+            header.strip_prefix(&title).and_then(|rest| rest.strip_prefix(": ")?.trim_end().parse().ok());
         let Some(count) = count else {
             return Err(io::Error::other(format!("the file does not hold the {title}")));
         };
-        if bytes.checked_sub(head.len() as u64) != u64::checked_mul(count, size_of::<u64>() as u64) {
+
+        if bytes.checked_sub(header.len() as u64) != u64::checked_mul(count, size_of::<u64>() as u64) {
             return Err(io::Error::other(format!(
                 "the file's length does not match the {count} states in its header"
             )));
         }
+
         let mut visited = Visited::with_room_for(usize::try_from(count).map_err(io::Error::other)?);
         let mut word = [0; size_of::<u64>()];
         for _ in 0..count {
@@ -111,26 +114,27 @@ impl States {
         Ok(States(visited))
     }
 
-    /// The nearest state that is not among them.
+    /// Searches breadth-first for the nearest reachable state that is not in this set.
     #[must_use]
     pub fn difference<P: Subject>(&self, configuration: &Configuration, watch: &Watch) -> Difference {
-        let pace = Arc::<Progress>::default();
-        let _watched = watch.begin(configuration.name, Some(self.count()), &pace);
-        let mut clusters = Clusters::<P>::new(&one_by_one(configuration), Stepping::Memoised, None, &pace);
-        let founded = clusters.found();
-        let (visited, new) = nearest(&mut clusters, founded, |fingerprint| !self.0.contains(fingerprint));
+        let progress = Arc::<Progress>::default();
+        let _watched = watch.begin(configuration.name, Some(self.count()), &progress);
+        let mut space =
+            ClusterSpace::<P>::new(&without_convergence(configuration), Stepping::Memoised, None, &progress);
+        let initial = space.initial_state();
+        let (visited, new) = nearest(&mut space, initial, |fingerprint| !self.0.contains(fingerprint));
         match new {
             Some((state, actions)) => {
                 Difference::New { trace: trace(configuration, actions), state: format!("{state:?}") }
             }
-            None if clusters.is_ended() => Difference::Unknown,
+            None if space.is_stopped() => Difference::Unknown,
             None => Difference::NothingNew { missing: self.count() - visited },
         }
     }
 }
 
-/// The same without runs ahead, which would end at what is broken before anything new is met.
-fn one_by_one(configuration: &Configuration) -> Configuration {
+/// Turns off the convergence check, whose fair run could stop the search at a violation before it finds a new state.
+fn without_convergence(configuration: &Configuration) -> Configuration {
     Configuration { converge_every: 0, ..configuration.clone() }
 }
 
@@ -138,7 +142,7 @@ fn trace(configuration: &Configuration, actions: Vec<Action>) -> Box<Trace> {
     Box::new(Trace { configuration: configuration.clone(), bug: None, property: HOLDS.to_owned(), actions })
 }
 
-/// What a file begins with. Other bounds have other states.
+/// The start of a file's header. It includes the budgets, because they determine the states.
 fn title(configuration: &Configuration) -> String {
     format!("states of {} with {}", configuration.name, configuration.budgets)
 }

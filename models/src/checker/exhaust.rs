@@ -19,63 +19,63 @@ use crate::direct::model::HOLDS;
 use crate::properties::Broken;
 use crate::search::progress::{Progress, Watch, joined, resident_bytes};
 
-/// States that the search for a shorter path may generate.
+/// The maximum number of states that the search for a shorter path generates.
 const SHORTEN_STATES_MAX: usize = 1_000_000;
-/// Kinds of actions.
+/// The maximum number of kinds of action in a model.
 const KINDS_MAX: usize = 8;
 
-/// What a model counts beside what the checker counts.
+/// The statistics that a model keeps in addition to the checker's.
 #[derive(Debug, Default)]
 pub struct Counters {
-    pace: Arc<Progress>,
+    progress: Arc<Progress>,
     actions: [AtomicU64; KINDS_MAX],
 }
 
 impl Counters {
-    /// As [`Progress::expand`].
+    /// Counts an expanded state, and returns whether the search should go on. See [`Progress::expand`].
     #[must_use]
     pub fn expand(&self) -> bool {
-        self.pace.expand()
+        self.progress.expand()
     }
 
-    /// An action of this kind leads to another state.
+    /// Counts a transition by an action of this kind.
     pub fn count(&self, kind: usize) {
         self.actions[kind].fetch_add(1, Ordering::Relaxed);
     }
 }
 
-/// A model that counts.
+/// A model that [`exhaust`] can check and report on.
 pub trait Explored: Model {
-    /// The names of the kinds of actions.
+    /// The names of the kinds of action.
     const KINDS: &'static [&'static str];
 
-    /// The counters.
+    /// The model's counters.
     fn counters(&self) -> &Counters;
 
-    /// How a state is wrong, if it says so.
+    /// The description of the violation in a state, if the state records one.
     fn wrong(&self, _state: &Self::State) -> Option<String> {
         None
     }
 }
 
-/// The `sometimes` properties that a scenario names.
+/// Selects the `sometimes` properties with these names.
 pub(crate) fn witnesses<M: Model>(mut all: Vec<Property<M>>, names: &[&str]) -> Vec<Property<M>> {
     all.retain(|witness| names.contains(&witness.name));
     assert_eq!(all.len(), names.len(), "one of {names:?} is not a witness of this model");
     all
 }
 
-/// A model whose `sometimes` properties are asked until they are met, and no longer. Stateright would ask them at every state, and
-/// copy the path to each that shows one. Its invariants are one property for the checker.
-struct Witnessed<M: Model> {
+/// Wraps a model to evaluate each `sometimes` property only until it is met. Stateright would evaluate it in every
+/// state, and copy the path to each state that meets it. The checker sees all invariants as one property.
+struct WitnessTracker<M: Model> {
     model: M,
     invariants: Vec<Property<M>>,
     unseen: Mutex<Vec<Property<M>>>,
     has_failed: AtomicBool,
 }
 
-impl<M: Model> Witnessed<M> {
-    fn new(model: M) -> Witnessed<M> {
+impl<M: Model> WitnessTracker<M> {
+    fn new(model: M) -> WitnessTracker<M> {
         let is_witness = |property: &Property<M>| property.expectation == Expectation::Sometimes;
         let (unseen, invariants): (_, Vec<_>) = model.properties().into_iter().partition(is_witness);
         let is_invariant = |property: &Property<M>| property.expectation == Expectation::Always;
@@ -83,21 +83,21 @@ impl<M: Model> Witnessed<M> {
             invariants.iter().all(is_invariant),
             "`eventually` properties cannot be checked on a graph whose paths join"
         );
-        Witnessed { model, invariants, unseen: Mutex::new(unseen), has_failed: AtomicBool::new(false) }
+        WitnessTracker { model, invariants, unseen: Mutex::new(unseen), has_failed: AtomicBool::new(false) }
     }
 
     fn unseen(&self) -> MutexGuard<'_, Vec<Property<M>>> {
         self.unseen.lock().expect("a model does not panic")
     }
 
-    /// The first invariant that does not hold at a state.
+    /// The first invariant that `state` violates.
     fn broken(&self, state: &M::State) -> Option<&'static str> {
         let broken = self.invariants.iter().find(|invariant| !(invariant.condition)(&self.model, state));
         broken.map(|invariant| invariant.name)
     }
 }
 
-impl<M: Model> Model for Witnessed<M> {
+impl<M: Model> Model for WitnessTracker<M> {
     type State = M::State;
     type Action = M::Action;
 
@@ -120,14 +120,14 @@ impl<M: Model> Model for Witnessed<M> {
     fn properties(&self) -> Vec<Property<Self>> {
         vec![Property::always(HOLDS, |this: &Self, state| {
             this.unseen().retain(|witness| !(witness.condition)(&this.model, state));
-            // Only the first failure is reported, since the checker would overwrite it by later ones.
+            // Fail only once, because the checker would overwrite the first discovery with later ones.
             this.broken(state).is_none() || this.has_failed.swap(true, Ordering::Relaxed)
         })]
     }
 }
 
-/// A checker that ends at the first failure, or after so many generated states.
-fn search<M>(model: Witnessed<M>, states_max: Option<NonZeroUsize>) -> CheckerBuilder<Witnessed<M>>
+/// A checker that stops at the first violation, or after generating `states_max` states.
+fn search<M>(model: WitnessTracker<M>, states_max: Option<NonZeroUsize>) -> CheckerBuilder<WitnessTracker<M>>
 where
     M: Model + Send + Sync + 'static,
     M::State: Hash + Send + Sync,
@@ -139,8 +139,8 @@ where
     }
 }
 
-/// A shortest path to where this invariant breaks, or any if none is named. It is looked for breadth first, and not far: that
-/// there is none proves nothing.
+/// A shortest path to a violation of the invariant `only`, or of any invariant. The breadth-first search is capped, so
+/// `None` proves nothing.
 #[inline(never)]
 pub(crate) fn nearest_violation<M>(model: M, only: Option<&str>) -> Option<Path<M::State, M::Action>>
 where
@@ -148,13 +148,13 @@ where
     M::State: Hash + Send + Sync + Clone + PartialEq,
     M::Action: Send + Sync + Clone + PartialEq,
 {
-    let mut model = Witnessed::new(model);
+    let mut model = WitnessTracker::new(model);
     model.invariants.retain(|invariant| only.is_none_or(|name| invariant.name == name));
     search(model, NonZeroUsize::new(SHORTEN_STATES_MAX)).spawn_bfs().join().discovery(HOLDS)
 }
 
-/// Visits every reachable state of a model, which is made anew to look for a shorter way to a failure. A run
-/// that meets the bound `states_max` of generated states is truncated and never passes for exhausted.
+/// Visits every reachable state of the model that `make` builds. After a violation, `make` builds a second one to
+/// search for a shorter path. A run that generates `states_max` states stops and is reported as truncated.
 #[must_use]
 pub fn exhaust<M>(name: &'static str, states_max: Option<NonZeroUsize>, make: impl Fn() -> M) -> Report
 where
@@ -165,7 +165,8 @@ where
     watched(name, None, states_max, &Watch::default(), &make)
 }
 
-/// [`exhaust`], while somebody watches and may end it. `expected` is how many states there are.
+/// Like [`exhaust`], but reports progress to `watch`, which can stop the run. `expected` is the pinned number of
+/// states.
 #[inline(never)]
 pub(crate) fn watched<M>(
     name: &'static str,
@@ -182,30 +183,33 @@ where
     let resident_before = resident_bytes();
     let start = Instant::now();
     let model = make();
-    let pace = model.counters().pace.clone();
-    let watched = watch.begin(name, expected, &pace);
-    let checker = joined(search(Witnessed::new(model), states_max.or(watch.states_max)).spawn_dfs(), &pace);
+    let progress = model.counters().progress.clone();
+    let watched = watch.begin(name, expected, &progress);
+    let checker =
+        joined(search(WitnessTracker::new(model), states_max.or(watch.states_max)).spawn_dfs(), &progress);
     drop(watched);
+
     let seconds = start.elapsed().as_secs_f64();
     let bytes = resident_bytes().zip(resident_before).map(|(after, before)| after.saturating_sub(before));
     let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-    let witnessed = checker.model();
-    let counters = witnessed.model.counters();
-    let core_seconds = counters.pace.core_seconds().unwrap_or(seconds);
-    // Before any path is rebuilt, which would count as well.
-    let expanded = count(&counters.pace.expanded);
-    // Paths are rebuilt by the actions of the states on them.
-    counters.pace.stopped.store(false, Ordering::Relaxed);
+    let tracker = checker.model();
+    let counters = tracker.model.counters();
+    let core_seconds = counters.progress.core_seconds().unwrap_or(seconds);
+
+    // Read the counter now, because rebuilding a path expands states too.
+    let expanded = count(&counters.progress.expanded);
+    // Rebuilding a path needs the actions of its states, and a stopped model offers none.
+    counters.progress.stopped.store(false, Ordering::Relaxed);
     let actions = M::KINDS.iter().copied().zip(counters.actions.iter().map(count)).collect();
     let distinct_states = checker.unique_state_count();
-    let unseen: Vec<_> = witnessed.unseen().iter().map(|witness| witness.name).collect();
+    let unseen: Vec<_> = tracker.unseen().iter().map(|witness| witness.name).collect();
+
     let verdict = match checker.discovery(HOLDS) {
         Some(path) => {
-            let property = witnessed.broken(path.last_state()).expect("it was found there");
+            let property = tracker.broken(path.last_state()).expect("the path ends in a violation");
             let path = nearest_violation(make(), Some(property)).unwrap_or(path);
-            let wrong = witnessed.model.wrong(path.last_state());
-            let path =
-                path.into_actions().iter().map(|action| witnessed.model.format_action(action)).collect();
+            let wrong = tracker.model.wrong(path.last_state());
+            let path = path.into_actions().iter().map(|action| tracker.model.format_action(action)).collect();
             let detail = wrong.unwrap_or_else(|| format!("in model {name}"));
             Verdict::Violated { broken: Broken { property, detail }, path, trace: None }
         }
@@ -213,6 +217,7 @@ where
         None if !unseen.is_empty() => Verdict::Vacuous(unseen),
         None => Verdict::Holds,
     };
+
     Report {
         name,
         distinct_states,

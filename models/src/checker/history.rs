@@ -38,180 +38,178 @@ use crate::configurations::Configuration;
 use crate::direct::environment;
 use crate::direct::memo::{Memo, Stepping};
 use crate::inputs::actions::Action;
-use crate::inputs::budgets::Budget;
+use crate::inputs::budgets::{Budget, Counts};
 use crate::inputs::commands::{Command, Letters, View};
 use crate::inputs::requests;
 use crate::properties::{ANSWERS_ARE_TRUE, Broken};
 
-/// The most clients of a history.
+/// The maximum number of clients in a history.
 pub const CLIENTS_MAX: usize = 4;
-/// The most operations of each of them.
+/// The maximum number of operations per client.
 pub const OPERATIONS_MAX: usize = 2;
 
-/// Something that a client asked for.
+/// A client operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Operation {
-    /// The proposal of this number, as often as it took.
+    /// The proposal with this number, including its retries.
     Propose(u8),
-    /// The read of this number.
+    /// The read with this number.
     Read(u8),
 }
 
-/// What it came to.
+/// The result of an operation.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Outcome {
-    /// A command was applied.
+    /// The store's response to a command.
     Applied(Response),
-    /// A read saw this.
+    /// The keys that a read returned.
     Saw(View),
 }
 
-/// What a client notices.
+/// An event of a history.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Event {
-    /// A client asks.
+    /// A client invokes an operation.
     Asked(Operation),
-    /// It is answered.
+    /// The operation returns to its client.
     Told(Operation, Outcome),
-    /// A write is committed, which the client will learn later if ever.
+    /// A write commits. Its client learns that later, or never.
     Committed(Operation, Outcome),
 }
 
-/// What the search for an order came to.
+/// The result of the search for a linearization.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Search {
-    /// Some order explains all answers.
+    /// Whether some order of the operations explains all responses.
     pub is_linearizable: bool,
-    /// Of how many operations.
+    /// The number of operations that were checked.
     pub operations: usize,
-    /// More operations followed, which do not fit.
+    /// Whether the history had further operations, which exceeded the limits.
     pub is_cut_off: bool,
 }
 
-/// When a write counts as answered.
+/// When the tester learns that a write has completed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Knowledge {
-    /// When its client is told.
+    /// When its client gets the response.
     Told,
-    /// When it is committed.
+    /// When it commits.
     Committed,
 }
 
-/// What clients noticed along a path, and what the oracle says of it.
+/// The client history of a path, and the oracle's verdict on that path.
 pub struct History {
     configuration: &'static Configuration,
-    /// The store as the path found it.
+    /// The store after the setup steps.
     store: Letters<kv::Shipped>,
-    /// In order.
+    /// The events, in order.
     pub events: Vec<Event>,
     /// Operations that are known to have had no effect.
     void: Vec<Operation>,
-    /// What broke at the end of the path.
+    /// The violation at the end of the path, if any.
     pub broken: Option<Broken>,
-    /// The last reads saw what there was when they were asked for, whatever entry that followed from.
+    /// Whether the reads that were answered last saw exactly the data committed when they began. Such a read can have
+    /// missed only entries without effect.
     pub misses_nothing: bool,
 }
 
 impl History {
-    /// Follows a path, as far as it is possible, until something breaks. Members have the bug that is active now.
+    /// Replays `path` up to the first violation or disabled action, and records its history. Members have the currently
+    /// active bug.
     #[must_use]
     pub fn of<P: Subject>(configuration: &Configuration, path: &[Action]) -> History {
         let configuration = configuration.kept();
         let mut memo = Memo::<P>::new(Stepping::Memoised);
         let mut state = environment::found(&mut memo, configuration);
-        let store = at(&Letters::default(), state.ledger(), state.ledger().last().index);
+        let store = store_at(&Letters::default(), state.ledger(), state.ledger().last().index);
         let mut attempts = Attempts::default();
-        let mut truth = store.clone();
-        let mut possible = Vec::new();
+        let mut committed_store = store.clone();
+        let mut enabled = Vec::new();
         memo.heard = Some(Vec::new());
         let mut misses_nothing = false;
+
         for action in path {
-            possible.clear();
-            environment::enabled(&state, &mut possible);
-            if state.violated.is_some() || !possible.contains(action) {
+            enabled.clear();
+            environment::enabled(&state, &mut enabled);
+            if state.violated.is_some() || !enabled.contains(action) {
                 break;
             }
+
             let next = environment::step(&mut memo, &state, *action);
-            let spent = |budget| next.spent.get(budget);
-            match *action {
-                Action::Propose { .. } => {
-                    let first = state.spent.get(Budget::Proposals) + 1;
-                    let asked = first..=spent(Budget::Proposals);
-                    asked.for_each(|number| attempts.ask(Operation::Propose(number)));
-                }
-                Action::Retry { of, .. } => attempts.ask(Operation::Propose(of)),
-                Action::Read { .. } => attempts.ask(Operation::Read(spent(Budget::Reads) - 1)),
-                _ => {}
-            }
+            attempts.invoke_for(*action, &state.spent, &next.spent);
+
             for entry in next.ledger().entries().skip(state.ledger().len()) {
                 if let Payload::Command(command) = &entry.payload {
-                    let response = truth.apply(entry.id, command).expect("memory does not fail");
+                    let response = committed_store.apply(entry.id, command).expect("memory does not fail");
                     attempts.commit(configuration, *command, response);
                 } else {
-                    truth.skip(entry.id).expect("memory does not fail");
+                    committed_store.skip(entry.id).expect("memory does not fail");
                 }
             }
-            let heard = std::mem::take(memo.heard.as_mut().expect("it listens"));
-            // Others may be answered in the same step.
+
+            let heard = std::mem::take(memo.heard.as_mut().expect("answers are being collected"));
+            // One step may answer several clients.
             let mut reads = heard.iter().filter_map(|told| {
                 let read = requests::read_of(told.answer.request)?;
                 Some((u64::from(state.promises.floors[read].saturating_sub(1)), &told.view.as_ref()?.1))
             });
             if reads.clone().next().is_some() {
-                misses_nothing =
-                    reads.all(|(floor, view)| *view == at(&store, state.ledger(), Index(floor)).query(&()));
+                misses_nothing = reads
+                    .all(|(floor, view)| *view == store_at(&store, state.ledger(), Index(floor)).query(&()));
             }
-            if next.violated.as_ref().is_none_or(|broken| is_of_clients(broken)) {
-                heard.into_iter().for_each(|told| attempts.hear(told));
+            if next.violated.as_ref().is_none_or(|broken| concerns_clients(broken)) {
+                for told in heard {
+                    attempts.respond(told);
+                }
             }
             state = next;
         }
+
         let broken = state.violated.as_ref().map(|broken| Broken::clone(broken));
         let void = attempts.void();
         History { configuration, store, events: attempts.events, void, broken, misses_nothing }
     }
 
-    /// Whether the oracle found an answer, or what it came from, wrong.
+    /// Whether the oracle found a violation of a property that clients can observe.
     #[must_use]
     pub fn is_wrong(&self) -> bool {
-        self.broken.as_ref().is_some_and(is_of_clients)
+        self.broken.as_ref().is_some_and(concerns_clients)
     }
 
-    /// Searches for an order of the operations that explains the answers.
+    /// Searches for an order of the operations that explains the responses.
     ///
     /// # Panics
-    /// Somebody is answered who did not ask.
+    /// The history has a response without an invocation.
     #[must_use]
     pub fn search(&self, knowledge: Knowledge) -> Search {
         let spec = Sequential { store: self.store.clone(), configuration: self.configuration };
         let mut tester = LinearizabilityTester::new(spec);
-        // The operation that each client waits for, if it waits, and how many it has asked for.
-        let mut clients: Vec<(Option<Operation>, usize)> = Vec::new();
+        let mut clients: Vec<Client> = Vec::new();
         let mut is_cut_off = false;
         for event in &self.events {
             match event {
                 Event::Asked(operation) if self.void.contains(operation) => {}
                 Event::Asked(operation) => {
-                    let free = |(waits, count): &(Option<Operation>, usize)| {
-                        waits.is_none() && *count < OPERATIONS_MAX
-                    };
-                    let client = clients.iter().position(free).unwrap_or(clients.len());
+                    let client = clients.iter().position(Client::is_free).unwrap_or(clients.len());
                     if client == CLIENTS_MAX {
                         is_cut_off = true;
                         break;
                     }
-                    clients.resize(clients.len().max(client + 1), (None, 0));
-                    clients[client] = (Some(*operation), clients[client].1 + 1);
+                    if client == clients.len() {
+                        clients.push(Client::default());
+                    }
+                    clients[client].pending = Some(*operation);
+                    clients[client].invoked += 1;
                     tester.on_invoke(client, *operation).expect("the client is free");
                 }
                 Event::Committed(..) if knowledge == Knowledge::Told => {}
                 Event::Told(operation, outcome) | Event::Committed(operation, outcome) => {
-                    let client = clients.iter().position(|(waits, _)| *waits == Some(*operation));
+                    let client = clients.iter().position(|client| client.pending == Some(*operation));
                     let Some(client) = client else {
                         assert!(knowledge == Knowledge::Committed, "every response has an invocation");
                         continue;
                     };
-                    clients[client].0 = None;
+                    clients[client].pending = None;
                     tester.on_return(client, outcome.clone()).expect("the client waits");
                 }
             }
@@ -220,8 +218,21 @@ impl History {
     }
 }
 
-/// A store after what was committed up to an index.
-fn at(store: &Letters<kv::Shipped>, ledger: &Ledger<Command>, to: Index) -> Letters<kv::Shipped> {
+/// A client of the tester, which has one operation pending at a time.
+#[derive(Default)]
+struct Client {
+    pending: Option<Operation>,
+    invoked: usize,
+}
+
+impl Client {
+    fn is_free(&self) -> bool {
+        self.pending.is_none() && self.invoked < OPERATIONS_MAX
+    }
+}
+
+/// A copy of `store` that has applied the committed entries up to index `to`.
+fn store_at(store: &Letters<kv::Shipped>, ledger: &Ledger<Command>, to: Index) -> Letters<kv::Shipped> {
     let mut store = store.clone();
     let from = store.applied().index;
     for entry in ledger.entries().filter(|entry| entry.id.index > from && entry.id.index <= to) {
@@ -234,13 +245,13 @@ fn at(store: &Letters<kv::Shipped>, ledger: &Ledger<Command>, to: Index) -> Lett
     store
 }
 
-/// Whether a broken property is one of what clients are told.
-fn is_of_clients(broken: &Broken) -> bool {
+/// Whether the violated property is about the answers to clients.
+fn concerns_clients(broken: &Broken) -> bool {
     let names = [Invariant::Linearizable.name(), Invariant::ExactlyOnce.name(), ANSWERS_ARE_TRUE];
     names.contains(&broken.property)
 }
 
-/// Operations and how many of their attempts are open.
+/// Builds a history from the attempts of each operation: its first request and its retries.
 #[derive(Default)]
 struct Attempts {
     events: Vec<Event>,
@@ -249,45 +260,62 @@ struct Attempts {
 
 #[derive(Default)]
 struct Attempt {
-    /// Requests without an answer, and those whose outcome nobody knows.
+    /// The number of requests that are unanswered or have an unknown outcome.
     open: usize,
-    /// All requests.
-    made: usize,
+    /// The number of requests sent.
+    sent: usize,
     is_committed: bool,
     is_answered: bool,
 }
 
 impl Attempts {
-    fn ask(&mut self, operation: Operation) {
+    /// Records the requests that `action` sends. The budgets spent `before` and `after` it give their numbers.
+    fn invoke_for(&mut self, action: Action, before: &Counts, after: &Counts) {
+        match action {
+            Action::Propose { .. } => {
+                for number in before.get(Budget::Proposals) + 1..=after.get(Budget::Proposals) {
+                    self.invoke(Operation::Propose(number));
+                }
+            }
+            Action::Retry { of, .. } => self.invoke(Operation::Propose(of)),
+            Action::Read { .. } => self.invoke(Operation::Read(after.get(Budget::Reads) - 1)),
+            _ => {}
+        }
+    }
+
+    fn invoke(&mut self, operation: Operation) {
         let attempt = self.open.entry(operation).or_insert_with(|| {
             self.events.push(Event::Asked(operation));
             Attempt::default()
         });
         attempt.open += 1;
-        attempt.made += 1;
+        attempt.sent += 1;
     }
 
-    /// The first time that a command is committed is when it takes effect.
+    /// Records that a command has committed. Only its first commit takes effect.
     fn commit(&mut self, configuration: &Configuration, command: Command, response: Response) {
-        let is_it = |operation: &Operation| match operation {
+        let proposes_command = |operation: &Operation| match operation {
             Operation::Propose(number) => configuration.command(*number) == command,
             Operation::Read(_) => false,
         };
-        let Some((operation, attempt)) = self.open.iter_mut().find(|(operation, _)| is_it(operation)) else {
+        let Some((operation, attempt)) =
+            self.open.iter_mut().find(|(operation, _)| proposes_command(operation))
+        else {
             return;
         };
-        if !attempt.is_answered && !std::mem::replace(&mut attempt.is_committed, true) {
+        if !attempt.is_answered && !attempt.is_committed {
+            attempt.is_committed = true;
             self.events.push(Event::Committed(*operation, Outcome::Applied(response)));
         }
     }
 
-    fn hear(&mut self, told: Told) {
+    fn respond(&mut self, told: Told) {
         let Some(operation) = operation_of(told.answer.request) else { return };
         let Some(attempt) = self.open.get_mut(&operation) else { return };
         let outcome = match (told.answer.outcome, told.view) {
-            // The session has moved on: this attempt had no effect, and an earlier one may have had.
+            // The session has moved on. This attempt had no effect, but an earlier one may have had.
             (Ok(Reply::Applied { response, .. }), _)
-                if attempt.made > 1 && matches!(response.outcome, kv::Outcome::Refused(_)) =>
+                if attempt.sent > 1 && matches!(response.outcome, kv::Outcome::Refused(_)) =>
             {
                 return;
             }
@@ -297,15 +325,16 @@ impl Attempts {
                 attempt.open = attempt.open.saturating_sub(1);
                 return;
             }
-            // Nobody knows, so it stays open.
+            // The outcome is unknown, so the attempt stays open.
             _ => return,
         };
-        if !std::mem::replace(&mut attempt.is_answered, true) {
+        if !attempt.is_answered {
+            attempt.is_answered = true;
             self.events.push(Event::Told(operation, outcome));
         }
     }
 
-    /// Operations of which every attempt came to nothing.
+    /// The operations whose attempts were all refused or lost.
     fn void(&self) -> Vec<Operation> {
         let is_void = |attempt: &Attempt| attempt.open == 0 && !attempt.is_answered;
         self.open.iter().filter(|(_, attempt)| is_void(attempt)).map(|(operation, _)| *operation).collect()
@@ -318,7 +347,7 @@ fn operation_of(request: RequestId) -> Option<Operation> {
     proposal.or_else(|| requests::read_of(request).map(|of| Operation::Read(number(of))))
 }
 
-/// The shipped store, one operation after the other.
+/// The sequential specification: the production store, running one operation at a time.
 #[derive(Clone)]
 struct Sequential {
     store: Letters<kv::Shipped>,

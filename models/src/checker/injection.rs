@@ -1,4 +1,4 @@
-//! What the models of the host, the state machine, the engines and sharding share to inject and report a bug.
+//! Bug injection and reporting for the models that have their own list of bugs, such as the host and shard models.
 
 use crate::checker::report::{Report, Verdict};
 
@@ -19,19 +19,19 @@ macro_rules! bugs {
             /// All bugs.
             pub const ALL: &[$type] = &[$($type::$bug),*];
 
-            /// Its name on the command line.
+            /// The bug's name on the command line.
             #[must_use]
             pub fn name(self) -> &'static str {
                 match self { $($type::$bug => $name),* }
             }
 
-            /// The scenario that finds it.
+            /// The scenario that detects the bug.
             #[must_use]
             pub fn scenario(self) -> &'static str {
                 match self { $($type::$bug => $scenario),* }
             }
 
-            /// The properties that it is meant to break.
+            /// The properties that the bug is expected to violate.
             #[must_use]
             pub fn breaks(self) -> &'static [&'static str] {
                 match self { $($type::$bug => &[$(stringify!($property)),+]),* }
@@ -40,7 +40,7 @@ macro_rules! bugs {
     };
 }
 
-/// Defines `with_bug` and `is`, through which rules of zero size learn which bug a thread is checking.
+/// Defines `with_bug` and `is`. Rules are zero-sized types, so they read the active bug from a thread-local.
 macro_rules! active_bug {
     ($type:ident) => {
         thread_local! {
@@ -66,18 +66,18 @@ pub(crate) use {active_bug, bugs};
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Finding {
-    /// The scenario or the seed.
+    /// The scenario or seed that found the bug.
     pub place: String,
-    /// The name of the property that it broke.
+    /// The name of the violated property.
     pub property: &'static str,
-    /// What happened.
+    /// The description of the violation.
     pub detail: String,
     /// The length of the counterexample, if a model found it.
     pub steps: Option<usize>,
 }
 
 impl Finding {
-    /// The violation in a report.
+    /// The violation in a report, if it has one.
     pub(crate) fn of(report: Report) -> Option<Finding> {
         let Verdict::Violated { broken, path, .. } = report.verdict else { return None };
         let place = report.name.to_owned();

@@ -29,11 +29,11 @@ use stateright::{Checker, Model, Property};
 use crate::properties::NO_PANIC;
 use crate::support::guard::guarded;
 
-/// So many steps are shown unless somebody says which.
+/// The default length of the window, in steps.
 const STEPS_SHOWN: u64 = 60;
 
-/// More moments are not looked at one by one.
-const MOMENTS_MAX: usize = 200_000;
+/// The maximum number of states that the search generates.
+const STATES_MAX: usize = 200_000;
 
 /// Whether a file is a recording.
 #[must_use]
@@ -50,23 +50,24 @@ fn open(path: &Path) -> Result<impl Source, String> {
     })
 }
 
-/// One moment of the members that recorded. How far each has come says all of it, since they are deterministic.
+/// A state of the recorded members. Replicas are deterministic, so the number of steps that each has taken identifies
+/// the state.
 #[derive(Clone)]
 pub struct Moment {
-    happened: Vec<u32>,
+    taken: Vec<u32>,
     together: Together,
     violated: Option<Arc<(&'static str, String)>>,
 }
 
 impl PartialEq for Moment {
     fn eq(&self, other: &Moment) -> bool {
-        self.happened == other.happened && self.violated == other.violated
+        self.taken == other.taken && self.violated == other.violated
     }
 }
 
 impl Hash for Moment {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        self.happened.hash(state);
+        self.taken.hash(state);
         self.violated.hash(state);
     }
 }
@@ -86,65 +87,70 @@ impl fmt::Debug for Moment {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Next {
     member: usize,
-    /// How much has happened to it before.
+    /// The number of steps that the member has already taken.
     position: u32,
 }
 
-/// Some steps of several members, in every order that is possible.
+/// The model: a range of recorded steps, which may happen in any causally possible order.
 pub struct Window {
     plan: Plan,
     members: Vec<NodeId>,
     begin: Moment,
-    /// What happens to each member in it.
-    happenings: Vec<Vec<Happening>>,
-    /// The number of the first step in the whole run, from 1.
+    /// Each member's steps within the window.
+    steps: Vec<Vec<Happening>>,
+    /// The number of the window's first step in the whole run, counted from 1.
     pub first: u64,
 }
 
 impl Window {
-    /// The steps from one to another of the run that these files recorded, counted from 1 in the order of the members'
-    /// clocks, as `dkv replay` counts them; the last ones if nothing is said.
+    /// Loads steps `from` to `to` of the recorded run, by default the last ones. Steps are numbered from 1 in the order
+    /// of the members' clocks, as in `dkv replay`.
     ///
     /// # Errors
-    /// A file cannot be read, or comes out differently than it was recorded, or something is violated before the window.
+    /// A file cannot be read, a replay differs from its recording, the range is empty, or a step before the window
+    /// violates an invariant.
     pub fn of(files: &[PathBuf], from: Option<u64>, to: Option<u64>) -> Result<Window, String> {
         let broken = |Broken { file, reason }| format!("{}: {reason}", files[file].display());
         let read = |file: usize| open(&files[file]);
         let plan = guarded(|| Plan::of(files.len(), read))?.map_err(broken)?;
         let members: Vec<NodeId> = plan.members().collect();
         let begin = || vec![0_u32; members.len()];
-        let mut happened = begin();
+        let mut taken = begin();
         let mut count = 0;
-        while let Some(member) = plan.next(&happened) {
-            happened[member] += 1;
+        while let Some(member) = plan.next(&taken) {
+            taken[member] += 1;
             count += 1;
         }
+
         let to = to.unwrap_or(count).min(count);
         let first = from.unwrap_or(to.saturating_sub(STEPS_SHOWN - 1)).max(1);
         if first > to {
             return Err(format!("the range {first} to {to} is empty: the recordings have {count} steps"));
         }
+
         let mut reels = Reels::new(&plan, read);
-        let mut moment = Moment { happened: begin(), together: Together::default(), violated: None };
-        let next = |happened: &[u32]| plan.next(happened).expect("they were counted");
+        let mut moment = Moment { taken: begin(), together: Together::default(), violated: None };
+        let next = |taken: &[u32]| plan.next(taken).expect("the step is within the counted range");
         for number in 1..first {
-            let member = next(&moment.happened);
+            let member = next(&moment.taken);
             moment.take(member, members[member], reels.next(member).map_err(broken)?);
             if let Some(violated) = &moment.violated {
                 return Err(format!("step {number} violates {}: {}", violated.0, violated.1));
             }
         }
-        let mut happened = moment.happened.clone();
-        let mut happenings = vec![Vec::new(); members.len()];
+
+        let mut taken = moment.taken.clone();
+        let mut steps = vec![Vec::new(); members.len()];
         for _ in first..=to {
-            let member = next(&happened);
-            happenings[member].push(reels.next(member).map_err(broken)?);
-            happened[member] += 1;
+            let member = next(&taken);
+            steps[member].push(reels.next(member).map_err(broken)?);
+            taken[member] += 1;
         }
-        Ok(Window { members, begin: moment, happenings, first, plan })
+        Ok(Window { members, begin: moment, steps, first, plan })
     }
 
-    /// The run by the members' clocks: what happened, and how things stood then; and where the Explorer shows the end.
+    /// Runs the window in the order of the members' clocks. Returns each step with the state after it, and the
+    /// Explorer's URL fragment for the last state.
     #[must_use]
     pub fn path(&self) -> (Vec<(String, Moment)>, String) {
         let mut steps = Vec::new();
@@ -153,34 +159,35 @@ impl Window {
         loop {
             let mut possible = Vec::new();
             self.actions(&moment, &mut possible);
-            let next = self.plan.next(&moment.happened);
+            let next = self.plan.next(&moment.taken);
             let Some(choice) = possible.iter().position(|action| Some(action.member) == next) else { break };
-            moment = self.next_state(&moment, possible[choice]).expect("every step leads somewhere");
+            moment = self.next_state(&moment, possible[choice]).expect("an enabled step has a successor");
             fragment.push_str(&format!("/{choice}"));
             steps.push((self.format_action(&possible[choice]), moment.clone()));
         }
         (steps, fragment)
     }
 
-    /// Looks at every moment of every order. Returns how many there are, whether these were all, and what is violated.
+    /// Checks every order of the steps. Returns the number of distinct states, whether the search was exhaustive, and
+    /// the names of the violated properties.
     #[must_use]
     pub fn exhaust(self) -> (usize, bool, Vec<String>) {
-        let checker = self.checker().target_state_count(MOMENTS_MAX).spawn_bfs().join();
+        let checker = self.checker().target_state_count(STATES_MAX).spawn_bfs().join();
         let violated = checker.discoveries().into_keys().map(str::to_owned).collect();
-        (checker.unique_state_count(), checker.state_count() < MOMENTS_MAX, violated)
+        (checker.unique_state_count(), checker.state_count() < STATES_MAX, violated)
     }
 
-    /// Serves the Explorer until the process ends, after saying where.
+    /// Passes the Explorer's URL to `say`, and serves the Explorer until the process ends.
     ///
     /// # Errors
-    /// Nothing can listen there.
+    /// `address` cannot be bound.
     pub fn serve(self, address: &str, say: impl Fn(&str)) -> io::Result<()> {
         self.serve_dyn(address, &say)
     }
 
     /// The body of [`Window::serve`]. It is not generic, so only this crate compiles it.
     fn serve_dyn(self, address: &str, say: &dyn Fn(&str)) -> io::Result<()> {
-        // The server of the Explorer panics if it cannot listen, and keeps to itself which port it was given.
+        // Bind once beforehand, because the Explorer's server panics if it cannot listen and does not report its port.
         let address = TcpListener::bind(address)?.local_addr()?;
         let (_, fragment) = self.path();
         say(&format!("http://{address}{fragment}"));
@@ -188,16 +195,16 @@ impl Window {
         Ok(())
     }
 
-    fn happening(&self, Next { member, position }: Next) -> Option<&Happening> {
-        let place = position.checked_sub(self.begin.happened[member])?;
-        self.happenings[member].get(place as usize)
+    fn step(&self, Next { member, position }: Next) -> Option<&Happening> {
+        let offset = position.checked_sub(self.begin.taken[member])?;
+        self.steps[member].get(offset as usize)
     }
 }
 
 impl Moment {
-    fn take(&mut self, member: usize, id: NodeId, happening: Happening) {
-        self.happened[member] += 1;
-        let verdict = guarded(|| self.together.happen(id, happening));
+    fn take(&mut self, member: usize, id: NodeId, step: Happening) {
+        self.taken[member] += 1;
+        let verdict = guarded(|| self.together.happen(id, step));
         self.violated = match verdict {
             Ok(Ok(())) => None,
             Ok(Err(violation)) => Some(Arc::new((violation.invariant.name(), violation.detail))),
@@ -218,21 +225,20 @@ impl Model for Window {
         if state.violated.is_some() {
             return;
         }
-        let next = |member| Next { member, position: state.happened[member] };
-        let possible =
-            (0..self.members.len()).filter(|member| self.plan.may_happen(&state.happened, *member));
-        actions.extend(possible.map(next).filter(|next| self.happening(*next).is_some()));
+        let next = |member| Next { member, position: state.taken[member] };
+        let possible = (0..self.members.len()).filter(|member| self.plan.may_happen(&state.taken, *member));
+        actions.extend(possible.map(next).filter(|next| self.step(*next).is_some()));
     }
 
     fn next_state(&self, last_state: &Moment, action: Next) -> Option<Moment> {
-        let happening = self.happening(action)?.clone();
+        let step = self.step(action)?.clone();
         let mut next = last_state.clone();
-        next.take(action.member, self.members[action.member], happening);
+        next.take(action.member, self.members[action.member], step);
         Some(next)
     }
 
     fn format_action(&self, action: &Next) -> String {
-        let what = self.happening(*action).map(ToString::to_string).unwrap_or_default();
+        let what = self.step(*action).map(ToString::to_string).unwrap_or_default();
         format!("{}: {what}", self.members[action.member])
     }
 
@@ -241,7 +247,7 @@ impl Model for Window {
     }
 
     fn properties(&self) -> Vec<Property<Window>> {
-        /// Conditions are plain functions, and know nothing but their type.
+        /// A property's condition is a function pointer and cannot capture the invariant, so it is a const parameter.
         fn holds<const I: usize>(_: &Window, moment: &Moment) -> bool {
             moment.violated.as_ref().is_none_or(|violated| violated.0 != Invariant::ALL[I].name())
         }
@@ -251,10 +257,10 @@ impl Model for Window {
         let conditions: [fn(&Window, &Moment) -> bool; Invariant::ALL.len()] =
             per_number!(0 1 2 3 4 5 6 7 8 9 10 11 12 13 14);
         let named = Invariant::ALL.iter().zip(conditions);
-        // Members that are in the middle of something have not converged.
-        let judged = named.filter(|(invariant, _)| **invariant != Invariant::HealedReplicasConverge);
+        // A recording can end at any moment, so its members need not have converged.
+        let checked = named.filter(|(invariant, _)| **invariant != Invariant::HealedReplicasConverge);
         let mut properties: Vec<_> =
-            judged.map(|(invariant, holds)| Property::always(invariant.name(), holds)).collect();
+            checked.map(|(invariant, holds)| Property::always(invariant.name(), holds)).collect();
         properties.push(Property::always(NO_PANIC, |_, moment: &Moment| {
             moment.violated.as_ref().is_none_or(|violated| violated.0 != NO_PANIC)
         }));

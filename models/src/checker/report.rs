@@ -13,35 +13,35 @@ use crate::inputs::budgets::Budget;
 use crate::properties::Broken;
 use crate::search::progress::{per_second, speed_text};
 
-/// How this program was started, for what it says to do next: the two are built apart, and each build takes long.
+/// The cargo alias that started this program, for use in hints. The two aliases have separate, slow builds, so a hint
+/// should not send the user to the other one.
 #[must_use]
 pub fn program() -> &'static str {
     let folder = std::env::current_exe().ok().and_then(|program| Some(program.parent()?.to_owned()));
     if folder.is_some_and(|folder| folder.ends_with("edit")) { "cargo edit-model" } else { "cargo model" }
 }
 
-/// What became of a run.
+/// The result of an exhaustive run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// Every reachable state was visited, every property holds, and every witness was seen.
     Holds,
-    /// Every reachable state was visited and every property holds, but these situations never arose.
+    /// Every reachable state was visited and every property holds, but these witnesses were not reached.
     Vacuous(Vec<&'static str>),
-    /// Every reachable state was visited and every property holds, but there are more states or fewer than
-    /// when the configuration was last reviewed.
+    /// Every reachable state was visited and every property holds, but the counts differ from the pinned ones.
     Changed {
-        /// The distinct states and the transitions that there were.
+        /// The pinned numbers of distinct states and transitions.
         pinned: (usize, usize),
     },
-    /// The run ended before it had seen every reachable state. It says nothing of the rest.
+    /// The run stopped before it had visited every reachable state. It shows nothing about the rest.
     Truncated,
-    /// A property is broken.
+    /// A property is violated.
     Violated {
-        /// Which, and how.
+        /// The property and the description of its violation.
         broken: Broken,
-        /// The way there, one line per action.
+        /// The counterexample, one line per action.
         path: Vec<String>,
-        /// The same, to be played again; only a path through a configuration can be.
+        /// The counterexample in replayable form. Only the direct model has traces.
         trace: Option<Box<Trace>>,
     },
 }
@@ -51,37 +51,36 @@ pub enum Verdict {
 pub struct Report {
     /// The configuration's name.
     pub name: &'static str,
-    /// Distinct states.
+    /// The number of distinct states.
     pub distinct_states: usize,
-    /// How many states those stand for, if some that differ only in who is who count as one.
+    /// The number of states before symmetry reduction.
     pub represented_states: u64,
-    /// Transitions that were computed; several may lead to one state.
+    /// The number of transitions computed. Several may lead to the same state.
     pub transitions: usize,
     /// The longest path that was followed, in states.
     pub depth: usize,
     /// Wall-clock time on one thread.
     pub seconds: f64,
-    /// Processor time of the thread, where the system tells it; wall-clock time elsewhere.
+    /// The thread's CPU time, or wall-clock time if the system does not report that.
     pub core_seconds: f64,
     /// How often each kind of action was taken.
     pub actions: Vec<(&'static str, u64)>,
-    /// Fair runs that judged convergence, and the most rounds that one took.
+    /// The number of convergence runs, and the most rounds that one of them took.
     pub convergence: (u64, u64),
-    /// What was remembered.
+    /// The sizes of the step cache's tables.
     pub memo: Sizes,
-    /// By how much the process grew, where the system tells it. Of several runs in one process only the
-    /// first says something, since others are given the memory of those before it, and only if none is
-    /// made beside it.
+    /// The growth of the process's resident memory, if the system reports it. It is meaningful only for the first run
+    /// of a process, and only if no other runs in parallel, because later runs reuse memory.
     pub bytes: Option<u64>,
     /// What never happened under changed budgets, by name: the changed budgets that were never used, then the
     /// [lost witnesses](Report::lost_witnesses).
     pub unspent: Vec<String>,
-    /// What became of it.
+    /// The result.
     pub verdict: Verdict,
 }
 
 impl Report {
-    /// Fails a run that holds with other states and transitions than the pinned ones, if any are given.
+    /// Turns a pass into [`Verdict::Changed`] if `counts` are given and differ from the run's.
     pub(crate) fn pinned(mut self, counts: Option<(usize, usize)>) -> Report {
         let changed = counts.filter(|pinned| *pinned != (self.distinct_states, self.transitions));
         if let (Verdict::Holds, Some(pinned)) = (&self.verdict, changed) {
@@ -96,8 +95,7 @@ impl Report {
         matches!(self.verdict, Verdict::Holds | Verdict::Vacuous(_) | Verdict::Changed { .. })
     }
 
-    /// The exit status that this report asks for: 0 if everything holds, 1 if something is violated or
-    /// was never seen, 3 if the run was truncated.
+    /// The exit status: 0 for a pass, 1 for a violation, a missed witness or changed counts, and 3 if truncated.
     #[must_use]
     pub fn status(&self) -> u8 {
         match self.verdict {
@@ -107,7 +105,7 @@ impl Report {
         }
     }
 
-    /// Distinct states per second and core, unless the run was shorter than the clock can tell.
+    /// Distinct states per core-second, or `None` if the run was too short to time.
     #[must_use]
     pub fn states_per_second(&self) -> Option<f64> {
         per_second(self.distinct_states as f64, self.core_seconds)
@@ -155,7 +153,7 @@ impl Report {
         }
     }
 
-    /// One line, and the path of a violation below it.
+    /// The table row, followed by the counterexample if there is one.
     #[must_use]
     pub fn line(&self) -> String {
         let mut verdict = self.verdict_text();
@@ -179,7 +177,7 @@ impl Report {
         )
     }
 
-    /// The head of the table of [`Report::line`]s.
+    /// The header of the table whose rows [`Report::line`] formats.
     #[must_use]
     pub fn head() -> String {
         format!(
@@ -188,7 +186,7 @@ impl Report {
         )
     }
 
-    /// One JSON object.
+    /// The report as a JSON object.
     #[must_use]
     pub fn json(&self) -> Value {
         let verdict = match &self.verdict {

@@ -35,46 +35,45 @@ use crate::inputs::actions::Action;
 use crate::inputs::budgets::Budget;
 use crate::properties::{BEGINS, Broken, CONVERGENCE, STEPWISE};
 
-/// Actions in a file; more are refused.
+/// The maximum number of actions in a trace file.
 const ACTIONS_MAX: usize = 100_000;
 
-/// A path through a configuration, and what is broken at its end.
+/// A path through a configuration, and the property that its end violates.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Trace {
     /// The configuration.
     pub configuration: Configuration,
-    /// The bug under which the property breaks.
+    /// The injected bug that causes the violation, if any.
     pub bug: Option<Bug>,
-    /// The name of the property.
+    /// The name of the violated property.
     pub property: String,
-    /// What happens, in order.
+    /// The actions, in order.
     pub actions: Vec<Action>,
 }
 
-/// A path that was played.
+/// The result of replaying a trace.
 pub struct Played<P: Subject> {
     /// The state before each action and after the last.
     pub states: Vec<State<P>>,
-    /// The position of each action among those that were possible.
+    /// The index of each action among the enabled ones.
     pub choices: Vec<usize>,
-    /// How it ended.
+    /// How the replay ended.
     pub end: End,
 }
 
-/// How a path ended.
+/// How a replay ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum End {
     /// Every property holds in every state, and the last one converges.
     Holds,
-    /// A property is broken in the last state.
+    /// The last state or its convergence check violates a property.
     Broken(Broken),
-    /// The next action is not possible.
+    /// The next action is not enabled.
     Impossible,
 }
 
 impl Trace {
-    /// Plays the path under the rules of `P`, up to the first state that breaks a property or the first
-    /// action that is not possible.
+    /// Replays the trace under the rules of `P`, up to the first violation or the first action that is not enabled.
     #[must_use]
     #[inline(never)]
     pub fn play<P: Subject>(&self) -> Played<P> {
@@ -86,15 +85,16 @@ impl Trace {
             if state.violated.is_some() {
                 break;
             }
-            let mut possible = Vec::new();
-            model.actions(state, &mut possible);
-            let Some(choice) = possible.iter().position(|other| other == action) else {
+            let mut enabled = Vec::new();
+            model.actions(state, &mut enabled);
+            let Some(choice) = enabled.iter().position(|other| other == action) else {
                 return Played { states, choices, end: End::Impossible };
             };
-            let next = model.next_state(state, *action).expect("what is possible leads somewhere");
+            let next = model.next_state(state, *action).expect("an enabled action has a successor");
             choices.push(choice);
             states.push(next);
         }
+
         let last = states.last().expect("a model has an initial state");
         let broken = match &last.violated {
             Some(broken) => Some(Broken::clone(broken)),
@@ -103,10 +103,10 @@ impl Trace {
         Played { end: broken.map_or(End::Holds, End::Broken), states, choices }
     }
 
-    /// Keeps it in a folder, under this name.
+    /// Saves the trace in `folder` as `NAME.trace`.
     ///
     /// # Errors
-    /// The folder cannot be made or the file not be written.
+    /// The folder cannot be created, or the file cannot be written.
     pub fn save(&self, folder: &Path, name: &str) -> io::Result<PathBuf> {
         fs::create_dir_all(folder)?;
         let path = folder.join(format!("{name}.trace"));
@@ -116,13 +116,13 @@ impl Trace {
 }
 
 impl<P: Subject> Played<P> {
-    /// Where the Explorer shows the last state, behind the address that it serves.
+    /// The Explorer's URL fragment for the last state.
     #[must_use]
     pub fn fragment(&self) -> String {
         self.fragment_from(0)
     }
 
-    /// The same where this is the `first` of several worlds, from 0.
+    /// Like [`Played::fragment`], for a model in which the path starts at the initial state with index `first`.
     pub(crate) fn fragment_from(&self, first: usize) -> String {
         let choices = [first].into_iter().chain(self.choices.iter().copied());
         choices.fold("/#/steps".to_owned(), |fragment, choice| format!("{fragment}/{choice}"))
@@ -150,17 +150,17 @@ fn is_property(name: &str) -> bool {
     STEPWISE.contains(&name) || [BEGINS, CONVERGENCE, SYMMETRY, HOLDS].contains(&name)
 }
 
-/// A bound of a configuration and its new number: `crashes=2`.
+/// Parses a budget and its new value, such as `crashes=2`.
 ///
 /// # Errors
-/// There is no such bound, or no such number.
+/// The budget is unknown, or the value is not a number from 0 to 255.
 pub fn budget(text: &str) -> Result<(Budget, u8), String> {
     let (name, number) = text.split_once('=').ok_or("expected NAME=COUNT, as in `crashes=2`")?;
     let number = number.parse().map_err(|_| format!("`{number}` is not a number from 0 to {}", u8::MAX))?;
     Ok((name.parse()?, number))
 }
 
-/// Reads what [`Trace`] prints. Errors name the line.
+/// Parses the text form of a [`Trace`]. Errors name the line.
 impl FromStr for Trace {
     type Err = String;
 
@@ -198,6 +198,7 @@ impl FromStr for Trace {
                 _ => actions.push(line.parse().map_err(at)?),
             }
         }
+
         let missing = |what: &str| format!("the trace has no `{what} NAME` line");
         Ok(Trace {
             configuration: configuration.ok_or_else(|| missing("configuration"))?,

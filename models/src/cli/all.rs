@@ -31,12 +31,12 @@ fn of<B: Bug>() -> Vec<AuxiliaryModel> {
     B::scenarios().map(scenario).collect()
 }
 
-/// The model and the configuration that a report's name stands for.
+/// Splits a report's name into its model and its configuration.
 pub(crate) fn split(name: &str) -> (&str, &str) {
     name.split_once('/').unwrap_or_else(|| (auxiliary::named(name).map_or("direct", |it| it.model()), name))
 }
 
-/// The head of the table.
+/// The header of the table.
 pub(crate) fn head() -> String {
     format!("{:<9} {:<32} {:>11} {:>8}  verdict", "model", "configuration", "states", "seconds")
 }
@@ -70,10 +70,11 @@ pub(crate) fn total(reports: &[Report], not_begun: usize, seconds: f64) -> Strin
     line("total", &format!("{} configurations", reports.len() + not_begun), states, seconds, &verdict)
 }
 
-/// A report as JSON, with the model in a field of its own.
+/// A report as JSON, with the model in a separate field.
 pub(crate) fn json(report: &Report) -> Value {
     let mut json = report.json();
     let (model, name) = split(report.name);
-    (json["model"], json["name"]) = (model.into(), name.into());
+    json["model"] = model.into();
+    json["name"] = name.into();
     json
 }

@@ -14,7 +14,7 @@ use serde_json::json;
 use super::process::{prepare, refuse, say, stop_when_interrupted};
 use super::sharding::{Outcome, Plan, Sharding};
 
-/// Looks for bugs, and returns the exit status.
+/// Searches for `bugs`, or for all detectable bugs if none is named. Returns the exit status.
 pub(crate) fn search(
     bugs: Vec<Bug>,
     sharding: &Sharding,
@@ -31,6 +31,7 @@ pub(crate) fn search(
     }
     let watch = Arc::new(Watch::default());
     stop_when_interrupted(&watch);
+
     let is_wanted = |bug: &Bug| bugs.contains(bug);
     let bugs: Vec<Bug> = if bugs.is_empty() {
         bug_search::detectable_bugs()
@@ -38,11 +39,12 @@ pub(crate) fn search(
         Bug::ALL.iter().copied().filter(is_wanted).collect()
     };
     let names: Vec<&str> = bugs.iter().map(|bug| bug.name()).collect();
-    // No cost is pinned for a search, so the bugs are dealt in turn.
+    // Searches have no pinned cost, so the shards get the bugs round-robin.
     let bugs = sharding.shard.select(bugs, |_| 1);
     if !json {
         say(&table::head());
     }
+
     let start = Instant::now();
     let done = AtomicUsize::new(0);
     let unsaved = AtomicUsize::new(0);
@@ -64,19 +66,27 @@ pub(crate) fn search(
             tell!("searched for {done} of {} bugs in {:.0} s", bugs.len(), start.elapsed().as_secs_f64());
         },
     );
+
     let seconds = start.elapsed().as_secs_f64();
     say(&if json { table::json(&verdicts, seconds).to_string() } else { table::summary(&verdicts, seconds) });
+
     let plan = Plan {
         command: "bugs",
         options: json!({ "bugs": names }),
         planned: names.len(),
         assigned: bugs.len(),
     };
-    if let Err(error) = sharding.finish(plan, verdicts.iter().map(outcome)) {
+    let outcomes = verdicts.iter().map(|(bug, verdict)| outcome(*bug, verdict));
+    if let Err(error) = sharding.finish(plan, outcomes) {
         return refuse(error);
     }
+    status(&verdicts, unsaved.into_inner())
+}
+
+/// The exit status. A missed bug or an unsaved counterexample takes precedence over an incomplete search.
+fn status(verdicts: &[(Bug, Verdict)], unsaved: usize) -> u8 {
     let is_any = |is: fn(&Verdict) -> bool| verdicts.iter().any(|(_, verdict)| is(verdict));
-    if unsaved.into_inner() > 0 || is_any(|verdict| matches!(verdict, Verdict::NotFound)) {
+    if unsaved > 0 || is_any(|verdict| matches!(verdict, Verdict::NotFound)) {
         1
     } else if is_any(|verdict| matches!(verdict, Verdict::Unknown)) {
         3
@@ -85,10 +95,10 @@ pub(crate) fn search(
     }
 }
 
-fn outcome((bug, verdict): &(Bug, Verdict)) -> Outcome {
+fn outcome(bug: Bug, verdict: &Verdict) -> Outcome {
     Outcome {
         name: bug.name(),
-        json: table::object(*bug, verdict),
+        json: table::object(bug, verdict),
         failure: matches!(verdict, Verdict::NotFound).then(|| "no search found this bug".to_owned()),
         is_finished: !matches!(verdict, Verdict::Unknown),
     }

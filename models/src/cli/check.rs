@@ -31,7 +31,7 @@ use super::process::{cores, prepare, say, stop_when_interrupted};
 use super::sharding::{Outcome, Plan, Sharding};
 use super::{all, names};
 
-/// Bounds that are not those of the configurations.
+/// The `--budget` options, which override a configuration's budgets.
 #[derive(Args)]
 pub(crate) struct Budgets {
     /// Limit how often an event may happen after the setup steps, as in `crashes=2`. Repeatable. The names
@@ -41,7 +41,7 @@ pub(crate) struct Budgets {
 }
 
 impl Budgets {
-    /// The same world within these bounds.
+    /// Applies the overrides to a configuration.
     pub(crate) fn change(&self, configuration: Configuration) -> Result<Configuration, String> {
         let mut budgets = self.budgets.iter();
         budgets
@@ -52,18 +52,18 @@ impl Budgets {
         self.budgets.is_empty()
     }
 
-    /// That there are none, for a layer has bounds of its own.
-    pub(crate) fn refuse_for(&self, layer: &AuxiliaryModel) -> Result<(), String> {
+    /// Fails if there are any overrides, because an auxiliary model has fixed bounds.
+    pub(crate) fn refuse_for(&self, model: &AuxiliaryModel) -> Result<(), String> {
         match self.budgets.is_empty() {
             true => Ok(()),
             false => {
-                Err(format!("--budget applies only to the direct model, and {} has fixed bounds", layer.name))
+                Err(format!("--budget applies only to the direct model, and {} has fixed bounds", model.name))
             }
         }
     }
 }
 
-/// Which configurations, and how many at a time.
+/// The options that select the configurations and how to run them.
 #[derive(Args)]
 pub(crate) struct Selection {
     /// Run only this configuration. Repeatable.
@@ -101,17 +101,19 @@ impl Selection {
         }
     }
 
-    /// The configurations of the direct model, or why there are none such.
+    /// The selected configurations of the direct model. Fails if an option does not apply to a selected model.
     fn configurations(&self) -> Result<Vec<Configuration>, String> {
-        for layer in self.layers() {
-            self.budgets.refuse_for(&layer)?;
-            self.bug.map(|_| names::require_replicas(&layer)).transpose()?;
+        for model in self.auxiliary_models() {
+            self.budgets.refuse_for(&model)?;
+            if self.bug.is_some() {
+                names::require_replicas(&model)?;
+            }
         }
         if self.property.is_some() {
             self.configurations.iter().try_for_each(|name| names::require_actors(name))?;
             return Ok(Vec::new());
         }
-        // Each once, however often it is named.
+        // Filtering the full list runs a configuration once, even if it is named twice.
         let is_wanted = |configuration: &Configuration| self.configurations.contains(&configuration.name);
         let wanted: Vec<_> = match self.configurations.is_empty() {
             true => configurations::of_set(self.set()),
@@ -120,17 +122,17 @@ impl Selection {
         wanted.into_iter().map(|configuration| self.budgets.change(configuration)).collect()
     }
 
-    /// The models beside the direct one. With a bug or other bounds a set has none of them.
-    fn layers(&self) -> Vec<AuxiliaryModel> {
-        let is_wanted = |layer: &AuxiliaryModel| match self.configurations.as_slice() {
+    /// The selected auxiliary models. With `--budget`, or with `--bug` but no `--property`, a set includes none.
+    fn auxiliary_models(&self) -> Vec<AuxiliaryModel> {
+        let is_wanted = |model: &AuxiliaryModel| match self.configurations.as_slice() {
             [] if self.property.is_some() => {
-                layer.set <= self.set()
-                    && if self.bug.is_some() { layer.has_replicas() } else { layer.has_actors() }
+                model.set <= self.set()
+                    && if self.bug.is_some() { model.has_replicas() } else { model.has_actors() }
             }
-            [] => layer.set <= self.set() && self.bug.is_none() && self.budgets.is_empty(),
-            names => names.contains(&layer.name),
+            [] => model.set <= self.set() && self.bug.is_none() && self.budgets.is_empty(),
+            names => names.contains(&model.name),
         };
-        auxiliary::ALL.into_iter().filter(is_wanted).map(|layer| layer.checking(self.property)).collect()
+        auxiliary::ALL.into_iter().filter(is_wanted).map(|model| model.checking(self.property)).collect()
     }
 
     fn threads(&self) -> NonZeroUsize {
@@ -151,8 +153,8 @@ impl Selection {
 }
 
 /// The relative cost of a configuration, from its pinned transitions. Other budgets keep much the same ratios.
-fn pinned_cost(name: &str, layers: &[AuxiliaryModel]) -> u64 {
-    match layers.iter().find(|layer| layer.name == name) {
+fn pinned_cost(name: &str, models: &[AuxiliaryModel]) -> u64 {
+    match models.iter().find(|model| model.name == name) {
         Some(model) => model.cost() as u64,
         None => configurations::named(name).and_then(|it| it.pinned).map_or(0, |(_, steps)| steps as u64),
     }
@@ -167,10 +169,10 @@ fn outcome(report: &Report) -> Outcome {
     Outcome { name: report.name, json: report.json(), failure, is_finished: report.status() != 3 }
 }
 
-/// What a whole run came to.
+/// The results of all selected configurations.
 struct Run {
     reports: Vec<Report>,
-    /// What somebody ended before it began.
+    /// The configurations that had not started when the run was stopped.
     not_begun: Vec<&'static str>,
     seconds: f64,
     core_seconds: f64,
@@ -194,7 +196,7 @@ impl Run {
         self.reports.iter().map(|report| report.distinct_states).sum()
     }
 
-    /// Distinct states per second and core, unless it was shorter than the clock can tell.
+    /// Distinct states per core-second, or `None` if the run was too short to time.
     fn speed(&self) -> Option<f64> {
         per_second(self.states() as f64, self.core_seconds)
     }
@@ -238,7 +240,7 @@ impl Run {
         !self.not_begun.is_empty() || self.reports.iter().any(|report| report.status() == 3)
     }
 
-    /// A violation says more than a truncation.
+    /// The exit status. A failure takes precedence over a truncation.
     fn status(&self) -> u8 {
         match self.reports.iter().any(|report| report.status() == 1) {
             true => 1,
@@ -248,7 +250,7 @@ impl Run {
     }
 }
 
-/// Exhausts what is selected, with the scenarios of all other models if `is_all` is set, and returns the exit status.
+/// Exhausts the selected configurations, and with `is_all` the scenarios of all other models. Returns the exit status.
 pub(crate) fn check(
     selection: &Selection,
     is_all: bool,
@@ -258,41 +260,29 @@ pub(crate) fn check(
     save: Option<&Path>,
 ) -> Result<u8, String> {
     let mut wanted = selection.configurations()?;
-    let mut layers = selection.layers();
+    let mut models = selection.auxiliary_models();
     if is_all {
-        layers.extend(all::scenarios(selection.set()));
+        models.extend(all::scenarios(selection.set()));
     }
     prepare(save)?;
     sharding.prepare()?;
-    let names: Vec<&str> = wanted.iter().map(|it| it.name).chain(layers.iter().map(|it| it.name)).collect();
+
+    let names: Vec<&str> = wanted.iter().map(|it| it.name).chain(models.iter().map(|it| it.name)).collect();
     let options = selection.options(&names);
     let planned = names.len();
-    let assigned = sharding.shard.select(names, |name| pinned_cost(name, &layers));
+    let assigned = sharding.shard.select(names, |name| pinned_cost(name, &models));
     wanted.retain(|configuration| assigned.contains(&configuration.name));
-    layers.retain(|layer| assigned.contains(&layer.name));
+    models.retain(|model| assigned.contains(&model.name));
+
     if !json {
         say(&if is_all { all::head() } else { Report::head() });
     }
-    let run = run(selection, &wanted, &layers, states_max, |report| {
-        if !json && is_all {
-            say(&all::row(report));
-        } else if !json && report.verdict == Verdict::Holds && is_of_actors(report) {
-            let properties = selection.property.map_or(actors::PROPERTIES.join(", "), str::to_owned);
-            say(&format!("{}: {properties}", report.line()));
-        } else if !json {
-            say(&report.line());
+    let run = run(selection, &wanted, &models, states_max, |report| {
+        if !json {
+            say(&row(report, selection, is_all));
         }
-        if let Verdict::Violated { trace, .. } = &report.verdict
-            && let Some(folder) = save
-        {
-            match trace.as_ref().map(|trace| trace.save(folder, report.name)) {
-                Some(Ok(path)) => tell!("run `{} replay {}` to see each step", program(), path.display()),
-                Some(Err(error)) => tell!("cannot save the trace: {error}"),
-                None => tell!(
-                    "the trace for {} was not saved: `replay` cannot reproduce this kind of violation",
-                    report.name
-                ),
-            }
+        if let Some(folder) = save {
+            save_trace(report, folder);
         }
     });
     say(&match (json, is_all) {
@@ -301,18 +291,51 @@ pub(crate) fn check(
         (false, true) => all::total(&run.reports, run.not_begun.len(), run.seconds),
         (false, false) => run.summary(),
     });
+
     let plan = Plan { command: "check", options, planned, assigned: assigned.len() };
     sharding.finish(plan, run.reports.iter().map(outcome))?;
+    print_hints(&run, selection, sharding, json, save);
+    Ok(run.status())
+}
+
+/// The table row of a report. A pass of the actor model also names the properties that it checked.
+fn row(report: &Report, selection: &Selection, is_all: bool) -> String {
+    if is_all {
+        return all::row(report);
+    }
+    if report.verdict == Verdict::Holds && is_actor_model(report) {
+        let properties = selection.property.map_or(actors::PROPERTIES.join(", "), str::to_owned);
+        return format!("{}: {properties}", report.line());
+    }
+    report.line()
+}
+
+/// Saves the counterexample of a report, if it has one, and prints how to replay it.
+fn save_trace(report: &Report, folder: &Path) {
+    let Verdict::Violated { trace, .. } = &report.verdict else { return };
+    match trace.as_ref().map(|trace| trace.save(folder, report.name)) {
+        Some(Ok(path)) => tell!("run `{} replay {}` to see each step", program(), path.display()),
+        Some(Err(error)) => tell!("cannot save the trace: {error}"),
+        None => tell!(
+            "the trace for {} was not saved: `replay` cannot reproduce this kind of violation",
+            report.name
+        ),
+    }
+}
+
+/// Prints what to do next after a violation, changed counts or an undetected bug.
+fn print_hints(run: &Run, selection: &Selection, sharding: &Sharding, json: bool, save: Option<&Path>) {
     let has_path = |report: &Report| matches!(report.verdict, Verdict::Violated { trace: Some(_), .. });
     if save.is_none() && run.reports.iter().any(has_path) {
         tell!("add `--save FOLDER` to save the counterexample for `replay`");
     }
+
     let is_changed = |report: &&Report| matches!(report.verdict, Verdict::Changed { .. });
     let is_violated = run.reports.iter().any(|report| matches!(report.verdict, Verdict::Violated { .. }));
-    // A layer has nothing that `difference` could read.
+    // Prefer a configuration of the direct model, because `difference` takes no other.
     let cost = |report: &&Report| (configurations::named(report.name).is_none(), report.distinct_states);
     match (selection.bug, run.reports.iter().filter(is_changed).min_by_key(cost)) {
-        // Whatever breaks a property changes counts elsewhere; and a program reads in the report which.
+        // A bug that violates a property also changes counts, so advice on counts would mislead. JSON has the verdicts.
         (None, _) if is_violated || json => {}
         (None, Some(smallest)) => tell!("{}", on_changed_counts(smallest.name)),
         // Another shard may detect the bug, so `merge` says this for a sharded run.
@@ -324,14 +347,13 @@ pub(crate) fn check(
         }
         _ => {}
     }
-    Ok(run.status())
 }
 
-fn is_of_actors(report: &Report) -> bool {
+fn is_actor_model(report: &Report) -> bool {
     auxiliary::named(report.name).is_some_and(|model| model.has_actors())
 }
 
-/// What to do about counts that are not those of the last review.
+/// Advice on what to do when the counts of `name` differ from the pinned ones.
 fn on_changed_counts(name: &str) -> String {
     let program = program();
     let (find, write) = match auxiliary::named(name) {
@@ -366,7 +388,7 @@ pub(crate) fn write_states(configuration: &Configuration, path: &Path) -> Result
     if !matches!(written, Some(Ok(()))) {
         fs::remove_file(path).map_err(cannot)?;
     }
-    let Some(states) = states else { return Ok(undecided(configuration, &watch)) };
+    let Some(states) = states else { return Ok(explain_unfinished(configuration, &watch)) };
     written.transpose().map_err(cannot)?;
     say(&format!("{}: wrote the {} states of {}", path.display(), states.count(), configuration.name));
     Ok(0)
@@ -379,10 +401,10 @@ pub(crate) fn difference(configuration: &Configuration, path: &Path) -> Result<u
     let watch = Arc::new(Watch::default());
     stop_when_interrupted(&watch);
     match watch.narrating(|| states.difference::<Shipped>(configuration, &watch)) {
-        Difference::Unknown => Ok(undecided(configuration, &watch)),
+        Difference::Unknown => Ok(explain_unfinished(configuration, &watch)),
         Difference::NothingNew { missing } => {
             let count = states.count();
-            // Standard output is for the path.
+            // Standard output is reserved for the trace.
             tell!("no new states; {missing} of the {count} old states are no longer reachable");
             Ok(0)
         }
@@ -399,14 +421,14 @@ pub(crate) fn difference(configuration: &Configuration, path: &Path) -> Result<u
     }
 }
 
-/// The options by which the bounds of a configuration become these.
+/// The `--budget` options that reproduce the budgets of `configuration`.
 pub(crate) fn budget_options(configuration: &Configuration) -> String {
     let changed = configuration.changed().into_iter();
     changed.map(|(budget, number)| format!(" --budget {}={number}", budget.name())).collect()
 }
 
-/// Tells why a search came to no end, and returns the exit status.
-fn undecided(configuration: &Configuration, watch: &Watch) -> u8 {
+/// Prints why a search did not finish, and returns the exit status.
+fn explain_unfinished(configuration: &Configuration, watch: &Watch) -> u8 {
     if watch.is_stopped() {
         tell!("interrupted");
     } else {
@@ -417,9 +439,9 @@ fn undecided(configuration: &Configuration, watch: &Watch) -> u8 {
     3
 }
 
-/// Measures the speed of what is selected, and returns the exit status.
+/// Measures the speed of the selected configurations, and returns the exit status.
 ///
-/// What is compared is measured one after the other: a shared machine is faster at one time than at another.
+/// Each baseline is measured right before the run that it is compared with, because a shared machine's speed varies.
 pub(crate) fn bench(selection: &Selection) -> Result<u8, String> {
     let wanted = selection.configurations()?;
     let known = wanted.iter().filter_map(|configuration| configuration.pinned);
@@ -428,7 +450,9 @@ pub(crate) fn bench(selection: &Selection) -> Result<u8, String> {
         let share = 100.0 * speed / baseline.speed();
         say(&format!("{what}: {speed:.0} states/s, {share:.0} % of the baseline"));
     };
-    // Of a set it would take as long again, and more memory.
+
+    // Stateright's checker is measured only for a single configuration. A whole set would need too much time and
+    // memory.
     if let [only] = &wanted[..] {
         tell!(
             "measuring stateright's checker on the baseline and then on {}; neither run reports progress",
@@ -440,9 +464,10 @@ pub(crate) fn bench(selection: &Selection) -> Result<u8, String> {
         let speed = baseline::under_stateright(model).speed();
         compare(&format!("{}, {}", only.name, baseline.checker), speed, &baseline);
     }
+
     let baseline = baseline::of_the_search(states);
     say(&baseline.to_string());
-    let run = run(selection, &wanted, &selection.layers(), None, |report| {
+    let run = run(selection, &wanted, &selection.auxiliary_models(), None, |report| {
         if report.status() != 0 {
             say(&report.line());
         }
@@ -451,8 +476,11 @@ pub(crate) fn bench(selection: &Selection) -> Result<u8, String> {
     if run.status() == 3 {
         return Ok(3);
     }
-    run.speed().into_iter().for_each(|speed| compare("all selected models", speed, &baseline));
-    // The other models have another checker.
+    if let Some(speed) = run.speed() {
+        compare("all selected models", speed, &baseline);
+    }
+
+    // The auxiliary models use stateright's checker, so also report the direct model separately.
     let direct = || run.reports.iter().filter(|report| auxiliary::named(report.name).is_none());
     let states: usize = direct().map(|report| report.distinct_states).sum();
     if states < run.states()
@@ -463,11 +491,11 @@ pub(crate) fn bench(selection: &Selection) -> Result<u8, String> {
     Ok(run.status())
 }
 
-/// Runs what is selected, tells on standard error how far it is, and ends early when it is interrupted.
+/// Runs the configurations and models, with progress on standard error. An interrupt stops the run early.
 fn run(
     selection: &Selection,
     wanted: &[Configuration],
-    layers: &[AuxiliaryModel],
+    models: &[AuxiliaryModel],
     states_max: Option<NonZeroUsize>,
     on_report: impl Fn(&Report) + Sync,
 ) -> Run {
@@ -477,11 +505,12 @@ fn run(
     let start_core = process_seconds();
     let threads = selection.threads();
     let mut not_begun: Vec<&str> = wanted.iter().map(|configuration| configuration.name).collect();
-    not_begun.extend(layers.iter().map(|layer| layer.name));
+    not_begun.extend(models.iter().map(|model| model.name));
+
     let order = if selection.fail_fast { Order::SmallestFirst } else { Order::LargestFirst };
     let on_report = |report: &Report| {
         on_report(report);
-        // That a configuration cannot begin does not say what is wrong, as little as changed counts do.
+        // A failed setup step, like changed counts, does not show what is wrong. Keep looking for a real violation.
         if selection.fail_fast
             && matches!(&report.verdict, Verdict::Violated { broken, .. } if broken.property != BEGINS)
         {
@@ -490,9 +519,10 @@ fn run(
     };
     let reports = watch.narrating(|| {
         let check =
-            || check_all_under_active_bug(wanted, layers, order, states_max, threads, &watch, &on_report);
+            || check_all_under_active_bug(wanted, models, order, states_max, threads, &watch, &on_report);
         with_bug(selection.bug, check)
     });
+
     let seconds = start.elapsed().as_secs_f64();
     let core_seconds = process_seconds().zip(start_core).map_or(seconds, |(end, start)| end - start);
     not_begun.retain(|name| reports.iter().all(|report| report.name != *name));

@@ -8,7 +8,7 @@ use super::check::Budgets;
 use super::names::{self, ExplorableBug};
 use super::process::say;
 
-/// What the Explorer shows by default.
+/// The configuration that the Explorer shows by default.
 const DEFAULT: &str = "actors-conflict-wide";
 
 /// Serves the Explorer until the process ends.
@@ -25,6 +25,7 @@ pub(crate) fn explore(
         Some(ExplorableBug::Shard(bug)) => (None, Some(bug)),
         None => (None, None),
     };
+
     let name = name.or(shard_bug.map(|bug| bug.scenario()));
     if let Some(scenario) = name.and_then(Scenario::named) {
         if bug.is_some() || property.is_some() || !budgets.is_empty() {
@@ -41,18 +42,28 @@ pub(crate) fn explore(
             bug.scenario()
         ));
     }
+
     // Saved counterexamples and budgets belong to the direct model.
-    let name = name.or((property.is_some() || (bug.is_none() && budgets.is_empty())).then_some(DEFAULT));
-    name.filter(|_| property.is_some()).map(names::require_actors).transpose()?;
-    let served = if let Some(layer) = name.and_then(auxiliary::named) {
-        budgets.refuse_for(&layer)?;
-        bug.map(|_| names::require_replicas(&layer)).transpose()?;
-        explorer::serve_actors(&layer.checking(property), bug, address, say)
+    let suggests_direct_model = bug.is_some() || !budgets.is_empty();
+    let defaults_to_actors = property.is_some() || !suggests_direct_model;
+    let name = name.or(defaults_to_actors.then_some(DEFAULT));
+    if property.is_some()
+        && let Some(name) = name
+    {
+        names::require_actors(name)?;
+    }
+
+    let served = if let Some(model) = name.and_then(auxiliary::named) {
+        budgets.refuse_for(&model)?;
+        if bug.is_some() {
+            names::require_replicas(&model)?;
+        }
+        explorer::serve_actors(&model.checking(property), bug, address, say)
     } else {
         let saved = bug.and_then(explorer::saved_path_of).map(|trace| trace.configuration);
         let chosen =
             name.and_then(configurations::named).or(saved).or_else(|| configurations::named("replication"));
-        explorer::serve(budgets.change(chosen.expect("it is one of them"))?, bug, address, say)
+        explorer::serve(budgets.change(chosen.expect("`replication` exists"))?, bug, address, say)
     };
     served.map_err(cannot_serve)
 }

@@ -17,10 +17,10 @@ use serde_json::Value;
 use super::process::say;
 use super::widen;
 
-/// With fewer states a run is over before its speed can be told.
+/// A run with fewer states is too short to give a speed.
 const MEASURED_STATES_MIN: u64 = 100_000;
 
-/// The tables' heads.
+/// The column headers of each table.
 const TABLES: [&[&str]; 3] = [
     &[
         "name",
@@ -39,21 +39,20 @@ const TABLES: [&[&str]; 3] = [
 
 const RESULTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/RESULTS.md");
 
-/// What a table says of one configuration, by the head of the column.
+/// The table cells of one configuration, by column header.
 type Cells = BTreeMap<&'static str, String>;
 
-/// Those of every merge, if none are named.
-fn or_merged(names: Vec<&'static str>) -> Vec<&'static str> {
-    let merged = || configurations::of_set(Set::Ci).iter().map(|configuration| configuration.name).collect();
-    if names.is_empty() { merged() } else { names }
+/// Returns `names`, or the names of the CI set if `names` is empty.
+fn or_ci_set(names: Vec<&'static str>) -> Vec<&'static str> {
+    let ci_set = || configurations::of_set(Set::Ci).iter().map(|configuration| configuration.name).collect();
+    if names.is_empty() { ci_set() } else { names }
 }
 
-/// Runs these configurations one after the other, prints the rows of all, and returns the exit status: 0, or 1 if one did not
-/// pass.
+/// Runs the configurations one at a time and prints their rows. Returns the exit status: 0, or 1 if a check failed.
 pub(crate) fn print(names: Vec<&'static str>) -> u8 {
     let mut rows = Vec::new();
     let mut status = 0;
-    for name in or_merged(names) {
+    for name in or_ci_set(names) {
         match run(name) {
             Ok(report) => rows.push(cells_of(&report)),
             Err(error) => {
@@ -63,15 +62,18 @@ pub(crate) fn print(names: Vec<&'static str>) -> u8 {
             }
         }
     }
-    for heads in TABLES {
-        say(&format!("\n| {} |\n{}|", heads.join(" | "), "|---".repeat(heads.len())));
-        rows.iter().for_each(|cells| say(&row(heads.iter().map(|head| cells[head].as_str()))));
+
+    for headers in TABLES {
+        say(&format!("\n| {} |\n{}|", headers.join(" | "), "|---".repeat(headers.len())));
+        for cells in &rows {
+            say(&row(headers.iter().map(|header| cells[header].as_str())));
+        }
     }
     status
 }
 
-/// Runs these configurations and writes the counts of those that have others than before, to the reviewed ones and to the tables.
-/// Nothing is written unless everything holds in all of them, and [widening](widen) the changed ones finds no violation.
+/// Runs the configurations, and writes the counts that changed to `counts.txt` and `RESULTS.md`. Writes nothing unless
+/// every check passes and [widening](widen) the changed configurations finds no violation.
 pub(crate) fn accept(names: Vec<&'static str>) -> Result<u8, String> {
     let mut new: BTreeMap<&str, Pinned> = BTreeMap::new();
     let read = |path| fs::read_to_string(path).map_err(|error| format!("cannot read {path}: {error}"));
@@ -81,8 +83,9 @@ pub(crate) fn accept(names: Vec<&'static str>) -> Result<u8, String> {
             counts::PATH
         ));
     }
+
     let mut results = read(RESULTS)?;
-    for name in or_merged(names) {
+    for name in or_ci_set(names) {
         let report = run(name).map_err(|error| format!("{name}: {error}; no file was changed"))?;
         let count = |of: &str| report[of].as_u64().and_then(|count| usize::try_from(count).ok());
         let found = count("distinct_states").zip(count("transitions"));
@@ -91,9 +94,10 @@ pub(crate) fn accept(names: Vec<&'static str>) -> Result<u8, String> {
         if before == Some(found) {
             continue;
         }
-        let tell = |(states, transitions)| format!("{states} states and {transitions} transitions");
-        let instead = before.map_or(String::new(), |before| format!(" (was {})", tell(before)));
-        say(&format!("{name}: {}{instead}", tell(found)));
+
+        let describe = |(states, transitions)| format!("{states} states and {transitions} transitions");
+        let previous = before.map_or(String::new(), |before| format!(" (was {})", describe(before)));
+        say(&format!("{name}: {}{previous}", describe(found)));
         new.insert(name, found);
         let (text, rows) = with_cells(&results, name, &cells_of(&report));
         if rows == 0 {
@@ -101,10 +105,12 @@ pub(crate) fn accept(names: Vec<&'static str>) -> Result<u8, String> {
         }
         results = text;
     }
+
     if new.is_empty() {
         say("all counts match the pinned ones");
         return Ok(0);
     }
+
     say("Searching for a violation with each budget raised by one:");
     // A new configuration alone does not mean that the code has changed.
     let was_pinned = |name: &&str| configurations::named(name).is_some_and(|known| known.pinned.is_some());
@@ -116,6 +122,7 @@ pub(crate) fn accept(names: Vec<&'static str>) -> Result<u8, String> {
         1 => return Err("a property is violated with a raised budget; no file was changed".to_owned()),
         _ => return Err("interrupted; no file was changed".to_owned()),
     }
+
     for (path, text) in [(counts::PATH, counts::file_with(&new)), (RESULTS, with_totals(results, &new))] {
         fs::write(path, text).map_err(|error| format!("cannot write {path}: {error}"))?;
     }
@@ -126,7 +133,8 @@ pub(crate) fn accept(names: Vec<&'static str>) -> Result<u8, String> {
     Ok(0)
 }
 
-/// The report of a run in which everything holds. Its counts may be new: then they are what somebody wants to write down.
+/// Checks one configuration in a child process, and returns its report. Changed counts are not an error, because the
+/// caller is about to record them.
 fn run(name: &str) -> io::Result<Value> {
     let mut check = Command::new(env::current_exe()?);
     check.args(["check", "--json", "--threads", "1", "--config", name]).stderr(Stdio::inherit());
@@ -160,6 +168,7 @@ fn cells_of(report: &Value) -> Cells {
     let seconds = report["core_seconds"].as_f64().unwrap_or(0.0);
     let memo = &report["memo"];
     let name = report["name"].as_str().unwrap_or("–");
+
     Cells::from([
         ("name", format!("`{name}`")),
         ("description", configurations::named(name).map_or("–", |known| known.reason).to_owned()),
@@ -206,24 +215,25 @@ fn row<'a>(cells: impl Iterator<Item = &'a str>) -> String {
     format!("| {} |", cells.collect::<Vec<_>>().join(" | "))
 }
 
-/// A document with these cells in the rows of a configuration, and how many rows it has. Columns with other heads stay.
+/// Replaces the cells in every row of `name`, and returns the new document and the number of those rows. Columns that
+/// `cells` lacks keep their values.
 fn with_cells(document: &str, name: &str, cells: &Cells) -> (String, usize) {
-    let beginning = format!("| `{name}` |");
+    let prefix = format!("| `{name}` |");
     let split = |line: &str| -> Vec<String> {
         line.trim_matches('|').split('|').map(|cell| cell.trim().to_owned()).collect()
     };
-    let mut heads = Vec::new();
+    let mut headers = Vec::new();
     let mut rows = 0;
     let mut is_table = false;
     let mut text = String::with_capacity(document.len());
     for line in document.lines() {
         if line.starts_with('|') && !is_table {
-            heads = split(line);
+            headers = split(line);
         }
         is_table = line.starts_with('|');
-        if line.starts_with(&beginning) {
+        if line.starts_with(&prefix) {
             let old = split(line);
-            let new = heads.iter().zip(&old).map(|(head, old)| cells.get(head.as_str()).unwrap_or(old));
+            let new = headers.iter().zip(&old).map(|(header, old)| cells.get(header.as_str()).unwrap_or(old));
             text.push_str(&row(new.map(String::as_str)));
             rows += 1;
         } else {
@@ -246,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn cells_go_where_their_heads_are() {
+    fn cells_replace_the_columns_with_their_headers() {
         let document = "\
             | name | why | depth |\n|---|---|---|\n| `one` | first | 3 |\n| `two` | `one` again | 4 |\n\n\
             | name | actions |\n|---|---|\n| `one` | deliver 7 |\n";

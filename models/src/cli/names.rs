@@ -10,14 +10,14 @@ use dkv_models::configurations::{self, Configuration, Set};
 use dkv_models::shard::{self, bugs::ShardBug};
 use dkv_models::suite::auxiliary::{self, AuxiliaryModel};
 
-/// From this likeness on a name may be meant, of 0 for nothing in common to 1 for the same.
-const LIKENESS_MIN: f64 = 0.75;
-/// So many names are suggested.
+/// The minimum Jaro similarity of a suggested name. 0 means nothing in common, and 1 means equal.
+const SIMILARITY_MIN: f64 = 0.75;
+/// The maximum number of suggested names.
 const NEAREST_MAX: usize = 3;
-/// More than any machine has use for.
+/// The maximum value of `--threads`.
 const THREADS_MAX: usize = 1_024;
 
-/// The name of a configuration of the direct model.
+/// Parses the name of a configuration of the direct model.
 pub(crate) fn direct(wanted: &str) -> Result<&'static str, String> {
     if auxiliary::named(wanted).is_some() {
         return Err(
@@ -28,22 +28,22 @@ pub(crate) fn direct(wanted: &str) -> Result<&'static str, String> {
     configuration(wanted, &[])
 }
 
-/// The name of a configuration of the direct model or of the actor model, or of a scenario of the shard model.
+/// Parses the name of a configuration of the direct or actor model, or of a scenario of the shard model.
 pub(crate) fn explorable(wanted: &str) -> Result<&'static str, String> {
-    if auxiliary::named(wanted).is_some_and(|layer| !layer.has_actors()) {
+    if auxiliary::named(wanted).is_some_and(|model| !model.has_actors()) {
         return Err(
             "the Explorer shows only the direct, actor and shard models; use `check --config` for this model"
                 .to_owned(),
         );
     }
-    let actors = auxiliary::ALL.iter().filter(|layer| layer.has_actors());
+    let actors = auxiliary::ALL.iter().filter(|model| model.has_actors());
     let scenarios = shard::SCENARIOS.iter().map(|scenario| scenario.name);
     let (scenarios, others): (Vec<_>, Vec<_>) =
         scenarios.partition(|name| shard::Scenario::named(name).is_some());
     if others.contains(&wanted) {
         return Err("the Explorer cannot show this scenario; `cargo model shard` checks it".to_owned());
     }
-    configuration(wanted, &actors.map(|layer| layer.name).chain(scenarios).collect::<Vec<_>>())
+    configuration(wanted, &actors.map(|model| model.name).chain(scenarios).collect::<Vec<_>>())
 }
 
 /// A bug that the Explorer can show.
@@ -53,7 +53,7 @@ pub(crate) enum ExplorableBug {
     Shard(ShardBug),
 }
 
-/// The bug of a name, among those of consensus and of sharding.
+/// Parses the name of a consensus bug or a sharding bug.
 pub(crate) fn explorable_bug(wanted: &str) -> Result<ExplorableBug, String> {
     match ShardBug::ALL.iter().find(|bug| bug.name() == wanted) {
         Some(bug) => Ok(ExplorableBug::Shard(*bug)),
@@ -61,20 +61,20 @@ pub(crate) fn explorable_bug(wanted: &str) -> Result<ExplorableBug, String> {
     }
 }
 
-/// The name of a configuration that can be exhausted, or of a layer.
+/// Parses the name of an exhaustible configuration or of an auxiliary model.
 pub(crate) fn exhaustible(wanted: &str) -> Result<&'static str, String> {
     if configurations::named(wanted).is_some_and(|configuration| configuration.set == Set::Simulation) {
         return Err("this configuration is too large to exhaust; use `simulate`".to_owned());
     }
-    configuration(wanted, &auxiliary::ALL.map(|layer| layer.name))
+    configuration(wanted, &auxiliary::ALL.map(|model| model.name))
 }
 
-/// The name of a configuration of the direct model that can be exhausted.
+/// Parses the name of an exhaustible configuration of the direct model.
 pub(crate) fn exhaustible_direct(wanted: &str) -> Result<&'static str, String> {
     exhaustible(wanted).and_then(direct)
 }
 
-/// The name of a configuration, or one of these.
+/// Looks up `wanted` among the configurations and `others`.
 fn configuration(wanted: &str, others: &[&'static str]) -> Result<&'static str, String> {
     let all = configurations::all();
     let names: Vec<&str> =
@@ -84,7 +84,7 @@ fn configuration(wanted: &str, others: &[&'static str]) -> Result<&'static str, 
     })
 }
 
-/// The name of a property of the actor model.
+/// Parses the name of a property of the actor model.
 pub(crate) fn property(wanted: &str) -> Result<&'static str, String> {
     let found = PROPERTIES.into_iter().find(|name| *name == wanted);
     found.ok_or_else(|| format!("the actor model's properties are {}", PROPERTIES.join(", ")))
@@ -100,7 +100,7 @@ pub(crate) fn require_actors(name: &str) -> Result<(), String> {
     }
 }
 
-/// Refuses a bug of consensus for a model that cannot have one.
+/// Refuses `--bug` for a model that cannot run with a consensus bug.
 pub(crate) fn require_replicas(model: &AuxiliaryModel) -> Result<(), String> {
     match (model.has_replicas(), model.has_actors()) {
         (true, _) => Ok(()),
@@ -109,7 +109,7 @@ pub(crate) fn require_replicas(model: &AuxiliaryModel) -> Result<(), String> {
     }
 }
 
-/// The bug of a name.
+/// Parses the name of a consensus bug.
 pub(crate) fn bug(wanted: &str) -> Result<Bug, String> {
     Bug::from_name(wanted).ok_or_else(|| {
         let names: Vec<&str> = Bug::ALL.iter().map(|bug| bug.name()).collect();
@@ -117,21 +117,21 @@ pub(crate) fn bug(wanted: &str) -> Result<Bug, String> {
     })
 }
 
-/// A number of things of which there must be one.
+/// Parses a positive count.
 pub(crate) fn count(text: &str) -> Result<NonZeroUsize, String> {
     text.parse().map_err(|_| "expected an integer of at least 1".to_owned())
 }
 
-/// A number of threads. Each has memory of its own, and an interrupt waits for all of them.
+/// Parses a thread count. It is limited because each thread has its own memory, and an interrupt waits for all threads.
 pub(crate) fn threads(text: &str) -> Result<NonZeroUsize, String> {
     let threads = text.parse().ok().filter(|threads: &NonZeroUsize| threads.get() <= THREADS_MAX);
     threads.ok_or_else(|| format!("expected an integer from 1 to {THREADS_MAX}"))
 }
 
-/// The names that may have been meant, as the rest of a sentence.
+/// A "did you mean" suffix with the closest names, or an empty string if none is close.
 fn nearest(wanted: &str, names: &[&str]) -> String {
     let mut near: Vec<(f64, &str)> = names.iter().map(|name| (strsim::jaro(wanted, name), *name)).collect();
-    near.retain(|(likeness, _)| *likeness >= LIKENESS_MIN);
+    near.retain(|(similarity, _)| *similarity >= SIMILARITY_MIN);
     near.sort_by(|(one, _), (other, _)| other.total_cmp(one));
     let near: Vec<&str> = near.into_iter().take(NEAREST_MAX).map(|(_, name)| name).collect();
     if near.is_empty() { String::new() } else { format!(" (did you mean {}?)", near.join(", ")) }

@@ -13,19 +13,20 @@ pub(crate) fn cores() -> NonZeroUsize {
     std::thread::available_parallelism().unwrap_or(NonZeroUsize::MIN)
 }
 
-/// Says what is wrong with the arguments, and returns the exit status.
+/// Prints an error about the arguments or files, and returns exit status 2.
 pub(crate) fn refuse(error: String) -> u8 {
     tell!("error: {error}");
     2
 }
 
-/// Whether something can be kept in a folder, before it has taken long to find. The error says what to print.
+/// Checks that the `--save` folder is writable, so that a bad path fails before a long search.
 pub(crate) fn prepare(folder: Option<&Path>) -> Result<(), String> {
     let Some(folder) = folder else { return Ok(()) };
     table::prepare(folder).map_err(|error| format!("cannot write to {}: {error}", folder.display()))
 }
 
-/// Whoever closed standard output does not want to know. Where it cannot be written, nobody may take this for a success.
+/// Prints a line to standard output. A closed pipe is ignored. Any other error exits with status 2, so that lost output
+/// cannot pass for success.
 pub(crate) fn say(text: &str) {
     if let Err(error) = writeln!(std::io::stdout(), "{text}")
         && error.kind() != ErrorKind::BrokenPipe
@@ -35,10 +36,10 @@ pub(crate) fn say(text: &str) {
     }
 }
 
-/// Interrupts that follow each other so closely are one: some who end a program tell it and its group.
+/// Interrupts within this time count as one, because some programs signal both a process and its group.
 const ONE_INTERRUPT: Duration = Duration::from_millis(500);
 
-/// The first interrupt ends what is watched, the second the process.
+/// Installs an interrupt handler. The first interrupt stops `watch`, and the second exits the process.
 pub(crate) fn stop_when_interrupted(watch: &Arc<Watch>) {
     let watch = watch.clone();
     let mut first = None;

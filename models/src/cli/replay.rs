@@ -23,10 +23,10 @@ use dkv_models::support::guard::guarded;
 use super::check::budget_options;
 use super::process::say;
 
-/// More than a path or a scenario of any use has.
+/// The maximum size of a trace or scenario file.
 const TEXT_BYTES_MAX: u64 = 16 << 20;
 
-/// Which part of recordings, and what to do with it.
+/// The options that apply only to recordings.
 #[derive(Args)]
 pub(crate) struct Window {
     /// First step of the recordings to replay. By default only the last steps are replayed.
@@ -41,7 +41,7 @@ pub(crate) struct Window {
 }
 
 impl Window {
-    /// One of its options that was given, if any was.
+    /// The name of the first of these options that was given, if any.
     pub(crate) fn option(&self) -> Option<&'static str> {
         let given = [
             self.from.map(|_| "--from"),
@@ -52,7 +52,7 @@ impl Window {
     }
 }
 
-/// Plays what is saved in these files, and returns the exit status.
+/// Replays a trace, a scenario or a set of recordings, and returns the exit status.
 pub(crate) fn replay(files: &[PathBuf], window: &Window, shipped: bool, states: bool) -> u8 {
     match files {
         [file] if !recorded::is_recording(file) => {
@@ -78,7 +78,8 @@ pub(crate) fn replay(files: &[PathBuf], window: &Window, shipped: bool, states: 
     }
 }
 
-/// Tells a part of what members recorded, and looks at every order in which it can have happened.
+/// Prints a window of the recorded steps. Then checks every order in which they can have happened, or serves the
+/// Explorer.
 fn recordings(files: &[PathBuf], wanted: &Window, states: bool) -> Result<u8, String> {
     let window = recorded::Window::of(files, wanted.from, wanted.to)?;
     let (steps, _) = window.path();
@@ -91,14 +92,16 @@ fn recordings(files: &[PathBuf], wanted: &Window, states: bool) -> Result<u8, St
     if let Some((_, last)) = steps.last().filter(|_| !states) {
         say(&format!("{last:?}"));
     }
+
     if let Some(address) = &wanted.explore {
         return window.serve(address, say).map(|()| 0).map_err(|error| format!("{address}: {error}"));
     }
-    let (moments, is_whole, violated) = window.exhaust();
-    let orders = if is_whole { "every possible order" } else { "some possible orders" };
-    say(&format!("checked {moments} states in {orders} of these {} steps", steps.len()));
+
+    let (state_count, is_exhaustive, violated) = window.exhaust();
+    let orders = if is_exhaustive { "every possible order" } else { "some possible orders" };
+    say(&format!("checked {state_count} states in {orders} of these {} steps", steps.len()));
     let (verdict, status) = match &violated[..] {
-        [] if is_whole => ("every property holds".to_owned(), 0),
+        [] if is_exhaustive => ("every property holds".to_owned(), 0),
         [] => (
             "TRUNCATED: every property holds in these states; the remaining states were not checked"
                 .to_owned(),
@@ -110,10 +113,11 @@ fn recordings(files: &[PathBuf], wanted: &Window, states: bool) -> Result<u8, St
     Ok(status)
 }
 
-/// Plays a saved path or scenario, and returns the exit status. A bug's name stands for its file.
+/// Replays a trace or a scenario, and returns the exit status. `file` may be the name of a bug with a saved
+/// counterexample.
 fn play(file: &Path, shipped: bool, states: bool) -> u8 {
-    let kept = |extension| Path::new(TRACES).join(file).with_extension(extension);
-    let named = [kept("trace"), kept("scn")].into_iter().find(|named| !file.exists() && named.exists());
+    let saved = |extension| Path::new(TRACES).join(file).with_extension(extension);
+    let named = [saved("trace"), saved("scn")].into_iter().find(|named| !file.exists() && named.exists());
     if named.is_none() && !file.exists() {
         let bug = file.to_str().and_then(Bug::from_name);
         let error = match bug {
@@ -129,6 +133,7 @@ fn play(file: &Path, shipped: bool, states: bool) -> u8 {
         tell!("error: {}: {error}", file.display());
         return 2;
     }
+
     let file: PathBuf = named.unwrap_or_else(|| file.to_owned());
     let text = read(&file).map_err(|error| match error.kind() {
         ErrorKind::InvalidData => "the file is not a trace, a scenario or a complete recording".to_owned(),
@@ -138,7 +143,7 @@ fn play(file: &Path, shipped: bool, states: bool) -> u8 {
         if file.extension().is_some_and(|extension| extension == "scn") {
             play_scenario(&file, &text, shipped, states)
         } else {
-            play_path(&text, shipped, states)
+            play_trace(&text, shipped, states)
         }
     });
     played.unwrap_or_else(|error| {
@@ -147,7 +152,7 @@ fn play(file: &Path, shipped: bool, states: bool) -> u8 {
     })
 }
 
-/// The text of a file, unless it is longer than any that is played.
+/// Reads a text file of at most [`TEXT_BYTES_MAX`] bytes.
 fn read(file: &Path) -> io::Result<String> {
     let mut text = String::new();
     match File::open(file)?.take(TEXT_BYTES_MAX + 1).read_to_string(&mut text)? as u64 {
@@ -156,12 +161,12 @@ fn read(file: &Path) -> io::Result<String> {
     }
 }
 
-fn play_path(text: &str, shipped: bool, states: bool) -> Result<u8, String> {
+fn play_trace(text: &str, shipped: bool, states: bool) -> Result<u8, String> {
     let trace: Trace = text.parse()?;
     let bug = trace.bug.filter(|_| !shipped);
     Ok(match bug {
-        None => tell(&trace, &trace.play::<Shipped>(), bug, states),
-        Some(_) => with_bug(bug, || tell(&trace, &trace.play::<Injected>(), bug, states)),
+        None => print_replay(&trace, &trace.play::<Shipped>(), bug, states),
+        Some(_) => with_bug(bug, || print_replay(&trace, &trace.play::<Injected>(), bug, states)),
     })
 }
 
@@ -182,7 +187,8 @@ fn play_scenario(file: &Path, text: &str, shipped: bool, states: bool) -> Result
     Ok(u8::from(broken.is_some() != bug.is_some()))
 }
 
-fn tell<P: Subject>(trace: &Trace, played: &Played<P>, bug: Option<Bug>, states: bool) -> u8 {
+/// Prints the steps of a replayed trace, and returns the exit status: 0 if the outcome is the expected one.
+fn print_replay<P: Subject>(trace: &Trace, played: &Played<P>, bug: Option<Bug>, states: bool) -> u8 {
     let name = trace.configuration.name;
     say(&bug.map_or(format!("{name}, with no injected bug"), |bug| {
         format!("{name} with {bug}: {}", bug.summary())
@@ -191,6 +197,7 @@ fn tell<P: Subject>(trace: &Trace, played: &Played<P>, bug: Option<Bug>, states:
     if played.end == End::Impossible && bug != trace.bug {
         say("without the bug the run takes a different path; the steps up to that point violate nothing");
     }
+
     let mut options = budget_options(&trace.configuration);
     options.extend(bug.map(|bug| format!(" --bug {bug}")));
     say(&format!(
@@ -198,6 +205,7 @@ fn tell<P: Subject>(trace: &Trace, played: &Played<P>, bug: Option<Bug>, states:
         program(),
         played.fragment()
     ));
+
     match &played.end {
         End::Broken(broken) => u8::from(bug.is_none() || broken.property != trace.property),
         End::Holds => u8::from(bug.is_some()),

@@ -56,7 +56,7 @@ impl Report {
         serde_json::to_value(self).expect("every key is a string").to_string()
     }
 
-    /// Says what shows that two reports are of different runs.
+    /// Describes the first difference which shows that two reports come from different runs.
     fn difference(&self, other: &Report) -> Option<String> {
         if self.command != other.command {
             return Some(format!("different commands ({} and {})", self.command, other.command));
@@ -113,6 +113,7 @@ pub(crate) fn merge(files: &[(String, Report)]) -> Result<Report, String> {
     let count = first_shard.count();
     let mut seen = BTreeMap::from([(first_shard.number(), first_file)]);
     let mut merged = Report { shard: Shard::WHOLE.to_string(), ..first.clone() };
+
     for entry @ (file, report) in rest {
         let shard = shard_of(entry)?;
         if let Some(difference) = first.difference(report) {
@@ -128,6 +129,7 @@ pub(crate) fn merge(files: &[(String, Report)]) -> Result<Report, String> {
         }
         merged.add(report);
     }
+
     let missing = (1..=count).filter(|number| !seen.contains_key(number));
     let missing: Vec<String> = missing.map(|number| format!("{number}/{count}")).collect();
     if !missing.is_empty() {

@@ -104,7 +104,7 @@ fn bug<B: Bug>(name: &str) -> Result<B, String> {
     found.ok_or_else(|| unknown(B::ALL.iter().map(|bug| bug.name())))
 }
 
-/// Returns the exit status.
+/// Runs a model's subcommand, and returns the exit status.
 pub(crate) fn run<B: Bug>(arguments: &Arguments<B>) -> u8 {
     let watch = Arc::new(Watch::default());
     stop_when_interrupted(&watch);

@@ -66,10 +66,13 @@ impl Sharding {
         self.write("")
     }
 
-    /// Writes the report, if one is wanted.
+    /// Writes the report if `--report` was given.
     pub(crate) fn finish(&self, plan: Plan, outcomes: impl Iterator<Item = Outcome>) -> Result<(), String> {
         let mut hasher = DefaultHasher::new();
-        SOURCE.iter().for_each(|text| hasher.write(text.as_bytes()));
+        for text in SOURCE {
+            hasher.write(text.as_bytes());
+        }
+
         let mut report = Report {
             command: plan.command.to_owned(),
             source: format!("{:016x}", hasher.finish()),
@@ -83,7 +86,9 @@ impl Sharding {
                 fields.retain(|key, _| !MEASUREMENTS.contains(&key.as_str()));
             }
             report.results.insert(name.to_owned(), json);
-            report.failures.extend(failure.map(|failure| (name.to_owned(), failure)));
+            if let Some(failure) = failure {
+                report.failures.insert(name.to_owned(), failure);
+            }
             report.finished += u64::from(is_finished);
         }
         report.truncated = report.finished < plan.assigned as u64;

@@ -17,7 +17,7 @@ use super::names;
 use super::process::{cores, prepare, refuse, say, stop_when_interrupted};
 use super::sharding::{Outcome, Plan, Sharding};
 
-/// Random walks.
+/// The arguments of `cargo model simulate`.
 #[derive(Args)]
 pub(crate) struct Simulation {
     /// The configurations to walk, from any set. The default is the simulation set.
@@ -70,7 +70,7 @@ impl Simulation {
         Plan { command: "simulate", options, planned: names.len(), assigned }
     }
 
-    /// Walks through one configuration after the other, and returns the exit status.
+    /// Runs the walks of each selected configuration in turn, and returns the exit status.
     pub(crate) fn run(&self) -> u8 {
         if let Err(error) = prepare(self.save.as_deref()).and_then(|()| self.sharding.prepare()) {
             return refuse(error);
@@ -84,6 +84,7 @@ impl Simulation {
         if !self.json {
             say(&simulate::Report::head());
         }
+
         let mut reports = Vec::new();
         // A configuration stays in one shard, because its last walk depends on the steps and witnesses of all
         // earlier walks. All configurations have the same bound, and so about the same cost.
@@ -109,6 +110,7 @@ impl Simulation {
             }
             reports.push(report);
         }
+
         if self.json {
             say(&simulate::json(&reports).to_string());
         } else if reports.len() > 1 {
@@ -118,10 +120,11 @@ impl Simulation {
         {
             return refuse(error);
         }
-        let worst = |status| reports.iter().any(|report| report.status() == status);
-        if worst(1) {
+
+        let has_status = |status| reports.iter().any(|report| report.status() == status);
+        if has_status(1) {
             1
-        } else if worst(3) || watch.is_stopped() {
+        } else if has_status(3) || watch.is_stopped() {
             3
         } else {
             0

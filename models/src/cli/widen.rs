@@ -71,14 +71,14 @@ pub(crate) struct Arguments {
 }
 
 impl Arguments {
-    /// What `accept` runs. The configuration that shows a change may be too small to show its harm, and one that
-    /// could show the harm may lack the triggering event. So changed counts call for the `related` runs.
+    /// The arguments with which `accept` widens. The configuration whose counts changed may be too small to show the
+    /// harm, and one that could show it may lack the triggering event. The `related` runs cover that case.
     pub(crate) fn before_pinning(configurations: Vec<&'static str>, related: bool) -> Arguments {
         Arguments { configurations, related, fail_fast: true, ..Arguments::default() }
     }
 
-    /// The runs. Named configurations come first, and small ones before large ones, because their
-    /// counterexamples are the easiest to read.
+    /// Lists the runs. Named configurations come first, and small ones before large ones, because their counterexamples
+    /// are the easiest to read.
     fn plan<'a>(&self, all: &'a [Configuration]) -> Vec<(&'a Configuration, Budget)> {
         let is_named = |it: &Configuration| self.configurations.contains(&it.name);
         let is_default = |it: &Configuration| pinned(it).0 <= SMALL_STATES_MAX || LARGER.contains(&it.name);
@@ -86,10 +86,12 @@ impl Arguments {
             it.budgets.get(budget) == 0
                 && all.iter().any(|named| is_named(named) && named.budgets.get(budget) > 0)
         };
+
         let mut plan: Vec<_> = all.iter().flat_map(|it| Budget::ALL.map(|budget| (it, budget))).collect();
         plan.retain(|&(it, budget)| match self.configurations.is_empty() {
             true => is_default(it),
-            false => is_named(it) || (self.related && is_default(it) && is_related(it, budget)),
+            false if is_named(it) => true,
+            false => self.related && is_default(it) && is_related(it, budget),
         });
         plan.sort_by_key(|(it, _)| (!is_named(it), pinned(it).0));
         plan
@@ -177,6 +179,7 @@ pub(crate) fn run(arguments: &Arguments) -> u8 {
     let start = Instant::now();
     let all = configurations::of_set(Set::Deep);
     let plan = arguments.plan(&all);
+
     if let (Some(budget), Some((configuration, _))) = (arguments.child, plan.first()) {
         let search = || widen(configuration, budget, arguments.cap(configuration), &watch);
         let widened = watch.narrating(|| with_bug(arguments.bug, search));
@@ -189,6 +192,7 @@ pub(crate) fn run(arguments: &Arguments) -> u8 {
     }
     let runs = run_all(arguments, &plan, &watch);
     let seconds = start.elapsed().as_secs_f64();
+
     let count = |outcome: &str| runs.iter().filter(|run| run.outcome == outcome).count();
     let transitions: u64 = runs.iter().filter_map(|run| run.report["transitions"].as_u64()).sum();
     if arguments.json {
@@ -204,8 +208,11 @@ pub(crate) fn run(arguments: &Arguments) -> u8 {
             counts.join(", ")
         ));
         let violated = runs.iter().filter(|run| run.outcome == "violated");
-        violated.flat_map(|run| &run.command).for_each(|command| say(&format!("to repeat: {command}")));
+        for command in violated.flat_map(|run| &run.command) {
+            say(&format!("to repeat: {command}"));
+        }
     }
+
     match (count("violated"), count("unfinished")) {
         (0, 0) => 0,
         (0, _) => 3,
@@ -213,7 +220,7 @@ pub(crate) fn run(arguments: &Arguments) -> u8 {
     }
 }
 
-/// Makes the planned runs, several at a time. Reports progress, and returns the runs in the order of the plan.
+/// Executes the plan in parallel and reports progress. Returns the runs in the order of the plan.
 fn run_all(arguments: &Arguments, plan: &[(&Configuration, Budget)], watch: &Watch) -> Vec<Run> {
     let unfinished = |&(configuration, budget): &_| Run::unfinished(arguments, configuration, budget);
     let runs = Mutex::new(plan.iter().map(unfinished).collect::<Vec<_>>());
@@ -240,12 +247,17 @@ fn run_all(arguments: &Arguments, plan: &[(&Configuration, Budget)], watch: &Wat
             runs.lock().expect("no thread panics with the lock")[at] = run;
         }
     };
+
     let threads = arguments.threads.unwrap_or_else(cores).get().min(plan.len());
-    thread::scope(|scope| (0..threads).for_each(|_| _ = scope.spawn(work)));
+    thread::scope(|scope| {
+        for _ in 0..threads {
+            scope.spawn(work);
+        }
+    });
     runs.into_inner().expect("no thread panics with the lock")
 }
 
-/// Makes one run in a child process, and kills that process when `watch` is stopped.
+/// Executes one run in a child process, and kills that process when `watch` is stopped.
 fn in_own_process(
     arguments: &Arguments,
     configuration: &Configuration,
@@ -258,6 +270,7 @@ fn in_own_process(
     command.args(arguments.bug.iter().flat_map(|bug| ["--bug", bug.name()]));
     let mut child = command.stdout(Stdio::piped()).spawn()?;
     let mut stdout = child.stdout.take().expect("it is piped");
+
     let mut output = Vec::new();
     let (reading, has_read) = mpsc::channel();
     thread::scope(|scope| {
@@ -270,6 +283,7 @@ fn in_own_process(
             }
         }
     });
+
     let status = child.wait()?;
     serde_json::from_slice(&output)
         .map_err(|_| io::Error::other(format!("its process ended without a report ({status})")))

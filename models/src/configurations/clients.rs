@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// The least of everything.
+/// The tightest flow-control limits.
 const NARROW: Limits = Limits {
     append_entries_max: 1,
     append_bytes_max: 1,
@@ -15,10 +15,24 @@ const NARROW: Limits = Limits {
     eager_commit: true,
 };
 
-/// What clients are promised beyond a proposal: reads, and retries that take effect once.
-pub(super) fn clients() -> Vec<Configuration> {
-    let base = Configuration::base;
-    let pair = Configuration::pair;
+/// The configurations of this module, in order.
+pub(super) fn all() -> Vec<Configuration> {
+    flatten([
+        reads_across_terms(),
+        exactly_once(),
+        sessions_in_snapshots(),
+        reads_and_crashes(),
+        overwritten_proposals(),
+        delayed_answers(),
+        abandoned_requests(),
+        batches(),
+        waiting_reads(),
+        unapplied_limit(),
+    ])
+}
+
+/// Linearizable reads at leaders and followers, while a partition may depose the leader.
+fn reads_across_terms() -> Vec<Configuration> {
     vec![
         Configuration {
             set: Set::Quick,
@@ -64,6 +78,12 @@ pub(super) fn clients() -> Vec<Configuration> {
             shows: &[ReadServed, ReadServedAtFollower, ReadServedInALaterTerm, StaleReadRefused],
             ..base("two-reads", "two reads anywhere, forwarded to a deposed leader or to its successor")
         },
+    ]
+}
+
+/// Commands apply once and as written: retries in a session, a nested transaction and a duplicated forward.
+fn exactly_once() -> Vec<Configuration> {
+    vec![
         Configuration {
             set: Set::Deep,
             ask_anybody: true,
@@ -111,6 +131,12 @@ pub(super) fn clients() -> Vec<Configuration> {
             converge_every: 1,
             ..base("quick-session", "a request retried before or after the next request takes effect once")
         },
+    ]
+}
+
+/// Retries at a member that has restored the session from a snapshot.
+fn sessions_in_snapshots() -> Vec<Configuration> {
+    vec![
         Configuration {
             set: Set::Deep,
             budgets: Counts::of(&[
@@ -139,7 +165,7 @@ pub(super) fn clients() -> Vec<Configuration> {
                 (Elections, 1),
             ]),
             commands: SESSION,
-            // One member has missed a request, and learns of it from a snapshot alone.
+            // n2 misses a request, and learns of it only from a snapshot.
             prelude: vec![
                 Action::Propose { at: 0 },
                 Action::Partition { id: 2 },
@@ -154,6 +180,12 @@ pub(super) fn clients() -> Vec<Configuration> {
                 "a retry reaches a member that knows the request only from a snapshot",
             )
         },
+    ]
+}
+
+/// Reads at a leader that has unsynced entries, or that crashes and restarts.
+fn reads_and_crashes() -> Vec<Configuration> {
+    vec![
         Configuration {
             set: Set::Quick,
             sync: DiskSync::Explicit,
@@ -205,7 +237,7 @@ pub(super) fn clients() -> Vec<Configuration> {
                 (Staleness, 1),
                 (Elections, 1),
             ]),
-            // One member has not heard that somebody else leads now, and asks who led before.
+            // n1 misses the election of n2, so it still sends its reads to the former leader.
             prelude: [
                 &[Action::Partition { id: 1 }, Action::Crash { id: 0, keep: 0 }, Action::Restart { id: 0 }],
                 &[
@@ -219,6 +251,12 @@ pub(super) fn clients() -> Vec<Configuration> {
             converge_every: 1,
             ..base("quick-late-asker", "a follower and local clients send reads to the former leader")
         },
+    ]
+}
+
+/// Proposals that are still pending when leadership moves away and comes back.
+fn overwritten_proposals() -> Vec<Configuration> {
+    vec![
         Configuration {
             set: Set::Quick,
             together: 4,
@@ -268,6 +306,12 @@ pub(super) fn clients() -> Vec<Configuration> {
             converge_every: 1,
             ..base("quick-older-entry", "an entry of an older term overwrites one of a newer term")
         },
+    ]
+}
+
+/// Requests that wait for a disk, a state machine or a quorum, possibly until the leader has stepped down.
+fn delayed_answers() -> Vec<Configuration> {
+    vec![
         Configuration {
             ask_anybody: true,
             budgets: Counts::of(&[(Proposals, 2), (QuorumChecks, 2), (Elections, 1), (Heartbeats, 1)]),
@@ -325,6 +369,12 @@ pub(super) fn clients() -> Vec<Configuration> {
                 "a follower's clients wait for its state machine, or for a snapshot",
             )
         },
+    ]
+}
+
+/// Clients that give up on a request, which may still commit.
+fn abandoned_requests() -> Vec<Configuration> {
+    vec![
         Configuration {
             set: Set::Quick,
             ask_anybody: true,
@@ -354,6 +404,12 @@ pub(super) fn clients() -> Vec<Configuration> {
             shows: &[CommittedThoughGivenUp, ProposalLost, LeaderElected],
             ..base("give-up", "clients give up during a leader change")
         },
+    ]
+}
+
+/// Several commands proposed in one batch.
+fn batches() -> Vec<Configuration> {
+    vec![
         Configuration {
             set: Set::Quick,
             ask_anybody: true,
@@ -371,6 +427,12 @@ pub(super) fn clients() -> Vec<Configuration> {
             shows: &[SeveralInOneAppend, SuffixOverwritten, ProposalLost, TwoLeadersOfDifferentTerms],
             ..base("together", "batches of two commands at a deposed leader and at its successor")
         },
+    ]
+}
+
+/// Reads that meet the limit of pending reads, or that wait across a leadership transfer.
+fn waiting_reads() -> Vec<Configuration> {
+    vec![
         Configuration {
             set: Set::Quick,
             budgets: Counts::of(&[(Proposals, 2), (Reads, 2)]),
@@ -422,6 +484,12 @@ pub(super) fn clients() -> Vec<Configuration> {
                 "a follower's ReadIndex request waits for a disk sync while the term changes",
             )
         },
+    ]
+}
+
+/// Proposals that meet the limit of unapplied entries.
+fn unapplied_limit() -> Vec<Configuration> {
+    vec![
         Configuration {
             late_work: true,
             budgets: Counts::of(&[(Proposals, 3)]),

@@ -3,10 +3,18 @@
 
 use super::*;
 
-/// Reads, copies, snapshots and slow disks, two at a time.
-pub(super) fn crossings() -> Vec<Configuration> {
-    let base = |name, reason| Configuration { set: Set::Quick, ..Configuration::base(name, reason) };
-    let pair = Configuration::pair;
+/// The configurations of this module, in order.
+pub(super) fn all() -> Vec<Configuration> {
+    flatten([duplicates(), reads(), slow_disks()])
+}
+
+/// The defaults, in the quick set.
+fn quick(name: &'static str, reason: &'static str) -> Configuration {
+    Configuration { set: Set::Quick, ..base(name, reason) }
+}
+
+/// A duplicated message meets an unsynced vote or a compaction.
+fn duplicates() -> Vec<Configuration> {
     vec![
         Configuration {
             sync: DiskSync::Explicit,
@@ -22,15 +30,24 @@ pub(super) fn crossings() -> Vec<Configuration> {
             ask_anybody: true,
             budgets: Counts::of(&[(Proposals, 1), (Duplicates, 1), (Compactions, 1)]),
             shows: &[ClientIsAnswered],
-            ..pair("quick-compacted-forward", "a duplicate of a forwarded request arrives after its entry is compacted")
+            ..pair(
+                "quick-compacted-forward",
+                "a duplicate of a forwarded request arrives after its entry is compacted",
+            )
         },
+    ]
+}
+
+/// Reads meet a leader change, a snapshot or a slow state machine.
+fn reads() -> Vec<Configuration> {
+    vec![
         Configuration {
             replicas: 4,
             ask_anybody: true,
             budgets: Counts::of(&[(Proposals, 1), (Changes, 1), (Cuts, 4), (Reads, 3), (Staleness, 1), (Elections, 1)]),
             changes: &[&[MemberChange::AddLearner(NodeId(3))]],
-            prelude: [actions("propose at n0\n change members at n0"), divided(&[0], &[2]), divided(&[1], &[3])].concat(),
-            // What n1 sent as a follower is still on its way when it has committed as a leader.
+            prelude: [actions("propose at n0\n change members at n0"), cut_between(&[0], &[2]), cut_between(&[1], &[3])].concat(),
+            // n1 commits as leader while the heartbeat response that it sent as a follower is still in flight.
             opening: [
                 actions("read at n0\n read at n1\n deliver Heartbeat n0→n1"),
                 n1_is_elected(),
@@ -38,7 +55,7 @@ pub(super) fn crossings() -> Vec<Configuration> {
             ]
             .concat(),
             shows: &[TwoLeadersOfDifferentTerms, ReadServed, StaleReadRefused],
-            ..base("quick-deposed-round", "new reads reach a deposed leader whose last ReadIndex round is about to be confirmed")
+            ..quick("quick-deposed-round", "new reads reach a deposed leader whose last ReadIndex round is about to be confirmed")
         },
         Configuration {
             budgets: Counts::of(&[(Proposals, 2), (Compactions, 1), (Partitions, 1), (Reads, 1), (Staleness, 1), (Elections, 1)]),
@@ -49,7 +66,7 @@ pub(super) fn crossings() -> Vec<Configuration> {
             ]
             .concat(),
             shows: &[EarlierTermCommitted, ReadServedInALaterTerm],
-            ..base("quick-read-at-snapshot", "a read at a new leader whose commit index is still at its snapshot")
+            ..quick("quick-read-at-snapshot", "a read at a new leader whose commit index is still at its snapshot")
         },
         Configuration {
             late_work: true,
@@ -59,13 +76,28 @@ pub(super) fn crossings() -> Vec<Configuration> {
             shows: &[ReadServedAtFollower],
             ..pair("quick-read-behind-read", "a write between two reads at a follower whose state machine lags")
         },
+    ]
+}
+
+/// A slow disk meets an abandoned request or a membership change.
+fn slow_disks() -> Vec<Configuration> {
+    vec![
         Configuration {
             sync: DiskSync::Explicit,
-            budgets: Counts::of(&[(Proposals, 1), (Partitions, 1), (Staleness, 1), (Elections, 1), (GiveUps, 1)]),
+            budgets: Counts::of(&[
+                (Proposals, 1),
+                (Partitions, 1),
+                (Staleness, 1),
+                (Elections, 1),
+                (GiveUps, 1),
+            ]),
             prelude: actions("partition n0\n propose at n0\n heal\n fire LeaderFresh of n2"),
             opening: actions("fire Election of n1"),
             shows: &[SuffixOverwritten, ProposalLost],
-            ..base("quick-replaced-given-up", "a client gives up on an entry that is overwritten in memory but still on disk")
+            ..quick(
+                "quick-replaced-given-up",
+                "a client gives up on an entry that is overwritten in memory but still on disk",
+            )
         },
         Configuration {
             sync: DiskSync::Explicit,

@@ -2,15 +2,24 @@
 
 use super::*;
 
-/// More of the same at once.
-pub(super) fn deep() -> Vec<Configuration> {
-    let base = |name, reason| Configuration { set: Set::Deep, ..Configuration::base(name, reason) };
+/// The configurations of this module, in order.
+pub(super) fn all() -> Vec<Configuration> {
+    flatten([cuts_and_reads(), slow_disks(), leader_removals(), snapshots_and_crashes()])
+}
+
+/// The defaults, in the deep set.
+fn large(name: &'static str, reason: &'static str) -> Configuration {
+    Configuration { set: Set::Deep, ..base(name, reason) }
+}
+
+/// More link failures, and reads during partitions, leader changes and membership changes.
+fn cuts_and_reads() -> Vec<Configuration> {
     vec![
         Configuration {
             budgets: Counts::of(&[(Proposals, 2), (Cuts, 3), (Heartbeats, 2)]),
             shows: AFTER_A_CUT_WITH_TWO,
             converge_every: 1,
-            ..base("deep-one-way", "three one-way link failures")
+            ..large("deep-one-way", "three one-way link failures")
         },
         Configuration {
             ask_anybody: true,
@@ -22,14 +31,14 @@ pub(super) fn deep() -> Vec<Configuration> {
                 (Elections, 1),
             ]),
             shows: &[ReadServed, ReadServedAtFollower, ReadServedInALaterTerm, StaleReadRefused],
-            ..base("deep-reads", "reads and a write at a deposed leader, at its successor and at followers")
+            ..large("deep-reads", "reads and a write at a deposed leader, at its successor and at followers")
         },
         Configuration {
             late_work: true,
             ask_anybody: true,
             budgets: Counts::of(&[(Proposals, 1), (Reads, 1), (Partitions, 1), (Heartbeats, 1)]),
             shows: &[ReadServed, ReadServedAtFollower],
-            ..base("deep-late-reads", "reads that wait for their index to be applied, with lost responses")
+            ..large("deep-late-reads", "reads that wait for their index to be applied, with lost responses")
         },
         Configuration {
             replicas: 4,
@@ -41,20 +50,26 @@ pub(super) fn deep() -> Vec<Configuration> {
                 Action::Fire { id: 2, timer: Timer::LeaderFresh },
             ],
             shows: &[ReadServed, LeaderElected, TwoLeadersOfDifferentTerms],
-            ..base("deep-joint-reads", "a read while most voters are removed and may follow another leader")
+            ..large("deep-joint-reads", "a read while most voters are removed and may follow another leader")
         },
+    ]
+}
+
+/// Slow disks together with partitions, crashes and leadership transfers.
+fn slow_disks() -> Vec<Configuration> {
+    vec![
         Configuration {
             sync: DiskSync::Explicit,
             budgets: Counts::of(&[(Proposals, 2), (Partitions, 2), (Heartbeats, 2)]),
             shows: AFTER_A_CUT_WITH_TWO_ON_DISKS,
             converge_every: 1,
-            ..base("deep-disk", "overlapping partitions with slow disks")
+            ..large("deep-disk", "overlapping partitions with slow disks")
         },
         Configuration {
             sync: DiskSync::Explicit,
             budgets: Counts::of(&[(Proposals, 2), (Crashes, 1), (Staleness, 1), (Elections, 1)]),
             shows: &[UnsyncedWritesLost, LeaderElected, EarlierTermCommitted, SuffixOverwritten],
-            ..base("deep-crash", "a leader crashes with unsynced entries, and a successor is elected")
+            ..large("deep-crash", "a leader crashes with unsynced entries, and a successor is elected")
         },
         Configuration {
             sync: DiskSync::Explicit,
@@ -66,8 +81,14 @@ pub(super) fn deep() -> Vec<Configuration> {
                 (Elections, 1),
             ]),
             shows: &[TransferCompleted, UnsyncedWritesLost, SuffixOverwritten],
-            ..base("deep-transfer-crash", "a crash and a competing election during a leadership transfer")
+            ..large("deep-transfer-crash", "a crash and a competing election during a leadership transfer")
         },
+    ]
+}
+
+/// A leader removes itself during partitions or a crash.
+fn leader_removals() -> Vec<Configuration> {
+    vec![
         Configuration {
             budgets: Counts::of(&[
                 (Proposals, 2),
@@ -78,7 +99,7 @@ pub(super) fn deep() -> Vec<Configuration> {
             ]),
             changes: &[&[MemberChange::Remove(NodeId(0))]],
             shows: &[JointLeaderOutside, LeaderRemoved, LeaderElected, SuffixOverwritten],
-            ..base("deep-removal", "a leader removes itself with proposals in flight, under two partitions")
+            ..large("deep-removal", "a leader removes itself with proposals in flight, under two partitions")
         },
         Configuration {
             sync: DiskSync::Explicit,
@@ -92,11 +113,17 @@ pub(super) fn deep() -> Vec<Configuration> {
             changes: &[&[MemberChange::Remove(NodeId(0))]],
             prelude: vec![Action::Propose { at: 0 }],
             shows: &[JointLeaderOutside, LeaderRemoved, LeaderElected, UnsyncedWritesLost],
-            ..base(
+            ..large(
                 "deep-removal-crash",
                 "a crash and a competing election while the first leader removes itself",
             )
         },
+    ]
+}
+
+/// A crash around a snapshot that holds a session or a membership change.
+fn snapshots_and_crashes() -> Vec<Configuration> {
+    vec![
         Configuration {
             sync: DiskSync::Explicit,
             budgets: Counts::of(&[
@@ -110,7 +137,7 @@ pub(super) fn deep() -> Vec<Configuration> {
             limits: Limits { chunk_bytes_max: CHUNK_BYTES, ..Limits::default() },
             prelude: vec![Action::Propose { at: 0 }],
             shows: &[RetryAnswered, UnsyncedWritesLost, RestartedFromSnapshot],
-            ..base("deep-session-crash", "a session whose requests are in a snapshot, and a crash")
+            ..large("deep-session-crash", "a session whose requests are in a snapshot, and a crash")
         },
         Configuration {
             replicas: 4,
@@ -120,7 +147,7 @@ pub(super) fn deep() -> Vec<Configuration> {
             limits: Limits { chunk_bytes_max: CHUNK_BYTES, ..Limits::default() },
             prelude: vec![Action::Propose { at: 0 }],
             shows: &[RestartedFromSnapshot, SnapshotInstalled, UnsyncedWritesLost],
-            ..base(
+            ..large(
                 "deep-snapshot-joint",
                 "a snapshot during a membership change, and a crash before or after it is durable",
             )

@@ -2,76 +2,103 @@
 
 use super::*;
 
-/// Each message has a way of its own.
-pub(super) fn disorder() -> Vec<Configuration> {
-    let unordered = |world| Configuration { network: Network::Unordered, ..world };
-    let base = |name, reason| unordered(Configuration::base(name, reason));
-    let pair = |name, reason| unordered(Configuration::pair(name, reason));
+/// The configurations of this module, in order.
+pub(super) fn all() -> Vec<Configuration> {
+    flatten([appends_and_reads(), duplicated_forwards(), flow_control(), votes(), late_duplicates()])
+}
+
+/// The defaults, on links that reorder packets.
+fn unordered(name: &'static str, reason: &'static str) -> Configuration {
+    Configuration { network: Network::Unordered, ..base(name, reason) }
+}
+
+/// Two voters, on links that reorder packets.
+fn unordered_pair(name: &'static str, reason: &'static str) -> Configuration {
+    Configuration { network: Network::Unordered, ..pair(name, reason) }
+}
+
+/// Appends, read confirmations and their responses arrive late, twice or never.
+fn appends_and_reads() -> Vec<Configuration> {
     vec![
         Configuration {
             set: Set::Quick,
             budgets: Counts::of(&[(Proposals, 1), (Duplicates, 1), (Drops, 1), (Heartbeats, 1)]),
             shows: &[ClientIsAnswered],
             converge_every: 16,
-            ..base("quick-duplicates", "one duplicated message and one lost message")
+            ..unordered("quick-duplicates", "one duplicated message and one lost message")
         },
         Configuration {
             sync: DiskSync::Explicit,
             budgets: Counts::of(&[(Proposals, 2), (Duplicates, 1), (Heartbeats, 1)]),
             shows: &[ClientIsAnswered],
-            ..pair("quick-late-answers", "append responses reach the leader duplicated and out of order")
+            ..unordered_pair(
+                "quick-late-answers",
+                "append responses reach the leader duplicated and out of order",
+            )
         },
         Configuration {
             set: Set::Quick,
             sync: DiskSync::Explicit,
             budgets: Counts::of(&[(Proposals, 1), (Duplicates, 1), (Crashes, 1)]),
             shows: &[ClientIsAnswered, UnsyncedWritesLost],
-            ..base("quick-disorderly-crash", "messages sent before a crash arrive after it, possibly twice")
+            ..unordered(
+                "quick-disorderly-crash",
+                "messages sent before a crash arrive after it, possibly twice",
+            )
         },
         Configuration {
             together: 2,
             budgets: Counts::of(&[(Proposals, 2), (Duplicates, 1), (Compactions, 1)]),
             shows: &[PurgedSentAgain],
-            ..pair(
+            ..unordered_pair(
                 "quick-late-append",
                 "a duplicate append reaches a follower that has compacted its entries",
             )
         },
         Configuration {
             set: Set::Quick,
-            // Nobody is told at once what is committed, so that a snapshot looks newer than the log.
+            // Followers learn the commit index late, so a snapshot can look newer than their log.
             limits: Limits { eager_commit: false, ..Limits::default() },
             budgets: Counts::of(&[(Proposals, 3), (Duplicates, 1), (Compactions, 1)]),
             prelude: vec![Action::Propose { at: 0 }],
             shows: &[SnapshotInstalled, AppendRefused],
-            ..base("quick-needless-snapshot", "a snapshot reaches a follower whose log is already past it")
+            ..unordered(
+                "quick-needless-snapshot",
+                "a snapshot reaches a follower whose log is already past it",
+            )
         },
         Configuration {
             ask_anybody: true,
             budgets: Counts::of(&[(Proposals, 2), (Reads, 1), (Duplicates, 1)]),
             prelude: vec![Action::Propose { at: 0 }],
             shows: &[ReadServed, ReadServedAtFollower],
-            ..base("disorderly-reads", "read confirmations that are duplicated, delayed or reordered")
+            ..unordered("disorderly-reads", "read confirmations that are duplicated, delayed or reordered")
         },
         Configuration {
             set: Set::Deep,
             budgets: Counts::of(&[(Proposals, 2), (Duplicates, 1), (Drops, 1), (Heartbeats, 1)]),
             shows: &[ClientIsAnswered, AppendRefused],
-            ..base("duplicates", "appends and responses that are duplicated, lost and reordered")
+            ..unordered("duplicates", "appends and responses that are duplicated, lost and reordered")
         },
+    ]
+}
+
+/// A forwarded request arrives twice, and the leader must not propose it twice.
+fn duplicated_forwards() -> Vec<Configuration> {
+    vec![
         Configuration {
             set: Set::Quick,
             ask_anybody: true,
             budgets: Counts::of(&[(Proposals, 1), (Duplicates, 2), (Heartbeats, 1)]),
             shows: &[ClientIsAnswered],
-            ..base("doubled-forwards", "a duplicated forwarded request is proposed once")
+            ..unordered("doubled-forwards", "a duplicated forwarded request is proposed once")
         },
         Configuration {
             ask_anybody: true,
             limits: Limits { remembered_forwards_max: 1, ..Limits::default() },
             budgets: Counts::of(&[(Proposals, 2), (Duplicates, 2)]),
             shows: &[ClientIsAnswered],
-            ..pair(
+            ..unordered_pair(
                 "quick-forgotten-forwards",
                 "a duplicate of a forwarded request that the leader no longer remembers",
             )
@@ -87,7 +114,7 @@ pub(super) fn disorder() -> Vec<Configuration> {
                  duplicate Forward n1→n0",
             ),
             shows: &[ClientIsAnswered],
-            ..pair(
+            ..unordered_pair(
                 "quick-three-forwards",
                 "a duplicate of one of three forwarded requests, when the leader remembers one",
             )
@@ -96,7 +123,7 @@ pub(super) fn disorder() -> Vec<Configuration> {
             ask_anybody: true,
             budgets: Counts::of(&[(Proposals, 1), (Duplicates, 1), (Crashes, 1), (Elections, 1)]),
             shows: &[ClientIsAnswered, LeaderElected],
-            ..pair(
+            ..unordered_pair(
                 "quick-forward-and-crash",
                 "a duplicate of a forwarded request reaches a leader that has restarted",
             )
@@ -106,18 +133,24 @@ pub(super) fn disorder() -> Vec<Configuration> {
             limits: Limits { unapplied_entries_max: 1, ..Limits::default() },
             budgets: Counts::of(&[(Proposals, 2), (Duplicates, 1)]),
             shows: &[RefusedAsBusy, ClientIsAnswered],
-            ..pair("quick-busy-forwards", "a duplicate of a forwarded request that a busy leader has refused")
+            ..unordered_pair(
+                "quick-busy-forwards",
+                "a duplicate of a forwarded request that a busy leader has refused",
+            )
         },
+    ]
+}
+
+/// The limits on the size of appends and on appends in flight, with lost messages. These links keep their order.
+fn flow_control() -> Vec<Configuration> {
+    vec![
         Configuration {
             limits: Limits { append_entries_max: 1, inflight_appends_max: 2, ..Limits::default() },
             budgets: Counts::of(&[(Proposals, 4), (Drops, 1), (Heartbeats, 1)]),
-            // Until a follower has answered once it is sent one append at a time.
+            // A leader sends one append at a time until the follower has responded once.
             prelude: vec![Action::Propose { at: 0 }],
             shows: &[ClientIsAnswered],
-            ..Configuration::pair(
-                "quick-window",
-                "an append response is lost, and the next one acknowledges two appends",
-            )
+            ..pair("quick-window", "an append response is lost, and the next one acknowledges two appends")
         },
         Configuration {
             set: Set::Quick,
@@ -134,19 +167,19 @@ pub(super) fn disorder() -> Vec<Configuration> {
             ),
             shows: &[SnapshotInstalled],
             converge_every: 1,
-            ..Configuration::base(
+            ..base(
                 "quick-compacted-window",
                 "the next entries to send are compacted while an append is unacknowledged",
             )
         },
         Configuration {
-            // Two entries have 36 bytes.
+            // Two entries take 36 bytes.
             limits: Limits { append_bytes_max: 40, ..Limits::default() },
             together: 3,
             budgets: Counts::of(&[(Proposals, 6), (Drops, 1), (Heartbeats, 1)]),
             prelude: vec![Action::Propose { at: 0 }],
             shows: &[SeveralInOneAppend, ClientIsAnswered],
-            ..Configuration::pair("quick-two-of-three", "three entries, of which two fit into an append")
+            ..pair("quick-two-of-three", "three entries, of which two fit into an append")
         },
         Configuration {
             limits: Limits { append_entries_max: 1, inflight_bytes_max: 20, ..Limits::default() },
@@ -154,17 +187,23 @@ pub(super) fn disorder() -> Vec<Configuration> {
             changes: &[&[MemberChange::AddLearner(NodeId(1))]],
             prelude: vec![Action::Propose { at: 0 }],
             shows: &[ClientIsAnswered],
-            ..Configuration::pair(
+            ..pair(
                 "quick-byte-window",
                 "a small and a large append against the limit of bytes in flight, with one loss",
             )
         },
+    ]
+}
+
+/// Votes arrive late or twice.
+fn votes() -> Vec<Configuration> {
+    vec![
         Configuration {
             set: Set::Deep,
             budgets: Counts::of(&[(Crashes, 3), (Elections, 2)]),
             prelude: all_restarted(3),
             shows: &[LeaderElected, SplitVote, StaleMessage],
-            ..base("late-votes", "votes that arrive in a later term")
+            ..unordered("late-votes", "votes that arrive in a later term")
         },
         Configuration {
             set: Set::Deep,
@@ -175,8 +214,14 @@ pub(super) fn disorder() -> Vec<Configuration> {
             budgets: Counts::of(&[(Crashes, 4), (Elections, 2), (Duplicates, 2)]),
             prelude: all_restarted(4),
             shows: &[LeaderElected, SplitVote],
-            ..base("double-votes", "two duplicated messages in elections among four voters")
+            ..unordered("double-votes", "two duplicated messages in elections among four voters")
         },
+    ]
+}
+
+/// A duplicate arrives after its receiver has moved on: after other forwards, a compaction or a removal.
+fn late_duplicates() -> Vec<Configuration> {
+    vec![
         Configuration {
             ask_anybody: true,
             together: 3,
@@ -187,7 +232,7 @@ pub(super) fn disorder() -> Vec<Configuration> {
                  duplicate Forward n1→n0",
             ),
             shows: &[ClientIsAnswered],
-            ..pair(
+            ..unordered_pair(
                 "quick-two-remembered",
                 "a duplicate of one of three forwarded requests, when the leader remembers two",
             )
@@ -196,7 +241,7 @@ pub(super) fn disorder() -> Vec<Configuration> {
             together: 3,
             budgets: Counts::of(&[(Proposals, 3), (Duplicates, 1), (Compactions, 1)]),
             shows: &[PurgedSentAgain, SeveralInOneAppend],
-            ..pair(
+            ..unordered_pair(
                 "quick-late-long-append",
                 "a duplicate append of three entries reaches a follower that has compacted them",
             )
@@ -207,7 +252,7 @@ pub(super) fn disorder() -> Vec<Configuration> {
             changes: &[&[MemberChange::Remove(NodeId(1))]],
             prelude: vec![Action::Propose { at: 0 }],
             shows: &[ClientIsAnswered],
-            ..pair(
+            ..unordered_pair(
                 "quick-farewell-copy",
                 "a duplicate of a request forwarded by a member that has since been removed",
             )

@@ -2,8 +2,8 @@
 
 use super::*;
 
-/// Who led, and was cut off, holds an entry which nobody else has, and nobody hears a leader any more.
-fn overtaken() -> Vec<Action> {
+/// The leader is cut off with an entry that the others lack. Both followers stop trusting it, and it checks its quorum.
+fn isolated_leader() -> Vec<Action> {
     vec![
         Action::Partition { id: 0 },
         Action::Propose { at: 0 },
@@ -13,10 +13,13 @@ fn overtaken() -> Vec<Action> {
     ]
 }
 
-/// Over terms: who leads, and what a crash leaves.
-pub(super) fn elections() -> Vec<Configuration> {
-    let base = Configuration::base;
-    let pair = Configuration::pair;
+/// The configurations of this module, in order.
+pub(super) fn all() -> Vec<Configuration> {
+    flatten([campaigns(), durable_state(), five_members(), figure_8(), slow_disks(), symmetric()])
+}
+
+/// Competing campaigns after a cold start, and the election that replaces a partitioned leader.
+fn campaigns() -> Vec<Configuration> {
     vec![
         Configuration {
             set: Set::Quick,
@@ -74,6 +77,12 @@ pub(super) fn elections() -> Vec<Configuration> {
             one_stays_deaf: true,
             ..base("pre-vote", "a partitioned leader and its successor, with pre-vote and check-quorum")
         },
+    ]
+}
+
+/// Elections that depend on what each member has kept: its term, vote, log and commit index.
+fn durable_state() -> Vec<Configuration> {
+    vec![
         Configuration {
             set: Set::Quick,
             sync: DiskSync::Explicit,
@@ -102,6 +111,12 @@ pub(super) fn elections() -> Vec<Configuration> {
             shows: &[LeaderElected, DeposedByCheckQuorum],
             ..pair("two", "two voters: one has the longer log, the other the higher term")
         },
+    ]
+}
+
+/// Five members, whose partitions can leave a minority with its own leader or candidate.
+fn five_members() -> Vec<Configuration> {
+    vec![
         Configuration {
             set: Set::Quick,
             replicas: 5,
@@ -114,7 +129,7 @@ pub(super) fn elections() -> Vec<Configuration> {
                 (Duplicates, 2),
             ]),
             prelude: [
-                divided(&[0, 1, 2], &[3, 4]),
+                cut_between(&[0, 1, 2], &[3, 4]),
                 vec![
                     Action::Propose { at: 0 },
                     Action::Fire { id: 3, timer: Timer::LeaderFresh },
@@ -143,7 +158,7 @@ pub(super) fn elections() -> Vec<Configuration> {
                 (Heartbeats, 1),
             ]),
             prelude: [
-                divided(&[0, 1], &[2, 3, 4]),
+                cut_between(&[0, 1], &[2, 3, 4]),
                 vec![
                     Action::Fire { id: 2, timer: Timer::LeaderFresh },
                     Action::Fire { id: 3, timer: Timer::LeaderFresh },
@@ -162,7 +177,7 @@ pub(super) fn elections() -> Vec<Configuration> {
             limits: Limits { eager_commit: false, ..Limits::default() },
             budgets: Counts::of(&[(Proposals, 2), (Cuts, 6), (Staleness, 2), (Elections, 1)]),
             prelude: [
-                divided(&[0], &[2, 3, 4]),
+                cut_between(&[0], &[2, 3, 4]),
                 vec![
                     Action::Fire { id: 2, timer: Timer::LeaderFresh },
                     Action::Fire { id: 3, timer: Timer::LeaderFresh },
@@ -172,6 +187,12 @@ pub(super) fn elections() -> Vec<Configuration> {
             shows: &[TwoLeadersOfDifferentTerms, SuffixOverwritten],
             ..base("bridge", "five members, one of which hears both the old leader and its successor")
         },
+    ]
+}
+
+/// Figure 8 of the Raft paper: a leader must not commit an earlier term's entry by counting replicas.
+fn figure_8() -> Vec<Configuration> {
+    vec![
         Configuration {
             set: Set::Quick,
             budgets: Counts::of(&[
@@ -182,7 +203,7 @@ pub(super) fn elections() -> Vec<Configuration> {
                 (QuorumChecks, 1),
             ]),
             limits: Limits { append_entries_max: 1, ..Limits::default() },
-            prelude: overtaken(),
+            prelude: isolated_leader(),
             shows: &[SuffixOverwritten, EarlierTermCommitted, TwoLeadersOfDifferentTerms],
             ..base(
                 "figure-8",
@@ -199,10 +220,16 @@ pub(super) fn elections() -> Vec<Configuration> {
                 (QuorumChecks, 1),
             ]),
             limits: Limits { append_entries_max: 1, ..Limits::default() },
-            prelude: overtaken(),
+            prelude: isolated_leader(),
             shows: &[SuffixOverwritten, EarlierTermCommitted, TwoLeadersOfDifferentTerms],
             ..base("deep-figure-8", "Raft's Figure 8 with a third election")
         },
+    ]
+}
+
+/// Votes and conflicting logs on slow disks, where a crash can lose the latest writes.
+fn slow_disks() -> Vec<Configuration> {
+    vec![
         Configuration {
             sync: DiskSync::Explicit,
             budgets: Counts::of(&[(Crashes, 4), (Elections, 2)]),
@@ -243,7 +270,7 @@ pub(super) fn elections() -> Vec<Configuration> {
                 (QuorumChecks, 1),
                 (Heartbeats, 2),
             ]),
-            // Its successor has not heard of it for long, and begins with the first entry again.
+            // The new leader's quorum check finds n0 silent, so it probes n0 again from the first entry.
             prelude: vec![
                 Action::Propose { at: 0 },
                 Action::Partition { id: 0 },
@@ -272,6 +299,12 @@ pub(super) fn elections() -> Vec<Configuration> {
                 "of the two reachable voters, one has the longer log and the other the higher term",
             )
         },
+    ]
+}
+
+/// Cold starts, explored up to a permutation of member ids.
+fn symmetric() -> Vec<Configuration> {
+    vec![
         Configuration {
             set: Set::Quick,
             symmetry: true,

@@ -2,16 +2,26 @@
 
 use super::*;
 
-/// A follower gives way to somebody new.
-const ONE_FOR_ANOTHER: &[&[MemberChange]] = &[
+/// Adds a learner, then promotes it and removes a follower in one change.
+const REPLACE_FOLLOWER: &[&[MemberChange]] = &[
     &[MemberChange::AddLearner(NodeId(3))],
     &[MemberChange::Promote(NodeId(3)), MemberChange::Remove(NodeId(2))],
 ];
 
-/// One voter for another, or most of them, and whoever leads meanwhile.
-pub(super) fn joint() -> Vec<Configuration> {
-    let base = Configuration::base;
-    let pair = Configuration::pair;
+/// The configurations of this module, in order.
+pub(super) fn all() -> Vec<Configuration> {
+    flatten([
+        replacements(),
+        replacements_with_a_deaf_member(),
+        rival_leaders(),
+        interrupted_changes(),
+        first_changes(),
+        superseded_leaders(),
+    ])
+}
+
+/// One change promotes a learner and removes one or two voters.
+fn replacements() -> Vec<Configuration> {
     vec![
         Configuration {
             replicas: 4,
@@ -20,7 +30,7 @@ pub(super) fn joint() -> Vec<Configuration> {
                 &[MemberChange::AddLearner(NodeId(3))],
                 &[MemberChange::Promote(NodeId(3)), MemberChange::Remove(NodeId(0))],
             ],
-            // Fewer messages: a commit index is told with the next append.
+            // The commit index travels with the next append, which saves messages.
             limits: Limits { eager_commit: false, ..Limits::default() },
             prelude: vec![Action::Propose { at: 0 }, Action::Change { at: 0 }],
             shows: &[JointLeaderOutside, LearnerPromoted, LeaderRemoved, LeaderElected],
@@ -53,11 +63,17 @@ pub(super) fn joint() -> Vec<Configuration> {
             shows: &[LearnerPromoted],
             ..base("quick-joint-in-flight", "an entry is being replicated when a change removes most voters")
         },
+    ]
+}
+
+/// A voter is replaced, and the cluster must converge although one member receives nothing.
+fn replacements_with_a_deaf_member() -> Vec<Configuration> {
+    vec![
         Configuration {
             set: Set::Quick,
             replicas: 4,
             budgets: Counts::of(&[(Proposals, 1), (Changes, 2)]),
-            changes: ONE_FOR_ANOTHER,
+            changes: REPLACE_FOLLOWER,
             prelude: vec![Action::Propose { at: 0 }, Action::Change { at: 0 }],
             shows: &[LearnerPromoted],
             one_stays_deaf: true,
@@ -72,7 +88,7 @@ pub(super) fn joint() -> Vec<Configuration> {
             replicas: 4,
             budgets: Counts::of(&[(Proposals, 2), (Changes, 2), (Partitions, 1), (Elections, 1)]),
             limits: Limits { append_entries_max: 1, inflight_appends_max: 1, ..Limits::default() },
-            changes: ONE_FOR_ANOTHER,
+            changes: REPLACE_FOLLOWER,
             prelude: vec![Action::Propose { at: 0 }, Action::Change { at: 0 }],
             opening: actions(
                 "change members at n0
@@ -93,6 +109,12 @@ pub(super) fn joint() -> Vec<Configuration> {
                 "only the outgoing voter has the last entry of a leader that fails permanently",
             )
         },
+    ]
+}
+
+/// The outgoing voters elect their own leader while the first leader is in the joint phase.
+fn rival_leaders() -> Vec<Configuration> {
+    vec![
         Configuration {
             set: Set::Quick,
             replicas: 4,
@@ -105,7 +127,8 @@ pub(super) fn joint() -> Vec<Configuration> {
                 (Elections, 2),
             ]),
             changes: REPLACEMENT,
-            // Both leaders are there when it begins: one knows of the joint phase, the other was elected without it.
+            // The search starts with two leaders. One is in the joint phase, and the other was elected without the
+            // joint entry.
             prelude: vec![
                 Action::Propose { at: 0 },
                 Action::Change { at: 0 },
@@ -131,7 +154,7 @@ pub(super) fn joint() -> Vec<Configuration> {
                 Action::Change { at: 0 },
                 Action::Fire { id: 2, timer: Timer::LeaderFresh },
             ],
-            // Who stays has heard of the change, and those who leave have another leader.
+            // The incoming voter has the joint entry, while the outgoing voters have elected another leader.
             opening: actions(
                 "change members at n0
                  deliver AppendEntries n0→n3
@@ -148,7 +171,7 @@ pub(super) fn joint() -> Vec<Configuration> {
             )
         },
         Configuration {
-            // One proposal, before the change: with a second there are more than thirty times as many states.
+            // The only proposal precedes the change. A second one would multiply the states by more than thirty.
             replicas: 4,
             budgets: Counts::of(&[(Proposals, 1), (Changes, 2), (Staleness, 1), (Elections, 1)]),
             changes: REPLACEMENT,
@@ -163,6 +186,12 @@ pub(super) fn joint() -> Vec<Configuration> {
                 "one change removes most voters, so only the joint phase links the old and new quorums",
             )
         },
+    ]
+}
+
+/// The leader crashes or loses its quorum in the middle of a change.
+fn interrupted_changes() -> Vec<Configuration> {
+    vec![
         Configuration {
             sync: DiskSync::Explicit,
             budgets: Counts::of(&[
@@ -176,7 +205,7 @@ pub(super) fn joint() -> Vec<Configuration> {
             ]),
             changes: &[&[MemberChange::Remove(NodeId(0))]],
             prelude: vec![Action::Propose { at: 0 }],
-            // The end of the joint phase is lost, and before that a heartbeat tells that its beginning is committed.
+            // The entry that ends the joint phase is lost, but a heartbeat tells n1 that the joint entry is committed.
             opening: actions(
                 "change members at n0
                  sync 1 of n0
@@ -222,35 +251,46 @@ pub(super) fn joint() -> Vec<Configuration> {
                 "a leader hears from the incoming voters, but not from an outgoing majority",
             )
         },
-        two_come("two-come", "two voters join a single voter, which crashes before syncing the change", ""),
+        two_join("two-come", "two voters join a single voter, which crashes before syncing the change", ""),
         Configuration {
             set: Set::Quick,
-            ..two_come(
+            ..two_join(
                 "quick-two-come",
                 "like two-come, starting after the original voter has been re-elected",
                 "restart n0\n fire Election of n0\n sync 1 of n0",
             )
         },
-        Configuration {
-            set: Set::Quick,
-            replicas: 2,
-            founders: 1,
-            budgets: Counts::of(&[(Changes, 3), (Transfers, 1)]),
-            changes: &[
-                &[MemberChange::AddLearner(NodeId(1))],
-                &[MemberChange::AddLearner(NodeId(1))],
-                &[MemberChange::Promote(NodeId(1))],
-            ],
-            // The first is refused, and lets the leader commit something, on which the others can build.
-            prelude: vec![
-                Action::Change { at: 0 },
-                Action::Change { at: 0 },
-                Action::Change { at: 0 },
-                Action::Transfer { from: 0, to: 1 },
-            ],
-            converge_every: 1,
-            ..base("quick-first-change", "membership changes before the first proposal")
-        },
+    ]
+}
+
+/// Membership changes at a leader that has not committed in its term yet.
+fn first_changes() -> Vec<Configuration> {
+    vec![Configuration {
+        set: Set::Quick,
+        replicas: 2,
+        founders: 1,
+        budgets: Counts::of(&[(Changes, 3), (Transfers, 1)]),
+        changes: &[
+            &[MemberChange::AddLearner(NodeId(1))],
+            &[MemberChange::AddLearner(NodeId(1))],
+            &[MemberChange::Promote(NodeId(1))],
+        ],
+        // The leader refuses the first change, but then commits an entry in its term, which allows the later
+        // changes.
+        prelude: vec![
+            Action::Change { at: 0 },
+            Action::Change { at: 0 },
+            Action::Change { at: 0 },
+            Action::Transfer { from: 0, to: 1 },
+        ],
+        converge_every: 1,
+        ..base("quick-first-change", "membership changes before the first proposal")
+    }]
+}
+
+/// Another member takes over while the leader that began a change still believes that it leads.
+fn superseded_leaders() -> Vec<Configuration> {
+    vec![
         Configuration {
             budgets: Counts::of(&[(Proposals, 2), (Reads, 1), (Changes, 1), (Elections, 1)]),
             changes: &[&[MemberChange::Remove(NodeId(0))]],
@@ -274,7 +314,7 @@ pub(super) fn joint() -> Vec<Configuration> {
             changes: &[&[MemberChange::Remove(NodeId(1)), MemberChange::Remove(NodeId(2))]],
             prelude: actions("propose at n0\n partition n0\n change members at n0\n fire LeaderFresh of n2"),
             shows: &[TwoLeadersOfDifferentTerms, StaleReadRefused],
-            ..Configuration::base(
+            ..base(
                 "quick-sole-voter-reads",
                 "a read at a leader that is becoming the only voter, while the others elect a new leader",
             )
@@ -289,12 +329,12 @@ pub(super) fn joint() -> Vec<Configuration> {
             ],
             prelude: [
                 actions("propose at n0\n change members at n0"),
-                divided(&[0, 3], &[1, 2]),
+                cut_between(&[0, 3], &[1, 2]),
                 actions("change members at n0\n fire LeaderFresh of n2"),
             ]
             .concat(),
             shows: &[TwoLeadersOfDifferentTerms, SuffixOverwritten],
-            ..Configuration::base(
+            ..base(
                 "quick-swap",
                 "a voter is replaced while the old and the new majority are partitioned from each other",
             )
@@ -302,8 +342,9 @@ pub(super) fn joint() -> Vec<Configuration> {
     ]
 }
 
-/// Two voters join the only one, and elect one of them while that has crashed; then this happens.
-fn two_come(name: &'static str, reason: &'static str, then: &str) -> Configuration {
+/// The only voter promotes two learners and crashes before it syncs that change. One of the new voters starts to
+/// campaign, and the setup steps in `then` follow.
+fn two_join(name: &'static str, reason: &'static str, then: &str) -> Configuration {
     Configuration {
         founders: 1,
         sync: DiskSync::Explicit,
@@ -327,6 +368,6 @@ fn two_come(name: &'static str, reason: &'static str, then: &str) -> Configurati
             actions(then),
         ]
         .concat(),
-        ..Configuration::base(name, reason)
+        ..base(name, reason)
     }
 }

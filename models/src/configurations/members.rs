@@ -2,10 +2,25 @@
 
 use super::*;
 
-/// Members come and go, as operators want it.
-pub(super) fn members() -> Vec<Configuration> {
-    let base = Configuration::base;
-    let pair = Configuration::pair;
+/// The configurations of this module, in order.
+pub(super) fn all() -> Vec<Configuration> {
+    flatten([
+        basic_changes(),
+        lost_changes(),
+        last_voter(),
+        joining_and_leaving(),
+        promotions_with_failures(),
+        quorum_sizes(),
+        leader_removals(),
+        successive_changes(),
+        changes_with_clients(),
+        removed_members(),
+        changes_with_crashes_or_reads(),
+    ])
+}
+
+/// A learner is promoted, a leader removes itself, and invalid changes are refused.
+fn basic_changes() -> Vec<Configuration> {
     vec![
         Configuration {
             set: Set::Quick,
@@ -43,7 +58,7 @@ pub(super) fn members() -> Vec<Configuration> {
         },
         Configuration {
             budgets: Counts::of(&[(Proposals, 2), (Changes, 3), (Heartbeats, 1)]),
-            // Nobody would be left, who is asked for is not there, and nothing would change.
+            // The first change would leave no voter, the second names a non-member, and the third would change nothing.
             changes: &[
                 &[MemberChange::Remove(NodeId(0)), MemberChange::Remove(NodeId(1))],
                 &[MemberChange::Remove(NodeId(2))],
@@ -53,6 +68,12 @@ pub(super) fn members() -> Vec<Configuration> {
             shows: &[ClientIsAnswered],
             ..pair("quick-refused-changes", "invalid membership changes have no effect")
         },
+    ]
+}
+
+/// A cut-off leader appends a change, which its successor's log overwrites.
+fn lost_changes() -> Vec<Configuration> {
+    vec![
         Configuration {
             set: Set::Quick,
             budgets: Counts::of(&[
@@ -63,8 +84,8 @@ pub(super) fn members() -> Vec<Configuration> {
                 (Elections, 1),
             ]),
             changes: &[&[MemberChange::Remove(NodeId(2))]],
-            // What a leader that was cut off has asked for lies beyond the end of the log that replaces its own.
-            prelude: unheard_change(),
+            // The cut-off leader's change lies beyond the end of the log that replaces its own.
+            prelude: isolated_change(),
             shows: &[SuffixOverwritten],
             ..base("quick-lost-change", "a membership change that only a deposed leader has in its log")
         },
@@ -93,6 +114,12 @@ pub(super) fn members() -> Vec<Configuration> {
                 "a membership change is overwritten by an entry that may never commit",
             )
         },
+    ]
+}
+
+/// A removal leaves a single member, which must go on alone.
+fn last_voter() -> Vec<Configuration> {
+    vec![
         Configuration {
             set: Set::Quick,
             replicas: 2,
@@ -110,7 +137,7 @@ pub(super) fn members() -> Vec<Configuration> {
             ]),
             changes: &[&[MemberChange::AddLearner(NodeId(1))], &[MemberChange::Remove(NodeId(1))]],
             prelude: vec![Action::Propose { at: 0 }, Action::Change { at: 0 }],
-            // The learner has what the only voter lost.
+            // The learner holds an entry that the only voter lost in its crash.
             opening: actions(
                 "propose at n0
                  deliver AppendEntries n0→n1
@@ -148,7 +175,14 @@ pub(super) fn members() -> Vec<Configuration> {
                 "the last voter elects itself and crashes before syncing its vote",
             )
         },
-        // As many states as above, since nobody can tell from a member whether it was a founder.
+    ]
+}
+
+/// The same member joins and leaves, in either order, with crashes.
+fn joining_and_leaving() -> Vec<Configuration> {
+    vec![
+        // This has as many states as `quick-last-voter-crash`, because a member's state does not show whether it
+        // bootstrapped the cluster.
         Configuration {
             founders: 1,
             sync: DiskSync::Explicit,
@@ -192,6 +226,12 @@ pub(super) fn members() -> Vec<Configuration> {
                 "a removed member is added again, and its vote is needed before it knows that",
             )
         },
+    ]
+}
+
+/// A learner is promoted while other members crash or are cut off.
+fn promotions_with_failures() -> Vec<Configuration> {
+    vec![
         Configuration {
             replicas: 4,
             founders: 3,
@@ -255,6 +295,12 @@ pub(super) fn members() -> Vec<Configuration> {
             converge_every: 1,
             ..base("quick-follower-replaced", "the follower of two voters is replaced, with a crash")
         },
+    ]
+}
+
+/// The quorum must follow the voters as their number changes, and must never count learners.
+fn quorum_sizes() -> Vec<Configuration> {
+    vec![
         Configuration {
             set: Set::Quick,
             budgets: Counts::of(&[(Proposals, 1), (Changes, 1), (Staleness, 1), (Elections, 1)]),
@@ -306,7 +352,7 @@ pub(super) fn members() -> Vec<Configuration> {
             changes: &[&[MemberChange::AddLearner(NodeId(3)), MemberChange::AddLearner(NodeId(4))]],
             prelude: [
                 vec![Action::Propose { at: 0 }, Action::Change { at: 0 }],
-                divided(&[0, 3, 4], &[1, 2]),
+                cut_between(&[0, 3, 4], &[1, 2]),
                 vec![
                     Action::Fire { id: 2, timer: Timer::LeaderFresh },
                     Action::Fire { id: 1, timer: Timer::Election },
@@ -316,6 +362,12 @@ pub(super) fn members() -> Vec<Configuration> {
             shows: &[TwoLeadersOfDifferentTerms, StaleReadRefused],
             ..base("quick-learners-confirm", "a read at a deposed leader that can reach only learners")
         },
+    ]
+}
+
+/// A leader removes itself, and a successor finishes the change.
+fn leader_removals() -> Vec<Configuration> {
+    vec![
         Configuration {
             set: Set::Quick,
             budgets: Counts::of(&[
@@ -353,6 +405,12 @@ pub(super) fn members() -> Vec<Configuration> {
             shows: &[JointLeaderOutside, LeaderRemoved, LeaderElected],
             ..base("removal", "a leader removes itself, and a successor is elected during the change")
         },
+    ]
+}
+
+/// Two changes in a row: two learners are added, or two voters are removed.
+fn successive_changes() -> Vec<Configuration> {
+    vec![
         Configuration {
             set: Set::Quick,
             replicas: 4,
@@ -393,6 +451,12 @@ pub(super) fn members() -> Vec<Configuration> {
                 "a removal before the leader's first commit is refused, and the next leader removes another voter",
             )
         },
+    ]
+}
+
+/// Client requests while members are demoted, added as learners or removed.
+fn changes_with_clients() -> Vec<Configuration> {
+    vec![
         Configuration {
             budgets: Counts::of(&[(Proposals, 2), (Reads, 1), (Changes, 1), (GiveUps, 2)]),
             changes: &[&[MemberChange::AddLearner(NodeId(1))]],
@@ -437,6 +501,12 @@ pub(super) fn members() -> Vec<Configuration> {
             shows: &[LeaderRemoved, LeaderElected],
             ..pair("quick-left-behind", "a leader removes itself while forwarded requests are pending")
         },
+    ]
+}
+
+/// A removed member goes on campaigning or reading, because it has not learned of its removal.
+fn removed_members() -> Vec<Configuration> {
+    vec![
         Configuration {
             network: Network::Unordered,
             sync: DiskSync::Explicit,
@@ -450,7 +520,7 @@ pub(super) fn members() -> Vec<Configuration> {
             ]),
             changes: &[&[MemberChange::Remove(NodeId(1))], &[MemberChange::AddLearner(NodeId(1))]],
             prelude: vec![Action::Propose { at: 0 }],
-            // The entry by which it left is on its way when it gets a snapshot, since it is to come back.
+            // n1 is added again and receives a snapshot while the entry that removed it is still in flight.
             opening: actions(
                 "change members at n0
                  sync 1 of n0
@@ -489,6 +559,12 @@ pub(super) fn members() -> Vec<Configuration> {
                 "a read at a removed member waits for entries that the leader will no longer send",
             )
         },
+    ]
+}
+
+/// A crash or a read at any point of a change, among three or four members.
+fn changes_with_crashes_or_reads() -> Vec<Configuration> {
+    vec![
         Configuration {
             sync: DiskSync::Explicit,
             budgets: Counts::of(&[(Changes, 1), (Crashes, 1), (Staleness, 1), (Elections, 1)]),

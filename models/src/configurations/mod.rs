@@ -8,6 +8,7 @@ mod disorder;
 mod elections;
 mod joint;
 mod members;
+mod replication;
 mod simulation;
 mod snapshot_races;
 mod snapshots;
@@ -22,147 +23,112 @@ use crate::inputs::commands::{Command, DELETE, NESTED, OPEN_SESSION, tagged};
 use crate::inputs::requests;
 use crate::properties::witnesses::Witness;
 
-/// When a write is durable.
+/// When a disk write becomes durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum DiskSync {
-    /// Within the step that asked for it.
+    /// In the step that issues the write.
     Instant,
-    /// When an action says so, any number of the oldest writes at a time.
+    /// At an [`Action::Sync`], which completes any number of the oldest pending writes.
     Explicit,
 }
 
-/// How links behave.
+/// The order in which a link delivers packets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Network {
-    /// In order; a cut loses what is on the link.
+    /// In the order of sending. Cutting a link drops the packets on it.
     Fifo,
     /// In any order.
     Unordered,
 }
 
-/// Which runs a configuration is part of; a larger set holds the smaller ones.
+/// The set that a configuration runs in. Each set includes the ones declared before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Set {
-    /// Every test run: seconds.
+    /// Small configurations, which a test also runs.
     Quick,
-    /// Every change that is merged: minutes.
+    /// The configurations that CI checks for every merge.
     Ci,
-    /// From time to time: much of an hour.
+    /// The largest configurations that can be exhausted.
     Deep,
-    /// Too large to be exhausted: for random walks, and no part of any other set.
+    /// Configurations that are too large to exhaust. Only random walks use them.
     Simulation,
 }
 
-/// The most reads of a model.
+/// The maximum number of reads on one path.
 pub const READS_MAX: usize = 4;
-/// The number of the proposal by which convergence is shown to go on.
+/// The number of the extra proposal that the convergence check commits to show that the cluster makes progress.
 pub const LAST_PROPOSAL: u8 = 15;
-/// A search that ends has judged [convergence](crate::direct::converge) from every state, whatever its sample. That is for where it would
-/// not end, and for being quick to find what is broken, which the smaller sets are for.
+/// The sampling interval of the [convergence](crate::direct::converge) check in the deep set. An exhausted search
+/// covers every state whatever the interval. The sample only catches searches that would never end and finds violations
+/// sooner, and the smaller sets do both.
 const DEEP_CONVERGE_EVERY: u64 = 1024;
-/// What it proposes.
+/// The command of [`LAST_PROPOSAL`].
 const LAST_COMMAND: Command = 26;
 
-/// A named, bounded world around the shipped code.
+/// A named instance of the direct model: a cluster, its budgets, its setup steps and its required witnesses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Configuration {
-    /// Its name.
+    /// The name on the command line and in traces.
     pub name: &'static str,
-    /// Why it exists.
+    /// What the configuration explores, as `cargo model list` prints it.
     pub reason: &'static str,
-    /// The smallest set that it is in.
+    /// The smallest set that includes the configuration.
     pub set: Set,
-    /// How many replicas.
+    /// The number of replicas.
     pub replicas: u8,
-    /// How many of them founded the cluster; the others wait with empty disks.
+    /// The number of replicas that bootstrap the cluster. The others start with empty disks and wait to be added.
     pub founders: u8,
-    /// When writes are durable.
+    /// When disk writes become durable.
     pub sync: DiskSync,
-    /// Applying, loading and writing snapshots wait for an action; otherwise they belong to the step that asks for them.
+    /// Whether applying entries, and loading and writing snapshots, are separate actions. Otherwise that work completes
+    /// in the step that requests it.
     pub late_work: bool,
-    /// Who crashed starts with all that it had applied; otherwise with its latest snapshot.
+    /// Whether a member restarts with everything that it had applied. Otherwise it restarts from its latest snapshot.
     pub keeps_commit: bool,
-    /// How links behave.
+    /// The order in which links deliver packets.
     pub network: Network,
-    /// Clients may ask any replica, which forwards to the leader; otherwise only a leader.
+    /// Whether clients may also send requests to followers, which forward them to the leader.
     pub ask_anybody: bool,
-    /// What may happen how often.
+    /// How often each kind of action may happen, including the setup steps.
     pub budgets: Counts,
-    /// States that differ only in who is who count as one; all members must begin equal.
+    /// Whether states that differ only by a permutation of member ids count as one. All members must start equal.
     pub symmetry: bool,
-    /// Leaders are asked to hand over to anybody, themselves and learners too; otherwise only to other voters.
+    /// Whether a leadership transfer may target any member, including a learner or the leader itself. Otherwise it
+    /// targets only other voters.
     pub any_successor: bool,
-    /// What the proposals ask for, in order; letters if there are none.
+    /// The commands of the proposals, in order. A proposal beyond this list puts a letter.
     pub commands: &'static [Command],
-    /// How many proposals a client asks for at once.
+    /// The number of proposals that a client submits in one batch.
     pub together: u8,
-    /// Convergence is judged once more for each member, as if it alone went on hearing nobody.
+    /// Whether the convergence check also runs once for each member, with that member unable to receive.
     pub one_stays_deaf: bool,
-    /// What operators ask for, in order and from the start again.
+    /// The membership changes that the operator requests, in order. The list repeats after its last change.
     pub changes: &'static [&'static [MemberChange]],
-    /// The limits of the replicas.
+    /// The replicas' flow-control limits.
     pub limits: Limits,
-    /// When replicas take snapshots by themselves.
+    /// When replicas take snapshots without an operator's request.
     pub snapshots: SnapshotPolicy,
-    /// What has happened when a run begins; after each of them everything has settled.
+    /// The first setup steps. The cluster quiesces after each of them.
     pub prelude: Vec<Action>,
-    /// What has happened then, one thing after the other: whatever else was on its way still is.
+    /// The setup steps after the prelude. The cluster does not quiesce, so their messages stay in flight.
     pub opening: Vec<Action>,
-    /// What an exhausted run must have met.
+    /// The witnesses that an exhausted run must reach.
     pub shows: &'static [Witness],
-    /// Convergence is judged from every healed and quiet state, and from one of this many others; 0 makes no run.
+    /// Convergence is checked from every healed, quiescent state, and from one in this many other states. 0 turns the
+    /// check off.
     pub converge_every: u64,
-    /// The distinct states and the transitions of an exhausted run, as they were last [reviewed](counts).
+    /// The [pinned](counts) numbers of distinct states and transitions of an exhausted run.
     pub pinned: Option<counts::Pinned>,
 }
 
 impl Configuration {
-    fn base(name: &'static str, reason: &'static str) -> Configuration {
-        Configuration {
-            name,
-            reason,
-            set: Set::Ci,
-            replicas: 3,
-            founders: 3,
-            sync: DiskSync::Instant,
-            late_work: false,
-            keeps_commit: false,
-            network: Network::Fifo,
-            ask_anybody: false,
-            budgets: Counts::default(),
-            symmetry: false,
-            any_successor: false,
-            commands: &[],
-            together: 1,
-            one_stays_deaf: false,
-            changes: &[],
-            limits: Limits::default(),
-            snapshots: SnapshotPolicy::default(),
-            prelude: Vec::new(),
-            opening: Vec::new(),
-            shows: &[],
-            converge_every: 32,
-            pinned: None,
-        }
-    }
-
-    /// Two members: so few states that convergence is judged from all of them.
-    fn pair(name: &'static str, reason: &'static str) -> Configuration {
-        Configuration {
-            set: Set::Quick,
-            replicas: 2,
-            founders: 2,
-            converge_every: 1,
-            ..Configuration::base(name, reason)
-        }
-    }
-
-    /// Itself, until the process ends: every state names it, and states outlive what made them. There are as many as runs.
+    /// Leaks a copy, because every state refers to its configuration and may outlive the search. The leak is small: a
+    /// run makes only a few copies.
     pub(crate) fn kept(&self) -> &'static Configuration {
         Box::leak(Box::new(self.clone()))
     }
 
-    /// What the `number`-th proposal asks for, from 1.
+    /// The command of proposal `number`, counted from 1.
     #[must_use]
     pub fn command(&self, number: u8) -> Command {
         if number == LAST_PROPOSAL {
@@ -171,20 +137,20 @@ impl Configuration {
         self.commands.get(usize::from(number) - 1).copied().unwrap_or(number)
     }
 
-    /// The command that a request asked for, if it was a proposal.
+    /// The command that `request` proposed, or `None` if it is not a proposal.
     #[must_use]
     pub fn asked(&self, request: RequestId) -> Option<Command> {
         let number = requests::proposal_of(request)?;
         Some(self.command(u8::try_from(number).expect("proposals are few")))
     }
 
-    /// The position in the list of the `number`-th change that an operator asks for, from 0.
+    /// The index in [`changes`](Configuration::changes) of the operator's change `number`, counted from 0.
     #[must_use]
     pub fn change(&self, number: usize) -> usize {
         number % self.changes.len()
     }
 
-    /// What a request asked to change, if it was about members.
+    /// The membership changes that `request` asked for. Empty for any other kind of request.
     #[must_use]
     pub fn asked_change(&self, request: RequestId) -> &'static [MemberChange] {
         requests::change_of(request).map_or(&[], |number| self.changes[self.change(number)])
@@ -194,6 +160,42 @@ impl Configuration {
 use Budget::*;
 use Witness::*;
 
+/// The defaults: three voters in the CI set, with instant disks, FIFO links and no budgets.
+fn base(name: &'static str, reason: &'static str) -> Configuration {
+    Configuration {
+        name,
+        reason,
+        set: Set::Ci,
+        replicas: 3,
+        founders: 3,
+        sync: DiskSync::Instant,
+        late_work: false,
+        keeps_commit: false,
+        network: Network::Fifo,
+        ask_anybody: false,
+        budgets: Counts::default(),
+        symmetry: false,
+        any_successor: false,
+        commands: &[],
+        together: 1,
+        one_stays_deaf: false,
+        changes: &[],
+        limits: Limits::default(),
+        snapshots: SnapshotPolicy::default(),
+        prelude: Vec::new(),
+        opening: Vec::new(),
+        shows: &[],
+        converge_every: 32,
+        pinned: None,
+    }
+}
+
+/// Two voters, in the quick set. There are so few states that convergence is checked from each one.
+fn pair(name: &'static str, reason: &'static str) -> Configuration {
+    Configuration { set: Set::Quick, replicas: 2, founders: 2, converge_every: 1, ..base(name, reason) }
+}
+
+// The witnesses of propose, partition and heal: with at least two proposals, with slow disks, and with both.
 const AFTER_A_CUT_WITH_TWO: &[Witness] = &[
     CommitsWhileOneIsCutOff,
     CutOffLeaderHasUncommittedTail,
@@ -217,24 +219,29 @@ const AFTER_A_CUT_WITH_TWO_ON_DISKS: &[Witness] = &[
     CommittedBeforeTheLeaderSynced,
 ];
 
-/// A session, and two requests of it.
+/// Opens a session and sends two requests in it.
 const SESSION: &[Command] = &[OPEN_SESSION, tagged(1), tagged(2)];
 
-/// A snapshot of these models takes two chunks.
+/// A chunk size that splits the models' snapshots in two.
 const CHUNK_BYTES: u32 = 100;
 
-/// A learner, and then most voters leave in one change.
+/// Adds a learner, then promotes it and removes two of the three original voters in one change.
 const REPLACEMENT: &[&[MemberChange]] = &[
     &[MemberChange::AddLearner(NodeId(3))],
     &[MemberChange::Promote(NodeId(3)), MemberChange::Remove(NodeId(1)), MemberChange::Remove(NodeId(2))],
 ];
 
-/// Actions as they are printed, one in each line.
-fn actions(lines: &str) -> Vec<Action> {
-    lines.lines().map(|line| line.trim().parse().expect("an action as it is printed")).collect()
+/// Joins groups of configurations, keeping their order.
+fn flatten<const N: usize>(groups: [Vec<Configuration>; N]) -> Vec<Configuration> {
+    groups.into_iter().flatten().collect()
 }
 
-/// The vote of n2 makes n1 a leader, of whom nobody has heard yet.
+/// Parses one action per line, in the syntax of traces.
+fn actions(lines: &str) -> Vec<Action> {
+    lines.lines().map(|line| line.trim().parse().expect("each line is an action")).collect()
+}
+
+/// n1 wins an election with the vote of n2. Its first messages as leader are still in flight.
 fn n1_is_elected() -> Vec<Action> {
     actions(
         "fire LeaderFresh of n2
@@ -246,20 +253,20 @@ fn n1_is_elected() -> Vec<Action> {
     )
 }
 
-/// Every member was stopped and started: nobody leads, and no leader is fresh.
+/// A cold start: every member crashes and restarts, so there is no leader and no member trusts one.
 fn all_restarted(replicas: usize) -> Vec<Action> {
     let crashes = (0..replicas).map(|id| Action::Crash { id, keep: 0 });
     crashes.chain((0..replicas).map(|id| Action::Restart { id })).collect()
 }
 
-/// Nobody on one side hears anybody on the other.
-fn divided(one: &[usize], other: &[usize]) -> Vec<Action> {
+/// Cuts all links between two groups of members, in both directions.
+fn cut_between(one: &[usize], other: &[usize]) -> Vec<Action> {
     let pairs = one.iter().flat_map(|from| other.iter().map(move |to| (*from, *to)));
     pairs.flat_map(|(from, to)| [Action::Cut { from, to }, Action::Cut { from: to, to: from }]).collect()
 }
 
-/// A leader that nobody hears has asked for a change of members, and one of the others takes it to be gone.
-fn unheard_change() -> Vec<Action> {
+/// The leader is cut off and appends a command and a membership change. Then n2 stops trusting it.
+fn isolated_change() -> Vec<Action> {
     vec![
         Action::Propose { at: 0 },
         Action::Partition { id: 0 },
@@ -269,137 +276,37 @@ fn unheard_change() -> Vec<Action> {
     ]
 }
 
-/// Every configuration, smallest first.
+/// All configurations, in the order in which `counts.txt` lists them and the bug search tries them.
 #[must_use]
 pub fn all() -> Vec<Configuration> {
-    let mut all = replication();
-    all.extend(elections::elections());
-    all.extend(clients::clients());
-    all.extend(snapshots::snapshots());
-    all.extend(snapshot_races::snapshot_races());
-    all.extend(members::members());
-    all.extend(joint::joint());
-    all.extend(transfers::transfers());
-    all.extend(disorder::disorder());
-    all.extend(crossings::crossings());
-    all.extend(deep::deep());
-    all.extend(simulation::simulation());
+    let mut all = flatten([
+        replication::all(),
+        elections::all(),
+        clients::all(),
+        snapshots::all(),
+        snapshot_races::all(),
+        members::all(),
+        joint::all(),
+        transfers::all(),
+        disorder::all(),
+        crossings::all(),
+        deep::all(),
+        simulation::all(),
+    ]);
+
     for configuration in &mut all {
-        configuration.pinned = counts::reviewed(configuration.name);
-        if configuration.set == Set::Deep && configuration.converge_every > 1 && !configuration.one_stays_deaf
-        {
+        configuration.pinned = counts::pinned(configuration.name);
+
+        // The check with a deaf member relies on the sample, so such a configuration keeps its own interval.
+        let is_sampled = configuration.converge_every > 1;
+        if configuration.set == Set::Deep && is_sampled && !configuration.one_stays_deaf {
             configuration.converge_every = DEEP_CONVERGE_EVERY;
         }
     }
     all
 }
 
-/// In one term: what happens to entries.
-fn replication() -> Vec<Configuration> {
-    // From every state: this is what replication is for.
-    let base = |name, reason| Configuration { converge_every: 1, ..Configuration::base(name, reason) };
-    vec![
-        Configuration {
-            set: Set::Quick,
-            budgets: Counts::of(&[(Proposals, 2), (Partitions, 1), (Heartbeats, 1)]),
-            shows: AFTER_A_CUT_WITH_TWO,
-            one_stays_deaf: true,
-            ..base("quick", "propose, partition and heal, with a convergence check from every state")
-        },
-        Configuration {
-            set: Set::Quick,
-            sync: DiskSync::Explicit,
-            budgets: Counts::of(&[(Proposals, 1), (Partitions, 1), (Heartbeats, 1)]),
-            shows: AFTER_A_CUT_ON_DISKS,
-            ..base("quick-disk", "propose, partition and heal with slow disks")
-        },
-        Configuration {
-            set: Set::Quick,
-            sync: DiskSync::Explicit,
-            budgets: Counts::of(&[(Proposals, 3), (Partitions, 1), (Heartbeats, 1)]),
-            // Until a follower has answered once it is sent one append at a time.
-            prelude: vec![Action::Propose { at: 0 }],
-            shows: AFTER_A_CUT_WITH_TWO_ON_DISKS,
-            ..base("quick-pipeline", "several appends in flight, some of them lost")
-        },
-        Configuration {
-            limits: Limits { append_entries_max: 1, ..Limits::default() },
-            budgets: Counts::of(&[(Proposals, 4), (Cuts, 2), (Heartbeats, 2)]),
-            // Three appends are lost at once.
-            prelude: [
-                &[Action::Propose { at: 0 }, Action::Cut { from: 0, to: 1 }],
-                &[Action::Propose { at: 0 }; 3][..],
-            ]
-            .concat(),
-            shows: &[AppendRefused, ClientIsAnswered],
-            ..Configuration::pair("quick-lost-again", "retransmitted appends are lost again")
-        },
-        Configuration {
-            set: Set::Quick,
-            replicas: 2,
-            founders: 1,
-            // As many as a command and a change of members have together, less one.
-            limits: Limits { append_bytes_max: 50, ..Limits::default() },
-            budgets: Counts::of(&[(Proposals, 3), (Changes, 1), (Partitions, 1), (Heartbeats, 2)]),
-            changes: &[&[MemberChange::AddLearner(NodeId(1))]],
-            prelude: vec![
-                Action::Partition { id: 1 },
-                Action::Propose { at: 0 },
-                Action::Change { at: 0 },
-                Action::Propose { at: 0 },
-                Action::Heal,
-            ],
-            shows: &[ClientIsAnswered],
-            ..base(
-                "quick-uneven-entries",
-                "a small, a large and a small entry that do not fit into one append",
-            )
-        },
-        Configuration {
-            budgets: Counts::of(&[(Proposals, 2), (Partitions, 2), (Heartbeats, 2)]),
-            shows: AFTER_A_CUT_WITH_TWO,
-            one_stays_deaf: true,
-            ..base("replication", "overlapping and successive partitions that lose responses")
-        },
-        Configuration {
-            sync: DiskSync::Explicit,
-            budgets: Counts::of(&[(Proposals, 2), (Partitions, 1), (Heartbeats, 1)]),
-            shows: AFTER_A_CUT_WITH_TWO_ON_DISKS,
-            ..base("disk", "acknowledgement and commit under every order of disk syncs")
-        },
-        Configuration {
-            budgets: Counts::of(&[(Proposals, 2), (Cuts, 2), (Heartbeats, 2)]),
-            shows: AFTER_A_CUT_WITH_TWO,
-            ..base("one-way", "one-way link failures")
-        },
-        Configuration {
-            ask_anybody: true,
-            budgets: Counts::of(&[(Proposals, 2), (Partitions, 1), (Heartbeats, 1)]),
-            shows: AFTER_A_CUT_WITH_TWO,
-            ..base("forwarding", "requests forwarded by followers, with lost requests and responses")
-        },
-        Configuration {
-            set: Set::Quick,
-            sync: DiskSync::Explicit,
-            budgets: Counts::of(&[(Proposals, 1), (Partitions, 1), (Heartbeats, 1), (Crashes, 1)]),
-            shows: AFTER_A_CUT_ON_DISKS,
-            ..base(
-                "quick-cut-crash",
-                "a member crashes during a partition and restarts before or after it heals",
-            )
-        },
-        Configuration {
-            replicas: 4,
-            founders: 4,
-            sync: DiskSync::Explicit,
-            budgets: Counts::of(&[(Proposals, 1), (Partitions, 1), (Heartbeats, 1)]),
-            shows: AFTER_A_CUT_ON_DISKS,
-            ..base("four", "an even number of voters: half is not a majority")
-        },
-    ]
-}
-
-/// The configuration of a name.
+/// The configuration with this name.
 #[must_use]
 pub fn named(name: &str) -> Option<Configuration> {
     all().into_iter().find(|configuration| configuration.name == name)
@@ -426,7 +333,7 @@ mod tests {
 
     #[test]
     fn a_set_pins_impossible_counts_for_a_missing_row() {
-        let new = Configuration::base("new", "has no row");
+        let new = base("new", "has no row");
         let known = Configuration { pinned: Some((2, 1)), ..new.clone() };
         let sampled = Configuration { set: Set::Simulation, ..new.clone() };
         let selected = select(vec![new, known, sampled], Set::Simulation);

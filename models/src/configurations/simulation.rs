@@ -3,26 +3,35 @@
 
 use super::*;
 
-/// A session, two requests of it, and a letter between them and another.
+/// Opens a session, then alternates two requests of the session with two plain puts.
 const SESSION: &[Command] = &[OPEN_SESSION, tagged(1), 1, tagged(2), 2];
 
-/// Two more voters, the first leader leaves, and the two are demoted before they become voters again. There are
-/// always two voters at least; `quick-last-voter` has one alone.
+/// Adds two voters and removes the first leader. When the list repeats, the two are demoted and promoted again. At
+/// least two voters always remain; `quick-last-voter` covers a single one.
 const GROW_AND_SHRINK: &[&[MemberChange]] = &[
     &[MemberChange::AddLearner(NodeId(3)), MemberChange::AddLearner(NodeId(4))],
     &[MemberChange::Promote(NodeId(3)), MemberChange::Promote(NodeId(4))],
     &[MemberChange::Remove(NodeId(0))],
 ];
 
-/// Five members, and more of everything.
-pub(super) fn simulation() -> Vec<Configuration> {
-    let base = |name, reason| Configuration {
+/// The configurations of this module, in order.
+pub(super) fn all() -> Vec<Configuration> {
+    flatten([leader_changes(), members_and_clients(), snapshot_transfers(), unordered_links()])
+}
+
+/// Five voters, in the simulation set.
+fn five(name: &'static str, reason: &'static str) -> Configuration {
+    Configuration {
         set: Set::Simulation,
         replicas: 5,
         founders: 5,
         converge_every: 1024,
-        ..Configuration::base(name, reason)
-    };
+        ..base(name, reason)
+    }
+}
+
+/// Many terms, caused by crashes or by link failures.
+fn leader_changes() -> Vec<Configuration> {
     vec![
         Configuration {
             sync: DiskSync::Explicit,
@@ -44,7 +53,7 @@ pub(super) fn simulation() -> Vec<Configuration> {
                 SuffixOverwritten,
                 EarlierTermCommitted,
             ],
-            ..base("five-elections", "successive leaders crash with unsynced entries")
+            ..five("five-elections", "successive leaders crash with unsynced entries")
         },
         Configuration {
             budgets: Counts::of(&[
@@ -65,8 +74,14 @@ pub(super) fn simulation() -> Vec<Configuration> {
                 DeposedByCheckQuorum,
                 PreVoteIgnored,
             ],
-            ..base("five-cuts", "several isolated members, and one-way link failures")
+            ..five("five-cuts", "several isolated members, and one-way link failures")
         },
+    ]
+}
+
+/// Membership changes, or reads and retries, during crashes and partitions.
+fn members_and_clients() -> Vec<Configuration> {
+    vec![
         Configuration {
             founders: 3,
             sync: DiskSync::Explicit,
@@ -90,7 +105,7 @@ pub(super) fn simulation() -> Vec<Configuration> {
                 TwoLeadersOfDifferentTerms,
                 SuffixOverwritten,
             ],
-            ..base(
+            ..five(
                 "five-members",
                 "a cluster grows from three voters to five and shrinks again, with crashes and partitions",
             )
@@ -118,8 +133,14 @@ pub(super) fn simulation() -> Vec<Configuration> {
                 RetryAnswered,
                 ProposalLost,
             ],
-            ..base("five-clients", "reads and retries at any member, across leader changes")
+            ..five("five-clients", "reads and retries at any member, across leader changes")
         },
+    ]
+}
+
+/// Snapshots across several terms, with slow disks or slow state machines.
+fn snapshot_transfers() -> Vec<Configuration> {
+    vec![
         Configuration {
             sync: DiskSync::Explicit,
             limits: Limits { chunk_bytes_max: CHUNK_BYTES, ..Limits::default() },
@@ -134,7 +155,7 @@ pub(super) fn simulation() -> Vec<Configuration> {
                 (QuorumChecks, 2),
             ]),
             shows: &[ChunkStaged, SnapshotInstalled, RestartedFromSnapshot, SuffixOverwritten],
-            ..base("five-snapshots", "followers need snapshots, across several terms and crashes")
+            ..five("five-snapshots", "followers need snapshots, across several terms and crashes")
         },
         Configuration {
             late_work: true,
@@ -149,8 +170,14 @@ pub(super) fn simulation() -> Vec<Configuration> {
                 (Staleness, 4),
             ]),
             shows: &[SnapshotInstalled, SnapshotBeforeWork, LedBeforeApplied, ReadServedInALaterTerm],
-            ..base("five-late-work", "slow state machines and snapshot files, across several terms")
+            ..five("five-late-work", "slow state machines and snapshot files, across several terms")
         },
+    ]
+}
+
+/// Duplicated, lost and reordered messages, alone and together with most other faults.
+fn unordered_links() -> Vec<Configuration> {
+    vec![
         Configuration {
             network: Network::Unordered,
             budgets: Counts::of(&[
@@ -165,7 +192,7 @@ pub(super) fn simulation() -> Vec<Configuration> {
                 (TransferTimers, 1),
             ]),
             shows: &[LeaderElected, StaleMessage, SuffixOverwritten, AppendRefused, TransferCompleted],
-            ..base("five-disorder", "duplicated, lost and reordered messages, across several terms")
+            ..five("five-disorder", "duplicated, lost and reordered messages, across several terms")
         },
         Configuration {
             replicas: 4,
@@ -205,7 +232,7 @@ pub(super) fn simulation() -> Vec<Configuration> {
                 LearnerPromoted,
                 UnsyncedWritesLost,
             ],
-            ..base("all-at-once", "most features and faults together, to find unexpected interactions")
+            ..five("all-at-once", "most features and faults together, to find unexpected interactions")
         },
     ]
 }

@@ -1,6 +1,6 @@
 //! Configurations in which a snapshot races with another snapshot, lost responses or a membership change.
 
-use super::snapshots::in_chunks;
+use super::snapshots::chunked;
 use super::*;
 
 /// A learner receives an entry, but its responses are lost.
@@ -13,22 +13,31 @@ fn silent_learner() -> Vec<Action> {
     ]
 }
 
-/// The leader hears nothing from it between two quorum checks and probes again. Then the link heals.
-fn given_up_and_healed() -> Vec<Action> {
+/// The learner stays silent between two quorum checks, so the leader probes it again. Then the link heals.
+fn probed_again_and_healed() -> Vec<Action> {
     let check = Action::Fire { id: 0, timer: Timer::CheckQuorum };
     vec![check, check, Action::Heal]
 }
 
-pub(super) fn snapshot_races() -> Vec<Configuration> {
-    let base = |name, reason| in_chunks(Configuration::base(name, reason));
-    let unheard = |name, reason| Configuration {
+/// The configurations of this module, in order.
+pub(super) fn all() -> Vec<Configuration> {
+    flatten([lost_responses(), disturbed_snapshots(), overlapping_snapshots(), elections_during_transfers()])
+}
+
+/// One voter and the learner that it adds, with snapshots of several chunks.
+fn with_learner(name: &'static str, reason: &'static str) -> Configuration {
+    Configuration {
         replicas: 2,
         founders: 1,
         changes: &[&[MemberChange::AddLearner(NodeId(1))]],
         shows: &[ClientIsAnswered],
         converge_every: 1,
-        ..base(name, reason)
-    };
+        ..chunked(name, reason)
+    }
+}
+
+/// The learner's responses are lost, so the leader sends data that the learner has already compacted.
+fn lost_responses() -> Vec<Configuration> {
     vec![
         Configuration {
             set: Set::Quick,
@@ -48,10 +57,10 @@ pub(super) fn snapshot_races() -> Vec<Configuration> {
                     Action::Propose { at: 0 },
                     Action::Compact { id: 1 },
                 ],
-                given_up_and_healed(),
+                probed_again_and_healed(),
             ]
             .concat(),
-            ..unheard(
+            ..with_learner(
                 "quick-newer-snapshot",
                 "a snapshot for a learner that has a newer one, but whose responses were lost",
             )
@@ -70,21 +79,27 @@ pub(super) fn snapshot_races() -> Vec<Configuration> {
             prelude: [
                 silent_learner(),
                 vec![Action::Propose { at: 0 }, Action::Propose { at: 0 }, Action::Compact { id: 1 }],
-                given_up_and_healed(),
+                probed_again_and_healed(),
             ]
             .concat(),
-            ..unheard(
+            ..with_learner(
                 "quick-purged-again",
                 "entries for a learner that has compacted them, but whose responses were lost",
             )
         },
+    ]
+}
+
+/// A membership change, a crash or a link failure disturbs a snapshot that is being taken or sent.
+fn disturbed_snapshots() -> Vec<Configuration> {
+    vec![
         Configuration {
             replicas: 4,
             budgets: Counts::of(&[(Proposals, 1), (Changes, 1), (Compactions, 1), (Crashes, 1)]),
             changes: &[&[MemberChange::AddLearner(NodeId(3)), MemberChange::Remove(NodeId(2))]],
             prelude: vec![Action::Propose { at: 0 }],
             shows: &[RestartedFromSnapshot, SnapshotInstalled],
-            ..base("snapshot-joint", "a snapshot during a membership change, followed by a crash")
+            ..chunked("snapshot-joint", "a snapshot during a membership change, followed by a crash")
         },
         Configuration {
             set: Set::Quick,
@@ -99,7 +114,7 @@ pub(super) fn snapshot_races() -> Vec<Configuration> {
             ]),
             prelude: vec![Action::Propose { at: 0 }, Action::Compact { id: 0 }],
             shows: &[SnapshotInstalled, ChunkStaged],
-            ..unheard(
+            ..with_learner(
                 "quick-many-chunks",
                 "a snapshot transfer restarts after the receiver has staged some chunks",
             )
@@ -116,7 +131,7 @@ pub(super) fn snapshot_races() -> Vec<Configuration> {
             ],
             shows: &[SnapshotInstalled],
             converge_every: 1,
-            ..base("quick-snapshot-and-deaf", "any one member stops receiving during a snapshot transfer")
+            ..chunked("quick-snapshot-and-deaf", "any one member stops receiving during a snapshot transfer")
         },
         Configuration {
             set: Set::Quick,
@@ -124,11 +139,17 @@ pub(super) fn snapshot_races() -> Vec<Configuration> {
             budgets: Counts::of(&[(Proposals, 1), (Compactions, 1), (Changes, 1)]),
             prelude: vec![Action::Propose { at: 0 }],
             shows: &[SnapshotInstalled],
-            ..unheard(
+            ..with_learner(
                 "quick-members-of-then",
                 "the membership changes while a snapshot of the earlier state is being taken",
             )
         },
+    ]
+}
+
+/// A newer snapshot arrives while the receiver still works on an older one.
+fn overlapping_snapshots() -> Vec<Configuration> {
+    vec![
         Configuration {
             set: Set::Quick,
             late_work: true,
@@ -148,7 +169,7 @@ pub(super) fn snapshot_races() -> Vec<Configuration> {
                 Action::Heal,
             ],
             shows: &[SnapshotInstalled],
-            ..unheard(
+            ..with_learner(
                 "quick-overtaken-snapshot",
                 "a newer snapshot arrives while the receiver writes its own",
             )
@@ -166,8 +187,14 @@ pub(super) fn snapshot_races() -> Vec<Configuration> {
             ]),
             prelude: vec![Action::Propose { at: 0 }, Action::Compact { id: 0 }],
             shows: &[SnapshotInstalled, SnapshotRejected],
-            ..unheard("quick-late-rejection", "a snapshot is found corrupt while a newer one arrives")
+            ..with_learner("quick-late-rejection", "a snapshot is found corrupt while a newer one arrives")
         },
+    ]
+}
+
+/// The leader changes while a snapshot is being transferred or verified.
+fn elections_during_transfers() -> Vec<Configuration> {
+    vec![
         Configuration {
             set: Set::Quick,
             late_work: true,
@@ -198,7 +225,7 @@ pub(super) fn snapshot_races() -> Vec<Configuration> {
             ),
             shows: &[SnapshotInstalled, SnapshotRejected, LeaderElected],
             converge_every: 1,
-            ..base("quick-leader-installs", "a member is elected while it verifies a received snapshot")
+            ..chunked("quick-leader-installs", "a member is elected while it verifies a received snapshot")
         },
         Configuration {
             set: Set::Quick,
@@ -214,7 +241,7 @@ pub(super) fn snapshot_races() -> Vec<Configuration> {
             opening: actions("heal\n fire Heartbeat of n0"),
             shows: &[SnapshotInstalled, ChunkStaged, LeaderElected],
             converge_every: 1,
-            ..base(
+            ..chunked(
                 "quick-older-snapshot",
                 "the next leader has an older snapshot than the one being transferred",
             )

@@ -2,20 +2,42 @@
 
 use super::*;
 
-/// The same configuration with snapshots of several chunks.
-pub(super) fn in_chunks(configuration: Configuration) -> Configuration {
+/// The configurations of this module, in order.
+pub(super) fn all() -> Vec<Configuration> {
+    flatten([
+        catching_up(),
+        lagging_state_machines(),
+        link_and_disk_faults(),
+        overtaken_by_snapshots(),
+        conflicting_logs(),
+        corruption(),
+        retained_entries(),
+        automatic_snapshots(),
+    ])
+}
+
+/// The defaults, with snapshots of several chunks.
+pub(super) fn chunked(name: &'static str, reason: &'static str) -> Configuration {
+    in_chunks(base(name, reason))
+}
+
+/// Two voters, with snapshots of several chunks.
+fn chunked_pair(name: &'static str, reason: &'static str) -> Configuration {
+    in_chunks(pair(name, reason))
+}
+
+fn in_chunks(configuration: Configuration) -> Configuration {
     Configuration { limits: Limits { chunk_bytes_max: CHUNK_BYTES, ..Limits::default() }, ..configuration }
 }
 
-pub(super) fn snapshots() -> Vec<Configuration> {
-    let base = |name, reason| in_chunks(Configuration::base(name, reason));
-    let pair = |name, reason| in_chunks(Configuration::pair(name, reason));
+/// A partitioned or new member catches up from a snapshot.
+fn catching_up() -> Vec<Configuration> {
     vec![
         Configuration {
             set: Set::Quick,
             budgets: Counts::of(&[(Proposals, 1), (Partitions, 1), (Compactions, 1), (Heartbeats, 1)]),
             shows: &[SnapshotInstalled, ChunkStaged],
-            ..base("quick-snapshot", "a follower receives a snapshot in chunks after a partition")
+            ..chunked("quick-snapshot", "a follower receives a snapshot in chunks after a partition")
         },
         Configuration {
             budgets: Counts::of(&[
@@ -27,14 +49,14 @@ pub(super) fn snapshots() -> Vec<Configuration> {
                 (Heartbeats, 1),
             ]),
             shows: &[SnapshotInstalled, SnapshotOverConflict, ChunkStaged],
-            ..base("snapshot", "a snapshot for a deposed leader, whose log conflicts with it")
+            ..chunked("snapshot", "a snapshot for a deposed leader, whose log conflicts with it")
         },
         Configuration {
             set: Set::Quick,
             late_work: true,
             budgets: Counts::of(&[(Proposals, 1), (Partitions, 1), (Compactions, 1), (Heartbeats, 1)]),
             shows: &[SnapshotInstalled, ChunkStaged],
-            ..base("quick-late-work", "a slow state machine and slow snapshot files")
+            ..chunked("quick-late-work", "a slow state machine and slow snapshot files")
         },
         Configuration {
             set: Set::Quick,
@@ -52,7 +74,7 @@ pub(super) fn snapshots() -> Vec<Configuration> {
             prelude: vec![Action::Propose { at: 0 }],
             shows: &[RestartedFromSnapshot],
             converge_every: 1,
-            ..base(
+            ..chunked(
                 "quick-early-snapshot",
                 "a joining member is asked for a snapshot before it knows the membership",
             )
@@ -67,13 +89,19 @@ pub(super) fn snapshots() -> Vec<Configuration> {
             prelude: vec![Action::Propose { at: 0 }, Action::Compact { id: 0 }],
             shows: &[SnapshotInstalled, ChunkStaged],
             converge_every: 1,
-            ..base("quick-slow-install", "heartbeats while a snapshot is verified")
+            ..chunked("quick-slow-install", "heartbeats while a snapshot is verified")
         },
+    ]
+}
+
+/// Reads, elections and snapshots at a member whose state machine is behind.
+fn lagging_state_machines() -> Vec<Configuration> {
+    vec![
         Configuration {
             late_work: true,
             budgets: Counts::of(&[(Proposals, 1), (Reads, 2), (Heartbeats, 1)]),
             shows: &[ReadServed],
-            ..pair("quick-late-reads", "two reads and a write with a slow state machine")
+            ..chunked_pair("quick-late-reads", "two reads and a write with a slow state machine")
         },
         Configuration {
             set: Set::Quick,
@@ -86,7 +114,7 @@ pub(super) fn snapshots() -> Vec<Configuration> {
                 (Heartbeats, 1),
             ]),
             commands: &[1, DELETE, 2],
-            // One member holds a key, and learns from a snapshot that it is gone.
+            // n2 holds a key, and learns of its deletion only from a snapshot.
             prelude: vec![
                 Action::Propose { at: 0 },
                 Action::Partition { id: 2 },
@@ -95,14 +123,14 @@ pub(super) fn snapshots() -> Vec<Configuration> {
                 Action::Heal,
             ],
             shows: &[SnapshotInstalled, ReadServedAtFollower],
-            ..base("quick-snapshot-reads", "reads and a write at a follower that installs a snapshot")
+            ..chunked("quick-snapshot-reads", "reads and a write at a follower that installs a snapshot")
         },
         Configuration {
             set: Set::Deep,
             late_work: true,
             budgets: Counts::of(&[(Proposals, 2), (Partitions, 1), (Compactions, 2), (Heartbeats, 1)]),
             shows: &[SnapshotInstalled, ChunkStaged, SnapshotBeforeWork],
-            ..base(
+            ..chunked(
                 "late-work",
                 "a snapshot arrives before earlier entries are applied or an earlier snapshot is loaded",
             )
@@ -111,15 +139,21 @@ pub(super) fn snapshots() -> Vec<Configuration> {
             late_work: true,
             budgets: Counts::of(&[(Proposals, 1), (Compactions, 1), (Staleness, 1), (Elections, 1)]),
             shows: &[LeaderElected, LedBeforeApplied],
-            ..base("late-work-election", "a leader is elected before it has applied its log")
+            ..chunked("late-work-election", "a leader is elected before it has applied its log")
         },
         Configuration {
             late_work: true,
             ask_anybody: true,
             budgets: Counts::of(&[(Proposals, 1), (Reads, 1)]),
             shows: &[ReadServed, ReadServedAtFollower],
-            ..base("late-reads", "reads at any member wait for their index to be applied")
+            ..chunked("late-reads", "reads at any member wait for their index to be applied")
         },
+    ]
+}
+
+/// Snapshots with unreliable links, slow disks and crashes.
+fn link_and_disk_faults() -> Vec<Configuration> {
+    vec![
         Configuration {
             set: Set::Quick,
             network: Network::Unordered,
@@ -131,14 +165,14 @@ pub(super) fn snapshots() -> Vec<Configuration> {
                 (Heartbeats, 1),
             ]),
             shows: &[SnapshotInstalled, ChunkStaged],
-            ..base("disorderly-snapshot", "snapshot chunks that are lost, duplicated and reordered")
+            ..chunked("disorderly-snapshot", "snapshot chunks that are lost, duplicated and reordered")
         },
         Configuration {
             sync: DiskSync::Explicit,
             late_work: true,
             budgets: Counts::of(&[(Proposals, 2), (Compactions, 1), (Crashes, 1)]),
             shows: &[RestartedFromSnapshot, UnsyncedWritesLost, WorkLost],
-            ..base(
+            ..chunked(
                 "late-work-crash",
                 "a crash between taking a snapshot, writing its file and logging its record",
             )
@@ -147,14 +181,14 @@ pub(super) fn snapshots() -> Vec<Configuration> {
             sync: DiskSync::Explicit,
             budgets: Counts::of(&[(Proposals, 2), (Compactions, 1), (Crashes, 1), (Heartbeats, 1)]),
             shows: &[RestartedFromSnapshot, UnsyncedWritesLost],
-            ..base("snapshot-crash", "a crash between a snapshot, its log record and the entries after it")
+            ..chunked("snapshot-crash", "a crash between a snapshot, its log record and the entries after it")
         },
         Configuration {
             sync: DiskSync::Explicit,
             limits: Limits::default(),
             budgets: Counts::of(&[(Proposals, 2), (Compactions, 1), (QuorumChecks, 1), (Heartbeats, 1)]),
             shows: &[SnapshotInstalled, CommittedBeforeLoaded],
-            ..base(
+            ..chunked(
                 "snapshot-slow-disk",
                 "a snapshot for a follower that has the entries, but whose slow disk delays its responses",
             )
@@ -175,11 +209,17 @@ pub(super) fn snapshots() -> Vec<Configuration> {
             changes: &[&[MemberChange::AddLearner(NodeId(1))]],
             prelude: vec![Action::Propose { at: 0 }, Action::Change { at: 0 }],
             shows: &[SnapshotInstalled, CommittedBeforeLoaded],
-            ..base(
+            ..chunked(
                 "quick-slow-learner",
                 "a snapshot for a learner that has the entries, but whose slow disk delays its responses",
             )
         },
+    ]
+}
+
+/// A snapshot overtakes an unanswered proposal, or an earlier snapshot that is not durable yet.
+fn overtaken_by_snapshots() -> Vec<Configuration> {
+    vec![
         Configuration {
             set: Set::Quick,
             limits: Limits::default(),
@@ -191,7 +231,7 @@ pub(super) fn snapshots() -> Vec<Configuration> {
                 (Elections, 1),
                 (Heartbeats, 1),
             ]),
-            // A leader does not hear that everybody has its entry, and somebody else commits it.
+            // Every member has n0's entry, but the acknowledgements are lost. The next leader commits and compacts it.
             prelude: vec![
                 Action::Cut { from: 1, to: 0 },
                 Action::Cut { from: 2, to: 0 },
@@ -203,7 +243,7 @@ pub(super) fn snapshots() -> Vec<Configuration> {
             ],
             shows: &[SnapshotInstalled],
             converge_every: 1,
-            ..base(
+            ..chunked(
                 "quick-silent-snapshot",
                 "a snapshot covers the entry that a client waits for, so the outcome is unknown",
             )
@@ -217,11 +257,17 @@ pub(super) fn snapshots() -> Vec<Configuration> {
             snapshots: SnapshotPolicy { every_entries: 1, ..SnapshotPolicy::default() },
             prelude: vec![Action::Partition { id: 2 }, Action::Propose { at: 0 }, Action::Heal],
             shows: &[SnapshotOverSnapshot, RestartedFromSnapshot, UnsyncedWritesLost],
-            ..base(
+            ..chunked(
                 "snapshot-twice",
                 "a newer snapshot arrives before the older one's log record is durable, with a crash",
             )
         },
+    ]
+}
+
+/// A snapshot replaces a deposed leader's conflicting log.
+fn conflicting_logs() -> Vec<Configuration> {
+    vec![
         Configuration {
             set: Set::Quick,
             sync: DiskSync::Explicit,
@@ -240,7 +286,7 @@ pub(super) fn snapshots() -> Vec<Configuration> {
                 Action::Compact { id: 1 },
             ],
             shows: &[SnapshotInstalled, SnapshotOverConflict],
-            ..base("quick-snapshot-over-tail", "a snapshot replaces a longer log that is not yet synced")
+            ..chunked("quick-snapshot-over-tail", "a snapshot replaces a longer log that is not yet synced")
         },
         Configuration {
             set: Set::Quick,
@@ -256,17 +302,23 @@ pub(super) fn snapshots() -> Vec<Configuration> {
             ]),
             changes: &[&[MemberChange::Remove(NodeId(2))]],
             prelude: [
-                unheard_change(),
+                isolated_change(),
                 vec![Action::Fire { id: 1, timer: Timer::Election }, Action::Compact { id: 1 }],
             ]
             .concat(),
             shows: &[SnapshotInstalled, SnapshotOverConflict],
             converge_every: 1,
-            ..base(
+            ..chunked(
                 "quick-snapshot-over-change",
                 "a snapshot replaces a membership change that no other member has",
             )
         },
+    ]
+}
+
+/// A snapshot is corrupted in transit, and its receiver must reject it.
+fn corruption() -> Vec<Configuration> {
+    vec![
         Configuration {
             set: Set::Quick,
             budgets: Counts::of(&[
@@ -285,7 +337,7 @@ pub(super) fn snapshots() -> Vec<Configuration> {
             ],
             shows: &[SnapshotInstalled, ChunkStaged, SnapshotRejected],
             converge_every: 1,
-            ..base("quick-damage", "a crash or corruption while snapshot chunks arrive")
+            ..chunked("quick-damage", "a crash or corruption while snapshot chunks arrive")
         },
         Configuration {
             set: Set::Quick,
@@ -307,16 +359,22 @@ pub(super) fn snapshots() -> Vec<Configuration> {
             ],
             shows: &[SnapshotInstalled, ChunkStaged, SnapshotRejected],
             converge_every: 1,
-            ..base(
+            ..chunked(
                 "quick-late-damage",
                 "a snapshot is found corrupt when its receiver no longer has a leader",
             )
         },
+    ]
+}
+
+/// The snapshot policy retains entries before a snapshot, for followers that lag slightly.
+fn retained_entries() -> Vec<Configuration> {
+    vec![
         Configuration {
             budgets: Counts::of(&[(Proposals, 2), (Partitions, 1), (Staleness, 1), (Elections, 1)]),
             snapshots: SnapshotPolicy { every_entries: 1, keep_entries: 1, ..SnapshotPolicy::default() },
             shows: &[KeptEntrySent, SnapshotInstalled, LeaderElected],
-            ..base(
+            ..chunked(
                 "kept-entries",
                 "the log retains one entry before each snapshot, for followers that lag slightly",
             )
@@ -330,7 +388,7 @@ pub(super) fn snapshots() -> Vec<Configuration> {
                 "partition n2\n propose at n0\n propose at n0\n propose at n0\n propose at n0\n heal",
             ),
             shows: &[SnapshotInstalled],
-            ..base(
+            ..chunked(
                 "quick-own-after-installed",
                 "a member takes a snapshot after installing one, and lacks the entries that it should retain",
             )
@@ -341,7 +399,7 @@ pub(super) fn snapshots() -> Vec<Configuration> {
             budgets: Counts::of(&[(Proposals, 3), (Crashes, 2), (Elections, 1)]),
             snapshots: SnapshotPolicy { every_entries: 2, keep_entries: 1, ..SnapshotPolicy::default() },
             shows: &[RestartedFromSnapshot, RestartedWithCommitted],
-            ..pair(
+            ..chunked_pair(
                 "quick-kept-restart",
                 "a member restarts with a snapshot, a retained entry and a later commit index",
             )
@@ -350,17 +408,23 @@ pub(super) fn snapshots() -> Vec<Configuration> {
             budgets: Counts::of(&[(Proposals, 5), (Compactions, 2)]),
             snapshots: SnapshotPolicy { keep_entries: 9, log_bytes: 1, ..SnapshotPolicy::default() },
             shows: &[ClientIsAnswered],
-            ..pair(
+            ..chunked_pair(
                 "quick-snapshots-near",
                 "a second snapshot soon after one whose retained log was limited by bytes",
             )
         },
+    ]
+}
+
+/// The snapshot policy triggers new snapshots while a follower is cut off and needs one.
+fn automatic_snapshots() -> Vec<Configuration> {
+    vec![
         Configuration {
             limits: Limits::default(),
             budgets: Counts::of(&[(Proposals, 6), (Partitions, 1), (Heartbeats, 1)]),
             snapshots: SnapshotPolicy { every_entries: 2, by_size: true, log_bytes: 100, keep_entries: 1 },
             shows: &[SnapshotInstalled],
-            ..pair(
+            ..chunked_pair(
                 "quick-snapshot-by-size",
                 "a snapshot is triggered when the log grows as large as the previous snapshot",
             )
@@ -372,7 +436,7 @@ pub(super) fn snapshots() -> Vec<Configuration> {
             budgets: Counts::of(&[(Proposals, 3), (Partitions, 1), (Heartbeats, 1)]),
             snapshots: SnapshotPolicy { every_entries: 1, keep_entries: 1, ..SnapshotPolicy::default() },
             prelude: vec![Action::Partition { id: 2 }, Action::Propose { at: 0 }],
-            // The next two snapshots are due before it is known that somebody needs one.
+            // The next two snapshots fall due before the leader learns that n2 needs one.
             opening: actions(
                 "propose at n0
                  deliver AppendEntries n0→n1
@@ -388,7 +452,7 @@ pub(super) fn snapshots() -> Vec<Configuration> {
             ),
             shows: &[SnapshotInstalled],
             converge_every: 1,
-            ..base(
+            ..chunked(
                 "quick-kept-entry",
                 "the leader takes a newer snapshot, retaining an entry, before the older one is acknowledged",
             )

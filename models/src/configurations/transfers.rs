@@ -2,10 +2,19 @@
 
 use super::*;
 
-/// Leadership is handed over, as operators want it.
-pub(super) fn transfers() -> Vec<Configuration> {
-    let base = Configuration::base;
-    let pair = Configuration::pair;
+/// The configurations of this module, in order.
+pub(super) fn all() -> Vec<Configuration> {
+    flatten([
+        basic_transfers(),
+        changing_targets(),
+        lagging_members(),
+        competing_elections(),
+        transfers_with_faults(),
+    ])
+}
+
+/// A transfer completes or times out, even with an unsuitable target or a lost message.
+fn basic_transfers() -> Vec<Configuration> {
     vec![
         Configuration {
             set: Set::Quick,
@@ -38,6 +47,12 @@ pub(super) fn transfers() -> Vec<Configuration> {
             shows: &[TransferCompleted],
             ..pair("quick-lost-transfer", "the TimeoutNow message of a leadership transfer is lost")
         },
+    ]
+}
+
+/// A membership change removes, demotes or promotes the target of a transfer.
+fn changing_targets() -> Vec<Configuration> {
+    vec![
         Configuration {
             network: Network::Unordered,
             budgets: Counts::of(&[(Proposals, 1), (Transfers, 2), (TransferTimers, 1), (Changes, 1)]),
@@ -81,6 +96,12 @@ pub(super) fn transfers() -> Vec<Configuration> {
                 "a membership change during a failed transfer, with no later proposal",
             )
         },
+    ]
+}
+
+/// A transfer while a member lags or is cut off, or while forwarded requests and reads are pending.
+fn lagging_members() -> Vec<Configuration> {
+    vec![
         Configuration {
             set: Set::Quick,
             late_work: true,
@@ -119,7 +140,7 @@ pub(super) fn transfers() -> Vec<Configuration> {
             set: Set::Quick,
             ask_anybody: true,
             budgets: Counts::of(&[(Proposals, 2), (Reads, 1), (Transfers, 1), (TransferTimers, 1)]),
-            // Who is handed the lead does not know yet what is committed.
+            // The target becomes leader before it has learned the commit index.
             limits: Limits { eager_commit: false, ..Limits::default() },
             prelude: vec![Action::Propose { at: 0 }],
             shows: &[
@@ -131,6 +152,12 @@ pub(super) fn transfers() -> Vec<Configuration> {
             ],
             ..base("quick-transfer-reads", "reads at any member during a leadership transfer")
         },
+    ]
+}
+
+/// An ordinary election competes with a transfer.
+fn competing_elections() -> Vec<Configuration> {
+    vec![
         Configuration {
             set: Set::Quick,
             budgets: Counts::of(&[(Transfers, 1), (Staleness, 1), (Elections, 1)]),
@@ -157,6 +184,12 @@ pub(super) fn transfers() -> Vec<Configuration> {
             shows: &[ReadServed, StaleReadRefused],
             ..base("deposed-transfer", "a read at a deposed leader that starts a leadership transfer")
         },
+    ]
+}
+
+/// A partition, a crash or a removal at any point of a transfer among three voters.
+fn transfers_with_faults() -> Vec<Configuration> {
+    vec![
         Configuration {
             budgets: Counts::of(&[(Proposals, 2), (Transfers, 1), (TransferTimers, 1), (Partitions, 1)]),
             shows: &[TransferCompleted, TwoLeadersOfDifferentTerms, SuffixOverwritten],

@@ -15,6 +15,7 @@ use crate::bugs::{self, Injected};
 use crate::checker::exhaust::watched;
 use crate::checker::report::{Report, Verdict};
 use crate::configurations::Set;
+use crate::configurations::counts::Pinned;
 use crate::refinement::spec::explore::Bounds;
 use crate::search::progress::Watch;
 use crate::servers::bugs::ServerBug;
@@ -22,37 +23,37 @@ use crate::servers::{self, Servers};
 use crate::store::sequences::Sequences;
 use crate::store::trees::Trees;
 
-/// A named and bounded model.
+/// A named configuration of a model other than the direct one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AuxiliaryModel {
-    /// Its name.
+    /// The name on the command line.
     pub name: &'static str,
-    /// Why it exists.
+    /// What the configuration explores, as `cargo model list` prints it.
     pub reason: &'static str,
-    /// The smallest set that it is in.
+    /// The smallest set that includes the configuration.
     pub set: Set,
-    /// How many distinct states and transitions it has. Others show that the code or the model has changed.
-    pub frozen: (usize, usize),
+    /// The pinned numbers of distinct states and transitions. Other counts mean that the code or the model has changed.
+    pub frozen: Pinned,
     bounds: Bound,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Bound {
-    /// So many replicas and values.
+    /// The abstract cluster, with the numbers of replicas and values.
     Abstract(usize, u8),
-    /// The bounds, and the only property that is checked if the others are off.
+    /// The actor model over bare replicas, with its bounds and optionally the only property to check.
     Actors(configurations::Bounds, Option<&'static str>),
-    /// The same over whole servers, and their bug.
+    /// The actor model over whole servers, with the same and an optional injected bug.
     Servers(servers::configurations::Bounds, Option<&'static str>, Option<ServerBug>),
     /// A scenario of a model that pins its own counts.
     Scenario(Check),
-    /// So many commands in a row.
+    /// The store, with the number of commands in a sequence.
     Sequences(u8),
-    /// So many changes in a row.
+    /// The B+tree, with the number of changes in a sequence.
     Trees(u8),
 }
 
-/// Exhausts the scenario with a name.
+/// A function that exhausts the scenario with a given name.
 #[derive(Clone, Copy, Debug)]
 struct Check(fn(&str, &Watch) -> Report);
 
@@ -232,7 +233,7 @@ pub const ALL: [AuxiliaryModel; 23] = [
 /// The model with this name.
 #[must_use]
 pub fn named(name: &str) -> Option<AuxiliaryModel> {
-    ALL.into_iter().find(|layer| layer.name == name)
+    ALL.into_iter().find(|model| model.name == name)
 }
 
 /// Budgets of the actor model.
@@ -242,18 +243,18 @@ pub fn budgets(proposals: u8, partitions: u8, elections: u8, heartbeats: u8) -> 
 }
 
 impl AuxiliaryModel {
-    /// A scenario of another model, so that it can run in a set. `check` gets this name.
+    /// Wraps a scenario of another model so that it can run in a set. `check` is called with `name`.
     #[must_use]
     pub fn of_scenario(
         name: &'static str,
         set: Set,
-        pinned: (usize, usize),
+        pinned: Pinned,
         check: fn(&str, &Watch) -> Report,
     ) -> AuxiliaryModel {
         AuxiliaryModel { name, reason: "", set, frozen: pinned, bounds: Bound::Scenario(Check(check)) }
     }
 
-    /// The name of the model that it is a configuration of.
+    /// The name of the model that this configuration belongs to.
     #[must_use]
     pub fn model(&self) -> &'static str {
         match self.bounds {
@@ -265,19 +266,19 @@ impl AuxiliaryModel {
         }
     }
 
-    /// Whether it is of the actor model, which the Explorer can show.
+    /// Whether this is a configuration of the actor model, which the Explorer can show.
     #[must_use]
     pub fn has_actors(&self) -> bool {
         matches!(self.bounds, Bound::Actors(..) | Bound::Servers(..))
     }
 
-    /// Whether its actors are bare replicas, which can have a bug of consensus.
+    /// Whether the actors are bare replicas, which can run with a consensus bug.
     #[must_use]
     pub fn has_replicas(&self) -> bool {
         matches!(self.bounds, Bound::Actors(..))
     }
 
-    /// How many transitions of the direct model take about as long as exhausting this one.
+    /// The estimated time to exhaust this model, in transitions of the direct model.
     #[must_use]
     pub fn cost(&self) -> usize {
         let weight = if matches!(self.bounds, Bound::Servers(..) | Bound::Scenario(_)) { 100 } else { 20 };
@@ -302,25 +303,25 @@ impl AuxiliaryModel {
         self
     }
 
-    /// The actor model within its bounds, if its actors are whole servers.
+    /// Builds the actor model over whole servers, or returns `None` for any other model.
     pub(crate) fn servers(&self) -> Option<Servers> {
         let Bound::Servers(bounds, only, bug) = self.bounds else { return None };
         Some(bounds.model(bug).checking(only))
     }
 
-    /// The actor model within its bounds, with the bug that is active now if `R` has bugs. It must [have replicas](AuxiliaryModel::has_replicas).
+    /// Builds the actor model, with the currently active bug if `R` has injected rules. Panics unless the model
+    /// [has replicas](AuxiliaryModel::has_replicas).
     pub(crate) fn actors<R: Rules + Value>(&self) -> Actors<R> {
         let Bound::Actors(bounds, only) = self.bounds else {
             panic!("{} is not a configuration of the actor model", self.name)
         };
         let actors = bounds.model().checking(only);
-        // The others stay a check on everything that remembers (decision 0016).
+        // Only the deep configurations cache steps, so that the others remain a check that depends on no cache.
         if self.set == Set::Deep { actors.remembering() } else { actors }
     }
 
-    /// Visits every reachable state. `states_max` bounds the states that are generated, as for
-    /// [`check`](crate::checker::check::check). An exhausted run with other than the frozen counts fails. Replicas have the bug
-    /// that is active now.
+    /// Visits every reachable state, with the currently active bug in the replicas. `states_max` caps the run as in
+    /// [`check`](crate::checker::check::check). An exhausted run fails if its counts differ from the pinned ones.
     #[must_use]
     pub fn check(&self, states_max: Option<NonZeroUsize>, watch: &Watch) -> Report {
         let mut report = self.exhaust(states_max, watch);

@@ -17,88 +17,108 @@ use crate::direct::memo::Stepping;
 use crate::search::progress::Watch;
 use crate::suite::auxiliary::AuxiliaryModel;
 
-/// Which runs begin first.
+/// The order in which runs start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Order {
     /// The actor model runs and is reported first. The largest of the rest follow, which keeps all threads busy.
     LargestFirst,
-    /// So that what is broken shows soon, and in a world that is easy to read.
+    /// The smallest run first, so a violation shows up early and has a simple counterexample.
     SmallestFirst,
 }
 
-/// Checks configurations and layers side by side, so many at a time. Each report is handed on
-/// as soon as it is there; they are returned in the order of the configurations, then of the layers. Of those that had not
-/// begun when somebody ended the runs there is none.
+/// Checks configurations and auxiliary models on up to `threads` threads, and passes each report to `on_report`.
+/// Returns the reports in the order of `configurations`, then of `models`. A run that had not started when `watch` was
+/// stopped has no report.
 #[must_use]
 pub fn check_all<P: Subject>(
     configurations: &[Configuration],
-    layers: &[AuxiliaryModel],
+    models: &[AuxiliaryModel],
     order: Order,
     states_max: Option<NonZeroUsize>,
     threads: NonZeroUsize,
     watch: &Watch,
     on_report: impl Fn(&Report) + Sync,
 ) -> Vec<Report> {
-    let count = configurations.len();
-    let all = configurations.len() + layers.len();
-    let mut runs: Vec<usize> = (0..all).collect();
-    runs.sort_by_key(|at| match at.checked_sub(count) {
-        Some(layer) => layers[layer].cost(),
-        // With other bounds the order is much the same.
-        None => counts::reviewed(configurations[*at].name).map_or(0, |(_, transitions)| transitions),
-    });
-    let is_leading = |at: usize| {
-        order == Order::LargestFirst && at.checked_sub(count).is_some_and(|layer| layers[layer].has_actors())
+    // Runs are numbered through the configurations and then through the models.
+    let model_at = |at: usize| at.checked_sub(configurations.len()).map(|index| &models[index]);
+    let cost = |at: usize| match model_at(at) {
+        Some(model) => model.cost(),
+        // Changed budgets give much the same order as the pinned ones.
+        None => counts::pinned(configurations[at].name).map_or(0, |(_, transitions)| transitions),
     };
+    let has_priority =
+        |at: usize| order == Order::LargestFirst && model_at(at).is_some_and(AuxiliaryModel::has_actors);
+
+    let mut runs: Vec<usize> = (0..configurations.len() + models.len()).collect();
+    runs.sort_by_key(|at| cost(*at));
     if order == Order::LargestFirst {
         runs.reverse();
-        runs.sort_by_key(|at| !is_leading(*at));
+        runs.sort_by_key(|at| !has_priority(*at));
     }
-    // How many leading reports are still to come, and the reports that wait for them.
-    let held = Mutex::new((runs.iter().filter(|at| is_leading(**at)).count(), Vec::new()));
-    let left = Mutex::new(runs.into_iter());
+
+    let threads = threads.get().min(runs.len());
+    let priority_runs = runs.iter().filter(|at| has_priority(**at)).count();
+    let queue = Mutex::new(ReportQueue { priority_runs, waiting: Vec::new() });
+    let not_started = Mutex::new(runs.into_iter());
     let reports = Mutex::new(Vec::new());
     let bug = active();
-    let threads = threads.get().min(all);
+    let work = || {
+        while !watch.is_stopped() {
+            let next = not_started.lock().expect("no thread panics with the lock").next();
+            let Some(at) = next else { return };
+            let mut report = with_bug(bug, || match model_at(at) {
+                Some(model) => model.check(states_max, watch),
+                None => run::<P>(&configurations[at], states_max, Stepping::Memoised, watch),
+            });
+            // Parallel runs share the process, so its growth measures none of them.
+            if threads > 1 {
+                report.bytes = None;
+            }
+
+            queue.lock().expect("no thread panics with the lock").push(&report, has_priority(at), &on_report);
+            reports.lock().expect("no thread panics with the lock").push((at, report));
+        }
+    };
     std::thread::scope(|scope| {
         for _ in 0..threads {
-            scope.spawn(|| {
-                while !watch.is_stopped() {
-                    let next = left.lock().expect("nobody panics with it").next();
-                    let Some(at) = next else { return };
-                    let run = || match at.checked_sub(count) {
-                        Some(layer) => layers[layer].check(states_max, watch),
-                        None => run::<P>(&configurations[at], states_max, Stepping::Memoised, watch),
-                    };
-                    let mut report = with_bug(bug, run);
-                    if threads > 1 {
-                        report.bytes = None;
-                    }
-                    let (leading, waiting) = &mut *held.lock().expect("nobody panics with it");
-                    if is_leading(at) {
-                        on_report(&report);
-                        *leading -= 1;
-                    } else {
-                        waiting.push(report.clone());
-                    }
-                    if *leading == 0 {
-                        waiting.drain(..).for_each(|report| on_report(&report));
-                    }
-                    reports.lock().expect("nobody panics with it").push((at, report));
-                }
-            });
+            scope.spawn(work);
         }
     });
-    let mut reports = reports.into_inner().expect("nobody panics with it");
+
+    let mut reports = reports.into_inner().expect("no thread panics with the lock");
     reports.sort_by_key(|(at, _)| *at);
     reports.into_iter().map(|(_, report)| report).collect()
+}
+
+/// Holds back the other reports until all runs with priority have been reported.
+struct ReportQueue {
+    /// The number of runs with priority that have not been reported yet.
+    priority_runs: usize,
+    waiting: Vec<Report>,
+}
+
+impl ReportQueue {
+    fn push(&mut self, report: &Report, has_priority: bool, on_report: &impl Fn(&Report)) {
+        if has_priority {
+            on_report(report);
+            self.priority_runs -= 1;
+        } else {
+            self.waiting.push(report.clone());
+        }
+
+        if self.priority_runs == 0 {
+            for report in self.waiting.drain(..) {
+                on_report(&report);
+            }
+        }
+    }
 }
 
 /// [`check_all`] under the production rules, or under the injected rules if a bug is active.
 #[must_use]
 pub fn check_all_under_active_bug(
     configurations: &[Configuration],
-    layers: &[AuxiliaryModel],
+    models: &[AuxiliaryModel],
     order: Order,
     states_max: Option<NonZeroUsize>,
     threads: NonZeroUsize,
@@ -106,9 +126,9 @@ pub fn check_all_under_active_bug(
     on_report: &(dyn Fn(&Report) + Sync),
 ) -> Vec<Report> {
     match active() {
-        None => check_all::<Shipped>(configurations, layers, order, states_max, threads, watch, on_report),
+        None => check_all::<Shipped>(configurations, models, order, states_max, threads, watch, on_report),
         Some(_) => {
-            check_all::<Injected>(configurations, layers, order, states_max, threads, watch, on_report)
+            check_all::<Injected>(configurations, models, order, states_max, threads, watch, on_report)
         }
     }
 }

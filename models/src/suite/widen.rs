@@ -61,11 +61,13 @@ pub fn widen(configuration: &Configuration, budget: Budget, cap: NonZeroUsize, w
         Ok(wider) => Configuration { shows: &[], ..wider },
         Err(reason) => return without_search(Outcome::CannotRaise(reason)),
     };
+
     let run = match active() {
         None => run_noting_limits::<Shipped>,
         Some(_) => run_noting_limits::<Injected>,
     };
     let (report, unreached) = run(&wider, Some(cap), Stepping::Memoised, watch);
+
     let is_used = !unreached.contains(&budget);
     let outcome = match &report.verdict {
         // The setup steps were written for the original budgets, so their failure is not a bug.

@@ -53,36 +53,36 @@ use crate::search::progress::{Watch, narrating, process_seconds, resident_bytes}
 pub use report::{Report, json, summary};
 pub use tally::Tally;
 
-/// Walks that one thread makes before it asks for more.
+/// The number of walks that a thread claims at a time.
 const BATCH: u64 = 64;
 
-/// What is rare may take so many times the steps that were asked for.
-const MORE: u64 = 10;
+/// A run that has missed a witness continues for up to this multiple of the requested steps.
+const OVERRUN_FACTOR: u64 = 10;
 
-/// When a simulation ends that finds nothing. Where nothing can happen it ends at once.
+/// When a run ends if it finds no violation. A run in which no action is enabled ends at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bound {
-    /// With the batch of walks in which so many steps were taken; later, after at most ten times as many, if something
-    /// was not met by then that the configuration exists for.
+    /// After the batch of walks that reaches this many steps. If a required witness is still missing, the run continues
+    /// for up to ten times as many.
     Steps(u64),
-    /// After so much time.
+    /// After this much time.
     Time(Duration),
 }
 
-/// A property that a walk broke.
+/// A violation that a walk found.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
     /// The number of the walk.
     pub walk: u64,
-    /// How many steps it had taken.
+    /// The length of the walk, before shortening.
     pub steps: usize,
-    /// What is broken, and how, at the end of the shortened path.
+    /// The violation at the end of the shortened path.
     pub broken: Broken,
     /// The shortened path.
     pub trace: Trace,
 }
 
-/// What the threads share.
+/// The state that the threads of one run share.
 struct Shared<'a> {
     configuration: &'static Configuration,
     seed: u64,
@@ -90,17 +90,17 @@ struct Shared<'a> {
     start: Instant,
     watch: &'a Watch,
     batches: Mutex<Batches>,
-    /// Steps so far, for whoever watches.
+    /// The steps taken so far, for the progress line.
     steps: AtomicU64,
 }
 
 #[derive(Default)]
 struct Batches {
-    /// The first that nobody makes yet.
+    /// The number of the first batch that no thread has claimed.
     next: u64,
-    /// How many are in the tally, from the first on without a gap.
+    /// The number of batches in the tally. They are the first ones, without a gap.
     merged: u64,
-    /// Those that are done and not in the tally yet.
+    /// Finished batches that wait for an earlier one before they enter the tally.
     done: BTreeMap<u64, Batch>,
     tally: Tally,
     failure: Option<(u64, Failure)>,
@@ -110,7 +110,7 @@ struct Batches {
 #[derive(Default)]
 struct Batch {
     tally: Tally,
-    /// The number of the walk that broke something, the last one of the batch.
+    /// The walk that found a violation, with its number. It ends the batch.
     failure: Option<(u64, Failure)>,
 }
 
@@ -123,30 +123,32 @@ impl Batches {
             self.merged += 1;
             self.tally.add(&batch.tally);
             self.failure = batch.failure;
-            // All walks begin alike.
-            let is_still = batch.tally.steps == 0 && batch.tally.walks > 0;
-            let is_met = || shows.iter().all(|witness| self.tally.noted.has(*witness));
-            self.is_over = self.failure.is_some()
-                || is_still
-                || match bound {
-                    Bound::Steps(steps) if is_met() => self.tally.steps >= steps,
-                    Bound::Steps(steps) => self.tally.steps >= steps.saturating_mul(MORE),
-                    Bound::Time(_) => false,
-                };
+
+            // All walks start in the same state, so if these took no step, no walk will.
+            let is_stuck = batch.tally.steps == 0 && batch.tally.walks > 0;
+            self.is_over = self.failure.is_some() || is_stuck || self.has_reached(bound, shows);
         }
+    }
+
+    /// Whether the tally has enough steps. The threads check a bound in seconds themselves.
+    fn has_reached(&self, bound: Bound, shows: &[Witness]) -> bool {
+        let Bound::Steps(steps) = bound else { return false };
+        let has_witnesses = shows.iter().all(|witness| self.tally.noted.has(*witness));
+        let required = if has_witnesses { steps } else { steps.saturating_mul(OVERRUN_FACTOR) };
+        self.tally.steps >= required
     }
 }
 
 impl Shared<'_> {
     fn batches(&self) -> std::sync::MutexGuard<'_, Batches> {
-        self.batches.lock().expect("nobody panics with it")
+        self.batches.lock().expect("no thread panics with the lock")
     }
 
     fn is_time_over(&self) -> bool {
         matches!(self.bound, Bound::Time(time) if self.start.elapsed() >= time)
     }
 
-    /// Makes one batch after the other.
+    /// Claims and runs batches until the run is over.
     fn work<P: Subject>(&self) {
         let mut walker = Walker::<P>::new(self.configuration);
         loop {
@@ -158,14 +160,16 @@ impl Shared<'_> {
                 batches.next += 1;
                 batches.next - 1
             };
+
             let mut batch = Batch::default();
             for walk in number * BATCH..(number + 1) * BATCH {
-                walker.compute_if_full();
+                walker.stop_caching_if_full();
                 if let Some(failure) = walker.walk(self.seed, walk, &mut batch.tally) {
                     batch.failure = Some((walk, failure));
                     break;
                 }
             }
+
             self.steps.fetch_add(batch.tally.steps, Ordering::Relaxed);
             self.batches().merge(number, batch, self.bound, self.configuration.shows);
         }
@@ -180,29 +184,29 @@ impl Shared<'_> {
     }
 }
 
-/// The walks of a seed, one at a time.
+/// Runs single walks of one seed.
 pub struct Walks<P: Subject> {
     walker: Walker<P>,
     seed: u64,
 }
 
 impl<P: Subject> Walks<P> {
-    /// Members have the bug that is active now, if `P` has bugs.
+    /// Creates the walks. If `P` has injected rules, members have the currently active bug.
     #[must_use]
     pub fn new(configuration: &Configuration, seed: u64) -> Walks<P> {
         Walks { walker: Walker::new(configuration.kept()), seed }
     }
 
-    /// What happens on the walk of this number, up to its end or to what it breaks.
+    /// Runs walk `number`. Returns its actions, and the violation that ended it, if any.
     pub fn walk(&mut self, number: u64) -> (Vec<Action>, Option<Broken>) {
-        self.walker.compute_if_full();
+        self.walker.stop_caching_if_full();
         let failure = self.walker.walk(self.seed, number, &mut Tally::default());
         (self.walker.path().to_vec(), failure.map(|failure| failure.broken))
     }
 }
 
-/// Walks through a configuration at random, from walk 0 of a seed on, until the bound or a violation. Members have
-/// the bug that is active now, if `P` has bugs.
+/// Runs the random walks of `seed`, from walk 0 until the bound or a violation. If `P` has injected rules, members have
+/// the currently active bug.
 #[must_use]
 #[inline(never)]
 pub fn simulate<P: Subject>(
@@ -212,7 +216,7 @@ pub fn simulate<P: Subject>(
     threads: NonZeroUsize,
     watch: &Watch,
 ) -> Report {
-    // Every state names it. There are as many as runs.
+    // Every state refers to the configuration, so it must be `'static`.
     let configuration = configuration.kept();
     let start = Instant::now();
     let start_core = process_seconds();
@@ -226,6 +230,7 @@ pub fn simulate<P: Subject>(
         batches: Mutex::default(),
         steps: AtomicU64::new(0),
     };
+
     narrating(
         || shared.line(),
         || {
@@ -238,7 +243,8 @@ pub fn simulate<P: Subject>(
     );
     let seconds = start.elapsed().as_secs_f64();
     let core_seconds = process_seconds().zip(start_core).map_or(seconds, |(end, start)| end - start);
-    let batches = shared.batches.into_inner().expect("nobody panics with it");
+
+    let batches = shared.batches.into_inner().expect("no thread panics with the lock");
     let violation = batches.failure.map(|(walk, failure)| {
         let steps = failure.actions.len();
         let Failure { actions, broken } = shorten::shorten::<P>(configuration, failure);
@@ -246,6 +252,7 @@ pub fn simulate<P: Subject>(
         let trace = Trace { configuration: configuration.clone(), bug, property, actions };
         Violation { walk, steps, broken, trace }
     });
+
     let noted = batches.tally.noted;
     let unseen = configuration.shows.iter().filter(|witness| !noted.has(**witness));
     Report {

@@ -20,29 +20,28 @@ pub struct Report {
     pub name: &'static str,
     /// The seed of its walks.
     pub seed: u64,
-    /// What the walks add up to, from the first on.
+    /// The totals of all walks.
     pub tally: Tally,
-    /// What the configuration exists for and was not met.
+    /// The required witnesses that no walk reached.
     pub unseen: Vec<&'static str>,
     /// Wall-clock time.
     pub seconds: f64,
-    /// Processor time of the process, where the system tells it.
+    /// The process's CPU time, or wall-clock time if the system does not report that.
     pub core_seconds: f64,
-    /// Somebody ended it before its bound.
+    /// Whether an interrupt stopped the run.
     pub is_interrupted: bool,
-    /// What broke, if something did.
+    /// The first violation, if any.
     pub violation: Option<Violation>,
 }
 
 impl Report {
-    /// Steps per second and core, unless it was shorter than the clock can tell.
+    /// Steps per core-second, or `None` if the run was too short to time.
     #[must_use]
     pub fn steps_per_second(&self) -> Option<f64> {
         per_second(self.tally.steps as f64, self.core_seconds)
     }
 
-    /// The exit status that this report asks for: 0 nothing broke, 1 something did or what was to be met was not, 3
-    /// interrupted.
+    /// The exit status: 0 for a pass, 1 for a violation or a missed witness, and 3 if interrupted.
     #[must_use]
     pub fn status(&self) -> u8 {
         match (&self.violation, self.is_interrupted) {
@@ -52,7 +51,7 @@ impl Report {
         }
     }
 
-    /// The head of the table of [`Report::line`]s.
+    /// The header of the table whose rows [`Report::line`] formats.
     #[must_use]
     pub fn head() -> String {
         format!(
@@ -61,7 +60,7 @@ impl Report {
         )
     }
 
-    /// One line, and the path of a violation below it.
+    /// The table row, followed by the counterexample if there is one.
     #[must_use]
     pub fn line(&self) -> String {
         let Tally { walks, steps, depth, cut_short, .. } = self.tally;
@@ -97,7 +96,7 @@ impl Report {
         text
     }
 
-    /// One JSON object.
+    /// The report as a JSON object.
     #[must_use]
     pub fn json(&self) -> Value {
         let Tally { walks, steps, depth, cut_short, convergence_runs, convergence_rounds, .. } = self.tally;
@@ -132,7 +131,7 @@ impl Report {
         serde_json::to_value(report).expect("every key is a string")
     }
 
-    /// Keeps the path of the violation, if there is one, in a folder.
+    /// Saves the counterexample in `folder`, if there is one.
     ///
     /// # Errors
     /// The file cannot be written.
@@ -142,7 +141,7 @@ impl Report {
     }
 }
 
-/// One line for all of these reports, and one for each that has failed.
+/// A line of totals, followed by a line for each configuration that failed.
 #[must_use]
 pub fn summary(reports: &[Report]) -> String {
     let steps: u64 = reports.iter().map(|report| report.tally.steps).sum();
@@ -158,7 +157,7 @@ pub fn summary(reports: &[Report]) -> String {
     text
 }
 
-/// One JSON object with these reports.
+/// All reports and their totals as one JSON object.
 #[must_use]
 pub fn json(reports: &[Report]) -> Value {
     let sum = |of: fn(&Report) -> f64| reports.iter().map(of).sum::<f64>();

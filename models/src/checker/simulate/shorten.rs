@@ -11,40 +11,41 @@ use crate::direct::{converge, environment};
 use crate::inputs::actions::Action;
 use crate::properties::Broken;
 
-/// Paths that are played to shorten one.
+/// The maximum number of replays spent on one counterexample.
 const TRIES_MAX: usize = 5_000;
 
-struct Shortening<P: Subject> {
+struct Shortener<P: Subject> {
     configuration: &'static Configuration,
     memo: Memo<P>,
-    /// Whether it is the run on from the last state that breaks it, and not the last action.
-    is_of_the_future: bool,
+    /// Whether the violation occurs in the convergence check after the path, rather than in its last action.
+    checks_convergence: bool,
     property: &'static str,
     tries: usize,
 }
 
-impl<P: Subject> Shortening<P> {
-    /// Plays what is possible of a path. Returns what that was, if it breaks the same property.
+impl<P: Subject> Shortener<P> {
+    /// Replays `actions`, skipping the disabled ones. Returns the actions taken if they violate the same property.
     fn play(&mut self, actions: &[Action]) -> Option<Failure> {
         self.tries += 1;
         let memo = &mut self.memo;
         let mut state = environment::found(memo, self.configuration);
         let mut played = Vec::new();
-        let mut possible = Vec::new();
+        let mut enabled = Vec::new();
         for action in actions {
             if state.violated.is_some() {
                 break;
             }
-            possible.clear();
-            environment::enabled(&state, &mut possible);
-            if possible.contains(action) {
+            enabled.clear();
+            environment::enabled(&state, &mut enabled);
+            if enabled.contains(action) {
                 state = environment::step(memo, &state, *action);
                 played.push(*action);
             }
         }
+
         let broken = match &state.violated {
             Some(broken) => Some(Broken::clone(broken)),
-            None if self.is_of_the_future => converge::healed(memo, &state).err(),
+            None if self.checks_convergence => converge::healed(memo, &state).err(),
             None => None,
         };
         let broken = broken.filter(|broken| broken.property == self.property)?;
@@ -52,25 +53,26 @@ impl<P: Subject> Shortening<P> {
     }
 }
 
-/// The shortest path that leaving out makes of one that breaks a property. It breaks the same.
+/// Removes as many actions as it can from a counterexample. The result violates the same property.
 pub(super) fn shorten<P: Subject>(configuration: &'static Configuration, failure: Failure) -> Failure {
-    let mut shortening = Shortening::<P> {
+    let mut shortener = Shortener::<P> {
         configuration,
         memo: Memo::new(Stepping::Memoised),
-        is_of_the_future: false,
+        checks_convergence: false,
         property: failure.broken.property,
         tries: 0,
     };
-    shortening.is_of_the_future = shortening.play(&failure.actions).is_none();
+    shortener.checks_convergence = shortener.play(&failure.actions).is_none();
+
     let mut best = failure;
     let mut chunk = best.actions.len().div_ceil(2);
-    while chunk > 0 && shortening.tries < TRIES_MAX {
+    while chunk > 0 && shortener.tries < TRIES_MAX {
         let mut at = 0;
         let mut is_shorter = false;
-        while at < best.actions.len() && shortening.tries < TRIES_MAX {
+        while at < best.actions.len() && shortener.tries < TRIES_MAX {
             let end = (at + chunk).min(best.actions.len());
             let rest = [&best.actions[..at], &best.actions[end..]].concat();
-            match shortening.play(&rest) {
+            match shortener.play(&rest) {
                 Some(shorter) => {
                     best = shorter;
                     is_shorter = true;
@@ -78,7 +80,7 @@ pub(super) fn shorten<P: Subject>(configuration: &'static Configuration, failure
                 None => at = end,
             }
         }
-        // Whatever is left depends on each other, until something alone can go.
+        // Repeat the pass over single actions until it removes nothing, because one removal can allow another.
         if !is_shorter || chunk > 1 {
             chunk /= 2;
         }

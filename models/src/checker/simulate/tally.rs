@@ -3,24 +3,24 @@
 use crate::inputs::actions::Action;
 use crate::properties::witnesses::WitnessSet;
 
-/// What was counted on some walks.
+/// The statistics of a set of walks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
-    /// Walks that were made to their end.
+    /// The number of finished walks.
     pub walks: u64,
-    /// Actions that were taken, on all of them.
+    /// The number of actions in all walks.
     pub steps: u64,
-    /// Steps of the longest.
+    /// The length of the longest walk.
     pub depth: usize,
-    /// Walks that were ended with something left to happen.
+    /// The number of walks that hit the length limit.
     pub cut_short: u64,
     /// How often each kind of action was taken, in the order of [`Action::KINDS`].
     pub actions: [u64; Action::KINDS.len()],
-    /// Fair runs to judge convergence.
+    /// The number of convergence runs.
     pub convergence_runs: u64,
-    /// The most rounds that one of them took.
+    /// The most rounds that a convergence run took.
     pub convergence_rounds: u32,
-    /// What they have shown.
+    /// The witnesses that the walks reached.
     pub noted: WitnessSet,
 }
 
@@ -41,7 +41,9 @@ impl Tally {
         self.steps += other.steps;
         self.depth = self.depth.max(other.depth);
         self.cut_short += other.cut_short;
-        self.actions.iter_mut().zip(other.actions).for_each(|(sum, count)| *sum += count);
+        for (sum, count) in self.actions.iter_mut().zip(other.actions) {
+            *sum += count;
+        }
         self.convergence_runs += other.convergence_runs;
         self.convergence_rounds = self.convergence_rounds.max(other.convergence_rounds);
         self.noted.add(other.noted);

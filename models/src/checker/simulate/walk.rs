@@ -20,43 +20,43 @@ use crate::properties::Broken;
 use crate::properties::witnesses::WitnessSet;
 use crate::support::interned::content_hash;
 
-/// A walk ends after so many steps, done or not. Budgets end it long before.
+/// The maximum length of a walk. The budgets normally end a walk much earlier.
 const STEPS_MAX: usize = 10_000;
-/// One walk in so many prefers nothing.
+/// One in this many walks gives all kinds of action the same weight.
 const UNIFORM_EVERY: u64 = 4;
-/// Convergence is judged where one walk in so many ends.
+/// One in this many walks ends with a convergence check.
 const ENDS_EVERY: u64 = 16;
-/// How much likelier than others a walk may make a kind of action.
+/// The weights that a walk can give to a kind of action.
 const WEIGHTS: [u32; 4] = [1, 3, 10, 30];
 
-/// Entries of the memo's tables, beyond which a walker remembers nothing any more: what is interned is never freed, and walks
-/// without an end meet ever new members.
-const REMEMBERED_MAX: usize = 400_000;
+/// A walker stops caching steps once its cache has more entries than this. Interned values are never freed, and a long
+/// run keeps reaching new member states.
+const CACHED_MAX: usize = 400_000;
 
-/// A walk that broke something.
+/// A walk that ended in a violation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Failure {
-    /// What happened up to there.
+    /// The actions up to the violation.
     pub(super) actions: Vec<Action>,
     pub(super) broken: Broken,
 }
 
-/// How likely each kind of action is, of those that are possible.
-struct Inclination([u32; Action::KINDS.len()]);
+/// The weight of each kind of action in one walk.
+struct Weights([u32; Action::KINDS.len()]);
 
-impl Inclination {
-    /// Walks that all prefer the same meet the same. So each has preferences of its own, and leaves out some of
-    /// what may be left out (swarm testing; Groce et al., ISSTA 2012).
-    fn draw(random: &mut Random, number: u64) -> Inclination {
-        // From a stream of its own: another kind of action changes what is preferred, and nothing that follows.
+impl Weights {
+    /// Draws the weights of walk `number`. Walks with equal weights reach similar states, so each walk has its own, and
+    /// omits some kinds of action entirely (swarm testing; Groce et al., ISSTA 2012).
+    fn draw(random: &mut Random, number: u64) -> Weights {
+        // Use a separate stream, so that adding a kind of action does not shift the walk's later draws.
         let random = &mut Random::new(random.next_u64());
         if number.is_multiple_of(UNIFORM_EVERY) {
-            return Inclination([1; Action::KINDS.len()]);
+            return Weights([1; Action::KINDS.len()]);
         }
-        Inclination(Action::KINDS.map(|kind| {
+        Weights(Action::KINDS.map(|kind| {
             let weight = *random.pick(&WEIGHTS);
-            let is_left_out = random.chance(150) && !ALWAYS.contains(&kind);
-            if is_left_out { 0 } else { weight }
+            let is_omitted = random.chance(150) && !NEVER_OMITTED.contains(&kind);
+            if is_omitted { 0 } else { weight }
         }))
     }
 
@@ -65,26 +65,27 @@ impl Inclination {
     }
 }
 
-/// What no walk leaves out: without these there is soon nothing left to happen.
-const ALWAYS: [&str; 6] = ["deliver", "sync", "work", "restart", "election", "heal"];
+/// The kinds of action that no walk omits, because the cluster would soon stall without them.
+const NEVER_OMITTED: [&str; 6] = ["deliver", "sync", "work", "restart", "election", "heal"];
 
-/// What may happen next, and how likely a walk makes each of it. A step changes one member and a few links, so what may happen at
-/// the others is what it was.
+/// The enabled actions and their weights. They are updated incrementally, because a step changes only one member and a
+/// few links.
 #[derive(Default)]
 struct Choices {
     outlook: Option<Outlook>,
-    /// The weight of all that may become of one packet, which is the same for each. So packets are counted, and only the
-    /// actions of the link that is drawn are listed.
-    of_a_packet: Option<u32>,
-    /// On that link, at each member, and between members: the order in which [`environment::enabled`] has them.
-    places: [Place; BETWEEN + 1],
+    /// The total weight of the actions on one packet. It is the same for every packet, so a draw counts the packets and
+    /// lists only the actions of the chosen link.
+    packet_weight: Option<u32>,
+    /// The actions on the chosen link, at each member, and between members, in the order of [`environment::enabled`].
+    groups: [Group; BETWEEN + 1],
 }
 
+/// The enabled actions of one link, of one member or between members, and their total weight.
 #[derive(Default)]
-struct Place {
+struct Group {
     actions: Vec<Action>,
     total: u32,
-    /// Timers and compactions that are known to change nothing, a bit for each kind. They do not until something else happens there.
+    /// A bit for each kind of timer or compaction that is known to change nothing. The member's next step clears it.
     idle: u32,
 }
 
@@ -93,99 +94,120 @@ const BETWEEN: usize = FIRST_MEMBER + MEMBERS_MAX;
 
 const _: () = assert!(Action::KINDS.len() <= u32::BITS as usize, "each kind has a bit");
 
-/// The item into whose weight `at` falls, if they are laid end to end. What comes before is taken from `at`.
-fn falls_on<T>(at: &mut u32, items: impl IntoIterator<Item = T>, weight: impl Fn(&T) -> u32) -> Option<T> {
-    items.into_iter().find(|item| at.checked_sub(weight(item)).map(|rest| *at = rest).is_none())
+/// Lays the items' weights end to end, and returns the item that contains offset `at`. Leaves `at` as the offset within
+/// that item.
+fn pick_by_weight<T>(
+    at: &mut u32,
+    items: impl IntoIterator<Item = T>,
+    weight: impl Fn(&T) -> u32,
+) -> Option<T> {
+    for item in items {
+        match at.checked_sub(weight(&item)) {
+            Some(rest) => *at = rest,
+            None => return Some(item),
+        }
+    }
+    None
 }
 
-impl Place {
-    fn look(&mut self, inclination: &Inclination, find: impl FnOnce(&mut Vec<Action>)) {
+impl Group {
+    fn refresh(&mut self, weights: &Weights, find: impl FnOnce(&mut Vec<Action>)) {
         self.actions.clear();
         find(&mut self.actions);
         if self.idle != 0 {
             self.actions.retain(|action| self.idle & 1 << action.kind() == 0);
         }
-        self.total = self.actions.iter().map(|action| inclination.of(*action)).sum();
+        self.total = self.actions.iter().map(|action| weights.of(*action)).sum();
     }
 }
 
 impl Choices {
-    /// Looks around after an action, where something may be different; everywhere, if a walk begins.
-    fn look<P: Subject>(&mut self, state: &State<P>, inclination: &Inclination, after: Option<Action>) {
-        let moved = after.map_or(0..state.count(), |action| action.member().map_or(0..0, |id| id..id + 1));
-        moved.clone().for_each(|id| self.places[FIRST_MEMBER + id].idle = 0);
-        let outlook = &Outlook::of(state);
-        let is_other = self.outlook.as_ref() != Some(outlook) || after.is_none();
-        for id in if is_other { 0..state.count() } else { moved } {
-            let find = |actions: &mut _| environment::at_member(state, outlook, id, actions);
-            self.places[FIRST_MEMBER + id].look(inclination, find);
+    /// Recomputes the actions that the action `after` may have changed, or all actions at the start of a walk.
+    fn refresh<P: Subject>(&mut self, state: &State<P>, weights: &Weights, after: Option<Action>) {
+        let stepped = after.map_or(0..state.count(), |action| action.member().map_or(0..0, |id| id..id + 1));
+        for id in stepped.clone() {
+            self.groups[FIRST_MEMBER + id].idle = 0;
         }
-        if is_other {
+
+        // Only the member that took the step has new actions, unless the cluster-wide conditions have changed too.
+        let outlook = &Outlook::of(state);
+        let has_changed = self.outlook.as_ref() != Some(outlook) || after.is_none();
+        for id in if has_changed { 0..state.count() } else { stepped } {
+            let find = |actions: &mut _| environment::at_member(state, outlook, id, actions);
+            self.groups[FIRST_MEMBER + id].refresh(weights, find);
+        }
+        if has_changed {
             let find = |actions: &mut _| environment::between_members(state, outlook, actions);
-            self.places[BETWEEN].look(inclination, find);
+            self.groups[BETWEEN].refresh(weights, find);
             self.outlook = Some(*outlook);
-            self.of_a_packet = None;
+            self.packet_weight = None;
         }
     }
 
-    /// One of them; nothing if nothing may happen.
+    /// Draws an enabled action by weight, or returns `None` if there is none to draw.
     fn draw<P: Subject>(
         &mut self,
         state: &State<P>,
-        inclination: &Inclination,
+        weights: &Weights,
         random: &mut Random,
     ) -> Option<Action> {
         let outlook = self.outlook.as_ref()?;
         let busy = state.parts.busy();
-        let [on_link, others @ ..] = &mut self.places;
-        let look_at = |link, place: &mut Place| {
-            place.look(inclination, |actions| environment::on_link(state, outlook, link, actions));
+        let [on_link, others @ ..] = &mut self.groups;
+        let list_link = |link, group: &mut Group| {
+            group.refresh(weights, |actions| environment::on_link(state, outlook, link, actions));
         };
         let is_fifo = state.configuration.network == Network::Fifo;
         let packets_on = |link| if is_fifo { 1 } else { state.parts.queue(link).map_or(0, Queue::distinct) };
-        if let (None, Some(link)) = (self.of_a_packet, busy.iter().next()) {
-            look_at(link, on_link);
-            self.of_a_packet = Some(on_link.total / packets_on(link));
+
+        if let (None, Some(link)) = (self.packet_weight, busy.iter().next()) {
+            list_link(link, on_link);
+            self.packet_weight = Some(on_link.total / packets_on(link));
         }
-        let of_a_packet = self.of_a_packet.unwrap_or(0);
-        let of_links = of_a_packet * if is_fifo { busy.len() } else { busy.iter().map(packets_on).sum() };
-        let total = of_links + others.iter().map(|place| place.total).sum::<u32>();
-        #[allow(clippy::cast_possible_truncation)] // it is below a number of so many bits
+        let packet_weight = self.packet_weight.unwrap_or(0);
+        let links_weight =
+            packet_weight * if is_fifo { busy.len() } else { busy.iter().map(packets_on).sum() };
+        let total = links_weight + others.iter().map(|group| group.total).sum::<u32>();
+
+        #[allow(clippy::cast_possible_truncation)] // the draw is below `total`, which is a `u32`
         let mut at = (total > 0).then(|| random.below(u64::from(total)) as u32)?;
-        let place = if at < of_links {
-            look_at(falls_on(&mut at, busy.iter(), |link| of_a_packet * packets_on(*link))?, on_link);
+        let group = if at < links_weight {
+            list_link(
+                pick_by_weight(&mut at, busy.iter(), |link| packet_weight * packets_on(*link))?,
+                on_link,
+            );
             on_link
         } else {
-            at -= of_links;
-            falls_on(&mut at, others, |place| place.total)?
+            at -= links_weight;
+            pick_by_weight(&mut at, others, |group| group.total)?
         };
-        falls_on(&mut at, &place.actions, |action| inclination.of(**action)).copied()
+        pick_by_weight(&mut at, &group.actions, |action| weights.of(**action)).copied()
     }
 
-    /// What was drawn for a member changes nothing.
-    fn rule_out(&mut self, inclination: &Inclination, id: usize, action: Action) {
-        let place = &mut self.places[FIRST_MEMBER + id];
-        place.actions.retain(|other| other.kind() != action.kind());
-        place.total -= inclination.of(action);
-        place.idle |= 1 << action.kind();
+    /// Excludes an action of member `id` that turned out to change nothing.
+    fn rule_out(&mut self, weights: &Weights, id: usize, action: Action) {
+        let group = &mut self.groups[FIRST_MEMBER + id];
+        group.actions.retain(|other| other.kind() != action.kind());
+        group.total -= weights.of(action);
+        group.idle |= 1 << action.kind();
     }
 }
 
-/// Makes walks through one configuration, and remembers steps from one to the next.
+/// Runs walks through one configuration, with a step cache that they share.
 pub(super) struct Walker<P: Subject> {
     configuration: &'static Configuration,
     memo: Memo<P>,
-    founded: State<P>,
-    /// What the configuration exists for and no step notes.
-    shown_by_states: WitnessSet,
+    initial: State<P>,
+    /// The required witnesses that are predicates on states, which no step records.
+    state_witnesses: WitnessSet,
     choices: Choices,
     path: Vec<Action>,
 }
 
 impl<P: Subject> Walker<P> {
-    /// Members have the bug that is active now.
+    /// Creates a walker whose members have the currently active bug.
     pub(super) fn new(configuration: &'static Configuration) -> Walker<P> {
-        // On walks of five members most steps are new, and remembering them costs more than it saves.
+        // With five members most steps are new, so caching them costs more than it saves.
         let stepping = match configuration.set {
             Set::Simulation => Stepping::Once,
             Set::Quick | Set::Ci | Set::Deep => Stepping::Memoised,
@@ -195,39 +217,42 @@ impl<P: Subject> Walker<P> {
 
     fn stepping(configuration: &'static Configuration, stepping: Stepping) -> Walker<P> {
         let mut memo = Memo::new(stepping);
-        let founded = environment::found(&mut memo, configuration);
-        let mut shown_by_states = WitnessSet::default();
+        let initial = environment::found(&mut memo, configuration);
+        let mut state_witnesses = WitnessSet::default();
         let in_states =
             configuration.shows.iter().filter(|witness| coverage::predicate::<P>(**witness).is_some());
-        in_states.for_each(|witness| shown_by_states.note(*witness));
+        for witness in in_states {
+            state_witnesses.note(*witness);
+        }
         Walker {
             configuration,
             memo,
-            founded,
-            shown_by_states,
+            initial,
+            state_witnesses,
             choices: Choices::default(),
             path: Vec::new(),
         }
     }
 
-    /// Makes the walk of this number, and counts it.
+    /// Runs walk `number` and adds it to `tally`.
     #[inline(never)]
     pub(super) fn walk(&mut self, seed: u64, number: u64, tally: &mut Tally) -> Option<Failure> {
         let mut random = Random::new(content_hash(&(self.configuration.name, seed, number)));
-        let inclination = Inclination::draw(&mut random, number);
+        let weights = Weights::draw(&mut random, number);
         self.path.clear();
         self.memo.noted = tally.noted;
-        let mut state = self.founded.clone();
+        let mut state = self.initial.clone();
         let every = self.configuration.converge_every;
+
         let broken = loop {
             if let Some(broken) = &state.violated {
                 break Some(Broken::clone(broken));
             }
-            self.look(&state);
-            match self.advance(&mut state, &mut random, &inclination, tally) {
+            self.note_witnesses(&state);
+            match self.advance(&mut state, &mut random, &weights, tally) {
                 Ok(true) => {}
                 Ok(false) => {
-                    // Where a walk ends, whatever may go wrong has.
+                    // The end of a walk has accumulated all its faults, so it is sampled more often.
                     let is_sampled = every > 0 && random.below(ENDS_EVERY) == 0;
                     break if is_sampled { self.converge(&state, tally) } else { None };
                 }
@@ -240,39 +265,41 @@ impl<P: Subject> Walker<P> {
                 }
             }
         };
+
         tally.noted.add(self.memo.noted);
         tally.walked(self.path.len());
         broken.map(|broken| Failure { actions: self.path.clone(), broken })
     }
 
-    /// What happened on the last walk.
+    /// The actions of the last walk.
     pub(super) fn path(&self) -> &[Action] {
         &self.path
     }
 
-    /// Takes one of the possible actions that changes something, on the state itself: nobody needs to know what it
-    /// was. Returns whether there was one.
+    /// Takes one enabled action that changes the state, and returns whether there was one. Updates `state` in place,
+    /// because a walk never backtracks.
     fn advance(
         &mut self,
         state: &mut State<P>,
         random: &mut Random,
-        inclination: &Inclination,
+        weights: &Weights,
         tally: &mut Tally,
     ) -> Result<bool, Broken> {
         if self.path.len() >= STEPS_MAX {
             tally.cut_short += 1;
             return Ok(false);
         }
-        self.choices.look(state, inclination, self.path.last().copied());
-        while let Some(action) = self.choices.draw(state, inclination, random) {
+
+        self.choices.refresh(state, weights, self.path.last().copied());
+        while let Some(action) = self.choices.draw(state, weights, random) {
             let spent = state.spent;
             let verdict = environment::act(&mut self.memo, self.configuration.sync, state, action);
-            // What changes nothing costs nothing, and could be chosen for ever.
+            // An action that changes nothing spends no budget, so it could be drawn forever.
             if let Action::Fire { id, .. } | Action::Compact { id } = action
                 && state.spent == spent
                 && verdict.is_ok()
             {
-                self.choices.rule_out(inclination, id, action);
+                self.choices.rule_out(weights, id, action);
                 continue;
             }
             tally.actions[action.kind()] += 1;
@@ -288,9 +315,9 @@ impl<P: Subject> Walker<P> {
         result.err()
     }
 
-    /// Notes what only a whole state shows, until it has been seen.
-    fn look(&mut self, state: &State<P>) {
-        if self.memo.noted.covers(self.shown_by_states) {
+    /// Records the witnesses that `state` satisfies, until all of them have been reached.
+    fn note_witnesses(&mut self, state: &State<P>) {
+        if self.memo.noted.covers(self.state_witnesses) {
             return;
         }
         for witness in self.configuration.shows.iter().copied() {
@@ -305,9 +332,9 @@ impl<P: Subject> Walker<P> {
         }
     }
 
-    /// From here on computes every step, if it remembers too many.
-    pub(super) fn compute_if_full(&mut self) {
-        if self.memo.sizes().total() > REMEMBERED_MAX {
+    /// Turns the step cache off for good once it is full.
+    pub(super) fn stop_caching_if_full(&mut self) {
+        if self.memo.sizes().total() > CACHED_MAX {
             let bug = self.memo.bug();
             *self = with_bug(bug, || Walker::stepping(self.configuration, Stepping::Once));
         }
