@@ -9,141 +9,141 @@ use crate::cluster::Worker;
 use crate::cluster::links::Link;
 use crate::raft::{MemberChange, NodeId, Timer};
 
-/// The number of a client.
+/// The index of a client.
 pub type ClientNumber = u8;
 
-/// One step of a world.
+/// One step of a simulation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// A message arrives: the one on the link that `position` others are ahead of.
+    /// Delivers a message.
     Deliver {
-        /// The direction.
+        /// The link that carries the message.
         link: Link,
-        /// How many it overtakes.
+        /// The message's index on the link. It overtakes this many earlier messages.
         position: u32,
     },
-    /// A message is lost.
+    /// Drops a message.
     Drop {
-        /// The direction.
+        /// The link that carries the message.
         link: Link,
-        /// How many are ahead of it.
+        /// The message's index on the link.
         position: u32,
     },
-    /// A message is on its way once more, behind the others.
+    /// Adds a copy of a message to the end of its link.
     Duplicate {
-        /// The direction.
+        /// The link that carries the message.
         link: Link,
-        /// How many are ahead of it.
+        /// The message's index on the link.
         position: u32,
     },
-    /// The oldest writes become durable.
+    /// Makes a member's oldest unsynced writes durable.
     Sync {
-        /// Whose.
+        /// The member.
         id: NodeId,
-        /// How many.
+        /// The number of writes.
         count: u32,
     },
-    /// A member's worker does the next thing that waits there.
+    /// Runs the next task of one of a member's background workers.
     Work {
-        /// Whose.
+        /// The member.
         id: NodeId,
-        /// Which.
+        /// The worker.
         worker: Worker,
     },
-    /// A timer fires.
+    /// Fires a timer.
     Timeout {
-        /// Whose.
+        /// The member.
         id: NodeId,
-        /// Which.
+        /// The timer.
         timer: Timer,
     },
 
-    /// A client without a session asks for one.
+    /// An idle client without a session requests one.
     OpenSession {
-        /// Which client.
+        /// The client.
         client: ClientNumber,
-        /// The member that it asks.
+        /// The member that receives the request.
         at: NodeId,
     },
-    /// An idle client begins an operation, under its session if it has one.
+    /// An idle client starts an operation. A write uses the client's session if it has one.
     Call {
-        /// Which client.
+        /// The client.
         client: ClientNumber,
-        /// The member that it asks.
+        /// The member that receives the request.
         at: NodeId,
-        /// What it asks for.
+        /// The operation.
         call: Call,
     },
-    /// A client that waits asks again: a read anew, a write under the same number of its session.
+    /// A client sends its pending operation again. A write in a session keeps its sequence number.
     Retry {
-        /// Which client.
+        /// The client.
         client: ClientNumber,
-        /// The member that it asks.
+        /// The member that receives the request.
         at: NodeId,
     },
-    /// A client's patience ends: no answer is awaited any more. Under a session it may still retry;
-    /// without one, it never learns the outcome.
+    /// A client times out and cancels its outstanding requests. It may still retry a read, or a write in a session. The
+    /// outcome of any other write stays unknown.
     GiveUp {
-        /// Which client.
+        /// The client.
         client: ClientNumber,
     },
-    /// A client ends in the middle of what it does; another takes its place, without a session.
+    /// A client exits, abandoning its pending operation. A new client without a session replaces it.
     Replace {
-        /// Which client.
+        /// The client.
         client: ClientNumber,
     },
 
-    /// These directions carry nothing, and lose what is on them.
+    /// Cuts these directed links, and drops the messages on them.
     Cut(Vec<Link>),
-    /// These directions carry messages again.
+    /// Restores these directed links.
     Restore(Vec<Link>),
-    /// A member stops; the `keep` oldest of its unsynced writes survive.
+    /// Crashes a member.
     Crash {
-        /// Which.
+        /// The member.
         id: NodeId,
-        /// How many writes.
+        /// The number of unsynced writes that survive, oldest first.
         keep: u32,
     },
-    /// A member starts from its disk.
+    /// Restarts a member from its disk.
     Restart(NodeId),
-    /// What a member has synced is copied.
+    /// Copies a member's synced state, for a later [`RollBackDisk`](Action::RollBackDisk).
     BackUp(NodeId),
-    /// A member stops and loses its directory.
+    /// Crashes a member and empties its data directory.
     LoseDisk(NodeId),
-    /// A member stops and gets back the copy of its directory.
+    /// Crashes a member and replaces its data directory with its latest backup.
     RollBackDisk(NodeId),
-    /// A member's clock runs at another rate.
+    /// Changes the rate of a member's clock.
     SetClockRate {
-        /// Which.
+        /// The member.
         id: NodeId,
-        /// In thousandths.
+        /// The rate, where 1000 is the correct one.
         permille: u64,
     },
 
-    /// A member writes a snapshot and purges its log.
+    /// Makes a member write a snapshot and compact its log.
     Compact(NodeId),
-    /// A new member starts with an empty disk.
+    /// Starts a new member with an empty disk.
     Join(NodeId),
-    /// An operator asks for a change of members.
+    /// An operator requests a membership change.
     ChangeMembers {
-        /// The member that is asked.
+        /// The member that receives the request.
         at: NodeId,
-        /// What is asked for.
+        /// The changes.
         changes: Vec<MemberChange>,
     },
-    /// An operator asks for another leader.
+    /// An operator requests a leadership transfer.
     Transfer {
-        /// The member that is asked.
+        /// The member that receives the request.
         at: NodeId,
-        /// Who is to lead.
+        /// The transfer target.
         to: NodeId,
     },
-    /// A member that is down leaves for good.
+    /// Deletes a member that is down from the simulation.
     Retire(NodeId),
 }
 
 impl Action {
-    /// The member that the action makes step, if it is one.
+    /// The member whose state the action may change, if there is one.
     pub(super) fn member(&self) -> Option<NodeId> {
         match self {
             Action::Deliver { link: (_, to), .. } => Some(*to),
@@ -173,9 +173,9 @@ impl Action {
         }
     }
 
-    /// The members that a client or an operator asks, and those an operator asks about. Only in a part of a
-    /// list of actions may one of them not exist.
-    pub(super) fn asked(&self) -> Vec<NodeId> {
+    /// The members that a client's or operator's request is sent to or refers to. One of them may not exist when a
+    /// subsequence of a run is replayed.
+    pub(super) fn named_members(&self) -> Vec<NodeId> {
         match self {
             Action::OpenSession { at, .. } | Action::Call { at, .. } | Action::Retry { at, .. } => {
                 Vec::from([*at])

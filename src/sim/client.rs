@@ -10,84 +10,86 @@ use crate::kv::{
 };
 use crate::raft::{Bytes, NodeId, RequestId};
 
-/// Where a client stands with its session.
+/// The state of a client's session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Session {
-    /// It has none and asks for none.
+    /// The client has no session.
     None,
-    /// It asked for one.
+    /// The client has requested a session.
     Opening,
-    /// It has this one.
+    /// The client has the session with this id.
     Open(crate::kv::ClientId),
 }
 
-/// One client: at most one operation outstanding.
+/// A client. It has at most one pending operation.
 #[derive(Clone, Debug)]
 pub(super) struct Client {
     pub(super) session: Session,
-    /// The latest number in its session.
+    /// The latest sequence number used in the session.
     pub(super) sequence: u64,
     pub(super) current: Option<Current>,
-    /// Attempts at earlier operations that were answered through another attempt.
-    pub(super) surplus: Vec<(RequestId, NodeId)>,
+    /// Outstanding attempts of operations that another attempt has already completed.
+    pub(super) stale_attempts: Vec<(RequestId, NodeId)>,
 }
 
-/// An operation without an answer.
+/// A client's pending operation.
 #[derive(Clone, Debug)]
 pub(super) struct Current {
-    /// Tells it from all other operations of the world.
+    /// Identifies the operation within the run.
     pub(super) number: u64,
-    /// Its place in the history; nothing for the request that opens the session.
-    pub(super) place: Option<usize>,
-    pub(super) what: What,
-    /// The attempts that may still be answered, and who was asked.
+    /// The operation's index in the history. A request to open a session is not in the history.
+    pub(super) history_index: Option<usize>,
+    pub(super) kind: RequestKind,
+    /// The outstanding attempts, each with the member that received it.
     pub(super) attempts: Vec<(RequestId, NodeId)>,
-    /// Whether some attempt may have an effect although its answer will not come.
-    pub(super) is_unsure: bool,
+    /// Whether an attempt ended with an unknown outcome, and so may still take effect.
+    pub(super) may_take_effect: bool,
 }
 
-/// What an operation is to the cluster.
+/// The request that an operation sends to the cluster.
 #[derive(Clone, Debug)]
-pub(super) enum What {
-    /// A read past the log.
+pub(super) enum RequestKind {
+    /// A linearizable read, which does not go through the log.
     Read(Vec<Bytes>),
-    /// A command, and the number under which it is done once.
+    /// An encoded command, and the session tag that deduplicates its retries.
     Write { command: Bytes, tag: Option<SessionTag> },
 }
 
 impl Current {
-    /// Whether asking once more can do no harm: a read, a write under a session, or one that has no effect
-    /// so far and never will.
+    /// Whether a retry is safe. It is for a read, for a write in a session, and for a write whose attempts have all
+    /// definitely failed.
     pub(super) fn may_retry(&self) -> bool {
-        match &self.what {
-            What::Read(_) => true,
-            What::Write { tag, .. } => tag.is_some() || (!self.is_unsure && self.attempts.is_empty()),
+        match &self.kind {
+            RequestKind::Read(_) => true,
+            RequestKind::Write { tag, .. } => {
+                tag.is_some() || (!self.may_take_effect && self.attempts.is_empty())
+            }
         }
     }
 }
 
 impl Client {
     pub(super) fn new() -> Client {
-        Client { session: Session::None, sequence: 0, current: None, surplus: Vec::new() }
+        Client { session: Session::None, sequence: 0, current: None, stale_attempts: Vec::new() }
     }
 }
 
-/// The operation that the store carries out for a call that writes.
+/// Converts a write call to a store operation.
 pub(super) fn operation(compares: &[(Bytes, Option<Bytes>)], then: &[Step], otherwise: &[Step]) -> Op {
     match (compares, then) {
         ([], [Step::Put(key, value)]) => Op::Put(Put::new(key.clone(), value.clone())),
         ([], [Step::Delete(key)]) => Op::Del(Delete::new(KeyRange::One(key.clone()))),
         _ => Op::Txn(Txn {
-            compares: compares.iter().map(compare).collect(),
+            compares: compares.iter().map(|(key, value)| compare(key, value.as_ref())).collect(),
             then: then.iter().map(step).collect(),
             otherwise: otherwise.iter().map(step).collect(),
         }),
     }
 }
 
-fn compare((key, value): &(Bytes, Option<Bytes>)) -> Compare {
-    // A value of a key that does not exist is in no relation to anything; its version is 0.
-    let target = value.clone().map_or(Target::Version(0), Target::Value);
+fn compare(key: &Bytes, value: Option<&Bytes>) -> Compare {
+    // A value comparison always fails on a missing key, so absence is tested as version 0.
+    let target = value.cloned().map_or(Target::Version(0), Target::Value);
     Compare { keys: KeyRange::One(key.clone()), target, relation: Relation::Equal }
 }
 
@@ -99,7 +101,7 @@ fn step(step: &Step) -> TxnOp {
     })
 }
 
-/// The range that a read asks for: its key, or everything if there are several.
+/// The range request for a read: a single key, or all keys if the read has several.
 pub(super) fn range(keys: &[Bytes]) -> Range {
     Range::new(match keys {
         [key] => KeyRange::One(key.clone()),
@@ -107,7 +109,7 @@ pub(super) fn range(keys: &[Bytes]) -> Range {
     })
 }
 
-/// What a read tells its client.
+/// Converts the result of a read to its record in the history.
 pub(super) fn read_return(keys: &[Bytes], outcome: &RangeOutcome) -> Return {
     let found = keys.iter().map(|key| {
         let kv = outcome.kvs.iter().find(|kv| kv.key.as_slice() == key.as_slice());
@@ -116,7 +118,7 @@ pub(super) fn read_return(keys: &[Bytes], outcome: &RangeOutcome) -> Return {
     Return { succeeded: true, revision: None, found: found.collect() }
 }
 
-/// What a write tells its client; nothing if it was refused.
+/// Converts the response to a write to its record in the history. Returns `None` if the store refused the write.
 pub(super) fn write_return(call: &Call, response: &Response) -> Option<Return> {
     let Call::Write { then, otherwise, .. } = call else { return None };
     let (succeeded, outcomes) = match &response.outcome {
@@ -134,7 +136,7 @@ pub(super) fn write_return(call: &Call, response: &Response) -> Option<Return> {
     Some(Return { succeeded, revision: Some(response.revision.0), found: seen })
 }
 
-/// A key as a client sees it.
+/// Converts a stored key to its record in the history.
 pub(super) fn found(kv: &KeyValue) -> Found {
     Found {
         value: kv.record.value.clone(),

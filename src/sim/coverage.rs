@@ -1,34 +1,36 @@
-//! The coverage counters of a run: faults, messages by the receiver's role, and coverage points ([`Shape`]).
+//! The coverage counters of a run: faults, messages by the receiver's role, and [`CoveragePoint`]s.
 
 use core::ops::AddAssign;
 
-use super::world::StoreOf;
+#[doc(hidden)]
+pub use self::CoveragePoint as Shape;
+use super::system::StoreOf;
 use crate::cluster::links::Link;
 use crate::cluster::{Cluster, Policies};
 use crate::kv;
 use crate::raft::{MessageKind, Role};
 use crate::replica::Packet;
 
-/// Something that can go wrong, or that an operator or a client does in between.
+/// An injected fault, or a disruptive action of an operator or a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Fault {
     /// A message is lost.
     Loss,
-    /// A message takes longer than an election timeout.
+    /// A message is delayed by at least half an election timeout.
     Delay,
-    /// A message is doubled.
+    /// A message is duplicated.
     Duplication,
     /// A message overtakes another.
     Reordering,
-    /// A group is cut off, both ways.
+    /// The members are partitioned into two groups.
     Partition,
-    /// One direction is cut.
+    /// A link is cut in one direction.
     OneWayCut,
-    /// The leader is cut off from everybody.
+    /// The leader is cut off from some or all of the other members.
     IsolatedLeader,
-    /// Two halves see each other through one member only.
+    /// The members are partitioned, except for one that reaches both sides.
     Bridge,
-    /// Cuts are restored.
+    /// Cut links are restored.
     Heal,
     /// A member crashes.
     Crash,
@@ -36,25 +38,25 @@ pub enum Fault {
     LeaderCrash,
     /// A crash keeps some unsynced writes and loses others.
     TornCrash,
-    /// A member crashes while it starts.
+    /// A member crashes right after a restart.
     CrashDuringRestart,
     /// All members crash at once.
     PowerLoss,
-    /// A member starts again.
+    /// A member restarts.
     Restart,
-    /// A member does nothing for a while.
+    /// A member's process is paused.
     Pause,
-    /// A sync takes long.
+    /// A sync is slow.
     SlowDisk,
-    /// A sync takes longer than elections.
+    /// A sync stalls for at least an election timeout.
     StuckDisk,
-    /// Applying, or writing a snapshot, takes long.
+    /// A background task, such as applying entries or writing a snapshot, is slow.
     SlowWork,
     /// A clock runs fast or slow.
     ClockRate,
-    /// A member's directory is empty when it starts.
+    /// A member restarts with an empty data directory.
     EmptyDisk,
-    /// A member's directory is an older copy when it starts.
+    /// A member restarts with a stale copy of its data directory.
     OlderDisk,
     /// A learner joins.
     LearnerAdded,
@@ -68,22 +70,22 @@ pub enum Fault {
     LeaderRemoval,
     /// Several members change at once.
     JointChange,
-    /// Leadership is handed over.
+    /// An operator requests a leadership transfer.
     Transfer,
-    /// A snapshot is taken because somebody asked for it.
+    /// An operator requests a snapshot.
     Compaction,
-    /// A client's patience ends.
+    /// A client times out.
     ClientTimeout,
-    /// A client asks again.
+    /// A client retries an operation.
     ClientRetry,
-    /// A client asks another member than before.
+    /// A client switches to another member.
     ClientSwitch,
-    /// A client ends in the middle of an operation.
+    /// A client exits during an operation.
     ClientEnd,
 }
 
 impl Fault {
-    /// All of them, in the order of their declaration.
+    /// All faults, in declaration order.
     pub const ALL: [Fault; 34] = [
         Fault::Loss,
         Fault::Delay,
@@ -122,12 +124,12 @@ impl Fault {
     ];
 }
 
-/// A situation that is hard to reach and that a protocol must survive.
+/// A rare situation that the protocol must handle. Counting them shows whether the simulation reaches it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Shape {
-    /// Uncommitted entries gave way to another leader's.
+pub enum CoveragePoint {
+    /// Another leader's entries overwrote uncommitted ones.
     SuffixOverwritten,
-    /// An entry that was on a majority of logs gave way to another leader's: Figure 8 of the paper.
+    /// Another leader's entries overwrote an entry that was on a majority (Figure 8 of the Raft paper).
     FigureEight,
     /// A snapshot was installed.
     SnapshotInstalled,
@@ -135,7 +137,7 @@ pub enum Shape {
     SnapshotOverConflict,
     /// A leader compacted while it was sending a snapshot.
     CompactionDuringTransfer,
-    /// A leader outside the incoming configuration led a joint phase.
+    /// A leader entered a joint configuration in which it is not an incoming voter.
     JointLeaderOutside,
     /// A leader stepped down because it was removed.
     LeaderRemoved,
@@ -143,45 +145,45 @@ pub enum Shape {
     QuorumLost,
     /// A read that a leader had accepted was refused because its leadership could not be confirmed.
     StaleReadRefused,
-    /// A write that a leader had accepted was lost to another leader's.
+    /// An accepted write was overwritten by another leader's entry.
     WriteLost,
     /// A retry was answered from the session table.
     RetryAnswered,
-    /// A client's session had expired when it asked again.
+    /// A write was refused because its session had expired.
     SessionExpired,
-    /// A leadership transfer went through.
+    /// A leadership transfer completed.
     TransferCompleted,
-    /// A member with another directory was refused.
+    /// A restart with an empty or stale data directory was refused.
     DirectoryRefused,
     /// An entry was committed in a later term than its own.
     CommittedLater,
 }
 
-impl Shape {
-    /// All of them, in the order of their declaration.
-    pub const ALL: [Shape; 15] = [
-        Shape::SuffixOverwritten,
-        Shape::FigureEight,
-        Shape::SnapshotInstalled,
-        Shape::SnapshotOverConflict,
-        Shape::CompactionDuringTransfer,
-        Shape::JointLeaderOutside,
-        Shape::LeaderRemoved,
-        Shape::QuorumLost,
-        Shape::StaleReadRefused,
-        Shape::WriteLost,
-        Shape::RetryAnswered,
-        Shape::SessionExpired,
-        Shape::TransferCompleted,
-        Shape::DirectoryRefused,
-        Shape::CommittedLater,
+impl CoveragePoint {
+    /// All coverage points, in declaration order.
+    pub const ALL: [CoveragePoint; 15] = [
+        CoveragePoint::SuffixOverwritten,
+        CoveragePoint::FigureEight,
+        CoveragePoint::SnapshotInstalled,
+        CoveragePoint::SnapshotOverConflict,
+        CoveragePoint::CompactionDuringTransfer,
+        CoveragePoint::JointLeaderOutside,
+        CoveragePoint::LeaderRemoved,
+        CoveragePoint::QuorumLost,
+        CoveragePoint::StaleReadRefused,
+        CoveragePoint::WriteLost,
+        CoveragePoint::RetryAnswered,
+        CoveragePoint::SessionExpired,
+        CoveragePoint::TransferCompleted,
+        CoveragePoint::DirectoryRefused,
+        CoveragePoint::CommittedLater,
     ];
 }
 
-/// The roles that take messages.
+/// The names of the Raft roles.
 pub const ROLES: [&str; 4] = ["follower", "pre-candidate", "candidate", "leader"];
 
-/// The place of a role in [`ROLES`].
+/// The index of a role in [`ROLES`].
 #[must_use]
 pub fn role_place(role: &Role) -> usize {
     match role {
@@ -192,13 +194,13 @@ pub fn role_place(role: &Role) -> usize {
     }
 }
 
-/// The counters of a run.
+/// The coverage counters of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Coverage {
     faults: [u64; Fault::ALL.len()],
-    shapes: [u64; Shape::ALL.len()],
-    taken: [[u64; ROLES.len()]; MessageKind::ALL.len()],
-    /// Forwarded requests and their answers.
+    points: [u64; CoveragePoint::ALL.len()],
+    deliveries: [[u64; ROLES.len()]; MessageKind::ALL.len()],
+    /// The delivered forwarded requests and responses to them.
     forwards: u64,
 }
 
@@ -206,8 +208,8 @@ impl Default for Coverage {
     fn default() -> Coverage {
         Coverage {
             faults: [0; Fault::ALL.len()],
-            shapes: [0; Shape::ALL.len()],
-            taken: [[0; ROLES.len()]; MessageKind::ALL.len()],
+            points: [0; CoveragePoint::ALL.len()],
+            deliveries: [[0; ROLES.len()]; MessageKind::ALL.len()],
             forwards: 0,
         }
     }
@@ -218,24 +220,22 @@ impl Coverage {
         self.faults[fault as usize] += 1;
     }
 
-    pub(super) fn shape(&mut self, shape: Shape) {
-        self.shapes[shape as usize] += 1;
+    pub(super) fn point(&mut self, point: CoveragePoint) {
+        self.points[point as usize] += 1;
     }
 
     /// Counts the message that is about to be delivered, unless its receiver is down.
-    pub(super) fn note_delivery<P: Policies, K: kv::Rules>(
+    pub(super) fn count_delivery<P: Policies, K: kv::Rules>(
         &mut self,
         cluster: &Cluster<StoreOf<K>, P>,
         link: Link,
         position: usize,
-    ) where
-        StoreOf<K>: Default,
-    {
+    ) {
         let Some(receiver) = cluster.replica(link.1) else { return };
         match cluster.links().on(link).nth(position) {
             Some(Packet::Raft { envelope, .. }) => {
                 let kind = envelope.message.kind();
-                self.taken[kind as usize][role_place(receiver.node().role())] += 1;
+                self.deliveries[kind as usize][role_place(receiver.node().role())] += 1;
             }
             Some(Packet::Forward { .. }) => self.forwards += 1,
             None => {}
@@ -247,17 +247,17 @@ impl Coverage {
         Fault::ALL.iter().map(|fault| (*fault, self.faults[*fault as usize]))
     }
 
-    /// How often each shape was seen.
-    pub fn shapes(&self) -> impl Iterator<Item = (Shape, u64)> + '_ {
-        Shape::ALL.iter().map(|shape| (*shape, self.shapes[*shape as usize]))
+    /// How often each coverage point was reached.
+    pub fn points(&self) -> impl Iterator<Item = (CoveragePoint, u64)> + '_ {
+        CoveragePoint::ALL.iter().map(|point| (*point, self.points[*point as usize]))
     }
 
-    /// How many messages of each kind were taken in each of [`ROLES`].
+    /// How many messages of each kind were delivered, by the receiver's role in the order of [`ROLES`].
     pub fn taken(&self) -> impl Iterator<Item = (MessageKind, [u64; ROLES.len()])> + '_ {
-        MessageKind::ALL.iter().map(|kind| (*kind, self.taken[*kind as usize]))
+        MessageKind::ALL.iter().map(|kind| (*kind, self.deliveries[*kind as usize]))
     }
 
-    /// How many forwarded requests and answers to them were taken.
+    /// How many forwarded requests and responses to them were delivered.
     #[must_use]
     pub fn forwards(&self) -> u64 {
         self.forwards
@@ -267,11 +267,13 @@ impl Coverage {
 impl AddAssign<&Coverage> for Coverage {
     fn add_assign(&mut self, other: &Coverage) {
         let add = |sums: &mut [u64], counts: &[u64]| {
-            sums.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count);
+            for (sum, count) in sums.iter_mut().zip(counts) {
+                *sum += count;
+            }
         };
         add(&mut self.faults, &other.faults);
-        add(&mut self.shapes, &other.shapes);
-        for (sums, counts) in self.taken.iter_mut().zip(&other.taken) {
+        add(&mut self.points, &other.points);
+        for (sums, counts) in self.deliveries.iter_mut().zip(&other.deliveries) {
             add(sums, counts);
         }
         self.forwards += other.forwards;

@@ -8,70 +8,70 @@ use crate::raft::Bytes;
 /// One operation of a client. Clients have one operation outstanding at a time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operation {
-    /// What was asked.
+    /// The request.
     pub call: Call,
-    /// When, as a number of the history: no two calls or returns share one.
+    /// The logical time of the call. No two calls or returns have the same time.
     pub invoked: u64,
-    /// When the client was answered and how; nothing if it never learned the outcome. The operation may
-    /// then have taken effect at any time after it was invoked, or never.
+    /// The logical time of the response, and the response. It is `None` if the client never learned the outcome. The
+    /// operation may then take effect at any time after its call, or never.
     pub returned: Option<(u64, Return)>,
 }
 
-/// What a client asks for.
+/// A client's request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Call {
-    /// A linearizable read of all of these keys at one moment.
+    /// An atomic, linearizable read of these keys.
     Read(Vec<Bytes>),
-    /// If every key of `compares` has the given value (none: does not exist), do `then`, else `otherwise`.
-    /// Atomic; no key is written twice in a list. A plain put has no compares.
+    /// A transaction. It runs `then` if all comparisons hold, and `otherwise` if not. No branch writes a key twice. A
+    /// plain put or delete has no comparisons.
     Write {
-        /// What must hold.
+        /// Each key with its expected value. `None` expects the key to be absent.
         compares: Vec<(Bytes, Option<Bytes>)>,
-        /// Done in order if all compares hold.
+        /// The steps to run if all comparisons hold.
         then: Vec<Step>,
-        /// Done in order otherwise.
+        /// The steps to run if a comparison fails.
         otherwise: Vec<Step>,
     },
 }
 
-/// A step of a write.
+/// A step of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// The value is unique in the history.
+    /// Sets a key to a value, which is unique in the history.
     Put(Bytes, Bytes),
-    /// Nothing happens if the key does not exist.
+    /// Deletes a key if it exists.
     Delete(Bytes),
-    /// The answer goes into [`Return::found`].
+    /// Reads a key into [`Return::found`].
     Get(Bytes),
 }
 
-/// What a client was told.
+/// The response to a call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Return {
-    /// Whether every compare held; true for a read.
+    /// Whether all comparisons held. It is `true` for a read.
     pub succeeded: bool,
-    /// The revision of the store after the operation, which is its own if it changed a key; nothing for a
-    /// read past the log.
+    /// The store's revision after the operation. If the operation changed a key, it created this revision. It is `None`
+    /// for a read that did not go through the log.
     pub revision: Option<u64>,
-    /// For every key that was read, in the order of the call: what was there.
+    /// The result for each key that was read, in the order of the call.
     pub found: Vec<(Bytes, Option<Found>)>,
 }
 
-/// A key as a client sees it.
+/// The value and metadata of a key, as a read returned them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Found {
-    /// Its value.
+    /// The value.
     pub value: Bytes,
-    /// The revision that created it.
+    /// The revision at which the key was created.
     pub create_revision: u64,
-    /// The revision that last put it.
+    /// The revision of the key's latest put.
     pub mod_revision: u64,
-    /// How often it was put since it was created, from 1.
+    /// The number of puts since the key's creation, including the one that created it.
     pub version: u64,
 }
 
 impl Call {
-    /// What must hold for the first list; nothing for a read.
+    /// The call's comparisons. A read has none.
     #[must_use]
     pub fn compares(&self) -> &[(Bytes, Option<Bytes>)] {
         match self {
@@ -80,14 +80,15 @@ impl Call {
         }
     }
 
-    /// Every key that it is about, once or more often.
+    /// All keys that the call compares, reads or writes. A key may appear more than once.
     pub fn keys(&self) -> impl Iterator<Item = &Bytes> {
         let written = matches!(self, Call::Write { .. }).then(|| self.steps(false));
         let steps = self.steps(true).chain(written.into_iter().flatten());
         self.compares().iter().map(|(key, _)| key).chain(steps.map(Doing::key))
     }
 
-    /// What is done if all compares hold (`succeeded`) or otherwise. A read gets its keys either way.
+    /// The steps of the branch that runs if the comparisons hold (`succeeded`) or fail. A read has one get per key in
+    /// both cases.
     pub fn steps(&self, succeeded: bool) -> impl Iterator<Item = Doing<'_>> {
         let (read, written): (&[Bytes], &[Step]) = match self {
             Call::Read(keys) => (keys, &[]),
@@ -102,19 +103,19 @@ impl Call {
     }
 }
 
-/// A step of a write or a key of a read, borrowed from the call.
+/// A borrowed [`Step`]. Each key of a read is represented as a get.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Doing<'a> {
-    /// A key gets a value.
+    /// Sets a key to a value.
     Put(&'a Bytes, &'a Bytes),
-    /// A key goes.
+    /// Deletes a key.
     Delete(&'a Bytes),
-    /// A key is looked at.
+    /// Reads a key.
     Get(&'a Bytes),
 }
 
 impl<'a> Doing<'a> {
-    /// The key that it is about.
+    /// The step's key.
     #[must_use]
     pub fn key(self) -> &'a Bytes {
         match self {
@@ -123,7 +124,7 @@ impl<'a> Doing<'a> {
     }
 }
 
-/// Whatever is in `items`, with `separator` between.
+/// Displays a slice with a separator between its items.
 struct Joined<'a, T>(&'a [T], &'a str);
 
 impl<T: fmt::Display> fmt::Display for Joined<'_, T> {
@@ -196,7 +197,7 @@ impl fmt::Display for Return {
     }
 }
 
-/// On one line, for a message.
+/// Formats the operation on one line, for the description of a violation.
 impl fmt::Display for Operation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.returned {

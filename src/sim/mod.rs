@@ -1,17 +1,16 @@
 //! Deterministic simulation of a [`cluster`](crate::cluster) with clients and random faults.
 //!
-//! A seed determines a [`Plan`] and a schedule of [`Action`]s in virtual time. The [`World`] holds the
+//! A seed determines a [`Plan`] and a schedule of [`Action`]s in virtual time. The [`System`] holds the
 //! cluster, the clients and the checkers. It executes actions and uses no randomness itself. The schedule
 //! delays, duplicates and drops messages, slows disks, skews clocks and times out clients. Its nemesis cuts
 //! links, crashes and pauses members, swaps disks and changes the membership.
 //!
 //! # Rounds
 //!
-//! Each round has a fault phase (`Storm`) and a recovery phase (`Calm`). Fault rates are sampled for each
-//! round, and many are zero. During recovery no faults occur, although a minority may stay down. The cluster
-//! must elect a leader, answer two more operations, converge and become quiescent within [`CALM_MS_MAX`] and
-//! [`CALM_STEPS_MAX`]. Removed members are then deleted and the history is checked and cleared, so memory
-//! does not grow from round to round.
+//! Each round has a fault phase and a recovery phase. Fault rates are sampled for each round, and many are zero.
+//! During recovery no faults occur, although a minority may stay down. The cluster must elect a leader, answer two
+//! more operations, converge and become quiescent within [`RECOVERY_MS_MAX`] and [`RECOVERY_STEPS_MAX`]. The history
+//! is then checked and cleared, and removed members are deleted, so memory does not grow from round to round.
 //!
 //! # Checks
 //!
@@ -29,16 +28,18 @@
 //!
 //! # Not simulated
 //!
-//! State machine failures, disks that lose synced data, corruption on the wire, real threads, real time,
-//! watches and leases ([`servers`] has those). `docs/internals/verification.md` describes what simulation cannot show.
+//! State machine failures, disks that lose synced data, corruption on the wire, real threads, real time, watches and
+//! leases ([`servers`] has those). `docs/internals/verification.md` describes what simulation cannot show.
 
-mod absence;
 pub mod action;
-mod agenda;
+mod availability;
 mod client;
+mod compat;
 #[doc(hidden)]
 pub mod control;
 pub mod coverage;
+mod coverage_points;
+mod events;
 pub mod history;
 #[doc(hidden)]
 pub mod isolation;
@@ -47,7 +48,6 @@ pub mod linearizable;
 pub mod links;
 mod nemesis;
 mod oracle;
-mod patience;
 #[doc(hidden)]
 pub mod permissions;
 pub mod plan;
@@ -57,37 +57,35 @@ mod schedule;
 pub mod script;
 #[doc(hidden)]
 pub mod servers;
-mod shapes;
 #[doc(hidden)]
 pub mod shards;
 pub mod shrink;
 pub mod split;
+pub mod system;
 #[doc(hidden)]
 pub mod variants;
-pub mod world;
-
-/// The name in release 0.1.1.
-pub use self::split as shard;
+mod workload;
 
 use alloc::vec::Vec;
 use core::marker::PhantomData;
 
 use self::action::Action;
+pub use self::compat::*;
 use self::coverage::Coverage;
 use self::plan::Plan;
-pub use self::schedule::{CALM_MS_MAX, CALM_STEPS_MAX};
 use self::schedule::{Phase, Schedule};
-use self::world::{Failure, StoreOf, Work, World};
+pub use self::schedule::{RECOVERY_MS_MAX, RECOVERY_STEPS_MAX};
+use self::system::{Failure, StoreOf, System, Work};
 use crate::cluster::{Given, Options, Policies, Shipped};
 use crate::kv;
 use crate::raft::{Index, NodeId};
 use crate::random::Random;
 
-/// For how many entries an unused session stays open in a simulated cluster: few enough that some expire
-/// while their clients still want them.
+/// The number of log entries after which an unused session expires. It is small, so that some sessions expire while
+/// their clients still need them.
 pub const SESSION_TTL_ENTRIES: u64 = 200;
 
-/// The rules `K` of the store, those that ship unless said otherwise, with sessions that expire soon.
+/// The store rules `K`, with sessions that expire after [`SESSION_TTL_ENTRIES`]. `K` defaults to the production rules.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BriefSessions<K = kv::Shipped>(PhantomData<K>);
 
@@ -121,83 +119,78 @@ impl<K: kv::Rules> kv::Rules for BriefSessions<K> {
     }
 }
 
-/// The longest storm of a round, in steps.
-const STORM_STEPS_MAX: u64 = 5_000;
+/// The maximum length of a fault phase, in steps.
+const FAULT_STEPS_MAX: u64 = 5_000;
 
-/// Where the numbers of values go on in a world that was brought about elsewhere: beyond those it knows.
-const VALUES_BEFORE_CALM: u64 = 1 << 32;
+/// The value counter of a [`Run::continued`]. It is high enough that new values differ from those written before.
+const CONTINUED_VALUES_START: u64 = 1 << 32;
 
-/// One world of one seed.
-pub struct Run<P: Policies = Shipped, K: kv::Rules = BriefSessions>
-where
-    StoreOf<K>: Default,
-{
+/// The simulation run of one seed.
+pub struct Run<P: Policies = Shipped, K: kv::Rules = BriefSessions> {
     plan: Plan,
-    world: World<P, K>,
+    system: System<P, K>,
     schedule: Schedule,
     steps_wanted: u64,
-    /// After how many steps this storm ends.
-    storm_until: u64,
+    /// The step count at which the current fault phase ends.
+    faults_until: u64,
     rounds: u64,
-    /// How many actions there were when the latest calm began, if they are kept.
-    calm_from: usize,
-    /// Where in the record each round but the first begins.
-    rounds_from: Vec<usize>,
+    /// The index in the recorded actions at which the latest recovery phase began.
+    recovery_start: usize,
+    /// The index in the recorded actions at which each round after the first began.
+    round_starts: Vec<usize>,
     is_over: bool,
 }
 
-/// What a run did.
+/// The statistics and the result of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
-    /// How many things happened.
+    /// The number of actions that had an effect.
     pub steps: u64,
-    /// Storms that were followed by a calm in which the world came to rest.
+    /// The number of completed rounds.
     pub rounds: u64,
-    /// Virtual time.
+    /// The elapsed virtual time.
     pub time_ms: u64,
-    /// The longest time between the last fault of a round and rest.
+    /// The longest time that a recovery phase took to reach quiescence.
     pub longest_calm_ms: u64,
-    /// The most steps that it took.
+    /// The most steps that a recovery phase took to reach quiescence.
     pub longest_calm_steps: u64,
-    /// Entries that were committed.
+    /// The number of committed entries.
     pub committed: u64,
-    /// Terms that somebody led.
+    /// The number of terms that had a leader.
     pub terms: u64,
-    /// What clients did.
+    /// The counts of client operations.
     pub work: Work,
-    /// What was counted.
+    /// The coverage counters.
     pub coverage: Coverage,
-    /// The running hash of what members did: equal seeds, equal hashes.
+    /// The hash of the members' trace. The same seed and number of steps always give the same hash.
     pub trace_hash: u64,
-    /// The first promise that did not hold.
+    /// The first property that was violated.
     pub failure: Option<Failure>,
 }
 
-impl<P: Policies, K: kv::Rules> Run<P, K>
-where
-    StoreOf<K>: Default,
-{
-    /// The world of a seed: storms of `steps` steps together, each followed by a calm.
+impl<P: Policies, K: kv::Rules> Run<P, K> {
+    /// Creates the run of a seed. It starts new rounds until it has taken `steps` steps, and always finishes the last
+    /// round's recovery phase.
     #[must_use]
     pub fn new(seed: u64, steps: u64) -> Self {
         Run::prepare(seed, steps, false, |_| {})
     }
 
-    /// The same world, keeping every action for [`take_actions`](Run::take_actions) or
+    /// Like [`new`](Run::new), but records every action for [`take_actions`](Run::take_actions) or
     /// [`take_rounds`](Run::take_rounds).
     #[must_use]
     pub fn remembered(seed: u64, steps: u64) -> Self {
         Run::prepare(seed, steps, true, |_| {})
     }
 
-    /// The same world, keeping every action for [`take_actions`](Run::take_actions), and every step as a
-    /// line for [`take_trace`](Run::take_trace).
+    /// Like [`new`](Run::new), but records every action for [`take_actions`](Run::take_actions), and a line of text per
+    /// step for [`take_trace`](Run::take_trace).
     #[must_use]
     pub fn recorded(seed: u64, steps: u64) -> Self {
         Run::prepare(seed, steps, true, |options| options.trace_lines = true)
     }
 
-    /// The same world, keeping what its members are given for [`take_given`](Run::take_given).
+    /// Like [`new`](Run::new), but records the members' inputs for [`take_given`](Run::take_given).
     #[must_use]
     pub fn followed(seed: u64, steps: u64) -> Self {
         Run::prepare(seed, steps, false, |options| options.keep_given = true)
@@ -205,53 +198,50 @@ where
 
     fn prepare(seed: u64, steps: u64, keeps_actions: bool, adjust: impl FnOnce(&mut Options)) -> Self {
         let mut random = Random::new(seed);
-        let mut plan = Plan::draw(&mut random);
+        let mut plan = Plan::sample(&mut random);
         adjust(&mut plan.options);
-        let mut world = World::new(plan.members, plan.clients, plan.options.clone());
+        let mut system = System::new(plan.members, plan.clients, plan.options.clone());
         let mut schedule = Schedule::new(random, plan.members);
         schedule.record = keeps_actions.then(Vec::new);
-        schedule.begin(&mut world);
-        let storm_until = steps.min(STORM_STEPS_MAX);
+        schedule.begin(&mut system);
         Run {
             plan,
-            world,
+            system,
             schedule,
             steps_wanted: steps,
-            storm_until,
+            faults_until: steps.min(FAULT_STEPS_MAX),
             rounds: 0,
-            calm_from: 0,
-            rounds_from: Vec::new(),
+            recovery_start: 0,
+            round_starts: Vec::new(),
             is_over: false,
         }
     }
 
-    /// A world that was brought about elsewhere, in a calm drawn from this seed, until it is at rest or should
-    /// have been. What the calm does is kept for [`take_actions`](Run::take_actions).
+    /// Creates a run of a single recovery phase on an existing system, such as the result of a replay. The run ends
+    /// when the system is quiescent or a check fails. Its actions are recorded for [`take_actions`](Run::take_actions).
     #[must_use]
-    pub fn continued(plan: &Plan, mut world: World<P, K>, seed: u64) -> Self {
+    pub fn continued(plan: &Plan, mut system: System<P, K>, seed: u64) -> Self {
         let mut schedule = Schedule::new(Random::new(seed), plan.members);
-        schedule.values = VALUES_BEFORE_CALM;
+        schedule.values = CONTINUED_VALUES_START;
         schedule.record = Some(Vec::new());
-        schedule.begin_calm(&mut world);
-        let steps_wanted = 0;
-        let storm_until = 0;
+        schedule.begin_recovery(&mut system);
         Run {
             plan: plan.clone(),
-            world,
+            system,
             schedule,
-            steps_wanted,
-            storm_until,
+            steps_wanted: 0,
+            faults_until: 0,
             rounds: 0,
-            calm_from: 0,
-            rounds_from: Vec::new(),
+            recovery_start: 0,
+            round_starts: Vec::new(),
             is_over: false,
         }
     }
 
-    /// Goes on for at most `steps` steps. Returns whether there is more to come.
+    /// Runs for about `steps` more steps. Returns `false` if the run is over.
     pub fn advance(&mut self, steps: u64) -> bool {
-        let until = self.world.steps() + steps;
-        while !self.is_over && self.world.steps() < until {
+        let until = self.system.steps() + steps;
+        while !self.is_over && self.system.steps() < until {
             self.step();
         }
         !self.is_over
@@ -264,20 +254,21 @@ where
     }
 
     fn step(&mut self) {
-        let is_moving = self.schedule.step(&mut self.world);
-        if self.world.failure().is_some() {
+        let has_stepped = self.schedule.step(&mut self.system);
+        if self.system.failure().is_some() {
             self.is_over = true;
             return;
         }
+
         match self.schedule.phase {
-            Phase::Storm => {
-                if !is_moving || self.world.steps() >= self.storm_until {
-                    self.calm_from = self.recorded_actions();
-                    self.schedule.begin_calm(&mut self.world);
+            Phase::Faults => {
+                if !has_stepped || self.system.steps() >= self.faults_until {
+                    self.recovery_start = self.recorded_actions();
+                    self.schedule.begin_recovery(&mut self.system);
                 }
             }
-            Phase::Calm { .. } => {
-                if self.schedule.is_calm_over(&mut self.world) {
+            Phase::Recovery { .. } => {
+                if self.schedule.is_recovery_over(&mut self.system) {
                     self.end_round();
                 }
             }
@@ -285,84 +276,87 @@ where
     }
 
     fn end_round(&mut self) {
-        self.world.close_round();
-        if self.world.failure().is_some() {
+        self.system.close_round();
+        if self.system.failure().is_some() {
             self.is_over = true;
             return;
         }
+
         self.rounds += 1;
-        self.schedule.retire_outsiders(&mut self.world);
-        self.is_over = self.world.steps() >= self.steps_wanted || self.world.failure().is_some();
+        self.schedule.retire_removed_members(&mut self.system);
+        self.is_over = self.system.steps() >= self.steps_wanted || self.system.failure().is_some();
         if !self.is_over {
-            self.rounds_from.push(self.recorded_actions());
-            let left = self.steps_wanted - self.world.steps();
-            self.storm_until = self.world.steps() + left.min(STORM_STEPS_MAX);
-            self.schedule.begin_storm(&mut self.world);
+            self.round_starts.push(self.recorded_actions());
+            let left = self.steps_wanted - self.system.steps();
+            self.faults_until = self.system.steps() + left.min(FAULT_STEPS_MAX);
+            self.schedule.begin_faults(&mut self.system);
         }
     }
 
-    /// What the seed decided at the start.
+    /// The cluster size and settings that were sampled from the seed.
     #[must_use]
     pub fn plan(&self) -> &Plan {
         &self.plan
     }
 
-    /// The world as it is.
+    /// The simulated system in its current state.
     #[must_use]
-    pub fn world(&self) -> &World<P, K> {
-        &self.world
+    pub fn system(&self) -> &System<P, K> {
+        &self.system
     }
 
-    /// The actions since the last call, if they are kept.
+    /// Takes the actions recorded since the last call. Returns none if the run does not record them.
     pub fn take_actions(&mut self) -> Vec<Action> {
-        self.rounds_from.clear();
+        self.round_starts.clear();
         self.schedule.record.as_mut().map(core::mem::take).unwrap_or_default()
     }
 
-    /// What [`shrink`](mod@shrink) is for: every action by rounds, if they are kept and none was taken
-    /// before. What did not come to rest in a calm was brought about earlier: that calm comes by itself, the
-    /// second of the two, and a [`replay`] draws others.
+    /// Takes the recorded actions, grouped by round, as the input for [`shrink`](mod@shrink). No actions may have been
+    /// taken before.
+    ///
+    /// After a liveness failure, the second result holds the actions of the failed recovery phase. Shrinking leaves
+    /// them out: the cause lies before them, and a [`replay`] samples its own recovery phases.
     pub fn take_rounds(&mut self) -> (Vec<Vec<Action>>, Vec<Action>) {
-        let rounds_from = core::mem::take(&mut self.rounds_from);
+        let round_starts = core::mem::take(&mut self.round_starts);
         let mut actions = self.take_actions();
-        let is_stuck = self.world.failure().is_some_and(|failure| failure.name == replay::LIVENESS);
-        let calm = if is_stuck { actions.split_off(self.calm_from) } else { Vec::new() };
-        let mut rounds: Vec<_> = rounds_from.into_iter().rev().map(|from| actions.split_off(from)).collect();
+        let is_stuck = self.system.failure().is_some_and(|failure| failure.name == replay::LIVENESS);
+        let recovery = if is_stuck { actions.split_off(self.recovery_start) } else { Vec::new() };
+        let mut rounds: Vec<_> = round_starts.into_iter().rev().map(|from| actions.split_off(from)).collect();
         rounds.push(actions);
         rounds.reverse();
-        (rounds, calm)
+        (rounds, recovery)
     }
 
     fn recorded_actions(&self) -> usize {
         self.schedule.record.as_ref().map_or(0, Vec::len)
     }
 
-    /// The lines of the steps since the last call, if the run is recorded.
+    /// Takes the trace lines since the last call. Only a [`recorded`](Run::recorded) run has any.
     pub fn take_trace(&mut self) -> Vec<alloc::string::String> {
-        self.world.take_trace()
+        self.system.take_trace()
     }
 
-    /// What members were given since the last call, if the run is followed.
+    /// Takes the members' inputs since the last call. Only a [`followed`](Run::followed) run has any.
     pub fn take_given(&mut self) -> Vec<(NodeId, Given<StoreOf<K>>)> {
-        self.world.cluster.take_given()
+        self.system.cluster.take_given()
     }
 
-    /// What happened so far.
+    /// Returns the report of the run so far.
     #[must_use]
     pub fn report(&self) -> Report {
-        let cluster = self.world.cluster();
+        let cluster = self.system.cluster();
         Report {
-            steps: self.world.steps(),
+            steps: self.system.steps(),
             rounds: self.rounds,
             time_ms: cluster.time_ms(),
-            longest_calm_ms: self.schedule.longest_calm_ms,
-            longest_calm_steps: self.schedule.longest_calm_steps,
+            longest_calm_ms: self.schedule.longest_recovery_ms,
+            longest_calm_steps: self.schedule.longest_recovery_steps,
             committed: cluster.ledger().last().index.0,
             terms: cluster.ledger().leaders().len() as u64,
-            work: self.world.work(),
-            coverage: self.world.coverage().clone(),
+            work: self.system.work(),
+            coverage: self.system.coverage().clone(),
             trace_hash: cluster.trace().hash(),
-            failure: self.world.failure().cloned(),
+            failure: self.system.failure().cloned(),
         }
     }
 }

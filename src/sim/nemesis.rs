@@ -3,438 +3,449 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-use super::absence::{committed_configuration, is_spared, lost_members};
 use super::action::{Action, ClientNumber};
-use super::agenda::Due;
+use super::availability::{committed_configuration, lost_members, tolerates};
 use super::client::Client;
-use super::coverage::{Fault, Shape};
-use super::plan::{ELECTION_TIMEOUT_MS, MEMBERS_MAX, Trouble};
+use super::coverage::{CoveragePoint, Fault};
+use super::events::Event;
+use super::plan::{ELECTION_TIMEOUT_MS, MEMBERS_MAX, NemesisFault};
 use super::schedule::{Phase, Schedule};
-use super::world::{StoreOf, World};
+use super::system::{StoreOf, System};
 use crate::cluster::links::Link;
 use crate::cluster::{Member, Policies};
 use crate::kv;
 use crate::raft::progress::Flow;
-use crate::raft::{Configuration, MemberChange, NodeId, RequestId};
+use crate::raft::{Configuration, MemberChange, Node, NodeId};
 
-/// How far clocks are off, in thousandths.
+/// The rates of skewed clocks, where 1000 is the correct rate.
 const CLOCK_RATES: [u64; 6] = [300, 700, 900, 1100, 1500, 3000];
 
 impl Schedule {
-    /// Something goes wrong, and the next time is set.
-    pub(super) fn trouble<P: Policies, K: kv::Rules>(&mut self, world: &mut World<P, K>)
-    where
-        StoreOf<K>: Default,
-    {
-        let pause_ms = self.random.between(1, 2 * self.troubles.interval_ms);
-        self.after(pause_ms, Due::Trouble);
-        let Some(trouble) = self.troubles.pick(&mut self.random) else { return };
-        let ids: Vec<NodeId> = world.cluster().members().keys().copied().collect();
-        let any = *self.random.pick(&ids);
-        let leader = world.cluster().leader();
-        match trouble {
-            Trouble::Partition => {
-                let cut = self.split(&ids);
-                self.cut(world, Fault::Partition, cut);
+    /// Injects one random fault, and schedules the next.
+    pub(super) fn inject_fault<P: Policies, K: kv::Rules>(&mut self, system: &mut System<P, K>) {
+        let delay_ms = self.random.between(1, 2 * self.nemesis.interval_ms);
+        self.after(delay_ms, Event::Nemesis);
+
+        let Some(fault) = self.nemesis.pick(&mut self.random) else { return };
+        let ids: Vec<NodeId> = system.cluster().members().keys().copied().collect();
+        let target = *self.random.pick(&ids);
+        match fault {
+            NemesisFault::Partition => self.partition(system, Fault::Partition, &ids),
+            NemesisFault::OneWayCut => self.cut_one_way(system, target, &ids),
+            NemesisFault::IsolatedLeader => self.isolate_leader(system, &ids),
+            NemesisFault::Bridge => {
+                // The target is on neither side, so it keeps its links to both.
+                let others: Vec<NodeId> = ids.into_iter().filter(|id| *id != target).collect();
+                self.partition(system, Fault::Bridge, &others);
             }
-            Trouble::OneWayCut => {
-                let other = *self.random.pick(&ids);
-                if other != any {
-                    self.cut(world, Fault::OneWayCut, Vec::from([(any, other)]));
-                }
-            }
-            Trouble::IsolatedLeader => {
-                let Some(leader) = leader else { return };
-                let others = ids.iter().filter(|id| **id != leader);
-                let cut = others.flat_map(|id| [(*id, leader), (leader, *id)]).collect();
-                self.cut(world, Fault::IsolatedLeader, cut);
-            }
-            Trouble::Bridge => {
-                let others: Vec<NodeId> = ids.into_iter().filter(|id| *id != any).collect();
-                let cut = self.split(&others);
-                self.cut(world, Fault::Bridge, cut);
-            }
-            Trouble::Crash => self.crash(world, any),
-            Trouble::LeaderCrash => {
-                if let Some(leader) = leader {
-                    world.coverage.fault(Fault::LeaderCrash);
-                    self.crash(world, leader);
-                }
-            }
-            Trouble::PowerLoss => {
-                world.coverage.fault(Fault::PowerLoss);
-                ids.into_iter().for_each(|id| self.crash(world, id));
-            }
-            Trouble::Pause => self.pause(world, any),
-            Trouble::ClockRate if world.cluster().replica(any).is_none() => {}
-            Trouble::ClockRate => {
-                world.coverage.fault(Fault::ClockRate);
-                let permille = *self.random.pick(&CLOCK_RATES);
-                self.act(world, Action::SetClockRate { id: any, permille });
-            }
-            Trouble::DiskSwap => self.swap_disk(world, any),
-            Trouble::Transfer => {
-                let Some(at) = leader.filter(|at| self.is_paused(*at).is_none()) else { return };
-                world.coverage.fault(Fault::Transfer);
-                // One that is behind campaigns at once when it has caught up.
-                let is_for_who_is_behind = self.random.chance(900);
-                let behind = receiver_of_snapshot(world).filter(|_| is_for_who_is_behind);
-                let to = behind.unwrap_or(any);
-                // One that sleeps meanwhile has campaigned already when it is told to.
-                if to != at && self.random.chance(250) {
-                    self.pause(world, to);
-                }
-                self.act(world, Action::Transfer { at, to });
-            }
-            Trouble::Compact => {
-                if self.is_paused(any).is_none() {
-                    world.coverage.fault(Fault::Compaction);
-                    self.act(world, Action::Compact(any));
-                }
-            }
-            Trouble::AddLearner
-            | Trouble::Promote
-            | Trouble::Demote
-            | Trouble::Remove
-            | Trouble::RemoveLeader
-            | Trouble::ChangeSeveral => self.change_members(world, trouble, any),
+            NemesisFault::Crash => self.crash(system, target),
+            NemesisFault::LeaderCrash => self.crash_leader(system),
+            NemesisFault::PowerLoss => self.crash_all(system, &ids),
+            NemesisFault::Pause => self.pause(system, target),
+            NemesisFault::ClockRate => self.skew_clock(system, target),
+            NemesisFault::DiskSwap => self.swap_disk(system, target),
+            NemesisFault::Transfer => self.transfer_leadership(system, target),
+            NemesisFault::Compact => self.compact(system, target),
+            NemesisFault::AddLearner
+            | NemesisFault::Promote
+            | NemesisFault::Demote
+            | NemesisFault::Remove
+            | NemesisFault::RemoveLeader
+            | NemesisFault::ChangeSeveral => self.change_members(system, fault, target),
         }
     }
 
-    /// The leader has something to replicate, and does not get far with it.
-    pub(super) fn ambush<P: Policies, K: kv::Rules>(&mut self, world: &mut World<P, K>)
-    where
-        StoreOf<K>: Default,
-    {
-        let Some(leader) = world.cluster().leader() else { return };
+    /// Cuts the leader off from other members, usually all or all but one, and sometimes crashes it. Its latest entries
+    /// then stay on few members.
+    pub(super) fn fail_leader<P: Policies, K: kv::Rules>(&mut self, system: &mut System<P, K>) {
+        let Some(leader) = system.cluster().leader() else { return };
+
+        // Healing the earlier cuts lets the other members elect a successor.
         if self.random.chance(500) {
-            // Others come back in time to succeed it.
-            let cuts: Vec<Link> = world.cluster().links().cuts().collect();
+            let cuts: Vec<Link> = system.cluster().links().cuts().collect();
             if !cuts.is_empty() {
-                world.coverage.fault(Fault::Heal);
+                system.coverage.fault(Fault::Heal);
                 self.cut_until_ms.clear();
-                self.act(world, Action::Restore(cuts));
+                self.act(system, Action::Restore(cuts));
             }
         }
+
         let others: Vec<NodeId> =
-            world.cluster().members().keys().copied().filter(|id| *id != leader).collect();
+            system.cluster().members().keys().copied().filter(|id| *id != leader).collect();
         let reached = self.random.between(0, 1) as usize;
         let unreached = others.iter().filter(|_| self.random.chance(900)).skip(reached);
-        let cut = unreached.flat_map(|id| [(*id, leader), (leader, *id)]).collect();
-        // What it has sent is lost with it, so that it alone has its latest entries.
+        let links = unreached.flat_map(|id| [(*id, leader), (leader, *id)]).collect();
+
         if self.random.chance(400) {
-            world.coverage.fault(Fault::LeaderCrash);
-            self.crash(world, leader);
+            self.crash_leader(system);
         }
-        self.cut(world, Fault::IsolatedLeader, cut);
+        // The cut also drops the messages that the leader has already sent on these links.
+        self.cut(system, Fault::IsolatedLeader, links);
     }
 
-    // --- links ---------------------------------------------------------------------------------
+    // --- network faults ------------------------------------------------------------------------
 
-    /// Two groups, and every direction between them.
-    fn split(&mut self, ids: &[NodeId]) -> Vec<Link> {
+    /// Splits `ids` into two random groups, and cuts all links between the groups.
+    fn partition<P: Policies, K: kv::Rules>(
+        &mut self,
+        system: &mut System<P, K>,
+        fault: Fault,
+        ids: &[NodeId],
+    ) {
         let side: BTreeSet<NodeId> = ids.iter().copied().filter(|_| self.random.chance(500)).collect();
-        let mut cut = Vec::new();
+        let mut links = Vec::new();
         for from in ids {
             for to in ids.iter().filter(|to| side.contains(from) != side.contains(to)) {
-                cut.push((*from, *to));
+                links.push((*from, *to));
             }
         }
-        cut
+        self.cut(system, fault, links);
     }
 
-    fn cut<P: Policies, K: kv::Rules>(&mut self, world: &mut World<P, K>, fault: Fault, links: Vec<Link>)
-    where
-        StoreOf<K>: Default,
-    {
+    fn cut_one_way<P: Policies, K: kv::Rules>(
+        &mut self,
+        system: &mut System<P, K>,
+        from: NodeId,
+        ids: &[NodeId],
+    ) {
+        let to = *self.random.pick(ids);
+        if to != from {
+            self.cut(system, Fault::OneWayCut, Vec::from([(from, to)]));
+        }
+    }
+
+    fn isolate_leader<P: Policies, K: kv::Rules>(&mut self, system: &mut System<P, K>, ids: &[NodeId]) {
+        let Some(leader) = system.cluster().leader() else { return };
+        let others = ids.iter().filter(|id| **id != leader);
+        let links = others.flat_map(|id| [(*id, leader), (leader, *id)]).collect();
+        self.cut(system, Fault::IsolatedLeader, links);
+    }
+
+    /// Cuts links for a random time.
+    fn cut<P: Policies, K: kv::Rules>(&mut self, system: &mut System<P, K>, fault: Fault, links: Vec<Link>) {
         if links.is_empty() {
             return;
         }
-        world.coverage.fault(fault);
-        let length_ms = *self.random.pick(&[100, ELECTION_TIMEOUT_MS, 4 * ELECTION_TIMEOUT_MS]);
-        let length_ms = self.random.between(1, length_ms);
+        system.coverage.fault(fault);
+
+        let length_ms_max = *self.random.pick(&[100, ELECTION_TIMEOUT_MS, 4 * ELECTION_TIMEOUT_MS]);
+        let length_ms = self.random.between(1, length_ms_max);
         for link in &links {
             let until_ms = self.cut_until_ms.entry(*link).or_default();
             *until_ms = (*until_ms).max(self.now_ms + length_ms);
         }
-        self.after(length_ms, Due::Restore(links.clone()));
-        self.act(world, Action::Cut(links));
+
+        self.after(length_ms, Event::Restore(links.clone()));
+        self.act(system, Action::Cut(links));
     }
 
-    // --- members that stop -----------------------------------------------------------------------
+    // --- member faults -------------------------------------------------------------------------
 
-    pub(super) fn crash<P: Policies, K: kv::Rules>(&mut self, world: &mut World<P, K>, id: NodeId)
-    where
-        StoreOf<K>: Default,
-    {
-        let Some(member) = world.cluster().members().get(&id).filter(|member| member.replica().is_some())
-        else {
+    /// Crashes a running member and schedules its restart. A random prefix of its unsynced writes survives.
+    pub(super) fn crash<P: Policies, K: kv::Rules>(&mut self, system: &mut System<P, K>, id: NodeId) {
+        let Some(member) = system.cluster().members().get(&id) else { return };
+        if member.replica().is_none() {
             return;
-        };
+        }
+
         let pending = member.disk().pending() as u64;
         let keep = self.random.between(0, pending);
-        world.coverage.fault(Fault::Crash);
+        system.coverage.fault(Fault::Crash);
         if keep > 0 && keep < pending {
-            world.coverage.fault(Fault::TornCrash);
+            system.coverage.fault(Fault::TornCrash);
         }
-        self.act(world, Action::Crash { id, keep: keep as u32 });
-        let down_ms = self.draw(self.weather.down_ms);
-        self.after(down_ms, Due::Restart(id));
+        self.act(system, Action::Crash { id, keep: keep as u32 });
+
+        let down_ms = self.sample(self.profile.down_ms);
+        self.after(down_ms, Event::Restart(id));
     }
 
-    /// A member does nothing for a while, and nothing reaches it.
-    fn pause<P: Policies, K: kv::Rules>(&mut self, world: &mut World<P, K>, id: NodeId)
-    where
-        StoreOf<K>: Default,
-    {
-        if world.cluster().replica(id).is_none() {
+    fn crash_leader<P: Policies, K: kv::Rules>(&mut self, system: &mut System<P, K>) {
+        if let Some(leader) = system.cluster().leader() {
+            system.coverage.fault(Fault::LeaderCrash);
+            self.crash(system, leader);
+        }
+    }
+
+    fn crash_all<P: Policies, K: kv::Rules>(&mut self, system: &mut System<P, K>, ids: &[NodeId]) {
+        system.coverage.fault(Fault::PowerLoss);
+        for id in ids {
+            self.crash(system, *id);
+        }
+    }
+
+    /// Pauses a running member for a random time. Its timers, messages, syncs and tasks wait until it resumes.
+    fn pause<P: Policies, K: kv::Rules>(&mut self, system: &mut System<P, K>, id: NodeId) {
+        if system.cluster().replica(id).is_none() {
             return;
         }
-        world.coverage.fault(Fault::Pause);
+        system.coverage.fault(Fault::Pause);
         let pause_ms = self.random.between(1, 5 * ELECTION_TIMEOUT_MS);
         self.paused_until_ms.insert(id, self.now_ms + pause_ms);
     }
 
-    /// A member loses its directory, if the others can do without it for good.
-    fn swap_disk<P: Policies, K: kv::Rules>(&mut self, world: &mut World<P, K>, id: NodeId)
-    where
-        StoreOf<K>: Default,
-    {
-        let is_lost = world.cluster().members().get(&id).is_some_and(Member::has_lost_disk);
-        if is_lost || !is_spared(world, &BTreeSet::from([id])) {
+    fn skew_clock<P: Policies, K: kv::Rules>(&mut self, system: &mut System<P, K>, id: NodeId) {
+        if system.cluster().replica(id).is_none() {
             return;
         }
-        let is_older = self.random.chance(500) && self.act(world, Action::RollBackDisk(id));
-        if is_older {
-            world.coverage.fault(Fault::OlderDisk);
-        } else if self.act(world, Action::LoseDisk(id)) {
-            world.coverage.fault(Fault::EmptyDisk);
+        system.coverage.fault(Fault::ClockRate);
+        let permille = *self.random.pick(&CLOCK_RATES);
+        self.act(system, Action::SetClockRate { id, permille });
+    }
+
+    /// Replaces a member's data directory with an empty or stale one, if the cluster can tolerate losing the member.
+    fn swap_disk<P: Policies, K: kv::Rules>(&mut self, system: &mut System<P, K>, id: NodeId) {
+        let is_lost = system.cluster().members().get(&id).is_some_and(Member::has_lost_disk);
+        if is_lost || !tolerates(system, &BTreeSet::from([id])) {
+            return;
+        }
+
+        if self.random.chance(500) && self.act(system, Action::RollBackDisk(id)) {
+            system.coverage.fault(Fault::OlderDisk);
+        } else if self.act(system, Action::LoseDisk(id)) {
+            system.coverage.fault(Fault::EmptyDisk);
         } else {
             return;
         }
-        // It is tried, and refused; the operator replaces the member.
-        if self.act(world, Action::Restart(id)) && world.cluster().replica(id).is_none() {
-            world.coverage.shape(Shape::DirectoryRefused);
+
+        // The restart should be refused. The operator removes the member later.
+        let has_tried = self.act(system, Action::Restart(id));
+        if has_tried && system.cluster().replica(id).is_none() {
+            system.coverage.point(CoveragePoint::DirectoryRefused);
         }
-        let after_ms = self.random.between(1, 3 * ELECTION_TIMEOUT_MS);
-        self.after(after_ms, Due::Repair);
+        let delay_ms = self.random.between(1, 3 * ELECTION_TIMEOUT_MS);
+        self.after(delay_ms, Event::Repair);
     }
 
-    /// Who stays away in a calm: nobody, or some that the others can do without.
-    pub(super) fn choose_absent<P: Policies, K: kv::Rules>(&mut self, world: &World<P, K>) -> BTreeSet<NodeId>
-    where
-        StoreOf<K>: Default,
-    {
+    /// Picks the members that stay down during a recovery phase: none, or a set whose absence the cluster can tolerate.
+    pub(super) fn choose_absent<P: Policies, K: kv::Rules>(
+        &mut self,
+        system: &System<P, K>,
+    ) -> BTreeSet<NodeId> {
         let mut absent = BTreeSet::new();
         if self.random.chance(500) {
             return absent;
         }
-        for id in world.cluster().members().keys() {
-            let more = absent.iter().copied().chain([*id]).collect();
-            if self.random.chance(500) && is_spared(world, &more) {
-                absent = more;
+        for id in system.cluster().members().keys() {
+            let extended = absent.iter().copied().chain([*id]).collect();
+            if self.random.chance(500) && tolerates(system, &extended) {
+                absent = extended;
             }
         }
         absent
     }
 
-    // --- operators -----------------------------------------------------------------------------
+    // --- operator requests ---------------------------------------------------------------------
 
-    fn change_members<P: Policies, K: kv::Rules>(
-        &mut self,
-        world: &mut World<P, K>,
-        trouble: Trouble,
-        any: NodeId,
-    ) where
-        StoreOf<K>: Default,
-    {
-        let leader = world.cluster().leader();
-        let at = leader.unwrap_or(any);
-        if self.is_paused(at).is_some() {
+    fn transfer_leadership<P: Policies, K: kv::Rules>(&mut self, system: &mut System<P, K>, target: NodeId) {
+        let Some(at) = system.cluster().leader() else { return };
+        if self.pause_end_ms(at).is_some() {
             return;
         }
-        let Some(configuration) =
-            world.cluster().replica(at).map(|replica| replica.node().configuration().clone())
-        else {
-            return;
-        };
-        let changes = match trouble {
-            Trouble::AddLearner => Vec::from_iter(self.new_member(world, &configuration)),
-            Trouble::Promote => {
-                Vec::from_iter(configuration.learners.first().copied().map(MemberChange::Promote))
-            }
-            Trouble::Demote => Vec::from([MemberChange::AddLearner(any)]),
-            Trouble::Remove => Vec::from([MemberChange::Remove(any)]),
-            Trouble::RemoveLeader => Vec::from_iter(leader.map(MemberChange::Remove)),
-            _ => {
-                let mut changes = Vec::from_iter(self.new_member(world, &configuration));
-                changes.extend(configuration.learners.iter().copied().map(MemberChange::Promote));
-                let members: Vec<NodeId> = configuration.members().collect();
-                if members.is_empty() {
-                    return; // It was never told of one.
-                }
-                let gone = *self.random.pick(&members);
-                changes.retain(|change| *change != MemberChange::Promote(gone));
-                changes.push(MemberChange::Remove(gone));
-                changes
-            }
-        };
-        // Even a careless operator leaves a majority that has its disks.
-        if changes.is_empty() || !is_livable(world, &configuration, &changes) {
-            return;
+        system.coverage.fault(Fault::Transfer);
+
+        // A voter that is receiving a snapshot is an interesting target: it campaigns as soon as it has caught up.
+        let prefers_lagging = self.random.chance(900);
+        let lagging = receiver_of_snapshot(system).filter(|_| prefers_lagging);
+        let to = lagging.unwrap_or(target);
+
+        // A paused target may time out and campaign before it receives the instruction to do so.
+        if to != at && self.random.chance(250) {
+            self.pause(system, to);
         }
-        world.coverage.fault(match trouble {
-            Trouble::AddLearner => Fault::LearnerAdded,
-            Trouble::Promote => Fault::Promotion,
-            Trouble::Demote => Fault::Demotion,
-            Trouble::Remove => Fault::Removal,
-            Trouble::RemoveLeader => Fault::LeaderRemoval,
-            _ => Fault::JointChange,
-        });
-        self.act(world, Action::ChangeMembers { at, changes });
+        self.act(system, Action::Transfer { at, to });
     }
 
-    /// A member that joins with an empty disk, if there is room.
+    fn compact<P: Policies, K: kv::Rules>(&mut self, system: &mut System<P, K>, id: NodeId) {
+        if self.pause_end_ms(id).is_none() {
+            system.coverage.fault(Fault::Compaction);
+            self.act(system, Action::Compact(id));
+        }
+    }
+
+    /// Requests a membership change at the leader, or at `target` if there is no leader.
+    fn change_members<P: Policies, K: kv::Rules>(
+        &mut self,
+        system: &mut System<P, K>,
+        fault: NemesisFault,
+        target: NodeId,
+    ) {
+        let leader = system.cluster().leader();
+        let at = leader.unwrap_or(target);
+        if self.pause_end_ms(at).is_some() {
+            return;
+        }
+        let Some(replica) = system.cluster().replica(at) else { return };
+        let configuration = replica.node().configuration().clone();
+
+        let changes = match fault {
+            NemesisFault::AddLearner => Vec::from_iter(self.new_member(system, &configuration)),
+            NemesisFault::Promote => {
+                Vec::from_iter(configuration.learners.first().copied().map(MemberChange::Promote))
+            }
+            NemesisFault::Demote => Vec::from([MemberChange::AddLearner(target)]),
+            NemesisFault::Remove => Vec::from([MemberChange::Remove(target)]),
+            NemesisFault::RemoveLeader => Vec::from_iter(leader.map(MemberChange::Remove)),
+            _ => self.several_changes(system, &configuration),
+        };
+        // No protocol can make progress once most voters have lost their disks, so the operator avoids that.
+        if changes.is_empty() || !keeps_intact_majority(system, &configuration, &changes) {
+            return;
+        }
+
+        system.coverage.fault(match fault {
+            NemesisFault::AddLearner => Fault::LearnerAdded,
+            NemesisFault::Promote => Fault::Promotion,
+            NemesisFault::Demote => Fault::Demotion,
+            NemesisFault::Remove => Fault::Removal,
+            NemesisFault::RemoveLeader => Fault::LeaderRemoval,
+            _ => Fault::JointChange,
+        });
+        self.act(system, Action::ChangeMembers { at, changes });
+    }
+
+    /// Returns changes that add a learner, remove a random member and promote the remaining old learners.
+    fn several_changes<P: Policies, K: kv::Rules>(
+        &mut self,
+        system: &mut System<P, K>,
+        configuration: &Configuration,
+    ) -> Vec<MemberChange> {
+        let mut changes = Vec::from_iter(self.new_member(system, configuration));
+        changes.extend(configuration.learners.iter().copied().map(MemberChange::Promote));
+
+        let members: Vec<NodeId> = configuration.members().collect();
+        if members.is_empty() {
+            // The request would go to a new member that has not received a configuration yet.
+            return Vec::new();
+        }
+        let removed = *self.random.pick(&members);
+        changes.retain(|change| *change != MemberChange::Promote(removed));
+        changes.push(MemberChange::Remove(removed));
+        changes
+    }
+
+    /// Starts a member with an empty disk, and returns the change that adds it as a learner. Returns `None` if the
+    /// simulation already has too many members.
     fn new_member<P: Policies, K: kv::Rules>(
         &mut self,
-        world: &mut World<P, K>,
+        system: &mut System<P, K>,
         configuration: &Configuration,
-    ) -> Option<MemberChange>
-    where
-        StoreOf<K>: Default,
-    {
-        // One that joined before and was never taken in is tried again.
-        let waiting = world.cluster().members().iter().find(|(id, member)| {
-            member.replica().is_some() && !configuration.contains(**id) && is_fresh(member)
+    ) -> Option<MemberChange> {
+        // Reuse a member that was started earlier but never added.
+        let members = system.cluster().members();
+        let waiting = members.iter().find(|(id, member)| {
+            member.replica().is_some() && !configuration.contains(**id) && has_applied_nothing(member)
         });
-        let waiting = waiting.map(|(id, _)| *id);
-        if waiting.is_none() && world.cluster().members().len() as u64 > MEMBERS_MAX {
+        if let Some((id, _)) = waiting {
+            return Some(MemberChange::AddLearner(*id));
+        }
+        if members.len() as u64 > MEMBERS_MAX {
             return None;
         }
-        let id = waiting.unwrap_or(NodeId(self.next_member));
-        if waiting.is_none() {
-            self.next_member += 1;
-            self.act(world, Action::Join(id));
-        }
+
+        let id = NodeId(self.next_member);
+        self.next_member += 1;
+        self.act(system, Action::Join(id));
         Some(MemberChange::AddLearner(id))
     }
 
-    /// Members that lost their disk are removed, and those that are out and down leave.
-    pub(super) fn repair<P: Policies, K: kv::Rules>(&mut self, world: &mut World<P, K>)
-    where
-        StoreOf<K>: Default,
-    {
-        let lost: Vec<NodeId> = lost_members(world).collect();
-        let leader = world.cluster().leader();
-        if let Some(leader) = leader.and_then(|id| world.cluster().replica(id)) {
+    /// Asks the leader to remove the members that lost their disk. It repeats while there are any, and throughout a
+    /// recovery phase, where it also unblocks the clients of removed members.
+    pub(super) fn repair<P: Policies, K: kv::Rules>(&mut self, system: &mut System<P, K>) {
+        if let Some(leader) = system.cluster().leader().and_then(|id| system.cluster().replica(id)) {
             let at = leader.node().id();
             let configuration = leader.node().configuration();
-            let members: Vec<NodeId> = lost.into_iter().filter(|id| configuration.contains(*id)).collect();
-            let changes: Vec<MemberChange> = members.into_iter().map(MemberChange::Remove).collect();
+            let lost = lost_members(system).filter(|id| configuration.contains(*id));
+            let changes: Vec<MemberChange> = lost.map(MemberChange::Remove).collect();
             if !changes.is_empty() {
-                self.act(world, Action::ChangeMembers { at, changes });
+                self.act(system, Action::ChangeMembers { at, changes });
             }
         }
-        if self.phase != Phase::Storm {
-            self.leave_forgotten(world);
+
+        let is_recovering = self.phase != Phase::Faults;
+        if is_recovering {
+            self.cancel_requests_at_orphans(system);
         }
-        if self.phase != Phase::Storm || lost_members(world).next().is_some() {
-            self.after(ELECTION_TIMEOUT_MS, Due::Repair);
+        if is_recovering || lost_members(system).next().is_some() {
+            self.after(ELECTION_TIMEOUT_MS, Event::Repair);
         }
     }
 
-    /// Members that are out and do not know it.
-    pub(super) fn find_forgotten<P: Policies, K: kv::Rules>(world: &World<P, K>) -> BTreeSet<NodeId>
-    where
-        StoreOf<K>: Default,
-    {
-        let governing = committed_configuration(world);
-        let outsiders = world.cluster().nodes().filter(|node| !governing.contains(node.id()));
-        let unaware = outsiders.filter(|node| {
+    /// Finds the orphans: running members that have been removed, but do not know that their removal has committed.
+    pub(super) fn find_orphans<P: Policies, K: kv::Rules>(system: &System<P, K>) -> BTreeSet<NodeId> {
+        let committed = committed_configuration(system);
+        let removed = system.cluster().nodes().filter(|node| !committed.contains(node.id()));
+        let unaware = removed.filter(|node| {
             let (since, own) = node.log().configuration();
             own.contains(node.id()) || since > node.commit_index()
         });
-        unaware.map(crate::raft::Node::id).collect()
+        unaware.map(Node::id).collect()
     }
 
-    /// In a calm clients give up on those members alone that were removed and are not told: nobody speaks to
-    /// them any more, and they cannot know that they will not learn what became of the requests they took, from clients
-    /// or for other members. Whoever does not know it an election timeout later will never be told: the leader did not
-    /// know how far it was.
-    fn leave_forgotten<P: Policies, K: kv::Rules>(&mut self, world: &mut World<P, K>)
-    where
-        StoreOf<K>: Default,
-    {
-        let before = core::mem::replace(&mut self.forgotten, Schedule::find_forgotten(world));
-        let forgotten: BTreeSet<NodeId> = self.forgotten.intersection(&before).copied().collect();
-        let asks_forgotten = |client: &Client| {
-            let attempts = client.current.iter().flat_map(|current| &current.attempts).chain(&client.surplus);
-            let waits_there = |id: &NodeId, (request, origin): &(RequestId, NodeId)| {
-                world.cluster().is_waiting(*id, *origin, *request)
-            };
-            attempts.into_iter().any(|attempt| {
-                forgotten.contains(&attempt.1) || forgotten.iter().any(|id| waits_there(id, attempt))
+    /// Times out the clients whose requests wait at an orphan, whether they were sent or forwarded there.
+    ///
+    /// This is the only client timeout during recovery. No leader contacts an orphan, so it never learns the outcome of
+    /// its requests. A member must be an orphan at two checks in a row, an election timeout apart, because news of its
+    /// removal may still be in flight at the first.
+    fn cancel_requests_at_orphans<P: Policies, K: kv::Rules>(&mut self, system: &mut System<P, K>) {
+        let previous = core::mem::replace(&mut self.orphans, Schedule::find_orphans(system));
+        let orphans: BTreeSet<NodeId> = self.orphans.intersection(&previous).copied().collect();
+
+        let waits_at_orphan = |client: &Client| {
+            let current = client.current.iter().flat_map(|current| &current.attempts);
+            current.chain(&client.stale_attempts).any(|(request, origin)| {
+                orphans.contains(origin)
+                    || orphans.iter().any(|id| system.cluster().is_waiting(*id, *origin, *request))
             })
         };
-        let clients: Vec<usize> =
-            (0..world.clients().len()).filter(|number| asks_forgotten(&world.clients()[*number])).collect();
+        let clients: Vec<usize> = (0..system.clients().len())
+            .filter(|number| waits_at_orphan(&system.clients()[*number]))
+            .collect();
         for number in clients {
-            self.act(world, Action::GiveUp { client: number as ClientNumber });
+            self.act(system, Action::GiveUp { client: number as ClientNumber });
         }
     }
 
-    /// At rest, members that are in no configuration any more stop and leave. One that a change leaves out which is
-    /// not committed yet is still needed: its disk may be the one that makes a majority of the committed configuration.
-    pub(super) fn retire_outsiders<P: Policies, K: kv::Rules>(&mut self, world: &mut World<P, K>)
-    where
-        StoreOf<K>: Default,
-    {
-        let Some(leader) = world.cluster().leader().and_then(|id| world.cluster().replica(id)) else {
+    /// Stops and deletes the removed members at the end of a round. A member whose removal has not committed stays,
+    /// because a majority of the committed configuration may depend on it.
+    pub(super) fn retire_removed_members<P: Policies, K: kv::Rules>(&mut self, system: &mut System<P, K>) {
+        let Some(leader) = system.cluster().leader().and_then(|id| system.cluster().replica(id)) else {
             return;
         };
-        let in_force = [committed_configuration(world), leader.node().configuration()];
-        let ids = world.cluster().members().keys().copied();
-        let outsiders: Vec<NodeId> =
-            ids.filter(|id| !in_force.iter().any(|configuration| configuration.contains(*id))).collect();
-        for id in outsiders {
-            if world.cluster().replica(id).is_some() {
-                self.act(world, Action::Crash { id, keep: 0 });
+        let active = [committed_configuration(system), leader.node().configuration()];
+        let ids = system.cluster().members().keys().copied();
+        let removed: Vec<NodeId> =
+            ids.filter(|id| !active.iter().any(|configuration| configuration.contains(*id))).collect();
+
+        for id in removed {
+            if system.cluster().replica(id).is_some() {
+                self.act(system, Action::Crash { id, keep: 0 });
             }
-            self.act(world, Action::Retire(id));
+            self.act(system, Action::Retire(id));
             self.absent.remove(&id);
         }
     }
 }
 
-/// A voter that the leader is sending a snapshot to.
-fn receiver_of_snapshot<P: Policies, K: kv::Rules>(world: &World<P, K>) -> Option<NodeId>
-where
-    StoreOf<K>: Default,
-{
-    let node = world.cluster().replica(world.cluster().leader()?)?.node();
-    let mut receivers = node.progress()?.iter().filter(|(id, progress)| {
+/// A voter to which the leader is sending a snapshot.
+fn receiver_of_snapshot<P: Policies, K: kv::Rules>(system: &System<P, K>) -> Option<NodeId> {
+    let node = system.cluster().replica(system.cluster().leader()?)?.node();
+    let receiver = node.progress()?.iter().find(|(id, progress)| {
         matches!(progress.flow, Flow::Snapshot { .. }) && node.configuration().voters.contains(id)
     });
-    receivers.next().map(|(id, _)| *id)
+    receiver.map(|(id, _)| *id)
 }
 
-/// Whether a member never took an entry.
-fn is_fresh<P: Policies, K: kv::Rules>(member: &Member<StoreOf<K>, P>) -> bool
-where
-    StoreOf<K>: Default,
-{
+fn has_applied_nothing<P: Policies, K: kv::Rules>(member: &Member<StoreOf<K>, P>) -> bool {
     member.machine().applied().index.0 == 0
 }
 
-/// Whether the configuration that results from `changes` has a majority of voters that have their disks.
-fn is_livable<P: Policies, K: kv::Rules>(
-    world: &World<P, K>,
+/// Whether a majority of the voters after `changes` still have their disks. Changes that leave no voter pass too.
+fn keeps_intact_majority<P: Policies, K: kv::Rules>(
+    system: &System<P, K>,
     configuration: &Configuration,
     changes: &[MemberChange],
-) -> bool
-where
-    StoreOf<K>: Default,
-{
+) -> bool {
     let mut voters = configuration.voters.clone();
     for change in changes {
         match change {
@@ -442,6 +453,6 @@ where
             MemberChange::AddLearner(id) | MemberChange::Remove(id) => voters.remove(id),
         };
     }
-    let lost = lost_members(world).filter(|id| voters.contains(id)).count();
+    let lost = lost_members(system).filter(|id| voters.contains(id)).count();
     voters.is_empty() || voters.len() - lost > voters.len() / 2
 }

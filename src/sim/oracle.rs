@@ -16,38 +16,39 @@ use crate::raft::invariants::{Invariant, Verdict, Violation, ensure};
 use crate::raft::{Bytes, EntryId, Index, Payload};
 use crate::replica::StateMachine;
 
-/// How many of the latest entries are remembered. A replica or an answer further behind is not compared.
-const REMEMBERED_MAX: usize = 1 << 14;
+/// The number of recent entries whose results are kept. For an older entry, the oracle only checks that it is
+/// committed.
+const APPLIED_MAX: usize = 1 << 14;
 
-/// A committed entry.
-struct Remembered {
+/// The result of applying a committed entry.
+struct Applied {
     id: EntryId,
-    /// Its command and what the store answered.
+    /// The entry's command and the store's response, if the entry has a command.
     answer: Option<(Bytes, Response)>,
-    /// Of the store after it.
+    /// The hash of the store after the entry.
     digest: u64,
 }
 
-/// The state that was ever committed, and how it came about.
+/// The reference store, and the results of the entries that it applied recently.
 pub(super) struct Oracle {
     store: Store,
-    entries: VecDeque<Remembered>,
-    /// Where each request of a session took effect.
+    entries: VecDeque<Applied>,
+    /// The revision at which each request in a session took effect.
     effects: BTreeMap<SessionTag, Revision>,
-    /// How often some bytes were submitted, known to have no effect, and committed.
-    fates: BTreeMap<Bytes, Fate>,
+    /// The counts for each encoded command of the round.
+    submissions: BTreeMap<Bytes, Submissions>,
 }
 
 #[derive(Clone, Copy, Default)]
-struct Fate {
+struct Submissions {
     submitted: u32,
-    denied: u32,
+    failed: u32,
     committed: u32,
-    /// It has a number in a session, so that doing it twice is no mistake of its client.
+    /// Whether the command has a session tag, which makes it safe to retry.
     is_repeatable: bool,
 }
 
-/// Content alone decides: members run the same engine under other rules.
+/// Hashes a store's contents. The rules are left out, because the members' rules may differ from the oracle's.
 pub(super) fn digest<K: Rules>(store: &Store<BTreeEngine, K>) -> u64 {
     let mut hash = Fnv::default();
     store.engine().hash(&mut hash);
@@ -55,21 +56,20 @@ pub(super) fn digest<K: Rules>(store: &Store<BTreeEngine, K>) -> u64 {
 }
 
 impl Oracle {
-    /// The oracle of a cluster whose members run the rules `K`.
+    /// Creates the oracle for a cluster whose stores have the rules `K`. It takes only their session lifetime.
     pub(super) fn new<K: Rules>() -> Oracle {
         Oracle {
             store: Store::open(BTreeEngine::new(K::session_ttl_entries())),
             entries: VecDeque::new(),
             effects: BTreeMap::new(),
-            fates: BTreeMap::new(),
+            submissions: BTreeMap::new(),
         }
     }
 
-    /// Applies what was committed since the last call. Returns how often a request of a session was found a
-    /// second time.
+    /// Applies the entries committed since the last call. Returns how many of them were retries within a session.
     ///
     /// # Errors
-    /// Something was committed that nobody submitted, or whose client was told that it has no effect.
+    /// A command was committed more often than it was submitted, not counting submissions that definitely failed.
     pub(super) fn follow(&mut self, ledger: &Ledger<Bytes>) -> Result<u32, Violation> {
         let mut retries = 0;
         while self.store.applied() != ledger.last() {
@@ -78,10 +78,10 @@ impl Oracle {
                 ledger.entry(index).expect("the ledger keeps an entry during the step that commits it");
             let answer = match &entry.payload {
                 Payload::Command(command) => {
-                    let fate = self.fates.entry(command.clone()).or_default();
-                    fate.committed += 1;
-                    retries += u32::from(fate.committed > 1 && fate.is_repeatable);
-                    fate.check(command)?;
+                    let counts = self.submissions.entry(command.clone()).or_default();
+                    counts.committed += 1;
+                    retries += u32::from(counts.committed > 1 && counts.is_repeatable);
+                    counts.check(command)?;
                     let response = StateMachine::apply(&mut self.store, entry.id, command)
                         .expect("simulated commands are valid");
                     Some((command.clone(), response))
@@ -91,23 +91,23 @@ impl Oracle {
                     None
                 }
             };
-            self.entries.push_back(Remembered { id: entry.id, answer, digest: digest(&self.store) });
-            if self.entries.len() > REMEMBERED_MAX {
+            self.entries.push_back(Applied { id: entry.id, answer, digest: digest(&self.store) });
+            if self.entries.len() > APPLIED_MAX {
                 self.entries.pop_front();
             }
         }
         Ok(retries)
     }
 
-    fn remembered(&self, index: Index) -> Option<&Remembered> {
+    fn applied_at(&self, index: Index) -> Option<&Applied> {
         let first = self.entries.front()?.id.index;
         self.entries.get(usize::try_from(index.0.checked_sub(first.0)?).ok()?)
     }
 
-    /// A member's store is that of the prefix which it has applied.
+    /// Checks that a member's store equals the reference store at the same applied entry.
     pub(super) fn check_store<K: Rules>(&self, store: &Store<BTreeEngine, K>) -> Verdict {
         let applied = store.applied();
-        let Some(known) = self.remembered(applied.index) else {
+        let Some(known) = self.applied_at(applied.index) else {
             let is_committed = applied.index <= self.store.applied().index;
             return ensure(is_committed, Invariant::StateMachineSafety, || {
                 format!("a store applied {applied}, but the last committed entry is {}", self.store.applied())
@@ -118,33 +118,34 @@ impl Oracle {
         })
     }
 
-    /// A client submits these bytes, maybe not for the first time.
+    /// Records a submission of a command, which may be a retry.
     pub(super) fn submitted(&mut self, command: &Bytes, is_repeatable: bool) {
-        let fate = self.fates.entry(command.clone()).or_default();
-        fate.submitted += 1;
-        fate.is_repeatable = is_repeatable;
+        let counts = self.submissions.entry(command.clone()).or_default();
+        counts.submitted += 1;
+        counts.is_repeatable = is_repeatable;
     }
 
-    /// A client was told that a submission has no effect and never will.
-    pub(super) fn denied(&mut self, command: &Bytes) -> Verdict {
-        let fate = self.fates.entry(command.clone()).or_default();
-        fate.denied += 1;
-        fate.check(command)
+    /// Records that a submission definitely failed, and checks that it was not committed.
+    pub(super) fn failed(&mut self, command: &Bytes) -> Verdict {
+        let counts = self.submissions.entry(command.clone()).or_default();
+        counts.failed += 1;
+        counts.check(command)
     }
 
-    /// A client was told that its command is the entry `id`, with this response.
+    /// Checks a client's response: `command` must be the committed entry `id`, and the reference store must have given
+    /// the same response.
     pub(super) fn answered(&self, command: &Bytes, id: EntryId, response: &Response) -> Verdict {
-        let Some(known) = self.remembered(id.index) else {
+        let Some(known) = self.applied_at(id.index) else {
             return ensure(id.index <= self.store.applied().index, Invariant::StateMachineSafety, || {
                 format!("a client got a response for {id}, which is not committed")
             });
         };
-        let is_so = known.id == id
+        let is_expected = known.id == id
             && known
                 .answer
                 .as_ref()
                 .is_some_and(|(submitted, expected)| submitted == command && expected == response);
-        ensure(is_so, Invariant::StateMachineSafety, || {
+        ensure(is_expected, Invariant::StateMachineSafety, || {
             format!(
                 "{command:?} at {id} returned {response:?}, but the reference store has {:?}",
                 known.answer
@@ -152,33 +153,33 @@ impl Oracle {
         })
     }
 
-    /// Under a session a request takes effect at one revision, however often it is sent and answered.
+    /// Checks that all responses to one request in a session report the same revision.
     pub(super) fn took_effect(&mut self, tag: SessionTag, revision: Revision) -> Verdict {
         let first = *self.effects.entry(tag).or_insert(revision);
         exactly_once([(tag, first), (tag, revision)])
     }
 
-    /// The state, as a history of clients begins with it.
+    /// The current state, as the start of a new history.
     pub(super) fn start(&self) -> Start {
         let all = self.store.range(&Range::new(KeyRange::all())).expect("the in-memory engine cannot fail");
         let keys = all.kvs.iter().map(|kv| (Bytes::from(kv.key.as_slice()), client::found(kv)));
         Start { revision: self.store.revision().0, keys: keys.collect() }
     }
 
-    /// Forgets requests that nobody can repeat any more.
+    /// Forgets the round's requests, which can no longer be retried.
     pub(super) fn close_round(&mut self) {
         self.effects.clear();
-        self.fates.clear();
+        self.submissions.clear();
     }
 }
 
-impl Fate {
-    /// Each submission takes one place in the log at most, and none if its client was told so.
+impl Submissions {
+    /// Checks that each submission committed at most once, and not at all if it definitely failed.
     fn check(self, command: &Bytes) -> Verdict {
-        let Fate { submitted, denied, committed, .. } = self;
-        ensure(committed + denied <= submitted, Invariant::Linearizable, || {
+        let Submissions { submitted, failed, committed, .. } = self;
+        ensure(committed + failed <= submitted, Invariant::Linearizable, || {
             format!(
-                "{command:?} was submitted {submitted} times, failed definitely {denied} times, but was \
+                "{command:?} was submitted {submitted} times, failed definitely {failed} times, but was \
                  committed {committed} times"
             )
         })

@@ -1,7 +1,8 @@
 //! A deliberately naive reference for users, roles and permissions.
 //!
-//! It shares the data types and the codecs of [`auth`], and none of its logic. It lists what a request requires, and
-//! decides each requirement key by key. No match on a command has a wildcard, so a new command must state its rule here.
+//! It shares the data types and codecs of [`auth`], but none of its logic. It lists what a request requires, and
+//! decides each requirement key by key. No match on a command has a wildcard, so a new command must state its rule
+//! here.
 
 use alloc::format;
 use alloc::string::String;
@@ -23,7 +24,7 @@ const ROOT: &str = "root";
 /// Whether a request is allowed, or why not.
 pub type Decision = Result<(), AuthError>;
 
-/// One thing that a caller must be or have.
+/// One condition that a caller must meet.
 enum Requirement {
     Root,
     Name(String),
@@ -34,7 +35,7 @@ enum Requirement {
 
 type Requirements = Vec<Requirement>;
 
-/// The accounts that a log has led to. A method that takes a view reads only its level, its sizes and its leases.
+/// The accounts that result from a log. Methods that take a view read only its feature level, sizes and leases.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Permissions {
     accounts: Accounts,
@@ -47,7 +48,7 @@ impl Permissions {
         &self.accounts
     }
 
-    /// Follows the command of any entry, and returns the decision that its response must show. `view` is the state
+    /// Applies the command of any entry, and returns the decision that its response must show. `view` is the state
     /// before the entry.
     pub fn apply(&mut self, view: &impl Tables, entry: &[u8]) -> Decision {
         let has_accounts = || Meta::of(view).expect(IN_MEMORY).level >= Level::HISTORY;
@@ -74,7 +75,7 @@ impl Permissions {
         Ok(())
     }
 
-    /// Follows the restore of a backup, which ends all tokens.
+    /// Applies the restore of a backup, which invalidates all tokens.
     pub fn end_tokens(&mut self) {
         let summary = &mut self.accounts.summary;
         if summary.version > 0 {
@@ -119,7 +120,7 @@ impl Permissions {
         self.meets(view, caller, &requirements)
     }
 
-    /// Decides a client's query of a data group.
+    /// Decides a client's query to a data group.
     pub fn decide_query(&self, view: &impl Tables, caller: &Caller, query: &shard::Query) -> Decision {
         use shard::Query::{Changes, Confirm, Describe, Export, Measure, Probe, Run, Turn};
         let requirements = match query {
@@ -131,7 +132,8 @@ impl Permissions {
         self.meets(view, caller, &requirements)
     }
 
-    /// Decides whether an entry passes authorization. A change of the accounts passes, and is checked when it applies.
+    /// Decides whether an entry is authorized. A change to the accounts passes here, and is checked in
+    /// [`apply`](Permissions::apply).
     pub fn decide_entry(&self, view: &impl Tables, entry: &[u8]) -> Decision {
         let (caller, body) = match auth::Command::of_entry(entry) {
             Ok(auth::Command::As(caller, inner)) => (Some(caller), inner),
@@ -146,7 +148,8 @@ impl Permissions {
             (_, Ok(command)) if !has_clock => of_shard_command(&command),
             _ => None,
         };
-        // A member's own command has no wrapper. In a wrapper it comes from a client.
+        // Members propose their internal commands without a wrapper. A wrapped one comes from a client, and requires
+        // root.
         match requirements.or_else(|| (caller.is_some() || has_clock).then(|| vec![Requirement::Root])) {
             Some(requirements) => self.meets(view, &caller.unwrap_or(Caller::Anonymous), &requirements),
             None => Ok(()),
@@ -201,7 +204,7 @@ pub fn decision_of(response: &Response) -> Decision {
     }
 }
 
-/// Compares a decision with that of the reference, in both directions.
+/// Compares a decision with the reference's. Allowing too much and refusing too much are both anomalies.
 pub fn check_decision(
     found: Decision,
     expected: Decision,
@@ -216,8 +219,8 @@ pub fn check_decision(
     Err(Anomaly { name, witness: format!("{} gets {found:?}, not {expected:?}", request()) })
 }
 
-/// The least key of a range that is not granted is its first key, or the end of a granted range. An empty range counts
-/// as its first key.
+/// Whether `granted` covers every key of `wanted`. The smallest uncovered key would be the first key of `wanted` or the
+/// end of a granted range, so only those are tested. An empty range counts as its first key.
 fn covers(granted: &[KeyRange], wanted: &KeyRange) -> bool {
     let (KeyRange::One(first) | KeyRange::Between(first, _) | KeyRange::From(first)) = wanted;
     let ends = granted.iter().filter_map(|range| match range {
@@ -225,8 +228,8 @@ fn covers(granted: &[KeyRange], wanted: &KeyRange) -> bool {
         KeyRange::Between(_, until) => Some(until.to_vec()),
         KeyRange::From(_) => None,
     });
-    let mut suspects = ends.filter(|end| wanted.contains(end)).chain([first.to_vec()]);
-    suspects.all(|key| granted.iter().any(|range| range.contains(&key)))
+    let mut candidates = ends.filter(|end| wanted.contains(end)).chain([first.to_vec()]);
+    candidates.all(|key| granted.iter().any(|range| range.contains(&key)))
 }
 
 fn read(keys: &KeyRange) -> Requirement {
@@ -237,7 +240,8 @@ fn of_delete(Delete { keys, prev_kv }: &Delete) -> Requirements {
     [Requirement::Keys(Access::Write, keys.clone())].into_iter().chain(prev_kv.then(|| read(keys))).collect()
 }
 
-/// A further key on a lease would keep the owners of its other keys from revoking it.
+/// A put also needs write access to its lease's keys, because attaching a key could keep their owners from revoking the
+/// lease.
 fn of_put(put: &Put) -> Requirements {
     let mut all = of_delete(&Delete { keys: KeyRange::One(put.key.clone()), prev_kv: put.prev_kv });
     all.push(Requirement::LeaseKeys(Access::Write, put.lease));
@@ -274,7 +278,7 @@ fn of_op_of_level_1(op: &TxnOp) -> Requirements {
     }
 }
 
-/// Returns `None` for a command that members propose by themselves.
+/// The requirements of a command, or `None` for an internal command that members propose.
 fn of_command(command: &machine::Command) -> Option<Requirements> {
     use machine::Command::*;
     Some(match command {
@@ -310,12 +314,12 @@ fn refuse_if(is_wrong: bool, error: AuthError) -> Decision {
     if is_wrong { Err(error) } else { Ok(()) }
 }
 
-/// The conditions of a change, in the order in which etcd checks them.
+/// Checks the preconditions of a change, in the same order as etcd.
 fn check_change(Accounts { summary, roles, users }: &Accounts, change: &Change) -> Decision {
     use AuthError::*;
     let user = |name: &str| users.get(name).ok_or(UserNotFound);
     let role = |name: &str| roles.get(name).ok_or(RoleNotFound);
-    let spare_root = |hits_root: bool| refuse_if(summary.is_enabled && hits_root, InvalidChange);
+    let protect_root = |hits_root: bool| refuse_if(summary.is_enabled && hits_root, InvalidChange);
     let new_name = |name: &str, if_empty| {
         refuse_if(name.is_empty(), if_empty).and(refuse_if(name.len() > 256, TooLarge))
     };
@@ -325,17 +329,17 @@ fn check_change(Accounts { summary, roles, users }: &Accounts, change: &Change) 
         Change::AddUser { name, .. } => {
             new_name(name, NoUserName).and(refuse_if(user(name).is_ok(), UserExists))
         }
-        Change::DeleteUser(name) => spare_root(name == ROOT).and(user(name).map(drop)),
+        Change::DeleteUser(name) => protect_root(name == ROOT).and(user(name).map(drop)),
         Change::SetPassword { name, .. } => user(name).map(drop),
         Change::GrantRole { user: to, role: name } => {
             user(to).and(refuse_if(name != ROOT && role(name).is_err(), RoleNotFound))
         }
         Change::RevokeRole { user: from, role: name } => {
-            spare_root(from == ROOT && name == ROOT)?;
+            protect_root(from == ROOT && name == ROOT)?;
             refuse_if(!user(from)?.roles.contains(name), RoleNotGranted)
         }
         Change::AddRole(name) => new_name(name, NoRoleName).and(refuse_if(role(name).is_ok(), RoleExists)),
-        Change::DeleteRole(name) => spare_root(name == ROOT).and(role(name).map(drop)),
+        Change::DeleteRole(name) => protect_root(name == ROOT).and(role(name).map(drop)),
         Change::GrantPermission { role: name, permission: Permission { key, range_end, .. } } => {
             let has_keys = KeyRange::of_pair(key.clone(), range_end.clone()).contains(key);
             refuse_if(key.is_empty() || !has_keys, InvalidChange).and(role(name).map(drop))
@@ -384,7 +388,9 @@ fn changed(old: &Accounts, change: Change, bytes_max: usize) -> Result<Accounts,
         Change::AddRole(name) => roles.extend([(name, Vec::new())]),
         Change::DeleteRole(name) => {
             roles.retain(|other, _| *other != name);
-            users.values_mut().for_each(|user| user.roles.retain(|other| *other != name));
+            for user in users.values_mut() {
+                user.roles.retain(|other| *other != name);
+            }
         }
         Change::GrantPermission { role, permission: new } => {
             let list = roles.get_mut(&role).expect(CHECKED);

@@ -13,76 +13,76 @@ use crate::replica::SnapshotPolicy;
 pub const ELECTION_TIMEOUT_MS: u64 = 1000;
 const HEARTBEAT_MS: u64 = 100;
 
-/// The longest queue of proposals that a leader takes, unless the plan draws a shorter one.
+/// A leader's limit on unapplied entries, unless the plan samples a smaller one.
 const UNAPPLIED_ENTRIES_MAX: u64 = 400;
 
-/// What the log of some clusters may hold: a few dozen commands.
+/// The log size limit of the clusters that have one. It fits a few dozen commands.
 const LOG_BYTES: u64 = 2000;
 
-/// The most founding members.
+/// The maximum number of initial members.
 pub const MEMBERS_MAX: u64 = 7;
 
-/// What stays for a whole run.
+/// The parameters that are fixed for a whole run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
-    /// Founding members.
+    /// The number of initial members.
     pub members: u64,
-    /// Clients.
+    /// The number of clients.
     pub clients: u8,
-    /// How the cluster is set up.
+    /// The cluster's settings.
     pub options: Options,
 }
 
-/// From and to, both included.
+/// An inclusive range.
 pub(super) type Span = (u64, u64);
 
-/// How messages and disks behave. Rates are per thousand, times in milliseconds.
+/// The latencies and fault rates of the network, the disks and restarts. Rates are per thousand.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Weather {
+pub(super) struct FaultProfile {
     pub(super) latency_ms: Span,
-    /// Messages of one link keep their order unless one of them is delayed.
+    /// Whether each link delivers its messages in order, except for delayed ones.
     pub(super) is_fifo: bool,
     pub(super) loss: u64,
     pub(super) duplication: u64,
     pub(super) delay: u64,
     pub(super) delay_ms: Span,
-    /// How long a disk takes for a sync, and a worker for what it was given.
+    /// The normal duration of a sync or a background task.
     pub(super) sync_ms: Span,
-    /// A sync that makes only some of the waiting writes durable.
+    /// The rate of syncs that may leave some pending writes unsynced.
     pub(super) partial_sync: u64,
     pub(super) slow_sync: u64,
     pub(super) stuck_sync: u64,
-    /// A member that starts crashes at once.
+    /// The rate of restarts that are followed by an immediate crash.
     pub(super) crash_at_start: u64,
-    /// A member that starts is backed up before.
+    /// The rate of restarts that are preceded by a backup of the member's disk.
     pub(super) backups: u64,
-    /// How long a member stays down.
+    /// The time until a crashed member restarts.
     pub(super) down_ms: Span,
 }
 
-/// What clients do.
+/// The parameters of the client workload. Rates are per thousand.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Load {
     pub(super) keys: u64,
     pub(super) think_ms: Span,
-    pub(super) patience_ms: Span,
-    /// Clients whose writes go under a session.
+    pub(super) timeout_ms: Span,
+    /// The rate at which a client without a session opens one.
     pub(super) sessions: u64,
-    /// Operations that read past the log.
+    /// The rate of reads among all operations.
     pub(super) reads: u64,
-    /// Writes that touch several keys.
+    /// The rate of transactions among writes.
     pub(super) transactions: u64,
-    /// Requests that go to the leader, as far as the client can know.
+    /// The rate of requests that are sent to the leader instead of a random member.
     pub(super) to_leader: u64,
-    /// Clients that end when their patience does.
-    pub(super) ends: u64,
-    /// Clients that ask again without giving up.
-    pub(super) impatient: u64,
+    /// The rate of timeouts at which the client exits and is replaced.
+    pub(super) exits: u64,
+    /// The rate at which a client leaves its earlier attempts outstanding instead of cancelling them.
+    pub(super) hedging: u64,
 }
 
-/// Something that the nemesis does from time to time.
+/// A fault or an operator request that the nemesis can inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Trouble {
+pub(super) enum NemesisFault {
     Partition,
     OneWayCut,
     IsolatedLeader,
@@ -103,98 +103,104 @@ pub(super) enum Trouble {
     Compact,
 }
 
-impl Trouble {
-    pub(super) const ALL: [Trouble; 18] = [
-        Trouble::Partition,
-        Trouble::OneWayCut,
-        Trouble::IsolatedLeader,
-        Trouble::Bridge,
-        Trouble::Crash,
-        Trouble::LeaderCrash,
-        Trouble::PowerLoss,
-        Trouble::Pause,
-        Trouble::ClockRate,
-        Trouble::DiskSwap,
-        Trouble::AddLearner,
-        Trouble::Promote,
-        Trouble::Demote,
-        Trouble::Remove,
-        Trouble::RemoveLeader,
-        Trouble::ChangeSeveral,
-        Trouble::Transfer,
-        Trouble::Compact,
+impl NemesisFault {
+    pub(super) const ALL: [NemesisFault; 18] = [
+        NemesisFault::Partition,
+        NemesisFault::OneWayCut,
+        NemesisFault::IsolatedLeader,
+        NemesisFault::Bridge,
+        NemesisFault::Crash,
+        NemesisFault::LeaderCrash,
+        NemesisFault::PowerLoss,
+        NemesisFault::Pause,
+        NemesisFault::ClockRate,
+        NemesisFault::DiskSwap,
+        NemesisFault::AddLearner,
+        NemesisFault::Promote,
+        NemesisFault::Demote,
+        NemesisFault::Remove,
+        NemesisFault::RemoveLeader,
+        NemesisFault::ChangeSeveral,
+        NemesisFault::Transfer,
+        NemesisFault::Compact,
     ];
 }
 
-/// How often troubles come, and which.
+/// The parameters of the nemesis.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Troubles {
-    /// The mean time between two.
+pub(super) struct Nemesis {
+    /// The mean time between two faults.
     pub(super) interval_ms: u64,
-    /// Requests that a leader does not survive for long: it is cut off, in part or wholly, or crashes
-    /// before everybody has the entry. Per thousand.
-    pub(super) ambush: u64,
-    /// The same for leaders that have just been elected.
-    pub(super) coup: u64,
-    pub(super) weights: [u64; Trouble::ALL.len()],
+    /// The rate, per thousand client requests, at which the leader is isolated or crashed shortly afterwards.
+    pub(super) fail_busy_leader: u64,
+    /// The rate, per thousand, at which the same happens to a leader that was just elected or is about to commit an
+    /// entry of an earlier term.
+    pub(super) fail_new_leader: u64,
+    /// The relative frequency of each fault, in the order of [`NemesisFault::ALL`].
+    pub(super) weights: [u64; NemesisFault::ALL.len()],
 }
 
-/// One storm.
+/// The parameters of one fault phase.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Round {
-    pub(super) weather: Weather,
+    pub(super) profile: FaultProfile,
     pub(super) load: Load,
-    pub(super) troubles: Troubles,
+    pub(super) nemesis: Nemesis,
 }
 
 impl Round {
-    /// Mostly any mixture; sometimes a storm of one kind, for what mixtures hardly ever reach.
-    pub(super) fn draw(random: &mut Random) -> Round {
-        let weather = Weather::draw(random);
-        let load = Load::draw(random);
-        let troubles = Troubles::draw(random);
+    /// Samples a round. Most rounds are a random mix of faults. The others target situations that a random mix rarely
+    /// reaches.
+    pub(super) fn sample(random: &mut Random) -> Round {
+        let profile = FaultProfile::sample(random);
+        let load = Load::sample(random);
+        let nemesis = Nemesis::sample(random);
         match random.below(10) {
-            0 | 1 => Round::of_short_reigns(random),
-            2 => Round::of_changes(random),
-            _ => Round { weather, load, troubles },
+            0 | 1 => Round::with_short_lived_leaders(random),
+            2 => Round::with_membership_changes(random),
+            _ => Round { profile, load, nemesis },
         }
     }
 
-    /// Members change under short reigns, and some messages come when nobody expects them any more: the chunk of
-    /// a snapshot to who leads by now.
-    fn of_changes(random: &mut Random) -> Round {
-        let Round { weather, load, .. } = Round::of_short_reigns(random);
+    /// A round with frequent membership changes, short-lived leaders and long message delays. For example, a snapshot
+    /// chunk may reach a member that has since become leader.
+    fn with_membership_changes(random: &mut Random) -> Round {
+        let Round { profile, load, .. } = Round::with_short_lived_leaders(random);
         let delay_ms = (ELECTION_TIMEOUT_MS / 2, 2 * ELECTION_TIMEOUT_MS);
-        let weather = Weather { delay: random.between(0, 300), delay_ms, ..weather };
-        Round { weather, load, troubles: Troubles::of_changes(random) }
+        let profile = FaultProfile { delay: random.between(0, 300), delay_ms, ..profile };
+        Round { profile, load, nemesis: Nemesis::with_membership_changes(random) }
     }
 
-    /// Fine weather, busy clients, and no leader lives for long: entries that are on a majority and not
-    /// committed need a succession of leaders who each fall at the wrong moment (Figure 8).
-    fn of_short_reigns(random: &mut Random) -> Round {
+    /// A round with a healthy network, busy clients and short-lived leaders. Overwriting an entry that is on a majority
+    /// takes several leaders in a row that each fail at the right moment (Figure 8 of the Raft paper).
+    fn with_short_lived_leaders(random: &mut Random) -> Round {
         let latency_ms = (1, *random.pick(&[5, 30, 100]));
         let down_ms = (1, *random.pick(&[100, 1000, 3000]));
-        let weather = Weather { latency_ms, down_ms, sync_ms: (0, 3), ..Weather::calm() };
+        let profile = FaultProfile { latency_ms, down_ms, sync_ms: (0, 3), ..FaultProfile::healthy() };
         let load = Load {
             sessions: 500,
             reads: 100,
             to_leader: 950,
             think_ms: (0, *random.pick(&[10, 100])),
-            patience_ms: (1000, 2000),
-            ..Load::draw(random)
+            timeout_ms: (1000, 2000),
+            ..Load::sample(random)
         };
-        let ambush = random.between(0, 200);
-        let coup = random.between(300, 900);
-        let troubles =
-            Troubles { interval_ms: ELECTION_TIMEOUT_MS, ambush, coup, weights: [0; Trouble::ALL.len()] };
-        Round { weather, load, troubles }
+        let fail_busy_leader = random.between(0, 200);
+        let fail_new_leader = random.between(300, 900);
+        let nemesis = Nemesis {
+            interval_ms: ELECTION_TIMEOUT_MS,
+            fail_busy_leader,
+            fail_new_leader,
+            weights: [0; NemesisFault::ALL.len()],
+        };
+        Round { profile, load, nemesis }
     }
 }
 
 impl Plan {
-    /// The plan of a seed.
+    /// Samples a plan.
     #[must_use]
-    pub fn draw(random: &mut Random) -> Plan {
+    pub fn sample(random: &mut Random) -> Plan {
         let members = *random.pick(&[1, 2, 3, 3, 3, 3, 3, 4, 5, 5, 5, 6, MEMBERS_MAX]);
         Plan { members, clients: random.between(1, 6) as u8, options: options(random) }
     }
@@ -221,7 +227,7 @@ fn options(random: &mut Random) -> Options {
 
 fn limits(random: &mut Random, seed: u64) -> Limits {
     let default = Limits::default();
-    // One entry at a time leaves the most between a leader's entries and those that followers have.
+    // With one entry per append, followers pass through the most intermediate states while they catch up.
     let is_narrow = random.chance(300);
     let mut small_or = |large: u64, small: Span| {
         if random.chance(500) { large } else { random.between(small.0, small.1) }
@@ -235,7 +241,7 @@ fn limits(random: &mut Random, seed: u64) -> Limits {
         append_bytes_max: small_or(default.append_bytes_max, (1, 200)),
         inflight_appends_max: small_or(u64::from(default.inflight_appends_max), (1, 4)) as u32,
         inflight_bytes_max: small_or(default.inflight_bytes_max, (1, 400)),
-        // Clients that give up and ask again would fill any queue: what bounds it is in sight here.
+        // Clients that time out and retry would fill an unbounded queue. Keep the limit low enough that runs reach it.
         unapplied_entries_max: small_or(UNAPPLIED_ENTRIES_MAX, (4, 40)),
         waiting_reads_max: small_or(u64::from(default.waiting_reads_max), (1, 4)) as u32,
         remembered_forwards_max: if seed.is_multiple_of(7) { 2 } else { default.remembered_forwards_max },
@@ -244,20 +250,21 @@ fn limits(random: &mut Random, seed: u64) -> Limits {
     }
 }
 
-/// A rate that is often zero and otherwise up to `most` per thousand, low ones more often.
+/// Samples a rate per thousand. Half of the rates are zero. The others are at most `most`, and biased towards low
+/// values.
 fn rate(random: &mut Random, most: u64) -> u64 {
     if random.chance(500) {
         return 0;
     }
-    let reach = random.between(1, most);
-    random.between(1, reach)
+    let bound = random.between(1, most);
+    random.between(1, bound)
 }
 
-impl Weather {
-    pub(super) fn draw(random: &mut Random) -> Weather {
+impl FaultProfile {
+    pub(super) fn sample(random: &mut Random) -> FaultProfile {
         let slowest_ms = *random.pick(&[2, 10, 50, 200]);
         let delay_ms = random.between(ELECTION_TIMEOUT_MS / 2, 5 * ELECTION_TIMEOUT_MS);
-        Weather {
+        FaultProfile {
             latency_ms: (1, slowest_ms),
             is_fifo: random.chance(500),
             loss: rate(random, 300),
@@ -274,9 +281,9 @@ impl Weather {
         }
     }
 
-    /// Nothing is lost, late or slow.
-    pub(super) fn calm() -> Weather {
-        Weather {
+    /// A profile with low latencies and no faults.
+    pub(super) fn healthy() -> FaultProfile {
+        FaultProfile {
             latency_ms: (1, 5),
             is_fifo: true,
             loss: 0,
@@ -295,60 +302,66 @@ impl Weather {
 }
 
 impl Load {
-    pub(super) fn draw(random: &mut Random) -> Load {
+    pub(super) fn sample(random: &mut Random) -> Load {
         let think_ms = *random.pick(&[1, 10, 100, 500]);
-        let patience_ms = *random.pick(&[50, 300, 1000, 4000]);
+        let timeout_ms = *random.pick(&[50, 300, 1000, 4000]);
         Load {
             keys: random.between(1, 6),
             think_ms: (0, think_ms),
-            patience_ms: (patience_ms / 2, patience_ms),
+            timeout_ms: (timeout_ms / 2, timeout_ms),
             sessions: *random.pick(&[0, 500, 1000]),
             reads: *random.pick(&[0, 200, 500, 800]),
             transactions: *random.pick(&[0, 200, 500]),
             to_leader: *random.pick(&[0, 500, 900]),
-            ends: rate(random, 300),
-            impatient: rate(random, 1000),
+            exits: rate(random, 300),
+            hedging: rate(random, 1000),
         }
     }
 }
 
-impl Troubles {
-    pub(super) fn draw(random: &mut Random) -> Troubles {
+impl Nemesis {
+    pub(super) fn sample(random: &mut Random) -> Nemesis {
         let interval_ms = *random.pick(&[100, 300, 1000, 3000]);
-        let weights = Trouble::ALL.map(|trouble| match trouble {
+        let weights = NemesisFault::ALL.map(|fault| match fault {
             _ if random.chance(500) => 0,
-            Trouble::PowerLoss | Trouble::DiskSwap => 1,
+            NemesisFault::PowerLoss | NemesisFault::DiskSwap => 1,
             _ => random.between(2, 10),
         });
-        Troubles { interval_ms, ambush: rate(random, 300), coup: rate(random, 900), weights }
-    }
-
-    /// Members come and go all the time, under leaders who fall often.
-    fn of_changes(random: &mut Random) -> Troubles {
-        let weights = Trouble::ALL.map(|trouble| match trouble {
-            Trouble::AddLearner | Trouble::Promote | Trouble::ChangeSeveral => 5,
-            Trouble::Demote | Trouble::Remove | Trouble::RemoveLeader => 2,
-            Trouble::Transfer => 4,
-            Trouble::Partition | Trouble::Crash | Trouble::IsolatedLeader => 2,
-            _ => 0,
-        });
-        Troubles {
-            interval_ms: *random.pick(&[50, 200, 600]),
-            ambush: 50,
-            coup: random.between(0, 600),
+        Nemesis {
+            interval_ms,
+            fail_busy_leader: rate(random, 300),
+            fail_new_leader: rate(random, 900),
             weights,
         }
     }
 
-    /// Which comes next, unless there is none this time.
-    pub(super) fn pick(&self, random: &mut Random) -> Option<Trouble> {
+    /// A nemesis that mostly changes the membership, and often fails the leader.
+    fn with_membership_changes(random: &mut Random) -> Nemesis {
+        let weights = NemesisFault::ALL.map(|fault| match fault {
+            NemesisFault::AddLearner | NemesisFault::Promote | NemesisFault::ChangeSeveral => 5,
+            NemesisFault::Demote | NemesisFault::Remove | NemesisFault::RemoveLeader => 2,
+            NemesisFault::Transfer => 4,
+            NemesisFault::Partition | NemesisFault::Crash | NemesisFault::IsolatedLeader => 2,
+            _ => 0,
+        });
+        Nemesis {
+            interval_ms: *random.pick(&[50, 200, 600]),
+            fail_busy_leader: 50,
+            fail_new_leader: random.between(0, 600),
+            weights,
+        }
+    }
+
+    /// Picks a fault by weight. Returns `None` if all weights are zero.
+    pub(super) fn pick(&self, random: &mut Random) -> Option<NemesisFault> {
         let sum: u64 = self.weights.iter().sum();
         let mut left = random.below(sum.max(1));
-        let chosen = self.weights.iter().position(|weight| {
-            let is_here = left < *weight;
-            left = left.saturating_sub(*weight);
-            is_here
-        });
-        chosen.map(|place| Trouble::ALL[place])
+        for (fault, weight) in NemesisFault::ALL.into_iter().zip(self.weights) {
+            if left < weight {
+                return Some(fault);
+            }
+            left -= weight;
+        }
+        None
     }
 }

@@ -14,165 +14,149 @@ use super::Run;
 use super::action::Action;
 use super::plan::Plan;
 use super::shrink::{Fingerprint, Settling, Step};
-use super::world::{Failure, StoreOf, World};
+use super::system::{Failure, StoreOf, System};
 use crate::cluster::trace::Fnv;
 use crate::cluster::{Cluster, Member, Packet, Policies, Worker};
 use crate::kv;
 use crate::raft::{Message, NodeId};
 use crate::replica::{self, Forward};
 
-/// How many calms a replay goes on with before it holds. Whether a cluster gets stuck may depend on who stays
-/// away.
-const CALMS_MAX: u64 = 4;
+/// The number of recovery phases that a replay tries before it concludes that liveness holds. Whether a cluster gets
+/// stuck may depend on which members stay down.
+const RECOVERIES_MAX: u64 = 4;
 
-/// How often everything moves once before a replay goes on with a world that does not settle.
+/// The limit on the passes of [`settle`], for a system that never stops sending messages.
 const SETTLING_ROUNDS_MAX: usize = 100;
 
-/// The name of the failure that only a calm finds.
+/// The name of the failure in which a recovery phase does not reach quiescence.
 pub const LIVENESS: &str = "liveness";
 
-/// Carries out a list of actions literally, and judges what clients saw.
+/// Executes exactly these actions on a new system, and checks the history for linearizability.
 #[must_use]
-pub fn replay<P: Policies, K: kv::Rules>(plan: &Plan, actions: &[Action]) -> World<P, K>
-where
-    StoreOf<K>: Default,
-{
-    let mut world = World::new(plan.members, plan.clients, plan.options.clone());
+pub fn replay<P: Policies, K: kv::Rules>(plan: &Plan, actions: &[Action]) -> System<P, K> {
+    let mut system = System::new(plan.members, plan.clients, plan.options.clone());
     for action in actions {
-        world.perform(action);
+        system.perform(action);
     }
-    world.close_round();
-    world
+    system.close_round();
+    system
 }
 
-/// Carries out steps, each on the message it was about before, and returns the failure if it is that of
-/// this name. The steps that did something are added to `kept` as they are carried out.
+/// Replays `steps`, finding each step's message by its fingerprint. Returns the failure if it is called `name`. The
+/// steps that have an effect are appended to `kept` as they are executed.
 pub fn reproduce<P: Policies, K: kv::Rules>(
     plan: &Plan,
     steps: &[Step],
     name: &str,
     seed: u64,
     kept: &mut Vec<Step>,
-) -> Option<Failure>
-where
-    StoreOf<K>: Default,
-{
-    let mut world = World::<P, K>::new(plan.members, plan.clients, plan.options.clone());
+) -> Option<Failure> {
+    let mut system = System::<P, K>::new(plan.members, plan.clients, plan.options.clone());
     for step in steps {
-        let Some(step) = find(world.cluster(), step) else { continue };
+        let Some(step) = find(system.cluster(), step) else { continue };
         let settles = step.settling == Settling::After;
-        if carry_out(&mut world, step, kept) && settles {
-            settle(&mut world, kept);
+        if execute(&mut system, step, kept) && settles {
+            settle(&mut system, kept);
         }
-        if world.failure().is_some() {
+        if system.failure().is_some() {
             break;
         }
     }
-    if name == LIVENESS && world.failure().is_none() {
+
+    if name == LIVENESS && system.failure().is_none() {
         let actions: Vec<Action> = kept.iter().map(|step| step.action.clone()).collect();
-        return stuck_calm::<P, K>(plan, &actions, seed)?.world().failure().cloned();
+        return stuck_recovery::<P, K>(plan, &actions, seed)?.system().failure().cloned();
     }
-    world.close_round();
-    world.failure().filter(|failure| failure.name == name).cloned()
+    system.close_round();
+    system.failure().filter(|failure| failure.name == name).cloned()
 }
 
-/// The first of several calms after these actions that does not come to rest.
-pub(super) fn stuck_calm<P: Policies, K: kv::Rules>(
+/// Tries several recovery phases after these actions, and returns the first that violates liveness.
+pub(super) fn stuck_recovery<P: Policies, K: kv::Rules>(
     plan: &Plan,
     actions: &[Action],
     seed: u64,
-) -> Option<Run<P, K>>
-where
-    StoreOf<K>: Default,
-{
-    let mut calms = (0..CALMS_MAX).map(|number| {
-        // A world cannot be copied; it is brought about once more.
-        let mut world = World::<P, K>::new(plan.members, plan.clients, plan.options.clone());
-        actions.iter().for_each(|action| {
-            world.perform(action);
-        });
-        let mut calm = Run::continued(plan, world, seed.wrapping_add(number));
-        calm.finish();
-        calm
+) -> Option<Run<P, K>> {
+    let mut recoveries = (0..RECOVERIES_MAX).map(|number| {
+        // A system cannot be cloned, so each recovery phase starts with a new replay.
+        let mut system = System::<P, K>::new(plan.members, plan.clients, plan.options.clone());
+        for action in actions {
+            system.perform(action);
+        }
+        let mut recovery = Run::continued(plan, system, seed.wrapping_add(number));
+        recovery.finish();
+        recovery
     });
-    calms.find(|calm| calm.world().failure().is_some_and(|failure| failure.name == LIVENESS))
+    recoveries.find(|recovery| recovery.system().failure().is_some_and(|failure| failure.name == LIVENESS))
 }
 
-/// Returns whether there was anything to do.
-fn carry_out<P: Policies, K: kv::Rules>(world: &mut World<P, K>, step: Step, kept: &mut Vec<Step>) -> bool
-where
-    StoreOf<K>: Default,
-{
+/// Executes a step, and appends it to `kept` if it has an effect. Returns whether it had one.
+fn execute<P: Policies, K: kv::Rules>(system: &mut System<P, K>, step: Step, kept: &mut Vec<Step>) -> bool {
     let action = step.action.clone();
     kept.push(step);
-    let acted = world.perform(&action);
+    let acted = system.perform(&action);
     if !acted {
         kept.pop();
     }
     acted
 }
 
-/// Lets all that is under way arrive, syncs all that is written and has all work done, until nothing moves.
-fn settle<P: Policies, K: kv::Rules>(world: &mut World<P, K>, kept: &mut Vec<Step>)
-where
-    StoreOf<K>: Default,
-{
+/// Delivers all messages, syncs all writes and runs all background tasks, until none are left.
+fn settle<P: Policies, K: kv::Rules>(system: &mut System<P, K>, kept: &mut Vec<Step>) {
     for _ in 0..SETTLING_ROUNDS_MAX {
-        let messages = world
+        let messages = system
             .cluster()
             .links()
             .loaded()
             .into_iter()
             .flat_map(|(link, count)| (0..count).map(move |_| Action::Deliver { link, position: 0 }));
-        let unsynced = world.cluster().members().iter().filter(|(_, member)| member.replica().is_some());
-        let syncs = unsynced.map(|(id, member)| (*id, member.disk().pending() as u32));
+        let running = system.cluster().members().iter().filter(|(_, member)| member.replica().is_some());
+        let syncs = running.map(|(id, member)| (*id, member.disk().pending() as u32));
         let syncs = syncs.filter(|(_, count)| *count > 0).map(|(id, count)| Action::Sync { id, count });
         let workers = |(id, member): (&NodeId, &Member<StoreOf<K>, P>)| {
             let busy = Worker::ALL.map(|worker| member.has_work(worker).then_some(worker));
             busy.into_iter().flatten().map(|worker| Action::Work { id: *id, worker }).collect::<Vec<_>>()
         };
-        let work = world.cluster().members().iter().flat_map(workers);
+        let work = system.cluster().members().iter().flat_map(workers);
         let actions: Vec<Action> = messages.chain(syncs).chain(work).collect();
         if actions.is_empty() {
             return;
         }
         for action in actions {
             let step = Step::added(action);
-            let Some(step) = find(world.cluster(), &step) else { continue };
-            carry_out(world, Step { settling: Settling::Part, ..step }, kept);
-            if world.failure().is_some() {
+            let Some(step) = find(system.cluster(), &step) else { continue };
+            execute(system, Step { settling: Settling::Part, ..step }, kept);
+            if system.failure().is_some() {
                 return;
             }
         }
     }
 }
 
-/// The step as it can be carried out now; nothing if its message was never sent.
-fn find<P: Policies, K: kv::Rules>(cluster: &Cluster<StoreOf<K>, P>, step: &Step) -> Option<Step>
-where
-    StoreOf<K>: Default,
-{
+/// Adapts a step to the current state of the cluster. Returns `None` if no message on its link matches its fingerprint.
+fn find<P: Policies, K: kv::Rules>(cluster: &Cluster<StoreOf<K>, P>, step: &Step) -> Option<Step> {
     let pending = |id| cluster.members().get(id).map_or(0, |member| member.disk().pending()) as u32;
     let mut found = step.clone();
     match &mut found.action {
         Action::Deliver { link, position }
         | Action::Drop { link, position }
         | Action::Duplicate { link, position } => {
-            let under_way = || cluster.links().on(*link).map(fingerprint::<K>);
+            let in_flight = || cluster.links().on(*link).map(fingerprint::<K>);
             if let Some(wanted) = step.message {
-                let whole = under_way().position(|message| message.whole == wanted.whole);
-                let gist = || under_way().position(|message| message.gist == wanted.gist);
-                // Its place among its like, or the last of them.
+                let whole = in_flight().position(|message| message.whole == wanted.whole);
+                let gist = || in_flight().position(|message| message.gist == wanted.gist);
+                // The last resort is the message with the same rank among those of its kind, or else the last of that
+                // kind.
                 let kind = || {
-                    let all = under_way().enumerate();
-                    let alike = all.filter(|(_, message)| message.kind == wanted.kind).map(|(at, _)| at);
-                    alike.take(wanted.rank + 1).last()
+                    let all = in_flight().enumerate();
+                    let same_kind = all.filter(|(_, message)| message.kind == wanted.kind).map(|(at, _)| at);
+                    same_kind.take(wanted.rank + 1).last()
                 };
                 *position = whole.or_else(gist).or_else(kind)? as u32;
             }
             let at = *position as usize;
-            found.message = under_way().nth(at).map(|message| Fingerprint {
-                rank: under_way().take(at).filter(|ahead| ahead.kind == message.kind).count(),
+            found.message = in_flight().nth(at).map(|message| Fingerprint {
+                rank: in_flight().take(at).filter(|ahead| ahead.kind == message.kind).count(),
                 ..message
             });
         }
@@ -183,10 +167,7 @@ where
     Some(found)
 }
 
-fn fingerprint<K: kv::Rules>(packet: &Packet<StoreOf<K>>) -> Fingerprint
-where
-    StoreOf<K>: Default,
-{
+fn fingerprint<K: kv::Rules>(packet: &Packet<StoreOf<K>>) -> Fingerprint {
     let mut gist = Fnv::default();
     let kind = match packet {
         replica::Packet::Raft { envelope, .. } => {

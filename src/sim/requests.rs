@@ -3,10 +3,10 @@
 use alloc::vec::Vec;
 
 use super::action::ClientNumber;
-use super::client::{self, Client, Current, Session, What};
-use super::coverage::Shape;
+use super::client::{self, Client, Current, RequestKind, Session};
+use super::coverage::CoveragePoint;
 use super::history::{Call, Operation};
-use super::world::{StoreOf, World};
+use super::system::{StoreOf, System};
 use crate::cluster::{Outcome, Policies};
 use crate::codec::to_bytes;
 use crate::kv::{self, Command, Op};
@@ -14,22 +14,19 @@ use crate::raft::invariants::Verdict;
 use crate::raft::{Bytes, NodeId, RequestId};
 use crate::replica::Failure;
 
-/// An attempt at an operation that may still be answered.
+/// An outstanding attempt of an operation.
 #[derive(Clone, Debug)]
 pub(super) struct Attempt {
     client: ClientNumber,
-    /// Tells whether the client still waits for it.
+    /// The operation's number, which shows whether the operation is still pending at its client.
     operation: u64,
-    /// The bytes that were submitted, and the number under which they are done once; nothing for a read.
+    /// The encoded command and its session tag, or `None` for a read.
     command: Option<(Bytes, Option<kv::SessionTag>)>,
-    /// Whether the member that was asked led when it was asked.
+    /// Whether the member that received the request was a leader at the time.
     at_leader: bool,
 }
 
-impl<P: Policies, K: kv::Rules> World<P, K>
-where
-    StoreOf<K>: Default,
-{
+impl<P: Policies, K: kv::Rules> System<P, K> {
     fn tick(&mut self) -> u64 {
         self.ticks += 1;
         self.ticks
@@ -42,9 +39,9 @@ where
         }
         client.session = Session::Opening;
         let command = Bytes::from(to_bytes(&Command::new(Op::OpenSession)));
-        // A second session does no harm, but an operation of unknown outcome is not repeated.
-        let what = What::Write { command, tag: None };
-        self.begin(number, at, None, what);
+        // This request has no session tag, so it is not retried after an unknown outcome.
+        let kind = RequestKind::Write { command, tag: None };
+        self.begin(number, at, None, kind);
         true
     }
 
@@ -53,8 +50,8 @@ where
         if client.current.is_some() {
             return false;
         }
-        let what = match call {
-            Call::Read(keys) => What::Read(keys.clone()),
+        let kind = match call {
+            Call::Read(keys) => RequestKind::Read(keys.clone()),
             Call::Write { compares, then, otherwise } => {
                 let op = client::operation(compares, then, otherwise);
                 let tag = match client.session {
@@ -64,20 +61,26 @@ where
                     }
                     Session::None | Session::Opening => None,
                 };
-                What::Write { command: Bytes::from(to_bytes(&Command { session: tag, op })), tag }
+                RequestKind::Write { command: Bytes::from(to_bytes(&Command { session: tag, op })), tag }
             }
         };
+
         let invoked = self.tick();
         self.history.push(Operation { call: call.clone(), invoked, returned: None });
         self.work.operations += 1;
-        self.begin(number, at, Some(self.history.len() - 1), what);
+        self.begin(number, at, Some(self.history.len() - 1), kind);
         true
     }
 
-    fn begin(&mut self, number: ClientNumber, at: NodeId, place: Option<usize>, what: What) {
+    fn begin(&mut self, number: ClientNumber, at: NodeId, history_index: Option<usize>, kind: RequestKind) {
         self.operations += 1;
-        let current =
-            Current { number: self.operations, place, what, attempts: Vec::new(), is_unsure: false };
+        let current = Current {
+            number: self.operations,
+            history_index,
+            kind,
+            attempts: Vec::new(),
+            may_take_effect: false,
+        };
         self.clients[usize::from(number)].current = Some(current);
         self.attempt(number, at);
     }
@@ -85,9 +88,9 @@ where
     fn attempt(&mut self, number: ClientNumber, at: NodeId) {
         let Some(current) = &mut self.clients[usize::from(number)].current else { return };
         let at_leader = self.cluster.replica(at).is_some_and(|replica| replica.node().is_leader());
-        let (request, command) = match &current.what {
-            What::Read(keys) => (self.cluster.submit_read(at, client::range(keys)), None),
-            What::Write { command, tag } => {
+        let (request, command) = match &current.kind {
+            RequestKind::Read(keys) => (self.cluster.submit_read(at, client::range(keys)), None),
+            RequestKind::Write { command, tag } => {
                 self.oracle.submitted(command, tag.is_some());
                 (self.cluster.submit(at, command.clone()), Some((command.clone(), *tag)))
             }
@@ -108,7 +111,7 @@ where
 
     pub(super) fn give_up(&mut self, number: ClientNumber) -> bool {
         let Some(client) = self.clients.get_mut(usize::from(number)) else { return false };
-        let mut attempts = core::mem::take(&mut client.surplus);
+        let mut attempts = core::mem::take(&mut client.stale_attempts);
         attempts.extend(client.current.iter().flat_map(|current| &current.attempts));
         for (request, at) in &attempts {
             self.cluster.cancel(*at, *request);
@@ -117,21 +120,24 @@ where
     }
 
     pub(super) fn replace(&mut self, number: ClientNumber) -> bool {
-        let was_given_up = self.give_up(number);
+        let had_attempts = self.give_up(number);
         let Some(client) = self.clients.get_mut(usize::from(number)) else { return false };
         *client = Client::new();
-        self.at_leisure.push(number);
-        was_given_up
+        self.idle_clients.push(number);
+        had_attempts
     }
 
+    /// Checks the outcome of a request against the oracle, and passes it to the client that is waiting for it.
     pub(super) fn take_outcome(&mut self, request: RequestId, outcome: Outcome<StoreOf<K>>) -> Verdict {
         let Some(attempt) = self.attempts.remove(&request) else {
-            self.operator_requests.retain(|(asked, _)| *asked != request);
+            // Not a client's attempt, so an operator made the request.
+            self.operator_requests.retain(|(other, _)| *other != request);
             if outcome == Outcome::Transferred {
-                self.coverage.shape(Shape::TransferCompleted);
+                self.coverage.point(CoveragePoint::TransferCompleted);
             }
             return Ok(());
         };
+
         match (&attempt.command, &outcome) {
             (Some((command, tag)), Outcome::Applied { id, response }) => {
                 self.oracle.answered(command, *id, response)?;
@@ -142,68 +148,71 @@ where
                 }
             }
             (Some((command, _)), Outcome::Failed(Failure::Refused(_) | Failure::Lost)) => {
-                self.oracle.denied(command)?;
+                self.oracle.failed(command)?;
                 if outcome == Outcome::Failed(Failure::Lost) {
-                    self.coverage.shape(Shape::WriteLost);
+                    self.coverage.point(CoveragePoint::WriteLost);
                 }
             }
             (None, Outcome::Failed(Failure::Refused(_))) if attempt.at_leader => {
-                self.coverage.shape(Shape::StaleReadRefused);
+                self.coverage.point(CoveragePoint::StaleReadRefused);
             }
             _ => {}
         }
+
         let client = &mut self.clients[usize::from(attempt.client)];
-        client.surplus.retain(|(asked, _)| *asked != request);
+        client.stale_attempts.retain(|(other, _)| *other != request);
         if client.current.as_ref().is_some_and(|current| current.number == attempt.operation) {
-            self.inform(attempt.client, request, outcome);
+            self.notify_client(attempt.client, request, outcome);
         }
         Ok(())
     }
 
-    /// Tells a client that still waits for it.
-    fn inform(&mut self, number: ClientNumber, request: RequestId, outcome: Outcome<StoreOf<K>>) {
+    /// Passes the outcome of an attempt to its client, which still has the operation pending.
+    fn notify_client(&mut self, number: ClientNumber, request: RequestId, outcome: Outcome<StoreOf<K>>) {
         let returned = self.tick();
-        self.at_leisure.push(number);
+        self.idle_clients.push(number);
         let client = &mut self.clients[usize::from(number)];
         let Some(mut current) = client.current.take() else { return };
-        current.attempts.retain(|(asked, _)| *asked != request);
-        let answer = match (outcome, &current.what) {
-            (Outcome::Applied { response, .. }, What::Write { .. }) => {
+        current.attempts.retain(|(other, _)| *other != request);
+
+        let answer = match (outcome, &current.kind) {
+            (Outcome::Applied { response, .. }, RequestKind::Write { .. }) => {
                 match response.outcome {
                     kv::Outcome::SessionOpened { client: id } => {
                         client.session = Session::Open(id);
                         client.sequence = 0;
                     }
-                    // Whether an earlier attempt took effect is unknown.
+                    // An earlier attempt may have taken effect, so the outcome stays unknown in the history.
                     kv::Outcome::Refused(refusal) => {
                         client.session = Session::None;
                         if refusal == kv::Refusal::SessionExpired {
-                            self.coverage.shape(Shape::SessionExpired);
+                            self.coverage.point(CoveragePoint::SessionExpired);
                         }
                     }
                     _ => {}
                 }
-                let call = current.place.map(|place| &self.history[place].call);
+                let call = current.history_index.map(|history_index| &self.history[history_index].call);
                 call.and_then(|call| client::write_return(call, &response))
             }
-            (Outcome::Read(Ok(range)), What::Read(keys)) => Some(client::read_return(keys, &range)),
+            (Outcome::Read(Ok(range)), RequestKind::Read(keys)) => Some(client::read_return(keys, &range)),
             (Outcome::Failed(failure), _) => {
-                current.is_unsure |= failure == Failure::Unknown;
+                current.may_take_effect |= failure == Failure::Unknown;
                 let is_over = !current.may_retry() && current.attempts.is_empty();
                 if !is_over {
                     client.current = Some(current);
-                } else if current.place.is_none() {
+                } else if current.history_index.is_none() {
                     client.session = Session::None;
                 }
                 return;
             }
             _ => None,
         };
-        client.surplus.extend(current.attempts);
-        if let (Some(place), Some(answer)) = (current.place, answer) {
+
+        client.stale_attempts.extend(current.attempts);
+        if let (Some(history_index), Some(answer)) = (current.history_index, answer) {
             self.work.answered += 1;
             self.work.reads += u64::from(answer.revision.is_none());
-            self.history[place].returned = Some((returned, answer));
+            self.history[history_index].returned = Some((returned, answer));
         }
     }
 }

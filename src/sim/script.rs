@@ -18,13 +18,13 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use super::absence::{committed_configuration, is_spared};
 use super::action::{Action, ClientNumber};
-use super::client::{self, Session, What};
+use super::availability::{committed_configuration, tolerates};
+use super::client::{self, RequestKind, Session};
 use super::history::Call;
 use super::plan::Plan;
-use super::replay::{LIVENESS, stuck_calm};
-use super::world::{Failure, OPERATOR_REQUESTS_MAX, StoreOf, World};
+use super::replay::{LIVENESS, stuck_recovery};
+use super::system::{Failure, OPERATOR_REQUESTS_MAX, System};
 use crate::cluster::Policies;
 use crate::cluster::links::Link;
 use crate::cluster::scenario::{
@@ -34,82 +34,81 @@ use crate::codec::from_bytes;
 use crate::kv::{self, Command, KeyRange, Op, SimpleOp, Target, Txn, TxnOp};
 use crate::raft::{Bytes, MemberChange, Node, NodeId, RequestId, Timer};
 
-/// The longest detail of a failure in the first line, in characters.
+/// The limit on the failure's description in the first line, in characters.
 const DETAIL_CHARS_MAX: usize = 200;
 
-/// A scenario that does what the actions do and fails as they do: of the possible ones the first that fails
-/// when it is played, or simply the first. `fails` plays one.
+/// Returns a scenario that repeats `actions` and reproduces `failure`. If there are several candidates, `fails` is
+/// called to run them, and the first that fails is returned. If none fails, the first is returned.
 pub fn script<P: Policies, K: kv::Rules>(
     plan: &Plan,
     actions: &[Action],
     failure: &Failure,
     seed: u64,
     mut fails: impl FnMut(&Scenario) -> bool,
-) -> String
-where
-    StoreOf<K>: Default,
-{
+) -> String {
     let mut scripts = scripts::<P, K>(plan, actions, failure, seed);
-    let mut shows = |script: &String| Scenario::parse(script).is_ok_and(|scenario| fails(&scenario));
-    let at = if scripts.len() > 1 { scripts.iter().position(&mut shows) } else { None };
+    let mut reproduces = |script: &String| Scenario::parse(script).is_ok_and(|scenario| fails(&scenario));
+    let at = if scripts.len() > 1 { scripts.iter().position(&mut reproduces) } else { None };
     scripts.swap_remove(at.unwrap_or(0))
 }
 
-/// The scenarios that do what the actions do; at least one.
+/// Returns the candidate scenarios, which differ only in their endings. There is at least one.
 fn scripts<P: Policies, K: kv::Rules>(
     plan: &Plan,
     actions: &[Action],
     failure: &Failure,
     seed: u64,
-) -> Vec<String>
-where
-    StoreOf<K>: Default,
-{
+) -> Vec<String> {
     let mut writer = Writer::<P, K> {
-        world: World::new(plan.members, plan.clients, plan.options.clone()),
+        system: System::new(plan.members, plan.clients, plan.options.clone()),
         lines: Vec::from([format!("{} strict=off", cluster_line(plan.members, &plan.options))]),
         next_request: 0,
         latest: BTreeMap::new(),
         sessions: BTreeMap::new(),
         known: (0..plan.members).map(NodeId).collect(),
     };
-    // What panics is written and not carried out: it would end this as well.
-    let carried_out =
-        if failure.name == "no_panic" { actions.len().saturating_sub(1) } else { actions.len() };
-    for action in &actions[..carried_out] {
+
+    // After a panic, the last action is written but not executed, because it would panic again.
+    let executed = if failure.name == "no_panic" { actions.len().saturating_sub(1) } else { actions.len() };
+    for action in &actions[..executed] {
         writer.act(action);
     }
-    for action in &actions[carried_out..] {
+    for action in &actions[executed..] {
         let lines = writer.describe(action);
         writer.lines.extend(lines);
     }
-    let (remark, mut ends) = writer.ends(failure);
+
+    let (remark, mut endings) = writer.endings(failure);
     let detail: String = failure.detail.chars().take(DETAIL_CHARS_MAX).collect();
     let detail = detail.replace('\n', " ");
-    let intent = format!("# Seed {seed} violates {}{remark}: {detail}", failure.name);
+    let header = format!("# Seed {seed} violates {}{remark}: {detail}", failure.name);
+
     let written = writer.lines.len();
     if failure.name == LIVENESS
-        && let Some(mut calm) = stuck_calm::<P, K>(plan, actions, seed)
+        && let Some(mut recovery) = stuck_recovery::<P, K>(plan, actions, seed)
     {
-        calm.take_actions().iter().for_each(|action| writer.act(action));
-        // Those that ask in a calm must be answered; those that asked before have given up.
-        let end = writer.calm(&writer.down(), &writer.waiting());
-        ends.push(writer.lines.split_off(written).into_iter().chain(end).collect());
+        for action in &recovery.take_actions() {
+            writer.act(action);
+        }
+        // Requests from before the recovery phase were cancelled, so every pending request must be answered.
+        let ending = writer.recovery_lines(&writer.down(), &writer.waiting());
+        endings.push(writer.lines.split_off(written).into_iter().chain(ending).collect());
     }
-    let begun = writer.lines;
-    let ended = ends.into_iter().map(|end| {
-        let lines: Vec<String> = begun.iter().cloned().chain(end).collect();
+
+    let common = writer.lines;
+    let scripts = endings.into_iter().map(|ending| {
+        let lines: Vec<String> = common.iter().cloned().chain(ending).collect();
         let text = lines.join("\n");
-        match exceeded(&lines, &writer.known) {
-            None => format!("{intent}\n{text}\n"),
-            Some(bound) => format!("# Cannot be run: {bound}.\n{intent}\n{text}\n"),
+        match exceeded_limit(&lines, &writer.known) {
+            None => format!("{header}\n{text}\n"),
+            Some(bound) => format!("# Cannot be run: {bound}.\n{header}\n{text}\n"),
         }
     });
-    ended.collect()
+    scripts.collect()
 }
 
-/// The bound of the language that these lines exceed, with the two lines of comment above them.
-fn exceeded(lines: &[String], known: &BTreeSet<NodeId>) -> Option<String> {
+/// Describes a limit of the scenario language that these lines exceed, allowing for two comment lines above them.
+fn exceeded_limit(lines: &[String], known: &BTreeSet<NodeId>) -> Option<String> {
     let bytes: usize = lines.iter().map(|line| line.len() + 1).sum::<usize>() + 2 * LINE_BYTES_MAX;
     if lines.len() + 2 > LINES_MAX {
         return Some(format!("{} lines exceed the limit of {LINES_MAX}", lines.len()));
@@ -123,12 +122,9 @@ fn exceeded(lines: &[String], known: &BTreeSet<NodeId>) -> Option<String> {
     lines.iter().any(|line| line.len() > LINE_BYTES_MAX).then(|| "a line is too long".to_string())
 }
 
-/// A script that is being written, and the world beside it.
-struct Writer<P: Policies, K: kv::Rules>
-where
-    StoreOf<K>: Default,
-{
-    world: World<P, K>,
+/// A scenario under construction, and the system that executes the same actions.
+struct Writer<P: Policies, K: kv::Rules> {
+    system: System<P, K>,
     lines: Vec<String>,
     /// The number of the next request.
     next_request: u64,
@@ -136,17 +132,14 @@ where
     latest: BTreeMap<ClientNumber, RequestId>,
     /// The request that opened the session of each client.
     sessions: BTreeMap<ClientNumber, RequestId>,
-    /// Members that ever were.
+    /// All members that have existed so far.
     known: BTreeSet<NodeId>,
 }
 
-impl<P: Policies, K: kv::Rules> Writer<P, K>
-where
-    StoreOf<K>: Default,
-{
+impl<P: Policies, K: kv::Rules> Writer<P, K> {
     fn act(&mut self, action: &Action) {
         let lines = self.describe(action);
-        if !self.world.perform(action) {
+        if !self.system.perform(action) {
             return;
         }
         self.lines.extend(lines);
@@ -163,17 +156,19 @@ where
             }
             _ => {}
         }
-        for (number, client) in (0..).zip(self.world.clients()) {
+
+        for (number, client) in (0..).zip(self.system.clients()) {
             if !matches!(client.session, Session::Open(_)) {
                 self.sessions.remove(&number);
             } else if let Some(latest) = self.latest.get(&number) {
-                // A session is opened by the latest request of its client, which has one at a time.
+                // A client has one operation at a time, so its latest request opened the session.
                 self.sessions.entry(number).or_insert(*latest);
             }
         }
     }
 
-    /// The lines that do what the action is about to do. If it does nothing they must not be used.
+    /// Returns the lines for an action, which must not have been executed yet. The caller must discard them if the
+    /// action has no effect.
     fn describe(&self, action: &Action) -> Vec<String> {
         let one = |line: String| Vec::from([line]);
         match action {
@@ -184,7 +179,7 @@ where
             Action::Work { id, worker } => one(format!("work {} {}", id.0, worker.name())),
             Action::Timeout { id, timer } => one(format!("timeout {} {}", id.0, self::timer(*timer))),
             Action::OpenSession { at, .. } => {
-                one(self.ask(format!("open-session s{}", self.next_request), *at))
+                one(self.submit(format!("open-session s{}", self.next_request), *at))
             }
             Action::Call { client, at, call } => one(self.call(*client, *at, call)),
             Action::Retry { client, at } => self.retry(*client, *at).into_iter().collect(),
@@ -212,18 +207,18 @@ where
                     MemberChange::Promote(id) => format!(" promote={}", id.0),
                     MemberChange::Remove(id) => format!(" remove={}", id.0),
                 });
-                self.administer(format!("change-members{}", changes.collect::<String>()), *at)
+                self.operator_request(format!("change-members{}", changes.collect::<String>()), *at)
             }
-            Action::Transfer { at, to } => self.administer(format!("transfer {}", to.0), *at),
+            Action::Transfer { at, to } => self.operator_request(format!("transfer {}", to.0), *at),
             Action::Retire(id) => one(format!("retire {}", id.0)),
         }
     }
 
     fn pending(&self, id: NodeId) -> u32 {
-        self.world.cluster().members().get(&id).map_or(0, |member| member.disk().pending() as u32)
+        self.system.cluster().members().get(&id).map_or(0, |member| member.disk().pending() as u32)
     }
 
-    /// A link of a member that never was carries nothing, cut or not.
+    /// Leaves out the links of members that never existed. They carry no messages, so cutting them changes nothing.
     fn known_links<'a>(&'a self, links: &'a [Link]) -> impl Iterator<Item = Link> + 'a {
         let is_known = |(from, to): &Link| self.known.contains(from) && self.known.contains(to);
         links.iter().copied().filter(is_known)
@@ -231,32 +226,33 @@ where
 
     // --- requests ------------------------------------------------------------------------------
 
-    fn ask(&self, what: String, at: NodeId) -> String {
+    fn submit(&self, what: String, at: NodeId) -> String {
         format!("submit {what} at={} as=r{}", at.0, self.next_request)
     }
 
-    /// An operator asks, and gives up on the earliest request if there are too many.
-    fn administer(&self, what: String, at: NodeId) -> Vec<String> {
-        let waiting = self.world.operator_requests();
-        let surplus = waiting.front().filter(|_| waiting.len() >= OPERATOR_REQUESTS_MAX);
-        let cancelled = surplus.map(|(request, _)| format!("cancel r{}", request.0));
-        core::iter::once(self.ask(what, at)).chain(cancelled).collect()
+    /// Returns the lines for an operator's request. Like [`System`], it cancels the oldest request if too many are
+    /// pending.
+    fn operator_request(&self, what: String, at: NodeId) -> Vec<String> {
+        let waiting = self.system.operator_requests();
+        let oldest = waiting.front().filter(|_| waiting.len() >= OPERATOR_REQUESTS_MAX);
+        let cancelled = oldest.map(|(request, _)| format!("cancel r{}", request.0));
+        core::iter::once(self.submit(what, at)).chain(cancelled).collect()
     }
 
     fn call(&self, number: ClientNumber, at: NodeId, call: &Call) -> String {
         match call {
-            Call::Read(keys) => self.ask(read(keys), at),
+            Call::Read(keys) => self.submit(read(keys), at),
             Call::Write { compares, then, otherwise } => {
                 let op = client::operation(compares, then, otherwise);
                 let sequence =
-                    self.world.clients().get(usize::from(number)).map_or(0, |client| client.sequence);
+                    self.system.clients().get(usize::from(number)).map_or(0, |client| client.sequence);
                 self.write(number, at, &op, sequence + 1)
             }
         }
     }
 
     fn write(&self, number: ClientNumber, at: NodeId, op: &Op, sequence: u64) -> String {
-        let line = self.ask(operation(op), at);
+        let line = self.submit(operation(op), at);
         match self.sessions.get(&number) {
             Some(session) => format!("{line} session=s{} seq={sequence}", session.0),
             None => line,
@@ -264,66 +260,68 @@ where
     }
 
     fn retry(&self, number: ClientNumber, at: NodeId) -> Option<String> {
-        let client = self.world.clients().get(usize::from(number))?;
-        Some(match &client.current.as_ref()?.what {
-            What::Read(keys) => self.ask(read(keys), at),
-            What::Write { command, tag } => {
+        let client = self.system.clients().get(usize::from(number))?;
+        Some(match &client.current.as_ref()?.kind {
+            RequestKind::Read(keys) => self.submit(read(keys), at),
+            RequestKind::Write { command, tag } => {
                 let command = from_bytes::<Command>(command).expect("simulated commands are valid");
                 match (command.op, tag) {
-                    (Op::OpenSession, _) => self.ask(format!("open-session s{}", self.next_request), at),
+                    (Op::OpenSession, _) => self.submit(format!("open-session s{}", self.next_request), at),
                     (op, Some(tag)) => self.write(number, at, &op, tag.sequence),
-                    (op, None) => self.ask(operation(&op), at),
+                    (op, None) => self.submit(operation(&op), at),
                 }
             }
         })
     }
 
     fn give_up(&self, number: ClientNumber) -> Vec<String> {
-        let Some(client) = self.world.clients().get(usize::from(number)) else { return Vec::new() };
+        let Some(client) = self.system.clients().get(usize::from(number)) else { return Vec::new() };
         let current = client.current.iter().flat_map(|current| &current.attempts);
-        let attempts = client.surplus.iter().chain(current);
+        let attempts = client.stale_attempts.iter().chain(current);
         attempts.map(|(request, _)| format!("cancel r{}", request.0)).collect()
     }
 
-    // --- the end -------------------------------------------------------------------------------
+    // --- endings -------------------------------------------------------------------------------
 
-    /// What the first line has to say about the lines that fail, and these, in one way or in several.
-    fn ends(&self, failure: &Failure) -> (&'static str, Vec<Vec<String>>) {
+    /// Returns a remark for the first line, and the candidate endings that expose the failure.
+    fn endings(&self, failure: &Failure) -> (&'static str, Vec<Vec<String>>) {
         let one = |line: &str| Vec::from([Vec::from([line.to_string()])]);
         match failure.name {
-            LIVENESS => ("", self.absentees().iter().map(|absent| self.calm(absent, &[])).collect()),
+            LIVENESS => {
+                ("", self.absent_sets().iter().map(|absent| self.recovery_lines(absent, &[])).collect())
+            }
             "no_fault" => {
-                let members = self.world.cluster().members().iter();
+                let members = self.system.cluster().members().iter();
                 let faulty =
                     members.filter(|(_, member)| member.fault().is_some() && !member.has_lost_disk());
                 ("", Vec::from([faulty.map(|(id, _)| format!("expect fault {} none", id.0)).collect()]))
             }
             "no_panic" => (" (the last line panics)", Vec::from([Vec::new()])),
             "bounded" => (" (which scenarios do not check)", Vec::from([Vec::new()])),
-            _ if self.world.cluster().violation().is_some() => ("", Vec::from([Vec::new()])),
+            _ if self.system.cluster().violation().is_some() => ("", Vec::from([Vec::new()])),
             _ => ("", one("expect folded")),
         }
     }
 
-    /// Who is down.
+    /// The members that are down.
     fn down(&self) -> BTreeSet<NodeId> {
-        let members = self.world.cluster().members().iter();
+        let members = self.system.cluster().members().iter();
         members.filter(|(_, member)| member.replica().is_none()).map(|(id, _)| *id).collect()
     }
 
-    /// What clients wait for.
+    /// The outstanding attempts of the clients' pending operations.
     fn waiting(&self) -> Vec<RequestId> {
-        let current = self.world.clients().iter().filter_map(|client| client.current.as_ref());
+        let current = self.system.clients().iter().filter_map(|client| client.current.as_ref());
         current.flat_map(|current| &current.attempts).map(|(request, _)| *request).collect()
     }
 
-    /// Who may stay away in a calm: nobody, or some that the others can do without, the fewest first.
-    fn absentees(&self) -> Vec<BTreeSet<NodeId>> {
+    /// All sets of members that may stay down during recovery, smallest first. The first set is empty.
+    fn absent_sets(&self) -> Vec<BTreeSet<NodeId>> {
         let mut sets = Vec::from([BTreeSet::new()]);
-        for id in self.world.cluster().members().keys() {
+        for id in self.system.cluster().members().keys() {
             for at in 0..sets.len() {
                 let more: BTreeSet<NodeId> = sets[at].iter().copied().chain([*id]).collect();
-                if is_spared(&self.world, &more) {
+                if tolerates(&self.system, &more) {
                     sets.push(more);
                 }
             }
@@ -332,30 +330,35 @@ where
         sets
     }
 
-    /// A calm in which these stay away, and what must come of it: whoever is asked answers, and all are equal.
-    fn calm(&self, absent: &BTreeSet<NodeId>, waiting: &[RequestId]) -> Vec<String> {
-        let all = self.world.cluster().members();
-        let arrivals = all.iter().filter_map(|(id, member)| match (absent.contains(id), member.replica()) {
-            (true, Some(_)) => Some(format!("crash {}", id.0)),
-            (false, None) if !member.has_lost_disk() => Some(format!("restart {}", id.0)),
-            _ => None,
-        });
-        let mut lines: Vec<String> = arrivals.collect();
+    /// Returns the lines of a recovery phase in which `absent` stay down. They expect that the other members answer a
+    /// write and a read, that `waiting` are answered, and that the cluster converges.
+    fn recovery_lines(&self, absent: &BTreeSet<NodeId>, waiting: &[RequestId]) -> Vec<String> {
+        let all = self.system.cluster().members();
+        let crashes_and_restarts =
+            all.iter().filter_map(|(id, member)| match (absent.contains(id), member.replica()) {
+                (true, Some(_)) => Some(format!("crash {}", id.0)),
+                (false, None) if !member.has_lost_disk() => Some(format!("restart {}", id.0)),
+                _ => None,
+            });
+        let mut lines: Vec<String> = crashes_and_restarts.collect();
         lines.extend(["heal", "elapse 30s"].map(str::to_string));
-        let governing = committed_configuration(&self.world);
-        // A change that is in a log may be completed meanwhile, and nobody tells those whom it removes.
-        let in_logs = self.world.cluster().nodes().map(Node::configuration);
+
+        let committed = committed_configuration(&self.system);
+        // An uncommitted change may still commit, and a member that it removes may never learn that. Probe only the
+        // members that are in the committed configuration and in every running member's latest one.
+        let in_logs = self.system.cluster().nodes().map(Node::configuration);
         let stays = |id: &NodeId| {
-            let mut ends = in_logs.clone().chain([governing]);
-            ends.all(|members| members.voters.contains(id) || members.learners.contains(id))
+            let mut configurations = in_logs.clone().chain([committed]);
+            configurations.all(|members| members.voters.contains(id) || members.learners.contains(id))
         };
-        let is_there = |id: &&NodeId| stays(id) && !absent.contains(*id);
-        let asked: Vec<u64> = all.keys().filter(is_there).map(|id| id.0).collect();
-        lines.extend(asked.iter().flat_map(|id| {
+        let is_probed = |id: &&NodeId| stays(id) && !absent.contains(*id);
+        let probed: Vec<u64> = all.keys().filter(is_probed).map(|id| id.0).collect();
+        lines.extend(probed.iter().flat_map(|id| {
             [format!("submit noop at={id} as=p{id}"), format!("submit read-all at={id} as=q{id}")]
         }));
+
         lines.extend(["elapse 5s", "heal"].map(str::to_string));
-        lines.extend(asked.iter().flat_map(|id| ["p", "q"].map(|it| format!("expect answered {it}{id}"))));
+        lines.extend(probed.iter().flat_map(|id| ["p", "q"].map(|it| format!("expect answered {it}{id}"))));
         lines.extend(waiting.iter().map(|request| format!("expect answered r{}", request.0)));
         let rest = ["propose noop as=probe", "heal", "expect outcome probe applied", "expect converged"];
         lines.extend(rest.map(str::to_string));
@@ -363,9 +366,10 @@ where
     }
 }
 
-// --- words -----------------------------------------------------------------------------------------
+// --- scenario syntax ---------------------------------------------------------------------------
 
-fn on_link(verb: &str, (from, to): Link, position: u32) -> String {
+fn on_link(verb: &str, link: Link, position: u32) -> String {
+    let (from, to) = link;
     match position {
         0 => format!("{verb} {} {}", from.0, to.0),
         position => format!("{verb} {} {} skip={position}", from.0, to.0),

@@ -1,4 +1,4 @@
-//! The preset of the [simulation of servers](super::servers) that has a sharded cluster.
+//! Runs the [server simulation](super::servers) with the preset for a sharded cluster.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -11,23 +11,23 @@ use crate::shard::{self, Rules};
 use crate::state_machine::RuleSet;
 use crate::{auth, geo, host, machine};
 
-/// The production rules. A seed draws the size of a page.
+/// The production rules. The page size is sampled from the seed.
 pub type SmallPages = shard::Shipped;
 
 /// The result of one seed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
-    /// The steps of all servers.
+    /// The number of steps of all servers.
     pub steps: u64,
-    /// How often each fault and each situation occurred.
+    /// How often each fault and each coverage point occurred.
     pub counts: BTreeMap<&'static str, u64>,
-    /// The transactions on lists.
+    /// The history of the list-append workload.
     pub history: Vec<Transaction>,
-    /// What went wrong.
+    /// The violated properties.
     pub violations: Vec<Anomaly>,
 }
 
-/// The run of a seed that has a sharded cluster.
+/// The simulation run of one seed on a sharded cluster.
 pub struct Run<R: Rules = SmallPages>(
     servers::Run<ReferenceEngine, host::Shipped, RuleSet<machine::Shipped, auth::Shipped, geo::Shipped, R>>,
 );
@@ -46,7 +46,12 @@ impl<R: Rules> Run<R> {
 
     /// Runs all phases and checks.
     pub fn run(&mut self) -> Report {
-        _ = (0..PRESET_ROUNDS).all(|_| self.0.round());
+        for _ in 0..PRESET_ROUNDS {
+            if !self.0.round() {
+                break;
+            }
+        }
+
         let servers::Report { steps, situations, violation, .. } = self.0.report();
         let anomaly = |Violation { property, detail }| Anomaly { name: property.name(), witness: detail };
         Report {

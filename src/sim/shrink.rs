@@ -22,48 +22,49 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::ops::ControlFlow;
 
-use self::parts::{Trait, is_about_position, simpler_actions, traits, without_member};
+use self::parts::{Category, categories, has_position, simpler_actions, without_member};
 use super::action::Action;
 use super::plan::Plan;
 use crate::cluster::Options;
 use crate::raft::{Limits, NodeId, Timer};
 use crate::replica::SnapshotPolicy;
 
-/// An action, and what it was about when it was last carried out.
+/// An action, with the information needed to replay it in a shorter run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Step {
-    /// What is done.
+    /// The action.
     pub action: Action,
-    /// The message that it did it to, if it was carried out already.
+    /// The message that the action affected in the last replay, if any.
     pub(super) message: Option<Fingerprint>,
     pub(super) settling: Settling,
-    /// The round that it was part of.
+    /// The step's round in the original run.
     pub(super) round: usize,
 }
 
-/// What a step has to do with messages and disks that move by themselves.
+/// A step's relation to settling, in which a replay delivers all messages, syncs all writes and runs all background
+/// tasks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Settling {
-    /// Nothing: they wait for steps of their own.
+    /// The replay does not settle. Deliveries, syncs and tasks need their own steps.
     None,
-    /// After it, all that is under way arrives and all that is written is synced.
+    /// The replay settles after this step.
     After,
-    /// That happens after a later step.
+    /// The replay settles only after a later step.
     Later,
-    /// It is one of the steps that did so in a replay.
+    /// The replay added this step while settling.
     Part,
 }
 
-/// A message, recognised without being kept.
+/// Identifies a message without storing it. The fields go from the most exact to the least.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Fingerprint {
-    /// Of all of it.
+    /// The hash of the whole message.
     pub(super) whole: u64,
-    /// Of what is left of it without counters that shift when other messages go.
+    /// The hash of the message without the counters that shift when other messages are removed.
     pub(super) gist: u64,
-    /// Its kind alone.
+    /// The kind of the message.
     pub(super) kind: u8,
-    /// How many of its kind were ahead of it on the link.
+    /// The number of messages of the same kind that were ahead of it on the link.
     pub(super) rank: usize,
 }
 
@@ -72,25 +73,27 @@ impl Step {
         Step { action, message: None, settling: Settling::None, round }
     }
 
-    /// One that a replay adds by itself.
+    /// Creates a step that a replay adds while settling.
     pub(super) fn added(action: Action) -> Step {
         Step::new(action, 0)
     }
 }
 
-/// What a list of actions was shrunk to.
+/// The result of shrinking.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Shrunk {
-    /// The cluster that is left.
+    /// The plan, which may have fewer members and more default settings than the original.
     pub plan: Plan,
-    /// The actions that are left; nothing if the list that was given does not fail.
+    /// The remaining actions, or `None` if the original actions did not reproduce the failure.
     pub actions: Option<Vec<Action>>,
-    /// How many replays it took.
+    /// The number of replays.
     pub tries: u32,
 }
 
-/// Shrinks a list that fails, given by rounds. `fails` replays a list and returns, if it fails as before, those of its
-/// steps that did something up to the failure ([`replay`](super::replay)). When it breaks off, that is the end.
+/// Shrinks the actions of a failing run, which are grouped by round, in at most `tries_max` replays.
+///
+/// `fails` [replays](super::replay) a list of steps. If the same failure occurs, it returns the steps that had an
+/// effect up to the failure. It returns `Break` to stop shrinking.
 pub fn shrink(
     plan: &Plan,
     rounds: Vec<Vec<Action>>,
@@ -101,60 +104,39 @@ pub fn shrink(
     let steps: Vec<Step> = numbered
         .flat_map(|(round, actions)| actions.into_iter().map(move |one| Step::new(one, round)))
         .collect();
-    let order = ORDERS[0];
     let mut search = Search {
         fails,
         plan: plan.clone(),
         steps: Vec::new(),
-        order,
-        is_driven: false,
+        order: ORDERS[0],
+        settles_automatically: false,
         tries: 0,
         tries_max,
-        is_over: false,
+        is_cancelled: false,
     };
+
     let is_failing = search.attempt(&steps);
     if is_failing {
         drop(steps);
         search.without_rounds();
-        let all = search.steps.clone();
-        let mut best = (plan.clone(), all.clone());
-        let ways = 1 + ORDERS.len() as u32;
-        for (left, order) in (1..=ways).rev().zip(core::iter::once(None).chain(ORDERS.map(Some))) {
-            search.plan = plan.clone();
-            search.steps = all.clone();
-            search.tries_max = search.tries + (tries_max - search.tries) / left;
-            match order {
-                Some(order) => {
-                    search.order = order;
-                    search.run();
-                }
-                None => search.run_driven(),
-            }
-            if search.steps.len() < best.1.len() {
-                best = (search.plan.clone(), search.steps.clone());
-            }
-            if best.1.len() <= SHORT || search.is_over {
-                break;
-            }
-        }
-        (search.plan, search.steps) = best;
+        search.run_all_strategies();
     }
+
     let Search { plan, steps, tries, .. } = search;
     let actions = is_failing.then(|| steps.into_iter().map(|step| step.action).collect());
     Shrunk { plan, actions, tries }
 }
 
-/// In which order things are tried. Each leads to a list from which nothing can be left out, and one is
-/// shorter than the other: none is the best for all failures.
+/// An order of the passes. Each order reaches a local minimum, and none is best for all failures.
 #[derive(Clone, Copy)]
 struct Order {
-    /// Members go before chunks.
+    /// Whether members are removed before chunks.
     members_first: bool,
-    /// Chunks go from the end first.
+    /// Whether chunks are first removed from the end.
     from_end_first: bool,
 }
 
-/// A list of so few actions needs no other order.
+/// A result with at most this many actions is good enough to skip the remaining orders.
 const SHORT: usize = 8;
 
 const ORDERS: [Order; 4] = [
@@ -167,61 +149,99 @@ const ORDERS: [Order; 4] = [
 struct Search<F> {
     fails: F,
     plan: Plan,
-    /// The shortest list so far that fails.
+    /// The shortest failing list so far.
     steps: Vec<Step>,
     order: Order,
-    /// The steps are those that drive the world; a replay lets it settle after each.
-    is_driven: bool,
+    /// Whether `steps` omits deliveries, syncs and tasks, and leaves them to the replay's settling.
+    settles_automatically: bool,
     tries: u32,
     tries_max: u32,
-    /// Whoever replays wants no more.
-    is_over: bool,
+    /// Whether `fails` has asked to stop.
+    is_cancelled: bool,
 }
 
 impl<F: FnMut(&Plan, &[Step]) -> ControlFlow<(), Option<Vec<Step>>>> Search<F> {
+    /// Shrinks the current steps once with automatic settling and once in each [`Order`], and keeps the shortest
+    /// result.
+    fn run_all_strategies(&mut self) {
+        let plan = self.plan.clone();
+        let steps = self.steps.clone();
+        let tries_max = self.tries_max;
+        let mut best_plan = plan.clone();
+        let mut best_steps = steps.clone();
+
+        let strategies = 1 + ORDERS.len() as u32;
+        for (left, order) in (1..=strategies).rev().zip(core::iter::once(None).chain(ORDERS.map(Some))) {
+            self.plan = plan.clone();
+            self.steps = steps.clone();
+            // Each remaining strategy gets an equal share of the remaining replays.
+            self.tries_max = self.tries + (tries_max - self.tries) / left;
+            match order {
+                Some(order) => {
+                    self.order = order;
+                    self.run();
+                }
+                None => self.run_with_settling(),
+            }
+
+            if self.steps.len() < best_steps.len() {
+                best_plan = self.plan.clone();
+                best_steps = self.steps.clone();
+            }
+            if best_steps.len() <= SHORT || self.is_cancelled {
+                break;
+            }
+        }
+
+        self.plan = best_plan;
+        self.steps = best_steps;
+    }
+
+    /// Repeats all passes until none of them changes the steps, or no replays are left.
     fn run(&mut self) {
         loop {
             let before = self.steps.clone();
-            self.without_traits();
+            self.without_categories();
             if self.order.members_first {
                 self.without_members();
             }
             self.without_chunks(self.order.from_end_first);
             self.without_chunks(!self.order.from_end_first);
             self.without_members();
-            self.simpler();
-            self.usual_options();
+            self.simplify_all();
+            self.default_options();
             if self.steps == before {
                 self.without_pairs();
             }
-            if self.steps == before || self.is_spent() {
+            if self.steps == before || self.must_stop() {
                 return;
             }
         }
     }
 
-    /// Shrinks what clients, operators, timers and faults do, while messages and disks move by themselves, and
-    /// then everything. Where the failure does not depend on their order, that is a way out of the history
-    /// that the run happened to have.
-    fn run_driven(&mut self) {
-        let moves_by_itself = |action: &Action| {
-            is_about_position(action) || matches!(action, Action::Sync { .. } | Action::Work { .. })
+    /// Shrinks the requests, timeouts and faults while the replay settles automatically, and then shrinks the full
+    /// list. If the failure does not depend on the order of messages and syncs, this escapes the interleaving of the
+    /// original run.
+    fn run_with_settling(&mut self) {
+        let is_automatic = |action: &Action| {
+            has_position(action) || matches!(action, Action::Sync { .. } | Action::Work { .. })
         };
-        let is_driving = |step: &&Step| !moves_by_itself(&step.action);
+        let is_driving = |step: &&Step| !is_automatic(&step.action);
         let driving: Vec<Step> = self.steps.iter().filter(is_driving).cloned().collect();
-        let is_out: [fn(&Step) -> bool; 3] = [
+        let is_removed: [fn(&Step) -> bool; 3] = [
             |step| matches!(step.action, Action::Timeout { .. }),
             |step| matches!(step.action, Action::Timeout { timer: Timer::Heartbeat, .. }),
             |_| false,
         ];
-        // A call that is answered at once is never repeated.
-        let is_left_open: [fn(&Step) -> bool; 2] =
+        // Also try without settling after calls, because a call that is answered at once is never retried.
+        let defers_settling: [fn(&Step) -> bool; 2] =
             [|_| false, |step| matches!(step.action, Action::Call { .. })];
-        self.is_driven = true;
-        let is_failing = is_out.into_iter().any(|is_out| {
-            is_left_open.into_iter().any(|is_left_open| {
-                let steps = driving.iter().filter(|step| !is_out(step)).map(|step| {
-                    let settling = if is_left_open(step) { Settling::Later } else { Settling::After };
+
+        self.settles_automatically = true;
+        let is_failing = is_removed.into_iter().any(|is_removed| {
+            defers_settling.into_iter().any(|defers_settling| {
+                let steps = driving.iter().filter(|step| !is_removed(step)).map(|step| {
+                    let settling = if defers_settling(step) { Settling::Later } else { Settling::After };
                     Step { settling, ..step.clone() }
                 });
                 let steps: Vec<Step> = steps.collect();
@@ -231,26 +251,29 @@ impl<F: FnMut(&Plan, &[Step]) -> ControlFlow<(), Option<Vec<Step>>>> Search<F> {
         if is_failing {
             self.run();
         }
-        self.is_driven = false;
+
+        self.settles_automatically = false;
         let steps = self.steps.clone();
         if is_failing && self.attempt(&steps) {
-            self.steps.iter_mut().for_each(|step| step.settling = Settling::None);
+            for step in &mut self.steps {
+                step.settling = Settling::None;
+            }
             self.run();
         }
     }
 
-    fn is_spent(&self) -> bool {
-        self.is_over || self.tries >= self.tries_max
+    fn must_stop(&self) -> bool {
+        self.is_cancelled || self.tries >= self.tries_max
     }
 
-    /// Takes a list over if it fails as well.
+    /// Replays `steps`, and adopts the result if the failure recurs.
     fn attempt(&mut self, steps: &[Step]) -> bool {
         let plan = self.plan.clone();
         self.attempt_in(plan, steps)
     }
 
     fn attempt_in(&mut self, plan: Plan, steps: &[Step]) -> bool {
-        if self.is_spent() {
+        if self.must_stop() {
             return false;
         }
         self.tries += 1;
@@ -258,11 +281,11 @@ impl<F: FnMut(&Plan, &[Step]) -> ControlFlow<(), Option<Vec<Step>>>> Search<F> {
             ControlFlow::Continue(Some(kept)) => kept,
             ControlFlow::Continue(None) => return false,
             ControlFlow::Break(()) => {
-                self.is_over = true;
+                self.is_cancelled = true;
                 return false;
             }
         };
-        if self.is_driven {
+        if self.settles_automatically {
             kept.retain(|step| step.settling != Settling::Part);
         }
         self.plan = plan;
@@ -270,25 +293,25 @@ impl<F: FnMut(&Plan, &[Step]) -> ControlFlow<(), Option<Vec<Step>>>> Search<F> {
         true
     }
 
-    fn attempt_without(&mut self, is_out: impl Fn(usize, &Step) -> bool) -> bool {
-        if self.is_spent() {
+    fn attempt_without(&mut self, is_removed: impl Fn(usize, &Step) -> bool) -> bool {
+        if self.must_stop() {
             return false;
         }
         let numbered = self.steps.iter().enumerate();
         let rest: Vec<Step> =
-            numbered.filter(|(at, step)| !is_out(*at, step)).map(|(_, step)| step.clone()).collect();
+            numbered.filter(|(at, step)| !is_removed(*at, step)).map(|(_, step)| step.clone()).collect();
         rest.len() < self.steps.len() && self.attempt(&rest)
     }
 
-    /// Whole kinds at once. The order is that of [`Trait`]: first what leaves out most.
-    fn without_traits(&mut self) {
-        let all: BTreeSet<Trait> = self.steps.iter().flat_map(traits).collect();
+    /// Removes all steps of one [`Category`] at a time, in the order of the categories.
+    fn without_categories(&mut self) {
+        let all: BTreeSet<Category> = self.steps.iter().flat_map(categories).collect();
         for one in all {
-            self.attempt_without(|_, step| traits(step).contains(&one));
+            self.attempt_without(|_, step| categories(step).contains(&one));
         }
     }
 
-    /// Founding members, the last first; the first leads from the start.
+    /// Removes initial members, the last first. Member 0 stays, because it is the initial leader.
     fn without_members(&mut self) {
         for id in (1..self.plan.members).rev().map(NodeId) {
             let members = self.plan.members;
@@ -301,30 +324,30 @@ impl<F: FnMut(&Plan, &[Step]) -> ControlFlow<(), Option<Vec<Step>>>> Search<F> {
         }
     }
 
-    /// Rows of rounds from long to short, in each length from the beginning: most failures are of the last round,
-    /// or of what an earlier one left behind.
+    /// Removes runs of consecutive rounds, halving their length, oldest first. Most failures are caused by the last
+    /// round, or by state that an earlier round left behind.
     fn without_rounds(&mut self) {
         let rounds = |steps: &[Step]| steps.iter().map(|step| step.round).collect::<BTreeSet<usize>>();
         let mut length = rounds(&self.steps).len() - usize::from(!self.steps.is_empty());
-        while length > 0 && !self.is_spent() {
+        while length > 0 && !self.must_stop() {
             let left: Vec<usize> = rounds(&self.steps).into_iter().collect();
-            for row in left.chunks(length) {
-                self.attempt_without(|_, step| row.contains(&step.round));
+            for chunk in left.chunks(length) {
+                self.attempt_without(|_, step| chunk.contains(&step.round));
             }
             length /= 2;
         }
     }
 
-    /// Chunks from large to small, in each size from one end to the other.
+    /// Removes chunks of steps, halving their size after each sweep through the list.
     fn without_chunks(&mut self, is_from_end: bool) {
         let mut size = self.steps.len() / 2;
-        while size > 0 && !self.is_spent() {
+        while size > 0 && !self.must_stop() {
             let mut done = 0;
-            while done < self.steps.len() && !self.is_spent() {
+            while done < self.steps.len() && !self.must_stop() {
                 let length = self.steps.len();
                 let start = if is_from_end { length.saturating_sub(done + size) } else { done };
                 let end = if is_from_end { length - done } else { done + size };
-                // What was left out needs no step ahead, unless a replay left out more than that.
+                // After a removal, the next chunk has moved into this position.
                 if !self.attempt_without(|at, _| (start..end).contains(&at)) {
                     done += size;
                 }
@@ -333,26 +356,26 @@ impl<F: FnMut(&Plan, &[Step]) -> ControlFlow<(), Option<Vec<Step>>>> Search<F> {
         }
     }
 
-    /// The defaults in the place of unusual options.
-    fn usual_options(&mut self) {
-        let usual = Limits::default();
+    /// Replaces options with their defaults.
+    fn default_options(&mut self) {
+        let default = Limits::default();
         let changes: [fn(&mut Options, Limits); 12] = [
-            |options, usual| options.limits = usual,
+            |options, default| options.limits = default,
             |options, _| options.snapshots = SnapshotPolicy::default(),
             |options, _| options.seed = 0,
-            |options, usual| options.limits.append_entries_max = usual.append_entries_max,
-            |options, usual| options.limits.append_bytes_max = usual.append_bytes_max,
-            |options, usual| options.limits.inflight_appends_max = usual.inflight_appends_max,
-            |options, usual| options.limits.inflight_bytes_max = usual.inflight_bytes_max,
-            |options, usual| options.limits.unapplied_entries_max = usual.unapplied_entries_max,
-            |options, usual| options.limits.waiting_reads_max = usual.waiting_reads_max,
-            |options, usual| options.limits.remembered_forwards_max = usual.remembered_forwards_max,
-            |options, usual| options.limits.chunk_bytes_max = usual.chunk_bytes_max,
-            |options, usual| options.limits.eager_commit = usual.eager_commit,
+            |options, default| options.limits.append_entries_max = default.append_entries_max,
+            |options, default| options.limits.append_bytes_max = default.append_bytes_max,
+            |options, default| options.limits.inflight_appends_max = default.inflight_appends_max,
+            |options, default| options.limits.inflight_bytes_max = default.inflight_bytes_max,
+            |options, default| options.limits.unapplied_entries_max = default.unapplied_entries_max,
+            |options, default| options.limits.waiting_reads_max = default.waiting_reads_max,
+            |options, default| options.limits.remembered_forwards_max = default.remembered_forwards_max,
+            |options, default| options.limits.chunk_bytes_max = default.chunk_bytes_max,
+            |options, default| options.limits.eager_commit = default.eager_commit,
         ];
         for change in changes {
             let mut plan = self.plan.clone();
-            change(&mut plan.options, usual);
+            change(&mut plan.options, default);
             if plan != self.plan {
                 let steps = self.steps.clone();
                 self.attempt_in(plan, &steps);
@@ -360,7 +383,7 @@ impl<F: FnMut(&Plan, &[Step]) -> ControlFlow<(), Option<Vec<Step>>>> Search<F> {
         }
     }
 
-    /// Two at a time: a message and its answer, a cut and its end.
+    /// Removes pairs of steps, such as a request and its response, or a cut and its restore.
     fn without_pairs(&mut self) {
         let mut second = self.steps.len();
         while second > 1 {
@@ -368,7 +391,7 @@ impl<F: FnMut(&Plan, &[Step]) -> ControlFlow<(), Option<Vec<Step>>>> Search<F> {
             let mut first = second;
             while first > 0 {
                 first -= 1;
-                if self.is_spent() {
+                if self.must_stop() {
                     return;
                 }
                 if self.attempt_without(|at, _| at == first || at == second) {
@@ -379,18 +402,18 @@ impl<F: FnMut(&Plan, &[Step]) -> ControlFlow<(), Option<Vec<Step>>>> Search<F> {
         }
     }
 
-    /// Simpler actions in the place of those that are left.
-    fn simpler(&mut self) {
+    /// Replaces the remaining actions with simpler ones.
+    fn simplify_all(&mut self) {
         for at in (0..self.steps.len()).rev() {
             while self.simplify(at) {}
         }
     }
 
-    /// The simplest form of one action that fails as well. Returns whether there was one.
+    /// Replaces one action with its simplest variant that still fails. Returns `false` if there is none.
     fn simplify(&mut self, at: usize) -> bool {
-        let Some(step) = self.steps.get(at).cloned().filter(|_| !self.is_spent()) else { return false };
+        let Some(step) = self.steps.get(at).cloned().filter(|_| !self.must_stop()) else { return false };
         simpler_actions(&step.action).into_iter().any(|action| {
-            let message = step.message.filter(|_| !is_about_position(&action));
+            let message = step.message.filter(|_| !has_position(&action));
             let mut steps = self.steps.clone();
             steps[at] = Step { action, message, ..step };
             self.attempt(&steps)
@@ -413,7 +436,7 @@ mod tests {
         Plan { members: 1, clients: 1, options: Options::default() }
     }
 
-    /// Fails where these are there, in this order.
+    /// A replay that fails if the steps contain `wanted` as a subsequence.
     fn needs(wanted: &[Action]) -> impl Fn(&Plan, &[Step]) -> ControlFlow<(), Option<Vec<Step>>> + '_ {
         |_, steps| {
             let mut left = wanted.iter().peekable();
@@ -425,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_needed_stays_in_its_order() {
+    fn needed_actions_are_kept_in_order() {
         let noise = (0..500).map(|at| sync(at % 7));
         let needed = [Action::Compact(NodeId(1)), sync(8), Action::Join(NodeId(9)), sync(8)];
         let mut actions: Vec<Action> = noise.collect();
@@ -438,7 +461,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fail_is_shrunk_to_nothing_and_tries_are_bounded() {
+    fn a_passing_run_has_no_result_and_replays_are_bounded() {
         let actions: Vec<Action> = (0..100).map(sync).collect();
         let nothing = shrink(&plan(), vec![actions.clone()], |_, _| ControlFlow::Continue(None), 50);
         assert_eq!((nothing.actions, nothing.tries), (None, 1));
@@ -448,7 +471,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_reached_before_the_end_counts() {
+    fn stopping_early_keeps_the_progress_so_far() {
         let actions: Vec<Action> = (0..100).map(sync).collect();
         let needed = [sync(99)];
         let needs = needs(&needed);
@@ -464,10 +487,10 @@ mod tests {
     }
 
     #[test]
-    fn whole_rounds_go_first() {
-        let rounds: Vec<Vec<Action>> = (0..100).map(|_| (0..1000).map(|at| sync(at % 7)).collect()).collect();
+    fn whole_rounds_are_removed_first() {
+        let mut rounds: Vec<Vec<Action>> =
+            (0..100).map(|_| (0..1000).map(|at| sync(at % 7)).collect()).collect();
         let needed = [Action::Compact(NodeId(1)), Action::Join(NodeId(9))];
-        let mut rounds = rounds;
         rounds[30].push(needed[0].clone());
         rounds[99].push(needed[1].clone());
         let needs = needs(&needed);
@@ -485,7 +508,8 @@ mod tests {
     fn lists_within_actions_become_shorter() {
         let links: Vec<Link> = (1..6).map(|to| (NodeId(0), NodeId(to))).collect();
         let cuts = |_: &Plan, steps: &[Step]| {
-            let is_cut = |step: &Step| matches!(&step.action, Action::Cut(links) if links.contains(&(NodeId(0), NodeId(3))));
+            let needed = (NodeId(0), NodeId(3));
+            let is_cut = |step: &Step| matches!(&step.action, Action::Cut(links) if links.contains(&needed));
             ControlFlow::Continue(steps.iter().any(is_cut).then(|| steps.to_vec()))
         };
         let shrunk = shrink(&plan(), vec![Vec::from([sync(1), Action::Cut(links)])], cuts, 100);

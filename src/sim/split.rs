@@ -9,7 +9,7 @@ use core::str::FromStr;
 
 const SHARDS_MAX: u16 = 1_024;
 
-/// One of the parts of a run, written `I/N` with I from 1 to N.
+/// One part of a divided run, written `I/N` with I from 1 to N.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shard {
     number: u16,
@@ -39,8 +39,8 @@ impl Shard {
         end(self.number - 1)..end(self.number)
     }
 
-    /// This shard's items, in their original order. From the most costly down, each item goes to the shard
-    /// with the least work so far. Items of equal cost are therefore dealt in turn.
+    /// This shard's items, in their original order. Items are assigned in order of decreasing cost, each to the shard
+    /// with the least work so far. Items of equal cost are therefore assigned round-robin.
     #[must_use]
     pub fn select<T>(self, items: Vec<T>, cost: impl Fn(&T) -> u64) -> Vec<T> {
         let mut costs: Vec<(usize, u64)> = items.iter().map(|item| cost(item).max(1)).enumerate().collect();

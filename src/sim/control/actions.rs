@@ -1,4 +1,4 @@
-//! What can happen to a cluster: the steps of its members, faults, and the requests of an operator and of clients.
+//! The actions on a cluster: its members' steps, faults, and the requests of an operator and of clients.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
@@ -17,21 +17,21 @@ use crate::shard::{
     Rules, Slots, TxnError, slot_of,
 };
 
-/// One step. Members are named by their addresses.
+/// One step. Members are identified by their addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Action {
-    /// A member does the next step of a job.
+    /// A member runs the next step of a job.
     Work(u8, Job),
     /// A new replica catches up and is promoted.
     Promote(u8, GroupId),
-    /// A replica learns that its peers have removed it, or refuse it.
+    /// A replica learns that its peers have removed it or refuse its directory.
     TurnAway(u8, GroupId),
-    /// A spare takes the vote of a dead member that holds no replica.
+    /// A spare replaces a dead voter that holds no replica.
     Repair(u8),
-    /// Every timeout passes once.
+    /// Time advances by one timeout.
     Elapse,
-    /// The cluster reaches level 3, if all members run.
+    /// The cluster is raised to feature level 3, if all members are running.
     Raise,
     /// A member starts.
     Start(u8),
@@ -41,13 +41,13 @@ pub enum Action {
     Wipe(u8, GroupId),
     /// A member is killed, and the directory of one replica is replaced by an older copy.
     Rewind(u8, GroupId),
-    /// A member is lost with its disk.
+    /// A member and its disk are lost permanently.
     Destroy(u8),
-    /// A member that is down is taken for dead.
+    /// A member that is down is declared dead.
     DeclareDead(u8),
-    /// A member's map stays as it is now, until its next request to the meta group.
+    /// A member stops receiving map updates until its next request to the meta group.
     Lag(u8),
-    /// A member that is down will start with the first map.
+    /// A member that is down will restart with the initial map.
     Forget(u8),
     /// A client puts a key.
     Put(&'static str),
@@ -78,7 +78,7 @@ fn require(holds: bool) -> Option<()> {
 }
 
 impl<R: Rules> Cluster<R> {
-    /// The steps that the members can take by themselves.
+    /// The steps that the members can take without a fault or a request.
     #[must_use]
     pub fn steps(&self) -> Vec<Action> {
         let mut steps = Vec::new();
@@ -88,7 +88,7 @@ impl<R: Rules> Cluster<R> {
                 let group = &self.groups[&id];
                 let directory = member.directories[&id];
                 match group.peers.get(&directory.id).filter(|_| !directory.is_old) {
-                    None if self.has_witness(id) => steps.push(Action::TurnAway(at, id)),
+                    None if self.has_serving_replica(id) => steps.push(Action::TurnAway(at, id)),
                     Some(peer) if !peer.is_voter && group.leader.is_some() => {
                         steps.push(Action::Promote(at, id))
                     }
@@ -101,11 +101,17 @@ impl<R: Rules> Cluster<R> {
         steps
     }
 
-    /// Performs an action, and lets every member look at the result. Returns false if the action is not possible.
+    /// Performs an action, and then ticks every running member's control plane. Returns `false` if the action is not
+    /// enabled.
     pub fn perform(&mut self, action: Action) -> bool {
-        self.act(action).map(|()| self.tick(Duration::ZERO)).is_some()
+        let is_enabled = self.act(action).is_some();
+        if is_enabled {
+            self.tick(Duration::ZERO);
+        }
+        is_enabled
     }
 
+    /// Performs an action without a tick. Returns `None` if the action is not enabled.
     pub(super) fn act(&mut self, action: Action) -> Option<()> {
         match action {
             Action::Work(at, job) => self.work(at, job)?,
@@ -121,37 +127,39 @@ impl<R: Rules> Cluster<R> {
                 self.step(at, Input::Exited(group, exit));
             }
             Action::Repair(at) => {
-                let spare = self.successor().filter(|_| self.can_spare(at))?;
+                let spare = self.successor().filter(|_| self.tolerates_loss_of(at))?;
                 self.member(spare).is_spare = self.members.remove(&at)?.is_spare;
             }
             Action::Elapse => self.tick(TIMEOUT),
-            Action::Raise => require(self.running().count() == self.members.len()).map(|()| self.raise())?,
+            Action::Raise => {
+                require(self.running().count() == self.members.len())?;
+                self.raise();
+            }
             Action::Start(at) => self.start(at)?,
-            Action::Crash(at) => drop(self.members.get_mut(&at)?.process.take()?),
+            Action::Crash(at) => {
+                self.members.get_mut(&at)?.process.take()?;
+            }
             Action::Wipe(at, group) | Action::Rewind(at, group) => {
-                require(self.members.get(&at)?.directories.contains_key(&group) && self.outlives(group, at))?;
+                require(
+                    self.members.get(&at)?.directories.contains_key(&group)
+                        && self.keeps_majority_without(group, at),
+                )?;
                 let member = self.member(at);
                 member.process = None;
                 match action {
-                    Action::Wipe(..) => drop(member.directories.remove(&group)),
+                    Action::Wipe(..) => {
+                        member.directories.remove(&group);
+                    }
                     _ => member.directories.get_mut(&group)?.is_old = true,
                 }
             }
-            Action::Destroy(at) => {
-                let voters = self.members.iter().filter(|(_, member)| !member.is_spare);
-                require(
-                    is_majority(voters.map(|(other, it)| *other != at && !it.is_destroyed))
-                        && self.can_spare(at),
-                )?;
-                let member = self.members.get_mut(&at)?;
-                member.process = None;
-                member.directories = BTreeMap::new();
-                member.is_destroyed = true;
-            }
+            Action::Destroy(at) => self.destroy(at)?,
             Action::DeclareDead(at) => {
                 self.members.get_mut(&at).filter(|it| it.process.is_none())?.is_dead = true
             }
-            Action::Lag(at) => _ = self.members.get_mut(&at)?.stale_map.get_or_insert(Arc::clone(&self.map)),
+            Action::Lag(at) => {
+                self.members.get_mut(&at)?.stale_map.get_or_insert(Arc::clone(&self.map));
+            }
             Action::Forget(at) => {
                 let first = Cluster::<R>::new(self.setup).map;
                 self.members.get_mut(&at).filter(|it| it.process.is_none())?.stale_map = Some(first);
@@ -167,6 +175,19 @@ impl<R: Rules> Cluster<R> {
         Some(())
     }
 
+    /// Destroys a member, unless the meta group or a data group would lose its majority.
+    fn destroy(&mut self, at: u8) -> Option<()> {
+        let voters = self.members.iter().filter(|(_, member)| !member.is_spare);
+        require(is_majority(voters.map(|(other, it)| *other != at && !it.is_destroyed)))?;
+        require(self.tolerates_loss_of(at))?;
+
+        let member = self.members.get_mut(&at)?;
+        member.process = None;
+        member.directories = BTreeMap::new();
+        member.is_destroyed = true;
+        Some(())
+    }
+
     fn start(&mut self, at: u8) -> Option<()> {
         let member = self.members.get_mut(&at).filter(|it| it.process.is_none() && !it.is_destroyed)?;
         let config =
@@ -175,29 +196,33 @@ impl<R: Rules> Cluster<R> {
             config,
             member.directories.iter().map(|(group, it)| (*group, Some(it.id))).collect(),
         );
-        let jobs = BTreeMap::new();
-        let replicas = BTreeMap::new();
-        let released = BTreeSet::new();
-        member.process = Some(Process { control, jobs, replicas, released });
+        member.process = Some(Process {
+            control,
+            jobs: BTreeMap::new(),
+            replicas: BTreeMap::new(),
+            released: BTreeSet::new(),
+        });
         member.is_dead = false;
         Some(())
     }
 
-    /// Whether a group keeps a majority without one member. Until its first election, that counts late founders.
-    fn outlives(&self, id: GroupId, at: u8) -> bool {
-        let (group, Some(placement)) = (&self.groups[&id], self.map.groups.get(&id)) else { return true };
+    /// Whether a group keeps a majority without the member `at`. Before the group's first election, initial replicas
+    /// that have yet to start count too.
+    fn keeps_majority_without(&self, id: GroupId, at: u8) -> bool {
+        let group = &self.groups[&id];
+        let Some(placement) = self.map.groups.get(&id) else { return true };
         let will_start = |voter: NodeId| {
-            let is_there = self.members.values().any(|member| member.id == voter && !member.is_destroyed);
+            let exists = self.members.values().any(|member| member.id == voter && !member.is_destroyed);
             let is_new = !group.peers[&voter].is_known && placement.unstarted.contains(&voter);
             let has_directory = || self.members[&group.peers[&voter].address].directories.contains_key(&id);
-            is_there && is_new && !group.has_had_leader && !has_directory()
+            exists && is_new && !group.has_had_leader && !has_directory()
         };
         let is_intact = |voter: NodeId| self.holder(id, voter).is_some() || will_start(voter);
         is_majority(group.voters().map(|voter| group.peers[&voter].address != at && is_intact(voter)))
     }
 
-    fn can_spare(&self, at: u8) -> bool {
-        self.map.groups.keys().all(|group| self.outlives(*group, at))
+    fn tolerates_loss_of(&self, at: u8) -> bool {
+        self.map.groups.keys().all(|group| self.keeps_majority_without(*group, at))
     }
 
     /// Puts a key through the first running member, with two attempts.
@@ -210,7 +235,11 @@ impl<R: Rules> Cluster<R> {
             match coordinator.step(&self.map_at(at), core::mem::take(&mut replies)).next {
                 Next::Round(calls) => replies.extend(calls.iter().map(|call| self.call(at, call))),
                 Next::Pause(_) => {}
-                Next::Done(answer) => return answer.map(|_| *self.versions.entry(key).or_default() += 1),
+                Next::Done(answer) => {
+                    answer?;
+                    *self.versions.entry(key).or_default() += 1;
+                    return Ok(());
+                }
             }
         }
         coordinator.give_up().map(drop)
@@ -230,9 +259,11 @@ impl<R: Rules> Cluster<R> {
         MoveSize { added, freed: added }
     }
 
-    /// The counterpart of the admin service.
+    /// Executes an operator's request, as the admin service does in a server.
     fn operate(&mut self, action: Action) -> Option<()> {
-        let (survey, map) = self.meta_leader().map(|_| (self.survey(), Arc::clone(&self.map)))?;
+        self.meta_leader()?;
+        let survey = self.survey();
+        let map = Arc::clone(&self.map);
         let members: Vec<NodeId> =
             self.running().filter(|(_, it, _)| !it.is_spare).map(|(_, it, _)| it.id).collect();
         let id = |at: u8| self.members.get(&at).map(|member| member.id);
@@ -258,7 +289,7 @@ impl<R: Rules> Cluster<R> {
                 Change::MoveReplica { group, from: id(from)?, to: id(to)? }
             }
             Action::Rebalance => Change::Rebalance { members },
-            _ => unreachable!("{action:?} is no request of an operator"),
+            _ => unreachable!("{action:?} is not an operator request"),
         };
         let after = Map::changed(Some(Map::clone(&map)), &change).ok()?;
         survey.check::<R>([&map, &after], |intent| self.measure(intent)).ok()?;
@@ -267,8 +298,10 @@ impl<R: Rules> Cluster<R> {
     }
 
     fn change(&mut self, changes: Vec<Change>) -> Option<()> {
-        let first = changes.first().map(|_| Map::clone(&self.map))?;
+        require(!changes.is_empty())?;
+        let first = Map::clone(&self.map);
         let changed = changes.iter().try_fold(first, |map, change| Map::changed(Some(map), change));
-        changed.ok().map(|map| self.set_map(map))
+        self.set_map(changed.ok()?);
+        Some(())
     }
 }

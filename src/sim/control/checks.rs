@@ -1,4 +1,4 @@
-//! The properties of the control plane. Progress is checked by a fair run, in which the clients keep writing.
+//! The properties of the control plane. Liveness is checked by a fair run, in which the clients keep writing.
 
 use alloc::format;
 use alloc::string::String;
@@ -11,14 +11,14 @@ use crate::machine::Level;
 use crate::raft::NodeId;
 use crate::shard::{Cause, Change, GroupId, Job, Map, Placement, Rules, Slots, served_slots, slot_of};
 
-/// A fair run has at most so many rounds. In each, every job takes one step.
+/// The limit on the rounds of a fair run. In each round, every job takes one step.
 const ROUNDS_MAX: u32 = 3000;
 
-/// So many rounds take one timeout.
+/// The number of rounds in which one timeout elapses.
 const ROUNDS_PER_TIMEOUT: u32 = 60;
 
 impl<R: Rules> Cluster<R> {
-    /// The property that has been violated, and how.
+    /// The name and description of the first violated property.
     #[must_use]
     pub fn violation(&self) -> Option<&(&'static str, String)> {
         self.violation.as_ref()
@@ -36,8 +36,9 @@ impl<R: Rules> Cluster<R> {
         }
     }
 
-    /// Whether a member would crowd a group if it took a replica of `added`. That is, the group would exceed nine tenths
-    /// of its quota there, and all its running members hold fewer replicas.
+    /// Whether a replica of `added` on `member` would leave one of that member's groups short of space. That is so if
+    /// the group would exceed nine tenths of its share of the quota there, and all its running members now hold fewer
+    /// replicas than `member` would.
     fn would_crowd(&self, map: &Map, member: NodeId, added: GroupId) -> bool {
         let load = |id: NodeId| map.groups.values().filter(|it| it.replicas.contains(&id)).count() as u64;
         let count = load(member) + 1;
@@ -50,7 +51,7 @@ impl<R: Rules> Cluster<R> {
         })
     }
 
-    /// The control plane gives no member a replica that would keep clients from writing.
+    /// Checks that the control plane moves no replica to a member where the lack of space would block writes.
     pub(super) fn check_relocations(&mut self, map: &Map, changes: &[Change]) {
         let mut map = map.clone();
         for change in changes {
@@ -61,7 +62,8 @@ impl<R: Rules> Cluster<R> {
         }
     }
 
-    /// A source with a leader serves its suspended slots again after one timeout, whatever the other groups do.
+    /// Checks that the source of a move, if it has a leader, serves its suspended slots again after one timeout,
+    /// whatever the other groups do.
     pub fn check_suspensions(&mut self) {
         for id in Vec::from_iter(self.map.groups.keys().copied()) {
             let group = &self.groups[&id];
@@ -80,7 +82,7 @@ impl<R: Rules> Cluster<R> {
         }
     }
 
-    /// Ends all faults. The members that are down start, and see the latest map.
+    /// Ends all faults. Members that are down restart, and all members see the latest map.
     fn heal(&mut self) {
         for at in Vec::from_iter(self.members.keys().copied()) {
             self.member(at).stale_map = None;
@@ -88,8 +90,8 @@ impl<R: Rules> Cluster<R> {
         }
     }
 
-    /// Heals the cluster, and runs it until nothing is left to do, or until it reaches a state that `is_known` to get
-    /// there. An operator replaces each destroyed member at its address.
+    /// Heals the cluster and runs it fairly until it is quiescent. It stops early at a state that `is_known` to become
+    /// quiescent. An operator replaces each destroyed member with a new one at the same address.
     pub fn settle(&mut self, mut is_known: impl FnMut(&Self) -> bool) {
         self.heal();
         let mut is_idle = false;
@@ -99,32 +101,43 @@ impl<R: Rules> Cluster<R> {
             is_idle = steps.is_empty();
             if self.violation.is_some() || is_known(self) {
                 return;
-            } else if is_idle && self.unrest().is_none() {
+            } else if is_idle && self.divergence().is_none() {
                 return self.check_keys();
             }
-            steps.into_iter().for_each(|step| _ = self.act(step));
+
+            for step in steps {
+                self.act(step);
+            }
             for at in Vec::from_iter(self.members.iter().filter(|(_, it)| it.is_destroyed).map(|(at, _)| *at))
             {
-                self.act(Action::RemoveMember(at)).and_then(|()| self.act(Action::AddMember(at)));
+                if self.act(Action::RemoveMember(at)).is_some() {
+                    self.act(Action::AddMember(at));
+                }
             }
             self.keep_writing();
         }
+
         let leaderless = self.map.groups.keys().find(|group| self.groups[group].leader.is_none());
-        match (leaderless, self.unrest()) {
+        match (leaderless, self.divergence()) {
             (Some(group), _) => {
                 self.fail("every_group_has_a_leader", format!("{group:?} never gets a leader"))
             }
-            (None, unrest) => self.fail("every_change_ends", format!("{unrest:?} with {:?}", self.steps())),
+            (None, divergence) => {
+                self.fail("every_change_ends", format!("{divergence:?} with {:?}", self.steps()))
+            }
         }
     }
 
-    /// Only a move of slots depends on the writes. They are more than it copies, which only level 3 can cope with.
+    /// Writes every key while slots are being moved, because only such a move depends on the writes. The writes outpace
+    /// the copy, which only level 3 can handle, so this also raises the level.
     fn keep_writing(&mut self) {
         let Some(source) = self.map.moves.first().map(|intent| intent.from) else { return };
         if self.map.level < Level::QUEUES {
             self.act(Action::Raise);
         }
-        Vec::from_iter(self.versions.keys().copied()).into_iter().for_each(|key| _ = self.put(key));
+        for key in Vec::from_iter(self.versions.keys().copied()) {
+            _ = self.put(key);
+        }
         if self.setup.compacts {
             self.act(Action::Compact(source));
         }
@@ -136,8 +149,8 @@ impl<R: Rules> Cluster<R> {
         self.map.cancellation().is_some_and(|it| matches!(it.cause, Cause::TooSlow(_)))
     }
 
-    /// What is not as the map says.
-    fn unrest(&self) -> Option<String> {
+    /// Describes how the cluster differs from its map, or returns `None` if it has converged.
+    fn divergence(&self) -> Option<String> {
         if self.map.is_busy() {
             return Some(format!("the moves are {:?}", self.map.moves));
         }
@@ -155,11 +168,12 @@ impl<R: Rules> Cluster<R> {
                 ));
             }
         }
-        let restless = self.map.groups.iter().find(|(id, placement)| !self.is_placed(**id, placement));
-        restless.map(|(id, placement)| format!("{id:?} has {:?} for {placement:?}", self.groups[id].peers))
+        let misplaced = self.map.groups.iter().find(|(id, placement)| !self.is_placed(**id, placement));
+        misplaced.map(|(id, placement)| format!("{id:?} has {:?} for {placement:?}", self.groups[id].peers))
     }
 
-    /// Whether a group has its slots, and as many voters as it can have, on the members that the map names.
+    /// Whether a group serves its slots and has as many voters as possible, all on the members that the map assigns to
+    /// it.
     fn is_placed(&self, id: GroupId, placement: &Placement) -> bool {
         let group = &self.groups[&id];
         let is_wanted = |member| placement.replicas.contains(&member);
@@ -174,7 +188,7 @@ impl<R: Rules> Cluster<R> {
             && !group.status().has_copy()
     }
 
-    /// Each key is in its own group only, and has had every acknowledged put.
+    /// Checks that each key exists only in the group that owns it, and reflects every acknowledged put.
     fn check_keys(&mut self) {
         let all = KeyRange::all();
         let mut found = Vec::new();
@@ -191,7 +205,8 @@ impl<R: Rules> Cluster<R> {
         }
     }
 
-    /// After a rebalance of a settled cluster, no leader could hand over to a member that leads two groups fewer.
+    /// Checks that a rebalance has spread the leaders: no group has a voter that leads at least two groups fewer than
+    /// the group's leader.
     pub(super) fn check_leaders(&mut self) {
         let survey = self.survey();
         let load = |member| survey.groups.values().filter(|group| group.leader == member).count();

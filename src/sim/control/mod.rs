@@ -1,15 +1,17 @@
-//! A sharded cluster whose members run the shipped control plane. A stateright model searches it, and each sharded seed
-//! of the [simulation of servers](super::servers) takes a random walk through a larger one.
+//! An abstract sharded cluster whose members run the production control plane. A stateright model checks a small one.
+//! Each sharded seed of the [server simulation](super::servers) takes a random walk through a larger one.
 //!
-//! Raft is left out. A group is one store and one list of members, and it works while a majority of its voters serves.
-//! Members start late, crash, lose directories, die, and read stale maps. No fault takes a group's last majority.
+//! Raft is abstracted away. A group is one store and one member list, and is available while a majority of its voters
+//! is serving. Members start late, crash, lose directories, die, and read stale maps. No fault permanently destroys a
+//! group's majority.
 //!
 //! | file | content |
 //! |---|---|
-//! | `state` | the members and the groups, and what a member sees of them |
-//! | `work` | does what the control plane asks. This is the counterpart of `node::shards` |
+//! | `state` | the members and the groups, and each member's view of them |
+//! | `work` | executes the control plane's work, as `node::shards` does in a server |
 //! | `actions` | the faults, the operator and the clients |
-//! | `checks` | the properties, and the fair run |
+//! | `checks` | the properties, and the fair run that checks liveness |
+//! | `walk` | the random walk |
 
 mod actions;
 mod checks;

@@ -1,4 +1,4 @@
-//! The members and the groups, and what a member sees of them.
+//! The state of the members and the groups, and each member's view of it.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
@@ -17,10 +17,10 @@ use crate::shard::{Call, GroupId, Job, Map, Rules};
 
 pub(super) const IN_MEMORY: &str = "an engine in memory does not fail";
 
-/// Every timeout of the control plane.
+/// The value of all the control plane's timeouts.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What stays fixed.
+/// The fixed parameters of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Setup {
@@ -31,7 +31,7 @@ pub struct Setup {
 }
 
 impl Setup {
-    /// So many initial members and data groups. The addresses and the ids of the members begin at 1.
+    /// A cluster with this many initial members and data groups. Member addresses and ids start at 1.
     #[must_use]
     pub const fn new(members: u8, groups: u16) -> Setup {
         Setup { members, groups, quota_bytes: u64::MAX, compacts: false }
@@ -43,7 +43,7 @@ impl Setup {
         Setup { quota_bytes, ..self }
     }
 
-    /// Lets the source of a move compact all its history after each round of writes in a fair run.
+    /// Makes the source of a move compact all its history after each round of writes in a fair run.
     #[must_use]
     pub const fn compacting(self) -> Setup {
         Setup { compacts: true, ..self }
@@ -55,7 +55,7 @@ impl Setup {
 pub(super) struct Peer {
     pub(super) address: u8,
     pub(super) is_voter: bool,
-    /// Whether another replica knows its directory.
+    /// Whether another replica has seen this one's directory, and would therefore refuse an empty one.
     pub(super) is_known: bool,
 }
 
@@ -65,7 +65,7 @@ pub(super) struct Group {
     pub(super) peers: BTreeMap<NodeId, Peer>,
     pub(super) last_id: u64,
     pub(super) leader: Option<NodeId>,
-    /// The founders that have served.
+    /// The initial replicas that have started serving.
     pub(super) bootstrapped: BTreeSet<NodeId>,
     pub(super) has_had_leader: bool,
 }
@@ -90,7 +90,7 @@ pub(super) struct Replica {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Process<R> {
     pub(super) control: Control<R>,
-    /// The work under way, each with the requests that it is about to send.
+    /// The running jobs, each with the requests that it sends next.
     pub(super) jobs: BTreeMap<Job, (Work<R>, Vec<Call>)>,
     pub(super) replicas: BTreeMap<GroupId, Replica>,
     pub(super) released: BTreeSet<NodeId>,
@@ -101,9 +101,9 @@ pub(super) struct Member<R> {
     pub(super) id: NodeId,
     pub(super) is_spare: bool,
     pub(super) is_destroyed: bool,
-    /// Whether the leader of the meta group takes it for dead.
+    /// Whether the leader of the meta group considers the member dead.
     pub(super) is_dead: bool,
-    /// The map that it sees until its next request to the meta group.
+    /// The stale map that the member sees until its next request to the meta group.
     pub(super) stale_map: Option<Arc<Map>>,
     pub(super) directories: BTreeMap<GroupId, Directory>,
     pub(super) process: Option<Process<R>>,
@@ -115,10 +115,10 @@ pub struct Cluster<R> {
     pub(super) setup: Setup,
     pub(super) map: Arc<Map>,
     pub(super) groups: BTreeMap<GroupId, Group>,
-    /// By their addresses, which are also their names.
+    /// The members by address. An address also serves as the member's name.
     pub(super) members: BTreeMap<u8, Member<R>>,
     pub(super) last_id: u64,
-    /// How often a put of each key was acknowledged.
+    /// The number of acknowledged puts of each key.
     pub(super) versions: BTreeMap<&'static str, u64>,
     pub(super) violation: Option<(&'static str, String)>,
 }
@@ -147,24 +147,23 @@ impl Group {
 }
 
 impl<R: Rules> Cluster<R> {
-    /// A cluster at level 2 that has its first map. No member has started a replica.
+    /// Creates a cluster at feature level 2 with its initial map. No member has started a replica yet.
     #[must_use]
     pub fn new(setup: Setup) -> Cluster<R> {
         let ids: Vec<NodeId> = (1..=setup.members.into()).map(NodeId).collect();
         let map = Map::new(setup.groups, &ids).expect("the set-up is valid");
-        let groups = BTreeMap::new();
-        let members = BTreeMap::new();
-        let versions = BTreeMap::new();
         let mut cluster = Cluster {
             setup,
             map: map.clone().into(),
-            groups,
-            members,
+            groups: BTreeMap::new(),
+            members: BTreeMap::new(),
             last_id: 0,
-            versions,
+            versions: BTreeMap::new(),
             violation: None,
         };
-        (1..=setup.members).for_each(|address| cluster.add_member(address, false));
+        for address in 1..=setup.members {
+            cluster.add_member(address, false);
+        }
         cluster.set_map(map);
         cluster
     }
@@ -224,15 +223,15 @@ impl<R: Rules> Cluster<R> {
     }
 
     pub(super) fn member(&mut self, at: u8) -> &mut Member<R> {
-        self.members.get_mut(&at).expect("it is a member")
+        self.members.get_mut(&at).expect("the member exists")
     }
 
     pub(super) fn process(&mut self, at: u8) -> &mut Process<R> {
-        self.member(at).process.as_mut().expect("it runs")
+        self.member(at).process.as_mut().expect("the member is running")
     }
 
     pub(super) fn group(&mut self, group: GroupId) -> &mut Group {
-        self.groups.get_mut(&group).expect("no group is forgotten")
+        self.groups.get_mut(&group).expect("groups are never deleted")
     }
 
     pub(super) fn running(&self) -> impl Iterator<Item = (u8, &Member<R>, &Process<R>)> {
@@ -245,12 +244,12 @@ impl<R: Rules> Cluster<R> {
         member.directories.get(&group).is_some_and(|it| it.id == id && !it.is_old).then_some(member)
     }
 
-    /// The replica with this id, if it serves and its group lists it.
+    /// The replica with this id, if it is serving and is a member of its group.
     pub(super) fn serving(&self, group: GroupId, id: NodeId) -> Option<&Replica> {
         self.holder(group, id)?.process.as_ref()?.replicas.get(&group).filter(|replica| replica.is_serving)
     }
 
-    /// Whether a majority serves of the voters other than `except`.
+    /// Whether a majority of the voters other than `except` is serving.
     pub(super) fn has_quorum(&self, group: GroupId, except: Option<NodeId>) -> bool {
         let voters = self.groups[&group].voters().filter(|id| Some(*id) != except);
         is_majority(voters.map(|id| self.serving(group, id).is_some()))
@@ -262,20 +261,22 @@ impl<R: Rules> Cluster<R> {
         first.filter(|_| is_majority(voters().map(|(_, member)| member.process.is_some())))
     }
 
-    /// The spare that will get the vote of a dead member.
+    /// The spare that will replace a dead voter.
     pub(super) fn successor(&self) -> Option<u8> {
         let has_dead = self.members.values().any(|member| member.is_dead);
         self.running().find(|(_, member, _)| member.is_spare && has_dead).map(|(at, ..)| at)
     }
 
+    /// Gives each group with a quorum a serving leader, keeping the current one if possible.
     pub(super) fn elect(&mut self) {
         for id in Vec::from_iter(self.groups.keys().copied()) {
             let group = &self.groups[&id];
-            let fit =
+            let candidate =
                 group.leader.into_iter().chain(group.voters()).find(|it| self.serving(id, *it).is_some());
-            let leader = fit.filter(|_| self.has_quorum(id, None));
+            let leader = candidate.filter(|_| self.has_quorum(id, None));
             let group = self.group(id);
-            (group.leader, group.has_had_leader) = (leader, group.has_had_leader || leader.is_some());
+            group.leader = leader;
+            group.has_had_leader |= leader.is_some();
         }
     }
 
@@ -290,7 +291,7 @@ impl<R: Rules> Cluster<R> {
     pub(super) fn observe(&self, at: u8) -> Observation {
         let member = &self.members[&at];
         let leads_meta = self.meta_leader() == Some(at);
-        let process = member.process.as_ref().expect("it runs");
+        let process = member.process.as_ref().expect("the member is running");
         let status = |(id, replica): (&GroupId, &Replica)| {
             let group = &self.groups[id];
             let own = member.directories[id].id;

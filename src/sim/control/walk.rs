@@ -11,7 +11,7 @@ const KEYS: [&str; 6] = ["a", "b", "c", "x", "y", "z"];
 const ADDRESSES: u64 = 6;
 const GROUPS_MAX: usize = 4;
 
-fn draw<R: Rules>(cluster: &Cluster<R>, random: &mut Random) -> Action {
+fn sample_action<R: Rules>(cluster: &Cluster<R>, random: &mut Random) -> Action {
     let [at, other] = [(); 2].map(|()| random.between(1, ADDRESSES) as u8);
     let groups = &cluster.map.groups;
     let group: GroupId =
@@ -42,10 +42,11 @@ fn draw<R: Rules>(cluster: &Cluster<R>, random: &mut Random) -> Action {
     }
 }
 
-/// Walks at random, ends the faults, and rebalances. `trace` gets each random action that was possible.
+/// Takes random steps with faults, then heals the cluster and rebalances it. `trace` is called with each random action
+/// that was enabled.
 ///
 /// # Errors
-/// The name of a violated property, and what happened.
+/// The name of a violated property, and a description of the violation.
 pub fn walk<R: Rules>(seed: u64, mut trace: impl FnMut(Action)) -> Result<(), (&'static str, String)> {
     let random = &mut Random::new(seed);
     let mut setup = Setup::new(random.between(3, 5) as u8, random.between(1, 3) as u16);
@@ -59,7 +60,7 @@ pub fn walk<R: Rules>(seed: u64, mut trace: impl FnMut(Action)) -> Result<(), (&
     for _ in 0..random.between(50, 600) {
         let steps = cluster.steps();
         let is_step = !steps.is_empty() && random.chance(permille);
-        let action = if is_step { *random.pick(&steps) } else { draw(&cluster, random) };
+        let action = if is_step { *random.pick(&steps) } else { sample_action(&cluster, random) };
         if cluster.violation.is_none() && cluster.perform(action) {
             trace(action);
             cluster.check_suspensions();
@@ -77,10 +78,10 @@ pub fn walk<R: Rules>(seed: u64, mut trace: impl FnMut(Action)) -> Result<(), (&
 mod tests {
     use crate::shard::Shipped;
 
-    /// A dead member could not be removed for lack of space (87) or beside another one (4364). A move that had committed
-    /// at level 2 waited for space (4326).
+    /// Each seed reaches a rare case: removing a dead member when space is short (87) or a second member is dead
+    /// (4364), and a move that committed at level 2 and is short of space (4326).
     #[test]
-    fn walks_that_have_failed_are_clean() {
+    fn regression_seeds_pass() {
         for seed in [87, 4326, 4364] {
             assert_eq!(super::walk::<Shipped>(seed, drop), Ok(()), "{seed}");
         }

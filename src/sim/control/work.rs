@@ -1,4 +1,4 @@
-//! Does what the control plane asks. Each request is one atomic step, at any time after it was decided.
+//! Executes the control plane's work. Each request is one atomic step, which may run at any time after it was issued.
 
 use alloc::format;
 use alloc::sync::Arc;
@@ -28,32 +28,38 @@ impl<R: Rules> Cluster<R> {
         seen.survey = matches!(input, Input::Ended(_, Outcome::Surveyed)).then(|| self.survey());
         for effect in self.process(at).control.step(input, &seen) {
             match effect {
-                Effect::Stop(job) => drop(self.process(at).jobs.remove(&job)),
+                Effect::Stop(job) => {
+                    self.process(at).jobs.remove(&job);
+                }
                 Effect::Start(job, Work::Run(task)) => {
                     if let Task::Change(changes) = &task {
                         self.check_relocations(&self.map_at(at), changes);
                     }
                     self.advance(at, job, task, Vec::new());
                 }
-                // No other member can tell when these happen.
+                // No other member can observe when these run, so they run at once.
                 Effect::Start(job, work @ (Work::SetShare(..) | Work::ResizeCache(_) | Work::Release(_))) => {
                     self.finish(at, job, work);
                 }
-                Effect::Start(job, work) => drop(self.process(at).jobs.insert(job, (work, Vec::new()))),
+                Effect::Start(job, work) => {
+                    self.process(at).jobs.insert(job, (work, Vec::new()));
+                }
             }
         }
     }
 
-    /// Steps a task up to its next round.
+    /// Advances a task to its next round of requests.
     fn advance(&mut self, at: u8, job: Job, mut task: Task<R>, replies: Vec<Reply>) {
         match task.step(&self.map_at(at), replies).next {
-            Next::Round(calls) => drop(self.process(at).jobs.insert(job, (Work::Run(task), calls))),
+            Next::Round(calls) => {
+                self.process(at).jobs.insert(job, (Work::Run(task), calls));
+            }
             Next::Pause(_) => self.advance(at, job, task, Vec::new()),
             Next::Done(outcome) => self.step(at, Input::Ended(job, outcome)),
         }
     }
 
-    /// Does the next step of a job.
+    /// Runs the next step of a job.
     pub(super) fn work(&mut self, at: u8, job: Job) -> Option<()> {
         match self.members.get_mut(&at)?.process.as_mut()?.jobs.remove(&job)? {
             (Work::Run(task), calls) => {
@@ -83,7 +89,9 @@ impl<R: Rules> Cluster<R> {
             Work::Identify(group) => {
                 let peers = &self.groups[&group].peers;
                 let (&id, peer) = peers.iter().find(|(_, peer)| peer.address == at)?;
-                return self.has_witness(group).then_some(Outcome::Identified { id, has_run: peer.is_voter });
+                return self
+                    .has_serving_replica(group)
+                    .then_some(Outcome::Identified { id, has_run: peer.is_voter });
             }
             Work::Open { group, id, share, .. } => {
                 return Some(Outcome::Opened(id, self.open(at, group, id, share)));
@@ -118,14 +126,14 @@ impl<R: Rules> Cluster<R> {
     }
 
     /// Whether any replica of a group answers its peers.
-    pub(super) fn has_witness(&self, group: GroupId) -> bool {
+    pub(super) fn has_serving_replica(&self, group: GroupId) -> bool {
         self.groups[&group].peers.keys().any(|id| self.serving(group, *id).is_some())
     }
 
-    /// Only a running peer can refuse a directory.
+    /// Opens a replica. A lost or stale directory is refused only if a peer is running to detect it.
     fn open(&mut self, at: u8, group: GroupId, id: NodeId, share: Share) -> Result<(), Exit> {
         let stored = self.members[&at].directories.get(&group).copied();
-        if self.has_witness(group) {
+        if self.has_serving_replica(group) {
             let peer = self.group(group).peers.get_mut(&id).ok_or(Exit::Removed)?;
             if stored.map_or(peer.is_known, |stored| stored.is_old) {
                 return Err(Exit::Refused);
@@ -145,8 +153,8 @@ impl<R: Rules> Cluster<R> {
     }
 
     fn serve(&mut self, at: u8, group: GroupId) -> Outcome {
-        self.process(at).replicas.get_mut(&group).expect("it was opened").is_serving = true;
-        let directory = self.member(at).directories.get_mut(&group).expect("it was opened");
+        self.process(at).replicas.get_mut(&group).expect("the replica is open").is_serving = true;
+        let directory = self.member(at).directories.get_mut(&group).expect("the replica is open");
         let id = directory.id;
         let is_new = !core::mem::replace(&mut directory.has_served, true);
         let is_founder = self.map.groups.get(&group).is_some_and(|it| it.founders.contains(&id));
@@ -166,7 +174,9 @@ impl<R: Rules> Cluster<R> {
         Outcome::Deleted
     }
 
-    pub(super) fn call(&mut self, at: u8, (id, request): &Call) -> Reply {
+    /// Executes a request of the member `at`, atomically.
+    pub(super) fn call(&mut self, at: u8, call: &Call) -> Reply {
+        let (id, request) = call;
         if let Request::Propose(command) = request {
             assert!(command.level() <= self.map.level, "{command:?} needs a higher level");
         }
@@ -176,6 +186,7 @@ impl<R: Rules> Cluster<R> {
             let changed = Map::changed(Some(Map::clone(&self.map)), change).map(|map| self.set_map(map));
             return changed.map_or_else(Reply::Unchanged, |()| Reply::Done);
         }
+
         let group = &self.groups[id];
         let Some(leader) = group.leader.and_then(|leader| self.serving(*id, leader)) else {
             return if self.map_at(at).is_removed(*id) { Reply::Removed } else { NO_LEADER };
@@ -184,20 +195,22 @@ impl<R: Rules> Cluster<R> {
         let quota_bytes = self.setup.quota_bytes / leader.share.replicas;
         let used_bytes = view.usage().live_bytes;
         let command = match request {
-            Request::Propose(it)
-                if it.overfills(used_bytes, quota_bytes) || (it.may_grow() && used_bytes >= quota_bytes) =>
-            {
-                return Reply::Failed(Failure::Refused(Refusal::NoRoom));
+            Request::Propose(command) => {
+                let grows_while_full = command.may_grow() && used_bytes >= quota_bytes;
+                if command.overfills(used_bytes, quota_bytes) || grows_while_full {
+                    return Reply::Failed(Failure::Refused(Refusal::NoRoom));
+                }
+                command
             }
-            Request::Propose(command) => command,
             Request::Read(query) | Request::StaleRead(query) => {
                 return shard::answer::<R>(view, query).expect(IN_MEMORY);
             }
             Request::Entry(entry) => &Command::of_entry(entry).expect("the cluster has no accounts"),
         };
+
         let entry = EntryId::new(Term(1), view.position().applied.index.next());
         let (reply, effects) = shard::evaluate::<R>(view, entry, command).expect(IN_MEMORY);
-        // A command that changes nothing takes no entry, so that its repetitions lead to no new states.
+        // A command that changes nothing gets no log entry, so that repeating it creates no new states.
         let is_new = |it: &RowChange| view.row(it.table, &it.key).expect(IN_MEMORY).map(Into::into) != it.row;
         if !effects.changes.0.is_empty() || effects.rows.iter().any(is_new) {
             Arc::make_mut(&mut self.group(*id).store).commit(entry, effects).expect(IN_MEMORY);

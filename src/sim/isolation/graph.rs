@@ -1,7 +1,7 @@
 //! The dependency graph of a history, and the search for a short cycle in it.
 //!
-//! The first nodes are the transactions. A chain of further nodes stands for the times of their answers, so the real-time
-//! order needs only three edges for each transaction.
+//! The first nodes are the transactions. A chain of further nodes represents the times of their responses, so the
+//! real-time order needs only three edges per transaction.
 
 use alloc::collections::VecDeque;
 use alloc::string::String;
@@ -10,10 +10,10 @@ use alloc::{format, vec};
 
 use super::{Anomaly, Status, Transaction, report};
 
-/// How many cycles are sought. Each search takes linear time.
+/// The maximum number of cycles to search for. Each search takes linear time.
 const CYCLES_MAX: usize = 16;
 
-/// From how many transactions of the first cycle a shorter one is sought.
+/// The maximum number of a cycle's transactions from which the search for a shorter cycle starts.
 const STARTS_MAX: usize = 16;
 
 /// Why one transaction precedes another.
@@ -29,10 +29,10 @@ pub(super) enum Dependency {
     RealTime,
 }
 
-/// The edges that one search follows.
+/// The kinds of edge that one search follows.
 #[derive(Clone, Copy)]
 struct Layer {
-    /// 0 has only writes, 1 also reads, and 2 also anti-dependencies.
+    /// 0 follows write dependencies, 1 adds read dependencies, and 2 adds anti-dependencies.
     depth: u8,
     has_real_time: bool,
 }
@@ -90,11 +90,13 @@ impl Graph {
         for _ in 0..CYCLES_MAX {
             let Some(cycle) = self.short_cycle() else { return };
             report(anomalies, name(&cycle), || witness(&cycle, history));
-            cycle.iter().for_each(|(transaction, _)| self.edges[*transaction].clear());
+            for (transaction, _) in &cycle {
+                self.edges[*transaction].clear();
+            }
         }
     }
 
-    /// A cycle among the fewest kinds of edge that have one.
+    /// Finds a short cycle in the first layer that has one. Layers without real-time edges are tried first.
     fn short_cycle(&self) -> Option<Cycle> {
         self.any_cycle(Layer { depth: 2, has_real_time: true })?;
         let mut layers = (0..6).map(|rank| Layer { depth: rank % 3, has_real_time: rank >= 3 });
@@ -114,7 +116,9 @@ impl Graph {
                 followed[node] += 1;
                 is_on_path[node] = edge.is_some();
                 match edge {
-                    None => drop(path.pop()),
+                    None => {
+                        path.pop();
+                    }
                     Some((_, dependency)) if !layer.has(*dependency) => {}
                     Some(&(next, _)) if is_on_path[next] => {
                         return Some(path.into_iter().skip_while(|node| *node != next).collect());
@@ -135,16 +139,20 @@ impl Graph {
             for &(next, dependency) in &self.edges[node] {
                 if layer.has(dependency) && reached_by[next].is_none() {
                     reached_by[next] = Some((node, dependency));
+                    // A time node adds nothing to the length of a cycle, so it goes to the front.
                     if next < self.transactions { queue.push_back(next) } else { queue.push_front(next) }
                 }
             }
         }
+
         let mut cycle = Vec::new();
         let mut node = start;
         while cycle.is_empty() || node != start {
-            let edge = reached_by[node]?;
-            cycle.extend((edge.0 < self.transactions).then_some(edge));
-            node = edge.0;
+            let (previous, dependency) = reached_by[node]?;
+            if previous < self.transactions {
+                cycle.push((previous, dependency));
+            }
+            node = previous;
         }
         cycle.reverse();
         Some(cycle)

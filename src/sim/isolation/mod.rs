@@ -21,20 +21,21 @@ use core::fmt;
 
 use self::graph::{Dependency, Graph};
 
-/// What a transaction does with one key. etcd's API has no blind append, so every append follows a read.
+/// A transaction's read of one key, and its appends to it. etcd's API has no blind append, so every append follows a
+/// read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Access {
     /// The number of the key.
     pub key: u64,
     /// The list that the transaction read or compared, before its own appends.
     pub read: Vec<u64>,
-    /// Whether only a range showed that the key is absent.
+    /// Whether the key's absence was observed only through a range read.
     pub is_gap: bool,
     /// The elements that it appended. No other access has any of them.
     pub appended: Vec<u64>,
 }
 
-/// How a transaction ended.
+/// The outcome of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Status {
     /// It took effect.
@@ -50,9 +51,9 @@ pub enum Status {
 pub struct Transaction {
     /// The logical time of the request.
     pub invoked: u64,
-    /// The logical time of the answer.
+    /// The logical time of the response.
     pub returned: u64,
-    /// How it ended.
+    /// The outcome.
     pub status: Status,
     /// Its reads and appends.
     pub accesses: Vec<Access>,
@@ -64,16 +65,16 @@ impl fmt::Display for Transaction {
     }
 }
 
-/// A violation, with its proof.
+/// A violation, with its evidence.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Anomaly {
     /// Such as `G1a`, `lost-append` or `G-single-realtime`. `dkv sim shards --help` lists the names.
     pub name: &'static str,
-    /// The evidence, for people.
+    /// A human-readable description of the evidence.
     pub witness: String,
 }
 
-/// Keeps only the first anomaly of each name.
+/// Records an anomaly, unless one with the same name is already recorded.
 fn report(anomalies: &mut Vec<Anomaly>, name: &'static str, witness: impl FnOnce() -> String) {
     if anomalies.iter().all(|anomaly| anomaly.name != name) {
         anomalies.push(Anomaly { name, witness: witness() });
@@ -91,7 +92,8 @@ struct Checker<'a> {
     anomalies: Vec<Anomaly>,
 }
 
-/// Returns one anomaly of each name that it finds. It finds some cycle if any exists, but not every kind of cycle.
+/// Checks a history, and returns at most one anomaly of each name. If the dependency graph has cycles, at least one is
+/// reported, but not necessarily one of each kind.
 #[must_use]
 pub fn check(history: &[Transaction]) -> Vec<Anomaly> {
     let mut writers = BTreeMap::new();
@@ -108,13 +110,16 @@ pub fn check(history: &[Transaction]) -> Vec<Anomaly> {
             keys.entry(access.key).or_default().push((*at, access));
         }
     }
-    keys.values().for_each(|accesses| checker.check_key(accesses));
+
+    for accesses in keys.values() {
+        checker.check_key(accesses);
+    }
     checker.graph.add_real_time(history, &committed);
     checker.graph.report_cycles(history, &mut checker.anomalies);
     checker.anomalies
 }
 
-/// The list that an access leaves.
+/// The list after an access.
 fn result(access: &Access) -> Vec<u64> {
     [&access.read[..], &access.appended[..]].concat()
 }
@@ -141,7 +146,8 @@ impl Checker<'_> {
         committed
     }
 
-    fn describe(&self, (at, Access { key, read, appended, .. }): Located<'_>) -> String {
+    fn describe(&self, located: Located<'_>) -> String {
+        let (at, Access { key, read, appended, .. }) = located;
         let appended =
             if appended.is_empty() { String::new() } else { format!(" and appended {appended:?}") };
         format!("{} read key {key} as {read:?}{appended}", self.history[at])
@@ -212,7 +218,8 @@ impl Checker<'_> {
         Some(writers)
     }
 
-    /// An acknowledged append is lost if the last read of its key began later and lacks it.
+    /// Reports an acknowledged append as lost if the key's last read began after the acknowledgement and lacks the
+    /// element.
     fn check_last_read(&mut self, accesses: &[Located<'_>], writers: &[usize]) {
         let history = self.history;
         let Some(&last) = accesses.iter().max_by_key(|(at, _)| history[*at].invoked) else { return };

@@ -1,14 +1,15 @@
-//! The requests of all clients of a sharded cluster, and their checks. The simulation and `dkv torture` share them.
+//! The client workloads for a sharded cluster, and their checks. The simulation and `dkv torture` share them.
 //!
-//! A client reads some keys or a range. It then writes on condition that all it has read is unchanged. If that fails, the
-//! same request reads the keys again.
+//! A client reads some keys or a range. It then writes on condition that everything it read is unchanged. If that
+//! condition fails, the same request reads the keys again.
 //!
 //! | load | keys | write | check |
 //! |---|---|---|---|
 //! | list-append | `list/N` | appends to some of the keys, and may read further ones | [`check`] |
 //! | bank | `bank/N` | moves money between two accounts, and deletes an empty one | a range over all accounts has the total |
 //!
-//! Clients use a window of lists that slides on as they append. So lists stay short, and ranges have absent keys.
+//! Clients use a window of lists that slides forward as they append. This keeps the lists short, and leaves absent keys
+//! in the ranges.
 
 use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
@@ -27,7 +28,7 @@ const OPENING_BALANCE: u64 = 10;
 /// The window slides by one key after this many appends.
 const APPENDS_PER_KEY: u64 = 3;
 
-/// How many lists one of the final reads covers.
+/// The number of lists that each final read covers.
 const KEYS_PER_FINAL_READ: u64 = 1000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,7 +70,7 @@ impl Selection {
     }
 }
 
-/// What a client has read. Its next request may depend on it.
+/// The result of a client's read. Its next request may depend on it.
 #[derive(Clone, Debug)]
 pub struct Observation {
     selection: Selection,
@@ -108,7 +109,8 @@ impl Observation {
         self.selection.keys.iter().map(access).collect()
     }
 
-    /// The conditions that nothing has changed. A range compare covers each gap of a range.
+    /// Builds comparisons that hold if nothing that was read has changed. In a range, one comparison covers each run of
+    /// absent keys.
     fn compares(&self, random: &mut Random) -> Vec<Compare> {
         let Selection { load, ref keys, is_range } = self.selection;
         let is_absent = |key: &u64| !self.found.contains_key(key);
@@ -126,14 +128,14 @@ impl Observation {
     }
 }
 
-/// A request that is in progress.
+/// A pending request.
 #[derive(Clone, Debug)]
 pub struct Operation {
     /// The request.
     pub txn: Txn,
-    /// Its logical time.
+    /// The logical time of the request.
     pub invoked: u64,
-    /// What it reads if its compares hold, and what it reads otherwise.
+    /// The keys that it reads if its comparisons hold. `otherwise` has those that it reads if they fail.
     then: Option<Selection>,
     otherwise: Option<Selection>,
     /// The lists that it compares, with its appends.
@@ -148,7 +150,7 @@ impl Operation {
     }
 }
 
-/// How a request ended.
+/// The outcome of a request.
 #[derive(Clone, Debug)]
 pub enum Outcome {
     /// It was answered.
@@ -157,7 +159,7 @@ pub enum Outcome {
         succeeded: bool,
         /// The results of its reads, one after another.
         rows: Vec<KeyValue>,
-        /// Whether several groups took part.
+        /// Whether the transaction involved several groups.
         spans_groups: bool,
     },
     /// It had no effect and never will.
@@ -166,14 +168,14 @@ pub enum Outcome {
     Unknown,
 }
 
-/// What the clients have achieved.
+/// Counts of the clients' operations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     /// The acknowledged transactions that appended.
     pub appends: u64,
     /// The acknowledged transfers.
     pub transfers: u64,
-    /// The acknowledged writes in which several groups took part.
+    /// The acknowledged writes that involved several groups.
     pub cross_group_commits: u64,
     /// The reads of the bank's total.
     pub audits: u64,
@@ -181,16 +183,16 @@ pub struct Counts {
     pub unknown: u64,
 }
 
-/// The generator of requests, and the record of their outcomes.
+/// Generates requests and records their outcomes.
 #[derive(Clone, Debug)]
 pub struct Workload {
     random: Random,
     window: u64,
     clock: u64,
     last_element: u64,
-    /// The acknowledged elements. They determine the first key of the window.
+    /// The number of acknowledged appended elements, which determines the first key of the window.
     elements: u64,
-    /// When a client first saw an account. Every later read must find the money.
+    /// The time at which a client first saw an account. Every later read of all accounts must find the full total.
     opened: Option<u64>,
     history: Vec<Transaction>,
     anomalies: Vec<Anomaly>,
@@ -214,13 +216,13 @@ impl Workload {
         }
     }
 
-    /// What the clients have achieved so far.
+    /// The counts of the clients' operations so far.
     #[must_use]
     pub fn counts(&self) -> Counts {
         self.counts
     }
 
-    /// The transactions on lists.
+    /// The history of the list-append workload.
     #[must_use]
     pub fn history(&self) -> &[Transaction] {
         &self.history
@@ -232,7 +234,7 @@ impl Workload {
         self.clock
     }
 
-    /// Checks both loads.
+    /// Checks both workloads, and returns their anomalies.
     #[must_use]
     pub fn anomalies(&self) -> Vec<Anomaly> {
         [check(&self.history), self.anomalies.clone()].concat()
@@ -254,7 +256,7 @@ impl Workload {
         })
     }
 
-    /// Begins read number `part` of those that together cover all keys. Returns `None` after the last one.
+    /// Starts read number `part` of the final reads, which together cover all keys. Returns `None` after the last one.
     pub fn invoke_final_read(&mut self, part: u64) -> Option<Operation> {
         let Some(part) = part.checked_sub(1) else {
             return Some(self.read(Selection::range(Load::Bank, 0..ACCOUNTS)));
@@ -327,7 +329,8 @@ impl Workload {
         Operation { then: further, accesses, ..self.write(seen, ops) }
     }
 
-    /// Opens the bank if it is empty. Returns `None` if the accounts that were read allow no transfer.
+    /// Starts a transfer, or creates the accounts if a read of all of them found none. Returns `None` if the accounts
+    /// that were read allow no transfer.
     fn transfer(&mut self, seen: Observation) -> Option<Operation> {
         let set = |account, balance: u64| match (Load::Bank.key(account), balance) {
             (key, 0) => Op::Delete(Delete::new(KeyRange::One(key))),
@@ -346,7 +349,7 @@ impl Workload {
         (from != to && amount > 0).then(|| self.write(seen, ops))
     }
 
-    /// Records the outcome of a request. Returns what it has read, unless it has also written.
+    /// Records the outcome of a request. Returns what the request read, unless it also wrote.
     pub fn complete(&mut self, operation: Operation, outcome: Outcome) -> Option<Observation> {
         self.clock += 1;
         let is_read_only = operation.is_read_only();

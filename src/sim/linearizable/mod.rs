@@ -27,11 +27,11 @@
 //! A [`history`](super::history) cannot express ranges, leases, watches or reads of past revisions. Liveness
 //! is not part of linearizability.
 
-mod form;
 mod register;
 mod revisions;
 mod suggested;
 mod timeline;
+mod well_formed;
 pub mod wgl;
 
 use alloc::collections::BTreeMap;
@@ -45,59 +45,59 @@ use crate::raft::Bytes;
 use register::{KeyHistory, Register};
 use wgl::{Outcome, Stuck};
 
-/// What the store held before the first operation.
+/// The store's state before the first operation of a history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Start {
-    /// Its revision; no revision in `keys` is larger.
+    /// The store's revision. No revision in `keys` is larger.
     pub revision: u64,
-    /// Its keys.
+    /// The keys that exist.
     pub keys: BTreeMap<Bytes, Found>,
 }
 
-/// The store that never changed.
+/// The state of a new, empty store.
 impl Default for Start {
     fn default() -> Start {
         Start { revision: crate::kv::Revision::FIRST.0, keys: BTreeMap::new() }
     }
 }
 
-/// What a check found.
+/// The result of a check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use]
 pub enum Verdict {
-    /// Nothing is wrong, as far as the check can see.
+    /// The check found no violation.
     NoViolation {
-        /// How often the search tried an operation in a state.
+        /// The number of search steps. A step tries one operation in one state.
         steps: u64,
     },
-    /// The history is not linearizable, or not a history.
+    /// The history is not linearizable, or it is malformed.
     Violation(Violation),
-    /// The search for an order of one key spent its budget, and nothing else was found. This is not a
-    /// success: nobody knows whether the history is linearizable.
+    /// The check found no violation, but the search for one key reached its step limit. This is not a success: the
+    /// history may or may not be linearizable.
     Undecided {
-        /// The first such key.
+        /// The first key whose search reached the limit.
         key: Bytes,
-        /// How often the search tried an operation in a state, over all keys.
+        /// The number of search steps over all keys.
         steps: u64,
     },
 }
 
-/// Proof that a history is not linearizable.
+/// The evidence that a history is not linearizable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// Which operations show it, as positions in the history.
+    /// The indexes in the history of the operations involved.
     pub operations: Vec<usize>,
-    /// What is wrong, followed by those operations on a line each.
+    /// A description, followed by one line for each of those operations.
     pub detail: String,
 }
 
 impl Violation {
-    fn new(history: &[Operation], operations: impl IntoIterator<Item = usize>, what: &str) -> Violation {
+    fn new(history: &[Operation], operations: impl IntoIterator<Item = usize>, summary: &str) -> Violation {
         let mut of: Vec<usize> = operations.into_iter().collect();
         of.sort_unstable();
         of.dedup();
         let lines = of.iter().map(|at| format!("\n  #{at} {}", history[*at]));
-        let detail = lines.fold(String::from(what), |detail, line| detail + &line);
+        let detail = lines.fold(String::from(summary), |detail, line| detail + &line);
         Violation { operations: of, detail }
     }
 }
@@ -108,27 +108,29 @@ impl fmt::Display for Violation {
     }
 }
 
-/// Both checks. Where revisions suggest no order that explains the values of a key, the search takes at most `steps_max` steps
-/// for it; a step remembers about a hundred bytes, so that the bound is one of memory too.
+/// Runs [`check_revisions`] and [`check_values`].
+///
+/// If the order of the revisions does not explain a key's values, the search for that key takes at most `steps_max`
+/// steps. A step stores about a hundred bytes, so this also bounds memory.
 pub fn check(history: &[Operation], start: &Start, steps_max: u64) -> Verdict {
-    match form::check(history).and_then(|()| revisions::check(history, start)) {
+    match well_formed::check(history).and_then(|()| revisions::check(history, start)) {
         Ok(()) => search_keys(history, start, steps_max),
         Err(violation) => Verdict::Violation(violation),
     }
 }
 
-/// Whether the revisions that clients saw fit together; the module `revisions` says how that is judged.
+/// Checks that the revisions that clients observed are consistent. The module `revisions` lists the rules.
 ///
 /// # Errors
 ///
-/// What does not fit.
+/// The first violation found.
 pub fn check_revisions(history: &[Operation], start: &Start) -> Result<(), Violation> {
-    form::check(history).and_then(|()| revisions::check(history, start))
+    well_formed::check(history).and_then(|()| revisions::check(history, start))
 }
 
-/// Whether the values that clients saw can be explained key by key, in at most `steps_max` steps for each.
+/// Checks that the operations on each key are linearizable, in at most `steps_max` search steps per key.
 pub fn check_values(history: &[Operation], start: &Start, steps_max: u64) -> Verdict {
-    match form::check(history) {
+    match well_formed::check(history) {
         Ok(()) => search_keys(history, start, steps_max),
         Err(violation) => Verdict::Violation(violation),
     }
@@ -184,9 +186,9 @@ fn explain(
         (Some(_), Some(value)) => format!("{value:?}"),
         (Some(_), None) => String::from("a value that no client read"),
     };
-    let what = format!(
+    let summary = format!(
         "no order of the operations on {key:?} explains their values: the longest valid order has \
          {linearized} operations, ends with {last:?} and leaves {state}; none of {next:?} can come next"
     );
-    Violation::new(history, last.iter().chain(&next).copied(), &what)
+    Violation::new(history, last.iter().chain(&next).copied(), &summary)
 }

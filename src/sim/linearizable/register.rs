@@ -21,53 +21,57 @@ use super::wgl::{Model, Timed};
 use crate::raft::Bytes;
 use crate::sim::history::{Call, Doing, Found, Operation, Return};
 
-/// A value by number, or nothing.
+/// The number of the register's value, or `None` if the key is absent.
 pub(super) type State = Option<u32>;
 
-/// The values that nobody ever saw.
+/// The number shared by all values that were never read or compared.
 const UNSEEN: u32 = 0;
 
 /// A register that may be empty.
 pub(super) struct Register;
 
-/// What a call does and shows of a key: either of the branches, none if it cannot be.
+/// A call's possible effects on one key. A completed call has one branch, and a call with an unknown outcome has up to
+/// two. An access without a branch is impossible in every state.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Access([Option<Branch>; 2]);
 
 impl Access {
-    /// Whether it may leave something else than it found: not who deletes what is not there.
+    /// Whether the access may change the register. Deleting a key that is known to be absent does not.
     pub(super) fn may_change(&self) -> bool {
-        self.0.iter().flatten().any(|branch| branch.sets.is_some_and(|set| branch.when != When::Is(set)))
+        self.0
+            .iter()
+            .flatten()
+            .any(|branch| branch.sets.is_some_and(|set| branch.precondition != Precondition::Is(set)))
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Branch {
-    when: When,
-    /// What the register holds after it, if it was written.
+    precondition: Precondition,
+    /// The state after the branch, if the branch writes the key.
     sets: Option<State>,
 }
 
-/// What the register held before.
+/// A precondition on the register's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum When {
+enum Precondition {
     Any,
     Is(State),
     IsNot(State),
 }
 
-impl When {
+impl Precondition {
     fn holds(self, state: State) -> bool {
         match self {
-            When::Any => true,
-            When::Is(value) => state == value,
-            When::IsNot(value) => state != value,
+            Precondition::Any => true,
+            Precondition::Is(value) => state == value,
+            Precondition::IsNot(value) => state != value,
         }
     }
 
-    /// This, and `value` was there; nothing if both cannot be.
-    fn and_is(self, value: State) -> Option<When> {
-        self.holds(value).then_some(When::Is(value))
+    /// Adds the condition that the register holds `value`. Returns `None` if the two conditions contradict each other.
+    fn and_is(self, value: State) -> Option<Precondition> {
+        self.holds(value).then_some(Precondition::Is(value))
     }
 }
 
@@ -76,25 +80,25 @@ impl Model for Register {
     type Operation = Access;
 
     fn step(&self, state: &State, access: &Access) -> impl Iterator<Item = State> {
-        let allowed = access.0.iter().flatten().filter(|branch| branch.when.holds(*state));
+        let allowed = access.0.iter().flatten().filter(|branch| branch.precondition.holds(*state));
         allowed.map(|branch| branch.sets.unwrap_or(*state))
     }
 }
 
-/// The history of a key.
+/// The projection of a history onto one key.
 pub(super) struct KeyHistory<'a> {
-    /// What happened, if it says or does anything.
+    /// The operations that observe or may change the key.
     pub(super) accesses: Vec<Timed<Access>>,
-    /// Where each of them comes from in the whole history.
+    /// The index of each access in the full history.
     pub(super) origins: Vec<usize>,
-    /// What the register holds at first.
+    /// The register's initial state.
     pub(super) start: State,
     numbers: BTreeMap<&'a Bytes, u32>,
 }
 
 impl<'a> KeyHistory<'a> {
-    /// What `history` says about `key`, to which the operations in `touching` refer, if it held `start` at
-    /// first.
+    /// Projects `history` onto `key`, whose initial value is `start`. `touching` holds the indexes of the operations
+    /// that use the key.
     pub(super) fn new(
         history: &'a [Operation],
         touching: &[usize],
@@ -119,7 +123,7 @@ impl<'a> KeyHistory<'a> {
         of_key
     }
 
-    /// The value that a state stands for, if it is one that was seen.
+    /// The value that a state represents, if it was ever read or compared.
     pub(super) fn value(&self, state: State) -> Option<&'a Bytes> {
         self.numbers.iter().find(|(_, number)| Some(**number) == state).map(|(value, _)| *value)
     }
@@ -128,13 +132,13 @@ impl<'a> KeyHistory<'a> {
         self.numbers.get(value).copied().unwrap_or(UNSEEN)
     }
 
-    /// What an operation is to the key; nothing if it neither shows nor changes anything.
+    /// Reduces an operation to its access of `key`. Returns `None` if it neither observes nor changes the key.
     fn access(&self, operation: &Operation, key: &Bytes) -> Option<Access> {
         let call = &operation.call;
         if let Some((_, answer)) = &operation.returned {
             let branch = self.branch(call, answer.succeeded, Some(answer), key);
-            let is_silent = branch == Some(Branch { when: When::Any, sets: None });
-            return (!is_silent).then_some(Access([branch, None]));
+            let is_irrelevant = branch == Some(Branch { precondition: Precondition::Any, sets: None });
+            return (!is_irrelevant).then_some(Access([branch, None]));
         }
         let branch =
             |succeeded| self.branch(call, succeeded, None, key).filter(|branch| branch.sets.is_some());
@@ -142,14 +146,15 @@ impl<'a> KeyHistory<'a> {
         branches.iter().any(Option::is_some).then_some(Access(branches))
     }
 
-    /// What a call is to the key if it took this branch; nothing if it cannot have.
+    /// Reduces one branch of a call to its precondition and effect on `key`. Returns `None` if the call cannot have
+    /// taken this branch.
     fn branch(&self, call: &Call, succeeded: bool, answer: Option<&Return>, key: &Bytes) -> Option<Branch> {
-        let mut when = self.compared(call, succeeded, key)?;
+        let mut precondition = self.compared(call, succeeded, key)?;
         let mut sets: Option<State> = None;
-        let mut founds = answer.map(|answer| answer.found.iter());
+        let mut results = answer.map(|answer| answer.found.iter());
         for step in call.steps(succeeded) {
-            let found = match (step, &mut founds) {
-                (Doing::Get(_), Some(founds)) => founds.next(),
+            let found = match (step, &mut results) {
+                (Doing::Get(_), Some(results)) => results.next(),
                 _ => None,
             };
             match step {
@@ -161,17 +166,18 @@ impl<'a> KeyHistory<'a> {
                     match sets {
                         Some(own) if own != found => return None,
                         Some(_) => {}
-                        None => when = when.and_is(found)?,
+                        None => precondition = precondition.and_is(found)?,
                     }
                 }
                 Doing::Put(..) | Doing::Delete(_) | Doing::Get(_) => {}
             }
         }
-        Some(Branch { when, sets })
+        Some(Branch { precondition, sets })
     }
 
-    /// What the outcome of the compares says about the key; nothing if it cannot be.
-    fn compared(&self, call: &Call, succeeded: bool, key: &Bytes) -> Option<When> {
+    /// The precondition on `key` that follows from the result of the comparisons. Returns `None` if that result is
+    /// impossible.
+    fn compared(&self, call: &Call, succeeded: bool, key: &Bytes) -> Option<Precondition> {
         let compares = call.compares();
         let mut values = compares
             .iter()
@@ -180,18 +186,18 @@ impl<'a> KeyHistory<'a> {
         let first = values.next();
         let is_one_value = values.all(|value| Some(value) == first);
         match (succeeded, first) {
-            (true, None) => Some(When::Any),
-            (true, Some(value)) => is_one_value.then_some(When::Is(value)),
-            (false, _) if compares.is_empty() => matches!(call, Call::Read(_)).then_some(When::Any),
+            (true, None) => Some(Precondition::Any),
+            (true, Some(value)) => is_one_value.then_some(Precondition::Is(value)),
+            (false, _) if compares.is_empty() => matches!(call, Call::Read(_)).then_some(Precondition::Any),
             (false, Some(value)) if is_one_value && compares.iter().all(|(on, _)| on == key) => {
-                Some(When::IsNot(value))
+                Some(Precondition::IsNot(value))
             }
-            (false, _) => Some(When::Any),
+            (false, _) => Some(Precondition::Any),
         }
     }
 }
 
-/// The values that an operation compares `key` with or found in it.
+/// The values that an operation compared `key` with or read from it.
 fn seen_values<'a>(operation: &'a Operation, key: &Bytes) -> impl Iterator<Item = &'a Bytes> {
     let compared = operation.call.compares().iter().filter(move |(on, _)| on == key);
     let found: &[(Bytes, Option<Found>)] = match &operation.returned {

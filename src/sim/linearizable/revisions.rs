@@ -31,108 +31,111 @@ use alloc::format;
 use alloc::vec;
 use alloc::vec::Vec;
 
-use super::timeline::{self, LeftOver, Mark, Misfit, Owned, Timeline, Walk, What};
+use super::timeline::{self, Fact, FactKind, Inconsistency, Owned, Timeline, Unresolved, Walk};
 use super::{Start, Violation};
 use crate::raft::Bytes;
 use crate::sim::history::{Doing, Found, Operation, Return};
 
-/// What an operation is to the revisions.
+/// An operation's relation to the sequence of revisions.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Role {
-    /// It changed a key and owns this revision.
+    /// The operation changed a key, and owns this revision.
     Change(u64),
-    /// It looked at the store at this revision and changed nothing.
-    Look(u64),
-    /// It deleted keys at this revision, or they did not exist: one of the above.
-    PerhapsChange(u64),
-    /// A read past the log.
-    Unplaced,
-    /// A write that never returned and of which nothing was seen. It may have changed something or not.
-    LeftOver,
+    /// The operation observed this revision, and changed nothing.
+    NoOp(u64),
+    /// The operation deleted keys that may not have existed. It either owns this revision or only observed it.
+    MaybeChange(u64),
+    /// A linearizable read, whose response has no revision.
+    Read,
+    /// An operation without a response, none of whose values were read. It may or may not have taken effect.
+    Unresolved,
 }
 
 impl Role {
     fn revision(self) -> Option<u64> {
         match self {
-            Role::Change(at) | Role::Look(at) | Role::PerhapsChange(at) => Some(at),
-            Role::Unplaced | Role::LeftOver => None,
+            Role::Change(at) | Role::NoOp(at) | Role::MaybeChange(at) => Some(at),
+            Role::Read | Role::Unresolved => None,
         }
     }
 }
 
-/// A revision that the store had reached, and the operation that showed it; none at the start.
+/// A revision that the store reached, and the operation that proves it. The starting revision has no operation.
 type Reached = (u64, Option<usize>);
 
-struct Ledger<'a> {
+struct Checker<'a> {
     history: &'a [Operation],
     start: &'a Start,
-    /// Calls and returns in order of time: when, which operation, whether it is the return.
-    moments: Vec<(u64, usize, bool)>,
+    /// The calls and returns in time order, as (time, operation, whether it is the return).
+    events: Vec<(u64, usize, bool)>,
     roles: Vec<Role>,
-    /// Which list was taken, of what is not left over.
+    /// Whether each operation took its `then` branch. It is meaningless for an unresolved operation.
     succeeded: Vec<bool>,
-    /// For a key and a value: the only operation that puts it, and in which list.
+    /// For each key and value, the only operation that puts it, and whether the put is in the `then` branch.
     sources: BTreeMap<(&'a Bytes, &'a Bytes), (usize, bool)>,
 }
 
-/// Finds what does not fit.
+/// Checks the revisions of a well-formed history.
 pub(super) fn check(history: &[Operation], start: &Start) -> Result<(), Violation> {
-    let mut ledger = Ledger::new(history, start)?;
-    ledger.place_what_was_seen()?;
-    // Every further round knows of one delete more whether it changed something.
-    while !ledger.is_consistent()? {}
+    let mut checker = Checker::new(history, start)?;
+    checker.place_read_values()?;
+    // Each repetition resolves at least one more delete, so the loop ends.
+    while !checker.run_pass()? {}
     Ok(())
 }
 
-impl<'a> Ledger<'a> {
-    fn new(history: &'a [Operation], start: &'a Start) -> Result<Ledger<'a>, Violation> {
-        let mut moments = Vec::with_capacity(2 * history.len());
+impl<'a> Checker<'a> {
+    fn new(history: &'a [Operation], start: &'a Start) -> Result<Checker<'a>, Violation> {
+        let mut events = Vec::with_capacity(2 * history.len());
         let mut sources = BTreeMap::new();
         for (at, Operation { call, invoked, returned }) in history.iter().enumerate() {
-            moments.push((*invoked, at, false));
-            moments.extend(returned.iter().map(|(time, _)| (*time, at, true)));
-            for (step, list) in
-                [true, false].iter().flat_map(|list| call.steps(*list).map(|step| (step, *list)))
+            events.push((*invoked, at, false));
+            if let Some((time, _)) = returned {
+                events.push((*time, at, true));
+            }
+            for (step, branch) in
+                [true, false].iter().flat_map(|branch| call.steps(*branch).map(|step| (step, *branch)))
             {
                 let Doing::Put(key, value) = step else { continue };
-                if let Some((other, _)) = sources.insert((key, value), (at, list)) {
-                    let what = format!("malformed history: {key:?}={value:?} is put twice");
-                    return Err(Violation::new(history, [other, at], &what));
+                if let Some((other, _)) = sources.insert((key, value), (at, branch)) {
+                    let detail = format!("malformed history: {key:?}={value:?} is put twice");
+                    return Err(Violation::new(history, [other, at], &detail));
                 }
             }
         }
-        moments.sort_unstable();
-        let mut ledger =
-            Ledger { history, start, moments, roles: Vec::new(), succeeded: Vec::new(), sources };
+
+        events.sort_unstable();
+        let mut checker =
+            Checker { history, start, events, roles: Vec::new(), succeeded: Vec::new(), sources };
         for (at, operation) in history.iter().enumerate() {
             let role =
-                operation.returned.as_ref().map_or(Role::LeftOver, |(_, answer)| role(operation, answer));
-            ledger.roles.push(role);
-            ledger.succeeded.push(operation.returned.as_ref().is_some_and(|(_, answer)| answer.succeeded));
+                operation.returned.as_ref().map_or(Role::Unresolved, |(_, answer)| role(operation, answer));
+            checker.roles.push(role);
+            checker.succeeded.push(operation.returned.as_ref().is_some_and(|(_, answer)| answer.succeeded));
             let earliest = start.revision + u64::from(matches!(role, Role::Change(_)));
             if let Some(revision) = role.revision().filter(|revision| *revision < earliest) {
-                let what = format!(
+                let detail = format!(
                     "revision {revision} is too old for a history that starts at revision {}",
                     start.revision
                 );
-                return Err(Violation::new(history, [at], &what));
+                return Err(Violation::new(history, [at], &detail));
             }
         }
-        Ok(ledger)
+        Ok(checker)
     }
 
-    /// Whether nothing is wrong; not yet if more has become known than was looked at.
-    fn is_consistent(&mut self) -> Result<bool, Violation> {
+    /// Runs one pass of the checks. Returns `false` if the pass resolved deletes in a way that requires another pass.
+    fn run_pass(&mut self) -> Result<bool, Violation> {
         let owned = self.owned()?;
         let floors = self.floors();
-        let left_over = self.left_over(&floors);
+        let unresolved = self.unresolved(&floors);
         let mut timelines = BTreeMap::new();
         let mut all = Walk::default();
-        for (key, marks) in self.marks(&owned, &floors) {
-            let nobody = LeftOver::default();
-            let left_over = left_over.get(key).unwrap_or(&nobody);
-            let walk = timeline::walk(&owned, left_over, self.start.keys.get(key), marks);
-            let walk = walk.map_err(|Misfit { operations, detail }| {
+        for (key, facts) in self.facts(&owned, &floors) {
+            let none = Unresolved::default();
+            let unresolved = unresolved.get(key).unwrap_or(&none);
+            let walk = timeline::walk(&owned, unresolved, self.start.keys.get(key), facts);
+            let walk = walk.map_err(|Inconsistency { operations, detail }| {
                 self.violation(operations, &format!("key {key:?} is inconsistent: {detail}"))
             })?;
             timelines.insert(key, walk.timeline);
@@ -140,9 +143,10 @@ impl<'a> Ledger<'a> {
             all.forced.extend(walk.forced);
             all.held.extend(walk.held);
         }
+
         let claims: BTreeSet<u64> = all.claims.into_iter().collect();
         all.held.sort_unstable();
-        if self.settle_deletes(all.forced, &claims, &all.held, left_over.is_empty())? {
+        if self.resolve_deletes(all.forced, &claims, &all.held, unresolved.is_empty())? {
             return Ok(false);
         }
         self.check_failures(&all.held)?;
@@ -151,36 +155,37 @@ impl<'a> Ledger<'a> {
         Ok(true)
     }
 
-    fn violation(&self, operations: impl IntoIterator<Item = usize>, what: &str) -> Violation {
-        Violation::new(self.history, operations, what)
+    fn violation(&self, operations: impl IntoIterator<Item = usize>, detail: &str) -> Violation {
+        Violation::new(self.history, operations, detail)
     }
 
-    /// Compares what was read with the puts it is from, and gives revisions to those that never returned.
-    fn place_what_was_seen(&mut self) -> Result<(), Violation> {
-        for (reader, key, found) in seen(self.history) {
+    /// Matches each value that was read with its put. This gives a revision to a put that has no response.
+    fn place_read_values(&mut self) -> Result<(), Violation> {
+        for (reader, key, found) in values_read(self.history) {
             let Found { value, mod_revision, .. } = found;
             if *mod_revision <= self.start.revision {
-                continue; // The walk compares it with the start.
+                // The value predates the history. `timeline::walk` compares it with the initial state.
+                continue;
             }
-            let Some((writer, list)) = self.sources.get(&(key, value)).copied() else {
+            let Some((writer, branch)) = self.sources.get(&(key, value)).copied() else {
                 return Err(self.violation([reader], &format!("{key:?}={value:?} was never put")));
             };
-            let at_first = self.start.keys.get(key);
-            let what = match self.roles[writer] {
-                _ if at_first.is_some_and(|found| found.value == *value) => {
+            let initial = self.start.keys.get(key);
+            let detail = match self.roles[writer] {
+                _ if initial.is_some_and(|found| found.value == *value) => {
                     "that value was put before the history began"
                 }
-                Role::LeftOver => {
+                Role::Unresolved => {
                     self.roles[writer] = Role::Change(*mod_revision);
-                    self.succeeded[writer] = list;
+                    self.succeeded[writer] = branch;
                     continue;
                 }
-                _ if self.succeeded[writer] != list => "its put is in the branch that was not taken",
+                _ if self.succeeded[writer] != branch => "its put is in the branch that was not taken",
                 Role::Change(own) if own == *mod_revision => continue,
                 _ => "its put is at another revision",
             };
-            let what = format!("{key:?} was read as {found}, but {what}");
-            return Err(self.violation([writer, reader], &what));
+            let detail = format!("{key:?} was read as {found}, but {detail}");
+            return Err(self.violation([writer, reader], &detail));
         }
         Ok(())
     }
@@ -194,18 +199,18 @@ impl<'a> Ledger<'a> {
         }
         owners.sort_unstable();
         if let Some(pair) = owners.windows(2).find(|pair| pair[0].0 == pair[1].0) {
-            let what = format!("two changes have revision {}", pair[0].0);
-            return Err(self.violation([pair[0].1, pair[1].1], &what));
+            let detail = format!("two changes have revision {}", pair[0].0);
+            return Err(self.violation([pair[0].1, pair[1].1], &detail));
         }
         Ok(Owned::new(self.start.revision, owners.into_iter().map(|(revision, _)| revision).collect()))
     }
 
-    /// For every operation, the highest revision that is known to have been reached before it was invoked,
-    /// reads past the log not considered.
+    /// Returns each operation's floor: the highest revision in a response that preceded its call. Reads without a
+    /// revision are ignored.
     fn floors(&self) -> Vec<u64> {
         let mut floors = vec![0; self.history.len()];
         let mut reached = self.start.revision;
-        for (_, at, is_return) in &self.moments {
+        for (_, at, is_return) in &self.events {
             if *is_return {
                 reached = reached.max(self.roles[*at].revision().unwrap_or(0));
             } else {
@@ -215,130 +220,134 @@ impl<'a> Ledger<'a> {
         floors
     }
 
-    fn left_over(&self, floors: &[u64]) -> BTreeMap<&'a Bytes, LeftOver> {
-        let mut left_over: BTreeMap<&Bytes, LeftOver> = BTreeMap::new();
-        let calls = self.moments.iter().filter(|(_, at, _)| self.roles[*at] == Role::LeftOver);
+    fn unresolved(&self, floors: &[u64]) -> BTreeMap<&'a Bytes, Unresolved> {
+        let mut unresolved: BTreeMap<&Bytes, Unresolved> = BTreeMap::new();
+        let calls = self.events.iter().filter(|(_, at, _)| self.roles[*at] == Role::Unresolved);
         for (invoked, at, _) in calls {
             let mut put = BTreeSet::new();
             let mut deleted = BTreeSet::new();
-            for step in self.steps_that_may_be(*at) {
+            for step in self.possible_steps(*at) {
                 match step {
                     Doing::Put(key, _) => put.insert(key),
                     Doing::Delete(key) => deleted.insert(key),
                     Doing::Get(_) => false,
                 };
             }
-            // In order of invocation, so the floors are in ascending order.
-            put.into_iter().for_each(|key| left_over.entry(key).or_default().putters.push(floors[*at]));
+            // The calls are in time order, so the floors are pushed in ascending order.
+            for key in put {
+                unresolved.entry(key).or_default().put_floors.push(floors[*at]);
+            }
             for key in deleted {
-                let of_key = left_over.entry(key).or_default();
-                of_key.deleters.push(floors[*at]);
-                of_key.deleter_invoked.get_or_insert(*invoked);
+                let of_key = unresolved.entry(key).or_default();
+                of_key.delete_floors.push(floors[*at]);
+                of_key.first_delete_invoked.get_or_insert(*invoked);
             }
         }
-        left_over
+        unresolved
     }
 
-    /// The steps of both lists of an operation of unknown outcome. Not of one that it cannot have taken: it
-    /// compares with nothing, or with a value that nobody puts.
-    fn steps_that_may_be(&self, at: usize) -> impl Iterator<Item = Doing<'a>> {
+    /// The steps that an operation with an unknown outcome may have run. `then` is impossible if it needs a value that
+    /// was never put, and `otherwise` is impossible without comparisons.
+    fn possible_steps(&self, at: usize) -> impl Iterator<Item = Doing<'a>> {
         let call = &self.history[at].call;
-        let is_there = |(key, value): &(Bytes, Option<Bytes>)| {
+        let may_exist = |(key, value): &(Bytes, Option<Bytes>)| {
             let Some(value) = value else { return true };
-            let at_first = self.start.keys.get(key);
-            at_first.is_some_and(|found| found.value == *value) || self.sources.contains_key(&(key, value))
+            let initial = self.start.keys.get(key);
+            initial.is_some_and(|found| found.value == *value) || self.sources.contains_key(&(key, value))
         };
-        let may_hold = call.compares().iter().all(is_there);
+        let may_hold = call.compares().iter().all(may_exist);
         let may_fail = !call.compares().is_empty();
-        let steps = |list, may_be: bool| may_be.then(|| call.steps(list)).into_iter().flatten();
+        let steps = |branch, is_possible: bool| is_possible.then(|| call.steps(branch)).into_iter().flatten();
         steps(true, may_hold).chain(steps(false, may_fail))
     }
 
     fn may_change(&self, at: usize) -> bool {
-        self.steps_that_may_be(at).any(|step| !matches!(step, Doing::Get(_)))
+        self.possible_steps(at).any(|step| !matches!(step, Doing::Get(_)))
     }
 
-    /// What is known about every key.
-    fn marks(&self, owned: &Owned, floors: &[u64]) -> BTreeMap<&'a Bytes, Vec<Mark<'a>>> {
-        let mut marks: BTreeMap<&Bytes, Vec<Mark<'_>>> = BTreeMap::new();
+    /// Collects the facts that the history states about each key.
+    fn facts(&self, owned: &Owned, floors: &[u64]) -> BTreeMap<&'a Bytes, Vec<Fact<'a>>> {
+        let mut facts: BTreeMap<&Bytes, Vec<Fact<'_>>> = BTreeMap::new();
         for (by, operation) in self.history.iter().enumerate() {
             for key in operation.call.keys() {
-                marks.entry(key).or_default();
+                facts.entry(key).or_default();
             }
-            let mut mark = |key: &'a Bytes, revision, what| {
-                marks.entry(key).or_default().push(Mark { revision, what, by });
+            let mut add = |key: &'a Bytes, revision, kind| {
+                facts.entry(key).or_default().push(Fact { revision, kind, by });
             };
             let role = self.roles[by];
             let Some(own) = role.revision() else {
-                for (key, found) in founds(operation) {
-                    // It held at its own revision, wherever the read was.
+                for (key, found) in read_results(operation) {
+                    // Whatever revision the read saw, the value was current at the revision of its put.
                     if let Some(found) = found {
-                        mark(key, found.mod_revision.max(self.start.revision), What::Present(found));
+                        add(key, found.mod_revision.max(self.start.revision), FactKind::Present(found));
                     }
                 }
                 continue;
             };
-            // The state that it found is that before its change. For a delete that may have changed nothing
-            // take the state after it: keys that it did not delete are the same, and of those that it did
-            // delete it can only have said that they did not exist, or it would be known for a change.
+
+            // A change observes the revision before its own. A delete that may be a no-op is treated as observing its
+            // own revision. That is sound: the keys that it did not delete are unchanged, and it can only have reported
+            // the deleted ones as absent, or it would be a known change.
             let base = if matches!(role, Role::Change(_)) { own - 1 } else { own };
-            let is_perhaps = matches!(role, Role::PerhapsChange(_));
+            let is_maybe_change = matches!(role, Role::MaybeChange(_));
             let succeeded = self.succeeded[by];
             let deletes = |key| operation.call.steps(succeeded).any(|step| step == Doing::Delete(key));
             for (key, value) in operation.call.compares() {
                 match value {
                     Some(value) if succeeded => {
-                        mark(key, base, What::Is(value, self.floor_of(key, value, floors)))
+                        add(key, base, FactKind::Equals(value, self.floor_of(key, value, floors)))
                     }
-                    None if succeeded => mark(key, base, What::Absent),
-                    _ if is_perhaps && deletes(key) => {}
-                    value => mark(key, base, What::PerhapsIsNot(value.as_ref())),
+                    None if succeeded => add(key, base, FactKind::Absent),
+                    _ if is_maybe_change && deletes(key) => {}
+                    value => add(key, base, FactKind::MaybeDiffers(value.as_ref())),
                 }
             }
-            let mut founds = founds(operation);
+
+            let mut results = read_results(operation);
             let mut written: Vec<&Bytes> = Vec::new();
             for step in operation.call.steps(succeeded) {
                 match step {
-                    Doing::Put(key, value) => mark(key, own, What::Put(value)),
-                    Doing::Delete(key) if base < own => mark(key, own, What::Delete),
-                    Doing::Delete(key) if is_perhaps && floors[by] < own && owned.is_gap(own) => {
-                        mark(key, own, What::PerhapsDelete);
+                    Doing::Put(key, value) => add(key, own, FactKind::Put(value)),
+                    Doing::Delete(key) if base < own => add(key, own, FactKind::Delete),
+                    Doing::Delete(key) if is_maybe_change && floors[by] < own && owned.is_gap(own) => {
+                        add(key, own, FactKind::MaybeDelete);
                     }
-                    Doing::Delete(key) => mark(key, own, What::Absent),
-                    Doing::Get(key) => match founds.next() {
-                        Some((_, Some(found))) => {
-                            mark(key, if written.contains(&key) { own } else { base }, What::Present(found));
+                    Doing::Delete(key) => add(key, own, FactKind::Absent),
+                    Doing::Get(key) => {
+                        // A get observes the transaction's own earlier writes.
+                        let revision = if written.contains(&key) { own } else { base };
+                        if let Some((_, found)) = results.next() {
+                            add(key, revision, found.as_ref().map_or(FactKind::Absent, FactKind::Present));
                         }
-                        Some((_, None)) => {
-                            mark(key, if written.contains(&key) { own } else { base }, What::Absent)
-                        }
-                        None => {}
-                    },
+                    }
                 }
                 if !matches!(step, Doing::Get(_)) {
                     written.push(step.key());
                 }
             }
         }
-        marks
+        facts
     }
 
-    /// The floor of the write that puts this value, if that is left over.
+    /// The floor of the write that puts this value, if that write is unresolved.
     fn floor_of(&self, key: &'a Bytes, value: &'a Bytes, floors: &[u64]) -> Option<u64> {
         let (writer, _) = *self.sources.get(&(key, value))?;
-        (self.roles[writer] == Role::LeftOver).then(|| floors[writer])
+        (self.roles[writer] == Role::Unresolved).then(|| floors[writer])
     }
 
-    /// Finds out which deletes were changes. If a key went missing at a revision and only deletes explain it,
-    /// one of them is its owner: one that explains all keys that did, and of several one that must be a
-    /// change, else the first to be invoked, since to be the owner is to be after all that returned before. If
-    /// there are writes of unknown outcome, one of several that need not is no better than another, as it may
-    /// yet explain what they now seem to; that is left open. Other deletes at that revision, and those at one that
-    /// no delete can own, changed nothing.
+    /// Decides which of the deletes that may be no-ops were changes.
     ///
-    /// Whether that is worth another walk: it is for an operation of which one of several compares failed,
-    /// since it is now known which state they saw.
-    fn settle_deletes(
+    /// If only such deletes explain why keys disappeared at a revision, one of them owns it. The owner must explain all
+    /// of those keys. Among several candidates, one that must be a change is preferred. Otherwise the earliest call is
+    /// chosen, because the owner must follow every operation that returned before its call. That free choice is not
+    /// made if the history has unresolved writes, which may explain the same facts.
+    ///
+    /// The other deletes at an owned revision were no-ops, and so were those at a revision that no delete can own.
+    ///
+    /// Returns whether another pass is needed. It is if a decided delete reported that one of several comparisons
+    /// failed, because the state that they observed has become known.
+    fn resolve_deletes(
         &mut self,
         mut forced: Vec<(u64, Vec<usize>)>,
         claims: &BTreeSet<u64>,
@@ -350,51 +359,53 @@ impl<'a> Ledger<'a> {
         for same in forced.chunk_by(|one, other| one.0 == other.0) {
             let (revision, deletes) = &same[0];
             let explains_all = |at: &usize| same.iter().all(|(_, deletes)| deletes.contains(at));
-            let able: Vec<usize> = deletes.iter().copied().filter(explains_all).collect();
+            let candidates: Vec<usize> = deletes.iter().copied().filter(explains_all).collect();
             let must = |at: usize| self.must_change(at, held);
-            let Some(owner) = able.iter().copied().min_by_key(|at| (!must(*at), self.history[*at].invoked))
+            let Some(owner) =
+                candidates.iter().copied().min_by_key(|at| (!must(*at), self.history[*at].invoked))
             else {
-                let what = format!("two changes have revision {revision}");
+                let detail = format!("two changes have revision {revision}");
                 return Err(
-                    self.violation(same.iter().flat_map(|(_, deletes)| deletes.iter().copied()), &what)
+                    self.violation(same.iter().flat_map(|(_, deletes)| deletes.iter().copied()), &detail)
                 );
             };
-            if is_all_known || able.len() == 1 || must(owner) {
+            if is_all_known || candidates.len() == 1 || must(owner) {
                 owners.insert(*revision, owner);
             }
         }
-        let mut is_worth_a_walk = false;
+
+        let mut needs_another_pass = false;
         for at in 0..self.roles.len() {
-            let Role::PerhapsChange(own) = self.roles[at] else { continue };
+            let Role::MaybeChange(own) = self.roles[at] else { continue };
             self.roles[at] = match owners.get(&own) {
                 Some(owner) if *owner == at => Role::Change(own),
                 None if claims.contains(&own) => continue,
-                _ => Role::Look(own),
+                _ => Role::NoOp(own),
             };
-            is_worth_a_walk |= !self.succeeded[at] && self.history[at].call.compares().len() > 1;
+            needs_another_pass |= !self.succeeded[at] && self.history[at].call.compares().len() > 1;
         }
-        Ok(is_worth_a_walk)
+        Ok(needs_another_pass)
     }
 
-    /// Whether a delete must have been a change because one of its compares failed: all others held, and
-    /// those of keys that it deletes hold if it found nothing to delete.
+    /// Whether a delete must be a change to explain its failed comparison. That is so if it expects some of the keys
+    /// that it deletes to be absent, and all its other comparisons held. One of those keys must then have existed.
     fn must_change(&self, at: usize, held: &[usize]) -> bool {
         let held = held.partition_point(|by| *by <= at) - held.partition_point(|by| *by < at);
-        let missing = self.compares_missing(at);
+        let missing = self.absence_compares(at);
         missing > 0 && missing + held == self.history[at].call.compares().len()
     }
 
-    /// How many compares of an operation that was told that one failed ask that a key be missing that it then
-    /// deletes.
-    fn compares_missing(&self, at: usize) -> usize {
+    /// For a transaction whose comparisons failed, counts those that expect a key to be absent which the transaction
+    /// then deletes.
+    fn absence_compares(&self, at: usize) -> usize {
         let Operation { call, .. } = &self.history[at];
         let deletes = |key| call.steps(false).any(|step| step == Doing::Delete(key));
         let missing = call.compares().iter().filter(|(key, value)| value.is_none() && deletes(key));
         if self.succeeded[at] { 0 } else { missing.count() }
     }
 
-    /// Whether every operation that was told that a compare failed had one that may have; `held` names the
-    /// operation of each compare that did not, in ascending order.
+    /// Checks that each transaction that reported a failed comparison has one that may have failed. `held` is sorted,
+    /// and lists an operation once for each of its comparisons that certainly held.
     fn check_failures(&self, held: &[usize]) -> Result<(), Violation> {
         for same in held.chunk_by(|one, other| one == other) {
             let at = same[0];
@@ -408,14 +419,13 @@ impl<'a> Ledger<'a> {
         Ok(())
     }
 
-    /// Whether revisions follow real time; finds the highest revision that was reached, and for every
-    /// operation the highest before it was invoked.
+    /// Checks that the revisions respect real time. Returns the highest revision reached, and each operation's floor
+    /// with reads taken into account.
     ///
-    /// Reads past the log are put, in order of invocation, at the least revision at which all that they saw
-    /// held and which is not smaller than that of anything that returned before. That is all there is to
-    /// try: a read bounds others only from below, by its own revision, so a smaller one leaves every other
-    /// operation at least as much; and by induction along the calls no assignment has a smaller one, since
-    /// the operations that bound a read from below were invoked before it.
+    /// In call order, each read without a revision is placed at the lowest revision that is at least its floor and at
+    /// which its whole result held. This greedy choice is complete. A read only bounds later operations from below, so
+    /// a lower revision never rules out more. The read's own bounds come from earlier calls, so by induction no valid
+    /// placement is lower.
     fn check_order(
         &self,
         timelines: &BTreeMap<&'a Bytes, Timeline>,
@@ -424,7 +434,7 @@ impl<'a> Ledger<'a> {
         let mut placed: Vec<u64> = self.roles.iter().map(|role| role.revision().unwrap_or(0)).collect();
         let mut floor: Reached = (self.start.revision, None);
         let mut highest = floor;
-        for (_, at, is_return) in self.moments.iter().copied() {
+        for (_, at, is_return) in self.events.iter().copied() {
             if is_return {
                 floor = floor.max((placed[at], Some(at)));
                 continue;
@@ -433,29 +443,29 @@ impl<'a> Ledger<'a> {
             let role = self.roles[at];
             let is_after = match role {
                 Role::Change(own) => floor.0 < own,
-                Role::Look(own) | Role::PerhapsChange(own) => floor.0 <= own,
-                Role::Unplaced => {
-                    placed[at] = self.least(at, floor, timelines)?;
+                Role::NoOp(own) | Role::MaybeChange(own) => floor.0 <= own,
+                Role::Read => {
+                    placed[at] = self.lowest_revision(at, floor, timelines)?;
                     true
                 }
-                Role::LeftOver => true,
+                Role::Unresolved => true,
             };
             if !is_after {
-                let what = format!(
+                let detail = format!(
                     "revision {} {} by an operation that was called after the store reached revision {}",
                     placed[at],
                     if matches!(role, Role::Change(_)) { "was written" } else { "was observed" },
                     floor.0
                 );
-                return Err(self.violation(floor.1.into_iter().chain([at]), &what));
+                return Err(self.violation(floor.1.into_iter().chain([at]), &detail));
             }
             highest = highest.max((placed[at], Some(at)));
         }
         Ok((highest, floors))
     }
 
-    /// The least revision from `floor` on at which a read can have seen all that it saw.
-    fn least(
+    /// The lowest revision, at least `floor`, at which a read's whole result held.
+    fn lowest_revision(
         &self,
         read: usize,
         floor: Reached,
@@ -465,18 +475,19 @@ impl<'a> Ledger<'a> {
         let mut revision = floor.0;
         loop {
             let before = revision;
-            for (key, found) in founds(&self.history[read]) {
-                let least =
-                    timelines.get(key).and_then(|of_key| of_key.least(found.as_ref(), revision, returned));
-                revision = least.ok_or_else(|| {
-                    let what = match found {
+            for (key, found) in read_results(&self.history[read]) {
+                let lowest = timelines
+                    .get(key)
+                    .and_then(|of_key| of_key.lowest_revision(found.as_ref(), revision, returned));
+                revision = lowest.ok_or_else(|| {
+                    let detail = match found {
                         Some(found) => format!("{key:?}={found} was no longer current"),
                         None => format!("{key:?} was not absent"),
                     };
-                    let what = format!(
-                        "{what} at or after revision {revision}, the earliest possible for this read"
+                    let detail = format!(
+                        "{detail} at or after revision {revision}, the earliest possible for this read"
                     );
-                    self.violation(floor.1.into_iter().chain([read]), &what)
+                    self.violation(floor.1.into_iter().chain([read]), &detail)
                 })?;
             }
             if revision == before {
@@ -485,17 +496,19 @@ impl<'a> Ledger<'a> {
         }
     }
 
-    /// Whether every revision up to the highest can have had an owner. A left-over write may own any that is
-    /// larger than its floor; so if the gaps are filled in ascending order, the nth needs at least n writes
-    /// whose floors are smaller, and that suffices (Hall: the sets are nested).
+    /// Checks that each revision up to the highest reached can have an owner.
+    ///
+    /// An unresolved write may own any revision above its floor. The nth gap in ascending order therefore needs at
+    /// least n such writes with lower floors. The candidate sets are nested, so this also suffices, by Hall's theorem.
     fn check_gaps(
         &self,
         owned: &Owned,
         claims: &BTreeSet<u64>,
-        (highest, by): Reached,
+        reached: Reached,
         floors: &[u64],
     ) -> Result<(), Violation> {
-        let calls = self.moments.iter().filter(|(_, at, _)| self.roles[*at] == Role::LeftOver);
+        let (highest, by) = reached;
+        let calls = self.events.iter().filter(|(_, at, _)| self.roles[*at] == Role::Unresolved);
         let fillers: Vec<u64> =
             calls.filter(|(_, at, _)| self.may_change(*at)).map(|(_, at, _)| floors[*at]).collect();
         let mut gap = owned.gap_after(self.start.revision);
@@ -503,10 +516,10 @@ impl<'a> Ledger<'a> {
         while gap <= highest {
             if !claims.contains(&gap) {
                 if fillers.partition_point(|floor| *floor < gap) <= filled {
-                    let what = format!(
+                    let detail = format!(
                         "the store reached revision {highest}, but no operation can have written revision {gap}"
                     );
-                    return Err(self.violation(by, &what));
+                    return Err(self.violation(by, &detail));
                 }
                 filled += 1;
             }
@@ -516,56 +529,56 @@ impl<'a> Ledger<'a> {
     }
 }
 
-/// What a returned operation is to the revisions.
+/// Classifies a completed operation.
 fn role(operation: &Operation, answer: &Return) -> Role {
-    let Some(revision) = answer.revision else { return Role::Unplaced };
+    let Some(revision) = answer.revision else { return Role::Read };
     let steps = || operation.call.steps(answer.succeeded);
     if steps().any(|step| matches!(step, Doing::Put(..))) {
         return Role::Change(revision);
     }
-    // What the operation itself says about the keys that it deletes.
-    let mut said: Vec<(&Bytes, bool)> = Vec::new();
+    // Collect what the operation's own comparisons and gets reveal about whether each key existed.
+    let mut existence: Vec<(&Bytes, bool)> = Vec::new();
     match operation.call.compares() {
         compares if answer.succeeded => {
-            said.extend(compares.iter().map(|(key, value)| (key, value.is_some())));
+            existence.extend(compares.iter().map(|(key, value)| (key, value.is_some())));
         }
-        [(key, None)] => said.push((key, true)),
+        [(key, None)] => existence.push((key, true)),
         _ => {}
     }
-    let mut founds = answer.found.iter();
+    let mut results = answer.found.iter();
     let mut deleted = Vec::new();
     for step in steps() {
         match step {
             Doing::Delete(key) => deleted.push(key),
             Doing::Get(key) => {
-                let found = founds.next().is_some_and(|(_, found)| found.is_some());
+                let found = results.next().is_some_and(|(_, found)| found.is_some());
                 if !deleted.contains(&key) {
-                    said.push((key, found));
+                    existence.push((key, found));
                 }
             }
             Doing::Put(..) => {}
         }
     }
-    let existed = |key: &&Bytes| said.iter().find(|(of, _)| of == key).map(|(_, existed)| *existed);
+    let existed = |key: &&Bytes| existence.iter().find(|(of, _)| of == key).map(|(_, existed)| *existed);
     if deleted.iter().any(|key| existed(key) == Some(true)) {
         Role::Change(revision)
     } else if deleted.iter().all(|key| existed(key) == Some(false)) {
-        Role::Look(revision)
+        Role::NoOp(revision)
     } else {
-        Role::PerhapsChange(revision)
+        Role::MaybeChange(revision)
     }
 }
 
-/// What an operation found.
-fn founds(operation: &Operation) -> impl Iterator<Item = (&Bytes, &Option<Found>)> {
-    let founds = operation.returned.iter().flat_map(|(_, answer)| &answer.found);
-    founds.map(|(key, found)| (key, found))
+/// The keys that an operation read, each with its result.
+fn read_results(operation: &Operation) -> impl Iterator<Item = (&Bytes, &Option<Found>)> {
+    let results = operation.returned.iter().flat_map(|(_, answer)| &answer.found);
+    results.map(|(key, found)| (key, found))
 }
 
-/// Every key that was seen to exist, and by which operation.
-fn seen(history: &[Operation]) -> impl Iterator<Item = (usize, &Bytes, &Found)> {
+/// Each read that found a key, as (operation, key, result).
+fn values_read(history: &[Operation]) -> impl Iterator<Item = (usize, &Bytes, &Found)> {
     let all = history.iter().enumerate();
     all.flat_map(|(at, operation)| {
-        founds(operation).filter_map(move |(key, found)| found.as_ref().map(|found| (at, key, found)))
+        read_results(operation).filter_map(move |(key, found)| found.as_ref().map(|found| (at, key, found)))
     })
 }

@@ -24,7 +24,7 @@ use super::wgl::Model;
 use crate::raft::Bytes;
 use crate::sim::history::{Doing, Operation};
 
-/// Whether the order that revisions suggest explains all that was seen of `key`.
+/// Whether ordering the accesses of `key` by revision gives a valid linearization.
 pub(super) fn explains(history: &[Operation], key: &Bytes, of_key: &KeyHistory<'_>) -> bool {
     let seen = revisions_of_values(history, key, &of_key.origins);
     let mut order = Vec::new();
@@ -40,7 +40,7 @@ pub(super) fn explains(history: &[Operation], key: &Bytes, of_key: &KeyHistory<'
             }),
         };
         match revision {
-            // What changed the store comes before whoever saw that revision.
+            // Within a revision, the change sorts before the operations that observed it.
             Some(revision) => order.push((revision, !access.operation.may_change(), access.invoked, at)),
             None => unknown.push(access),
         }
@@ -55,13 +55,14 @@ pub(super) fn explains(history: &[Operation], key: &Bytes, of_key: &KeyHistory<'
             return false;
         }
         let found = after(state, &access.operation).or_else(|| {
-            // What was called first, so that whoever comes next has not returned by then.
-            let candidates = unknown.iter().enumerate().filter_map(|(place, unknown)| {
+            // The access does not fit, so try a write of unknown outcome before it. The earliest call is best, because
+            // it moves `now` forward the least.
+            let candidates = unknown.iter().enumerate().filter_map(|(index, unknown)| {
                 let between = after(state, &unknown.operation)?;
-                Some((unknown.invoked, place, after(between, &access.operation)?))
+                Some((unknown.invoked, index, after(between, &access.operation)?))
             });
-            let (invoked, place, state) = candidates.min()?;
-            unknown.swap_remove(place);
+            let (invoked, index, state) = candidates.min()?;
+            unknown.swap_remove(index);
             now = invoked.max(now);
             access.returned.is_none_or(|returned| now < returned).then_some(state)
         });
@@ -70,12 +71,12 @@ pub(super) fn explains(history: &[Operation], key: &Bytes, of_key: &KeyHistory<'
     })
 }
 
-/// What the register holds after an access; nothing if that cannot take place now.
+/// The register's state after an access, or `None` if the access is impossible in `state`.
 fn after(state: State, access: &Access) -> Option<State> {
     Register.step(&state, access).next()
 }
 
-/// At which revision each value was put that somebody saw in `key`.
+/// Maps each value that was read from `key` to the revision of its put.
 fn revisions_of_values<'a>(
     history: &'a [Operation],
     key: &Bytes,

@@ -1,18 +1,17 @@
 //! Checks that the facts about one key are consistent in revision order.
 //!
-//! A [`Mark`] states that the key was put, deleted, read or absent at a revision. A *gap* is a revision that
-//! no known write owns. A *left-over* write, whose outcome is unknown, may own a gap above its *floor*: the
-//! revision that the store had reached before its call. The rules are:
+//! A [`Fact`] states that the key was put, deleted, read or absent at a revision. A *gap* is a revision that no known
+//! write owns. A write is *unresolved* if it has no response and none of its values were read. It may own any gap
+//! above its *floor*, the revision that the store had reached before its call. The rules are:
 //!
-//! - A value stays until a later mark changes it, or a left-over write deletes it in a gap after it was last
-//!   read.
-//! - A put over an existing key keeps `create_revision` and increments `version`. Each gap in which a
-//!   left-over write may have put the key can add one more version.
+//! - A value stays until a later fact changes it, or an unresolved write deletes it in a gap after it was last read.
+//! - A put over an existing key keeps `create_revision` and increments `version`. Each gap in which an unresolved
+//!   write may have put the key can add one more version.
 //! - A put of an absent key creates it, unless a write in an earlier gap did.
 //!
 //! The resulting [`Timeline`] gives the revisions at which each value, or the key's absence, can be observed.
 //!
-//! Each fact is explained separately, so two explanations may use the same gap or left-over write. A value
+//! Each fact is explained separately, so two explanations may use the same gap or unresolved write. A value
 //! that was compared but never read does not give its write a revision.
 
 use alloc::format;
@@ -25,9 +24,9 @@ use crate::sim::history::Found;
 
 /// The revisions that known writes own.
 pub(super) struct Owned {
-    /// The revision at which the history starts: it and all before are nobody's.
+    /// The revision at which the history starts. Revisions up to it have no owner and are not gaps.
     start: u64,
-    /// In ascending order, larger than `start`.
+    /// The owned revisions in ascending order. All are larger than `start`.
     revisions: Vec<u64>,
 }
 
@@ -36,12 +35,12 @@ impl Owned {
         Owned { start, revisions }
     }
 
-    /// Whether nobody is known to own `revision`.
+    /// Whether `revision` is after the start and has no known owner.
     pub(super) fn is_gap(&self, revision: u64) -> bool {
         revision > self.start && self.revisions.binary_search(&revision).is_err()
     }
 
-    /// How many gaps there are after `from` and before `to`.
+    /// The number of gaps strictly between `from` and `to`.
     fn gaps_between(&self, from: u64, to: u64) -> u64 {
         let from = from.max(self.start);
         let below = |revision| self.revisions.partition_point(|owned| *owned < revision);
@@ -49,7 +48,7 @@ impl Owned {
         to.saturating_sub(from).saturating_sub(1).saturating_sub(owned)
     }
 
-    /// Whether there is a gap after `from` and not after `to`.
+    /// Whether there is a gap in `from + 1..=to`.
     pub(super) fn has_gap(&self, from: u64, to: u64) -> bool {
         self.gaps_between(from, to.saturating_add(1)) > 0
     }
@@ -58,7 +57,7 @@ impl Owned {
     pub(super) fn gap_after(&self, from: u64) -> u64 {
         let next = from.max(self.start).saturating_add(1);
         let rest = &self.revisions[self.revisions.partition_point(|owned| *owned < next)..];
-        // Revisions without a gap grow by one per position; with a gap they run ahead of that for good.
+        // Binary search: `rest[i] == next + i` holds before the first gap, and never after it.
         let mut low = 0;
         let mut high = rest.len();
         while low < high {
@@ -73,105 +72,107 @@ impl Owned {
     }
 }
 
-/// The writes of a key that have no revision yet.
+/// The unresolved writes that may affect one key.
 #[derive(Default)]
-pub(super) struct LeftOver {
-    /// The floors of those that may put it, in ascending order.
-    pub(super) putters: Vec<u64>,
-    /// The floors of those that may delete it, in ascending order.
-    pub(super) deleters: Vec<u64>,
-    /// When the first that may delete it was invoked.
-    pub(super) deleter_invoked: Option<u64>,
+pub(super) struct Unresolved {
+    /// The floors of the writes that may put the key, in ascending order.
+    pub(super) put_floors: Vec<u64>,
+    /// The floors of the writes that may delete the key, in ascending order.
+    pub(super) delete_floors: Vec<u64>,
+    /// The call time of the first write that may delete the key.
+    pub(super) first_delete_invoked: Option<u64>,
 }
 
-/// A fact about a key, and the operation that shows it.
-pub(super) struct Mark<'a> {
+/// A fact about a key at a revision. `by` is the operation that states it.
+pub(super) struct Fact<'a> {
     pub(super) revision: u64,
-    pub(super) what: What<'a>,
+    pub(super) kind: FactKind<'a>,
     pub(super) by: usize,
 }
 
-/// Of marks with one revision, those further up come first.
-pub(super) enum What<'a> {
-    /// The owner of the revision put this.
+/// The content of a [`Fact`]. Facts of the same revision are processed in the order of these variants.
+pub(super) enum FactKind<'a> {
+    /// The revision's owner put this value.
     Put(&'a Bytes),
-    /// The owner of the revision deleted it.
+    /// The revision's owner deleted the key.
     Delete,
-    /// The key does not exist, and the operation deleted it unless it did not exist before.
-    PerhapsDelete,
-    /// It does not exist.
+    /// The key is absent. If it existed just before, this operation may have deleted it.
+    MaybeDelete,
+    /// The key is absent.
     Absent,
-    /// It was read.
+    /// A read returned this value and metadata.
     Present(&'a Found),
-    /// It has this value. If that is from a write without a revision, the floor of that.
-    Is(&'a Bytes, Option<u64>),
-    /// It was compared with this, and perhaps not found equal: some compare of the operation failed.
-    PerhapsIsNot(Option<&'a Bytes>),
+    /// The key compared equal to this value. If an unresolved write puts the value, the second field is that write's
+    /// floor.
+    Equals(&'a Bytes, Option<u64>),
+    /// The key may differ from this value, because some comparison of the operation failed.
+    MaybeDiffers(Option<&'a Bytes>),
 }
 
-impl What<'_> {
+impl FactKind<'_> {
     fn rank(&self) -> u8 {
         match self {
-            What::Put(_) => 0,
-            What::Delete => 1,
-            What::PerhapsDelete => 2,
-            What::Absent => 3,
-            What::Present(_) => 4,
-            What::Is(..) => 5,
-            What::PerhapsIsNot(_) => 6,
+            FactKind::Put(_) => 0,
+            FactKind::Delete => 1,
+            FactKind::MaybeDelete => 2,
+            FactKind::Absent => 3,
+            FactKind::Present(_) => 4,
+            FactKind::Equals(..) => 5,
+            FactKind::MaybeDiffers(_) => 6,
         }
     }
 }
 
-/// What does not fit, and the operations that show it.
-pub(super) struct Misfit {
+/// A contradiction between facts, and the operations involved.
+pub(super) struct Inconsistency {
     pub(super) operations: Vec<usize>,
     pub(super) detail: String,
 }
 
-/// When a key can have been seen how.
+/// The revisions at which each state of a key can be observed.
 #[derive(Default)]
 pub(super) struct Timeline {
-    /// For every put, by its revision: the last at which it can have been there.
-    lives: Vec<(u64, u64)>,
-    /// First and last revisions between which the key did not exist, as far as known.
+    /// For each put, its revision and the last revision at which its value can be current.
+    lifetimes: Vec<(u64, u64)>,
+    /// The inclusive ranges of revisions in which the key can be absent according to the known writes.
     absences: Vec<(u64, u64)>,
-    /// The same if a left-over delete took effect.
-    perhaps_absences: Vec<(u64, u64)>,
-    deleter_invoked: Option<u64>,
+    /// The further ranges in which the key is absent if an unresolved delete took effect.
+    possible_absences: Vec<(u64, u64)>,
+    first_delete_invoked: Option<u64>,
 }
 
 impl Timeline {
-    /// The least revision from `floor` on at which a read that returned at `returned` can have seen `found`.
-    pub(super) fn least(&self, found: Option<&Found>, floor: u64, returned: u64) -> Option<u64> {
+    /// The lowest revision, at least `floor`, at which a read that returned at time `returned` can have seen `found`.
+    pub(super) fn lowest_revision(&self, found: Option<&Found>, floor: u64, returned: u64) -> Option<u64> {
         if let Some(found) = found {
-            let life = self.lives.binary_search_by_key(&found.mod_revision, |(from, _)| *from).ok()?;
-            let (from, until) = self.lives[life];
+            let lifetime =
+                self.lifetimes.binary_search_by_key(&found.mod_revision, |(from, _)| *from).ok()?;
+            let (from, until) = self.lifetimes[lifetime];
             return Some(floor.max(from)).filter(|revision| *revision <= until);
         }
         let first = |absences: &[(u64, u64)]| {
             let next = absences.partition_point(|(_, until)| *until < floor);
             absences.get(next).map(|(from, _)| floor.max(*from))
         };
-        let is_deletable = self.deleter_invoked.is_some_and(|invoked| invoked < returned);
-        let perhaps = is_deletable.then(|| first(&self.perhaps_absences)).flatten();
-        first(&self.absences).into_iter().chain(perhaps).min()
+        let is_deletable = self.first_delete_invoked.is_some_and(|invoked| invoked < returned);
+        let possible = is_deletable.then(|| first(&self.possible_absences)).flatten();
+        first(&self.absences).into_iter().chain(possible).min()
     }
 }
 
-/// What the walk over a key found.
+/// The result of [`walk`] for one key.
 #[derive(Default)]
 pub(super) struct Walk {
     pub(super) timeline: Timeline,
-    /// Revisions that some delete may own.
+    /// The revisions that a delete may own.
     pub(super) claims: Vec<u64>,
-    /// Revisions that one of these deletes must own, since nothing else explains the absence.
+    /// The revisions that one of the listed deletes must own, because nothing else explains the key's absence.
     pub(super) forced: Vec<(u64, Vec<usize>)>,
-    /// Operations that a failed compare was reported to, once for every compare that in fact held.
+    /// The operations that reported a failed comparison, each listed once per comparison that certainly held.
     pub(super) held: Vec<usize>,
 }
 
-/// A put, or an absence, and until when it was seen.
+/// A state of the key: a value or its absence. It began at revision `at`, and was last observed at `seen`.
 struct Point<'a> {
     at: u64,
     seen: u64,
@@ -181,34 +182,34 @@ struct Point<'a> {
 
 struct Walker<'a> {
     owned: &'a Owned,
-    left_over: &'a LeftOver,
-    /// The last point of which all is known, and the puts since.
+    unresolved: &'a Unresolved,
+    /// The last state whose metadata is fully known, followed by the later puts. It is never empty.
     points: Vec<Point<'a>>,
-    /// Create revision and version of the first of them, unless it is an absence.
-    born: Option<(u64, u64)>,
+    /// The create revision and version of the first point, or `None` if the key was absent there.
+    metadata: Option<(u64, u64)>,
     walk: Walk,
 }
 
-/// Walks over the marks of a key, which was `found` at the start.
+/// Checks a key's facts in revision order. `found` is the key's state at the start of the history.
 pub(super) fn walk<'a>(
     owned: &'a Owned,
-    left_over: &'a LeftOver,
+    unresolved: &'a Unresolved,
     found: Option<&'a Found>,
-    mut marks: Vec<Mark<'a>>,
-) -> Result<Walk, Misfit> {
-    marks.sort_by_key(|mark| (mark.revision, mark.what.rank()));
+    mut facts: Vec<Fact<'a>>,
+) -> Result<Walk, Inconsistency> {
+    facts.sort_by_key(|fact| (fact.revision, fact.kind.rank()));
     let at = found.map_or(owned.start, |found| found.mod_revision);
     let first = Point { at, seen: owned.start, value: found.map(|found| &found.value), by: None };
     let mut walker = Walker {
         owned,
-        left_over,
+        unresolved,
         points: vec![first],
-        born: found.map(|found| (found.create_revision, found.version)),
+        metadata: found.map(|found| (found.create_revision, found.version)),
         walk: Walk::default(),
     };
-    walker.walk.timeline.deleter_invoked = left_over.deleter_invoked;
-    for mark in &marks {
-        walker.pass(mark)?;
+    walker.walk.timeline.first_delete_invoked = unresolved.first_delete_invoked;
+    for fact in &facts {
+        walker.visit(fact)?;
     }
     walker.end_latest(u64::MAX);
     Ok(walker.walk)
@@ -216,43 +217,45 @@ pub(super) fn walk<'a>(
 
 impl<'a> Walker<'a> {
     fn latest(&self) -> &Point<'a> {
-        // There is always a first.
         &self.points[self.points.len() - 1]
     }
 
-    fn misfit(&self, mark: &Mark<'_>, what: &str) -> Misfit {
+    fn inconsistency(&self, fact: &Fact<'_>, claim: &str) -> Inconsistency {
         let latest = self.latest();
         let state = match (latest.value, latest.by) {
             (Some(value), _) => format!("{value:?}, put at revision {}", latest.at),
             (None, _) => format!("absent since revision {}", latest.at),
         };
-        let operations = latest.by.into_iter().chain([mark.by]).collect();
-        Misfit { operations, detail: format!("{what} at revision {}, but it was {state}", mark.revision) }
+        let operations = latest.by.into_iter().chain([fact.by]).collect();
+        Inconsistency {
+            operations,
+            detail: format!("{claim} at revision {}, but it was {state}", fact.revision),
+        }
     }
 
-    fn pass(&mut self, mark: &Mark<'a>) -> Result<(), Misfit> {
-        let Mark { revision, by, .. } = *mark;
-        match mark.what {
-            What::Put(value) => {
+    fn visit(&mut self, fact: &Fact<'a>) -> Result<(), Inconsistency> {
+        let Fact { revision, by, .. } = *fact;
+        match fact.kind {
+            FactKind::Put(value) => {
                 self.end_latest(revision - 1);
                 self.points.push(Point { at: revision, seen: revision, value: Some(value), by: Some(by) });
             }
-            What::Delete | What::PerhapsDelete | What::Absent => self.pass_absent(mark)?,
-            What::Present(found) => self.pass_present(mark, found)?,
-            What::Is(value, floor) => {
+            FactKind::Delete | FactKind::MaybeDelete | FactKind::Absent => self.visit_absent(fact)?,
+            FactKind::Present(found) => self.visit_present(fact, found)?,
+            FactKind::Equals(value, floor) => {
                 let last = self.points.len() - 1;
                 let latest = &mut self.points[last];
                 if latest.value == Some(value) {
                     latest.seen = revision;
                 } else if floor.is_none_or(|floor| !self.owned.has_gap(latest.seen.max(floor), revision)) {
-                    return Err(self.misfit(mark, &format!("it compared equal to {value:?}")));
+                    return Err(self.inconsistency(fact, &format!("it compared equal to {value:?}")));
                 }
             }
-            What::PerhapsIsNot(value) => {
-                let LeftOver { putters, deleters, .. } = self.left_over;
+            FactKind::MaybeDiffers(value) => {
+                let Unresolved { put_floors, delete_floors, .. } = self.unresolved;
                 let latest = self.latest();
-                let may_differ = self.may_happen(putters, latest.seen, revision)
-                    || (value.is_some() && self.may_happen(deleters, latest.seen, revision));
+                let may_differ = self.may_happen(put_floors, latest.seen, revision)
+                    || (value.is_some() && self.may_happen(delete_floors, latest.seen, revision));
                 if latest.value == value && !may_differ {
                     self.walk.held.push(by);
                 }
@@ -261,13 +264,13 @@ impl<'a> Walker<'a> {
         Ok(())
     }
 
-    /// Whether one of the left-over writes with these floors may own a revision after `from` and not after
-    /// `to`. If one may, then the one with the least floor.
+    /// Whether an unresolved write with one of these floors may own a revision in `from + 1..=to`. The lowest floor is
+    /// the least restricted, so only that one is tested.
     fn may_happen(&self, floors: &[u64], from: u64, to: u64) -> bool {
         floors.first().is_some_and(|floor| self.owned.has_gap(from.max(*floor), to))
     }
 
-    /// Says how long the latest point can have lasted.
+    /// Adds the latest point to the timeline, as lasting until revision `until` at most.
     fn end_latest(&mut self, until: u64) {
         let Point { at, seen, value, .. } = *self.latest();
         let timeline = &mut self.walk.timeline;
@@ -275,80 +278,83 @@ impl<'a> Walker<'a> {
             timeline.absences.push((at, until));
             return;
         }
-        timeline.lives.push((at, until));
-        if let Some(floor) = self.left_over.deleters.first() {
+        timeline.lifetimes.push((at, until));
+        if let Some(floor) = self.unresolved.delete_floors.first() {
             let gap = self.owned.gap_after(seen.max(*floor));
             if gap <= until {
-                timeline.perhaps_absences.push((gap, until));
+                timeline.possible_absences.push((gap, until));
             }
         }
     }
 
-    fn pass_absent(&mut self, mark: &Mark<'a>) -> Result<(), Misfit> {
-        let Mark { revision, by, .. } = *mark;
-        let LeftOver { putters, deleters, .. } = self.left_over;
+    fn visit_absent(&mut self, fact: &Fact<'a>) -> Result<(), Inconsistency> {
+        let Fact { revision, by, .. } = *fact;
+        let Unresolved { put_floors, delete_floors, .. } = self.unresolved;
         let Point { seen, value, .. } = *self.latest();
-        let is_perhaps_delete = matches!(mark.what, What::PerhapsDelete);
+        let is_maybe_delete = matches!(fact.kind, FactKind::MaybeDelete);
         if value.is_none() {
-            if is_perhaps_delete && self.may_happen(putters, seen, revision - 1) {
+            if is_maybe_delete && self.may_happen(put_floors, seen, revision - 1) {
                 self.walk.claims.push(revision);
             }
-            match self.walk.forced.last_mut() {
-                Some((same, deletes)) if is_perhaps_delete && *same == revision => deletes.push(by),
-                _ => {}
+            if is_maybe_delete
+                && let Some((same, deletes)) = self.walk.forced.last_mut()
+                && *same == revision
+            {
+                deletes.push(by);
             }
             let last = self.points.len() - 1;
             self.points[last].seen = revision;
             return Ok(());
         }
-        let is_explained = self.may_happen(deleters, seen, revision);
-        if is_perhaps_delete {
+
+        let is_explained = self.may_happen(delete_floors, seen, revision);
+        if is_maybe_delete {
             self.walk.claims.push(revision);
             if !is_explained {
                 self.walk.forced.push((revision, vec![by]));
             }
-        } else if matches!(mark.what, What::Absent) && !is_explained {
-            return Err(self.misfit(mark, "it was observed as absent"));
+        } else if matches!(fact.kind, FactKind::Absent) && !is_explained {
+            return Err(self.inconsistency(fact, "it was observed as absent"));
         }
         self.end_latest(revision - 1);
         self.points.clear();
         self.points.push(Point { at: revision, seen: revision, value: None, by: Some(by) });
-        self.born = None;
+        self.metadata = None;
         Ok(())
     }
 
-    fn pass_present(&mut self, mark: &Mark<'a>, found: &'a Found) -> Result<(), Misfit> {
+    fn visit_present(&mut self, fact: &Fact<'a>, found: &'a Found) -> Result<(), Inconsistency> {
         let latest = self.latest();
-        let born = (found.create_revision, found.version);
+        let metadata = (found.create_revision, found.version);
         if latest.value != Some(&found.value) || latest.at != found.mod_revision {
-            return Err(self.misfit(mark, &format!("it was read as {found}")));
+            return Err(self.inconsistency(fact, &format!("it was read as {found}")));
         }
         let is_possible = if self.points.len() == 1 {
-            self.born == Some(born)
+            self.metadata == Some(metadata)
         } else {
-            self.may_be(found.create_revision, found.version)
+            self.is_metadata_possible(found.create_revision, found.version)
         };
         if !is_possible {
-            return Err(self.misfit(
-                mark,
+            return Err(self.inconsistency(
+                fact,
                 &format!("its version or create revision is impossible: it was read as {found}"),
             ));
         }
-        let seen = Point { seen: mark.revision, ..*latest };
+        let seen = Point { seen: fact.revision, ..*latest };
         self.points.clear();
         self.points.push(seen);
-        self.born = Some(born);
+        self.metadata = Some(metadata);
         Ok(())
     }
 
-    /// Whether the last of several points can have this create revision and this version.
-    fn may_be(&self, created: u64, version: u64) -> bool {
+    /// Whether the last of several points can have this create revision and version.
+    fn is_metadata_possible(&self, created: u64, version: u64) -> bool {
         let last = self.points.len() - 1;
-        if self.born.is_some_and(|(same, _)| same == created) {
-            let known = self.born.map_or(0, |(_, version)| version) + last as u64;
+        if self.metadata.is_some_and(|(same, _)| same == created) {
+            let known = self.metadata.map_or(0, |(_, version)| version) + last as u64;
             return self.is_within(version, known, self.puts_in_gaps(0));
         }
-        // It was created since: at one of the points after the first, or in a gap between two.
+        // The key was created after the first point, either by a later point or in a gap between two points.
         let next = self.points.partition_point(|point| point.at <= created);
         let Some(before) = next.checked_sub(1) else { return false };
         if before >= 1 && self.points[before].at == created {
@@ -357,42 +363,42 @@ impl<'a> Walker<'a> {
                 && self.is_within(version, known, self.puts_in_gaps(before));
         }
         let Some(following) = self.points.get(next) else { return false };
-        let putters = self.putters_below(self.points[last].at);
+        let puts = self.puts_before(self.points[last].at);
         let in_gaps = self.owned.gaps_between(created, following.at).saturating_add(self.gaps_since(next));
         self.owned.is_gap(created)
             && created > self.points[before].seen
-            && self.may_happen(&self.left_over.putters, created - 1, created)
+            && self.may_happen(&self.unresolved.put_floors, created - 1, created)
             && self.is_absent_between(before, created - 1)
-            && self.is_within(version, 1 + (last - before) as u64, in_gaps.min(putters.saturating_sub(1)))
+            && self.is_within(version, 1 + (last - before) as u64, in_gaps.min(puts.saturating_sub(1)))
     }
 
     fn is_within(&self, version: u64, known: u64, more: u64) -> bool {
         (known..=known.saturating_add(more)).contains(&version)
     }
 
-    /// Whether the key can have been absent after this point and not after the revision.
+    /// Whether the key can have been absent at some revision between this point and `to`.
     fn is_absent_between(&self, point: usize, to: u64) -> bool {
         let Point { seen, value, .. } = self.points[point];
-        value.is_none() || self.may_happen(&self.left_over.deleters, seen, to)
+        value.is_none() || self.may_happen(&self.unresolved.delete_floors, seen, to)
     }
 
-    /// How many gaps there are between the points from this one on.
+    /// The number of gaps between consecutive points, starting at the point `from`.
     fn gaps_since(&self, from: usize) -> u64 {
         let pairs = self.points[from..].windows(2);
         pairs.map(|pair| self.owned.gaps_between(pair[0].seen, pair[1].at)).fold(0, u64::saturating_add)
     }
 
-    /// How many left-over writes can have put the key before the revision.
-    fn putters_below(&self, revision: u64) -> u64 {
-        // The least revision that a write with a floor can own is the next.
+    /// The number of unresolved writes that can have put the key before `revision`.
+    fn puts_before(&self, revision: u64) -> u64 {
+        // A write can only own a revision above its floor.
         let below = |floor: &u64| floor.saturating_add(1) < revision;
-        self.left_over.putters.partition_point(below) as u64
+        self.unresolved.put_floors.partition_point(below) as u64
     }
 
-    /// How many left-over puts can lie in the gaps from this point on.
+    /// The maximum number of unresolved puts in the gaps after the point `from`.
     fn puts_in_gaps(&self, from: usize) -> u64 {
         let last = self.points[self.points.len() - 1].at;
-        self.gaps_since(from).min(self.putters_below(last))
+        self.gaps_since(from).min(self.puts_before(last))
     }
 }
 
@@ -401,7 +407,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gaps_are_what_is_not_owned() {
+    fn gaps_are_the_revisions_without_an_owner() {
         let owned = Owned::new(3, vec![4, 5, 7, 10]);
         let gaps: Vec<u64> = (0..13).filter(|revision| owned.is_gap(*revision)).collect();
         assert_eq!(gaps, [6, 8, 9, 11, 12]);
@@ -417,13 +423,13 @@ mod tests {
     }
 
     #[test]
-    fn a_read_is_put_at_the_least_revision_at_which_it_held() {
+    fn a_read_is_placed_at_the_lowest_revision_at_which_it_held() {
         let [x, y] = ["x", "y"].map(Bytes::from);
         let owned = Owned::new(1, vec![2, 5, 7]);
-        let marks = vec![
-            Mark { revision: 2, what: What::Put(&x), by: 0 },
-            Mark { revision: 5, what: What::Put(&y), by: 1 },
-            Mark { revision: 7, what: What::Delete, by: 2 },
+        let facts = vec![
+            Fact { revision: 2, kind: FactKind::Put(&x), by: 0 },
+            Fact { revision: 5, kind: FactKind::Put(&y), by: 1 },
+            Fact { revision: 7, kind: FactKind::Delete, by: 2 },
         ];
         let found = |value: &Bytes, mod_revision| Found {
             value: value.clone(),
@@ -431,16 +437,17 @@ mod tests {
             mod_revision,
             version: 1,
         };
-        let unknown = LeftOver { putters: vec![], deleters: vec![3], deleter_invoked: Some(40) };
-        let Ok(Walk { timeline, .. }) = walk(&owned, &unknown, None, marks) else {
-            panic!("nothing is wrong")
+        let unknown =
+            Unresolved { put_floors: vec![], delete_floors: vec![3], first_delete_invoked: Some(40) };
+        let Ok(Walk { timeline, .. }) = walk(&owned, &unknown, None, facts) else {
+            panic!("the facts are consistent")
         };
-        assert_eq!(timeline.least(Some(&found(&x, 2)), 1, 90), Some(2));
-        assert_eq!(timeline.least(Some(&found(&x, 2)), 4, 90), Some(4));
-        assert_eq!(timeline.least(Some(&found(&x, 2)), 5, 90), None);
-        assert_eq!(timeline.least(Some(&found(&y, 5)), 1, 90), Some(5));
-        assert_eq!(timeline.least(None, 1, 90), Some(1));
-        assert_eq!(timeline.least(None, 2, 90), Some(4), "the unknown delete may own 4");
-        assert_eq!(timeline.least(None, 2, 30), Some(7), "but was not yet invoked");
+        assert_eq!(timeline.lowest_revision(Some(&found(&x, 2)), 1, 90), Some(2));
+        assert_eq!(timeline.lowest_revision(Some(&found(&x, 2)), 4, 90), Some(4));
+        assert_eq!(timeline.lowest_revision(Some(&found(&x, 2)), 5, 90), None);
+        assert_eq!(timeline.lowest_revision(Some(&found(&y, 5)), 1, 90), Some(5));
+        assert_eq!(timeline.lowest_revision(None, 1, 90), Some(1));
+        assert_eq!(timeline.lowest_revision(None, 2, 90), Some(4), "the unknown delete may own 4");
+        assert_eq!(timeline.lowest_revision(None, 2, 30), Some(7), "but was not yet invoked");
     }
 }

@@ -29,67 +29,67 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec;
 use alloc::vec::Vec;
 
-/// A sequential object: what an operation may do to a state.
+/// The sequential specification of an object.
 pub trait Model {
     /// A state of the object.
     type State: Clone + Ord;
-    /// An operation together with what its client was told. Equal operations are interchangeable.
+    /// An operation with its response. Equal operations are interchangeable.
     type Operation: Ord;
 
-    /// The states that `operation` may lead to from `state`: none if it cannot happen there, more than one
-    /// if its outcome is unknown.
+    /// The states that `operation` can lead to from `state`. There are none if the operation is impossible there, and
+    /// there may be several if its outcome is unknown.
     fn step(&self, state: &Self::State, operation: &Self::Operation) -> impl Iterator<Item = Self::State>;
 }
 
-/// An operation and when it happened, in numbers of which no two are equal.
+/// An operation with its logical times. No two times in a history are equal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Timed<O> {
-    /// When it was invoked.
+    /// The time of the call.
     pub invoked: u64,
-    /// When it returned; nothing if its outcome is unknown.
+    /// The time of the return, or `None` if the outcome is unknown.
     pub returned: Option<u64>,
-    /// What it was.
+    /// The operation.
     pub operation: O,
 }
 
-/// What the search found.
+/// The result of a search.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome<S> {
-    /// There is an order that explains every operation that returned.
+    /// Some order explains every completed operation.
     Linearizable,
-    /// There is none.
+    /// No order explains every completed operation.
     NotLinearizable(Stuck<S>),
-    /// The steps were used up. This says nothing about the history.
+    /// The search reached its step limit. The history may or may not be linearizable.
     Undecided,
 }
 
-/// The longest order that was found, and what could not follow it. Operations are positions in the input.
+/// The longest valid order found, and the operations that failed to extend it. Operations are indexes into the history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stuck<S> {
-    /// How many operations that returned are in the order.
+    /// The number of completed operations in the order.
     pub linearized: usize,
-    /// The last of the order, at most [`TAIL`], in that order.
+    /// The last operations of the order, at most [`TAIL`].
     pub last: Vec<usize>,
-    /// The state after them.
+    /// The state at the end of the order.
     pub state: S,
-    /// The operations that were invoked before any other had to be over, of which none could come next.
+    /// The completed operations that real time allows to come next. None of them extends the order.
     pub next: Vec<usize>,
 }
 
 /// A finished search.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Search<S> {
-    /// What it found.
+    /// The result.
     pub outcome: Outcome<S>,
-    /// How often an operation was tried in a state.
+    /// The number of steps. A step tries one operation in one state.
     pub steps: u64,
 }
 
-/// How much of the longest order is kept.
+/// The number of operations kept in [`Stuck::last`].
 pub const TAIL: usize = 8;
 
-/// Searches for a linearization of `history`, in any order, from the state `start`, in at most `steps_max`
-/// steps.
+/// Searches for a linearization of `history` from the state `start`, in at most `steps_max` steps. The history need not
+/// be sorted.
 pub fn search<M: Model>(
     model: &M,
     start: M::State,
@@ -101,16 +101,17 @@ pub fn search<M: Model>(
     Search { outcome, steps: run.steps }
 }
 
-/// A set of small numbers which is dense at its beginning.
+/// A bit set of chosen operations, which usually starts with a long run of ones.
 struct Chosen {
     words: Vec<u64>,
-    /// How many words at the beginning are full.
+    /// The number of leading words that have all bits set.
     full: usize,
-    /// How many words there are up to the last that is not empty.
+    /// The number of words up to and including the last nonzero one.
     end: usize,
 }
 
-/// A [`Chosen`] to compare: equal sets are equal values.
+/// The compact form of a [`Chosen`]: the number of full words, and the remaining words up to the last nonzero one.
+/// Equal sets have equal forms.
 type Choice = (usize, Vec<u64>);
 
 impl Chosen {
@@ -139,7 +140,7 @@ impl Chosen {
     }
 }
 
-/// A call or a return in the list. The list is a ring: [`HEAD`] comes before the first and after the last.
+/// A call or a return, as a node of a circular doubly linked list whose sentinel is [`HEAD`].
 struct Event {
     previous: usize,
     next: usize,
@@ -150,54 +151,55 @@ struct Event {
 #[derive(Clone, Copy)]
 enum Kind {
     Head,
-    /// Of the operation that is at this position of `returned`, whose return is that event.
+    /// A call. Holds the operation's index in `returned`, and the event of its return.
     Call(usize, usize),
     Return,
 }
 
 const HEAD: usize = 0;
 
-/// Unknown operations that are equal, by their position in `unknown`: from the first, before the end.
+/// A class of equal operations with unknown outcomes: the range `first..end` of `unknown`. The first `chosen` of them
+/// are in the current order.
 struct Class {
     first: usize,
     end: usize,
     chosen: usize,
 }
 
-/// Where the search is among the candidates for the next operation.
+/// A cursor over the candidates for the next operation.
 #[derive(Clone, Copy)]
-enum Place {
-    /// At an event.
+enum Cursor {
+    /// At an event of the list.
     Event(usize),
-    /// Past the calls: at a class of unknown operations, of which those that were invoked before the
-    /// horizon, the first return, may be next.
+    /// At a class of unknown operations, which are tried after the completed ones. `horizon` is the time of the first
+    /// return in the list. Only an operation called before it may come next.
     Class { class: usize, horizon: u64 },
 }
 
-/// A choice that can be taken back.
+/// A choice on the backtracking stack.
 struct Frame<S> {
-    place: Place,
-    /// Which of the states that it may lead to was taken.
+    cursor: Cursor,
+    /// The index of the chosen state among those that the operation can lead to.
     alternative: usize,
-    /// The state before.
+    /// The state before the operation.
     before: S,
 }
 
 struct Run<'a, M: Model> {
     model: &'a M,
     history: &'a [Timed<M::Operation>],
-    /// Positions in the history of what returned, in order of invocation.
+    /// The indexes of the completed operations, in call order.
     returned: Vec<usize>,
-    /// Positions of the rest: equal ones together, in order of invocation.
+    /// The indexes of the unknown operations, grouped by class and in call order within each class.
     unknown: Vec<usize>,
-    /// In order of the first invocation of each.
+    /// The classes, ordered by their first call.
     classes: Vec<Class>,
     events: Vec<Event>,
     chosen_returned: Chosen,
     chosen_unknown: Chosen,
     seen: BTreeSet<(Choice, Choice, M::State)>,
     stack: Vec<Frame<M::State>>,
-    /// How many of the stack returned.
+    /// The number of completed operations on the stack.
     linearized: usize,
     state: M::State,
     longest: Option<Stuck<M::State>>,
@@ -230,15 +232,15 @@ impl<'a, M: Model> Run<'a, M> {
     }
 
     fn search(&mut self, steps_max: u64) -> Outcome<M::State> {
-        let mut place = Place::Event(self.events[HEAD].next);
+        let mut cursor = Cursor::Event(self.events[HEAD].next);
         let mut alternative = 0;
         while self.linearized < self.returned.len() {
-            let Some(at) = self.candidate(&mut place) else {
-                self.remember_the_longest();
+            let Some(at) = self.candidate(&mut cursor) else {
+                self.record_longest();
                 let Some(frame) = self.stack.pop() else { break };
-                self.put_back(frame.place);
+                self.put_back(frame.cursor);
                 self.state = frame.before;
-                place = frame.place;
+                cursor = frame.cursor;
                 alternative = frame.alternative + 1;
                 continue;
             };
@@ -248,7 +250,7 @@ impl<'a, M: Model> Run<'a, M> {
             self.steps += 1;
             let timed = &self.history[at];
             let Some(next) = self.model.step(&self.state, &timed.operation).nth(alternative) else {
-                place = self.after(place);
+                cursor = self.after(cursor);
                 alternative = 0;
                 continue;
             };
@@ -256,15 +258,15 @@ impl<'a, M: Model> Run<'a, M> {
                 alternative += 1;
                 continue;
             }
-            self.lift(place);
+            self.lift(cursor);
             let configuration = (self.chosen_returned.choice(), self.chosen_unknown.choice(), next.clone());
             if self.seen.insert(configuration) {
                 let before = core::mem::replace(&mut self.state, next);
-                self.stack.push(Frame { place, alternative, before });
-                place = Place::Event(self.events[HEAD].next);
+                self.stack.push(Frame { cursor, alternative, before });
+                cursor = Cursor::Event(self.events[HEAD].next);
                 alternative = 0;
             } else {
-                self.put_back(place);
+                self.put_back(cursor);
                 alternative += 1;
             }
         }
@@ -274,46 +276,46 @@ impl<'a, M: Model> Run<'a, M> {
         }
     }
 
-    /// The candidate at `place` or the first after it, and moves `place` there.
-    fn candidate(&self, place: &mut Place) -> Option<usize> {
-        if let Place::Event(event) = *place {
+    /// Advances `cursor` to the first candidate at or after it, and returns that candidate's index in the history.
+    fn candidate(&self, cursor: &mut Cursor) -> Option<usize> {
+        if let Cursor::Event(event) = *cursor {
             if let Kind::Call(operation, _) = self.events[event].kind {
                 return Some(self.returned[operation]);
             }
-            *place = Place::Class { class: 0, horizon: self.events[event].time };
+            *cursor = Cursor::Class { class: 0, horizon: self.events[event].time };
         }
-        let Place::Class { class: from, horizon } = *place else { return None };
+        let Cursor::Class { class: from, horizon } = *cursor else { return None };
         for (class, equal) in self.classes.iter().enumerate().skip(from) {
             if self.history[self.unknown[equal.first]].invoked > horizon {
                 break;
             }
             let next = equal.first + equal.chosen;
             if next < equal.end && self.history[self.unknown[next]].invoked < horizon {
-                *place = Place::Class { class, horizon };
+                *cursor = Cursor::Class { class, horizon };
                 return Some(self.unknown[next]);
             }
         }
         None
     }
 
-    fn after(&self, place: Place) -> Place {
-        match place {
-            Place::Event(event) => Place::Event(self.events[event].next),
-            Place::Class { class, horizon } => Place::Class { class: class + 1, horizon },
+    fn after(&self, cursor: Cursor) -> Cursor {
+        match cursor {
+            Cursor::Event(event) => Cursor::Event(self.events[event].next),
+            Cursor::Class { class, horizon } => Cursor::Class { class: class + 1, horizon },
         }
     }
 
-    /// Takes the operation at `place` out of what is still to be chosen.
-    fn lift(&mut self, place: Place) {
-        match place {
-            Place::Event(call) => {
+    /// Marks the operation at `cursor` as chosen, and removes it from the candidates.
+    fn lift(&mut self, cursor: Cursor) {
+        match cursor {
+            Cursor::Event(call) => {
                 let Kind::Call(operation, end) = self.events[call].kind else { return };
                 self.chosen_returned.insert(operation);
                 self.linearized += 1;
                 self.unlink(call);
                 self.unlink(end);
             }
-            Place::Class { class, .. } => {
+            Cursor::Class { class, .. } => {
                 let class = &mut self.classes[class];
                 self.chosen_unknown.insert(class.first + class.chosen);
                 class.chosen += 1;
@@ -322,16 +324,16 @@ impl<'a, M: Model> Run<'a, M> {
     }
 
     /// Undoes the last [`lift`](Self::lift).
-    fn put_back(&mut self, place: Place) {
-        match place {
-            Place::Event(call) => {
+    fn put_back(&mut self, cursor: Cursor) {
+        match cursor {
+            Cursor::Event(call) => {
                 let Kind::Call(operation, end) = self.events[call].kind else { return };
                 self.chosen_returned.remove(operation);
                 self.linearized -= 1;
                 self.link(end);
                 self.link(call);
             }
-            Place::Class { class, .. } => {
+            Cursor::Class { class, .. } => {
                 let class = &mut self.classes[class];
                 class.chosen -= 1;
                 self.chosen_unknown.remove(class.first + class.chosen);
@@ -351,20 +353,20 @@ impl<'a, M: Model> Run<'a, M> {
         self.events[next].previous = event;
     }
 
-    fn remember_the_longest(&mut self) {
+    fn record_longest(&mut self) {
         if self.longest.as_ref().is_some_and(|longest| longest.linearized >= self.linearized) {
             return;
         }
-        // The state of a class has moved on since: its members were chosen in order, so count back.
+        // A frame names only its class. A class's operations are chosen in order, so count back from the latest.
         let mut chosen: Vec<usize> = self.classes.iter().map(|class| class.chosen).collect();
         let mut last: Vec<usize> = Vec::new();
         for frame in self.stack.iter().rev().take(TAIL) {
-            last.push(match frame.place {
-                Place::Class { class, .. } => {
+            last.push(match frame.cursor {
+                Cursor::Class { class, .. } => {
                     chosen[class] -= 1;
                     self.unknown[self.classes[class].first + chosen[class]]
                 }
-                Place::Event(event) => match self.events[event].kind {
+                Cursor::Event(event) => match self.events[event].kind {
                     Kind::Call(operation, _) => self.returned[operation],
                     Kind::Head | Kind::Return => continue,
                 },
@@ -382,12 +384,14 @@ impl<'a, M: Model> Run<'a, M> {
     }
 }
 
-/// The ring of calls and returns, in order of time.
+/// Builds the circular list of calls and returns, in time order.
 fn events<O>(history: &[Timed<O>], returned: &[usize]) -> Vec<Event> {
     let mut times: Vec<(u64, usize, bool)> = Vec::with_capacity(2 * returned.len());
     for (operation, at) in returned.iter().enumerate() {
         times.push((history[*at].invoked, operation, false));
-        times.extend(history[*at].returned.map(|time| (time, operation, true)));
+        if let Some(time) = history[*at].returned {
+            times.push((time, operation, true));
+        }
     }
     times.sort_unstable();
     let mut events = vec![Event { previous: times.len(), next: 0, time: 0, kind: Kind::Head }];
@@ -406,7 +410,8 @@ fn events<O>(history: &[Timed<O>], returned: &[usize]) -> Vec<Event> {
     events
 }
 
-/// Puts equal operations together; `unknown` is in order of invocation, and so are the classes.
+/// Groups equal operations into classes. `unknown` must be in call order. Returns the regrouped indexes, and the
+/// classes ordered by their first call.
 fn classes<O: Ord>(history: &[Timed<O>], unknown: &[usize]) -> (Vec<usize>, Vec<Class>) {
     let mut equal: BTreeMap<&O, Vec<usize>> = BTreeMap::new();
     for at in unknown {
@@ -428,14 +433,14 @@ fn classes<O: Ord>(history: &[Timed<O>], unknown: &[usize]) -> (Vec<usize>, Vec<
 mod tests {
     use super::*;
 
-    /// A register of numbers; `None` in a list of alternatives leaves it as it is.
+    /// A register of numbers.
     struct Numbers;
 
     #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
     enum Op {
         Read(u64),
         Write(u64),
-        /// One or the other.
+        /// Writes one of the two values.
         Either(u64, u64),
     }
 
@@ -467,7 +472,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_linearizable() {
+    fn a_history_without_responses_is_linearizable() {
         assert!(is_linearizable(&[]));
         assert!(is_linearizable(&[(1, None, Op::Write(1))]));
     }
@@ -537,7 +542,7 @@ mod tests {
     }
 
     #[test]
-    fn a_budget_that_is_spent_is_no_verdict() {
+    fn reaching_the_step_limit_is_undecided() {
         let history = [Timed { invoked: 1, returned: Some(2), operation: Op::Write(1) }];
         assert_eq!(search(&Numbers, 0, &history, 0).outcome, Outcome::Undecided);
         assert_eq!(search(&Numbers, 0, &history, 1), Search { outcome: Outcome::Linearizable, steps: 1 });

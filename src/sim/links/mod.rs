@@ -1,4 +1,4 @@
-//! The checks of linked clusters, and the preset of the [simulation of servers](super::servers) that has them.
+//! The checks for linked clusters, and the preset of the [server simulation](super::servers) that links three.
 
 mod region;
 
@@ -10,10 +10,10 @@ use super::servers::Feature;
 use super::shards::{self, Report};
 use crate::geo;
 
-/// The production rules. A seed draws the size of a batch.
+/// The production rules. The batch size is sampled from the seed.
 pub type SmallBatches = geo::Shipped;
 
-/// The run of a seed that has three linked clusters.
+/// The simulation run of one seed on three linked clusters.
 pub struct Run(shards::Run);
 
 impl Run {

@@ -41,7 +41,7 @@ pub fn write(key: &str, value: Option<&str>, clock: u64) -> Command {
     Command::Write { clock, command: to_bytes(&kv::Command::new(op)).into() }
 }
 
-/// Ends the link to the region with this number.
+/// The command that removes the link to the region with this number.
 #[must_use]
 pub fn unlink(number: usize) -> Command {
     Command::Unlink { name: format!("r{number}"), prefix: None }
@@ -56,20 +56,21 @@ pub struct Region {
 
 impl PartialEq for Region {
     fn eq(&self, other: &Region) -> bool {
-        self.essence() == other.essence()
+        self.canonical_state() == other.canonical_state()
     }
 }
 
 impl Hash for Region {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
-        self.essence().hash(hasher);
+        self.canonical_state().hash(hasher);
     }
 }
 
 impl Region {
-    /// All but the log's position, the revisions, the history and the links' counters. No merge depends on those.
-    /// Of leases, accounts and compactions it has only enough to tell the steps of a script apart.
-    fn essence(&self) -> impl PartialEq + Hash + use<> {
+    /// The state that equality and hashing use. It omits the log index, the revisions, the history and the links'
+    /// counters, because no merge depends on them. It keeps only enough about leases, accounts and compactions to
+    /// distinguish the steps of a script.
+    fn canonical_state(&self) -> impl PartialEq + Hash + use<> {
         let mut state = self.state();
         for link in state.spaces.iter_mut().flat_map(|space| &mut space.links) {
             link.merged = 0;
@@ -93,7 +94,7 @@ impl Region {
         (to_bytes(&state), self.values(), self.held.clone(), tables, others)
     }
 
-    /// An empty cluster with these sizes. It must have those of the cluster whose log it follows.
+    /// Creates an empty cluster. The sizes must be those of the cluster whose log it will apply.
     #[must_use]
     pub fn with_sizes(sizes: Sizes) -> Region {
         Region { machine: StateMachine::open(ReferenceEngine::with_sizes(sizes)), held: BTreeSet::new() }
@@ -122,13 +123,13 @@ impl Region {
         &self.machine
     }
 
-    /// Its links and prefixes.
+    /// The cluster's links and replicated prefixes.
     #[must_use]
     pub fn state(&self) -> State {
         State::of(self.machine.engine()).expect(IN_MEMORY)
     }
 
-    /// Its keys and values.
+    /// The cluster's keys and values.
     #[must_use]
     pub fn values(&self) -> BTreeMap<Key, Bytes> {
         let all = KeyRange::all();
@@ -136,32 +137,32 @@ impl Region {
         found.map(|found| (found.key, found.record.value)).collect()
     }
 
-    /// Whether the cluster has ever held this version, since it last forgot the prefix.
+    /// Whether the cluster has held this version at any time since it last forgot the prefix.
     #[must_use]
     pub fn has_held(&self, change: &Change) -> bool {
         self.held.contains(change)
     }
 
-    /// The command that links another region to this one, which has this number.
+    /// The command that links another region to this one. `number` is this region's number.
     #[must_use]
     pub fn link(&self, number: usize) -> Command {
         let peer = Peer::new(format!("r{number}"), self.state().id, Vec::new());
         Command::Link { peer, prefixes: alloc::vec![PREFIX.into()] }
     }
 
-    /// The answer to a pull, unless it is refused.
+    /// The response to a pull, or `None` if the pull is refused.
     #[must_use]
     pub fn answer<R: Rules>(&self, pull: &Pull) -> Option<Batch> {
         geo::read_batch::<R>(self.machine.engine(), pull).expect(IN_MEMORY).ok()
     }
 
-    /// The next batch from `source`, if the two are linked and it has news.
+    /// The next batch from `source`, if the two are linked and the batch has anything new.
     #[must_use]
     pub fn news<R: Rules>(&self, source: &Region) -> Option<Batch> {
         self.news_of::<R>(source, PREFIX)
     }
 
-    /// As [`news`](Region::news), for any prefix.
+    /// Like [`news`](Region::news), for any prefix.
     #[must_use]
     pub fn news_of<R: Rules>(&self, source: &Region, prefix: &str) -> Option<Batch> {
         let state = self.state();
@@ -170,7 +171,7 @@ impl Region {
             .filter(|batch| state.has_news(batch))
     }
 
-    /// What a leader proposes during one search for the tombstones that collections had to keep.
+    /// The commands that a leader proposes during one scan of the tombstones that garbage collection had to keep.
     #[must_use]
     pub fn revisits<R: Rules>(&self) -> Vec<Command> {
         let mut commands = Vec::new();
@@ -178,18 +179,20 @@ impl Region {
             let step =
                 |after| geo::revisit::<R>(self.machine.engine(), &space.prefix, after).expect(IN_MEMORY);
             let mut after = 0;
-            let mut is_first = true;
-            while mem::take(&mut is_first) || after > 0 {
+            loop {
                 let (command, next) = step(after);
                 assert!(next == 0 || next > after, "the search for tombstones does not advance");
                 commands.extend(command);
+                if next == 0 {
+                    break;
+                }
                 after = next;
             }
         }
         commands
     }
 
-    /// The cluster that a restore makes of a backup of this one.
+    /// The cluster that results from restoring a backup of this one.
     #[must_use]
     pub fn restored(&self) -> Region {
         let backup = machine::Snapshot::from_bytes(&self.machine.snapshot().expect(IN_MEMORY));
@@ -220,7 +223,7 @@ impl Region {
         self.execute_bytes::<R>(&command.to_entry(), writes)
     }
 
-    /// As [`execute`](Region::execute), for an encoded command of any kind.
+    /// Like [`execute`](Region::execute), for an encoded command of any kind.
     pub fn execute_bytes<R: Rules>(
         &mut self,
         command: &[u8],
@@ -229,14 +232,15 @@ impl Region {
         self.apply::<R>(&Entry { id: self.next_id(), payload: Payload::Command(command.into()) }, writes)
     }
 
-    /// Applies an entry of any kind, checks its changes, and adds those that no merge has made to `writes`.
+    /// Applies an entry of any kind and checks its changes. Changes that do not come from a merge are added to
+    /// `writes`.
     pub fn apply<R: Rules>(
         &mut self,
         entry: &Entry<Bytes>,
         writes: &mut Writes,
     ) -> Result<Option<Reply>, Anomaly> {
         let before = Observation::of(self.machine.engine());
-        // The rules belong to this call, so the engine is lent to a state machine that has them.
+        // The rules `R` are a parameter of this call, so move the engine into a temporary state machine that has them.
         let engine = self.machine.engine_mut();
         let mut machine =
             StateMachine::<_, RuleSet<machine::Shipped, auth::Shipped, R>>::open(mem::take(engine));
@@ -270,7 +274,8 @@ impl Region {
         check_tables(view, &after.state).map(|()| reply)
     }
 
-    /// Checks the keys against the frontier. `is_strict` says that every write was made under the present links.
+    /// Checks the keys against the frontier. Set `is_strict` if the links have not changed since before the first
+    /// write.
     pub fn check(&self, writes: &Writes, is_strict: bool) -> Result<(), Anomaly> {
         let Observation { state, versions, .. } = Observation::of(self.machine.engine());
         let winners = winners(writes);
@@ -306,8 +311,8 @@ fn winners(writes: &Writes) -> BTreeMap<&Key, &Version> {
     writes.iter().map(|write| (&write.key, &write.version)).collect()
 }
 
-/// Checks connected regions among which no batch has news and no tidying is due. It compares the keys of [`PREFIX`], and
-/// those of each other prefix that all regions pull.
+/// Checks that connected regions have converged. They must have nothing left to pull or tidy. It compares the keys
+/// under [`PREFIX`], and under every other prefix that all regions pull.
 pub fn check_convergence(regions: &[&Region], writes: &Writes, is_strict: bool) -> Result<(), Anomaly> {
     let states = Vec::from_iter(regions.iter().map(|region| region.state()));
     let pulls = |state: &State, key: &Key| {

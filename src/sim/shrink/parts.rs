@@ -8,9 +8,9 @@ use crate::cluster::links::Link;
 use crate::raft::{MemberChange, NodeId, Timer};
 use crate::sim::action::{Action, ClientNumber};
 
-/// What steps have in common that may be left out together.
+/// A class of steps that shrinking tries to remove together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Trait {
+pub(super) enum Category {
     Kind(u8),
     Timer(Timer),
     Client(ClientNumber),
@@ -19,20 +19,20 @@ pub(super) enum Trait {
     Gist(Link, u64),
 }
 
-/// The action in a cluster that `gone`, one of so many founding members, is no part of: the founding members
-/// after it have the names before theirs. Nothing if it is about that member.
+/// Rewrites an action for a cluster without `gone`, one of `members` initial members. The initial members after it move
+/// down by one id. Returns `None` if the action needs that member.
 pub(super) fn without_member(action: &Action, gone: NodeId, members: u64) -> Option<Action> {
-    let of = |id: NodeId| {
+    let renumber = |id: NodeId| {
         let is_after = id > gone && id.0 < members;
         (id != gone).then_some(if is_after { NodeId(id.0 - 1) } else { id })
     };
-    let link = |(from, to): Link| of(from).zip(of(to));
+    let link = |(from, to): Link| renumber(from).zip(renumber(to));
     let links = |links: &[Link]| links.iter().filter_map(|one| link(*one)).collect();
     let change = |change: &MemberChange| {
         Some(match change {
-            MemberChange::AddLearner(id) => MemberChange::AddLearner(of(*id)?),
-            MemberChange::Promote(id) => MemberChange::Promote(of(*id)?),
-            MemberChange::Remove(id) => MemberChange::Remove(of(*id)?),
+            MemberChange::AddLearner(id) => MemberChange::AddLearner(renumber(*id)?),
+            MemberChange::Promote(id) => MemberChange::Promote(renumber(*id)?),
+            MemberChange::Remove(id) => MemberChange::Remove(renumber(*id)?),
         })
     };
     let mut action = action.clone();
@@ -53,45 +53,51 @@ pub(super) fn without_member(action: &Action, gone: NodeId, members: u64) -> Opt
         | Action::SetClockRate { id, .. }
         | Action::Compact(id)
         | Action::Join(id)
-        | Action::Retire(id) => *id = of(*id)?,
-        Action::OpenSession { at, .. } | Action::Call { at, .. } | Action::Retry { at, .. } => *at = of(*at)?,
+        | Action::Retire(id) => *id = renumber(*id)?,
+        Action::OpenSession { at, .. } | Action::Call { at, .. } | Action::Retry { at, .. } => {
+            *at = renumber(*at)?
+        }
         Action::GiveUp { .. } | Action::Replace { .. } => {}
         Action::Cut(all) | Action::Restore(all) => *all = links(all),
         Action::ChangeMembers { at, changes } => {
-            *at = of(*at)?;
+            *at = renumber(*at)?;
             *changes = changes.iter().filter_map(change).collect();
             if changes.is_empty() {
-                return None; // It was about that member, and the language has no change of nothing.
+                // All changes were about that member, and a scenario cannot express an empty change.
+                return None;
             }
         }
-        Action::Transfer { at, to } => (*at, *to) = (of(*at)?, of(*to)?),
+        Action::Transfer { at, to } => {
+            *at = renumber(*at)?;
+            *to = renumber(*to)?;
+        }
     }
     Some(action)
 }
 
-/// Whether the action names a message by where it is.
-pub(super) fn is_about_position(action: &Action) -> bool {
+/// Whether the action identifies a message by its position on a link.
+pub(super) fn has_position(action: &Action) -> bool {
     matches!(action, Action::Deliver { .. } | Action::Drop { .. } | Action::Duplicate { .. })
 }
 
-/// Simpler forms of an action, the simplest first.
+/// Returns the simpler variants of an action, simplest first.
 pub(super) fn simpler_actions(action: &Action) -> Vec<Action> {
     match action {
         Action::Deliver { link, position } if *position > 0 => {
             Vec::from([Action::Deliver { link: *link, position: 0 }])
         }
         Action::Crash { id, keep } if *keep > 0 => Vec::from([Action::Crash { id: *id, keep: 0 }]),
-        Action::Cut(links) => fewer(links).map(Action::Cut).collect(),
-        Action::Restore(links) => fewer(links).map(Action::Restore).collect(),
+        Action::Cut(links) => shorter_lists(links).map(Action::Cut).collect(),
+        Action::Restore(links) => shorter_lists(links).map(Action::Restore).collect(),
         Action::ChangeMembers { at, changes } => {
-            fewer(changes).map(|changes| Action::ChangeMembers { at: *at, changes }).collect()
+            shorter_lists(changes).map(|changes| Action::ChangeMembers { at: *at, changes }).collect()
         }
         _ => Vec::new(),
     }
 }
 
-/// Lists with one element, then lists that lack one.
-fn fewer<T: Clone>(list: &[T]) -> impl Iterator<Item = Vec<T>> + '_ {
+/// Returns each single element as a list, and then each list with one element removed.
+fn shorter_lists<T: Clone>(list: &[T]) -> impl Iterator<Item = Vec<T>> + '_ {
     let is_long = list.len() > 1;
     let single = list.iter().filter(move |_| is_long).map(|one| Vec::from([one.clone()]));
     let lacking = (0..list.len()).filter(move |_| is_long).map(|out| {
@@ -101,7 +107,7 @@ fn fewer<T: Clone>(list: &[T]) -> impl Iterator<Item = Vec<T>> + '_ {
     single.chain(lacking)
 }
 
-/// The number of the action's kind, those first that matter least.
+/// Ranks the action's kind. Kinds that a failure is less likely to need come first.
 fn kind(action: &Action) -> u8 {
     match action {
         Action::SetClockRate { .. } => 0,
@@ -131,14 +137,14 @@ fn kind(action: &Action) -> u8 {
     }
 }
 
-pub(super) fn traits(step: &Step) -> Vec<Trait> {
-    let mut traits = Vec::from([Trait::Kind(kind(&step.action))]);
+pub(super) fn categories(step: &Step) -> Vec<Category> {
+    let mut categories = Vec::from([Category::Kind(kind(&step.action))]);
     match &step.action {
         Action::Deliver { link, .. } | Action::Drop { link, .. } | Action::Duplicate { link, .. } => {
-            traits.extend([Trait::Link(*link), Trait::Member(link.0), Trait::Member(link.1)]);
-            traits.extend(step.message.map(|message| Trait::Gist(*link, message.gist)));
+            categories.extend([Category::Link(*link), Category::Member(link.0), Category::Member(link.1)]);
+            categories.extend(step.message.map(|message| Category::Gist(*link, message.gist)));
         }
-        Action::Timeout { id, timer } => traits.extend([Trait::Timer(*timer), Trait::Member(*id)]),
+        Action::Timeout { id, timer } => categories.extend([Category::Timer(*timer), Category::Member(*id)]),
         Action::Sync { id, .. }
         | Action::Work { id, .. }
         | Action::Crash { id, .. }
@@ -149,13 +155,17 @@ pub(super) fn traits(step: &Step) -> Vec<Trait> {
         | Action::SetClockRate { id, .. }
         | Action::Compact(id)
         | Action::Join(id)
-        | Action::Retire(id) => traits.push(Trait::Member(*id)),
+        | Action::Retire(id) => categories.push(Category::Member(*id)),
         Action::OpenSession { client, at }
         | Action::Call { client, at, .. }
-        | Action::Retry { client, at } => traits.extend([Trait::Client(*client), Trait::Member(*at)]),
-        Action::GiveUp { client } | Action::Replace { client } => traits.push(Trait::Client(*client)),
-        Action::ChangeMembers { at, .. } | Action::Transfer { at, .. } => traits.push(Trait::Member(*at)),
+        | Action::Retry { client, at } => {
+            categories.extend([Category::Client(*client), Category::Member(*at)])
+        }
+        Action::GiveUp { client } | Action::Replace { client } => categories.push(Category::Client(*client)),
+        Action::ChangeMembers { at, .. } | Action::Transfer { at, .. } => {
+            categories.push(Category::Member(*at))
+        }
         Action::Cut(_) | Action::Restore(_) => {}
     }
-    traits
+    categories
 }

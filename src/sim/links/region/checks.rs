@@ -1,4 +1,4 @@
-//! What one entry may do to the keys and the stamps of a linked cluster, and how its tables must agree afterwards.
+//! Checks how one entry changes the keys and stamps of a linked cluster, and that its tables are consistent afterwards.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -87,7 +87,7 @@ impl<V: Tables> Transition<'_, V> {
                     |it: &Change| after.space_of(&it.key).is_some_and(|space| space.links.is_empty());
                 let gone = before.versions.difference(&after.versions).find(|it| is_unlinked(it));
                 require(gone.is_none(), "acknowledgements_are_true", || {
-                    format!("{gone:?} goes without a link")
+                    format!("{gone:?} was discarded although its prefix has no link")
                 })?;
                 let touched = before.versions.symmetric_difference(&after.versions).count();
                 let is_bounded = !matches!(command, geo::Command::Tidy(_))
@@ -106,7 +106,7 @@ impl<V: Tables> Transition<'_, V> {
         }
     }
 
-    /// Exactly the replicated keys with an event get a stamp, which is one for each prefix.
+    /// Checks that a write stamps exactly the replicated keys that it changes, with one stamp per prefix.
     fn check_write(
         &self,
         clock: Option<u64>,
@@ -125,10 +125,10 @@ impl<V: Tables> Transition<'_, V> {
             "writes_get_stamps",
             || format!("a write at {clock:?} changes {changed:?}, and stamps {new:?}"),
         )?;
-        let told = if let Some(Reply::Written(stamp, _)) = self.reply { Some(*stamp) } else { None };
+        let reported = if let Some(Reply::Written(stamp, _)) = self.reply { Some(*stamp) } else { None };
         let highest = clock.and(new.iter().map(|change| change.version.stamp).max());
-        require(told == highest, "writes_get_stamps", || {
-            format!("the writer is told {told:?}, not {highest:?}")
+        require(reported == highest, "writes_get_stamps", || {
+            format!("the response has the stamp {reported:?}, not {highest:?}")
         })
     }
 
@@ -157,7 +157,7 @@ impl<V: Tables> Transition<'_, V> {
         let replaced = changed.iter().rev().skip(1).filter_map(|key| before.version(key)?.value.as_ref());
         let bytes: usize = replaced.map(|value| value.len()).sum();
         require(bytes < self.view.sizes().replaced_bytes_per_merge, "work_is_bounded", || {
-            format!("a merge goes on after it has replaced {bytes} bytes")
+            format!("a merge continues after replacing {bytes} bytes")
         })?;
         require(
             new.len() <= batch.changes.len() + self.view.sizes().keys_per_step,
@@ -170,7 +170,8 @@ impl<V: Tables> Transition<'_, V> {
         })
     }
 
-    /// Only a whole merge of a complete batch takes its acknowledgement. A merge of whole states starts without one.
+    /// Checks that a link adopts a batch's acknowledgement only if the batch is complete and was merged in full. The
+    /// start of a full state copy resets the acknowledgement.
     fn check_link(&self, batch: &Batch) -> Result<(), Anomaly> {
         let [old, new] = [self.before, self.after].map(|it| link(it, batch));
         let begins_copy = batch.copied_from.as_ref() == Some(&batch.pull.prefix) && new.cursor != old.cursor;
@@ -182,7 +183,8 @@ impl<V: Tables> Transition<'_, V> {
         require(new.acknowledged <= most, "acknowledgements_are_true", || format!("{old:?} becomes {new:?}"))
     }
 
-    /// Two writes conflict if their values differ, and neither cluster had seen the other's.
+    /// Checks the conflicts that a merge reports. Two writes conflict if their values differ and neither cluster had
+    /// seen the other's write.
     fn check_conflicts(&self, batch: &Batch, listed: &[Conflict]) -> Result<(), Anomaly> {
         let frontier = &self.before.state.space(&batch.pull.prefix).expect("it has merged").frontier;
         let conflict = |Change { key, version: remote }: &Change| {
@@ -197,7 +199,7 @@ impl<V: Tables> Transition<'_, V> {
         let mut all = Vec::from_iter(batch.changes.iter().filter_map(conflict));
         all.sort();
         let [old, new] = [self.before, self.after].map(|it| link(it, batch));
-        // A merge that ends early has met only the first keys.
+        // A merge that stops early has processed only the first keys.
         if new.cursor != batch.next || new.cursor == old.cursor {
             all.truncate((new.conflicts - old.conflicts) as usize);
         }
@@ -215,7 +217,8 @@ fn link<'a>(observation: &'a Observation, batch: &Batch) -> &'a geo::Link {
     space.and_then(|space| space.link(batch.pull.source)).expect("only a link merges")
 }
 
-/// Each replicated key has one stamp and one place in the feed, and no other row exists.
+/// Checks that each replicated key has exactly one stamp and one row in the feed, and that neither table has other
+/// rows.
 pub(super) fn check_tables(view: &impl Tables, state: &State) -> Result<(), Anomaly> {
     const NAME: &str = "stamps_match_keys";
     let rows = |table| view.rows(table, "".into()).map(|found| found.expect(IN_MEMORY));

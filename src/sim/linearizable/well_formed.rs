@@ -9,18 +9,20 @@ use alloc::vec::Vec;
 use super::Violation;
 use crate::sim::history::{Call, Doing, Operation};
 
-/// Finds an operation that is not well formed, or two that happened at one moment.
+/// Checks that each operation is well formed, and that no two events have the same timestamp.
 pub(super) fn check(history: &[Operation]) -> Result<(), Violation> {
     for (at, operation) in history.iter().enumerate() {
-        let misfit = misfit(operation);
-        if let Some(what) = misfit {
-            return Err(Violation::new(history, [at], what));
+        if let Some(detail) = defect(operation) {
+            return Err(Violation::new(history, [at], detail));
         }
     }
+
     let mut times: Vec<(u64, usize)> = Vec::with_capacity(2 * history.len());
     for (at, operation) in history.iter().enumerate() {
         times.push((operation.invoked, at));
-        times.extend(operation.returned.iter().map(|(time, _)| (*time, at)));
+        if let Some((time, _)) = &operation.returned {
+            times.push((*time, at));
+        }
     }
     times.sort_unstable();
     match times.windows(2).find(|pair| pair[0].0 == pair[1].0) {
@@ -33,7 +35,8 @@ pub(super) fn check(history: &[Operation]) -> Result<(), Violation> {
     }
 }
 
-fn misfit(operation: &Operation) -> Option<&'static str> {
+/// Describes how an operation is malformed, if it is.
+fn defect(operation: &Operation) -> Option<&'static str> {
     let Operation { call, invoked, returned } = operation;
     if !is_written_once(call, true) || !is_written_once(call, false) {
         return Some("malformed history: a transaction branch writes a key twice");

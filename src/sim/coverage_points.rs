@@ -1,8 +1,8 @@
-//! Detects coverage points ([`Shape`]) by comparing a member before and after a step.
+//! Detects [`CoveragePoint`]s by comparing a member's state before and after a step.
 
 use super::action::Action;
-use super::coverage::{Coverage, Shape};
-use super::world::StoreOf;
+use super::coverage::{Coverage, CoveragePoint};
+use super::system::StoreOf;
 use crate::cluster::links::Link;
 use crate::cluster::{Cluster, Policies};
 use crate::kv;
@@ -11,57 +11,54 @@ use crate::raft::progress::Flow;
 use crate::raft::{Command, EntryId, Message, Node, NodeId, Rules, Timer};
 use crate::replica::Packet;
 
-/// What a member was before a step, and what of the step cannot be seen afterwards.
-pub(super) struct Before {
+/// A member's state before a step, and the facts about the step that cannot be observed afterwards.
+pub(super) struct PreState {
     vitals: Vitals,
     snapshot: EntryId,
-    is_outside: bool,
-    is_sending: bool,
-    /// The step is a message that overwrites entries; true if one of them was on a majority of logs.
+    leads_outside_voters: bool,
+    is_sending_snapshot: bool,
+    /// Set if the step delivers entries that conflict with the log. Holds whether one of the overwritten entries is on
+    /// a majority.
     overwrites: Option<bool>,
-    /// The step is a chunk of this snapshot; true if the log conflicts with it.
+    /// Set if the step delivers a snapshot chunk. Holds the snapshot's last entry, and whether the log conflicts with
+    /// it.
     installs: Option<(EntryId, bool)>,
     is_quorum_check: bool,
 }
 
-impl Before {
-    /// Nothing if the member is down.
+impl PreState {
+    /// Captures a member's state before `action`. Returns `None` if the member is down.
     pub(super) fn of<P: Policies, K: kv::Rules>(
         cluster: &Cluster<StoreOf<K>, P>,
         id: NodeId,
         action: &Action,
-    ) -> Option<Before>
-    where
-        StoreOf<K>: Default,
-    {
+    ) -> Option<PreState> {
         let node = cluster.replica(id)?.node();
-        let mut before = Before {
+        let mut before = PreState {
             vitals: Vitals::of(node),
             snapshot: node.log().snapshot().last,
-            is_outside: leads_outside(node),
-            is_sending: false,
+            leads_outside_voters: leads_outside(node),
+            is_sending_snapshot: false,
             overwrites: None,
             installs: None,
             is_quorum_check: matches!(action, Action::Timeout { timer: Timer::CheckQuorum, .. }),
         };
-        before.is_sending = node.progress().is_some_and(|progress| {
+        before.is_sending_snapshot = node.progress().is_some_and(|progress| {
             progress.values().any(|progress| matches!(progress.flow, Flow::Snapshot { .. }))
         });
         if let Action::Deliver { link, position } = action {
-            before.look_at_message(cluster, node, *link, *position as usize);
+            before.inspect_message(cluster, node, *link, *position as usize);
         }
         Some(before)
     }
 
-    fn look_at_message<P: Policies, K: kv::Rules>(
+    fn inspect_message<P: Policies, K: kv::Rules>(
         &mut self,
         cluster: &Cluster<StoreOf<K>, P>,
         node: &Node<crate::raft::Bytes, P::Rules>,
         link: Link,
         position: usize,
-    ) where
-        StoreOf<K>: Default,
-    {
+    ) {
         let Some(Packet::Raft { envelope, .. }) = cluster.links().on(link).nth(position) else { return };
         if envelope.term < node.term() {
             return;
@@ -94,51 +91,56 @@ impl Before {
         }
     }
 
-    /// Counts what the step brought about.
+    /// Compares with the member's state after the step, and counts the coverage points that the step reached.
     pub(super) fn compare<P: Policies, K: kv::Rules>(
         &self,
         cluster: &Cluster<StoreOf<K>, P>,
         id: NodeId,
         coverage: &mut Coverage,
-    ) where
-        StoreOf<K>: Default,
-    {
+    ) {
         let Some(node) = cluster.replica(id).map(|replica| replica.node()) else { return };
         let after = Vitals::of(node);
         let snapshot = node.log().snapshot().last;
-        let mut note = |shape: Shape, is_so: bool| {
-            if is_so {
-                coverage.shape(shape);
+        let mut count = |point: CoveragePoint, is_reached: bool| {
+            if is_reached {
+                coverage.point(point);
             }
         };
         if let Some(was_on_majority) = self.overwrites
             && node.log().id_at(self.vitals.last.index) != Some(self.vitals.last)
         {
-            note(Shape::SuffixOverwritten, true);
-            note(Shape::FigureEight, was_on_majority);
+            count(CoveragePoint::SuffixOverwritten, true);
+            count(CoveragePoint::FigureEight, was_on_majority);
         }
         if let Some((last, conflicts)) = self.installs
             && snapshot == last
             && self.snapshot != last
         {
-            note(Shape::SnapshotInstalled, true);
-            note(Shape::SnapshotOverConflict, conflicts);
+            count(CoveragePoint::SnapshotInstalled, true);
+            count(CoveragePoint::SnapshotOverConflict, conflicts);
         }
         let kept_leading = self.vitals.leads.is_some() && after.leads == self.vitals.leads;
-        note(Shape::CompactionDuringTransfer, kept_leading && self.is_sending && snapshot != self.snapshot);
-        note(Shape::JointLeaderOutside, !self.is_outside && leads_outside(node));
+        count(
+            CoveragePoint::CompactionDuringTransfer,
+            kept_leading && self.is_sending_snapshot && snapshot != self.snapshot,
+        );
+        count(CoveragePoint::JointLeaderOutside, !self.leads_outside_voters && leads_outside(node));
         if self.vitals.leads.is_some() && after.leads.is_none() {
             let is_removed = !node.configuration().is_voter(id) && !node.configuration().is_joint();
-            note(Shape::LeaderRemoved, is_removed && after.hard_state.term == self.vitals.hard_state.term);
-            note(Shape::QuorumLost, self.is_quorum_check);
+            count(
+                CoveragePoint::LeaderRemoved,
+                is_removed && after.hard_state.term == self.vitals.hard_state.term,
+            );
+            count(CoveragePoint::QuorumLost, self.is_quorum_check);
         }
         if kept_leading && after.commit > self.vitals.commit {
             let first_new = node.log().term_at(self.vitals.commit.next());
-            note(Shape::CommittedLater, first_new.is_some_and(|term| term < after.hard_state.term));
+            count(CoveragePoint::CommittedLater, first_new.is_some_and(|term| term < after.hard_state.term));
         }
     }
 }
 
+/// Whether the node leads a joint configuration in which it is not an incoming voter.
 fn leads_outside<C: Command, R: Rules>(node: &Node<C, R>) -> bool {
     let configuration = node.configuration();
     node.is_leader() && configuration.is_joint() && !configuration.voters.contains(&node.id())
