@@ -6,11 +6,11 @@ use dkv::replica::Rules;
 use super::witnesses::Witness;
 use super::{Actors, Budgets, Process, SystemState, Value};
 
-/// Limits on where and when partitions and timeouts happen. Proposals, deliveries, heals, crashes and
-/// restarts happen at any moment.
+/// Limits on where and when partitions, timeouts and crashes happen. They keep the state space small enough to exhaust.
+/// Proposals, deliveries, heals and restarts are never restricted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Restrictions {
-    /// If this is not empty, the nth partition cuts off the nth of these members.
+    /// The member that each partition cuts off, in order. A partition beyond this list may cut off any member.
     pub(crate) partitioned: &'static [usize],
     /// Whether partitions begin only while no packet is in flight.
     pub(crate) idle_partitions: bool,
@@ -31,23 +31,33 @@ impl Restrictions {
         crashes: 0,
     };
 
+    /// Whether a partition may cut off the actor `id` now.
     pub(super) fn allow_partition<P: Process>(&self, state: &SystemState<P>, id: usize) -> bool {
-        (state.links().is_empty() || !self.idle_partitions)
-            && self
-                .partitioned
-                .get(usize::from(state.history.spent.partitions))
-                .is_none_or(|next| *next == id)
+        if self.idle_partitions && !state.links().is_empty() {
+            return false;
+        }
+
+        let scripted = self.partitioned.get(usize::from(state.history.spent.partitions));
+        scripted.is_none_or(|next| *next == id)
     }
 
+    /// Whether `timer` may fire at the actor `id` now.
     pub(super) fn allow_timeout<P: Process>(&self, state: &SystemState<P>, id: usize, timer: Timer) -> bool {
-        let follows_fault =
-            || (state.crashes > 0 || state.cut_off().next().is_some()) && !state.is_cut_off(id);
-        (state.links().is_empty() || !self.idle_timers.contains(&timer))
-            && (!self.elections_after_faults || timer == Timer::Heartbeat || follows_fault())
+        // A timer that races with every packet in flight multiplies the interleavings.
+        if self.idle_timers.contains(&timer) && !state.links().is_empty() {
+            return false;
+        }
+        if !self.elections_after_faults || timer == Timer::Heartbeat {
+            return true;
+        }
+
+        // Save the election for a cluster with a fault, and for a member that can reach voters.
+        let has_fault = state.crashes > 0 || state.cut_off().next().is_some();
+        has_fault && !state.is_cut_off(id)
     }
 }
 
-/// A bounded actor model.
+/// One configuration of the actor model: its size, budgets, restrictions and required witnesses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Bounds {
     pub(crate) members: usize,
@@ -60,7 +70,7 @@ pub(crate) struct Bounds {
 }
 
 impl Bounds {
-    /// The model. If `R` has injected bugs, the active one applies.
+    /// Builds the model. If `R` has injected bugs, the active one applies.
     pub(crate) fn model<R: Rules + Value>(&self) -> Actors<R> {
         let budgets = Budgets::of(self.proposals, self.partitions, self.elections, self.heartbeats);
         let model = Actors::new(self.members, Limits::default(), budgets);
@@ -70,7 +80,8 @@ impl Bounds {
 }
 
 impl Budgets {
-    /// An election needs two timeouts: the candidate's, and the end of one voter's trust in its leader.
+    /// Budgets for the given numbers of events. Each election gets two timeouts: the candidate's `Election` timer, and
+    /// the `LeaderFresh` timer of one voter, which ignores candidates until that timer fires.
     pub(crate) fn of(proposals: u8, partitions: u8, elections: u8, heartbeats: u8) -> Budgets {
         let mut timers = [0; Timer::ALL.len()];
         timers[Timer::Election as usize] = elections;
@@ -109,7 +120,7 @@ pub(crate) const CONFLICT: Bounds = Bounds {
     ],
 };
 
-/// The same with two partitions of any members, and elections that race with the packets in flight.
+/// [`CONFLICT`] with two partitions of any members, and with elections that race with the packets in flight.
 pub(crate) const CONFLICT_WIDE: Bounds = Bounds {
     partitions: 2,
     restrictions: Restrictions {
@@ -120,8 +131,8 @@ pub(crate) const CONFLICT_WIDE: Bounds = Bounds {
     ..CONFLICT
 };
 
-/// Five replicas under one leader. Up to three followers are cut off, one after another. The followers are
-/// alike, so their order is fixed.
+/// Five replicas under one leader. Up to three followers are cut off, one after another: the third partition takes the
+/// leader's quorum. The followers are interchangeable, so one fixed order is enough.
 pub(crate) const FIVE_WIDE: Bounds = Bounds {
     members: 5,
     proposals: 1,
@@ -138,7 +149,7 @@ pub(crate) const FIVE_WIDE: Bounds = Bounds {
     ],
 };
 
-/// The same, but no partition interrupts a packet.
+/// [`FIVE_WIDE`], but a partition begins only while no packet is in flight.
 pub(crate) const FIVE: Bounds =
     Bounds { restrictions: Restrictions { idle_partitions: true, ..FIVE_WIDE.restrictions }, ..FIVE_WIDE };
 

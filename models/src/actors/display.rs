@@ -41,17 +41,21 @@ impl fmt::Display for Budgets {
     }
 }
 
-/// What the Explorer shows.
+/// The text that the Explorer shows for a state.
 impl<P: Process> fmt::Debug for SystemState<P> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Ghost { cluster, spent, violated } = &self.history;
         for (server, is_down) in self.actor_states.iter().zip(&self.crashed) {
             writeln!(f, "{}{}", server.node(), if *is_down { " DOWN" } else { "" })?;
         }
+
         let mut flights = self.flights();
-        flights.iter_mut().for_each(|flight| (flight.from, flight.to) = link::<P>(flight.from, flight.to));
+        for flight in &mut flights {
+            (flight.from, flight.to) = link::<P>(flight.from, flight.to);
+        }
         shorthand::network(f, &flights, cluster.cuts.iter().copied())?;
         writeln!(f, "committed: {}", shorthand::entries_by(&*self.committed, P::command_text))?;
+
         writeln!(f, "stores:")?;
         for server in &self.actor_states {
             let value = server.store_text();
@@ -60,6 +64,7 @@ impl<P: Process> fmt::Debug for SystemState<P> {
             let hash = content_hash(&server.snapshot()) >> 32;
             writeln!(f, "  {id} {value} applied={applied} snapshot={hash:08x}")?;
         }
+
         if self.checks(REFINES) {
             writeln!(f, "abstract cluster{}:", if self.holds(REFINES) { "" } else { ", before this step" })?;
             for (id, spec::Replica { prefix, tail, known }) in &cluster.replicas {
@@ -70,6 +75,7 @@ impl<P: Process> fmt::Debug for SystemState<P> {
                 )?;
             }
         }
+
         let crashes = if self.crashes > 0 { format!(", {} crashes", self.crashes) } else { String::new() };
         writeln!(f, "spent: {spent}{crashes}")?;
         match violated {

@@ -34,27 +34,31 @@ impl<R: Rules> Deref for Server<R> {
 }
 
 impl<R: Rules + Value> Server<R> {
-    /// Carries out effects, and those that follow from the reports of the disk and the store.
-    fn finish(&mut self, effects: Effects<Command, Response>, out: &mut Out<Member<R>>) {
+    /// Executes `effects`, and feeds the resulting reports of the disk and the store back to the replica until none is
+    /// left. All of this is one transition.
+    fn execute_all(&mut self, effects: Effects<Command, Response>, out: &mut Out<Member<R>>) {
         let mut reports = VecDeque::new();
-        self.carry_out(effects, &mut reports, out);
+        self.execute(effects, &mut reports, out);
         while let Some(report) = reports.pop_front() {
             let effects = self.replica.step(report);
-            self.carry_out(effects, &mut reports, out);
+            self.execute(effects, &mut reports, out);
         }
     }
 
-    fn carry_out(
+    /// Executes one batch of effects, and queues the reports of the disk and the store.
+    fn execute(
         &mut self,
         effects: Effects<Command, Response>,
         reports: &mut VecDeque<Input<Command, Response>>,
         out: &mut Out<Member<R>>,
     ) {
+        // The write is durable at once. The direct model explores unsynced writes.
         if let Some(write) = effects.write {
             self.disk = self.disk.changed(|disk| disk.apply(write));
             out.save(self.disk.clone());
             reports.push_back(Input::Persisted(1));
         }
+
         let node = self.replica.node();
         for envelope in effects.messages {
             out.send(id_of(envelope.to), Packet::Raft { envelope, chunk: None }.into());
@@ -62,12 +66,16 @@ impl<R: Rules + Value> Server<R> {
         for (to, forward) in effects.forwards {
             out.send(id_of(to), Packet::Forward { from: node.id(), to, forward }.into());
         }
+
         if !effects.apply.is_empty() {
             let mut responses = Vec::new();
             for entry in node.log().range(effects.apply.after, effects.apply.to) {
                 let applied = match entry.payload {
                     Payload::Command(command) => {
-                        responses.extend(effects.wants_responses.then_some((entry.id, command)));
+                        // This model does not check answers, so the command stands in for its response.
+                        if effects.wants_responses {
+                            responses.push((entry.id, command));
+                        }
                         self.store.apply(entry.id, &command).map(drop)
                     }
                     Payload::Noop | Payload::Configuration(_) => self.store.skip(entry.id),
@@ -76,8 +84,13 @@ impl<R: Rules + Value> Server<R> {
             }
             reports.push_back(Input::Applied { last: effects.apply.to, responses });
         }
-        effects.cancelled.iter().for_each(|timer| out.cancel_timer(timer));
-        effects.set.iter().for_each(|timer| out.set_timer(timer, model_timeout()));
+
+        for timer in effects.cancelled.iter() {
+            out.cancel_timer(timer);
+        }
+        for timer in effects.set.iter() {
+            out.set_timer(timer, model_timeout());
+        }
     }
 }
 
@@ -100,12 +113,8 @@ impl<R: Rules + Value> Process for Server<R> {
     const FIRST_ID: usize = 0;
 
     /// The cluster bootstraps with member 0 as the leader of term 1. A restart keeps only the disk.
-    fn start(
-        (voters, limits): &Self::Setup,
-        at: usize,
-        saved: Option<&Disk>,
-        out: &mut Out<Member<R>>,
-    ) -> Self {
+    fn start(setup: &Self::Setup, at: usize, saved: Option<&Disk>, out: &mut Out<Member<R>>) -> Self {
+        let (voters, limits) = setup;
         let id = NodeId(at as u64);
         let policy = SnapshotPolicy::default();
         let disk = saved.cloned().unwrap_or_else(|| Durable::genesis(NodeId(0), voters.clone()).into());
@@ -113,9 +122,10 @@ impl<R: Rules + Value> Process for Server<R> {
             None => Replica::bootstrap(id, *limits, policy, &disk),
             Some(_) => Replica::restore(id, *limits, policy, &disk, Index::ZERO),
         };
+
         out.save(disk.clone());
         let mut server = Server { replica, store: Letters::default(), disk };
-        server.finish(effects, out);
+        server.execute_all(effects, out);
         server
     }
 
@@ -127,10 +137,11 @@ impl<R: Rules + Value> Process for Server<R> {
                 Input::Request(Request::Propose(vec![(RequestId(u64::from(*command)), *command)]))
             }
         });
-        self.finish(effects, out);
+        self.execute_all(effects, out);
     }
 
     fn request(&self, _: &Self::Setup, number: u8) -> Option<Command> {
+        // Clients propose only at leaders, including a deposed one. The direct model explores forwarding.
         self.node().is_leader().then_some(number)
     }
 

@@ -30,7 +30,7 @@ use stateright::{Model, Path, Property};
 use self::configurations::Restrictions;
 pub use self::member::{Member, Server};
 pub use self::process::{Event, Process, Runner, Value};
-use self::properties::{Converged, Links, committed_never_lost, healed_replicas_converge};
+use self::properties::{Converged, Links, Verdict, committed_never_lost, healed_replicas_converge};
 use crate::bugs::{self, Bug, with_bug};
 use crate::checker::exhaust::{Counters, Explored};
 use crate::cluster::diagram;
@@ -61,10 +61,12 @@ pub const PROPERTIES: [&str; 4] = [NEVER_LOST, CONVERGES, REFINES, NO_PANIC];
 type Command = u8;
 type Response = u8;
 type Packet = replica::Packet<Command, Response>;
-type Moved<P> = ActorModelAction<Hashed<<P as Process>::Packet>, Timer, <P as Process>::Request>;
+/// An action of stateright's actor model.
+type ActorAction<P> = ActorModelAction<Hashed<<P as Process>::Packet>, Timer, <P as Process>::Request>;
+/// The abstract cluster, whose values are log entries.
 type Abstract<C> = Hashed<spec::Cluster<Entry<C>>>;
-/// The abstract cluster after a member's step, unless it is unchanged, or why it cannot follow.
-type Observed<C> = Result<Option<Abstract<C>>, Arc<str>>;
+/// The abstract cluster after a member's step, or `None` for a stutter. The error says why no abstract step matches.
+type AbstractStep<C> = Result<Option<Abstract<C>>, Arc<str>>;
 /// A `sometimes` property: its name and its condition.
 pub(crate) type Sometimes<P> = (&'static str, fn(&System<P>, &SystemState<P>) -> bool);
 
@@ -73,10 +75,12 @@ pub type Actors<R = Raft> = System<Server<R>>;
 /// A state of [`Actors`].
 pub type State<R> = SystemState<Server<R>>;
 
-/// How often each action may happen on one path. Deliveries, heals and restarts are free.
+/// How often each action may happen on one path. Budgets make the state space finite without a depth limit.
+///
+/// Deliveries, heals and restarts need no budget, because each consumes what an earlier action produced.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Budgets {
-    /// Proposals, each of a different command, at any member that leads.
+    /// Client proposals. Each has a different command.
     pub proposals: u8,
     /// Partitions of one member from all others.
     pub partitions: u8,
@@ -84,10 +88,10 @@ pub struct Budgets {
     pub timers: [u8; Timer::ALL.len()],
 }
 
-/// The part of a state that no member sees.
+/// Ghost state, which only the checks and the environment read. Stateright calls it the history.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Ghost<C = Command> {
-    /// The abstract cluster, by member ids. Its cuts are also those of the real links.
+    /// The abstract cluster, keyed by member id. Its cut links also apply to the real network.
     pub cluster: Abstract<C>,
     /// How much of each budget is spent.
     pub spent: Budgets,
@@ -99,10 +103,12 @@ pub struct Ghost<C = Command> {
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct SystemState<P: Process> {
     actors: ActorModelState<Runner<P>, Ghost<P::Command>>,
-    /// Every entry that any replica has ever committed. It does not depend on the abstract cluster.
+    /// Every entry that any replica has ever committed. The abstract cluster has its own copy, so that the two headline
+    /// properties do not depend on the refinement.
     committed: Hashed<Vec<Entry<P::Command>>>,
+    /// The number of crashes so far.
     crashes: u8,
-    /// The only property that is checked, if the others are off.
+    /// If set, only this property is checked.
     only: Option<&'static str>,
 }
 
@@ -129,8 +135,8 @@ impl<P: Process> SystemState<P> {
         links
     }
 
-    /// The links from and to a member, as the abstract cluster names them.
-    fn around(&self, id: usize) -> impl Iterator<Item = (usize, usize)> + use<P> {
+    /// The links from and to the actor `id`, as pairs of member ids.
+    fn links_of(&self, id: usize) -> impl Iterator<Item = (usize, usize)> + use<P> {
         let others = (0..self.actor_states.len()).filter(move |other| *other != id);
         others.flat_map(move |other| [link::<P>(id, other), link::<P>(other, id)])
     }
@@ -152,7 +158,7 @@ impl<P: Process> SystemState<P> {
     }
 
     fn is_cut_off(&self, id: usize) -> bool {
-        self.around(id).all(|link| self.history.cluster.cuts.contains(&link))
+        self.links_of(id).all(|link| self.history.cluster.cuts.contains(&link))
     }
 
     pub(crate) fn cut_off(&self) -> impl Iterator<Item = usize> {
@@ -167,7 +173,8 @@ impl<P: Process> SystemState<P> {
         self.history.violated.as_ref().is_none_or(|(violated, _)| *violated != property)
     }
 
-    /// Drops the packets on links that are cut, and those for members that are down.
+    /// Drops the packets on cut links and those addressed to crashed members. Stateright knows nothing of cuts, and
+    /// would keep the packets for a crashed actor until it restarts.
     fn drop_packets(&mut self) {
         let ActorModelState { network, history, crashed, .. } = &mut self.actors;
         if let Network::Ordered(links) = network {
@@ -178,20 +185,20 @@ impl<P: Process> SystemState<P> {
         }
     }
 
-    /// Adds the entries that a member is the first to commit.
-    fn note_commits(&mut self, id: usize) {
+    /// Records the entries that the actor `id` is the first to commit.
+    fn record_commits(&mut self, id: usize) {
         let server = &self.actors.actor_states[id];
-        let known = self.committed.len() as u64;
+        let recorded = self.committed.len() as u64;
         let commit = server.node().commit_index().0;
-        if commit > known {
+        if commit > recorded {
             let entry = |index| server.entry(Index(index)).expect("the first to commit an entry has had it");
             self.committed =
-                self.committed.changed(|all| all.extend((known + 1..=commit).map(entry).cloned()));
+                self.committed.changed(|all| all.extend((recorded + 1..=commit).map(entry).cloned()));
         }
     }
 }
 
-/// The link between the actors at two positions, by member ids.
+/// Converts a link between two actor indexes to a pair of member ids.
 fn link<P: Process>(from: usize, to: usize) -> (usize, usize) {
     (from + P::FIRST_ID, to + P::FIRST_ID)
 }
@@ -200,7 +207,7 @@ fn link<P: Process>(from: usize, to: usize) -> (usize, usize) {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Action<P: Process = Server<Raft>> {
     /// A packet arrives, a timer fires, a client proposes, or a member crashes or restarts.
-    Move(Moved<P>),
+    Move(ActorAction<P>),
     /// A member is cut off from all others, in both directions. The packets on its links are lost.
     Partition(usize),
     /// All links are restored.
@@ -208,7 +215,7 @@ pub enum Action<P: Process = Server<Raft>> {
 }
 
 impl<P: Process> Action<P> {
-    /// The position in [`Explored::KINDS`].
+    /// The index of this action's kind in [`Explored::KINDS`].
     fn kind(&self) -> usize {
         match self {
             Action::Move(ActorModelAction::Deliver { .. }) => 0,
@@ -229,29 +236,32 @@ pub struct System<P: Process> {
     restrictions: Restrictions,
     witnesses: Vec<Sometimes<P>>,
     only: Option<&'static str>,
-    observed: Remembered<Observed<P::Command>>,
-    /// The abstract cluster after a partition or a heal.
+    /// Caches the abstract cluster after a member's step.
+    abstract_step: Remembered<AbstractStep<P::Command>>,
+    /// Caches the abstract cluster after a partition or a heal.
     relinked: Remembered<Abstract<P::Command>>,
-    /// The outcomes of fair runs.
+    /// Caches the outcomes of fair runs. It is always on, because every transition starts a fair run.
     converged: Remembered<Converged<P>>,
     counters: Counters,
     bug: Option<Bug>,
 }
 
 impl<R: Rules + Value> Actors<R> {
-    /// A model without restrictions or crashes. If `R` has injected bugs, the active one applies.
+    /// Creates a model without restrictions or crashes. If `R` has injected bugs, the active one applies.
     #[must_use]
     pub fn new(members: usize, limits: Limits, budgets: Budgets) -> Actors<R> {
         let voters = Voters::of_voters((0..members as u64).map(NodeId));
         let has_elections = budgets.timers[Timer::Election as usize] > 0;
-        let witnesses = configurations::UNRESTRICTED[..if has_elections { 4 } else { 2 }].iter();
+        let reachable = if has_elections { 4 } else { 2 };
+        let witnesses = configurations::UNRESTRICTED[..reachable].iter();
         let witnesses = witnesses.map(|witness| witness.condition()).collect();
         System::of(members, &(voters, limits), budgets, Restrictions::NONE, witnesses)
     }
 }
 
 impl<P: Process> System<P> {
-    /// The members must start with equal logs that are committed, and with no packet in flight.
+    /// Creates a model of any kind of member. The members must start with equal, committed logs, and with no packet in
+    /// flight.
     pub(crate) fn of(
         members: usize,
         setup: &P::Setup,
@@ -271,7 +281,7 @@ impl<P: Process> System<P> {
             restrictions,
             witnesses,
             only: None,
-            observed: Remembered::default(),
+            abstract_step: Remembered::default(),
             relinked: Remembered::default(),
             converged: Remembered::everything(),
             counters: Counters::default(),
@@ -279,26 +289,29 @@ impl<P: Process> System<P> {
         }
     }
 
-    /// The same model, but each distinct step of a member or of the abstract cluster is computed once.
+    /// Turns on the step cache, so that each distinct step of a member or of the abstract cluster is computed once.
     #[must_use]
     pub fn remembering(mut self) -> System<P> {
-        self.inner.actors.iter_mut().for_each(|member| member.steps = Remembered::everything());
-        System { observed: Remembered::everything(), relinked: Remembered::everything(), ..self }
+        for member in &mut self.inner.actors {
+            member.steps = Remembered::everything();
+        }
+        System { abstract_step: Remembered::everything(), relinked: Remembered::everything(), ..self }
     }
 
-    /// The same model with one of [`PROPERTIES`] alone, or with all for `None`.
+    /// Checks only one of [`PROPERTIES`], or all of them for `None`.
     ///
-    /// A violation ends its path, so a failed refinement hides what a bug would do next. With one property
-    /// alone the path goes on, until that property fails or a member panics. No witness is required.
+    /// A violation ends its path, so a failed refinement hides what a bug would do next. With a single property, the
+    /// path continues until that property fails or a member panics. No witness is required then.
     #[must_use]
     pub fn checking(self, only: Option<&'static str>) -> System<P> {
         System { only, witnesses: if only.is_some() { Vec::new() } else { self.witnesses }, ..self }
     }
 
-    /// The first state. The abstract cluster begins with the entries that the members have committed by then.
-    fn begin(&self, actors: ActorModelState<Runner<P>, Ghost<P::Command>>) -> SystemState<P> {
+    /// Builds the initial state. The abstract cluster starts with the entries that the members have already committed.
+    fn initial_state(&self, actors: ActorModelState<Runner<P>, Ghost<P::Command>>) -> SystemState<P> {
         let mut state = SystemState { actors, committed: Vec::new().into(), crashes: 0, only: self.only };
-        state.note_commits(0);
+        state.record_commits(0);
+
         let ids = P::FIRST_ID..P::FIRST_ID + state.actor_states.len();
         let len = state.committed.len();
         state.history.cluster = state.history.cluster.changed(|cluster| {
@@ -310,30 +323,36 @@ impl<P: Process> System<P> {
         state
     }
 
-    /// The state after an action, with the first property that it violates.
-    fn act(&self, state: &SystemState<P>, action: Action<P>) -> Option<SystemState<P>> {
+    /// Returns the state after `action`. It records the first property that the transition violates.
+    fn transition(&self, state: &SystemState<P>, action: Action<P>) -> Option<SystemState<P>> {
         let mut next = match action {
-            Action::Move(moved) => self.step(state, &moved)?,
+            Action::Move(action) => self.step(state, &action)?,
             Action::Partition(id) => self.relink(state, Some(id)),
             Action::Heal => self.relink(state, None),
         };
         next.drop_packets();
+
         if next.history.violated.is_none() && next.checks(NEVER_LOST) {
             let verdict = committed_never_lost(&next.actor_states, &next.committed);
             next.history.violated = verdict.err().map(|detail| (NEVER_LOST, detail));
         }
         if next.history.violated.is_none() && next.checks(CONVERGES) {
-            // A panic in the fair run is not on the path. The search reports it if it is within the budgets.
-            let verdict = guarded(|| {
-                let actors = &self.inner.actors;
-                let servers = &next.actor_states;
-                healed_replicas_converge(actors, servers, next.links(), &next.committed, &self.converged)
-            });
-            let verdict =
-                verdict.unwrap_or_else(|panic| Err(format!("after a heal, a member panics: {panic}").into()));
-            next.history.violated = verdict.err().map(|detail| (CONVERGES, detail));
+            next.history.violated = self.check_convergence(&next).err().map(|detail| (CONVERGES, detail));
         }
         Some(next)
+    }
+
+    /// Checks that the replicas would converge if the cluster were healed in this state.
+    fn check_convergence(&self, state: &SystemState<P>) -> Verdict {
+        let verdict = guarded(|| {
+            let actors = &self.inner.actors;
+            let servers = &state.actor_states;
+            healed_replicas_converge(actors, servers, state.links(), &state.committed, &self.converged)
+        });
+
+        // The fair run goes beyond the path, so its panic counts as a failure to converge. If the budgets can reach
+        // the same panic, the search also reports it under `no_panic`.
+        verdict.unwrap_or_else(|panic| Err(format!("after a heal, a member panics: {panic}").into()))
     }
 
     /// Cuts a member off, or heals all links.
@@ -343,7 +362,7 @@ impl<P: Process> System<P> {
         next.history.spent.partitions += u8::from(cut_off.is_some());
         next.history.cluster = self.relinked.of(&(before, cut_off), || {
             let change = match cut_off {
-                Some(id) => spec::Action::Cut(state.around(id).collect()),
+                Some(id) => spec::Action::Cut(state.links_of(id).collect()),
                 None => spec::Action::Restore(before.cuts.clone()),
             };
             before.changed(|cluster| cluster.step(change).expect("links may always fail and recover"))
@@ -351,11 +370,12 @@ impl<P: Process> System<P> {
         next
     }
 
-    /// One member takes a step, and the abstract cluster follows.
-    fn step(&self, state: &SystemState<P>, moved: &Moved<P>) -> Option<SystemState<P>> {
-        let actors = self.inner.next_state(state, moved.clone())?;
+    /// Steps one member, charges the budget, and takes the matching step of the abstract cluster.
+    fn step(&self, state: &SystemState<P>, action: &ActorAction<P>) -> Option<SystemState<P>> {
+        let actors = self.inner.next_state(state, action.clone())?;
         let mut next = SystemState { actors, committed: state.committed.clone(), ..*state };
-        let id = usize::from(match *moved {
+
+        let id = usize::from(match *action {
             ActorModelAction::Deliver { dst: id, .. } | ActorModelAction::Recover(id) => id,
             ActorModelAction::Timeout(id, timer) => {
                 next.history.spent.timers[timer as usize] += 1;
@@ -367,33 +387,36 @@ impl<P: Process> System<P> {
             }
             ActorModelAction::Crash(id) => {
                 next.crashes += 1;
-                self.forget(&mut next, id);
+                self.discard_memory(&mut next, id);
                 id
             }
             ActorModelAction::Drop(_) => unreachable!("only partitions and crashes lose packets"),
         });
-        next.note_commits(id);
+
+        next.record_commits(id);
         if next.checks(REFINES) {
             self.refine(&mut next, id);
         }
         Some(next)
     }
 
-    /// Stateright keeps a crashed actor's memory. This replaces it with what a restart reads from the disk.
-    fn forget(&self, state: &mut SystemState<P>, id: Id) {
+    /// Replaces a crashed actor's state with what a restart reads from its disk. Stateright keeps the memory of a
+    /// crashed actor, and the properties must not count entries that exist only there.
+    fn discard_memory(&self, state: &mut SystemState<P>, id: Id) {
         let index = usize::from(id);
         let restarted = self.inner.actors[index].on_start(id, &state.actor_storages[index], &mut Out::new());
         state.actor_states[index] = Arc::new(restarted);
     }
 
-    /// Takes the abstract step that explains a member's new state.
+    /// Takes the abstract step that matches a member's new state, or records a violation if there is none.
     fn refine(&self, state: &mut SystemState<P>, id: usize) {
         let ActorModelState { actor_states, crashed, history: Ghost { cluster, violated, .. }, .. } =
             &mut state.actors;
         let server = &actor_states[id];
         let is_down = crashed[id];
         let id = id + P::FIRST_ID;
-        let observed = self.observed.of(&(&*cluster, server, is_down), || {
+
+        let abstract_step = self.abstract_step.of(&(&*cluster, server, is_down), || {
             let before = &cluster.replicas[&id];
             let shown = match is_down {
                 true => Shown::by_disk(server.disk()),
@@ -401,7 +424,7 @@ impl<P: Process> System<P> {
             };
             Ok(observe(cluster, id, shown)?.map(|(_, after)| after.into()))
         });
-        match observed {
+        match abstract_step {
             Ok(None) => {}
             Ok(Some(after)) => *cluster = after,
             Err(detail) => *violated = Some((REFINES, detail)),
@@ -409,13 +432,40 @@ impl<P: Process> System<P> {
     }
 
     /// Whether the budgets and restrictions allow an action of stateright's actor model.
-    fn allows(&self, state: &SystemState<P>, moved: &Moved<P>) -> bool {
-        match *moved {
+    fn allows(&self, state: &SystemState<P>, action: &ActorAction<P>) -> bool {
+        match *action {
             ActorModelAction::Timeout(id, timer) => {
                 state.history.spent.timers[timer as usize] < self.budgets.timers[timer as usize]
                     && self.restrictions.allow_timeout(state, id.into(), timer)
             }
             _ => true,
+        }
+    }
+
+    /// Appends the proposal, the partition and the crash that the budgets allow at the actor `id`.
+    fn offer_proposal_and_faults(&self, state: &SystemState<P>, id: usize, actions: &mut Vec<Action<P>>) {
+        let spent = &state.history.spent;
+
+        // Only the next proposal is offered, so that paths do not differ merely in the order of the commands.
+        if spent.proposals < self.budgets.proposals
+            && let Some(random) =
+                state.actor_states[id].request(&self.inner.actors[id].setup, spent.proposals + 1)
+        {
+            let propose = ActorModelAction::SelectRandom { actor: id.into(), key: String::new(), random };
+            actions.push(Action::Move(propose));
+        }
+
+        // Cutting off an isolated member again would only spend the budget.
+        if spent.partitions < self.budgets.partitions
+            && !state.is_cut_off(id)
+            && self.restrictions.allow_partition(state, id)
+        {
+            actions.push(Action::Partition(id));
+        }
+
+        // Stateright limits only how many actors are down at once. This budget limits the crashes on a path.
+        if state.crashes < self.restrictions.crashes && !state.crashed[id] {
+            actions.push(Action::Move(ActorModelAction::Crash(id.into())));
         }
     }
 }
@@ -440,34 +490,27 @@ impl<P: Process> Model for System<P> {
 
     #[inline(never)]
     fn init_states(&self) -> Vec<SystemState<P>> {
-        with_bug(self.bug, || self.inner.init_states()).into_iter().map(|actors| self.begin(actors)).collect()
+        with_bug(self.bug, || self.inner.init_states())
+            .into_iter()
+            .map(|actors| self.initial_state(actors))
+            .collect()
     }
 
     fn actions(&self, state: &SystemState<P>, actions: &mut Vec<Action<P>>) {
-        let Ghost { cluster, spent, violated } = &state.history;
+        let Ghost { cluster, violated, .. } = &state.history;
+
+        // A violation ends its path. A run that was stopped expands no further state.
         if !self.counters.expand() || violated.is_some() {
             return;
         }
+
+        // Stateright offers the deliveries, the timeouts and the restarts.
         let mut offered = Vec::with_capacity(state.actor_states.len() * Timer::ALL.len());
         self.inner.actions(state, &mut offered);
-        actions.extend(offered.into_iter().filter(|moved| self.allows(state, moved)).map(Action::Move));
+        actions.extend(offered.into_iter().filter(|action| self.allows(state, action)).map(Action::Move));
+
         for id in 0..state.actor_states.len() {
-            if spent.proposals < self.budgets.proposals
-                && let Some(random) =
-                    state.actor_states[id].request(&self.inner.actors[id].setup, spent.proposals + 1)
-            {
-                let propose = ActorModelAction::SelectRandom { actor: id.into(), key: String::new(), random };
-                actions.push(Action::Move(propose));
-            }
-            if spent.partitions < self.budgets.partitions
-                && !state.is_cut_off(id)
-                && self.restrictions.allow_partition(state, id)
-            {
-                actions.push(Action::Partition(id));
-            }
-            if state.crashes < self.restrictions.crashes && !state.crashed[id] {
-                actions.push(Action::Move(ActorModelAction::Crash(id.into())));
-            }
+            self.offer_proposal_and_faults(state, id, actions);
         }
         if !cluster.cuts.is_empty() {
             actions.push(Action::Heal);
@@ -477,7 +520,9 @@ impl<P: Process> Model for System<P> {
     #[inline(never)]
     fn next_state(&self, state: &SystemState<P>, action: Action<P>) -> Option<SystemState<P>> {
         self.counters.count(action.kind());
-        let next = with_bug(self.bug, || guarded(|| self.act(state, action)));
+        let next = with_bug(self.bug, || guarded(|| self.transition(state, action)));
+
+        // A panic becomes a violating state, so that the checker reports the path to it.
         next.unwrap_or_else(|panic| {
             let mut next = state.clone();
             next.history.violated = Some((NO_PANIC, panic.into()));

@@ -1,6 +1,7 @@
-//! What the actor model needs of a member, and the stateright actor that runs one.
+//! The interface between the actor model and a member, and the stateright actor that runs a member.
 //!
-//! A packet is a message, a timer is a timer, and a client's proposal is a choice of the actor.
+//! A packet is a stateright message and a Raft timer is a stateright timer. A client's proposal is a random choice of
+//! the actor, so stateright passes it to `on_random`.
 
 use std::borrow::Cow;
 use std::fmt::Debug;
@@ -13,7 +14,7 @@ use stateright::actor::{self, Actor, Id, Out, model_timeout};
 use crate::support::cache::Remembered;
 use crate::support::hashed::Hashed;
 
-/// A part of a state.
+/// The bounds that stateright requires of every part of a state.
 pub trait Value: Clone + Debug + Eq + Hash + Send + Sync + 'static {}
 
 impl<T: Clone + Debug + Eq + Hash + Send + Sync + 'static> Value for T {}
@@ -24,19 +25,19 @@ pub trait Process: Value {
     type Rules: raft::Rules;
     /// The command in a log entry.
     type Command: raft::Command + Value;
-    /// What members send each other.
+    /// The messages between members.
     type Packet: Value + Ord;
-    /// What a client proposes.
+    /// A client's proposal.
     type Request: Value + Ord;
-    /// What a restart reads.
+    /// The durable state, which survives a crash.
     type Storage: Value;
-    /// What all members start from.
+    /// The settings that all members start with.
     type Setup: Clone + Send + Sync;
 
     /// The id of the first member. Stateright counts its actors from 0.
     const FIRST_ID: usize;
 
-    /// Starts the member at this position, or restarts it from what it has saved.
+    /// Starts the actor with index `at`, or restarts it from `saved`.
     fn start(
         setup: &Self::Setup,
         at: usize,
@@ -44,10 +45,10 @@ pub trait Process: Value {
         out: &mut Out<Runner<Self>>,
     ) -> Self;
 
-    /// Takes one step.
+    /// Handles one event, and writes the resulting packets, timers and durable state to `out`.
     fn handle(&mut self, event: &Event<Self>, out: &mut Out<Runner<Self>>);
 
-    /// The proposal with this number, from 1, if a client may send it to this member now.
+    /// Returns proposal `number`, counted from 1, if a client may send it to this member now.
     fn request(&self, setup: &Self::Setup, number: u8) -> Option<Self::Request>;
 
     /// The Raft node.
@@ -56,7 +57,7 @@ pub trait Process: Value {
     /// The log on disk.
     fn disk(&self) -> &Durable<Self::Command>;
 
-    /// The index of the last entry in the store.
+    /// The index of the last applied entry.
     fn applied(&self) -> Index;
 
     /// The bytes of the store's snapshot.
@@ -67,31 +68,32 @@ pub trait Process: Value {
         self.node().timers().contains(timer)
     }
 
-    /// The entry in its log, or the one that it applied before it purged this index.
+    /// The entry at `index`. A member that purges its log also returns the entries that it applied before the purge.
     fn entry(&self, index: Index) -> Option<&Entry<Self::Command>> {
         self.node().log().entry(index)
     }
 
-    /// Whether its disk has the effects of the entries that it has purged.
+    /// Whether a restart from the member's disk recovers the effects of the purged entries.
     fn keeps_purged_entries(&self) -> bool {
         false
     }
 
-    /// The snapshot of a new store after these entries, if a member can get its state in another way too.
+    /// The snapshot of a new store that has applied `log`. Members that can install snapshots must match it. Other
+    /// members only ever apply the log, and return `None`.
     fn snapshot_after(_log: &[Entry<Self::Command>]) -> Option<Vec<u8>> {
         None
     }
 
-    /// A command as text.
+    /// Formats a command.
     fn command_text(command: &Self::Command) -> String;
 
-    /// A packet as text.
+    /// Formats a packet.
     fn packet_text(packet: &Self::Packet) -> String;
 
-    /// A proposal as text.
+    /// Formats a proposal.
     fn request_text(request: &Self::Request) -> String;
 
-    /// The content of the store as text.
+    /// Formats the contents of the store.
     fn store_text(&self) -> String;
 }
 
@@ -106,7 +108,7 @@ pub enum Event<P: Process> {
     Propose(P::Request),
 }
 
-/// A member after an event, and its output.
+/// The result of one event: the member's new state and its output.
 pub(super) struct Step<P: Process> {
     pub(super) server: Hashed<P>,
     pub(super) out: Out<Runner<P>>,
@@ -119,6 +121,7 @@ pub struct Runner<P: Process> {
 }
 
 impl<P: Process> Runner<P> {
+    /// Runs `event` on a copy of the member, or returns the cached result.
     pub(super) fn step(&self, before: &Hashed<P>, event: &Event<P>) -> Arc<Step<P>> {
         self.steps.of(&(before, event), || {
             let mut out = Out::new();
@@ -127,7 +130,8 @@ impl<P: Process> Runner<P> {
         })
     }
 
-    fn take(&self, state: &mut Cow<Hashed<P>>, event: &Event<P>, out: &mut Out<Self>) {
+    /// Takes a step, and passes its new state and output to stateright.
+    fn run(&self, state: &mut Cow<Hashed<P>>, event: &Event<P>, out: &mut Out<Self>) {
         let step = self.step(state, event);
         for command in step.out.iter() {
             match command {
@@ -154,14 +158,14 @@ impl<P: Process> Actor for Runner<P> {
     }
 
     fn on_msg(&self, _: Id, state: &mut Cow<Self::State>, _: Id, packet: Self::Msg, out: &mut Out<Self>) {
-        self.take(state, &Event::Packet(packet), out);
+        self.run(state, &Event::Packet(packet), out);
     }
 
     fn on_timeout(&self, _: Id, state: &mut Cow<Self::State>, timer: &Timer, out: &mut Out<Self>) {
-        self.take(state, &Event::Timeout(*timer), out);
+        self.run(state, &Event::Timeout(*timer), out);
     }
 
     fn on_random(&self, _: Id, state: &mut Cow<Self::State>, request: &P::Request, out: &mut Out<Self>) {
-        self.take(state, &Event::Propose(request.clone()), out);
+        self.run(state, &Event::Propose(request.clone()), out);
     }
 }

@@ -14,11 +14,11 @@ use crate::support::hashed::Hashed;
 pub(super) type Servers<P> = [Arc<Hashed<P>>];
 /// The packets in flight on each directed link. No queue is empty.
 pub(super) type Links<P> = BTreeMap<(Id, Id), VecDeque<Hashed<<P as Process>::Packet>>>;
-/// Why a property does not hold.
+/// The result of checking a property. The error describes the violation.
 pub(super) type Verdict = Result<(), Arc<str>>;
 
 type Log<P> = [Entry<<P as Process>::Command>];
-/// The log on which a fair run converged, or why it did not.
+/// The log on which a fair run converged, or the reason why it did not converge.
 pub(super) type Converged<P> = Result<Arc<Log<P>>, Arc<str>>;
 
 /// Committed entries are never lost. `committed` holds every entry that any replica has ever committed.
@@ -27,11 +27,12 @@ pub(super) type Converged<P> = Result<Arc<Log<P>>, Arc<str>>;
 /// - The leader of the latest term has all of them.
 /// - No replica commits another entry at the same index.
 ///
-/// A replica that has purged an entry still has it if the purged part of its log ends in a committed entry. Its
-/// disk has it if a restart also [recovers the state](Process::keeps_purged_entries).
+/// A purged entry counts as present if the replica's last purged entry is committed. It counts as on disk only if a
+/// restart also [recovers its effects](Process::keeps_purged_entries).
 pub(super) fn committed_never_lost<P: Process>(servers: &Servers<P>, committed: &Log<P>) -> Verdict {
     let latest_term = servers.iter().map(|server| server.node().term()).max();
     let is_committed = |id: EntryId| committed.iter().any(|entry| entry.id == id);
+
     for entry in committed {
         let index = entry.id.index;
         let lost = |how: String| {
@@ -43,19 +44,23 @@ pub(super) fn committed_never_lost<P: Process>(servers: &Servers<P>, committed: 
                 && is_committed(purged)
                 && server.entry(index).is_none_or(|own| own == entry)
         };
-        let is_on_disk = |server: &P| {
-            server.disk().entry(index) == Some(entry)
-                || (server.keeps_purged_entries() && has_purged(server, server.disk().purged))
-        };
+        let is_recoverable =
+            |server: &P| server.keeps_purged_entries() && has_purged(server, server.disk().purged);
+        let is_on_disk = |server: &P| server.disk().entry(index) == Some(entry) || is_recoverable(server);
+
+        // Without a majority of copies, a quorum that lacks the entry could elect a leader.
         let copies = servers.iter().filter(|server| is_on_disk(server)).count();
         if 2 * copies <= servers.len() {
             return lost(format!("is on only {copies} of {} disks", servers.len()));
         }
+
         for server in servers {
             let node = server.node();
             if node.log().entry(index) == Some(entry) || has_purged(server, node.log().purged()) {
                 continue;
             }
+
+            // A deposed leader may lack entries that were committed in a later term.
             if node.is_leader() && Some(node.term()) == latest_term {
                 return lost(format!("the leader {} lacks it", node.id()));
             }
@@ -70,17 +75,17 @@ pub(super) fn committed_never_lost<P: Process>(servers: &Servers<P>, committed: 
 /// Healed replicas converge: with all links restored, all members up and no further fault, the replicas reach
 /// byte-identical snapshots that include every committed entry.
 ///
-/// A checker cannot decide "eventually" on a graph whose paths join, so this follows one fair run. It
-/// delivers the packets in flight, and then fires the timers in rounds. Runs from nearby states merge after a
-/// packet or two, and `known` has the outcomes of the rest.
+/// Stateright's `eventually` is unreliable where paths join, so this is a safety property about one fair run from each
+/// state. The run delivers the packets in flight, and then fires the timers in rounds. Runs from nearby states merge
+/// after a packet or two, and `cache` holds the outcomes from there.
 pub(super) fn healed_replicas_converge<P: Process>(
     actors: &[Runner<P>],
     servers: &Servers<P>,
     links: &Links<P>,
     committed: &Log<P>,
-    known: &Remembered<Converged<P>>,
+    cache: &Remembered<Converged<P>>,
 ) -> Verdict {
-    let log = converge_within(DELIVERIES_MAX, actors, servers, links, known)?;
+    let log = converge_within(DELIVERIES_MAX, actors, servers, links, cache)?;
     if log.starts_with(committed) {
         return Ok(());
     }
@@ -89,35 +94,40 @@ pub(super) fn healed_replicas_converge<P: Process>(
     Err(format!("after a heal, the replicas converge on {log}, but {committed} was committed").into())
 }
 
-/// More deliveries than this without a timeout mean that the members answer each other forever.
+/// More deliveries than this without a timeout count as a livelock: the members answer each other forever.
 const DELIVERIES_MAX: usize = 400;
 /// The rounds of timers within which the replicas must converge.
 const ROUNDS_MAX: usize = 24;
-/// The heartbeat intervals in an election timeout.
+/// The number of heartbeat rounds in one election timeout.
 const ROUNDS_PER_TIMEOUT: usize = 3;
 
+/// Continues a fair run with at most `deliveries` more packets before the first timeout. It recurses after each
+/// delivery, so that every intermediate state is cached.
 fn converge_within<P: Process>(
     deliveries: usize,
     actors: &[Runner<P>],
     servers: &Servers<P>,
     links: &Links<P>,
-    known: &Remembered<Converged<P>>,
+    cache: &Remembered<Converged<P>>,
 ) -> Converged<P> {
-    known.of(&(servers, links), || {
+    cache.of(&(servers, links), || {
         let mut run = FairRun { actors, servers: servers.to_vec(), links: links.clone() };
-        match run.deliver() {
-            false => run.pass_time().and_then(|()| run.log()),
-            true if deliveries == 0 => Err(endless()),
-            true => converge_within(deliveries - 1, actors, &run.servers, &run.links, known),
+        if !run.deliver() {
+            run.run_rounds()?;
+            return run.log();
         }
+        if deliveries == 0 {
+            return Err(livelock());
+        }
+        converge_within(deliveries - 1, actors, &run.servers, &run.links, cache)
     })
 }
 
-fn endless() -> Arc<str> {
+fn livelock() -> Arc<str> {
     format!("after a heal, packets are still in flight after {DELIVERIES_MAX} deliveries").into()
 }
 
-/// Whether there is a leader, and every replica has applied its whole log and has the leader's snapshot.
+/// Checks that there is a leader, and that every replica has applied the longest log and has the leader's snapshot.
 pub(super) fn have_converged<P: Process>(servers: &Servers<P>) -> Result<(), String> {
     let leader = servers.iter().find(|server| server.node().is_leader()).ok_or("there is no leader")?;
     let last = servers.iter().map(|server| server.node().log().last().index).max().unwrap_or(Index::ZERO);
@@ -127,6 +137,7 @@ pub(super) fn have_converged<P: Process>(servers: &Servers<P>) -> Result<(), Str
             return Err(format!("{} has applied {applied} of {last} entries", server.node().id()));
         }
     }
+
     let expected = leader.snapshot();
     match servers.iter().find(|server| server.snapshot() != expected) {
         Some(other) => {
@@ -136,7 +147,7 @@ pub(super) fn have_converged<P: Process>(servers: &Servers<P>) -> Result<(), Str
     }
 }
 
-/// A healed cluster that runs on without budgets.
+/// A healed cluster that continues on a fixed, fair schedule, without faults or budgets.
 struct FairRun<'a, P: Process> {
     actors: &'a [Runner<P>],
     servers: Vec<Arc<Hashed<P>>>,
@@ -154,7 +165,8 @@ impl<P: Process> FairRun<'_, P> {
         self.servers[id] = Arc::new(step.server.clone());
     }
 
-    /// The log of replicas that have converged, including the purged entries. Their snapshot must be that of this log.
+    /// Returns the log of converged replicas, including the purged entries. Fails if their snapshot is not the result
+    /// of that log, because equal snapshots could all be wrong.
     fn log(&self) -> Converged<P> {
         let entry = |index| self.servers.iter().find_map(|server| server.entry(Index(index))).cloned();
         let log: Arc<Log<P>> = (1..=self.servers[0].applied().0).map_while(entry).collect();
@@ -167,7 +179,7 @@ impl<P: Process> FairRun<'_, P> {
         Ok(log)
     }
 
-    /// Delivers the first packet of the first busy link. Returns whether there was one.
+    /// Delivers the oldest packet of the first link that has any. Returns whether there was one.
     fn deliver(&mut self) -> bool {
         let Some(mut link) = self.links.first_entry() else { return false };
         let to = link.key().1;
@@ -179,33 +191,49 @@ impl<P: Process> FairRun<'_, P> {
         true
     }
 
+    /// Delivers packets until none is in flight.
+    fn deliver_all(&mut self) -> Verdict {
+        for _ in 0..DELIVERIES_MAX {
+            if !self.deliver() {
+                return Ok(());
+            }
+        }
+        Err(livelock())
+    }
+
+    /// Fires a timer, if it is set.
     fn fire(&mut self, id: usize, timer: Timer) {
         if self.servers[id].has_timer(timer) {
             self.step(id, &Event::Timeout(timer));
         }
     }
 
-    /// In each round the leaders send heartbeats. Without a leader, one member after another campaigns.
-    fn pass_time(&mut self) -> Verdict {
+    /// Fires timers in rounds until the replicas converge, and delivers all packets after each round.
+    fn run_rounds(&mut self) -> Verdict {
         let members = self.servers.len();
         for round in 0..ROUNDS_MAX {
             if have_converged(&self.servers).is_ok() {
                 return Ok(());
             }
+
             if self.servers.iter().any(|server| server.node().is_leader()) {
                 for id in 0..members {
+                    // A leader that hears from no quorum steps down, once per election timeout.
                     if (round + 1) % ROUNDS_PER_TIMEOUT == 0 {
                         self.fire(id, Timer::CheckQuorum);
                     }
                     self.fire(id, Timer::Heartbeat);
                 }
             } else {
-                (0..members).for_each(|id| self.fire(id, Timer::LeaderFresh));
+                // All members stop trusting the old leader. They campaign in turn, one per round, so no vote is split
+                // and the member with the best log gets its turn.
+                for id in 0..members {
+                    self.fire(id, Timer::LeaderFresh);
+                }
                 self.fire(round % members, Timer::Election);
             }
-            if (0..DELIVERIES_MAX).all(|_| self.deliver()) {
-                return Err(endless());
-            }
+
+            self.deliver_all()?;
         }
         have_converged(&self.servers)
             .map_err(|detail| format!("after a heal and {ROUNDS_MAX} rounds of timeouts, {detail}").into())

@@ -15,19 +15,19 @@ use crate::properties::witnesses::Witness::{self, *};
 use crate::properties::witnesses::WitnessSet;
 use crate::support::interned::Shared;
 
-/// What of a member before a step tells what the step shows, beside its standing.
-pub(crate) struct Past {
-    /// How many writes were on their way to its disk.
+/// The facts about a member before a step that witnesses need and that its summary lacks.
+pub(crate) struct PreState {
+    /// The number of unsynced writes.
     pending: usize,
-    /// Something waited to be applied, or to be filed.
+    /// Whether a worker had a pending job, such as entries to apply or a snapshot to write.
     has_work: bool,
-    /// It had heard from a leader a moment ago.
+    /// Whether the member had recently heard from a leader.
     is_leader_fresh: bool,
 }
 
-impl Past {
-    pub(crate) fn of<P: Subject>(member: &Member<P>) -> Past {
-        Past {
+impl PreState {
+    pub(crate) fn of<P: Subject>(member: &Member<P>) -> PreState {
+        PreState {
             pending: member.pending(),
             has_work: member.has_work(),
             is_leader_fresh: member.node().is_some_and(dkv::raft::Node::is_leader_fresh),
@@ -35,30 +35,33 @@ impl Past {
     }
 }
 
-/// What one step of one member shows.
-pub(crate) fn noted<P: Subject>(
-    standing: &MemberSummary<P>,
-    before: &Past,
+/// Returns the witnesses that one step of one member shows. `summary` and `before` describe the member before the step.
+pub(crate) fn witnesses_of_step<P: Subject>(
+    summary: &MemberSummary<P>,
+    before: &PreState,
     after: &Member<P>,
     event: &Event,
     sent: &[Shared<Packet>],
     told: &[Told],
 ) -> WitnessSet {
-    let mut noted = WitnessSet::default();
+    let mut witnesses = WitnessSet::default();
     let mut note_if = |is_seen: bool, witness: Witness| {
         if is_seen {
-            noted.note(witness);
+            witnesses.note(witness);
         }
     };
-    match (standing.vitals.as_ref().zip(standing.log.as_deref()), after.node()) {
+
+    match (summary.vitals.as_ref().zip(summary.log.as_deref()), after.node()) {
+        // The member crashed.
         (Some(_), None) => {
             let kept = if let Event::Crash(keep) = event { *keep } else { 0 };
             note_if(before.pending > kept, UnsyncedWritesLost);
             note_if(before.has_work, WorkLost);
         }
+        // The member restarted.
         (None, Some(after)) => {
-            let sworn = after.hard_state();
-            note_if(sworn.term > Term(1) && sworn.voted_for.is_some(), VoteKeptOverACrash);
+            let hard_state = after.hard_state();
+            note_if(hard_state.term > Term(1) && hard_state.voted_for.is_some(), VoteKeptOverACrash);
             let snapshot = after.log().snapshot().last;
             let last = after.log().last();
             note_if(snapshot.index.0 > 0 && last > snapshot, RestartedFromSnapshot);
@@ -80,13 +83,16 @@ pub(crate) fn noted<P: Subject>(
             let unsynced = after.executor.disk().unsynced();
             let marks = || unsynced.filter(|write| write.snapshot.is_some()).count();
             note_if(has_installed::<P>(was, node) && marks() > 1, SnapshotOverSnapshot);
-            told.iter().for_each(|told| note_answer::<P>(was, node, told, &mut note_if));
+            for told in told {
+                note_answer::<P>(was, node, told, &mut note_if);
+            }
         }
         (None, None) => {}
     }
-    noted
+    witnesses
 }
 
+/// Detects the witnesses of a member that is up before and after the step.
 fn note_step<P: Subject>(
     before: &Vitals,
     old: &Log<Command>,
@@ -101,7 +107,8 @@ fn note_step<P: Subject>(
     note_if(!has_led && after.is_leader(), LeaderElected);
     note_if(!has_led && after.is_leader() && after.applied_index() < before.commit, LedBeforeApplied);
     note_if(was_deposed && matches!(event, Event::Timeout(Timer::CheckQuorum)), DeposedByCheckQuorum);
-    // Whoever replaces an entry replaces all behind it.
+
+    // Overwriting an entry truncates the log after it, so it is enough to look at the old last entry.
     let last = old.last();
     note_if(last.index > new.purged().index && new.id_at(last.index) != Some(last), SuffixOverwritten);
     if after.is_leader() && has_led && after.commit_index() > before.commit {
@@ -109,6 +116,7 @@ fn note_step<P: Subject>(
         let is_earlier = new.range(from, after.commit_index()).any(|entry| entry.id.term < after.term());
         note_if(is_earlier, EarlierTermCommitted);
     }
+
     let staged =
         after.incoming_snapshot().is_some_and(|(meta, staged)| 0 < staged && staged < meta.size_bytes);
     note_if(staged, ChunkStaged);
@@ -120,9 +128,23 @@ fn note_step<P: Subject>(
         note_if(after.applied_index() < before.commit, SnapshotBeforeWork);
         note_if(old.term_at(snapshot.index).is_some_and(|own| own != snapshot.term), SnapshotOverConflict);
     }
+
     let (index, configuration) = new.configuration();
     let is_outside = || !configuration.voters.contains(&after.id());
     note_if(configuration.is_joint() && after.is_leader() && is_outside(), JointLeaderOutside);
+    let is_settled = !configuration.is_joint() && before.commit < index && index <= after.commit_index();
+    note_if(is_settled && is_promotion(old, before.commit, configuration), LearnerPromoted);
+    note_if(is_settled && is_demotion(old, before.commit, configuration), VoterDemoted);
+    note_if(
+        was_deposed && after.term() == before.hard_state.term && !configuration.contains(after.id()),
+        LeaderRemoved,
+    );
+
+    note_messages(sent, snapshot.index, note_if);
+}
+
+/// Detects the witnesses in the packets that a member sent. Its snapshot ends at `snapshot`.
+fn note_messages(sent: &[Shared<Packet>], snapshot: Index, note_if: &mut impl FnMut(bool, Witness)) {
     let messages = sent.iter().filter_map(|packet| match &**packet {
         Packet::Raft { envelope, .. } => Some(&envelope.message),
         Packet::Forward { .. } => None,
@@ -131,7 +153,7 @@ fn note_step<P: Subject>(
         match message {
             Message::AppendEntries { entries, .. } => {
                 note_if(entries.len() > 1, SeveralInOneAppend);
-                let is_kept = entries.first().is_some_and(|entry| entry.id.index <= snapshot.index);
+                let is_kept = entries.first().is_some_and(|entry| entry.id.index <= snapshot);
                 note_if(is_kept, KeptEntrySent);
             }
             Message::InstallSnapshotResponse { next_offset: 0, installed: false, .. } => {
@@ -140,22 +162,15 @@ fn note_step<P: Subject>(
             _ => {}
         }
     }
-    let is_settled = !configuration.is_joint() && before.commit < index && index <= after.commit_index();
-    note_if(is_settled && is_promotion(old, before.commit, configuration), LearnerPromoted);
-    note_if(is_settled && is_demotion(old, before.commit, configuration), VoterDemoted);
-    note_if(
-        was_deposed && after.term() == before.hard_state.term && !configuration.contains(after.id()),
-        LeaderRemoved,
-    );
 }
 
-/// Whether a snapshot replaced what the member had.
+/// Whether the step installed a snapshot. A member's own snapshot cannot end beyond its previous commit index.
 fn has_installed<P: Subject>(before: &Vitals, after: &Node<P>) -> bool {
     after.log().snapshot().last.index > before.commit
 }
 
-/// Whether a learner of the last configuration that was committed is a voter of the final one that is committed now.
-/// The one before that may be its joint phase, to which only learners come as voters.
+/// Whether the newly committed configuration `settled` promotes a learner. The previously committed configuration may
+/// be the joint phase of the same change. Then any voter outside its outgoing set was a learner.
 fn is_promotion(old: &Log<Command>, commit: Index, settled: &Members) -> bool {
     let committed = old.configuration_at(commit.max(old.snapshot().last.index));
     settled.voters.iter().any(|id| match &committed.outgoing {
@@ -164,7 +179,7 @@ fn is_promotion(old: &Log<Command>, commit: Index, settled: &Members) -> bool {
     })
 }
 
-/// Whether a voter of the last configuration that was committed is a learner of the final one that is committed now.
+/// Whether the newly committed configuration `settled` demotes a voter to a learner.
 fn is_demotion(old: &Log<Command>, commit: Index, settled: &Members) -> bool {
     let committed = old.configuration_at(commit.max(old.snapshot().last.index));
     settled.learners.iter().any(|id| match &committed.outgoing {
@@ -173,6 +188,7 @@ fn is_demotion(old: &Log<Command>, commit: Index, settled: &Members) -> bool {
     })
 }
 
+/// Detects the witnesses in an answer to a client.
 fn note_answer<P: Subject>(
     before: &Vitals,
     after: &Node<P>,

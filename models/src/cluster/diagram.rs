@@ -14,51 +14,51 @@ const TOP: usize = 40;
 
 /// A state of a model whose paths can be drawn.
 pub(crate) trait Drawn {
-    /// What leads to the next state.
+    /// The label of a transition.
     type Action: Display;
-    /// What members send each other.
+    /// A message between members.
     type Packet: Text;
 
     /// The id of the member on the first lifeline.
     const FIRST_ID: usize = 0;
 
-    /// How many members there are.
+    /// The number of members.
     fn lifelines(&self) -> usize;
-    /// What is on the links: link by link, the oldest first.
+    /// The packets in flight, ordered by link and then by age.
     fn flights(&self) -> Vec<Flight<Self::Packet>>;
-    /// Where an action that is possible in this state happens.
+    /// Where to draw an action that is enabled in this state.
     fn event(&self, action: &Self::Action) -> Event<Self::Packet>;
-    /// The property that the step into this state broke.
+    /// The property that the step into this state violated.
     fn broken(&self) -> Option<&'static str>;
 }
 
-/// Where something happens.
+/// Where an action is drawn.
 pub(crate) enum Event<A> {
     /// On a link.
     Packet(Flight<A>, Fate),
     /// At a member.
     At(usize),
-    /// To the cluster as a whole.
+    /// Beside the lifelines, because it concerns the whole cluster.
     Elsewhere,
 }
 
-/// What becomes of a packet.
+/// What an action does with a packet.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fate {
     Delivered,
-    /// It arrives, and stays on its link.
+    /// The packet is delivered, and a copy stays on the link.
     Duplicated,
     Dropped,
 }
 
-/// A packet that has left and not arrived.
-struct UnderWay<A> {
+/// A packet whose arrow has a start but no end yet.
+struct OpenArrow<A> {
     flight: Flight<A>,
-    /// The row in which it left.
+    /// The row in which it was sent.
     since: usize,
 }
 
-/// The diagram of a path: each state, and the action that leads to the next.
+/// Draws a path as SVG. Each element of `path` is a state and the action that leads to the next one.
 #[must_use]
 pub(crate) fn svg<S: Drawn>(path: &[(S, Option<S::Action>)]) -> String {
     let Some((first, _)) = path.first() else { return String::new() };
@@ -71,27 +71,31 @@ pub(crate) fn svg<S: Drawn>(path: &[(S, Option<S::Action>)]) -> String {
          viewBox='0 0 10 10' refX='10' refY='5' markerWidth='8' markerHeight='8' orient='auto'><path stroke='none' \
          d='M 0 0 L 10 5 L 0 10 z'/></marker></defs>"
     );
+
     for id in 0..members {
         let x = column(id);
         label(&mut svg, x, TOP - 18, "middle", &format!("n{}", id + S::FIRST_ID));
         let bottom = height - ROW / 2;
         let _ = write!(svg, "<line x1='{x}' y1='{}' x2='{x}' y2='{bottom}' stroke-opacity='0.4'/>", TOP - 10);
     }
-    let mut under_way = Vec::new();
-    follow(&mut under_way, &first.flights(), 0);
+
+    let mut open_arrows = Vec::new();
+    track(&mut open_arrows, &first.flights(), 0);
     for (row, pair) in (1..).zip(path.windows(2)) {
         let [(before, action), (after, _)] = pair else { continue };
         if let Some(action) = action {
-            draw(&mut svg, &mut under_way, before, action, row);
+            draw(&mut svg, &mut open_arrows, before, action, row);
         }
-        follow(&mut under_way, &after.flights(), row);
+        track(&mut open_arrows, &after.flights(), row);
     }
-    for UnderWay { flight, since } in under_way {
-        // Halfway: it is still on its way.
+
+    for OpenArrow { flight, since } in open_arrows {
+        // The arrow of a packet that is still in flight ends halfway.
         let x1 = column(flight.from);
         let x2 = column(flight.to);
-        arrow(&mut svg, x1, line(since), x1.midpoint(x2), height - ROW, Look::Lost);
+        arrow(&mut svg, x1, line(since), x1.midpoint(x2), height - ROW, ArrowStyle::Lost);
     }
+
     if let Some((last, _)) = path.last()
         && let Some(property) = last.broken()
     {
@@ -109,20 +113,20 @@ fn line(row: usize) -> usize {
     TOP + ROW * row
 }
 
-/// Packets that are on no link any more were lost, and those that are not known yet have left in this row.
-fn follow<A: Clone + PartialEq>(under_way: &mut Vec<UnderWay<A>>, flights: &[Flight<A>], row: usize) {
-    under_way.retain(|known| flights.contains(&known.flight));
+/// Updates `open_arrows` to match `flights`. A packet that has vanished was lost, and a new one was sent in `row`.
+fn track<A: Clone + PartialEq>(open_arrows: &mut Vec<OpenArrow<A>>, flights: &[Flight<A>], row: usize) {
+    open_arrows.retain(|known| flights.contains(&known.flight));
     for flight in flights {
         let on_link = flights.iter().filter(|other| *other == flight).count();
-        if under_way.iter().filter(|known| known.flight == *flight).count() < on_link {
-            under_way.push(UnderWay { flight: flight.clone(), since: row });
+        if open_arrows.iter().filter(|known| known.flight == *flight).count() < on_link {
+            open_arrows.push(OpenArrow { flight: flight.clone(), since: row });
         }
     }
 }
 
 fn draw<S: Drawn>(
     svg: &mut String,
-    under_way: &mut Vec<UnderWay<S::Packet>>,
+    open_arrows: &mut Vec<OpenArrow<S::Packet>>,
     before: &S,
     action: &S::Action,
     row: usize,
@@ -130,21 +134,21 @@ fn draw<S: Drawn>(
     let y = line(row);
     match before.event(action) {
         Event::Packet(flight, fate) => {
-            let position = under_way.iter().position(|known| known.flight == flight);
-            let since = position.map_or(row, |at| under_way[at].since);
+            let position = open_arrows.iter().position(|known| known.flight == flight);
+            let since = position.map_or(row, |at| open_arrows[at].since);
             if let Some(at) = position
                 && fate != Fate::Duplicated
             {
-                under_way.remove(at);
+                open_arrows.remove(at);
             }
             let x1 = column(flight.from);
             let x2 = column(flight.to);
-            let (end, look, more) = match fate {
-                Fate::Delivered => (x2, Look::Arrives, ""),
-                Fate::Duplicated => (x2, Look::Arrives, " (duplicated)"),
-                Fate::Dropped => (x1.midpoint(x2), Look::Lost, " is lost"),
+            let (end, style, more) = match fate {
+                Fate::Delivered => (x2, ArrowStyle::Arrives, ""),
+                Fate::Duplicated => (x2, ArrowStyle::Arrives, " (duplicated)"),
+                Fate::Dropped => (x1.midpoint(x2), ArrowStyle::Lost, " is lost"),
             };
-            arrow(svg, x1, line(since), end, y, look);
+            arrow(svg, x1, line(since), end, y, style);
             let (x, anchor) = if x2 > x1 { (x2 - 8, "end") } else { (x2 + 8, "start") };
             label(svg, x, y - 5, anchor, &format!("{}{more}", flight.packet.text()));
         }
@@ -157,15 +161,15 @@ fn draw<S: Drawn>(
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Look {
+enum ArrowStyle {
     Arrives,
     Lost,
 }
 
-fn arrow(svg: &mut String, x1: usize, y1: usize, x2: usize, y2: usize, look: Look) {
-    let style = match look {
-        Look::Arrives => "marker-end='url(#head)'",
-        Look::Lost => "stroke-dasharray='4 4'",
+fn arrow(svg: &mut String, x1: usize, y1: usize, x2: usize, y2: usize, style: ArrowStyle) {
+    let style = match style {
+        ArrowStyle::Arrives => "marker-end='url(#head)'",
+        ArrowStyle::Lost => "stroke-dasharray='4 4'",
     };
     let _ = write!(svg, "<line x1='{x1}' y1='{y1}' x2='{x2}' y2='{y2}' {style}/>");
 }

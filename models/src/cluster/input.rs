@@ -7,31 +7,31 @@ use crate::configurations::{Configuration, DiskSync};
 use crate::properties::Broken;
 use crate::support::interned::Shared;
 
-/// What one member was given.
+/// The event that one member received in one step, with all that is needed to repeat the step.
 #[derive(Clone, Debug)]
 pub struct MemberInput<P: Subject> {
-    /// Which member.
+    /// The member's id.
     pub id: usize,
-    /// The member before.
+    /// The member before the step.
     pub before: Shared<Member<P>>,
-    /// What happened to it.
+    /// The event.
     pub event: Event,
-    /// When its disk completes writes.
+    /// When the member's writes become durable.
     pub sync: DiskSync,
 }
 
 impl<P: Subject> MemberInput<P> {
-    /// What the member `id` of `state` is given now.
+    /// Records that the member `id` of `state` receives `event`.
     #[cold]
     pub(crate) fn to(state: &State<P>, id: usize, event: &Event, sync: DiskSync) -> MemberInput<P> {
         MemberInput { id, before: state.parts.share(id), event: event.clone(), sync }
     }
 
-    /// Does it once more, and shows every input of the replica. Returns the member afterwards. The bug that is active
-    /// now is active.
+    /// Repeats the step under the active bug, and passes each input of the replica to `observer`. Returns the member
+    /// after the step.
     ///
     /// # Errors
-    /// The member broke a property by itself, or it panicked. What was shown until then happened.
+    /// The member violated a local invariant or panicked. The inputs observed until then are valid.
     pub fn observe(
         &self,
         configuration: &Configuration,

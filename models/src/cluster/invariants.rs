@@ -22,9 +22,9 @@ use crate::inputs::commands::Command;
 use crate::properties::Broken;
 use crate::properties::committed::Replay;
 
-/// The ledger of a cluster that has just been founded, with its first leader.
-pub(crate) fn founding_ledger<P: Subject>(founding: &Members, founders: &[Member<P>]) -> Ledger<Command> {
-    let mut ledger = Ledger::new(founding);
+/// Creates the ledger of a newly bootstrapped cluster, and records its first leader.
+pub(crate) fn bootstrap_ledger<P: Subject>(voters: &Members, founders: &[Member<P>]) -> Ledger<Command> {
+    let mut ledger = Ledger::new(voters);
     let nodes = founders.iter().filter_map(|member| member.node());
     for node in nodes.clone() {
         let disks = |id: NodeId| founders.get(index_of(id)).map(|member| member.synced());
@@ -34,9 +34,11 @@ pub(crate) fn founding_ledger<P: Subject>(founding: &Members, founders: &[Member
     ledger
 }
 
-/// Judges one step of the member `id`, which stands among the members already, was like `before`, and in the
-/// middle like `midway` if it compacted what it had just committed. The ledger learns what was committed for the first
-/// time; that of the state is not looked at.
+/// Checks one step of the member `id` against the other members and the ledger.
+///
+/// `state` already holds the member as the step left it, and `before` is its previous summary. `midway` is its
+/// intermediate state if the step compacted entries that it had just committed. Newly committed entries are added to
+/// `ledger`. The ledger in `state` is not read.
 pub(crate) fn check_cluster<P: Subject>(
     before: &MemberSummary<P>,
     midway: Option<&Member<P>>,
@@ -48,26 +50,30 @@ pub(crate) fn check_cluster<P: Subject>(
 ) -> Result<(), Broken> {
     let member = state.member(id);
     let disks = |id: NodeId| Some(state.member(index_of(id)).synced());
-    let sworn = before.synced.hard_state;
+    let hard_state = before.synced.hard_state;
+
     let (node, mut vitals) = match (member.node(), before.vitals) {
         (None, None) => return Ok(()),
-        // What a ledger remembers of crashes is forgotten: until a member starts again, it is on its disk.
+        // The crash is checked on a copy of the ledger. The disk holds the same facts until the restart, so recording
+        // the crash would only make equal states differ.
         (None, Some(_)) => {
             let mut ghost = ledger.clone();
-            ghost.observe_crash(id_of(id), sworn, disks)?;
+            ghost.observe_crash(id_of(id), hard_state, disks)?;
             ghost.observe_restart(id_of(id), member.synced().hard_state)?;
             return Ok(());
         }
+        // The member restarted. It must have the term and the vote that were on its disk.
         (Some(node), None) => {
             let mut ghost = ledger.clone();
-            ghost.observe_crash(id_of(id), sworn, disks)?;
+            ghost.observe_crash(id_of(id), hard_state, disks)?;
             ghost.observe_restart(id_of(id), node.hard_state())?;
             (node, Vitals { leads: None, ..Vitals::of(node) })
         }
         (Some(node), Some(vitals)) => (node, vitals),
     };
-    // What two logs say of each other was judged when one of them last changed.
-    let is_log_same = is_same(before.log.as_ref(), member.standing.log.as_ref());
+
+    // Two logs were compared when either of them last changed, so an unchanged log and commit index need no check.
+    let is_log_same = is_same(before.log.as_ref(), member.summary.log.as_ref());
     let peers = state.nodes().filter(|peer| peer.id() != node.id());
     for peer in peers.clone() {
         invariants::election_safety(node, peer)?;
@@ -75,19 +81,22 @@ pub(crate) fn check_cluster<P: Subject>(
             state_machine_safety(node, peer)?;
         }
     }
+
     if let Some(midway) = midway.and_then(Member::node) {
         ledger.observe_step(Some(&vitals), midway, &[], peers.clone(), disks)?;
         vitals = Vitals::of(midway);
     }
-    // Log matching over all that the log holds, and not only over what this step appended.
+
+    // Check log matching for the whole log, not only for the entries that this step appended.
     let changed = (!is_log_same).then(|| node.log().entries()).into_iter().flatten();
     let committed = ledger.last();
     ledger.observe_step(Some(&vitals), node, changed, peers, disks)?;
-    if ledger.last() != committed || !is_same(Some(&before.synced), Some(&member.standing.synced)) {
+    if ledger.last() != committed || !is_same(Some(&before.synced), Some(&member.summary.synced)) {
         ledger.outlives_crashes(disks)?;
     }
-    // Since its log last changed others may have committed more.
-    snapshot_is_of_the_log(node.log().snapshot(), ledger, state)?;
+
+    // Check the snapshot even if it is unchanged, because other members may have committed more since.
+    check_snapshot_membership(node.log().snapshot(), ledger, state)?;
     oracle::check_machine(
         node.id(),
         &before.machine,
@@ -101,21 +110,22 @@ pub(crate) fn check_cluster<P: Subject>(
     Ok(())
 }
 
-/// Whether a member kept its log: then [`Member::stand`] shares it.
+/// Whether a log is unchanged. [`Member::update_summary`] shares unchanged logs, so comparing pointers is enough.
 fn is_same<T>(before: Option<&Arc<T>>, now: Option<&Arc<T>>) -> bool {
     before.zip(now).is_some_and(|(before, now)| Arc::ptr_eq(before, now))
 }
 
-/// A snapshot says of its members what the last entry up to there does that says anything.
-fn snapshot_is_of_the_log<P: Subject>(
+/// Checks that a snapshot has the membership of the last configuration entry that it covers, or else the initial one.
+fn check_snapshot_membership<P: Subject>(
     snapshot: &SnapshotMeta,
     ledger: &Ledger<Command>,
     state: &State<P>,
 ) -> Verdict {
     let SnapshotMeta { last, configuration, .. } = snapshot;
     if *last == EntryId::ZERO {
-        return Ok(()); // A member without a snapshot knows of nobody.
+        return Ok(()); // The member has no snapshot.
     }
+
     let covered = ledger.entries().take_while(|entry| entry.id.index <= last.index);
     let configurations = covered.filter_map(|entry| match &entry.payload {
         Payload::Configuration(configuration) => Some(configuration),

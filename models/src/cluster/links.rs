@@ -9,15 +9,15 @@ use crate::inputs::actions::{Kind, kind_of};
 use crate::inputs::commands::Packet;
 use crate::support::interned::{Interned, Shared};
 
-/// Some of the links of a cluster, each known by its [position](crate::cluster::state::State::link).
+/// A set of directed links, with one bit for each [link index](crate::cluster::state::State::link).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct LinkSet(pub(crate) u32);
 
 impl LinkSet {
-    /// No link.
+    /// The empty set.
     pub const NONE: LinkSet = LinkSet(0);
 
-    /// Whether it has none.
+    /// Whether the set is empty.
     #[must_use]
     pub fn is_empty(self) -> bool {
         self.0 == 0
@@ -35,7 +35,7 @@ impl LinkSet {
         self.0 = self.0 & !(1 << link) | u32::from(is_in) << link;
     }
 
-    /// The positions, in order.
+    /// The link indexes, in ascending order.
     #[inline]
     pub(crate) fn iter(mut self) -> impl Iterator<Item = usize> {
         std::iter::from_fn(move || {
@@ -46,40 +46,42 @@ impl LinkSet {
     }
 }
 
-/// What is on one link.
+/// The packets in flight on one link.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Queue {
-    /// Oldest first; in the order of their hashes where links keep no order.
+    /// Oldest first on FIFO links. Unordered links sort them by hash, so that equal multisets are equal states.
     pub packets: Vec<Shared<Packet>>,
-    /// The kind of the first.
+    /// The kind of the first packet.
     pub kind: Option<Kind>,
-    /// How many of them are equal to the one before, where links keep no order.
+    /// The number of packets that equal their predecessor. Always 0 on FIFO links.
     copies: u32,
-    /// What is left without the oldest, where links are in order and what is on them is remembered.
+    /// This queue without its oldest packet, so that a delivery needs no lookup. Set only for interned FIFO queues.
     pub rest: Link,
 }
 
 impl Queue {
-    /// A queue of these packets, the oldest first; `rest` is it without that.
+    /// Creates a queue from packets, oldest first. `rest` is the same queue without the oldest packet.
     pub(crate) fn of(network: Network, packets: Vec<Shared<Packet>>, rest: Link) -> Queue {
         let mut queue = Queue { packets: Vec::with_capacity(packets.len()), kind: None, copies: 0, rest };
-        packets.into_iter().for_each(|packet| queue.push(network, packet));
+        for packet in packets {
+            queue.push(network, packet);
+        }
         queue
     }
 
-    /// The positions of packets that differ.
+    /// The position and kind of each distinct packet. Equal packets lead to the same state, so one of them is enough.
     pub fn positions(&self) -> impl Iterator<Item = (u8, Kind)> + '_ {
         let is_first = |at: usize| self.copies == 0 || at == 0 || self.packets[at - 1] != self.packets[at];
         let distinct = (0..self.packets.len()).filter(move |at| is_first(*at));
         distinct.map(|at| (u8::try_from(at).expect("few packets wait"), kind_of(&self.packets[at])))
     }
 
-    /// How many packets differ, where links keep no order.
+    /// The number of distinct packets on an unordered link.
     pub(crate) fn distinct(&self) -> u32 {
         u32::try_from(self.packets.len()).expect("few packets wait") - self.copies
     }
 
-    /// One more packet is on the link.
+    /// Adds a packet.
     #[inline]
     pub(crate) fn push(&mut self, network: Network, packet: Shared<Packet>) {
         let mut at = self.packets.len();
@@ -94,10 +96,10 @@ impl Queue {
         self.packets.insert(at, packet);
     }
 
-    /// Takes the packet at a position off the link.
+    /// Removes and returns the packet at `position`.
     ///
     /// # Panics
-    /// There is none.
+    /// There is no such packet.
     pub(crate) fn take(&mut self, position: u8) -> Shared<Packet> {
         let packet = self.packets.remove(usize::from(position));
         self.copies -= u32::from(self.copies > 0 && self.packets.contains(&packet));
@@ -106,18 +108,18 @@ impl Queue {
     }
 }
 
-/// One direction between two members, and what is on it, if anything is.
+/// The interned queue of one directed link, or `None` if the link is idle.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Link(pub Option<Interned<Queue>>);
 
 impl Link {
-    /// What is on it, unless it is idle.
+    /// The queue, unless the link is idle.
     #[must_use]
     pub fn queue(self) -> Option<&'static Queue> {
         self.0.map(Interned::value)
     }
 
-    /// The hash of what is on it; 0 if it is idle.
+    /// The hash of the queue, or 0 if the link is idle.
     #[must_use]
     #[inline]
     pub fn content_hash(self) -> u64 {
@@ -125,7 +127,7 @@ impl Link {
     }
 }
 
-/// One word, where a derived hash writes two.
+/// Writes one word. A derived implementation would write two.
 impl Hash for Link {
     fn hash<H: Hasher>(&self, state: &mut H) {
         state.write_u64(self.content_hash());

@@ -21,7 +21,7 @@ use dkv::raft::{Index, NodeId, RequestId};
 use dkv::replica::{Answer, Reply, Request, StateMachine};
 
 use crate::bugs::Injected;
-use crate::cluster::coverage::{self, Past};
+use crate::cluster::coverage::{self, PreState};
 use crate::cluster::member::{Effects, Event, Executor, Input, Member, Outcome, Subject, Told};
 use crate::configurations::{Configuration, DiskSync};
 use crate::inputs::commands::Packet;
@@ -29,20 +29,20 @@ use crate::inputs::requests;
 use crate::properties::{Broken, NO_PANIC};
 use crate::support::guard::guarded;
 
-/// A subject, by the rules of its store.
+/// Implements [`Subject`] for a type, given the rules of its store.
 macro_rules! subject {
     ($subject:ty, $store:ty) => {
         impl Subject for $subject {
             type Store = $store;
 
             fn run(
-                world: &Configuration,
+                configuration: &Configuration,
                 sync: DiskSync,
                 member: &mut Member<Self>,
                 event: &Event,
                 outcome: &mut Outcome<Self>,
             ) {
-                run(world, sync, member, event, outcome);
+                run(configuration, sync, member, event, outcome);
             }
         }
     };
@@ -51,19 +51,20 @@ macro_rules! subject {
 subject!(Shipped, kv::Shipped);
 subject!(Injected, Injected);
 
-/// One input of a step, for whoever observes it: what the replica made of it, before anything of that is done.
+/// One input of a replica and its effects, as an observer sees them before the effects are executed.
 pub struct Seen<'a, P: Subject> {
-    /// The input; none where a member starts.
+    /// The input, or `None` if the member has just started.
     pub input: Option<&'a Input>,
-    /// What the replica asks for.
+    /// The effects that the replica requests.
     pub effects: &'a Effects,
-    /// The replica as the input left it, with its disk as it was.
+    /// The member, with the replica after the input and the disk before the effects.
     pub executor: &'a Executor<P>,
 }
 
 type Observer<'a, P> = &'a mut dyn FnMut(&Seen<'_, P>);
 
-/// Gives a member an event, which changes it, and overwrites `outcome`. A panic is a verdict, and what it leaves of the member is no member.
+/// Runs `event` on `member` and overwrites `outcome`. A panic becomes a violation in `outcome`, and leaves `member` in
+/// an invalid state.
 pub fn run<P: Subject>(
     configuration: &Configuration,
     sync: DiskSync,
@@ -74,10 +75,10 @@ pub fn run<P: Subject>(
     run_observed(configuration, sync, member, event, outcome, None);
 }
 
-/// [`run`], while somebody sees every input.
+/// Like [`run`], but passes every input of the replica to `observer`.
 ///
 /// # Errors
-/// What the member broke by itself.
+/// The member violated a local invariant or panicked.
 pub fn observe<P: Subject>(
     configuration: &Configuration,
     sync: DiskSync,
@@ -103,37 +104,42 @@ fn run_observed<P: Subject>(
     outcome.verdict = Ok(());
     outcome.sent.clear();
     outcome.told.clear();
+
     let run = || {
-        let before = Past::of(member);
+        let before = PreState::of(member);
         let commit_before = member.node().map(|node| node.commit_index());
         let executor = &mut member.executor;
         let has_written = matches!(event, Event::Persisted(_) | Event::Crash(_));
-        let mut running = Running { sync, commit_before, has_written, executor, outcome, observer };
-        running.take(configuration, event);
-        let has_written = running.has_written;
-        outcome.before = member.stand(has_written);
-        let standing = outcome.before.as_ref().unwrap_or(&member.standing);
-        outcome.noted = coverage::noted(standing, &before, member, event, &outcome.sent, &outcome.told);
+        let mut runner = StepRunner { sync, commit_before, has_written, executor, outcome, observer };
+        runner.handle(configuration, event);
+
+        let has_written = runner.has_written;
+        outcome.before = member.update_summary(has_written);
+        let summary = outcome.before.as_ref().unwrap_or(&member.summary);
+        outcome.noted =
+            coverage::witnesses_of_step(summary, &before, member, event, &outcome.sent, &outcome.told);
     };
+
     if let Err(detail) = guarded(run) {
         *outcome = Outcome { verdict: Err(Broken { property: NO_PANIC, detail }), ..Outcome::default() };
     }
 }
 
-struct Running<'a, 'o, P: Subject> {
+/// One step of a member in progress.
+struct StepRunner<'a, 'o, P: Subject> {
     sync: DiskSync,
     commit_before: Option<Index>,
-    /// What is on its disk may have changed.
+    /// Whether the contents of the disk may have changed.
     has_written: bool,
     executor: &'a mut Executor<P>,
     outcome: &'a mut Outcome<P>,
     observer: Option<Observer<'o, P>>,
 }
 
-impl<P: Subject> Running<'_, '_, P> {
-    fn take(&mut self, configuration: &Configuration, event: &Event) {
+impl<P: Subject> StepRunner<'_, '_, P> {
+    fn handle(&mut self, configuration: &Configuration, event: &Event) {
         let Configuration { limits, snapshots, .. } = configuration;
-        // Nobody asks a member that is down.
+        // A member that is down gets no requests, so the fallback id is never used.
         let own = self.executor.replica().map_or(NodeId(0), |replica| replica.node().id());
         let known = |request: &RequestId| requests::known_to(own, *request);
         let input = match event {
@@ -143,15 +149,15 @@ impl<P: Subject> Running<'_, '_, P> {
                 match self.executor.restart(*id, *limits, *snapshots) {
                     Ok(mut effects) => {
                         let before = Before::started(self.executor.replica().expect("it has just started"));
-                        self.carry_out(&before, None, &mut effects);
+                        self.check_and_execute(&before, None, &mut effects);
                     }
-                    Err(fault) => self.stopped(&fault),
+                    Err(fault) => self.record_fault(&fault),
                 }
                 return self.drain();
             }
             Event::Work(worker) => {
                 self.executor.work(*worker, &mut self.outcome.inputs);
-                self.look_for_fault();
+                self.check_fault();
                 return self.drain();
             }
             Event::Persisted(count) => {
@@ -178,35 +184,42 @@ impl<P: Subject> Running<'_, '_, P> {
             Event::Transfer(request, to) => Input::Request(Request::TransferLeadership(known(request), *to)),
             Event::Compact => Input::Compact,
         };
-        self.give(input);
+        self.feed(input);
         self.drain();
     }
 
-    /// What is done at once is reported at once.
+    /// Feeds the executor's immediate reports to the replica, until none is left.
     fn drain(&mut self) {
         while let Some(input) = self.outcome.inputs.pop_front() {
-            self.give(input);
+            self.feed(input);
         }
     }
 
-    fn give(&mut self, input: Input) {
+    /// Feeds one input to the replica and executes its effects.
+    fn feed(&mut self, input: Input) {
         let Some(replica) = self.executor.replica() else { return };
         let before = Before::of(replica, &input);
+
+        // This input may purge entries that were committed in the same step. The ledger has not seen them, so keep a
+        // copy of the member that still has them.
         if matches!(input, Input::SnapshotWritten { .. })
             && self.commit_before.is_some_and(|commit| before.vitals.commit > commit)
         {
             self.outcome.midway = Some(Box::new(Member::new(self.executor.clone())));
         }
+
         let seen = self.observer.is_some().then(|| Box::new(input.clone()));
         if let Some(effects) = &mut self.executor.step(input) {
-            self.carry_out(&before, seen.as_deref(), effects);
+            self.check_and_execute(&before, seen.as_deref(), effects);
         }
     }
 
-    fn carry_out(&mut self, before: &Before, input: Option<&Input>, effects: &mut Effects) {
+    /// Checks the local invariants, and then executes the effects of one input.
+    fn check_and_execute(&mut self, before: &Before, input: Option<&Input>, effects: &mut Effects) {
         if let Some(observer) = &mut self.observer {
             observer(&Seen { input, effects, executor: self.executor });
         }
+
         let id = before.vitals.id;
         let check = || -> Verdict {
             let replica = self.executor.replica().expect("it has just stepped");
@@ -221,6 +234,7 @@ impl<P: Subject> Running<'_, '_, P> {
         {
             self.outcome.verdict = Err(Broken::from(violation));
         }
+
         let is_persisted = effects.write.is_some() && self.sync == DiskSync::Instant;
         if is_persisted {
             self.outcome.inputs.push_back(Input::Persisted(1));
@@ -231,13 +245,15 @@ impl<P: Subject> Running<'_, '_, P> {
             self.executor.sync(1);
             self.has_written = true;
         }
+
         if !effects.answers.is_empty() {
-            self.tell(id, std::mem::take(&mut effects.answers));
+            self.record_answers(id, std::mem::take(&mut effects.answers));
         }
-        self.look_for_fault();
+        self.check_fault();
     }
 
-    fn tell(&mut self, id: NodeId, answers: Vec<Answer<Response>>) {
+    /// Records the answers to clients. For a read, it also records what the store holds at this moment.
+    fn record_answers(&mut self, id: NodeId, answers: Vec<Answer<Response>>) {
         let machine = self.executor.machine();
         for answer in answers {
             let answer = Answer { request: requests::known_as(id, answer.request), ..answer };
@@ -247,14 +263,14 @@ impl<P: Subject> Running<'_, '_, P> {
         }
     }
 
-    fn look_for_fault(&mut self) {
+    fn check_fault(&mut self) {
         if let Some(fault) = self.executor.fault().map(str::to_owned) {
-            self.stopped(&fault);
+            self.record_fault(&fault);
         }
     }
 
-    /// A replica that stops by itself is as bad as one that panics.
-    fn stopped(&mut self, fault: &str) {
+    /// Records a fatal error of the replica. It counts as a panic.
+    fn record_fault(&mut self, fault: &str) {
         if self.outcome.verdict.is_ok() {
             self.outcome.verdict =
                 Err(Broken { property: NO_PANIC, detail: format!("the replica stopped: {fault}") });

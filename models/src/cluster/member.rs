@@ -20,16 +20,16 @@ use crate::properties::Broken;
 use crate::properties::witnesses::WitnessSet;
 use crate::support::interned::Shared;
 
-/// The rules of a whole cluster: consensus, disks, links, store.
+/// The code under test: the rules for consensus, disks, links and the store.
 pub trait Subject: Policies<Rules: Send + Sync> + Send + Sync + Sized + 'static {
     /// The rules of the store.
     type Store: kv::Rules + Send + Sync;
 
-    /// [`local::run`](super::local::run). Whoever explores runs all of consensus by it, and would compile all of it again if it were generic: so
-    /// each subject has it compiled, in this crate.
+    /// Calls [`local::run`](super::local::run). That function is generic over all of consensus. Calling it through this
+    /// method compiles it once per subject in this crate, instead of again in every crate that explores.
     #[doc(hidden)]
     fn run(
-        world: &Configuration,
+        configuration: &Configuration,
         sync: DiskSync,
         member: &mut Member<Self>,
         event: &Event,
@@ -42,19 +42,19 @@ pub type Machine<P> = Letters<<P as Subject>::Store>;
 /// The node under a subject's rules.
 pub type Node<P> = dkv::raft::Node<Command, <P as Policies>::Rules>;
 
-/// The executor that ships for simulations: a replica, its state machine and its disk.
+/// The simulator's member: a replica, its state machine and its disk.
 pub type Executor<P> = cluster::Member<Machine<P>, P>;
 
-/// What others are judged against: all of a member that an invariant over several members reads.
+/// The part of a member that the cluster-wide invariants read.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct MemberSummary<P: Subject> {
-    /// Term, vote, commit index, leadership; nothing of a member that is down.
+    /// The term, vote, commit index and leadership, or `None` if the member is down.
     pub vitals: Option<Vitals>,
-    /// The log in memory; nothing of a member that is down.
+    /// The log in memory, or `None` if the member is down.
     pub log: Option<Arc<Log<Command>>>,
     /// The log on disk.
     pub synced: Arc<Durable<Command>>,
-    /// What is applied.
+    /// The state machine.
     pub machine: Machine<P>,
 }
 
@@ -69,7 +69,7 @@ impl<P: Subject> MemberSummary<P> {
         }
     }
 
-    /// What [`MemberSummary::of`] this would be, unless that is equal. Logs that are still the same are shared.
+    /// Returns the summary of `executor` if it differs from this one. Unchanged logs are shared, not copied.
     fn changed(&self, executor: &Executor<P>, has_written: bool) -> Option<MemberSummary<P>> {
         let node = executor.replica().map(Replica::node);
         let disk = executor.disk().synced();
@@ -87,61 +87,62 @@ impl<P: Subject> MemberSummary<P> {
     }
 }
 
-/// A member: the shipped replica with its state machine and its disk. Of one that is down only the disk is
-/// left, so all that crashed with equal disks are one value.
+/// A member: the production replica with its state machine and its disk.
+///
+/// A member that is down consists of its disk alone, so crashes that leave equal disks lead to one state.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Member<P: Subject> {
-    /// All of it.
+    /// The replica, the state machine and the disk.
     pub executor: Executor<P>,
-    /// What follows from that for others. Many members have the same.
-    pub standing: Shared<MemberSummary<P>>,
+    /// The summary of `executor`. Many distinct members share one summary.
+    pub summary: Shared<MemberSummary<P>>,
 }
 
 impl<P: Subject> Member<P> {
-    /// A member as its executor left it.
+    /// Wraps an executor and computes its summary.
     #[must_use]
     pub fn new(executor: Executor<P>) -> Member<P> {
-        Member { standing: MemberSummary::of(&executor).into(), executor }
+        Member { summary: MemberSummary::of(&executor).into(), executor }
     }
 
-    /// After its executor has changed, so does its standing, unless others notice nothing. Returns the one that it replaces.
-    /// `has_written` says that its disk has synced or crashed.
-    pub(crate) fn stand(&mut self, has_written: bool) -> Option<Shared<MemberSummary<P>>> {
-        let changed = self.standing.changed(&self.executor, has_written)?;
-        Some(std::mem::replace(&mut self.standing, changed.into()))
+    /// Updates the summary after the executor has changed. Returns the old summary if the new one differs.
+    /// `has_written` says whether the disk has synced or crashed.
+    pub(crate) fn update_summary(&mut self, has_written: bool) -> Option<Shared<MemberSummary<P>>> {
+        let changed = self.summary.changed(&self.executor, has_written)?;
+        Some(std::mem::replace(&mut self.summary, changed.into()))
     }
 
-    /// The shipped node inside the replica, if the member is up.
+    /// The Raft node, if the member is up.
     #[must_use]
     pub fn node(&self) -> Option<&Node<P>> {
         self.executor.replica().map(Replica::node)
     }
 
-    /// The content of its disk.
+    /// The durable contents of the disk.
     #[must_use]
     pub fn synced(&self) -> &Durable<Command> {
         self.executor.disk().synced()
     }
 
-    /// How many writes are on their way to its disk.
+    /// The number of unsynced writes.
     #[must_use]
     pub fn pending(&self) -> usize {
         self.executor.disk().pending()
     }
 
-    /// Whether a worker of its has something to do.
+    /// Whether any worker has a pending job.
     #[must_use]
     pub fn has_work(&self) -> bool {
         Worker::ALL.into_iter().any(|worker| self.executor.has_work(worker))
     }
 
-    /// Whether it is up and leads.
+    /// Whether the member is up and is a leader.
     #[must_use]
     pub fn is_leader(&self) -> bool {
         self.node().is_some_and(dkv::raft::Node::is_leader)
     }
 
-    /// How many requests wait at it.
+    /// The number of pending requests.
     #[must_use]
     pub fn waiting_requests(&self) -> usize {
         self.executor.replica().map_or(0, Replica::waiting_requests)
@@ -156,7 +157,7 @@ impl<P: Subject> Member<P> {
         })
     }
 
-    /// How many requests wait at it for nothing that others have to tell.
+    /// The number of pending requests whose answer needs no message from another member.
     #[must_use]
     pub fn waiting_here(&self) -> usize {
         let waiting =
@@ -165,46 +166,46 @@ impl<P: Subject> Member<P> {
     }
 }
 
-/// What a replica is given.
+/// An input of a replica.
 pub type Input = replica::Input<Command, Response>;
-/// What it asks for.
+/// The effects that a replica requests.
 pub type Effects = replica::Effects<Command, Response>;
 
-/// What happens to a member.
+/// The event that starts a member's step.
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// A packet arrives. At a member that is down it is lost.
+    /// A packet arrives. A member that is down loses it.
     Packet(Shared<Packet>),
-    /// Its disk completes the oldest writes.
+    /// The disk syncs this many of the oldest writes.
     Persisted(u32),
-    /// Its worker does the next thing that it was given.
+    /// A worker runs its next job.
     Work(Worker),
-    /// A client asks for this command.
+    /// A client proposes this command.
     Propose(RequestId, Command),
-    /// A client asks for so many proposals of the configuration at once, from this number on.
+    /// A client sends a batch of the configuration's proposals: the number of the first, and the count.
     ProposeTogether(u8, u8),
     /// A client reads.
     Read(RequestId),
-    /// A client gives up.
+    /// A client cancels its request.
     Cancel(RequestId),
     /// A timer fires.
     Timeout(Timer),
-    /// An operator asks for this change of the configuration's list.
+    /// An operator requests the membership change at this index in the configuration's list.
     Change(RequestId, usize),
-    /// An operator asks for a transfer.
+    /// An operator requests a leadership transfer.
     Transfer(RequestId, NodeId),
-    /// An operator asks for a snapshot.
+    /// An operator requests a snapshot.
     Compact,
-    /// The pieces of a snapshot that it has are damaged.
+    /// The staged chunks of an incoming snapshot are corrupted.
     Damage,
-    /// It stops, and so many of its unsynced writes survive.
+    /// The member crashes, and this many of its unsynced writes survive.
     Crash(usize),
-    /// It starts from its disk, under its id.
+    /// The member restarts from its disk, with this id.
     Restart(NodeId),
 }
 
 impl Event {
-    /// Words that are different for different events. The last is a small number.
+    /// Identifies the event in the step cache: its kind, one word, and one small number.
     #[inline]
     pub fn key(&self) -> (u8, u64, u64) {
         match self {
@@ -226,31 +227,31 @@ impl Event {
     }
 }
 
-/// What a client is told, and what its read saw.
+/// An answer to a client, with the data that a read saw.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Told {
     /// The answer.
     pub answer: Answer<Response>,
-    /// For a read that is served: what was applied, and what it saw of it.
+    /// For a served read: the last applied entry, and the contents of the store.
     pub view: Option<(EntryId, View)>,
 }
 
-/// What a member said, and what is to be said of its step. One is used for step after step, so that its lists keep their room.
+/// The output and the local verdict of one step. Callers reuse one value for many steps, to avoid allocations.
 pub struct Outcome<P: Subject> {
-    /// Its standing before, if that is another now: then others see a difference.
+    /// The member's previous summary, if the step changed it.
     pub before: Option<Shared<MemberSummary<P>>>,
-    /// The member in the middle, when it had committed something that it then compacted: afterwards nobody can see
-    /// what that was.
+    /// The member in the middle of the step, if the step committed entries and then compacted them. The final state no
+    /// longer shows those entries.
     pub midway: Option<Box<Member<P>>>,
-    /// What it sent, in order.
+    /// The packets sent, in order.
     pub sent: Vec<Shared<Packet>>,
-    /// What it told clients.
+    /// The answers to clients.
     pub told: Vec<Told>,
-    /// What this step shows.
+    /// The witnesses that the step shows.
     pub noted: WitnessSet,
-    /// What it broke by itself.
+    /// The result of the local checks.
     pub verdict: Result<(), Broken>,
-    /// What its executor has reported and its replica not taken yet.
+    /// The executor's reports that the replica has yet to receive.
     pub(super) inputs: VecDeque<Input>,
 }
 

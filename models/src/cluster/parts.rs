@@ -12,18 +12,19 @@ use crate::cluster::topology::{LINKS_MAX, MEMBERS_MAX};
 use crate::inputs::commands::Command;
 use crate::support::interned::{Interned, Shared, content_hash, placed_hash};
 
-/// The parts of a state. Those of two kinds are never equal.
+/// The members, link queues and ledger of a state. Interned parts never equal owned ones.
 #[derive(PartialEq, Eq)]
-#[allow(clippy::large_enum_variant)] // the large one is what searches copy, and must cost no allocation
+#[allow(clippy::large_enum_variant)] // searches copy the large variant, which must not allocate
 pub(crate) enum Parts<P: Subject> {
     Interned(Row<P>),
     Owned(Box<Owned<P>>),
 }
 
-/// Parts that are interned. What there are fewer of is missing at the end.
+/// Interned parts. In a cluster smaller than the maximum, the arrays end with empty slots.
 #[derive(PartialEq, Eq)]
 pub(crate) struct Row<P: Subject> {
-    /// The hashes of all parts where they are, added up: whoever replaces a part exchanges what it adds (Zobrist, 1970).
+    /// The sum of the parts' hashes, each weighted by its position. Replacing a part updates the sum incrementally
+    /// (Zobrist, 1970).
     sum: u64,
     busy: LinkSet,
     context: CheckContext,
@@ -31,21 +32,22 @@ pub(crate) struct Row<P: Subject> {
     links: [Link; LINKS_MAX],
 }
 
-/// All that a step is judged against: the ledger, and the [standings](crate::cluster::member::MemberSummary) of all members.
+/// The context in which a step is checked: the ledger, and the [summaries](crate::cluster::member::MemberSummary) of
+/// all members.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct CheckContext {
-    /// Stands for both, as the hash of an interned value does.
+    /// Identifies the ledger and the summaries together. It is the hash of an interned value, so it is exact.
     pub(crate) hash: u64,
     pub(crate) ledger: Interned<Ledger<Command>>,
 }
 
-/// Parts that nobody else has.
+/// Parts that belong to a single state.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Owned<P: Subject> {
     pub(crate) members: Vec<Member<P>>,
     pub(crate) ledger: Ledger<Command>,
     busy: LinkSet,
-    /// Those of idle links are empty, and keep their room.
+    /// An idle link has an empty queue, which keeps its capacity.
     queues: [Queue; LINKS_MAX],
 }
 
@@ -67,7 +69,7 @@ impl<P: Subject> Clone for Parts<P> {
         }
     }
 
-    /// In place: a search makes a state of another for each step.
+    /// Copies in place, because the search recycles a state for every step.
     #[inline(always)]
     fn clone_from(&mut self, source: &Parts<P>) {
         match (self, source) {
@@ -77,23 +79,25 @@ impl<P: Subject> Clone for Parts<P> {
     }
 }
 
-/// The places in a sum.
+/// The positions of the parts in [`Row::sum`].
 const CONTEXT: usize = 0;
 const FIRST_MEMBER: usize = CONTEXT + 1;
 const FIRST_LINK: usize = FIRST_MEMBER + MEMBERS_MAX;
 
 impl<P: Subject> Row<P> {
-    /// Members without anything on their way.
+    /// Creates a row with no packets in flight.
     pub(crate) fn new(members: &[Interned<Member<P>>], context: CheckContext) -> Row<P> {
         let sum = placed_hash(CONTEXT, context.hash);
         let links = [Link::default(); LINKS_MAX];
         let mut row = Row { sum, busy: LinkSet::NONE, context, members: [None; MEMBERS_MAX], links };
-        members.iter().enumerate().for_each(|(id, member)| row.place(id, *member));
+        for (id, member) in members.iter().enumerate() {
+            row.place(id, *member);
+        }
         row
     }
 
-    /// Becomes equal to another row. Links that are idle in both need no copy, and the rest of a row of three members is short
-    /// enough to be copied without a call.
+    /// Copies another row. The links beyond the first six are skipped if they are idle in both rows. The rest is short
+    /// enough to be copied without a call to `memcpy`.
     #[inline(always)]
     fn copy_from(&mut self, source: &Row<P>) {
         const OF_THREE: usize = 3 * 2;
@@ -108,7 +112,7 @@ impl<P: Subject> Row<P> {
         self.members = *members;
     }
 
-    /// What a place adds to the sum is another hash from now on.
+    /// Updates the sum for a part whose hash changes from `old` to `new`.
     #[inline]
     fn exchange(&mut self, place: usize, old: u64, new: u64) {
         self.sum = self.sum.wrapping_add(placed_hash(place, new.wrapping_sub(old)));
@@ -124,7 +128,7 @@ impl<P: Subject> Row<P> {
         self.members[id].expect("members are numbered from 0")
     }
 
-    /// Another member takes a place. If its standing is another, the row has yet to [enter](Row::enter) the new context.
+    /// Replaces a member. If its summary changes, the caller must also [enter](Row::enter) the new context.
     #[inline]
     pub(crate) fn place(&mut self, id: usize, member: Interned<Member<P>>) {
         let old = self.members[id].replace(member).map_or(0, Interned::content_hash);
@@ -136,7 +140,7 @@ impl<P: Subject> Row<P> {
         self.links[at]
     }
 
-    /// Something else is on a link.
+    /// Replaces the queue of a link.
     #[inline(always)]
     pub(crate) fn put(&mut self, at: usize, link: Link) {
         let old = std::mem::replace(&mut self.links[at], link).content_hash();
@@ -149,14 +153,15 @@ impl<P: Subject> Row<P> {
         self.context
     }
 
-    /// A step was judged, and the next one is judged against this.
+    /// Sets the context in which the next step is checked.
     #[inline]
     pub(crate) fn enter(&mut self, context: CheckContext) {
         let old = std::mem::replace(&mut self.context, context);
         self.exchange(CONTEXT, old.hash, context.hash);
     }
 
-    /// The sum of the images of all parts under the renaming of this number, which takes members and links to these positions.
+    /// Hashes the image of this row under the renaming with index `renaming`. `members` and `links` give the new
+    /// position of each member and each link.
     #[inline]
     pub(crate) fn image_hash(&self, renaming: usize, members: &[usize], links: &[usize]) -> u64 {
         let mut sum = placed_hash(CONTEXT, self.context.ledger.image_hash(renaming));
@@ -170,7 +175,7 @@ impl<P: Subject> Row<P> {
         sum
     }
 
-    /// Copies of all parts.
+    /// Copies all parts.
     #[cold]
     fn owned(&self) -> Box<Owned<P>> {
         Box::new(Owned {
@@ -183,17 +188,17 @@ impl<P: Subject> Row<P> {
 }
 
 impl<P: Subject> Owned<P> {
-    /// Members without anything on their way.
+    /// Creates parts with no packets in flight.
     pub(crate) fn new(members: Vec<Member<P>>, ledger: Ledger<Command>) -> Owned<P> {
         Owned { members, ledger, busy: LinkSet::NONE, queues: Default::default() }
     }
 
-    #[cold] // no search that is to be fast has such parts
+    #[cold] // exhaustive searches intern their parts
     fn content_hash(&self) -> u64 {
         content_hash(self)
     }
 
-    /// Changes what is on a link.
+    /// Changes the queue of a link, and updates the set of busy links.
     #[inline]
     pub(crate) fn on_link<T>(&mut self, at: usize, change: impl FnOnce(&mut Queue) -> T) -> T {
         let result = change(&mut self.queues[at]);
@@ -202,17 +207,17 @@ impl<P: Subject> Owned<P> {
     }
 }
 
-/// Why nobody else asks for parts that are interned.
-const REMEMBERED: &str = "only what is interned is remembered";
+/// The panic message for a caller that expects interned parts.
+const NOT_INTERNED: &str = "the step cache needs interned parts";
 
 impl<P: Subject> Parts<P> {
-    #[cold] // no search that is to be fast has parts of its own
+    #[cold] // exhaustive searches intern their parts
     #[inline(never)]
     fn replace_by(&mut self, source: &Parts<P>) {
         *self = source.clone();
     }
 
-    /// The hash of all of them.
+    /// The hash of all parts.
     #[inline]
     pub(crate) fn content_hash(&self) -> u64 {
         match self {
@@ -221,7 +226,7 @@ impl<P: Subject> Parts<P> {
         }
     }
 
-    /// A member.
+    /// The member `id`.
     ///
     /// # Panics
     /// There is no such member.
@@ -233,7 +238,7 @@ impl<P: Subject> Parts<P> {
         }
     }
 
-    /// A member, for whoever keeps it for longer than the state.
+    /// A handle to the member `id` that may outlive the state.
     pub(crate) fn share(&self, id: usize) -> Shared<Member<P>> {
         match self {
             Parts::Interned(row) => row.member(id).into(),
@@ -241,7 +246,7 @@ impl<P: Subject> Parts<P> {
         }
     }
 
-    /// What is on a link, unless it is idle.
+    /// The queue of a link, unless the link is idle.
     #[inline]
     pub(crate) fn queue(&self, link: usize) -> Option<&Queue> {
         match self {
@@ -250,7 +255,7 @@ impl<P: Subject> Parts<P> {
         }
     }
 
-    /// The links that are not idle.
+    /// The links that have packets in flight.
     #[inline]
     pub(crate) fn busy(&self) -> LinkSet {
         match self {
@@ -268,7 +273,7 @@ impl<P: Subject> Parts<P> {
         }
     }
 
-    /// Nothing is on a link any more.
+    /// Drops all packets on a link.
     #[inline]
     pub(crate) fn clear(&mut self, link: usize) {
         match self {
@@ -277,27 +282,27 @@ impl<P: Subject> Parts<P> {
         }
     }
 
-    /// The parts, where they are interned.
+    /// The interned parts. Only the step cache and symmetry reduction call this, and they intern every state.
     #[inline]
     pub(crate) fn row(&self) -> &Row<P> {
-        let Parts::Interned(row) = self else { panic!("{REMEMBERED}") };
+        let Parts::Interned(row) = self else { panic!("{NOT_INTERNED}") };
         row
     }
 
-    /// The same, to replace some.
+    /// Like [`Parts::row`], but mutable.
     #[inline]
     pub(crate) fn row_mut(&mut self) -> &mut Row<P> {
-        let Parts::Interned(row) = self else { panic!("{REMEMBERED}") };
+        let Parts::Interned(row) = self else { panic!("{NOT_INTERNED}") };
         row
     }
 
-    /// The parts, where nobody else sees what becomes of them. They are copied if they are interned.
+    /// The parts, for changes in place. Interned parts are copied first.
     #[inline]
     pub(crate) fn owned_mut(&mut self) -> &mut Owned<P> {
         if let Parts::Interned(row) = self {
             *self = Parts::Owned(row.owned());
         }
-        let Parts::Owned(parts) = self else { unreachable!("they have just been copied") };
+        let Parts::Owned(parts) = self else { unreachable!("the parts were just copied") };
         parts
     }
 }

@@ -12,15 +12,14 @@ use crate::inputs::commands::{Command, Packet};
 use crate::inputs::requests;
 use crate::properties::{ANSWERS_ARE_TRUE, Broken};
 
-/// What clients were promised.
+/// The guarantees that clients hold.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Promises {
-    /// For every read that waits, one more than the length of what was committed when it was asked; 0 for
-    /// the others.
+    /// For each pending read, one more than the last committed index when it began. Other reads have 0.
     pub floors: [u8; READS_MAX],
-    /// Proposals that were asked for more than once, one bit for each number.
+    /// The proposals that were retried, one bit for each number.
     retried: u16,
-    /// Proposals that never take effect, as their clients were told while a copy was still on its way.
+    /// The proposals whose clients were told that they never take effect, while a copy was still in flight.
     denied: u16,
 }
 
@@ -29,24 +28,24 @@ fn bit(proposal: usize) -> u16 {
 }
 
 impl Promises {
-    /// All of it, for a hash: nothing but the floors, unless somebody asked again or was denied.
+    /// Packs all fields into one word, for hashing.
     pub(crate) fn word(self) -> u64 {
         let Promises { floors, retried, denied } = self;
         u64::from(denied) << 48 | u64::from(retried) << 32 | u64::from(u32::from_le_bytes(floors))
     }
 
-    /// Whether a proposal was asked for more than once.
+    /// Whether a proposal was retried.
     pub(crate) fn is_retried(self, proposal: usize) -> bool {
         self.retried & bit(proposal) != 0
     }
 
-    /// A client asks for a proposal again, and does not care any more what it was told before.
+    /// Records a retry. The new attempt may take effect, so an earlier denial no longer binds.
     pub(crate) fn retry(&mut self, proposal: usize) {
         self.retried |= bit(proposal);
         self.denied &= !bit(proposal);
     }
 
-    /// A client is told something while so much is committed and these packets are on their way.
+    /// Records an answer to a client, given the committed log and the packets in flight.
     pub(crate) fn answer<'a>(
         &mut self,
         told: &Told,
@@ -58,17 +57,20 @@ impl Promises {
         if let Some(read) = requests::read_of(request) {
             self.floors[read] = 0;
         }
+
+        // The oracle has checked the logs, but a packet in flight could still commit the proposal. Only that case is
+        // recorded, so that other failures do not multiply the states.
         if let Err(Failure::Refused(_) | Failure::Lost) = told.answer.outcome
             && let Some(proposal) = requests::proposal_of(request)
             && let Some(asked) = configuration.asked(request)
             && !self.is_retried(proposal)
-            && packets.any(|packet| may_bring(packet, asked, ledger))
+            && packets.any(|packet| may_commit(packet, asked, ledger))
         {
             self.denied |= bit(proposal);
         }
     }
 
-    /// Whether nothing is committed that a client was told would never be.
+    /// Checks that no denied proposal is committed.
     #[inline]
     pub(crate) fn check(self, configuration: &Configuration, ledger: &Ledger<Command>) -> Result<(), Broken> {
         if self.denied == 0 { Ok(()) } else { self.check_denied(configuration, ledger) }
@@ -93,8 +95,8 @@ fn is_of(entry: &Entry<Command>, asked: Command) -> bool {
     matches!(entry.payload, Payload::Command(command) if command == asked)
 }
 
-/// Whether a packet may yet bring about what was asked.
-fn may_bring(packet: &Packet, asked: Command, ledger: &Ledger<Command>) -> bool {
+/// Whether delivering `packet` could still lead to a commit of `asked`.
+fn may_commit(packet: &Packet, asked: Command, ledger: &Ledger<Command>) -> bool {
     match packet {
         Packet::Forward { forward: Forward::Propose { command, .. }, .. } => *command == asked,
         Packet::Raft { envelope, .. } => match &envelope.message {
@@ -107,7 +109,8 @@ fn may_bring(packet: &Packet, asked: Command, ledger: &Ledger<Command>) -> bool 
     }
 }
 
-/// Whether an entry is never committed: another one has its place, or one of a later term is ahead of it.
+/// Whether an entry can never be committed: another entry is committed at its index, or an entry of a later term is
+/// committed before it.
 pub(crate) fn is_dead(entry: EntryId, ledger: &Ledger<Command>) -> bool {
     match ledger.entry(entry.index) {
         Some(other) => other.id != entry,

@@ -17,7 +17,7 @@ pub(crate) struct Flight<P> {
     pub(crate) packet: P,
 }
 
-/// A packet that has a short text.
+/// A packet with a short text form.
 pub(crate) trait Text: Clone + PartialEq {
     fn text(&self) -> String;
 }
@@ -34,7 +34,7 @@ impl Text for String {
     }
 }
 
-/// A line for each link that carries something, and one for the directions that are cut, if any are.
+/// Writes one line for each link with packets in flight, and one line for the cut links, if there are any.
 pub(crate) fn network<P: Text>(
     f: &mut fmt::Formatter<'_>,
     flights: &[Flight<P>],
@@ -48,7 +48,7 @@ pub(crate) fn network<P: Text>(
     if cuts.is_empty() { Ok(()) } else { writeln!(f, "cut: {}", cuts.join(" ")) }
 }
 
-/// A packet: `Append(0@0 +[1@1=a] c0)`.
+/// Formats a packet, such as `Append(0@0 +[1@1=a] c0)`.
 pub(crate) fn packet<A>(packet: &Packet<Command, A>) -> String {
     packet_by(packet, letter)
 }
@@ -57,7 +57,7 @@ fn letter(command: &Command) -> String {
     commands::text(*command).to_string()
 }
 
-/// The same for other commands, given their text.
+/// Like [`packet`], for commands that `text` formats.
 pub(crate) fn packet_by<C: raft::Command, A>(packet: &Packet<C, A>, text: fn(&C) -> String) -> String {
     match packet {
         Packet::Raft { envelope, .. } => message(&envelope.message, text),
@@ -86,12 +86,12 @@ fn message<C: raft::Command>(message: &Message<C>, text: fn(&C) -> String) -> St
     }
 }
 
-/// Entries: `[1@1=a 2@1=b]`.
+/// Formats entries, such as `[1@1=a 2@1=b]`.
 pub(crate) fn entries<'a>(entries: impl IntoIterator<Item = &'a Entry<Command>>) -> String {
     entries_by(entries, letter)
 }
 
-/// The same for other commands, given their text.
+/// Like [`entries`], for commands that `text` formats.
 pub(crate) fn entries_by<'a, C: 'a>(
     entries: impl IntoIterator<Item = &'a Entry<C>>,
     text: fn(&C) -> String,
@@ -105,9 +105,9 @@ pub(crate) fn entries_by<'a, C: 'a>(
     format!("[{}]", list.join(" "))
 }
 
-/// What a client was told: `n0 told its client that read 1 was served with what holds at 2@2`.
-pub(crate) fn told(teller: Option<NodeId>, told: &Told) -> String {
-    let teller = teller.map_or_else(|| "a member that is down".to_owned(), |id| id.to_string());
+/// Formats an answer, such as `n0 told its client that read 1 was served from the state at 2@2`.
+pub(crate) fn told(member: Option<NodeId>, told: &Told) -> String {
+    let member = member.map_or_else(|| "a member that is down".to_owned(), |id| id.to_string());
     let what = match (&told.answer.outcome, &told.view) {
         (Ok(Reply::Applied { id, response }), _) => format!("took effect at {id}, with {response:?}"),
         (Ok(Reply::Read { .. }), Some((applied, _))) => format!("was served from the state at {applied}"),
@@ -118,7 +118,7 @@ pub(crate) fn told(teller: Option<NodeId>, told: &Told) -> String {
         (Err(Failure::Lost), _) => "was lost and will never take effect".to_owned(),
         (Err(Failure::Unknown), _) => "may or may not take effect".to_owned(),
     };
-    format!("{teller} told its client that {} {what}", request(told.answer.request))
+    format!("{member} told its client that {} {what}", request(told.answer.request))
 }
 
 fn request(request: RequestId) -> String {

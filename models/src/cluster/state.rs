@@ -19,26 +19,26 @@ use crate::inputs::commands::{Command, Packet};
 use crate::properties::Broken;
 use crate::support::interned::{content_hash, row_hash};
 
-/// One moment of the whole cluster.
+/// A state of the whole cluster.
 #[derive(PartialEq, Eq)]
 pub struct State<P: Subject> {
-    /// The world that it is a state of, the same in all of a run.
+    /// The configuration, which all states of a run share.
     pub configuration: &'static Configuration,
-    /// How many members there are.
+    /// The number of members.
     count: u8,
-    /// The directions that are cut.
+    /// The directed links that are cut.
     pub cut: LinkSet,
-    /// The members, what is on the links, and the ledger.
+    /// The members, the link queues and the ledger.
     pub(crate) parts: Parts<P>,
-    /// What is used of the budgets.
+    /// How much of each budget is spent.
     pub spent: Counts,
-    /// Ghost: what clients were promised.
+    /// Ghost state: the guarantees given to clients.
     pub promises: Promises,
-    /// The property that the step into this state broke. Such a state has no successors.
+    /// The property that the step into this state violated. Such a state has no successors.
     pub violated: Option<Arc<Broken>>,
 }
 
-/// All fields are named, so that a new one cannot be forgotten.
+/// Both methods name every field, so that a new field cannot be forgotten.
 impl<P: Subject> Clone for State<P> {
     #[inline]
     fn clone(&self) -> State<P> {
@@ -54,7 +54,7 @@ impl<P: Subject> Clone for State<P> {
         }
     }
 
-    /// In place: a search makes a state of another for each step.
+    /// Copies in place, because the search recycles a state for every step.
     #[inline(always)]
     fn clone_from(&mut self, source: &State<P>) {
         let State { configuration, count, cut, parts, spent, promises, violated } = source;
@@ -75,11 +75,11 @@ impl<P: Subject> Hash for State<P> {
 }
 
 impl<P: Subject> State<P> {
-    /// So many members that have just been founded: nothing is cut, on its way or spent.
+    /// The state of `count` newly bootstrapped members: no link is cut, no packet is in flight and no budget is spent.
     ///
     /// # Panics
-    /// There are more than [`MEMBERS_MAX`].
-    pub(crate) fn founded(configuration: &'static Configuration, count: usize, parts: Parts<P>) -> State<P> {
+    /// `count` exceeds [`MEMBERS_MAX`].
+    pub(crate) fn initial(configuration: &'static Configuration, count: usize, parts: Parts<P>) -> State<P> {
         assert!(count <= MEMBERS_MAX, "a state holds at most {MEMBERS_MAX} members");
         let count = u8::try_from(count).expect("members are few");
         let spent = Counts::default();
@@ -87,7 +87,7 @@ impl<P: Subject> State<P> {
         State { configuration, count, cut: LinkSet::NONE, parts, spent, promises, violated: None }
     }
 
-    /// What the state is known by: equal ones have the same, and two others only by an accident.
+    /// The 64-bit identity of the state. With symmetry reduction, all renamings of a state share it.
     #[must_use]
     #[inline(always)]
     pub(crate) fn fingerprint(&self) -> u64 {
@@ -98,23 +98,23 @@ impl<P: Subject> State<P> {
         };
         match violated {
             None if configuration.symmetry => of_orbit(),
-            None => self.hash_as_if(spent),
-            // What is said of it names members.
+            None => self.hash_with_spent(spent),
+            // The violation's detail names members, so it differs between renamings. Hash only the property.
             Some(broken) if configuration.symmetry => content_hash(broken.property),
-            Some(broken) => self.hash_as_if(spent) ^ content_hash(&**broken),
+            Some(broken) => self.hash_with_spent(spent) ^ content_hash(&**broken),
         }
     }
 
-    /// The hash of the state as if this was spent, and without what is broken in it. The parts keep the sum of theirs, so that few
-    /// words are left to hash.
+    /// Hashes the state with `spent` in place of its own counts, and without its violation. Interned parts maintain
+    /// their own hash, so only six words are hashed here.
     #[must_use]
     #[inline(always)]
-    pub(crate) fn hash_as_if(&self, spent: &Counts) -> u64 {
+    pub(crate) fn hash_with_spent(&self, spent: &Counts) -> u64 {
         let [s0, s1, s2] = spent.words();
         row_hash(&[self.parts.content_hash(), u64::from(self.cut.0), self.promises.word(), s0, s1, s2])
     }
 
-    /// How many members there are.
+    /// The number of members.
     #[must_use]
     pub fn count(&self) -> usize {
         usize::from(self.count)
@@ -125,7 +125,7 @@ impl<P: Subject> State<P> {
         (0..self.count()).map(|id| self.member(id))
     }
 
-    /// A member.
+    /// The member `id`.
     ///
     /// # Panics
     /// There is no such member.
@@ -134,7 +134,7 @@ impl<P: Subject> State<P> {
         self.parts.member(id)
     }
 
-    /// Ghost: every entry ever committed anywhere, who led. Nothing of the cluster sees it.
+    /// Ghost state: every entry that was ever committed, and the leader of each term. No member can see it.
     #[must_use]
     pub fn ledger(&self) -> &Ledger<Command> {
         self.parts.ledger()
@@ -145,70 +145,72 @@ impl<P: Subject> State<P> {
         self.members().filter_map(|member| member.node())
     }
 
-    /// The position of a direction among the links and in `cut`.
+    /// The index of a directed link, as used in [`LinkSet`].
     #[must_use]
     pub fn link(&self, from: usize, to: usize) -> usize {
         link_between(self.count(), from, to)
     }
 
-    /// From whom to whom the link at a position leads.
+    /// The sender and the receiver of the link with this index.
     #[inline]
     pub(crate) fn direction(&self, link: usize) -> (usize, usize) {
         let (from, to) = DIRECTIONS[self.count()][link];
         (usize::from(from), usize::from(to))
     }
 
-    /// What is in a direction.
+    /// The packets in flight on a directed link, unless it is idle.
     #[must_use]
     pub fn queue(&self, from: usize, to: usize) -> Option<&Queue> {
         self.parts.queue(self.link(from, to))
     }
 
-    /// Whether a direction is cut.
+    /// Whether a directed link is cut.
     #[must_use]
     pub fn is_cut(&self, from: usize, to: usize) -> bool {
         self.cut.contains(self.link(from, to))
     }
 
-    /// Every direction between two members, in the order of their links.
+    /// The sender and the receiver of every link, in the order of the link indexes.
     pub fn directions(&self) -> impl ExactSizeIterator<Item = (usize, usize)> + use<P> {
         let count = self.count();
         let directions = &DIRECTIONS[count][..count * count.saturating_sub(1)];
         directions.iter().map(|(from, to)| (usize::from(*from), usize::from(*to)))
     }
 
-    /// Whether nothing reaches a member.
+    /// Whether all links to a member are cut.
     #[must_use]
     pub fn is_deaf(&self, id: usize) -> bool {
         let (into, _) = AROUND[self.count()][id];
         into & !self.cut.0 == 0
     }
 
-    /// Whether a member reaches nobody.
+    /// Whether all links from a member are cut.
     #[must_use]
     pub fn is_mute(&self, id: usize) -> bool {
         let (_, out_of) = AROUND[self.count()][id];
         out_of & !self.cut.0 == 0
     }
 
-    /// Whether a member is cut off from all others, both ways.
+    /// Whether a member is cut off from all others, in both directions.
     #[must_use]
     pub fn is_isolated(&self, id: usize) -> bool {
         !self.cut.is_empty() && self.is_deaf(id) && self.is_mute(id)
     }
 
-    /// Cuts a direction and loses what is on it.
+    /// Cuts a directed link and drops its packets.
     pub fn cut(&mut self, from: usize, to: usize) {
         let link = self.link(from, to);
         self.cut.set(link, true);
         self.parts.clear(link);
     }
 
-    /// Cuts every direction from and to a member.
+    /// Cuts every link from and to a member, and drops their packets.
     pub(crate) fn isolate(&mut self, id: usize) {
         let (into, out_of) = AROUND[self.count()][id];
         self.cut.0 |= into | out_of;
-        LinkSet(self.parts.busy().0 & (into | out_of)).iter().for_each(|link| self.parts.clear(link));
+        for link in LinkSet(self.parts.busy().0 & (into | out_of)).iter() {
+            self.parts.clear(link);
+        }
     }
 
     /// Every packet on every link.
@@ -221,7 +223,8 @@ impl<P: Subject> State<P> {
             .map(|packet| &**packet)
     }
 
-    /// Whether all are up, and nothing is cut, on its way, or on its way to a disk.
+    /// Whether the cluster is healed and quiescent: all members are up, no link is cut, and no packet, write or job is
+    /// pending.
     #[must_use]
     pub fn is_healed_and_quiet(&self) -> bool {
         self.parts.busy().is_empty()

@@ -1,5 +1,8 @@
 //! Symmetry reduction: states that differ only in the ids of their members count as one.
 //!
+//! A *renaming* is a permutation of the member ids. It maps a state to an *image*, and all images of a state form
+//! its *orbit*.
+//!
 //! The protocol never compares two ids for order. When all members start equal, every run has a twin under
 //! each renaming, and only one twin needs exploring. All states of an orbit share one fingerprint, the least
 //! hash of their images. The search continues from the first state of an orbit that it meets.
@@ -42,30 +45,30 @@ use crate::inputs::requests;
 use crate::properties::Broken;
 use crate::support::interned::{Interned, Shared, row_hash};
 
-/// The code does the same whoever does it. Broken where a configuration with symmetry has none.
+/// The property that the code treats all member ids alike. Only configurations with symmetry reduction check it.
 pub const SYMMETRY: &str = "symmetry";
 
-/// The violation of [`SYMMETRY`].
+/// Builds a violation of [`SYMMETRY`].
 pub(crate) fn asymmetric(detail: &str) -> Broken {
     Broken { property: SYMMETRY, detail: format!("{detail}, under some renaming of the members") }
 }
 
-/// New ids for all members.
+/// A permutation of the member ids.
 pub struct Renaming {
-    /// The new position of each member.
+    /// The new id of each member, indexed by its old id.
     new: Vec<usize>,
-    /// The old position of each member.
+    /// The old id of each member, indexed by its new id.
     old: Vec<usize>,
-    /// The new position of each direction.
+    /// The new index of each link.
     new_links: Vec<usize>,
 }
 
-/// All renamings of so many members. The first changes nothing.
+/// All renamings for one cluster size. The first is the identity.
 pub struct Renamings {
     all: Vec<Renaming>,
-    /// At `[second][first]`, which renaming it is to rename by `first` and then by `second`.
+    /// `composed[second][first]` is the index of the renaming that applies `first` and then `second`.
     composed: Vec<Vec<usize>>,
-    /// At `[one][other]`, those that put one member before the other: a bit for each.
+    /// `before[one][other]` has a bit for each renaming that gives `one` a lower id than `other`.
     before: [[u128; MEMBERS_MAX]; MEMBERS_MAX],
 }
 
@@ -75,7 +78,7 @@ impl Renamings {
     /// All renamings of `count` members.
     ///
     /// # Panics
-    /// There are more than [`MEMBERS_MAX`].
+    /// `count` exceeds [`MEMBERS_MAX`].
     #[must_use]
     pub fn of(count: usize) -> &'static Renamings {
         static OF: [OnceLock<Renamings>; MEMBERS_MAX + 1] = [const { OnceLock::new() }; MEMBERS_MAX + 1];
@@ -86,11 +89,12 @@ impl Renamings {
         let mut orders = vec![Vec::new()];
         for _ in 0..count {
             let longer = |order: &Vec<usize>| {
-                let (order, free) = (order.clone(), (0..count).filter(|id| !order.contains(id)));
+                let free = (0..count).filter(|id| !order.contains(id));
                 free.map(|id| [order.as_slice(), &[id]].concat()).collect::<Vec<_>>()
             };
             orders = orders.iter().flat_map(longer).collect();
         }
+
         let directions = || (0..count).flat_map(|from| (0..count).map(move |to| (from, to)));
         let directions = || directions().filter(|(from, to)| from != to);
         let all = orders.iter().map(|new| {
@@ -99,19 +103,22 @@ impl Renamings {
             let new_links = directions().filter_map(|(from, to)| position((new[from], new[to]))).collect();
             Renaming { new: new.clone(), old, new_links }
         });
+
         let composed = orders.iter().map(|second| {
             let both = |first: &Vec<usize>| first.iter().map(|id| second[*id]).collect::<Vec<_>>();
             orders.iter().filter_map(|first| orders.iter().position(|order| *order == both(first))).collect()
         });
+
         let mut before = [[0; MEMBERS_MAX]; MEMBERS_MAX];
         for (number, new) in orders.iter().enumerate() {
-            directions()
-                .for_each(|(one, other)| before[one][other] |= u128::from(new[one] < new[other]) << number);
+            for (one, other) in directions() {
+                before[one][other] |= u128::from(new[one] < new[other]) << number;
+            }
         }
         Renamings { all: all.collect(), composed: composed.collect(), before }
     }
 
-    /// The numbers of those that put the members in the order of their ranks.
+    /// The indexes of the renamings that sort the members by rank.
     #[inline]
     fn sorting(&self, ranks: &[u64]) -> impl Iterator<Item = usize> + use<> {
         let mut left = (1_u128 << self.all.len()) - 1;
@@ -127,12 +134,13 @@ impl Renamings {
         })
     }
 
-    /// Every renaming, with its number.
+    /// Every renaming, with its index.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (usize, &Renaming)> {
         self.all.iter().enumerate()
     }
 
-    /// Each of these values, which are the images of the first under all renamings, gets its images: each other.
+    /// Records that `images`, the images of one value under all renamings, are images of each other. Fails if one of
+    /// them already has different images.
     pub(crate) fn relate<T>(&self, images: &[Interned<T>]) -> Result<(), Broken> {
         for (first, value) in images.iter().enumerate() {
             let orbit = self.composed.iter().map(|second| images[second[first]].content_hash());
@@ -145,12 +153,12 @@ impl Renamings {
 }
 
 impl Renaming {
-    /// The new position of a member.
+    /// The new id of a member.
     pub(crate) fn position(&self, id: usize) -> usize {
         self.new[id]
     }
 
-    /// The old position of the member that is now here.
+    /// The old id of the member whose new id is `id`.
     pub(crate) fn origin(&self, id: usize) -> usize {
         self.old[id]
     }
@@ -195,7 +203,7 @@ impl Renaming {
                 let snapshot = SnapshotMeta { configuration, ..snapshot.clone() };
                 Message::InstallSnapshot { snapshot, offset: *offset, length: *length }
             }
-            // Named one by one, so that a new one with ids in it is not forgotten.
+            // These messages contain no member ids. There is no wildcard, so a new message forces a decision here.
             Message::PreVote { .. }
             | Message::PreVoteResponse { .. }
             | Message::RequestVote { .. }
@@ -209,7 +217,7 @@ impl Renaming {
         }
     }
 
-    /// The number of a request whose client is that of `asked`.
+    /// Renames the id of a request that a client sent to the member `asked`.
     fn request(&self, asked: NodeId, number: RequestId) -> RequestId {
         requests::known_to(self.id(asked), requests::known_as(asked, number))
     }
@@ -250,13 +258,14 @@ impl Renaming {
         }
     }
 
-    /// The image of an event, whose packet `intern` interns.
+    /// The image of an event. `intern` interns the renamed packet.
     pub(crate) fn event(&self, event: &Event, intern: impl FnOnce(Packet) -> Shared<Packet>) -> Event {
         match event {
             Event::Packet(packet) => Event::Packet(intern(self.packet(packet))),
             Event::Restart(id) => Event::Restart(self.id(*id)),
             Event::Transfer(request, to) => Event::Transfer(*request, self.id(*to)),
-            // An operator's list names members whatever they are called: that is for the outcomes to show.
+            // `Change` indexes a fixed list, which is not renamed. If the list breaks the symmetry, the outcomes differ
+            // and the run reports it.
             Event::Persisted(_)
             | Event::Work(_)
             | Event::Propose(..)
@@ -271,7 +280,7 @@ impl Renaming {
         }
     }
 
-    /// The image of what a client is told.
+    /// The image of an answer to a client.
     pub(crate) fn told(&self, told: &Told) -> Told {
         let outcome = match &told.answer.outcome {
             Ok(Reply::MembersChanged(members)) => Ok(Reply::MembersChanged(self.members(members))),
@@ -288,12 +297,13 @@ impl Renaming {
 #[inline]
 pub(crate) fn orbit_of<P: Subject>(row: &Row<P>, count: usize, cut: LinkSet) -> (u64, usize) {
     let renamings = Renamings::of(count);
-    // The least hash of any image of a member is the same for all of them. So only renamings that put
-    // members in the order of these need be looked at, and mostly that is one.
+    // A member's rank is the least hash of its images, so renaming does not change it. It is therefore enough to try
+    // the renamings that sort the members by rank. Usually there is only one.
     let mut ranks = [0; MEMBERS_MAX];
     for (rank, member) in ranks.iter_mut().zip(row.members()) {
         *rank = member.rank();
     }
+
     let mut least = u64::MAX;
     let mut times = 0;
     for number in renamings.sorting(&ranks[..count]) {
@@ -310,7 +320,7 @@ pub(crate) fn orbit_of<P: Subject>(row: &Row<P>, count: usize, cut: LinkSet) -> 
     (least, renamings.all.len() / times)
 }
 
-/// The hash of all that renaming changes in the image of a state.
+/// Hashes the image of the members, queues, ledger and cut links. Renaming changes nothing else in a state.
 fn image_hash<P: Subject>(row: &Row<P>, cut: LinkSet, number: usize, renaming: &Renaming) -> u64 {
     let parts = row.image_hash(number, &renaming.new, &renaming.new_links);
     let cut = cut.iter().fold(0, |cut, link| cut | 1 << renaming.new_links[link]);

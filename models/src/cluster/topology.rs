@@ -2,12 +2,12 @@
 
 use dkv::raft::NodeId;
 
-/// The most members of a model.
+/// The maximum number of members in a model.
 pub const MEMBERS_MAX: usize = 5;
-/// The directions between that many members.
+/// The maximum number of directed links.
 pub(crate) const LINKS_MAX: usize = MEMBERS_MAX * (MEMBERS_MAX - 1);
 
-/// The directions between so many members, in the order of their links. Every step asks for them.
+/// For each cluster size, the sender and the receiver of each link. It is a table because every step reads it.
 pub(crate) const DIRECTIONS: [[(u8, u8); LINKS_MAX]; MEMBERS_MAX + 1] = {
     let mut tables = [[(0, 0); LINKS_MAX]; MEMBERS_MAX + 1];
     let mut count = 0;
@@ -28,7 +28,7 @@ pub(crate) const DIRECTIONS: [[(u8, u8); LINKS_MAX]; MEMBERS_MAX + 1] = {
     tables
 };
 
-/// The links that lead to each of so many members, and those that leave it, a bit for each link.
+/// For each cluster size and member, the bit sets of its incoming links and of its outgoing links.
 pub(crate) const AROUND: [[(u32, u32); MEMBERS_MAX]; MEMBERS_MAX + 1] = {
     let mut tables = [[(0, 0); MEMBERS_MAX]; MEMBERS_MAX + 1];
     let mut count = 2;
@@ -45,18 +45,18 @@ pub(crate) const AROUND: [[(u32, u32); MEMBERS_MAX]; MEMBERS_MAX + 1] = {
     tables
 };
 
-/// The position of a direction among the links of so many members.
+/// The index of a directed link in a cluster of `count` members.
 #[inline]
 pub(crate) fn link_between(count: usize, from: usize, to: usize) -> usize {
     from * (count - 1) + to - usize::from(to > from)
 }
 
-/// Members are numbered from 0 and sit at that position.
+/// The index of a member. Ids count from 0, so it equals the id.
 pub(crate) fn index_of(id: NodeId) -> usize {
     usize::try_from(id.0).expect("members are few")
 }
 
-/// The id of the member at a position.
+/// The id of the member at an index.
 pub(crate) fn id_of(index: usize) -> NodeId {
     NodeId(index as u64)
 }

@@ -10,11 +10,11 @@ use crate::direct::memo::{Memo, Stepping};
 use crate::inputs::budgets::{Budget, Counts};
 use crate::properties::witnesses::Witness;
 
-/// The most that a budget may be; the runs that judge convergence go on from there, and count what they do.
+/// The largest allowed budget. Counts are single bytes, and the convergence run spends beyond the budget.
 const SPENT_MAX: u8 = 100;
 
 impl Configuration {
-    /// What of the budgets is spent when a run begins.
+    /// What the setup steps spend of each budget.
     #[must_use]
     fn spent_before(&self) -> Counts {
         environment::found(&mut Memo::<Shipped>::new(Stepping::Memoised), self.kept()).spent
@@ -37,11 +37,12 @@ impl Configuration {
         named(self.name).filter(is_lowered).map_or(&[], |original| original.shows)
     }
 
-    /// The same world, in which something may happen so often once the run has begun. Nobody has counted its states, and with
-    /// less than it had it need not meet what it exists for.
+    /// Returns this configuration with `number` actions of `budget` allowed after the setup steps.
+    ///
+    /// The result has no pinned counts. A lowered budget also waives the witnesses, which may no longer be reachable.
     ///
     /// # Errors
-    /// A state has no room for so much.
+    /// A state cannot count that many actions.
     pub fn with(self, budget: Budget, number: u8) -> Result<Configuration, String> {
         let most = match budget {
             Budget::Proposals => LAST_PROPOSAL - 1,
@@ -55,16 +56,17 @@ impl Configuration {
         }
         let bound = before + number;
         let shows = if bound < self.budgets.get(budget) { &[] } else { self.shows };
-        // An operator who names a successor tells members apart.
+        // A transfer names its target, which breaks the symmetry.
         let symmetry = self.symmetry && (budget != Budget::Transfers || number == 0);
         Ok(Configuration { budgets: self.budgets.with(budget, bound), shows, symmetry, pinned: None, ..self })
     }
 
-    /// The bounds that are not those of the configuration of this name, as [`with`](Configuration::with) takes them.
+    /// The budgets that differ from those of the named configuration, as [`with`](Configuration::with) takes them.
     #[must_use]
     pub fn changed(&self) -> Vec<(Budget, u8)> {
         if self.pinned.is_some() {
-            // Whoever changes a bound takes the counts away. This is asked at the begin of every search for a bug.
+            // Changing a budget removes the pinned counts, so nothing has changed. This shortcut matters because every
+            // bug search starts with this call.
             return Vec::new();
         }
         let original = named(self.name).map_or(self.budgets, |original| original.budgets);
@@ -77,7 +79,7 @@ impl Configuration {
         changed.into_iter().map(|budget| (budget, self.budgets.get(budget) - before.get(budget))).collect()
     }
 
-    /// Bounds that somebody changed to more than nothing.
+    /// The budgets that were changed to a value above 0.
     pub(crate) fn raised(&self) -> Vec<Budget> {
         let raised = self.changed().into_iter().filter(|(_, number)| *number > 0);
         raised.map(|(budget, _)| budget).collect()

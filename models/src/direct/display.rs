@@ -14,8 +14,7 @@ use crate::inputs::actions::Action;
 use crate::inputs::commands::Packet;
 use crate::properties::{CONVERGENCE, STEPWISE};
 
-/// The Explorer shows this text: what a person wants to see of a state, with the verdicts at this very
-/// state.
+/// The text that the Explorer shows for a state, including the verdict of each property.
 impl<P: Subject> fmt::Debug for State<P> {
     #[inline(never)]
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -35,6 +34,7 @@ impl<P: Subject> fmt::Debug for State<P> {
             }
             writeln!(f)?;
         }
+
         shorthand::network(
             f,
             &self.flights(),
@@ -42,7 +42,8 @@ impl<P: Subject> fmt::Debug for State<P> {
         )?;
         writeln!(f, "committed: {}", shorthand::entries(self.ledger().entries()))?;
         writeln!(f, "spent: {}", self.spent)?;
-        // The Explorer has no room for long lines.
+
+        // The Explorer's pane is too narrow for long lines.
         let list = |names: &[&str]| {
             let lines: Vec<String> = names.chunks(5).map(|line| line.join(", ")).collect();
             lines.join(",\n  ")
@@ -50,7 +51,7 @@ impl<P: Subject> fmt::Debug for State<P> {
         let all = list(&STEPWISE);
         if let Some(broken) = &self.violated {
             write!(f, "VIOLATED {broken}")?;
-            // A step is judged up to the first property that it breaks.
+            // The checks of a step stop at the first violation.
             let others = STEPWISE.into_iter().chain([CONVERGENCE]).filter(|name| *name != broken.property);
             return write!(f, "\nnot checked after the violation:\n  {}", list(&others.collect::<Vec<_>>()));
         }

@@ -20,64 +20,80 @@ use crate::configurations::{Configuration, DiskSync, Network, READS_MAX};
 use crate::direct::memo::Memo;
 use crate::inputs::actions::{Action, Asked, Kind, Way};
 use crate::inputs::budgets::{Budget, Left};
-use crate::inputs::commands::sequence_of;
+use crate::inputs::commands::{Command, sequence_of};
 use crate::inputs::requests;
 use crate::properties::{BEGINS, Broken, CONVERGENCE, NO_PANIC};
 
-/// Steps in one round; more is a loop.
+/// The limit on delivery passes within one round. A cluster that needs more is in a livelock.
 pub(crate) const STEPS_MAX: u32 = 1000;
 
-/// The cluster as a run begins: as it was founded, with genesis disks and member 0 leading term 1, and after
-/// the configuration's prelude and opening. What that shows is not what the run has shown.
+/// Returns the initial state: the cluster bootstraps from genesis disks with member 0 leading term 1, and then runs the
+/// configuration's prelude and opening. The witnesses of these setup steps do not count.
 #[inline(never)]
 pub(crate) fn found<P: Subject>(memo: &mut Memo<P>, configuration: &'static Configuration) -> State<P> {
-    with_bug(memo.bug(), || memo.ahead(|memo| founded(memo, configuration)).0)
+    with_bug(memo.bug(), || memo.ahead(|memo| bootstrap(memo, configuration)).0)
 }
 
-fn founded<P: Subject>(memo: &mut Memo<P>, configuration: &'static Configuration) -> State<P> {
-    let Configuration { limits, snapshots, .. } = *configuration;
-    // Until all members are equal.
+fn bootstrap<P: Subject>(memo: &mut Memo<P>, configuration: &'static Configuration) -> State<P> {
+    // The members are not symmetric until the setup steps have run.
     memo.rename_by(None);
+
     let founders = usize::from(configuration.founders);
-    let founding = Members::of_voters((0..founders).map(id_of));
-    let genesis = Durable::genesis(id_of(0), founding.clone());
-    let members = (0..usize::from(configuration.replicas)).map(|id| {
-        let is_founder = id < founders;
-        let disk = if is_founder { genesis.clone() } else { Durable::empty() };
-        let mut executor = Executor::<P>::new(Disk::new(disk), configuration.late_work)
-            .remembering(configuration.keeps_commit);
-        let effects = if is_founder {
-            executor.found(id_of(id), limits, snapshots)
-        } else {
-            executor.restart(id_of(id), limits, snapshots).expect("an empty disk has no snapshot to load")
-        };
-        assert!(effects.write.is_none() && effects.messages.is_empty(), "a new member only waits");
-        Member::new(executor)
-    });
-    let members: Vec<_> = members.collect();
-    let ledger = invariants::founding_ledger(&founding, &members);
+    let voters = Members::of_voters((0..founders).map(id_of));
+    let genesis = Durable::genesis(id_of(0), voters.clone());
+    let members: Vec<_> = (0..usize::from(configuration.replicas))
+        .map(|id| start_member(configuration, id, &genesis))
+        .collect();
+    let ledger = invariants::bootstrap_ledger(&voters, &members);
     let mut state = memo.compose(configuration, members, ledger);
-    let prelude = |memo: &mut Memo<P>, state: &mut State<P>| {
-        for action in &configuration.prelude {
-            begin(memo, DiskSync::Instant, state, *action)?;
-            settle(memo, state)?;
-        }
-        configuration.opening.iter().try_for_each(|action| begin(memo, configuration.sync, state, *action))
-    };
-    if let Err(broken) = prelude(memo, &mut state) {
-        state.violated = Some(Arc::new(broken));
-        return state;
-    }
-    if configuration.symmetry
-        && let Err(broken) = memo.relate(&state)
-    {
+
+    if let Err(broken) = run_setup(memo, &mut state) {
         state.violated = Some(Arc::new(broken));
     }
     state
 }
 
-/// Takes one of the first steps. They were written for earlier code, which may have done something else by then.
-fn begin<P: Subject>(
+/// Starts the member `id`. An initial voter bootstraps from `genesis`, and any other member waits with an empty disk.
+fn start_member<P: Subject>(
+    configuration: &Configuration,
+    id: usize,
+    genesis: &Durable<Command>,
+) -> Member<P> {
+    let Configuration { limits, snapshots, .. } = *configuration;
+    let is_founder = id < usize::from(configuration.founders);
+    let disk = if is_founder { genesis.clone() } else { Durable::empty() };
+    let mut executor =
+        Executor::<P>::new(Disk::new(disk), configuration.late_work).remembering(configuration.keeps_commit);
+
+    let effects = if is_founder {
+        executor.found(id_of(id), limits, snapshots)
+    } else {
+        executor.restart(id_of(id), limits, snapshots).expect("an empty disk has no snapshot to load")
+    };
+    assert!(effects.write.is_none() && effects.messages.is_empty(), "a new member only waits");
+    Member::new(executor)
+}
+
+/// Runs the configuration's prelude and opening, and then turns on symmetry reduction if it is wanted.
+fn run_setup<P: Subject>(memo: &mut Memo<P>, state: &mut State<P>) -> Result<(), Broken> {
+    let configuration = state.configuration;
+    for action in &configuration.prelude {
+        setup_step(memo, DiskSync::Instant, state, *action)?;
+        settle(memo, state)?;
+    }
+    for action in &configuration.opening {
+        setup_step(memo, configuration.sync, state, *action)?;
+    }
+
+    if configuration.symmetry {
+        memo.relate(state)?;
+    }
+    Ok(())
+}
+
+/// Takes one setup step. It must be enabled and change the state: otherwise the code no longer behaves as the
+/// configuration assumes.
+fn setup_step<P: Subject>(
     memo: &mut Memo<P>,
     sync: DiskSync,
     state: &mut State<P>,
@@ -89,31 +105,36 @@ fn begin<P: Subject>(
     if possible.contains(&action) {
         act(memo, sync, state, action)?;
     }
+
     if *state != before {
         return Ok(());
     }
     Err(Broken { property: BEGINS, detail: format!("`{action}` is not enabled or changes nothing") })
 }
 
-/// Everything that may happen next, in a fixed order.
+/// Appends all enabled actions, in a fixed order.
 pub(crate) fn enabled<P: Subject>(state: &State<P>, actions: &mut Vec<Action>) {
     if state.violated.is_some() {
         return;
     }
     let outlook = &Outlook::of(state);
-    state.parts.busy().iter().for_each(|link| on_link(state, outlook, link, actions));
-    (0..state.count()).for_each(|id| at_member(state, outlook, id, actions));
+    for link in state.parts.busy().iter() {
+        on_link(state, outlook, link, actions);
+    }
+    for id in 0..state.count() {
+        at_member(state, outlook, id, actions);
+    }
     between_members(state, outlook, actions);
 }
 
-/// What decides what may happen at a member, beside the member.
+/// The part of a state, apart from the member or link itself, that decides which actions are enabled there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Outlook {
     left: Left,
-    /// Those that may still fire.
+    /// The timers whose budget is not exhausted.
     timers: TimerSet,
     cut: LinkSet,
-    /// How many proposals, reads, changes and transfers clients have asked for.
+    /// The numbers of proposals, reads, membership changes and transfers requested so far.
     asked: [u8; 4],
 }
 
@@ -132,7 +153,7 @@ impl Outlook {
         self.left.has(budget)
     }
 
-    /// What clients have asked for.
+    /// All requests that were sent so far.
     fn asked(&self) -> impl Iterator<Item = Asked> {
         let [proposals, reads, changes, transfers] = self.asked;
         let proposals = (1..=proposals).map(Asked::Proposal);
@@ -143,7 +164,7 @@ impl Outlook {
     }
 }
 
-/// What may become of the packets on a link. It depends on nothing but these and the outlook.
+/// Appends the enabled actions of one link. They depend only on its packets and on `outlook`.
 #[inline(always)]
 pub(crate) fn on_link<P: Subject>(
     state: &State<P>,
@@ -151,7 +172,8 @@ pub(crate) fn on_link<P: Subject>(
     link: usize,
     actions: &mut Vec<Action>,
 ) {
-    let ((from, to), Some(queue)) = (state.direction(link), state.parts.queue(link)) else { return };
+    let (from, to) = state.direction(link);
+    let Some(queue) = state.parts.queue(link) else { return };
     let mut push = |kind, position| {
         let way = Way { from, to, kind, position };
         actions.push(Action::Deliver(way));
@@ -168,7 +190,7 @@ pub(crate) fn on_link<P: Subject>(
     }
 }
 
-/// What may happen at a member. It depends on nothing but the member and the outlook.
+/// Appends the enabled actions of one member. They depend only on the member and on `outlook`.
 #[inline(always)]
 pub(crate) fn at_member<P: Subject>(
     state: &State<P>,
@@ -183,35 +205,22 @@ pub(crate) fn at_member<P: Subject>(
     let Some(node) = member.node() else {
         return actions.push(Action::Restart { id });
     };
-    for before in 0..counted(pending) {
+
+    // Syncs and jobs are free. A disk may sync any number of its oldest writes at once.
+    for before in 0..write_count(pending) {
         actions.push(Action::Sync { id, count: before + 1 });
     }
     if configuration.late_work {
         let busy = Worker::ALL.into_iter().filter(|worker| member.executor.has_work(*worker));
         actions.extend(busy.map(|worker| Action::Work { id, worker }));
     }
+
+    // All other actions need a budget.
     if outlook.left.is_empty() {
         return;
     }
-    let is_asked = node.is_leader() || configuration.ask_anybody;
-    if may(Budget::Proposals) && is_asked {
-        actions.push(Action::Propose { at: id });
-    }
-    if may(Budget::Retries) && is_asked {
-        let is_tagged = |of: &u8| sequence_of(configuration.command(*of)).is_some();
-        let retries = outlook.asked().filter_map(|asked| match asked {
-            Asked::Proposal(of) if is_tagged(&of) => Some(Action::Retry { at: id, of }),
-            _ => None,
-        });
-        actions.extend(retries);
-    }
-    if may(Budget::Reads) && is_asked {
-        actions.push(Action::Read { at: id });
-    }
-    if may(Budget::GiveUps) {
-        let waiting = outlook.asked().filter(|of| waiting_at(member, *of).is_some());
-        actions.extend(waiting.map(|of| Action::GiveUp { at: id, of }));
-    }
+
+    client_actions(state, outlook, id, actions);
     for timer in (node.timers() & outlook.timers).iter() {
         actions.push(Action::Fire { id, timer });
     }
@@ -229,6 +238,8 @@ pub(crate) fn at_member<P: Subject>(
         let successors = (0..state.count()).filter(|to| configuration.any_successor || may_lead(to));
         actions.extend(successors.map(|to| Action::Transfer { from: id, to }));
     }
+
+    // A crash may keep any prefix of the unsynced writes.
     if may(Budget::Crashes) {
         actions.extend((0..pending + 1).map(|keep| Action::Crash { id, keep }));
     }
@@ -237,7 +248,36 @@ pub(crate) fn at_member<P: Subject>(
     }
 }
 
-/// What may become of the links themselves.
+/// Appends the requests that clients may send to the member `id`, or cancel there.
+#[inline(always)]
+fn client_actions<P: Subject>(state: &State<P>, outlook: &Outlook, id: usize, actions: &mut Vec<Action>) {
+    let configuration = state.configuration;
+    let member = state.member(id);
+    let may = |budget| outlook.may(budget);
+
+    let is_asked = member.is_leader() || configuration.ask_anybody;
+    if may(Budget::Proposals) && is_asked {
+        actions.push(Action::Propose { at: id });
+    }
+    if may(Budget::Retries) && is_asked {
+        // Only a command of a session is safe to send twice.
+        let is_tagged = |of: &u8| sequence_of(configuration.command(*of)).is_some();
+        let retries = outlook.asked().filter_map(|asked| match asked {
+            Asked::Proposal(of) if is_tagged(&of) => Some(Action::Retry { at: id, of }),
+            _ => None,
+        });
+        actions.extend(retries);
+    }
+    if may(Budget::Reads) && is_asked {
+        actions.push(Action::Read { at: id });
+    }
+    if may(Budget::GiveUps) {
+        let waiting = outlook.asked().filter(|of| waiting_at(member, *of).is_some());
+        actions.extend(waiting.map(|of| Action::GiveUp { at: id, of }));
+    }
+}
+
+/// Appends the enabled cuts and the heal.
 pub(crate) fn between_members<P: Subject>(state: &State<P>, outlook: &Outlook, actions: &mut Vec<Action>) {
     if outlook.may(Budget::Cuts) {
         let connected = state.directions().filter(|(from, to)| !state.is_cut(*from, *to));
@@ -248,7 +288,7 @@ pub(crate) fn between_members<P: Subject>(state: &State<P>, outlook: &Outlook, a
     }
 }
 
-/// The request by which something was asked for, if it waits at this member.
+/// The id of a request, if it is pending at this member.
 fn waiting_at<P: Subject>(member: &Member<P>, asked: Asked) -> Option<RequestId> {
     let if_waiting = |request| member.is_waiting(request).then_some(request);
     match asked {
@@ -261,11 +301,11 @@ fn waiting_at<P: Subject>(member: &Member<P>, asked: Asked) -> Option<RequestId>
     }
 }
 
-fn counted(writes: usize) -> u32 {
+fn write_count(writes: usize) -> u32 {
     u32::try_from(writes).expect("few writes are pending")
 }
 
-/// The state that an action leads to, as [`go_on`] makes it.
+/// Returns the state that an action leads to.
 #[inline(never)]
 pub(crate) fn step<P: Subject>(memo: &mut Memo<P>, state: &State<P>, action: Action) -> State<P> {
     let mut next = state.clone();
@@ -273,7 +313,7 @@ pub(crate) fn step<P: Subject>(memo: &mut Memo<P>, state: &State<P>, action: Act
     next
 }
 
-/// [`step`] in place of another state.
+/// Like [`step`], but overwrites `next` instead of allocating a state.
 #[inline(always)]
 pub(crate) fn step_into<P: Subject>(
     memo: &mut Memo<P>,
@@ -285,25 +325,25 @@ pub(crate) fn step_into<P: Subject>(
     go_on(memo, state, action, next);
 }
 
-/// Carries out one action on the copy of a state. What it breaks, a panic too, is in that afterwards.
+/// Applies an action to `next`, which must be a copy of `state`. A violation or a panic is recorded in `next`.
 #[inline(always)]
 pub(crate) fn go_on<P: Subject>(memo: &mut Memo<P>, state: &State<P>, action: Action, next: &mut State<P>) {
-    if let Err(broken) = carry_out(memo, state.configuration.sync, next, action) {
-        note_broken(state, broken, next);
+    if let Err(broken) = act_inline(memo, state.configuration.sync, next, action) {
+        record_violation(state, broken, next);
     }
 }
 
-/// The step from `state` to `next` has broken something.
+/// Records the violation of the step from `state` to `next`.
 #[cold]
-fn note_broken<P: Subject>(state: &State<P>, broken: Broken, next: &mut State<P>) {
+fn record_violation<P: Subject>(state: &State<P>, broken: Broken, next: &mut State<P>) {
     if broken.property == NO_PANIC {
-        // What a panic leaves behind is no state of anything.
+        // A panic leaves the member half updated, so report it on the state before the step.
         next.clone_from(state);
     }
     next.violated = Some(Arc::new(broken));
 }
 
-/// Carries out one action on a state.
+/// Applies an action to a state.
 #[inline(never)]
 pub(crate) fn act<P: Subject>(
     memo: &mut Memo<P>,
@@ -311,20 +351,22 @@ pub(crate) fn act<P: Subject>(
     state: &mut State<P>,
     action: Action,
 ) -> Result<(), Broken> {
-    carry_out(memo, sync, state, action)
+    act_inline(memo, sync, state, action)
 }
 
-/// [`act`], for the one caller that cannot afford a call.
+/// The body of [`act`]. It is inlined into [`go_on`], the hot path of the search.
 #[inline(always)]
-fn carry_out<P: Subject>(
+fn act_inline<P: Subject>(
     memo: &mut Memo<P>,
     sync: DiskSync,
     state: &mut State<P>,
     action: Action,
 ) -> Result<(), Broken> {
-    let Some((id, event)) = bring_about(memo, state, action) else { return Ok(()) };
+    let Some((id, event)) = prepare_event(memo, state, action) else { return Ok(()) };
     let makes_difference = memo.step(sync, state, id, &event)?;
-    // What changes nothing costs nothing.
+
+    // A timer or a compaction that changes nothing spends no budget. Otherwise it would create a new state that differs
+    // only in its counts.
     match action {
         Action::Fire { timer, .. } if makes_difference => _ = state.spent.spend(Budget::of_timer(timer)),
         Action::Compact { .. } if makes_difference => _ = state.spent.spend(Budget::Compactions),
@@ -333,21 +375,21 @@ fn carry_out<P: Subject>(
     Ok(())
 }
 
-/// Does what an action does around the members. Returns what happens to one of them, if anything does.
+/// Applies the environment's part of an action: budgets, links and promises. Returns the member that must step and its
+/// event, if there is one.
 #[inline(always)]
-fn bring_about<P: Subject>(
+fn prepare_event<P: Subject>(
     memo: &mut Memo<P>,
     state: &mut State<P>,
     action: Action,
 ) -> Option<(usize, Event)> {
-    let configuration = state.configuration;
     Some(match action {
         Action::Deliver(Way { from, to, position, .. }) => {
             (to, Event::Packet(memo.take(state, from, to, position)))
         }
         Action::Duplicate(Way { from, to, position, .. }) => {
             state.spent.spend(Budget::Duplicates);
-            let queue = state.queue(from, to).expect("only what is on a link arrives");
+            let queue = state.queue(from, to).expect("a duplicated packet is in flight");
             let packet = queue.packets[usize::from(position)].clone();
             (to, Event::Packet(packet))
         }
@@ -358,28 +400,12 @@ fn bring_about<P: Subject>(
         }
         Action::Sync { id, count } => (id, Event::Persisted(count)),
         Action::Work { id, worker } => (id, Event::Work(worker)),
-        Action::Propose { at } => {
-            let number = state.spent.spend(Budget::Proposals);
-            let left = configuration.budgets.get(Budget::Proposals).saturating_sub(number);
-            let count = configuration.together.min(left + 1);
-            (1..count).for_each(|_| _ = state.spent.spend(Budget::Proposals));
-            (at, Event::ProposeTogether(number, count))
-        }
-        Action::Retry { at, of } => {
-            let attempt = state.spent.spend(Budget::Retries);
-            state.promises.retry(usize::from(of));
-            (at, Event::Propose(requests::proposal(of, attempt), configuration.command(of)))
-        }
-        Action::Read { at } => {
-            let number = state.spent.spend(Budget::Reads) - 1;
-            assert!(usize::from(number) < READS_MAX, "a state holds at most {READS_MAX} reads");
-            let committed = u8::try_from(state.ledger().last().index.0).expect("logs are short");
-            state.promises.floors[usize::from(number)] = committed + 1;
-            (at, Event::Read(requests::read(number)))
-        }
+        Action::Propose { at } => (at, start_proposals(state)),
+        Action::Retry { at, of } => (at, start_retry(state, of)),
+        Action::Read { at } => (at, start_read(state)),
         Action::GiveUp { at, of } => {
             state.spent.spend(Budget::GiveUps);
-            (at, Event::Cancel(waiting_at(state.member(at), of).expect("only who waits gives up")))
+            (at, Event::Cancel(waiting_at(state.member(at), of).expect("a cancelled request is pending")))
         }
         Action::Fire { id, timer } => (id, Event::Timeout(timer)),
         Action::Crash { id, keep } => {
@@ -392,11 +418,7 @@ fn bring_about<P: Subject>(
             state.spent.spend(Budget::Damages);
             (id, Event::Damage)
         }
-        Action::Change { at } => {
-            let number = state.spent.spend(Budget::Changes) - 1;
-            let list = configuration.change(usize::from(number));
-            (at, Event::Change(requests::change(number), list))
-        }
+        Action::Change { at } => (at, start_change(state)),
         Action::Transfer { from, to } => {
             let number = state.spent.spend(Budget::Transfers) - 1;
             (from, Event::Transfer(requests::transfer(number, id_of(to)), id_of(to)))
@@ -418,7 +440,46 @@ fn bring_about<P: Subject>(
     })
 }
 
-/// Fires a timer, if a member is up and has set it.
+/// Spends the budget for the next batch of proposals. The last batch may be smaller than the configured size.
+#[inline(always)]
+fn start_proposals<P: Subject>(state: &mut State<P>) -> Event {
+    let configuration = state.configuration;
+    let number = state.spent.spend(Budget::Proposals);
+    let left = configuration.budgets.get(Budget::Proposals).saturating_sub(number);
+    let count = configuration.together.min(left + 1);
+    for _ in 1..count {
+        state.spent.spend(Budget::Proposals);
+    }
+    Event::ProposeTogether(number, count)
+}
+
+/// Spends the budget for another attempt at the proposal `of`, and records the retry.
+#[inline(always)]
+fn start_retry<P: Subject>(state: &mut State<P>, of: u8) -> Event {
+    let attempt = state.spent.spend(Budget::Retries);
+    state.promises.retry(usize::from(of));
+    Event::Propose(requests::proposal(of, attempt), state.configuration.command(of))
+}
+
+/// Spends the budget for a read, and records the committed entries that the read must see.
+#[inline(always)]
+fn start_read<P: Subject>(state: &mut State<P>) -> Event {
+    let number = state.spent.spend(Budget::Reads) - 1;
+    assert!(usize::from(number) < READS_MAX, "a state holds at most {READS_MAX} reads");
+
+    let committed = u8::try_from(state.ledger().last().index.0).expect("logs are short");
+    state.promises.floors[usize::from(number)] = committed + 1;
+    Event::Read(requests::read(number))
+}
+
+/// Spends the budget for the next membership change in the configuration's list.
+#[inline(always)]
+fn start_change<P: Subject>(state: &mut State<P>) -> Event {
+    let number = state.spent.spend(Budget::Changes) - 1;
+    Event::Change(requests::change(number), state.configuration.change(usize::from(number)))
+}
+
+/// Fires a timer, if the member is up and the timer is set.
 pub(crate) fn fire_if_set<P: Subject>(
     memo: &mut Memo<P>,
     state: &mut State<P>,
@@ -429,22 +490,23 @@ pub(crate) fn fire_if_set<P: Subject>(
     if is_set { act(memo, DiskSync::Instant, state, Action::Fire { id, timer }) } else { Ok(()) }
 }
 
-/// Completes disks, has all work done and delivers packets, in a fixed order, until nothing is left.
+/// Syncs disks, runs workers and delivers packets in a fixed order, until the cluster is quiescent.
 pub(crate) fn settle<P: Subject>(memo: &mut Memo<P>, state: &mut State<P>) -> Result<(), Broken> {
     for _ in 0..STEPS_MAX {
         if !settle_once(memo, state)? {
             return Ok(());
         }
     }
-    Err(endless())
+    Err(livelock())
 }
 
-/// Completes disks, has all work done, and delivers one packet of each link that has any. Returns whether there was one.
+/// Syncs all disks, runs all pending jobs, and delivers one packet on each busy link. Returns whether any packet was
+/// delivered.
 pub(crate) fn settle_once<P: Subject>(memo: &mut Memo<P>, state: &mut State<P>) -> Result<bool, Broken> {
     for id in 0..state.count() {
         let pending = state.member(id).pending();
         if pending > 0 && state.member(id).node().is_some() {
-            let count = u32::try_from(pending).expect("few writes are pending");
+            let count = write_count(pending);
             act(memo, DiskSync::Instant, state, Action::Sync { id, count })?;
         }
         for worker in Worker::ALL {
@@ -453,16 +515,19 @@ pub(crate) fn settle_once<P: Subject>(memo: &mut Memo<P>, state: &mut State<P>) 
             }
         }
     }
-    let loaded = state.parts.busy();
-    for link in loaded.iter() {
+
+    let busy = state.parts.busy();
+    for link in busy.iter() {
         let (from, to) = state.direction(link);
+
+        // A delivery ignores `kind`, which is only for display.
         let way = Way { from, to, kind: Kind::Answer, position: 0 };
         act(memo, DiskSync::Instant, state, Action::Deliver(way))?;
     }
-    Ok(!loaded.is_empty())
+    Ok(!busy.is_empty())
 }
 
 /// The violation of a cluster whose messages never stop.
-pub(crate) fn endless() -> Broken {
+pub(crate) fn livelock() -> Broken {
     Broken { property: CONVERGENCE, detail: "members never stop sending messages".to_owned() }
 }

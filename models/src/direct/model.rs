@@ -27,26 +27,27 @@ use crate::inputs::actions::Action;
 use crate::properties::witnesses::Witness;
 use crate::properties::{Broken, CONVERGENCE, STEPWISE};
 
-/// What stateright asks of a state.
+/// The condition of a stateright property.
 type Condition<P> = fn(&Replication<P>, &State<P>) -> bool;
 
-/// Every invariant, in one property: the checker pays for each property at each state.
+/// All invariants as one property, because the checker pays for each property at each state.
 pub const HOLDS: &str = "every_invariant_holds";
 
-/// Replicas of the shipped code under the rules of `P`, in one configuration.
+/// The direct model of one configuration, with replicas that run the rules of `P`.
 pub struct Replication<P: Subject> {
     configuration: &'static Configuration,
-    /// States whose actions were asked for.
+    /// The number of states expanded so far.
     expanded: AtomicU64,
-    /// What was reported, a bit for each property. Later ones are not, since the checker would overwrite the first.
+    /// A bit for each property that was already reported. Each is reported once, because the checker would overwrite
+    /// the first discovery with later ones.
     reported: AtomicU64,
-    /// Whoever steps or judges has it to himself; with one thread there is nobody to wait for.
+    /// Locked for each step and each check. With one checker thread the lock is uncontended.
     memo: Mutex<Memo<P>>,
     is_itemised: bool,
 }
 
 impl<P: Subject> Replication<P> {
-    /// The model of a configuration. Replicas have the bug that is active now, if `P` has bugs.
+    /// Creates the model of a configuration. If `P` has injected bugs, the replicas get the active one.
     #[must_use]
     #[inline(never)]
     pub fn new(configuration: Configuration, stepping: Stepping) -> Replication<P> {
@@ -59,7 +60,7 @@ impl<P: Subject> Replication<P> {
         }
     }
 
-    /// Every invariant and every witness is a property of its own, for the Explorer to list.
+    /// Makes each invariant and each witness a separate property, so that the Explorer lists them.
     #[must_use]
     pub fn itemised(self) -> Replication<P> {
         Replication { is_itemised: true, ..self }
@@ -75,24 +76,25 @@ impl<P: Subject> Replication<P> {
         self.memo.lock().expect("a table that found a collision stops the run")
     }
 
-    /// Whether a violation of the property of this number is the first to be reported: the first of all, unless properties are
-    /// listed one by one.
+    /// Whether to report a violation of the property `number`. Only the first is reported: the first of each property
+    /// in an itemised model, and otherwise the first of all.
     fn fails(&self, number: usize) -> bool {
         self.reports(if self.is_itemised { number } else { 0 })
     }
 
+    /// Marks the property `number` as reported. Returns whether this is the first time.
     fn reports(&self, number: usize) -> bool {
         self.reported.fetch_or(1 << number, Ordering::Relaxed) & (1 << number) == 0
     }
 }
 
-/// The numbers of properties: first those that each step judges, then these two, then the witnesses.
+/// Properties are numbered in this order: the stepwise ones, convergence, symmetry, and the witnesses.
 const CONVERGES: usize = STEPWISE.len();
 const IS_SYMMETRIC: usize = CONVERGES + 1;
 const FIRST_WITNESS: usize = IS_SYMMETRIC + 1;
 const _: () = assert!(FIRST_WITNESS + Witness::ALL.len() <= u64::BITS as usize, "each has a bit");
 
-/// The condition of a property that each step judges.
+/// The condition of the stepwise property `S`.
 fn holds<P: Subject, const S: usize>(model: &Replication<P>, state: &State<P>) -> bool {
     match &state.violated {
         Some(broken) if broken.property == STEPWISE[S] => !model.fails(S),
@@ -100,7 +102,7 @@ fn holds<P: Subject, const S: usize>(model: &Replication<P>, state: &State<P>) -
     }
 }
 
-/// The condition of [`SYMMETRY`], where members are renamed.
+/// The condition of [`SYMMETRY`].
 fn is_symmetric<P: Subject>(model: &Replication<P>, state: &State<P>) -> bool {
     match &state.violated {
         Some(broken) if broken.property == SYMMETRY => !model.fails(IS_SYMMETRIC),
@@ -108,16 +110,18 @@ fn is_symmetric<P: Subject>(model: &Replication<P>, state: &State<P>) -> bool {
     }
 }
 
-/// Convergence, from a sample of the states. What else breaks on the way has a property of its own, if they are listed one by
-/// one.
+/// The condition of [`CONVERGENCE`], for the states that [`converge::is_checked`] selects. An itemised model ignores
+/// other violations in the fair run, because they have their own properties.
 fn converges<P: Subject>(model: &Replication<P>, state: &State<P>) -> bool {
     let expanded = model.expanded.load(Ordering::Relaxed);
     if !converge::is_checked(state, expanded) {
         return true;
     }
-    let is_told = |broken: &Broken| !model.is_itemised || broken.property == CONVERGENCE;
-    !converge::healed(&mut model.memo(), state)
-        .is_err_and(|broken| is_told(&broken) && model.fails(CONVERGES))
+    let is_reported = |broken: &Broken| !model.is_itemised || broken.property == CONVERGENCE;
+    match converge::healed(&mut model.memo(), state) {
+        Err(broken) if is_reported(&broken) => !model.fails(CONVERGES),
+        _ => true,
+    }
 }
 
 /// The condition of [`HOLDS`].
@@ -174,9 +178,11 @@ impl<P: Subject> Model for Replication<P> {
 
     #[inline(never)]
     fn next_state(&self, state: &State<P>, action: Action) -> Option<State<P>> {
-        // It is made where it is returned: to move it would take as long as to look up what becomes of it.
+        // Build the successor in the return value. Moving it would cost as much as the cached step itself.
         let mut next = Some(state.clone());
-        next.iter_mut().for_each(|next| environment::go_on(&mut self.memo(), state, action, next));
+        if let Some(next) = &mut next {
+            environment::go_on(&mut self.memo(), state, action, next);
+        }
         next
     }
 
@@ -184,7 +190,7 @@ impl<P: Subject> Model for Replication<P> {
         action.to_string()
     }
 
-    /// The state that a step leads to, which is what the Explorer shows first.
+    /// Formats the successor state, which the Explorer shows first.
     fn format_step(&self, last_state: &State<P>, action: Action) -> Option<String> {
         let next = self.next_state(last_state, action)?;
         Some(format!("{next:?}"))
@@ -199,12 +205,16 @@ impl<P: Subject> Model for Replication<P> {
         if !self.is_itemised {
             return vec![Property::always(HOLDS, everything_holds::<P>)];
         }
-        let mut list: Vec<Property<Self>> = STEPWISE.into_iter().zip(stepwise()).map(always).collect();
+        let mut list: Vec<Property<Self>> = STEPWISE
+            .into_iter()
+            .zip(stepwise())
+            .map(|(name, condition)| Property::always(name, condition))
+            .collect();
         list.push(Property::always(CONVERGENCE, converges::<P>));
         if self.configuration.symmetry {
             list.push(Property::always(SYMMETRY, is_symmetric::<P>));
         }
-        let conditions = witnessing();
+        let conditions = witness_conditions();
         for witness in self.configuration.shows {
             list.push(Property::sometimes(witness.name(), conditions[*witness as usize]));
         }
@@ -212,11 +222,7 @@ impl<P: Subject> Model for Replication<P> {
     }
 }
 
-fn always<P: Subject>((name, condition): (&'static str, Condition<P>)) -> Property<Replication<P>> {
-    Property::always(name, condition)
-}
-
-/// One function per number: conditions are plain functions, and know nothing but their type.
+/// Instantiates a function for each number. A stateright condition is a function pointer and cannot capture one.
 macro_rules! per_number {
     ($function:ident, $($number:literal)*) => { [$($function::<P, $number>),*] };
 }
@@ -225,6 +231,6 @@ fn stepwise<P: Subject>() -> [Condition<P>; STEPWISE.len()] {
     per_number!(holds, 0 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15)
 }
 
-fn witnessing<P: Subject>() -> [Condition<P>; Witness::ALL.len()] {
+fn witness_conditions<P: Subject>() -> [Condition<P>; Witness::ALL.len()] {
     per_number!(shows, 0 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17 18 19 20 21 22 23 24 25 26 27 28 29 30 31 32 33 34 35 36 37 38 39 40 41 42)
 }

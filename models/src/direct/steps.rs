@@ -11,14 +11,14 @@ use crate::direct::environment;
 use crate::direct::memo::{Memo, Stepping};
 use crate::inputs::actions::Action;
 
-/// A configuration whose steps are taken one by one.
+/// The direct model of one configuration, driven step by step by the caller.
 pub struct Steps<P: Subject> {
     configuration: &'static Configuration,
     memo: Memo<P>,
 }
 
 impl<P: Subject> Steps<P> {
-    /// Members have the bug that is active now.
+    /// Creates the driver. If `P` has injected bugs, the members get the active one.
     #[must_use]
     pub fn new(configuration: &'static Configuration, stepping: Stepping) -> Steps<P> {
         let mut memo = Memo::new(stepping);
@@ -26,24 +26,25 @@ impl<P: Subject> Steps<P> {
         Steps { configuration, memo }
     }
 
-    /// The cluster as a run begins, and what its members were given after they were founded.
+    /// Returns the initial state, and the inputs that the members received in the setup steps.
     pub fn found(&mut self) -> (State<P>, Vec<MemberInput<P>>) {
         let state = environment::found(&mut self.memo, self.configuration);
         (state, self.given())
     }
 
-    /// Everything that may happen next, in a fixed order.
+    /// Appends all enabled actions, in a fixed order.
     pub fn enabled(&self, state: &State<P>, actions: &mut Vec<Action>) {
         environment::enabled(state, actions);
     }
 
-    /// Carries out one action, and says what a member was given, if one was. What a step breaks is in the state.
+    /// Returns the state after an action, and the input that a member received, if any. A violation is recorded in the
+    /// state.
     pub fn step(&mut self, state: &State<P>, action: Action) -> (State<P>, Option<MemberInput<P>>) {
         let next = environment::step(&mut self.memo, state, action);
         (next, self.given().pop())
     }
 
-    /// How much is remembered.
+    /// The number of entries in the step cache.
     #[must_use]
     pub fn remembered(&self) -> usize {
         self.memo.sizes().total()

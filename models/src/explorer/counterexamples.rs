@@ -16,32 +16,33 @@ use crate::direct::memo::Stepping;
 use crate::direct::model::{HOLDS, Replication};
 use crate::inputs::actions::Action;
 
-/// What is on show.
+/// A model whose initial states are those of the saved traces.
 pub struct CounterexampleBrowser(Vec<Counterexample>);
 
 struct Counterexample {
     trace: Trace,
     model: Replication<Injected>,
-    /// Where a run begins: the Explorer asks for it again and again.
+    /// The initial state. It is stored because the Explorer asks for it repeatedly.
     first: State<Injected>,
 }
 
-/// A state of one of the worlds.
+/// A state of one counterexample's model.
 #[derive(Clone, PartialEq)]
 pub struct Moment {
-    world: usize,
+    /// The index of the counterexample.
+    example: usize,
     bug: Option<Bug>,
     state: State<Injected>,
 }
 
 impl Hash for Moment {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
-        self.world.hash(hasher);
+        self.example.hash(hasher);
         self.state.hash(hasher);
     }
 }
 
-/// What is said of a state depends on the bug that its members have.
+/// The text of a state includes a convergence run, which must run under the counterexample's bug.
 impl fmt::Debug for Moment {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         with_bug(self.bug, || self.state.fmt(f))
@@ -49,20 +50,20 @@ impl fmt::Debug for Moment {
 }
 
 impl CounterexampleBrowser {
-    /// Shows these paths.
+    /// Creates a browser for these traces.
     #[must_use]
     pub fn new(traces: impl IntoIterator<Item = Trace>) -> CounterexampleBrowser {
-        let world = |trace: Trace| {
+        let load = |trace: Trace| {
             let model = with_bug(trace.bug, || {
                 Replication::<Injected>::new(trace.configuration.clone(), Stepping::Memoised)
             });
-            let first = model.init_states().pop().expect("a run begins somewhere");
+            let first = model.init_states().pop().expect("the model has an initial state");
             Counterexample { trace, model, first }
         };
-        CounterexampleBrowser(traces.into_iter().map(world).collect())
+        CounterexampleBrowser(traces.into_iter().map(load).collect())
     }
 
-    /// Each path, and where the Explorer shows its end, behind the address that it serves.
+    /// Each trace, with the URL fragment at which the Explorer shows its last state.
     pub fn links(&self) -> impl Iterator<Item = (&Trace, String)> {
         self.0.iter().enumerate().map(|(at, Counterexample { trace, .. })| {
             let played = with_bug(trace.bug, || trace.play::<Injected>());
@@ -70,12 +71,12 @@ impl CounterexampleBrowser {
         })
     }
 
-    fn moment(&self, world: usize, state: State<Injected>) -> Moment {
-        Moment { world, bug: self.0[world].trace.bug, state }
+    fn moment(&self, example: usize, state: State<Injected>) -> Moment {
+        Moment { example, bug: self.0[example].trace.bug, state }
     }
 
     fn holds(&self, moment: &Moment) -> bool {
-        let model = &self.0[moment.world].model;
+        let model = &self.0[moment.example].model;
         let holds = |property: &Property<_>| (property.condition)(model, &moment.state);
         with_bug(moment.bug, || model.properties().iter().all(holds))
     }
@@ -86,16 +87,16 @@ impl Model for CounterexampleBrowser {
     type Action = Action;
 
     fn init_states(&self) -> Vec<Moment> {
-        self.0.iter().enumerate().map(|(at, world)| self.moment(at, world.first.clone())).collect()
+        self.0.iter().enumerate().map(|(at, example)| self.moment(at, example.first.clone())).collect()
     }
 
     fn actions(&self, moment: &Moment, actions: &mut Vec<Action>) {
-        self.0[moment.world].model.actions(&moment.state, actions);
+        self.0[moment.example].model.actions(&moment.state, actions);
     }
 
     fn next_state(&self, moment: &Moment, action: Action) -> Option<Moment> {
-        let next = self.0[moment.world].model.next_state(&moment.state, action)?;
-        Some(self.moment(moment.world, next))
+        let next = self.0[moment.example].model.next_state(&moment.state, action)?;
+        Some(self.moment(moment.example, next))
     }
 
     fn format_action(&self, action: &Action) -> String {

@@ -28,13 +28,13 @@ use crate::shard::Scenario;
 use crate::shard::bugs::ShardBug;
 use crate::suite::auxiliary::AuxiliaryModel;
 
-/// Where `cargo model bugs --save` keeps what it finds.
+/// The directory of the saved traces, which `cargo model bugs --save` writes.
 pub const TRACES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/traces");
 
-/// The saved paths, in the order of their names; what cannot be read is left out.
+/// Reads the saved traces in `folder`, sorted by name. Files that do not parse are skipped.
 ///
 /// # Errors
-/// The folder cannot be read.
+/// The folder or one of its traces cannot be read.
 pub fn saved_paths(folder: &Path) -> io::Result<Vec<(String, Trace)>> {
     let mut traces = Vec::new();
     for entry in fs::read_dir(folder)? {
@@ -50,17 +50,17 @@ pub fn saved_paths(folder: &Path) -> io::Result<Vec<(String, Trace)>> {
     Ok(traces)
 }
 
-/// The saved path of a bug, if it was found by a configuration.
+/// The saved trace of a bug, if it has one.
 #[must_use]
 pub fn saved_path_of(bug: Bug) -> Option<Trace> {
     let path = Path::new(TRACES).join(bug.name()).with_extension("trace");
     fs::read_to_string(path).ok()?.parse().ok()
 }
 
-/// Serves the Explorer until the process ends, after saying where, and where saved paths are.
+/// Serves the Explorer until the process ends. It first passes its URL and the links to saved traces to `say`.
 ///
 /// # Errors
-/// The address has no meaning, or nothing can listen there.
+/// The address is invalid or cannot be bound.
 pub fn serve(
     configuration: Configuration,
     bug: Option<Bug>,
@@ -77,7 +77,7 @@ fn serve_dyn(
     address: &str,
     say: &dyn Fn(&str),
 ) -> io::Result<()> {
-    let address = free(address)?;
+    let address = bindable(address)?;
     match bug {
         None => {
             show_saved_paths(address, say)?;
@@ -85,7 +85,7 @@ fn serve_dyn(
             run::<Shipped>(configuration, address);
         }
         Some(bug) => {
-            // Threads that are not ours step and judge.
+            // The Explorer steps and checks on its own threads, so the bug must be active on all threads.
             inject_everywhere(bug).map_err(|other| {
                 io::Error::other(format!("the bug {other} is already injected in this process"))
             })?;
@@ -96,45 +96,45 @@ fn serve_dyn(
     Ok(())
 }
 
-/// [`serve`] for the actor model. No paths through it are saved, so that to a bug's violation is looked for first, for a few seconds
-/// at most.
+/// [`serve`] for the actor model. That model has no saved traces, so with a bug a short search first looks for a path
+/// to its violation.
 ///
 /// # Errors
-/// The address has no meaning, or nothing can listen there.
+/// The address is invalid or cannot be bound.
 ///
 /// # Panics
-/// The layer [has no actors](AuxiliaryModel::has_actors), or there is a bug and the layer
-/// [has no replicas](AuxiliaryModel::has_replicas).
+/// The model [has no actors](AuxiliaryModel::has_actors), or there is a bug and the model [has no
+/// replicas](AuxiliaryModel::has_replicas).
 pub fn serve_actors(
-    layer: &AuxiliaryModel,
+    auxiliary: &AuxiliaryModel,
     bug: Option<Bug>,
     address: &str,
     say: impl Fn(&str),
 ) -> io::Result<()> {
-    serve_actors_dyn(layer, bug, address, &say)
+    serve_actors_dyn(auxiliary, bug, address, &say)
 }
 
 /// The body of [`serve_actors`]. It is not generic, so only this crate compiles it.
 fn serve_actors_dyn(
-    layer: &AuxiliaryModel,
+    auxiliary: &AuxiliaryModel,
     bug: Option<Bug>,
     address: &str,
     say: &dyn Fn(&str),
 ) -> io::Result<()> {
-    let name = layer.name;
+    let name = auxiliary.name;
     let Some(bug) = bug else {
-        let address = free(address)?;
+        let address = bindable(address)?;
         show_saved_paths(address, say)?;
         say(&format!("{name} at http://{address}"));
-        match layer.servers() {
+        match auxiliary.servers() {
             Some(servers) => _ = servers.checker().serve(address),
-            None => _ = layer.actors::<Raft>().checker().serve(address),
+            None => _ = auxiliary.actors::<Raft>().checker().serve(address),
         }
         return Ok(());
     };
-    let model = || with_bug(Some(bug), || layer.actors::<Injected>());
+    let model = || with_bug(Some(bug), || auxiliary.actors::<Injected>());
     let found = nearest_violation(model(), None);
-    let address = free(address)?;
+    let address = bindable(address)?;
     say(&format!("{name} with {bug} at http://{address}: {}", bug.summary()));
     say(&match found.and_then(|path| Some((path.last_state().broken()?, path.encode(&model())))) {
         Some((property, choices)) => {
@@ -152,7 +152,7 @@ fn serve_actors_dyn(
 /// [`serve`] for the shard model. With a bug, a short search first looks for a path to its violation.
 ///
 /// # Errors
-/// The address is invalid, or nothing can listen there.
+/// The address is invalid or cannot be bound.
 pub fn serve_shard(
     scenario: &'static Scenario,
     bug: Option<ShardBug>,
@@ -161,7 +161,7 @@ pub fn serve_shard(
 ) -> io::Result<()> {
     let found = bug.and_then(|_| nearest_violation(scenario.model(bug), None));
     let model = scenario.model(bug);
-    let address = free(address)?;
+    let address = bindable(address)?;
     say(&format!("{} at http://{address}", scenario.name));
     if let Some(bug) = bug {
         say(&match found.and_then(|path| Some((path.last_state().broken()?, path.encode(&model)))) {
@@ -175,16 +175,16 @@ pub fn serve_shard(
     Ok(())
 }
 
-/// An address at which somebody can listen now. The server of the Explorer panics if it cannot, and keeps to itself which port it
-/// was given.
-fn free(address: impl ToSocketAddrs) -> io::Result<SocketAddr> {
+/// Binds and releases `address`, and returns it with the port resolved. The Explorer's server panics if it cannot bind,
+/// and does not report which port it got.
+fn bindable(address: impl ToSocketAddrs) -> io::Result<SocketAddr> {
     TcpListener::bind(address)?.local_addr()
 }
 
-/// Serves the saved paths of all bugs beside, at any port that is free, and gives a link to each violation.
+/// Serves the saved traces of all bugs on a free port of the same IP address, and prints a link to each violation.
 fn show_saved_paths(beside: SocketAddr, say: impl Fn(&str)) -> io::Result<()> {
     let traces = saved_paths(Path::new(TRACES)).unwrap_or_default();
-    let address = free((beside.ip(), 0))?;
+    let address = bindable((beside.ip(), 0))?;
     let browser = CounterexampleBrowser::new(traces.into_iter().map(|(_, trace)| trace));
     for (trace, fragment) in browser.links() {
         let name = trace.bug.map_or("", Bug::name);
@@ -194,16 +194,15 @@ fn show_saved_paths(beside: SocketAddr, say: impl Fn(&str)) -> io::Result<()> {
     Ok(())
 }
 
-/// What whoever looks at a configuration is told: where it is served, and where the paths are that lead to violations.
-/// A link goes to what this server shows; for a path of another bug, or through another configuration, there is the
-/// command that serves it.
+/// The lines to print when the Explorer starts: its URL and, with a bug, how to see the violation. That is a link if
+/// this server can show the bug's saved trace, and otherwise a command to run.
 #[must_use]
 pub fn guide(configuration: &Configuration, bug: Option<Bug>, address: SocketAddr) -> Vec<String> {
     let here = configuration.name;
     let program = program();
     let Some(bug) = bug else { return vec![format!("{here} at http://{address}")] };
     let path = match saved_path_of(bug) {
-        // The link counts what was possible, and that depends on the bounds.
+        // A link encodes each step as an index among the enabled actions, so it is valid only for the same budgets.
         Some(trace)
             if trace.configuration.name == here && trace.configuration.budgets == configuration.budgets =>
         {

@@ -18,31 +18,34 @@ use crate::direct::memo::{Memo, Stepping};
 use crate::direct::model::Replication;
 use crate::inputs::actions::Action;
 
-/// Lines of one round; a round of messages that never end has hundreds.
+/// The most lines to print for one round. A round in a livelock has hundreds.
 const ROUND_LINES_MAX: usize = 30;
 
-/// Tells a path that was played under the rules of `P`, with the state at its end, or after every step if that is wanted. The
-/// last line is the verdict.
+/// Describes a trace that was replayed under the rules of `P`. It prints the final state, or every state if
+/// `with_states` is set. The last line is the verdict.
 #[must_use]
 pub fn tell<P: Subject>(trace: &Trace, played: &Played<P>, with_states: bool) -> String {
-    let mut story = String::new();
-    let mut line = |text: &str| _ = writeln!(story, "{text}");
+    let mut report = String::new();
+    let mut line = |text: &str| _ = writeln!(report, "{text}");
     let first = &played.states[0];
     let last = &played.states[played.states.len() - 1];
-    for action in preparations::<P>(&trace.configuration, first) {
+
+    for action in setup_steps::<P>(&trace.configuration, first) {
         line(&format!("   –  {action}"));
     }
-    line(&picture(first));
+    line(&cluster_text(first));
     for (number, (action, state)) in (1..).zip(trace.actions.iter().zip(&played.states[1..])) {
         line(&format!("{number:>4}  {action}"));
         if with_states {
             line(&format!("{state:?}\n"));
         }
     }
+
     let is_shown = with_states || played.choices.is_empty();
     if !is_shown {
-        line(&format!("final state:\n{}", picture(last)));
+        line(&format!("final state:\n{}", cluster_text(last)));
     }
+
     match &played.end {
         End::Holds => line("every property holds"),
         End::Impossible => {
@@ -51,27 +54,27 @@ pub fn tell<P: Subject>(trace: &Trace, played: &Played<P>, with_states: bool) ->
         }
         End::Broken(broken) => {
             if last.violated.is_none() {
-                line(&aftermath(last));
+                line(&failed_fair_run(last));
             }
             line(&format!("VIOLATED {broken}"));
         }
     }
-    story.truncate(story.trim_end().len());
-    story
+    report.truncate(report.trim_end().len());
+    report
 }
 
-/// Members, links and what is committed, without what is spent and without verdicts.
-fn picture<P: Subject>(state: &State<P>) -> String {
+/// The text of a state without its budgets and verdicts.
+fn cluster_text<P: Subject>(state: &State<P>) -> String {
     let text = format!("{state:?}");
     text.lines().take_while(|line| !line.starts_with("spent: ")).collect::<Vec<_>>().join("\n")
 }
 
-/// What had happened before the first state: the configuration's prelude, up to what broke something, and its opening.
-fn preparations<P: Subject>(configuration: &Configuration, first: &State<P>) -> Vec<Action> {
+/// The setup steps that lead to the state `first`. If the prelude violates a property, they end at that step.
+fn setup_steps<P: Subject>(configuration: &Configuration, first: &State<P>) -> Vec<Action> {
     let prelude = &configuration.prelude;
     let is_broken = |count: &usize| {
         let prelude = prelude[..*count].to_vec();
-        // Between preparations members need not be equal.
+        // The members need not be symmetric in the middle of the setup.
         let shorter =
             Configuration { prelude, opening: Vec::new(), symmetry: false, ..configuration.clone() };
         let states = Replication::<P>::new(shorter, Stepping::Memoised).init_states();
@@ -81,8 +84,8 @@ fn preparations<P: Subject>(configuration: &Configuration, first: &State<P>) -> 
     count.map_or_else(|| [&prelude[..], &configuration.opening].concat(), |count| prelude[..count].to_vec())
 }
 
-/// What becomes of a cluster that does not converge, when all is healed and left alone.
-fn aftermath<P: Subject>(state: &State<P>) -> String {
+/// Describes the first fair run from `state` that fails. Repeated rounds are only counted.
+fn failed_fair_run<P: Subject>(state: &State<P>) -> String {
     let failing = converge::runs(state).find_map(|deaf| {
         let mut memo = Memo::new(Stepping::Plain);
         memo.given = Some(Vec::new());
@@ -91,45 +94,51 @@ fn aftermath<P: Subject>(state: &State<P>) -> String {
         Some((deaf, memo.given.unwrap_or_default(), last))
     });
     let Some((deaf, given, last)) = failing else { return String::new() };
+
     let except = deaf.map_or(String::new(), |deaf| format!(", except that n{deaf} receives no messages"));
     let mut text = format!("after healing, with no further faults{except}:\n");
-    let mut told: Vec<Vec<String>> = Vec::new();
-    let mut again = 0;
+
+    let mut printed: Vec<Vec<String>> = Vec::new();
+    let mut repeats = 0;
     for round in rounds(&given) {
-        if told.contains(&round) {
-            again += 1;
+        if printed.contains(&round) {
+            repeats += 1;
             continue;
         }
-        tell_again(&mut text, &mut again);
-        round.iter().take(ROUND_LINES_MAX).for_each(|line| _ = writeln!(text, "      {line}"));
+        write_repeats(&mut text, &mut repeats);
+        for line in round.iter().take(ROUND_LINES_MAX) {
+            let _ = writeln!(text, "      {line}");
+        }
         if round.len() > ROUND_LINES_MAX {
             let _ = writeln!(text, "      … and {} more", round.len() - ROUND_LINES_MAX);
         }
-        told.push(round);
+        printed.push(round);
     }
-    tell_again(&mut text, &mut again);
-    let _ = write!(text, "resulting state:\n{}", picture(&last));
+    write_repeats(&mut text, &mut repeats);
+    let _ = write!(text, "resulting state:\n{}", cluster_text(&last));
     text
 }
 
-fn tell_again(text: &mut String, again: &mut usize) {
-    match std::mem::take(again) {
+fn write_repeats(text: &mut String, repeats: &mut usize) {
+    match std::mem::take(repeats) {
         0 => {}
         1 => text.push_str("      … and one more round like one above\n"),
         count => _ = writeln!(text, "      … and {count} more rounds like those above"),
     }
 }
 
-/// What members were given, a line each, in rounds. Each but the first begins with timers that fire.
+/// Formats the members' inputs, one per line, and groups them into rounds. Each round but the first begins with
+/// timeouts.
 fn rounds<P: Subject>(given: &[MemberInput<P>]) -> Vec<Vec<String>> {
     let mut rounds = vec![Vec::new()];
-    let mut is_time = false;
+    let mut is_timeout = false;
     for MemberInput { id, event, .. } in given {
-        let was_time = std::mem::replace(&mut is_time, matches!(event, Event::Timeout(_)));
-        if is_time && !was_time {
+        let was_timeout = is_timeout;
+        is_timeout = matches!(event, Event::Timeout(_));
+        if is_timeout && !was_timeout {
             rounds.push(Vec::new());
         }
-        rounds.last_mut().expect("there is one from the start").push(event_line(*id, event));
+        rounds.last_mut().expect("the list starts with one round").push(event_line(*id, event));
     }
     rounds.retain(|round| !round.is_empty());
     rounds
@@ -145,7 +154,7 @@ fn event_line(id: usize, event: &Event) -> String {
         Event::Timeout(timer) => Action::Fire { id, timer: *timer }.to_string(),
         Event::Restart(_) => Action::Restart { id }.to_string(),
         Event::Propose(..) => Action::Propose { at: id }.to_string(),
-        // Nobody who is left alone is given anything else.
+        // The only other event of a fair run is its read.
         other => format!("{other:?} at n{id}"),
     }
 }

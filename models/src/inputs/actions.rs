@@ -11,144 +11,144 @@ use dkv::replica::Forward;
 
 use crate::inputs::commands::Packet;
 
-/// Something the world may do next.
+/// A transition of the direct model.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Action {
-    /// A packet of a link arrives: the oldest, or any if links keep no order.
+    /// A packet arrives: the oldest on a FIFO link, or any on an unordered link.
     Deliver(Way),
-    /// A packet arrives, and once more later.
+    /// A packet arrives, and a copy stays on the link.
     Duplicate(Way),
     /// A packet is lost.
     Drop(Way),
-    /// A member's disk completes its oldest writes.
+    /// A member's disk syncs its oldest writes.
     Sync {
-        /// Whose disk.
+        /// The member.
         id: usize,
-        /// How many writes.
+        /// The number of writes.
         count: u32,
     },
-    /// A member's worker does the next thing that waits there.
+    /// A member's worker runs its next job.
     Work {
-        /// Whose.
+        /// The member.
         id: usize,
-        /// Which.
+        /// The worker.
         worker: Worker,
     },
-    /// A client asks a member to apply the next command.
+    /// A client sends the next proposal to a member.
     Propose {
-        /// Which member.
+        /// The member.
         at: usize,
     },
-    /// A client sends a command of its session again.
+    /// A client retries a command of its session.
     Retry {
-        /// Which member it asks now.
+        /// The member that receives the retry.
         at: usize,
-        /// Which proposal, counted from 1.
+        /// The number of the proposal, counted from 1.
         of: u8,
     },
     /// A client asks a member for a linearizable read.
     Read {
-        /// Which member.
+        /// The member.
         at: usize,
     },
-    /// A client that waits gives up.
+    /// A client cancels a pending request.
     GiveUp {
-        /// Which member it asked.
+        /// The member that has the request.
         at: usize,
-        /// What it asked for.
+        /// The request.
         of: Asked,
     },
     /// A timer fires.
     Fire {
-        /// Whose.
+        /// The member.
         id: usize,
-        /// Which.
+        /// The timer.
         timer: Timer,
     },
-    /// A member stops at once, and the oldest of its unsynced writes survive.
+    /// A member crashes, and its oldest unsynced writes survive.
     Crash {
-        /// Which member.
+        /// The member.
         id: usize,
-        /// How many writes.
+        /// The number of writes that survive.
         keep: usize,
     },
-    /// A member that is down starts from its disk.
+    /// A member that is down restarts from its disk.
     Restart {
-        /// Which member.
+        /// The member.
         id: usize,
     },
     /// An operator asks a member for a snapshot.
     Compact {
-        /// Which member.
+        /// The member.
         id: usize,
     },
-    /// An operator asks a leader for the next change of members.
+    /// An operator asks a leader for the next membership change.
     Change {
-        /// Which leader.
+        /// The leader.
         at: usize,
     },
-    /// An operator asks a leader to hand over.
+    /// An operator asks a leader to transfer leadership.
     Transfer {
-        /// Which leader.
+        /// The leader.
         from: usize,
-        /// To which voter.
+        /// The transfer target.
         to: usize,
     },
-    /// A member is cut off from all others, both ways.
+    /// A member is cut off from all others, in both directions.
     Partition {
-        /// Which member.
+        /// The member.
         id: usize,
     },
-    /// One direction is cut.
+    /// One directed link is cut.
     Cut {
-        /// Who is not heard any more.
+        /// The sender.
         from: usize,
-        /// By whom.
+        /// The receiver.
         to: usize,
     },
     /// All links are restored.
     Heal,
-    /// What has arrived of a snapshot is damaged.
+    /// The staged chunks of an incoming snapshot are corrupted.
     Damage {
-        /// At which member.
+        /// The member that receives the snapshot.
         id: usize,
     },
 }
 
-/// What a client asked for, counted from 1.
+/// A client request: its kind and its number, counted from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Asked {
-    /// A proposal, for the first time.
+    /// The first attempt of a proposal.
     Proposal(u8),
     /// A read.
     Read(u8),
-    /// A change of members.
+    /// A membership change.
     Change(u8),
-    /// A transfer of leadership.
+    /// A leadership transfer.
     Transfer(u8),
 }
 
-/// A packet on a link.
+/// Identifies a packet in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Way {
-    /// Who sent it.
+    /// The sender.
     pub from: usize,
-    /// Who gets it.
+    /// The receiver.
     pub to: usize,
-    /// What it is.
+    /// The kind of packet.
     pub kind: Kind,
-    /// Its position on the link: 0 where links are in order.
+    /// Its position in the link's queue. Always 0 on FIFO links.
     pub position: u8,
 }
 
 /// The kind of a packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Kind {
-    /// A message of consensus.
+    /// A Raft message.
     Raft(MessageKind),
-    /// A client's request on its way to the leader.
+    /// A client's request that is forwarded to the leader.
     Forward,
-    /// The answer to it.
+    /// The answer to a forwarded request.
     Answer,
 }
 
@@ -190,7 +190,7 @@ impl Action {
         "damage",
     ];
 
-    /// The position of this action's kind in [`Action::KINDS`].
+    /// The index of this action's kind in [`Action::KINDS`].
     #[must_use]
     pub fn kind(self) -> usize {
         match self {
@@ -216,7 +216,7 @@ impl Action {
         }
     }
 
-    /// The member that it happens to, if it is one.
+    /// The member at which the action happens, if any.
     #[must_use]
     pub fn member(self) -> Option<usize> {
         match self {
@@ -287,7 +287,7 @@ impl fmt::Display for Action {
     }
 }
 
-/// Reads what [`Action`] prints.
+/// Parses the `Display` form of an action.
 impl FromStr for Action {
     type Err = String;
 

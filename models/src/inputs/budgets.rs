@@ -8,44 +8,44 @@ use std::str::FromStr;
 
 use dkv::raft::Timer;
 
-/// Something that a configuration bounds.
+/// A kind of action whose number a configuration limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Budget {
-    /// Commands that clients propose, each once.
+    /// Client proposals, not counting retries.
     Proposals,
-    /// Commands of a session that its client sends again.
+    /// Retries of a session's commands.
     Retries,
     /// Reads by clients.
     Reads,
-    /// Clients that give up.
+    /// Requests that their clients cancel.
     GiveUps,
     /// Election timers that fire.
     Elections,
-    /// Timers after which a leader is not fresh any more.
+    /// `LeaderFresh` timers that fire, after which a member may vote for another candidate.
     Staleness,
-    /// Leaders' checks of their quorum.
+    /// Check-quorum timers that fire.
     QuorumChecks,
     /// Heartbeat timers that fire.
     Heartbeats,
-    /// Transfers that are given up.
+    /// Transfer timers that fire and abort a leadership transfer.
     TransferTimers,
     /// Partitions of one replica from all others.
     Partitions,
-    /// Cuts of one direction.
+    /// Cuts of one directed link.
     Cuts,
     /// Crashes.
     Crashes,
     /// Snapshots that an operator asks for.
     Compactions,
-    /// Changes of members.
+    /// Membership changes.
     Changes,
-    /// Transfers of leadership.
+    /// Leadership transfers.
     Transfers,
-    /// Packets that arrive and stay on the link.
+    /// Packets that are duplicated.
     Duplicates,
     /// Packets that are lost.
     Drops,
-    /// Snapshots that are damaged while they arrive.
+    /// Incoming snapshots that are corrupted.
     Damages,
 }
 
@@ -72,13 +72,13 @@ impl Budget {
         Budget::Damages,
     ];
 
-    /// Its name, as a state says what is spent.
+    /// The budget's name, as in `--budget` and in the `spent` line of a state.
     #[must_use]
     pub fn name(self) -> String {
         format!("{self:?}").to_lowercase()
     }
 
-    /// The budget of a timer's firings.
+    /// The budget that limits how often `timer` fires.
     #[must_use]
     pub fn of_timer(timer: Timer) -> Budget {
         match timer {
@@ -91,7 +91,7 @@ impl Budget {
     }
 }
 
-/// Reads a [name](Budget::name).
+/// Parses a [name](Budget::name).
 impl FromStr for Budget {
     type Err = String;
 
@@ -102,15 +102,15 @@ impl FromStr for Budget {
     }
 }
 
-/// A number for every budget, and zeros that make whole words of them: every hash of a state reads these.
+/// A count for every budget. It is padded with zeros to whole words, because every state hash reads it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Counts([u8; WORDS * size_of::<u64>()]);
 
-/// As many as have room for a byte of each budget.
+/// The number of words that hold one byte per budget.
 const WORDS: usize = Budget::ALL.len().div_ceil(size_of::<u64>());
 
 impl Counts {
-    /// These numbers, and 0 for all others.
+    /// Creates counts from pairs. All other budgets get 0.
     #[must_use]
     pub fn of(numbers: &[(Budget, u8)]) -> Counts {
         let mut counts = Counts::default();
@@ -120,33 +120,33 @@ impl Counts {
         counts
     }
 
-    /// The number of a budget.
+    /// The count for a budget.
     #[must_use]
     pub fn get(&self, budget: Budget) -> u8 {
         self.0[budget as usize]
     }
 
-    /// The same with another number for one budget.
+    /// Returns these counts with one of them replaced.
     #[must_use]
     pub fn with(mut self, budget: Budget, number: u8) -> Counts {
         self.0[budget as usize] = number;
         self
     }
 
-    /// One more is used. Returns the new number.
+    /// Increments a count and returns its new value.
     pub fn spend(&mut self, budget: Budget) -> u8 {
         self.0[budget as usize] += 1;
         self.0[budget as usize]
     }
 
-    /// The budgets of which not everything is used.
+    /// The budgets whose count is still below its limit in `bounds`.
     #[must_use]
     #[inline]
     pub fn left_of(&self, bounds: &Counts) -> Left {
         Left(std::array::from_fn(|at| self.0[at] < bounds.0[at]))
     }
 
-    /// All numbers in a few words, for a hash.
+    /// The counts as words, for hashing.
     #[must_use]
     #[inline]
     pub fn words(&self) -> [u64; WORDS] {
@@ -155,25 +155,25 @@ impl Counts {
     }
 }
 
-/// Budgets of which something is left.
+/// The set of budgets that are not exhausted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Left([bool; size_of::<Counts>()]);
 
 impl Left {
-    /// Whether something is left of this one.
+    /// Whether `budget` is not exhausted.
     #[must_use]
     pub fn has(&self, budget: Budget) -> bool {
         self.0[budget as usize]
     }
 
-    /// Whether nothing is left of anything.
+    /// Whether every budget is exhausted.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0 == [false; _]
     }
 }
 
-/// The numbers that are not 0: `2 proposals, 1 crashes`.
+/// Lists the counts that are not 0, such as `2 proposals, 1 crashes`.
 impl fmt::Display for Counts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let used = Budget::ALL.iter().filter(|budget| self.get(**budget) > 0);

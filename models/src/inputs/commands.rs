@@ -6,7 +6,7 @@
 //! | byte | command |
 //! |---|---|
 //! | 1 to 26 | put the letter `a` to `z` under the key `k` |
-//! | [`DELETE`] | delete the key `k` |
+//! | [`DELETE`] | delete all keys |
 //! | [`NESTED`] | put `x` under `k`, and in a nested transaction `y` under `l` if `k` did not exist |
 //! | [`OPEN_SESSION`] | open a session, named after the index of its entry |
 //! | [`tagged`]`(n)` | put under `k`, as request `n` of the session that entry 1 opened |
@@ -25,35 +25,35 @@ use dkv::kv::{
 use dkv::raft::EntryId;
 use dkv::replica::StateMachine;
 
-/// What the models' clients ask for.
+/// A client command: one byte that stands for a store command.
 pub type Command = u8;
-/// What a read sees: everything.
+/// The result of a read, which returns all keys.
 pub type View = Result<RangeOutcome, EngineError>;
 
-/// Deletes the key.
+/// Deletes all keys.
 pub const DELETE: Command = 0x20;
 /// Opens a session.
 pub const OPEN_SESSION: Command = 0x21;
-/// Puts under the key, and in a nested transaction under another if there was none before either.
+/// Puts `k`, and in a nested transaction also puts `l` if `k` did not exist.
 pub const NESTED: Command = 0x22;
 const TAGGED: Command = 0x40;
 /// The session of all tagged commands: the one that entry 1 opened, if it opened one.
 const CLIENT: ClientId = ClientId(1);
 
-/// Request `sequence` of the session.
+/// The command that is request number `sequence` of the session.
 #[must_use]
 pub const fn tagged(sequence: u8) -> Command {
     TAGGED + sequence
 }
 
-/// The number in its session, if the command has one.
+/// The sequence number of a command that belongs to the session.
 #[must_use]
 pub fn sequence_of(command: Command) -> Option<u8> {
     (command > TAGGED).then(|| command - TAGGED)
 }
 
-/// The command of the store that a byte stands for.
-pub(crate) fn meaning(command: Command) -> kv::Command {
+/// The store command that a byte stands for.
+pub(crate) fn store_command(command: Command) -> kv::Command {
     let put = |letter: u8| Op::Put(Put::new("k", &[b'a' + letter.saturating_sub(1).min(25)][..]));
     match command {
         DELETE => kv::Command::new(Op::Del(Delete::new(KeyRange::all()))),
@@ -75,7 +75,7 @@ fn nested() -> Txn {
     Txn { compares: Vec::new(), then: vec![TxnOp::Simple(put), TxnOp::Txn(inner)], otherwise: Vec::new() }
 }
 
-/// A command in a few characters: `a`, `del`, `open`, `#1`.
+/// Formats a command, such as `a`, `del`, `open` or `#1`.
 #[must_use]
 pub fn text(command: Command) -> String {
     match command {
@@ -89,19 +89,19 @@ pub fn text(command: Command) -> String {
     }
 }
 
-/// The shipped store behind one-byte commands. Copies share it until one of them changes.
+/// The production store behind one-byte commands. It is copied on write.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Letters<K: kv::Rules>(Arc<Store<BTreeEngine, K>>);
 
 impl<K: kv::Rules> Letters<K> {
-    /// The number of the session's last answered request.
+    /// The sequence number of the session's last answered request.
     #[must_use]
     pub fn answered(&self) -> Option<u64> {
         Some(self.0.sessions().get(CLIENT)?.answered.as_ref()?.sequence)
     }
 
-    /// The store, to be changed.
-    fn written(&mut self) -> &mut Store<BTreeEngine, K> {
+    /// The store for writing. It is copied first if it is shared.
+    fn store_mut(&mut self) -> &mut Store<BTreeEngine, K> {
         Arc::make_mut(&mut self.0)
     }
 }
@@ -114,11 +114,11 @@ impl<K: kv::Rules> StateMachine for Letters<K> {
     type Fault = ApplyError;
 
     fn apply(&mut self, id: EntryId, command: &Command) -> Result<Response, ApplyError> {
-        self.written().apply(id, &meaning(*command)).map_err(ApplyError::Engine)
+        self.store_mut().apply(id, &store_command(*command)).map_err(ApplyError::Engine)
     }
 
     fn skip(&mut self, id: EntryId) -> Result<(), ApplyError> {
-        StateMachine::skip(self.written(), id)
+        StateMachine::skip(self.store_mut(), id)
     }
 
     fn applied(&self) -> EntryId {
@@ -134,9 +134,9 @@ impl<K: kv::Rules> StateMachine for Letters<K> {
     }
 
     fn restore(&mut self, bytes: &[u8]) -> Result<(), ApplyError> {
-        StateMachine::restore(self.written(), bytes)
+        StateMachine::restore(self.store_mut(), bytes)
     }
 }
 
-/// What travels on a link.
+/// A message between two members.
 pub type Packet = dkv::replica::Packet<Command, Response>;

@@ -14,7 +14,7 @@ use dkv::replica::StateMachine;
 use crate::inputs::commands::{Command, Letters};
 use crate::properties::reference;
 
-/// A log as it was applied last, under the rules `K` of a store.
+/// The most recently replayed log, with the store after each entry. The store follows the rules `K`.
 pub(crate) struct Replay<K: kv::Rules> {
     empty: Letters<K>,
     applied: Vec<Applied<K>>,
@@ -22,18 +22,18 @@ pub(crate) struct Replay<K: kv::Rules> {
 
 struct Applied<K: kv::Rules> {
     entry: Entry<Command>,
-    /// What its command is answered, if it has one.
+    /// The response, if the entry has a command.
     response: Option<Response>,
-    /// After it.
+    /// The store after the entry.
     store: Letters<K>,
-    /// Whether the store was compared with what the commands up to here mean.
-    is_as_meant: Cell<bool>,
+    /// Whether the log up to this entry has passed the comparison with the reference model.
+    matches_reference: Cell<bool>,
 }
 
-/// What comes of a log up to some entry.
+/// The result of replaying a prefix of the log.
 pub(crate) struct Replayed<'a, K: kv::Rules> {
     applied: &'a [Applied<K>],
-    /// The store after it.
+    /// The store after the prefix.
     pub(crate) store: &'a Letters<K>,
 }
 
@@ -44,7 +44,7 @@ impl<K: kv::Rules> Default for Replay<K> {
 }
 
 impl<K: kv::Rules> Replay<K> {
-    /// Applies what was committed up to `to`, as far as that is not what was applied last.
+    /// Replays the committed log up to `to`. The prefix that it shares with the previous replay is reused.
     pub(crate) fn up_to(&mut self, ledger: &Ledger<Command>, to: Index) -> Replayed<'_, K> {
         let committed = || ledger.entries().take_while(|entry| entry.id.index <= to);
         let is_same = |(applied, entry): &(&Applied<K>, &Entry<Command>)| applied.entry == **entry;
@@ -64,12 +64,17 @@ impl<K: kv::Rules> Replay<K> {
             Payload::Noop | Payload::Configuration(_) => store.skip(entry.id).map(|()| None),
         };
         let response = response.expect("memory does not fail");
-        self.applied.push(Applied { entry: entry.clone(), response, store, is_as_meant: Cell::new(false) });
+        self.applied.push(Applied {
+            entry: entry.clone(),
+            response,
+            store,
+            matches_reference: Cell::new(false),
+        });
     }
 }
 
 impl<'a, K: kv::Rules> Replayed<'a, K> {
-    /// Each command, and what it is answered.
+    /// Each command with its entry id and its response.
     pub(crate) fn responses(
         &self,
     ) -> impl DoubleEndedIterator<Item = (EntryId, Command, &'a Response)> + use<'a, K> {
@@ -79,12 +84,12 @@ impl<'a, K: kv::Rules> Replayed<'a, K> {
         })
     }
 
-    /// Judges the responses and the store by what the commands mean.
+    /// Compares the responses and the store with the reference model.
     pub(crate) fn check(&self) -> Verdict {
         let Some(last) = self.applied.last() else { return Ok(()) };
-        if !last.is_as_meant.get() {
+        if !last.matches_reference.get() {
             reference::check_store(self.responses(), &self.store.query(&()))?;
-            last.is_as_meant.set(true);
+            last.matches_reference.set(true);
         }
         Ok(())
     }

@@ -16,16 +16,16 @@ use crate::properties::witnesses::Witness::{self, *};
 
 /// No handler panics and no assertion of the core fails.
 pub const NO_PANIC: &str = crate::bugs::NO_PANIC;
-/// A client is told what is true: applied means committed with that response, refused and lost mean
-/// without effect.
+/// Answers to clients are true. An applied request is committed with that response, and a refused or lost request never
+/// takes effect.
 pub const ANSWERS_ARE_TRUE: &str = "answers_are_true";
 /// [`dkv::raft::invariants::Invariant::HealedReplicasConverge`], checked by a fair run from a state.
 pub const CONVERGENCE: &str = "healed_replicas_converge";
-/// The steps with which a configuration begins are possible, and each changes something. Where one does not, the code does
-/// something else than when they were chosen, and what the configuration exists for is not looked at.
+/// Each setup step of a configuration is enabled and changes the state. Otherwise the code behaves differently than
+/// when the steps were chosen, and the configuration no longer reaches the situation that it exists for.
 pub const BEGINS: &str = "first_steps_are_possible";
 
-/// The properties that are judged at each step, by name.
+/// The names of the properties that are checked after each step.
 pub const STEPWISE: [&str; 16] = [
     NO_PANIC,
     ANSWERS_ARE_TRUE,
@@ -45,9 +45,8 @@ pub const STEPWISE: [&str; 16] = [
     "limits_hold",
 ];
 
-/// For each property situations without which it could not have been broken, or broken in fewer ways: a set of
-/// configurations that is exhausted has met all of them, since each belongs to what one of them
-/// [shows](crate::configurations::Configuration::shows).
+/// For each property, the witnesses without which it would hold vacuously, in whole or in part. Some configuration
+/// [requires](crate::configurations::Configuration::shows) each of them, so exhausting the configurations reaches all.
 pub const TWINS: [(&str, &[Witness]); STEPWISE.len() + 1] = [
     (NO_PANIC, &[StaleMessage, UnsyncedWritesLost, AppendRefused]),
     (ANSWERS_ARE_TRUE, &[ClientIsAnswered, ProposalLost, CommittedThoughGivenUp]),
@@ -74,12 +73,12 @@ pub const TWINS: [(&str, &[Witness]); STEPWISE.len() + 1] = [
     (CONVERGENCE, &[HealedWithEqualLogs, DeposedByCheckQuorum, LeaderRemoved]),
 ];
 
-/// A property that does not hold, and how.
+/// A violation of a property.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Broken {
     /// The property's name.
     pub property: &'static str,
-    /// Where and how.
+    /// A description of the violation.
     pub detail: String,
 }
 

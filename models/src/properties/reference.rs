@@ -24,25 +24,25 @@ type Keys = BTreeMap<Vec<u8>, Record>;
 /// An open session.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Session {
-    /// The index of the last entry that named it.
+    /// The index of the last entry that used the session.
     last_used: u64,
-    /// The number of the last request, and what was answered.
+    /// The sequence number and the response of its last request.
     answered: Option<(u64, Response)>,
 }
 
-/// What was said so far comes to this.
+/// A naive store, against which the production store is compared.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ReferenceStore {
     keys: Keys,
     revision: u64,
-    /// By name.
+    /// Keyed by client id.
     sessions: BTreeMap<u64, Session>,
     ttl_entries: u64,
     notes: BTreeMap<NodeId, Bytes>,
 }
 
 impl ReferenceStore {
-    /// Nothing was said. A session ends when more than `ttl_entries` entries do not name it.
+    /// Creates an empty store. A session expires once it has been unused for more than `ttl_entries` entries.
     #[must_use]
     pub fn new(ttl_entries: u64) -> ReferenceStore {
         let keys = Keys::new();
@@ -51,21 +51,23 @@ impl ReferenceStore {
         ReferenceStore { keys, revision: Revision::FIRST.0, sessions, ttl_entries, notes }
     }
 
-    /// How many keys and sessions there are.
+    /// The number of keys and the number of sessions.
     #[must_use]
     pub fn len(&self) -> (usize, usize) {
         (self.keys.len(), self.sessions.len())
     }
 
-    /// What the command at `index` is answered.
+    /// Applies the command at `index` and returns its response.
     pub fn apply(&mut self, index: u64, command: &Command) -> Response {
         let ttl_entries = self.ttl_entries;
         self.sessions.retain(|_, session| index - session.last_used <= ttl_entries);
-        let Some(tag) = command.session else { return self.carry_out(index, &command.op) };
+        let Some(tag) = command.session else { return self.execute(index, &command.op) };
         let Some(session) = self.sessions.get_mut(&tag.client.0) else {
             return self.respond(Outcome::Refused(Refusal::SessionExpired));
         };
         session.last_used = index;
+
+        // A retry of the last request gets the stored response. Older requests are refused.
         match &session.answered {
             Some((last, response)) if *last == tag.sequence => return response.clone(),
             Some((last, _)) if *last > tag.sequence => {
@@ -73,8 +75,9 @@ impl ReferenceStore {
             }
             Some(_) | None => {}
         }
-        let response = self.carry_out(index, &command.op);
-        // It may just have closed itself.
+
+        let response = self.execute(index, &command.op);
+        // The command may have closed its own session.
         if let Some(session) = self.sessions.get_mut(&tag.client.0) {
             session.answered = Some((tag.sequence, response.clone()));
         }
@@ -85,7 +88,7 @@ impl ReferenceStore {
         Response { revision: Revision(self.revision), outcome }
     }
 
-    fn carry_out(&mut self, index: u64, op: &Op) -> Response {
+    fn execute(&mut self, index: u64, op: &Op) -> Response {
         let before = self.keys.clone();
         let revision = self.revision;
         let mut step = Step { keys: &mut self.keys, before: &before, at: revision + 1, has_changed: false };
@@ -109,6 +112,7 @@ impl ReferenceStore {
                 closed.map(|_| Outcome::SessionClosed).ok_or(Refusal::SessionExpired)
             }
         };
+
         let has_changed = step.has_changed;
         match outcome {
             Ok(outcome) => {
@@ -122,29 +126,29 @@ impl ReferenceStore {
         }
     }
 
-    /// What is noted of members, which no client is told.
+    /// The member metadata, which no response contains.
     #[must_use]
     pub fn notes(&self) -> &BTreeMap<NodeId, Bytes> {
         &self.notes
     }
 
-    /// What a read of everything sees.
+    /// The result of a read of all keys.
     #[must_use]
     pub fn everything(&self) -> Vec<KeyValue> {
-        self.keys.iter().map(key_value).collect()
+        self.keys.iter().map(|(key, record)| key_value(key, record)).collect()
     }
 }
 
-fn key_value((key, record): (&Vec<u8>, &Record)) -> KeyValue {
-    KeyValue { key: Key::from(key.as_slice()), record: record.clone() }
+fn key_value(key: &[u8], record: &Record) -> KeyValue {
+    KeyValue { key: Key::from(key), record: record.clone() }
 }
 
-/// A command that is being carried out.
+/// The execution of one command.
 struct Step<'a> {
     keys: &'a mut Keys,
-    /// What compares see.
+    /// The keys before the command. Compares read these, even in a nested transaction.
     before: &'a Keys,
-    /// The revision of what it changes.
+    /// The revision that the command's changes get.
     at: u64,
     has_changed: bool,
 }
@@ -172,15 +176,21 @@ impl Step<'_> {
                 lease: if put.ignore_lease { found.lease } else { put.lease },
             },
         };
+
         self.has_changed = true;
         self.keys.insert(put.key.to_vec(), record);
         let prev_kv = found.filter(|_| put.prev_kv);
-        Ok(PutOutcome { prev_kv: prev_kv.map(|found| key_value((&put.key.to_vec(), &found))) })
+        Ok(PutOutcome { prev_kv: prev_kv.map(|found| key_value(put.key.as_slice(), &found)) })
     }
 
     fn delete(&mut self, delete: &Delete) -> DeleteOutcome {
         let is_gone = |key: &Vec<u8>| delete.keys.contains(key);
-        let gone: Vec<KeyValue> = self.keys.iter().filter(|(key, _)| is_gone(key)).map(key_value).collect();
+        let gone: Vec<KeyValue> = self
+            .keys
+            .iter()
+            .filter(|(key, _)| is_gone(key))
+            .map(|(key, record)| key_value(key, record))
+            .collect();
         self.keys.retain(|key, _| !is_gone(key));
         self.has_changed |= !gone.is_empty();
         let deleted = gone.len() as u64;
@@ -188,17 +198,23 @@ impl Step<'_> {
     }
 
     fn read(&self, range: &Range) -> RangeOutcome {
-        let mut kvs: Vec<KeyValue> =
-            self.keys.iter().filter(|(key, _)| range.keys.contains(key)).map(key_value).collect();
+        let mut kvs: Vec<KeyValue> = self
+            .keys
+            .iter()
+            .filter(|(key, _)| range.keys.contains(key))
+            .map(|(key, record)| key_value(key, record))
+            .collect();
         let count = kvs.len() as u64;
         let is_cut = !range.count_only && range.limit > 0 && count > range.limit;
         if range.count_only {
             kvs.clear();
         } else if is_cut {
-            kvs.truncate(usize::try_from(range.limit).expect("less than there are"));
+            kvs.truncate(usize::try_from(range.limit).expect("the limit is below the count"));
         }
         if range.keys_only {
-            kvs.iter_mut().for_each(|kv| kv.record.value = Bytes::default());
+            for kv in &mut kvs {
+                kv.record.value = Bytes::default();
+            }
         }
         RangeOutcome { kvs, more: is_cut, count }
     }
@@ -206,11 +222,11 @@ impl Step<'_> {
     fn branch<O, T>(
         &mut self,
         txn: &Txn<O>,
-        carry_out: fn(&mut Self, &O) -> Result<T, Refusal>,
+        execute: fn(&mut Self, &O) -> Result<T, Refusal>,
     ) -> Result<TxnOutcome<T>, Refusal> {
         let succeeded = txn.compares.iter().all(|compare| holds(compare, self.before));
         let taken = if succeeded { &txn.then } else { &txn.otherwise };
-        let outcomes = taken.iter().map(|op| carry_out(self, op)).collect::<Result<_, Refusal>>()?;
+        let outcomes = taken.iter().map(|op| execute(self, op)).collect::<Result<_, Refusal>>()?;
         Ok(TxnOutcome { succeeded, outcomes })
     }
 
@@ -230,7 +246,7 @@ impl Step<'_> {
     }
 }
 
-/// Why a put makes no sense, whatever there is.
+/// Returns the refusal for a put whose options contradict each other.
 fn contradiction(put: &Put) -> Option<Refusal> {
     if put.ignore_value && !put.value.is_empty() {
         return Some(Refusal::ValueProvided);
@@ -238,14 +254,15 @@ fn contradiction(put: &Put) -> Option<Refusal> {
     (put.ignore_lease && put.lease.0 != 0).then_some(Refusal::LeaseProvided)
 }
 
-/// One step of a transaction, and where it is said: the position in the outer list, and in which list of a nested one.
-struct Said<'a> {
+/// One operation of a flattened transaction branch. `at` is its index in the outer branch. `nested` is set within a
+/// nested transaction: `true` for its `then` branch, and `false` for `otherwise`.
+struct FlatOp<'a> {
     at: usize,
     nested: Option<bool>,
     op: &'a SimpleOp,
 }
 
-/// Why a transaction makes no sense, whatever there is and whichever of its lists is taken.
+/// Returns the refusal for a transaction that is invalid, whatever the store holds and whichever branch is taken.
 fn malformed(txn: &Txn) -> Option<Refusal> {
     let longest =
         |compares: &[Compare], then: usize, otherwise: usize| compares.len().max(then).max(otherwise);
@@ -253,6 +270,7 @@ fn malformed(txn: &Txn) -> Option<Refusal> {
     if outer > TXN_OPS_MAX {
         return Some(Refusal::TooManyOperations);
     }
+
     let lists = [&txn.then, &txn.otherwise];
     for op in lists.into_iter().flatten() {
         if let TxnOp::Txn(inner) = op
@@ -260,7 +278,7 @@ fn malformed(txn: &Txn) -> Option<Refusal> {
         {
             return Some(Refusal::TooManyOperations);
         }
-        let wrong = said(std::slice::from_ref(op)).iter().find_map(|said| match said.op {
+        let wrong = flatten(std::slice::from_ref(op)).iter().find_map(|flat| match flat.op {
             SimpleOp::Put(put) => contradiction(put),
             SimpleOp::Range(_) | SimpleOp::Delete(_) => None,
         });
@@ -268,38 +286,40 @@ fn malformed(txn: &Txn) -> Option<Refusal> {
             return wrong;
         }
     }
+
     let overlaps = |list: &Vec<TxnOp>| {
-        let all = said(list);
-        (0..all.len()).any(|i| (0..all.len()).any(|j| i != j && excludes(&all[i], &all[j])))
+        let all = flatten(list);
+        (0..all.len()).any(|i| (0..all.len()).any(|j| i != j && conflicts(&all[i], &all[j])))
     };
     lists.into_iter().any(overlaps).then_some(Refusal::DuplicateKey)
 }
 
-fn said(list: &[TxnOp]) -> Vec<Said<'_>> {
+fn flatten(list: &[TxnOp]) -> Vec<FlatOp<'_>> {
     let mut all = Vec::new();
     for (at, op) in list.iter().enumerate() {
         match op {
-            TxnOp::Simple(op) => all.push(Said { at, nested: None, op }),
+            TxnOp::Simple(op) => all.push(FlatOp { at, nested: None, op }),
             TxnOp::Txn(inner) => {
-                all.extend(inner.then.iter().map(|op| Said { at, nested: Some(true), op }));
-                all.extend(inner.otherwise.iter().map(|op| Said { at, nested: Some(false), op }));
+                all.extend(inner.then.iter().map(|op| FlatOp { at, nested: Some(true), op }));
+                all.extend(inner.otherwise.iter().map(|op| FlatOp { at, nested: Some(false), op }));
             }
         }
     }
     all
 }
 
-/// Whether one transaction cannot have both `put`, if it is one, and `other`.
-fn excludes(put: &Said<'_>, other: &Said<'_>) -> bool {
+/// Whether `put` is a put and conflicts with `other` in one transaction.
+fn conflicts(put: &FlatOp<'_>, other: &FlatOp<'_>) -> bool {
     let SimpleOp::Put(Put { key, .. }) = put.op else { return false };
     let is_same_txn = put.at == other.at;
     if is_same_txn && put.nested != other.nested {
-        return false; // Only one of the lists is taken.
+        return false; // Only one branch of the nested transaction is taken.
     }
     match other.op {
         SimpleOp::Range(_) => false,
         SimpleOp::Put(other) => other.key == *key,
-        // A range without an end overlaps with nothing; nor does, as in etcd, what a later nested transaction deletes.
+        // As in etcd, a put conflicts neither with an open-ended delete nor, if it is nested, with a delete in a later
+        // nested transaction.
         SimpleOp::Delete(Delete { keys: KeyRange::From(_), .. }) => false,
         SimpleOp::Delete(Delete { keys, .. }) => {
             let is_later = put.nested.is_some() && other.nested.is_some() && other.at > put.at;
@@ -308,7 +328,7 @@ fn excludes(put: &Said<'_>, other: &Said<'_>) -> bool {
     }
 }
 
-/// Whether it holds of all keys that it names; if there is none, of one that is missing.
+/// Whether a compare holds for every key in its range. If the range has no key, it is evaluated for a missing one.
 fn holds(compare: &Compare, keys: &Keys) -> bool {
     let mut named = keys.iter().filter(|(key, _)| compare.keys.contains(key)).peekable();
     match named.peek() {
@@ -320,7 +340,7 @@ fn holds(compare: &Compare, keys: &Keys) -> bool {
 fn holds_of(compare: &Compare, record: Option<&Record>) -> bool {
     let number = |of: fn(&Record) -> u64| i128::from(record.map_or(0, of));
     let (left, right) = match (&compare.target, record) {
-        // It is in no relation to anything.
+        // Every comparison with the value of a missing key fails.
         (Target::Value(_), None) => return false,
         (Target::Value(value), Some(record)) => return relates(compare.relation, &record.value, value),
         (Target::Version(right), _) => (number(|record| record.version), *right),
@@ -339,25 +359,26 @@ fn relates<T: Ord>(relation: Relation, left: &T, right: &T) -> bool {
     }
 }
 
-/// Judges what a store made of a log: every response in turn, and what it holds at the end.
+/// Compares a store with the reference model: each response to the log, and the final contents.
 pub(crate) fn check_store<'a>(
     responses: impl Iterator<Item = (EntryId, commands::Command, &'a Response)>,
     seen: &View,
 ) -> Verdict {
-    let mut meaning = ReferenceStore::new(SESSION_TTL_ENTRIES);
+    let mut reference = ReferenceStore::new(SESSION_TTL_ENTRIES);
     for (at, command, response) in responses {
-        let expected = meaning.apply(at.index.0, &commands::meaning(command));
+        let expected = reference.apply(at.index.0, &commands::store_command(command));
         ensure(*response == expected, Invariant::StateMachineSafety, || {
             format!(
                 "the store answers {response:?} to the command at {at}, but the reference model answers {expected:?}"
             )
         })?;
     }
-    let everything = meaning.everything();
-    let is_as_meant = seen
+
+    let everything = reference.everything();
+    let is_equal = seen
         .as_ref()
         .is_ok_and(|seen| !seen.more && seen.count == everything.len() as u64 && seen.kvs == everything);
-    ensure(is_as_meant, Invariant::StateMachineSafety, || {
+    ensure(is_equal, Invariant::StateMachineSafety, || {
         format!("the store holds {seen:?}, but the reference model holds {everything:?}")
     })
 }
@@ -366,7 +387,7 @@ pub(crate) fn check_store<'a>(
 mod tests {
     use super::*;
 
-    /// Every write of few keys: to `a`, `b` and `c`, and to every range between two of them.
+    /// Puts of the keys `a`, `b` and `c`, and deletes of every range between two of them.
     fn writes() -> Vec<SimpleOp> {
         let keys = ["a", "b", "c"];
         let puts = keys.map(|key| SimpleOp::Put(Put::new(key, "")));
@@ -376,7 +397,7 @@ mod tests {
         puts.into_iter().chain(ranges.map(|keys| SimpleOp::Delete(Delete::new(keys)))).collect()
     }
 
-    /// All lists of so many of these.
+    /// All lists of `length` items from `of`.
     fn lists<T: Clone>(of: &[T], length: usize) -> Vec<Vec<T>> {
         (0..length).fold(vec![Vec::new()], |shorter, _| {
             let longer = |list: &Vec<T>| {
@@ -404,9 +425,9 @@ mod tests {
         let mut counts = [0, 0];
         for then in lists(&simple, 4).into_iter().chain(lists(&any, 2)) {
             let txn = Txn { compares: Vec::new(), then, otherwise: Vec::new() };
-            let meant = malformed(&txn);
-            assert_eq!(txn.check().err(), meant, "{txn:?}");
-            counts[usize::from(meant.is_some())] += 1;
+            let expected = malformed(&txn);
+            assert_eq!(txn.check().err(), expected, "{txn:?}");
+            counts[usize::from(expected.is_some())] += 1;
         }
         assert!(counts.iter().all(|count| *count > 10_000), "{counts:?} are allowed, and refused");
     }

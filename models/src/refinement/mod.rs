@@ -21,20 +21,20 @@ use dkv::replica::StateMachine;
 
 use crate::refinement::spec::{Action, Cluster, Electorate, Links, Replica};
 
-/// What a member shows of its log.
+/// The view of a member's log that the refinement mapping reads.
 #[derive(Clone, Debug)]
 pub struct Shown<'a, V> {
-    /// How many of the first entries are compacted; they were committed.
+    /// The number of purged entries. All of them must be committed.
     purged: usize,
     entries: Vec<&'a V>,
     known: usize,
-    /// Under which it has counted; nothing if it is down.
+    /// The configuration in which the member counted its quorum, or `None` if it is down.
     configuration: Option<&'a Members>,
 }
 
 impl<'a, C: Command> Shown<'a, Entry<C>> {
-    /// Of a member that is up. `before` is where its log ended before its latest step: under the configuration
-    /// there it has counted.
+    /// The view of a member that is up. `before` is the length of its log before its latest step. It counted its quorum
+    /// in the configuration at that index, not in one that the step appended.
     pub fn by_node<R: Rules>(node: &'a Node<C, R>, before: usize) -> Self {
         let log = node.log();
         let counted_at = Index(before as u64).max(log.snapshot().last.index);
@@ -46,7 +46,7 @@ impl<'a, C: Command> Shown<'a, Entry<C>> {
         }
     }
 
-    /// Of a member that is down.
+    /// The view of a member that is down.
     pub fn by_disk(disk: &'a Durable<C>) -> Self {
         Shown {
             purged: position(disk.purged.index),
@@ -70,10 +70,10 @@ fn electorate(configuration: &Members) -> Electorate {
     sets.into_iter().flatten().map(|set| set.iter().map(|id| number(*id)).collect()).collect()
 }
 
-/// What a log is beside the committed sequence.
+/// The refinement mapping: splits a log into a prefix of `committed` and a tail.
 ///
 /// # Errors
-/// It lacks entries that are not committed.
+/// The member has purged entries that are not committed.
 pub fn project<V: Clone + Eq>(shown: &Shown<V>, committed: &[V]) -> Result<Replica<V>, String> {
     let rest = committed.get(shown.purged..).ok_or("the replica compacted uncommitted entries")?;
     let agreeing = shown.entries.iter().zip(rest).take_while(|(own, committed)| *own == committed).count();
@@ -84,10 +84,10 @@ pub fn project<V: Clone + Eq>(shown: &Shown<V>, committed: &[V]) -> Result<Repli
 /// An action, and the abstract cluster after it.
 pub type Step<V> = (Action<V>, Cluster<V>);
 
-/// The step of the abstract cluster that a member has taken, as far as its log shows; nothing if it stutters.
+/// Finds the abstract step that matches the new log of the member `at`. Returns `None` for a stutter.
 ///
 /// # Errors
-/// The abstract cluster cannot do that.
+/// No step of the abstract cluster matches.
 pub fn observe<'a, V: Clone + Debug + Ord + Hash>(
     cluster: &'a Cluster<V>,
     at: usize,
@@ -96,14 +96,17 @@ pub fn observe<'a, V: Clone + Debug + Ord + Hash>(
     let before = cluster.replicas.get(&at).ok_or("the replica is not in the abstract cluster")?;
     let len = cluster.committed.len();
     if shown.purged > len {
-        // Committed and compacted in one step: what it has compacted it held before.
+        // The member committed and purged entries in one step. Recover them from its previous tail.
         let compacted = before.tail.get(..shown.purged - len).filter(|_| before.prefix == len);
         let compacted = compacted.ok_or("the replica compacted entries that it did not hold")?;
         shown.entries.splice(..0, compacted);
         shown.purged = len;
     }
+
     let shown = &shown;
     let now = project(shown, &cluster.committed)?;
+
+    // Only a leader commits new entries or appends entries that were never proposed before.
     let commits = shown.known.saturating_sub(cluster.committed.len());
     let old = now.tail.iter().rposition(|value| cluster.open.contains(value)).map_or(0, |last| last + 1);
     let action = if commits > 0 || old < now.tail.len() {
@@ -120,6 +123,8 @@ pub fn observe<'a, V: Clone + Debug + Ord + Hash>(
     } else {
         Action::Crash(at, now)
     };
+
+    // The abstract cluster must allow the action, and the action must lead to the member's real log.
     let refused = |reason: &str| format!("replica {at} {reason}: {action:?}");
     let mut cluster = cluster.clone();
     cluster.step(action.clone()).map_err(refused)?;
@@ -130,26 +135,29 @@ pub fn observe<'a, V: Clone + Debug + Ord + Hash>(
     Ok(Some((action, cluster)))
 }
 
-/// Directions that are cut now and were not, or the other way round.
+/// Cuts and restores links of the abstract cluster until they match `cuts`. Returns the actions.
 fn observe_links<V: Clone + Debug + Ord + Hash>(
     cluster: &mut Cluster<V>,
     cuts: &Links,
 ) -> Result<Vec<Action<V>>, String> {
     let failed: Links = cuts.difference(&cluster.cuts).copied().collect();
     let restored: Links = cluster.cuts.difference(cuts).copied().collect();
-    let actions = [
-        (!failed.is_empty()).then_some(Action::Cut(failed)),
-        (!restored.is_empty()).then_some(Action::Restore(restored)),
-    ];
-    let actions: Vec<_> = actions.into_iter().flatten().collect();
+
+    let mut actions = Vec::new();
+    if !failed.is_empty() {
+        actions.push(Action::Cut(failed));
+    }
+    if !restored.is_empty() {
+        actions.push(Action::Restore(restored));
+    }
     actions.iter().try_for_each(|action| cluster.step(action.clone()))?;
     Ok(actions)
 }
 
-/// Carries out on the abstract cluster what a simulated one did since it was last looked at. Returns the actions.
+/// Applies to the abstract cluster all changes of a simulated cluster since the last call. Returns the actions.
 ///
 /// # Errors
-/// The abstract cluster cannot do that.
+/// No step of the abstract cluster matches a change.
 pub fn observe_cluster<M: StateMachine, P: Policies>(
     cluster: &mut Cluster<Entry<M::Command>>,
     real: &cluster::Cluster<M, P>,
@@ -160,8 +168,10 @@ pub fn observe_cluster<M: StateMachine, P: Policies>(
     actions.extend(known.difference(&ids).map(|id| Action::Leave(*id)));
     actions.extend(ids.difference(&known).map(|id| Action::Join(*id)));
     actions.iter().try_for_each(|action| cluster.step(action.clone()))?;
+
     let cuts = real.links().cuts().map(|(from, to)| (number(from), number(to))).collect();
     actions.extend(observe_links(cluster, &cuts)?);
+
     for (id, member) in real.members() {
         let replica = &cluster.replicas[&number(*id)];
         let shown = match member.replica() {

@@ -22,7 +22,7 @@ use crate::support::interned::content_hash;
 
 const COUNTERS: usize = 5;
 
-/// Counters that grow up to a bound.
+/// Counters that each count up to `most`.
 struct Counting {
     most: u8,
 }
@@ -46,7 +46,7 @@ impl Model for Counting {
     }
 
     fn properties(&self) -> Vec<Property<Counting>> {
-        // As many as a replication model has.
+        // One property, as in the direct model.
         vec![Property::always("within bounds", |model: &Counting, state| model.is_within(state))]
     }
 }
@@ -80,10 +80,10 @@ impl Space for Counting {
     }
 }
 
-/// How fast that is.
+/// The measured speed of a checker.
 #[derive(Clone, Copy, Debug)]
 pub struct Baseline {
-    /// Who searches.
+    /// The checker's name.
     pub checker: &'static str,
     states: usize,
     transitions: usize,
@@ -109,7 +109,7 @@ impl fmt::Display for Baseline {
     }
 }
 
-/// The bound with which there are about so many states, and at least three million.
+/// The bound on the counters that gives about `states` states, and at least three million.
 fn bound_for(states: usize) -> u8 {
     const LEAST: f64 = 20.0;
     #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // the conversion saturates
@@ -117,7 +117,7 @@ fn bound_for(states: usize) -> u8 {
     most
 }
 
-/// Measures what returns how many distinct states and transitions it met.
+/// Times `search`, which returns its numbers of distinct states and transitions.
 fn timed(checker: &'static str, search: impl FnOnce() -> (usize, usize)) -> Baseline {
     let start = Instant::now();
     let start_core = process_seconds();
@@ -127,13 +127,13 @@ fn timed(checker: &'static str, search: impl FnOnce() -> (usize, usize)) -> Base
     Baseline { checker, states, transitions, seconds }
 }
 
-/// How fast stateright's own checker is with about so many states, at least three million.
+/// Measures stateright's checker on about `states` states, and at least three million.
 #[must_use]
 pub fn of_stateright(states: usize) -> Baseline {
     under_stateright(Counting { most: bound_for(states) })
 }
 
-/// How fast it is with any model, depth first on one thread.
+/// Measures stateright's checker on any model, depth first on one thread.
 #[must_use]
 pub fn under_stateright<M>(model: M) -> Baseline
 where
@@ -147,7 +147,7 @@ where
     })
 }
 
-/// How fast the search of the direct model is with as many.
+/// Measures the direct model's search on about `states` states, and at least three million.
 #[must_use]
 pub fn of_the_search(states: usize) -> Baseline {
     timed("the direct model's search", || {

@@ -24,15 +24,14 @@ use std::{iter, mem};
 
 use crate::search::visited::Visited;
 
-/// What is searched.
+/// A state space.
 pub(crate) trait Space {
     /// A state.
     type State: Clone;
-    /// What leads from one to another.
+    /// The label of a transition.
     type Action: Copy;
 
-    /// Judges a state that is met for the first time, and adds what may happen in it. Whoever breaks ends the search
-    /// here.
+    /// Checks a newly visited state and appends its enabled actions. `Break` ends the search at this state.
     fn expand(
         &mut self,
         state: &Self::State,
@@ -40,85 +39,89 @@ pub(crate) trait Space {
         actions: &mut Vec<Self::Action>,
     ) -> ControlFlow<()>;
 
-    /// Makes of `next`, which was any other state, the one that an action leads to.
+    /// Overwrites `next`, a recycled state, with the successor of `state` under `action`.
     fn step(&mut self, state: &Self::State, action: &Self::Action, next: &mut Self::State);
 
-    /// What a state is known by: 64 bits that two states do not share but by an accident.
+    /// The 64-bit identity of a state. States with equal fingerprints count as one.
     fn fingerprint(&self, state: &Self::State) -> u64;
 
-    /// An action leads from a state back onto the path to it, or to itself. Of states that can all be reached from each other, this
-    /// is told of at least one. Whoever breaks ends the search at that state.
+    /// Reports a back edge: `action` leads from `state` to a state on the current path, possibly to itself. Every cycle
+    /// has at least one such edge. `Break` ends the search at `state`.
     fn closes_a_cycle(&mut self, state: &Self::State, action: &Self::Action) -> ControlFlow<()>;
 }
 
-/// How far a search is.
+/// The statistics of a search.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Extent {
-    /// Distinct states that were met.
+    /// The number of distinct states visited.
     pub(crate) distinct_states: usize,
-    /// Those of them whose successors were made.
+    /// The number of states whose successors were generated.
     pub(crate) expanded: usize,
-    /// Successors that wait for their turn.
+    /// The number of successors that are queued.
     pub(crate) waiting: usize,
-    /// Steps that were made.
+    /// The number of transitions taken.
     pub(crate) transitions: usize,
-    /// States on the longest path.
+    /// The number of states on the longest path.
     pub(crate) depth: usize,
 }
 
 struct Waiting<S: Space> {
     state: Box<S::State>,
     fingerprint: u64,
-    /// What led here; nothing did to the first.
+    /// The action that led here, or `None` for the initial state.
     by: Option<S::Action>,
     depth: usize,
 }
 
-/// The fingerprints of the states on the path. Every successor is looked for among them, and hardly any is there.
+/// The fingerprints of the states on the current path, as a chained hash set. Every successor is looked up here, and
+/// nearly all lookups miss.
 struct Ancestors {
-    /// Each with the depth of the last one before it that has the same place; 0 is none.
+    /// Each fingerprint, with the depth of the previous one in the same slot, or 0.
     path: Vec<(u64, u32)>,
-    /// The depth of the last one of each place.
-    places: Box<[u32; Ancestors::PLACES]>,
+    /// For each slot, the depth of its deepest fingerprint, or 0.
+    slots: Box<[u32; Ancestors::SLOTS]>,
 }
 
 impl Ancestors {
-    /// Most stay empty, with paths of some tens of states.
-    const PLACES: usize = 1 << 11;
+    /// Paths have a few dozen states, so most slots stay empty.
+    const SLOTS: usize = 1 << 11;
 
     fn new() -> Ancestors {
-        Ancestors { path: Vec::new(), places: Box::new([0; Ancestors::PLACES]) }
+        Ancestors { path: Vec::new(), slots: Box::new([0; Ancestors::SLOTS]) }
     }
 
     #[inline]
     #[allow(clippy::cast_possible_truncation)] // only its low bits are used
-    fn place(fingerprint: u64) -> usize {
-        fingerprint as usize % Ancestors::PLACES
+    fn slot(fingerprint: u64) -> usize {
+        fingerprint as usize % Ancestors::SLOTS
     }
 
-    /// The path ends with this one from now on, at this depth.
+    /// Truncates the path, and appends `fingerprint` at `depth`. The initial state has depth 1.
     #[inline]
-    fn end_with(&mut self, fingerprint: u64, depth: usize) {
-        while let Some((left, before)) = (self.path.len() >= depth).then(|| self.path.pop()).flatten() {
-            self.places[Ancestors::place(left)] = before;
+    fn push_at_depth(&mut self, fingerprint: u64, depth: usize) {
+        while self.path.len() >= depth
+            && let Some((left, before)) = self.path.pop()
+        {
+            self.slots[Ancestors::slot(left)] = before;
         }
         let depth = u32::try_from(depth).expect("a path is in memory");
-        self.path.push((fingerprint, mem::replace(&mut self.places[Ancestors::place(fingerprint)], depth)));
+        let previous = mem::replace(&mut self.slots[Ancestors::slot(fingerprint)], depth);
+        self.path.push((fingerprint, previous));
     }
 
     #[inline]
     fn contains(&self, fingerprint: u64) -> bool {
         let at = |depth: u32| self.path.get((depth as usize).checked_sub(1)?);
-        iter::successors(at(self.places[Ancestors::place(fingerprint)]), |(_, before)| at(*before))
+        iter::successors(at(self.slots[Ancestors::slot(fingerprint)]), |(_, before)| at(*before))
             .any(|(other, _)| *other == fingerprint)
     }
 }
 
-/// Where a space ended a search, and the way there.
+/// The state at which a search ended, and the actions that lead to it.
 pub(crate) type End<S> = (<S as Space>::State, Vec<<S as Space>::Action>);
 
-/// Searches everything that can be reached from `start`, and has met it afterwards. Returns how much that was, and where it ended
-/// if the space ended it.
+/// Searches all states that are reachable from `start`, and adds them to `visited`. Returns the statistics, and the
+/// final state if the space ended the search.
 #[inline(never)]
 pub(crate) fn depth_first<S: Space>(
     space: &mut S,
@@ -131,16 +134,19 @@ pub(crate) fn depth_first<S: Space>(
     let mut path = Vec::new();
     let mut ancestors = Ancestors::new();
     let mut actions = Vec::new();
+    // States that are no longer needed. Their allocations are reused for successors.
     let mut spare = Vec::new();
+
     while let Some(Waiting { state, fingerprint, by, depth }) = stack.pop() {
         if !visited.insert(fingerprint) {
             spare.push(state);
             continue;
         }
-        // There is a state more than actions on a path, and the last action is `by`.
+
+        // A path of `depth` states has `depth - 1` actions, and the last of them is `by`.
         path.truncate(depth.saturating_sub(2));
         path.extend(by);
-        ancestors.end_with(fingerprint, depth);
+        ancestors.push_at_depth(fingerprint, depth);
         extent.distinct_states = visited.len();
         extent.waiting = stack.len();
         extent.depth = extent.depth.max(depth);
@@ -149,6 +155,7 @@ pub(crate) fn depth_first<S: Space>(
         }
         extent.expanded += 1;
         extent.transitions += actions.len();
+
         for action in &actions {
             let mut next = spare.pop().unwrap_or_else(|| state.clone());
             space.step(&state, action, &mut next);
@@ -167,8 +174,8 @@ pub(crate) fn depth_first<S: Space>(
     (extent, None)
 }
 
-/// Looks breadth first for the nearest state whose fingerprint is wanted. Returns how many were met, and the wanted one: none
-/// if it cannot be reached, or if the space ended the search.
+/// Searches breadth first for the nearest state with a wanted fingerprint. Returns the number of visited states, and
+/// that state unless it is unreachable or the space ended the search.
 pub(crate) fn nearest<S: Space>(
     space: &mut S,
     start: S::State,
@@ -182,7 +189,8 @@ pub(crate) fn nearest<S: Space>(
     let mut extent = Extent::default();
     let mut actions = Vec::new();
     visited.insert(fingerprint);
-    // Of each state but the first, which is number 0, the state before it and what led from there.
+
+    // `steps[n - 1]` holds the parent of state `n` and the action that led from it. State 0 is `start`.
     let mut steps: Vec<(usize, S::Action)> = Vec::new();
     let mut waiting = VecDeque::from([(start, 0)]);
     while let Some((state, number)) = waiting.pop_front() {
@@ -192,6 +200,7 @@ pub(crate) fn nearest<S: Space>(
             return (visited.len(), None);
         }
         extent.expanded += 1;
+
         for action in actions.drain(..) {
             let mut next = state.clone();
             space.step(&state, &action, &mut next);
@@ -220,13 +229,13 @@ mod tests {
 
     use super::*;
 
-    /// A graph: to where from each. The search is ended at one of its nodes.
+    /// A graph as adjacency lists. The search ends at the node `end`.
     #[derive(Debug)]
     struct Graph {
         edges: Vec<Vec<usize>>,
         end: usize,
         expanded: Vec<usize>,
-        /// Between which nodes a cycle was closed.
+        /// The back edges that the search reported.
         closed: Vec<(usize, usize)>,
     }
 
@@ -249,8 +258,8 @@ mod tests {
         }
 
         fn fingerprint(&self, state: &usize) -> u64 {
-            // Many have one place among the ancestors.
-            (*state / 3 * Ancestors::PLACES + *state % 3) as u64 + 1
+            // Many nodes share a slot of `Ancestors`, which exercises its chains.
+            (*state / 3 * Ancestors::SLOTS + *state % 3) as u64 + 1
         }
 
         fn closes_a_cycle(&mut self, state: &usize, action: &usize) -> ControlFlow<()> {
@@ -279,7 +288,7 @@ mod tests {
         seen
     }
 
-    /// How many steps there are between the first node and another, if there is a way.
+    /// The length of the shortest path from node 0 to `end`, if there is one.
     fn distance(edges: &[Vec<usize>], end: usize) -> Option<usize> {
         let mut near = BTreeSet::from([0]);
         let mut steps = 0;
@@ -324,7 +333,7 @@ mod tests {
             closed.iter().for_each(|(from, to)| edges[*from].retain(|next| next != to));
             for from in expanded {
                 let is_on_a_cycle = edges[from].iter().any(|to| reachable(&edges, *to).contains(&from));
-                prop_assert!(!is_on_a_cycle, "nobody was told of a cycle through {from}");
+                prop_assert!(!is_on_a_cycle, "no back edge was reported for a cycle through {from}");
             }
         }
 

@@ -13,27 +13,27 @@ use stateright::{Checker, Model};
 
 use crate::search::Extent;
 
-/// How far a run is, and whether it is to end.
+/// The progress of one run, and its stop flag.
 #[derive(Debug, Default)]
 pub struct Progress {
-    /// States whose actions were asked for. If that is every distinct state, the run was exhaustive.
+    /// The number of expanded states. The run is exhaustive if this equals the number of distinct states.
     pub expanded: AtomicU64,
-    /// States that waited for their turn, a moment ago.
+    /// The number of queued states at the last sample.
     pub queue: AtomicU64,
-    /// The length of the longest path that it had taken, a moment ago.
+    /// The length of the longest path at the last sample.
     pub depth: AtomicU64,
-    /// Somebody wants the run to end.
+    /// Whether the run should stop.
     pub stopped: AtomicBool,
-    /// Processor time of the thread that expands states, in milliseconds, as it was a moment ago.
+    /// The CPU time of the expanding thread at the last sample, in milliseconds.
     core_milliseconds: AtomicU64,
 }
 
-/// Every so many states the processor time is asked for.
+/// The CPU time is sampled once per this many states.
 const SAMPLE_STATES: u64 = 4096;
 
 impl Progress {
-    /// Notes that the successors of a state are asked for, and returns whether to tell them: a run that is to end has none,
-    /// and what it did not expand makes it a truncated one.
+    /// Counts the expansion of a state. Returns `false` if the run is stopped. The model then gives the state no
+    /// successors, and the run is reported as truncated.
     #[must_use]
     pub fn expand(&self) -> bool {
         if self.stopped.load(Ordering::Relaxed) {
@@ -43,13 +43,13 @@ impl Progress {
         if expanded.is_multiple_of(SAMPLE_STATES)
             && let Some(seconds) = thread_seconds()
         {
-            #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // a time of days at most
+            #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // a run takes days at most
             self.core_milliseconds.store((seconds * 1e3) as u64, Ordering::Relaxed);
         }
         true
     }
 
-    /// Notes how far a search is, and returns whether it is to go on.
+    /// Records the statistics of a search. Returns whether the search should continue.
     pub(crate) fn goes_on(&self, extent: &Extent) -> bool {
         let Extent { expanded, waiting, depth, .. } = *extent;
         self.expanded.store(expanded as u64, Ordering::Relaxed);
@@ -58,7 +58,7 @@ impl Progress {
         !self.stopped.load(Ordering::Relaxed)
     }
 
-    /// Processor time of the thread that expanded the states, unless there were too few of them to tell.
+    /// The CPU time of the expanding thread, or `None` if the run was too short to measure.
     #[must_use]
     pub fn core_seconds(&self) -> Option<f64> {
         let milliseconds = self.core_milliseconds.load(Ordering::Relaxed);
@@ -66,75 +66,82 @@ impl Progress {
     }
 }
 
-/// The runs that are going on.
+/// The registry of active runs, which reports their progress and can stop them.
 #[derive(Debug, Default)]
 pub struct Watch {
     running: Mutex<Vec<Running>>,
     stopped: AtomicBool,
-    /// The cap of the runs under stateright's checker that have none of their own.
+    /// The default cap for runs under stateright's checker.
     pub(crate) states_max: Option<NonZeroUsize>,
 }
 
 #[derive(Debug)]
 struct Running {
     name: &'static str,
-    /// How many states there will be.
+    /// The expected number of states, if it is known.
     expected: Option<usize>,
-    pace: Arc<Progress>,
+    progress: Arc<Progress>,
     start: Instant,
 }
 
-/// A run that is going on, until this is dropped.
+/// Keeps a run registered until it is dropped.
 pub struct Watched<'a> {
     watch: &'a Watch,
-    pace: Arc<Progress>,
+    progress: Arc<Progress>,
 }
 
 impl Drop for Watched<'_> {
     fn drop(&mut self) {
-        self.watch.running().retain(|running| !Arc::ptr_eq(&running.pace, &self.pace));
+        self.watch.running().retain(|running| !Arc::ptr_eq(&running.progress, &self.progress));
     }
 }
 
 impl Watch {
-    /// A watch under which stateright's checker ends each run after this many transitions.
+    /// Creates a registry whose runs under stateright's checker end after `states_max` transitions.
     #[must_use]
     pub fn capped(states_max: Option<NonZeroUsize>) -> Watch {
         Watch { states_max, ..Watch::default() }
     }
 
     fn running(&self) -> MutexGuard<'_, Vec<Running>> {
-        self.running.lock().expect("nobody panics with it")
+        self.running.lock().expect("no thread panics while it holds the lock")
     }
 
-    /// A run begins, of so many states if that is known.
+    /// Registers a run. `expected` is its number of states, if that is known.
     #[must_use]
-    pub fn begin(&self, name: &'static str, expected: Option<usize>, pace: &Arc<Progress>) -> Watched<'_> {
+    pub fn begin(
+        &self,
+        name: &'static str,
+        expected: Option<usize>,
+        progress: &Arc<Progress>,
+    ) -> Watched<'_> {
         let mut running = self.running();
-        running.push(Running { name, expected, pace: pace.clone(), start: Instant::now() });
-        pace.stopped.store(self.stopped.load(Ordering::SeqCst), Ordering::Relaxed);
-        Watched { watch: self, pace: pace.clone() }
+        running.push(Running { name, expected, progress: progress.clone(), start: Instant::now() });
+        progress.stopped.store(self.stopped.load(Ordering::SeqCst), Ordering::Relaxed);
+        Watched { watch: self, progress: progress.clone() }
     }
 
-    /// Ends all runs, and those that begin later at once. What they have not expanded makes them truncated.
+    /// Stops all runs, including those that begin later. They are reported as truncated.
     pub fn stop(&self) {
         let running = self.running();
         self.stopped.store(true, Ordering::SeqCst);
-        running.iter().for_each(|running| running.pace.stopped.store(true, Ordering::Relaxed));
+        for run in running.iter() {
+            run.progress.stopped.store(true, Ordering::Relaxed);
+        }
     }
 
-    /// Whether somebody ended the runs.
+    /// Whether [`Watch::stop`] was called.
     #[must_use]
     pub fn is_stopped(&self) -> bool {
         self.stopped.load(Ordering::SeqCst)
     }
 
-    /// One line: every run with its states, its speed, what is left and, of a search, how many states are met and not expanded, and
-    /// how deep it is; and the memory of the process.
+    /// Formats one status line. It has the states, speed, remaining time, queue length and depth of each run, and the
+    /// memory of the process.
     #[must_use]
     pub fn line(&self) -> String {
         let describe = |running: &Running| {
-            let states = running.pace.expanded.load(Ordering::Relaxed);
+            let states = running.progress.expanded.load(Ordering::Relaxed);
             let seconds = running.start.elapsed().as_secs_f64().max(1e-3);
             let speed = states as f64 / seconds;
             let left = running.expected.map_or(String::new(), |expected| {
@@ -145,9 +152,11 @@ impl Watch {
                 0 => String::new(),
                 number => format!(", {name} {number}"),
             };
-            let of_search = part("queue", &running.pace.queue) + &part("depth", &running.pace.depth);
-            #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // it only has to be read
-            let (name, states, speed) = (running.name, scaled(states), scaled(speed as u64));
+            let of_search = part("queue", &running.progress.queue) + &part("depth", &running.progress.depth);
+            #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // only for display
+            let speed = scaled(speed as u64);
+            let states = scaled(states);
+            let name = running.name;
             format!("{name} {states} states{left}, {speed}/s{of_search}")
         };
         let mut parts: Vec<String> = self.running().iter().map(describe).collect();
@@ -161,7 +170,7 @@ impl Watch {
     }
 }
 
-/// A number as a person reads it while it grows.
+/// Formats a number briefly, with the suffix `k` or `M`.
 fn scaled(number: u64) -> String {
     match number {
         0..10_000 => number.to_string(),
@@ -170,41 +179,43 @@ fn scaled(number: u64) -> String {
     }
 }
 
-/// Waits for a checker to end, and notes now and then how far it is.
-pub(crate) fn joined<M, C>(mut checker: C, pace: &Progress) -> C
+/// Waits for a checker to finish, and updates `progress` once a second.
+pub(crate) fn joined<M, C>(mut checker: C, progress: &Progress) -> C
 where
     M: Model,
     C: Checker<M> + Sync,
 {
     let handles = checker.handles();
     let note = || {
-        let met = checker.unique_state_count() as u64;
-        let expanded = pace.expanded.load(Ordering::Relaxed);
-        pace.queue.store(met.saturating_sub(expanded), Ordering::Relaxed);
-        pace.depth.store(checker.max_depth() as u64, Ordering::Relaxed);
+        let visited = checker.unique_state_count() as u64;
+        let expanded = progress.expanded.load(Ordering::Relaxed);
+        progress.queue.store(visited.saturating_sub(expanded), Ordering::Relaxed);
+        progress.depth.store(checker.max_depth() as u64, Ordering::Relaxed);
     };
     while_running(Duration::from_secs(1), note, || {
-        // As stateright joins: what a model panics with is a panic here.
-        handles.into_iter().for_each(|handle| handle.join().expect("a model does not panic"));
+        // Propagate a panic of the model, as stateright's own `join` does.
+        for handle in handles {
+            handle.join().expect("a model does not panic");
+        }
     });
     checker.join()
 }
 
 /// Writes a line to standard error every few seconds while `body` runs.
 pub(crate) fn narrating<T>(line: impl Fn() -> String + Sync, body: impl FnOnce() -> T) -> T {
-    // Whoever closed standard error does not want to know.
+    // Ignore a closed standard error. Progress reports must not end a run.
     while_running(Duration::from_secs(5), || _ = writeln!(std::io::stderr(), "{}", line()), body)
 }
 
-/// Does something now and then while `body` runs.
-fn while_running<T>(every: Duration, now_and_then: impl Fn() + Sync, body: impl FnOnce() -> T) -> T {
+/// Calls `tick` at the interval `every` while `body` runs.
+fn while_running<T>(every: Duration, tick: impl Fn() + Sync, body: impl FnOnce() -> T) -> T {
     let (over, is_over) = mpsc::channel::<()>();
     std::thread::scope(|scope| {
-        let now_and_then = &now_and_then;
+        let tick = &tick;
         scope.spawn(move || {
-            // The sender is dropped at the end of the body, and by a panic too.
+            // The sender is dropped when `body` returns or panics, which ends this loop.
             while is_over.recv_timeout(every) == Err(RecvTimeoutError::Timeout) {
-                now_and_then();
+                tick();
             }
         });
         let _over = over;
@@ -212,7 +223,7 @@ fn while_running<T>(every: Duration, now_and_then: impl Fn() + Sync, body: impl 
     })
 }
 
-/// The memory of this process that is in use, where the system tells it.
+/// The resident memory of this process, if the system reports it.
 #[must_use]
 pub fn resident_bytes() -> Option<u64> {
     const PAGE_BYTES: u64 = 4096;
@@ -220,7 +231,7 @@ pub fn resident_bytes() -> Option<u64> {
     Some(statm.split_whitespace().nth(1)?.parse::<u64>().ok()? * PAGE_BYTES)
 }
 
-/// The most memory that this process ever used, where the system tells it.
+/// The peak resident memory of this process, if the system reports it.
 #[must_use]
 pub fn peak_bytes() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
@@ -228,31 +239,31 @@ pub fn peak_bytes() -> Option<u64> {
     Some(line.split_whitespace().nth(1)?.parse::<u64>().ok()? << 10)
 }
 
-/// What the system tells processor time in.
+/// The length of a clock tick in `/proc`.
 const CLOCK_SECONDS: f64 = 0.01;
 
-/// What takes less is mostly begun and ended.
-const TELLING_SECONDS: f64 = 0.2;
+/// Shorter runs consist mostly of setup and teardown, so their speed is not reported.
+const MEASURABLE_SECONDS: f64 = 0.2;
 
-/// So many per second; nothing if it took too little time to tell.
+/// The rate of `count`, or `None` if the time is too short to be meaningful.
 #[must_use]
 pub fn per_second(count: f64, seconds: f64) -> Option<f64> {
-    (seconds >= TELLING_SECONDS).then(|| count / seconds)
+    (seconds >= MEASURABLE_SECONDS).then(|| count / seconds)
 }
 
-/// What [`per_second`] says, for a table.
+/// Formats a result of [`per_second`] for a table.
 #[must_use]
 pub fn speed_text(per_second: Option<f64>) -> String {
     per_second.map_or_else(|| "–".to_owned(), |speed| format!("{speed:.0}"))
 }
 
-/// Processor time of this process, where the system tells it: on a shared machine the only speed that repeats.
+/// The CPU time of this process, if the system reports it. On a shared machine it is more repeatable than wall time.
 #[must_use]
 pub fn process_seconds() -> Option<f64> {
     seconds_in("/proc/self/stat")
 }
 
-/// Processor time of the calling thread, where the system tells it.
+/// The CPU time of the calling thread, if the system reports it.
 pub(crate) fn thread_seconds() -> Option<f64> {
     seconds_in("/proc/thread-self/stat")
 }

@@ -11,66 +11,66 @@
 
 use prefetch_index::prefetch_index;
 
-/// As many as fit beside everything else that is close to a core.
+/// The number of slots for recent fingerprints. It is small enough for the table to stay in the CPU cache.
 const RECENT: usize = 1 << 14;
-/// The fewest that there is room for.
-const ROOM_MIN: usize = 1 << 12;
+/// The minimum capacity.
+const CAPACITY_MIN: usize = 1 << 12;
 
 /// A set of fingerprints.
 pub(crate) struct Visited {
-    /// 0 is none.
-    places: Vec<u64>,
+    /// An empty slot is 0, so the fingerprint 0 is stored as 1.
+    slots: Vec<u64>,
     len: usize,
-    /// With more than so many, looking for a place takes long.
-    room: usize,
-    /// The last of each place that were inserted.
+    /// The table grows beyond this many fingerprints, because probes would become long.
+    capacity: usize,
+    /// A direct-mapped cache of the most recently inserted fingerprints.
     recent: Box<[u64]>,
 }
 
 impl Visited {
-    /// An empty set, which does not grow before it has so many.
+    /// Creates an empty set that holds `len` fingerprints without growing.
     pub(crate) fn with_room_for(len: usize) -> Visited {
-        let room = len.max(ROOM_MIN);
-        Visited { places: vec![0; places_for(room)], len: 0, room, recent: vec![0; RECENT].into() }
+        let capacity = len.max(CAPACITY_MIN);
+        Visited { slots: vec![0; slots_for(capacity)], len: 0, capacity, recent: vec![0; RECENT].into() }
     }
 
-    /// How many there are.
+    /// The number of fingerprints.
     pub(crate) fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether a fingerprint is among them.
+    /// Whether the set contains `fingerprint`.
     pub(crate) fn contains(&self, fingerprint: u64) -> bool {
-        find(&self.places, fingerprint.max(1)).is_ok()
+        find(&self.slots, fingerprint.max(1)).is_ok()
     }
 
-    /// Each of them.
+    /// All fingerprints.
     pub(crate) fn iter(&self) -> impl Iterator<Item = u64> {
-        self.places.iter().copied().filter(|word| *word != 0)
+        self.slots.iter().copied().filter(|word| *word != 0)
     }
 
-    /// Whether a fingerprint may be a new one. Its place is then on its way from memory, and whoever does something else before
-    /// he inserts it does not wait.
+    /// Returns `false` if `fingerprint` was inserted recently. Otherwise it may be new, and its slot is prefetched so
+    /// that a later [`insert`](Visited::insert) does not stall.
     #[inline]
     pub(crate) fn ask(&self, fingerprint: u64) -> bool {
         let word = fingerprint.max(1);
-        let may_be_new = self.recent[among_recent(word)] != word;
+        let may_be_new = self.recent[recent_slot(word)] != word;
         if may_be_new {
-            prefetch_index(&self.places, nearest(&self.places, word));
+            prefetch_index(&self.slots, home_slot(&self.slots, word));
         }
         may_be_new
     }
 
-    /// Adds a fingerprint. Returns whether it is a new one.
+    /// Adds a fingerprint. Returns whether it is new.
     #[inline]
     pub(crate) fn insert(&mut self, fingerprint: u64) -> bool {
         let word = fingerprint.max(1);
-        self.recent[among_recent(word)] = word;
-        if !place(&mut self.places, word) {
+        self.recent[recent_slot(word)] = word;
+        if !store(&mut self.slots, word) {
             return false;
         }
         self.len += 1;
-        if self.len > self.room {
+        if self.len > self.capacity {
             self.grow();
         }
         true
@@ -78,47 +78,49 @@ impl Visited {
 
     #[cold]
     fn grow(&mut self) {
-        self.room *= 2;
-        let mut places = vec![0; places_for(self.room)];
-        self.iter().for_each(|word| _ = place(&mut places, word));
-        self.places = places;
+        self.capacity *= 2;
+        let mut slots = vec![0; slots_for(self.capacity)];
+        for word in self.iter() {
+            store(&mut slots, word);
+        }
+        self.slots = slots;
     }
 }
 
 #[inline]
 #[allow(clippy::cast_possible_truncation)] // only its low bits are used
-fn among_recent(word: u64) -> usize {
+fn recent_slot(word: u64) -> usize {
     word as usize % RECENT
 }
 
-/// Two of three are taken at most.
-fn places_for(room: usize) -> usize {
-    room + room / 2
+/// The number of slots for a capacity, at a load factor of two thirds.
+fn slots_for(capacity: usize) -> usize {
+    capacity + capacity / 2
 }
 
-/// The first place where a word may be.
-#[allow(clippy::cast_possible_truncation)] // it is below the number of places
-fn nearest(places: &[u64], word: u64) -> usize {
-    ((u128::from(word) * places.len() as u128) >> 64) as usize
+/// The slot at which the probe for `word` starts.
+#[allow(clippy::cast_possible_truncation)] // it is below the number of slots
+fn home_slot(slots: &[u64], word: u64) -> usize {
+    ((u128::from(word) * slots.len() as u128) >> 64) as usize
 }
 
-/// Where a word is, or else where it belongs: its place, or the first free one after that.
-fn find(places: &[u64], word: u64) -> Result<usize, usize> {
-    let mut at = nearest(places, word);
+/// Probes linearly. Returns the slot that holds `word`, or else the free slot where it belongs.
+fn find(slots: &[u64], word: u64) -> Result<usize, usize> {
+    let mut at = home_slot(slots, word);
     loop {
-        match places[at] {
+        match slots[at] {
             0 => return Err(at),
             other if other == word => return Ok(at),
-            _ => at = if at + 1 == places.len() { 0 } else { at + 1 },
+            _ => at = if at + 1 == slots.len() { 0 } else { at + 1 },
         }
     }
 }
 
-/// Puts a word where it belongs. Returns false if it is there.
-fn place(places: &mut [u64], word: u64) -> bool {
-    let free = find(places, word).err();
-    free.into_iter().for_each(|at| places[at] = word);
-    free.is_some()
+/// Stores `word` in its slot. Returns `false` if it was already there.
+fn store(slots: &mut [u64], word: u64) -> bool {
+    let Err(free) = find(slots, word) else { return false };
+    slots[free] = word;
+    true
 }
 
 #[cfg(test)]
@@ -129,10 +131,10 @@ mod tests {
 
     use super::*;
 
-    /// Some are met again, some are neighbours, and some want the last place, after which comes the first.
+    /// The fingerprints include duplicates, neighbours, and values for the last slot, whose probes wrap around.
     fn fingerprints() -> impl Strategy<Value = Vec<u64>> {
         let one = prop_oneof![1_u64..50, any::<u64>(), u64::MAX - 50..=u64::MAX];
-        prop::collection::vec(one, 0..3 * ROOM_MIN)
+        prop::collection::vec(one, 0..3 * CAPACITY_MIN)
     }
 
     proptest! {
@@ -153,12 +155,12 @@ mod tests {
     }
 
     #[test]
-    fn what_there_is_room_for_makes_nothing_grow() {
-        let mut visited = Visited::with_room_for(2 * ROOM_MIN);
-        let places = visited.places.len();
-        for number in 1..=2 * ROOM_MIN as u64 {
+    fn a_set_within_its_capacity_does_not_grow() {
+        let mut visited = Visited::with_room_for(2 * CAPACITY_MIN);
+        let slots = visited.slots.len();
+        for number in 1..=2 * CAPACITY_MIN as u64 {
             assert!(visited.insert(number.wrapping_mul(0x9e37_79b9_7f4a_7c15)));
         }
-        assert_eq!(visited.places.len(), places);
+        assert_eq!(visited.slots.len(), slots);
     }
 }

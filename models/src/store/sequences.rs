@@ -31,18 +31,19 @@ use crate::properties::reference::ReferenceStore;
 use crate::support::cache::Remembered;
 use crate::support::guard::guarded;
 
-/// A session that two entries do not name is over with the next.
+/// A session survives two entries that do not use it, and expires with the third.
 const TTL_ENTRIES: u64 = 2;
-/// The session of all tagged commands: the last one that the beginning opens. The other is over while this one is in use.
+/// The session of all tagged commands, which the setup opens last. The other session expires while this one is in use.
 const CLIENT: ClientId = ClientId(5);
 const OTHER: ClientId = ClientId(4);
 const LEASE: LeaseId = LeaseId(7);
 
-/// Keys whose ends differ: the last of as many bytes as a short key has, behind more than are compared at once.
+/// The keys have the maximum length of an inline key, and differ only in their last byte. Their common prefix is longer
+/// than the eight bytes that the tree compares at once.
 const A: &str = "one of all the keys: a";
 const B: &str = "one of all the keys: b";
 const C: &str = "one of all the keys: c";
-/// No sequence has it.
+/// No command stores this key.
 const D: &str = "one of all the keys: d";
 
 fn put(key: &str, value: &str) -> Put {
@@ -66,45 +67,66 @@ fn before_c() -> KeyRange {
     KeyRange::Between(A.into(), C.into())
 }
 
-/// What every sequence begins with. No two numbers that are counted of [`A`] are equal.
-fn beginning() -> Vec<Op> {
+/// The commands before every sequence. They give [`A`] a different version, create revision and mod revision.
+fn setup() -> Vec<Op> {
     let leased = Put { lease: LEASE, ..put(B, "2") };
     vec![Op::Put(put(A, "1")), Op::Put(put(A, "2")), Op::Put(leased), Op::OpenSession, Op::OpenSession]
 }
 
-/// What sequences are made of.
+/// The alphabet of the sequences.
 fn commands() -> Vec<Command> {
-    let keeps_value = Put { ignore_value: true, prev_kv: true, ..put(C, "") };
+    let untagged = [writes(), transactions(), sessions_and_metadata(), malformed().into()];
+    untagged.into_iter().flatten().map(Command::new).chain(tagged_commands()).collect()
+}
+
+/// A put of [`C`] that keeps its value. It is refused while that key is missing.
+fn keeps_value() -> Put {
+    Put { ignore_value: true, prev_kv: true, ..put(C, "") }
+}
+
+/// A compare that holds while [`C`] is missing.
+fn is_missing() -> Compare {
+    Compare { keys: one(C), target: Target::Version(0), relation: Relation::Equal }
+}
+
+/// A no-op, and single puts and deletes.
+fn writes() -> Vec<Op> {
     let keeps_lease = Put { ignore_lease: true, prev_kv: true, ..put(B, "3") };
-    let is_missing = Compare { keys: one(C), target: Target::Version(0), relation: Relation::Equal };
-    // Its compare does not see the put before it, and its read does.
+    vec![
+        Op::NoOp,
+        Op::Put(Put { lease: LEASE, ..put(A, "1") }),
+        Op::Put(put(B, "1")),
+        Op::Put(put(C, "2")),
+        Op::Put(keeps_value()),
+        Op::Put(keeps_lease.clone()),
+        Op::Put(Put { prev_kv: false, ..keeps_lease }),
+        Op::Del(delete(before_c())),
+        Op::Del(Delete::new(KeyRange::From(B.into()))),
+        // An empty range: its end precedes its start.
+        Op::Del(Delete::new(KeyRange::Between(B.into(), A.into()))),
+    ]
+}
+
+/// Transactions whose operations affect each other.
+fn transactions() -> Vec<Op> {
+    // The nested compare does not see the put before it, but the nested read does.
     let inner = Txn {
-        compares: vec![is_missing.clone()],
+        compares: vec![is_missing()],
         then: vec![SimpleOp::Range(Range::new(KeyRange::all())), SimpleOp::Delete(delete(one(B)))],
         otherwise: vec![SimpleOp::Put(Put { prev_kv: true, ..put(A, "5") })],
     };
     let steps = vec![TxnOp::Simple(SimpleOp::Put(put(C, "4"))), TxnOp::Txn(inner)];
     let refused_late =
-        vec![TxnOp::Simple(SimpleOp::Put(put(A, "6"))), TxnOp::Simple(SimpleOp::Put(keeps_value.clone()))];
+        vec![TxnOp::Simple(SimpleOp::Put(put(A, "6"))), TxnOp::Simple(SimpleOp::Put(keeps_value()))];
     let always = |then| Op::Txn(Txn { compares: Vec::new(), then, otherwise: Vec::new() });
-    let plain = [
-        Op::NoOp,
-        Op::Put(Put { lease: LEASE, ..put(A, "1") }),
-        Op::Put(put(B, "1")),
-        Op::Put(put(C, "2")),
-        Op::Put(keeps_value.clone()),
-        Op::Put(keeps_lease.clone()),
-        Op::Put(Put { prev_kv: false, ..keeps_lease }),
-        Op::Del(delete(before_c())),
-        Op::Del(Delete::new(KeyRange::From(B.into()))),
-        // Nothing is there: it ends before it begins.
-        Op::Del(Delete::new(KeyRange::Between(B.into(), A.into()))),
-        // A range without an end may hold what is put after it: that key is a new one.
+
+    vec![
+        // A put may follow an open-ended delete that covers its key. It then creates the key anew.
         always(vec![
             TxnOp::Simple(SimpleOp::Delete(Delete::new(KeyRange::From(A.into())))),
             TxnOp::Simple(SimpleOp::Put(put(A, "8"))),
         ]),
-        // The last delete takes in what the put has made anew, and not what was there before.
+        // The second delete returns the key that the put created, not the one from before the transaction.
         always(vec![
             TxnOp::Simple(SimpleOp::Delete(Delete::new(KeyRange::From(A.into())))),
             TxnOp::Simple(SimpleOp::Put(put(A, "8"))),
@@ -112,63 +134,72 @@ fn commands() -> Vec<Command> {
         ]),
         always(steps),
         always(refused_late),
-        // It reads what it has just changed, beside what it has not.
+        // A read sees the transaction's own changes together with the unchanged keys.
         always(vec![
             TxnOp::Simple(SimpleOp::Delete(delete(one(A)))),
             TxnOp::Simple(SimpleOp::Put(put(B, "0"))),
             TxnOp::Simple(SimpleOp::Range(Range::new(KeyRange::all()))),
         ]),
+    ]
+}
+
+/// Commands that change sessions or member metadata.
+fn sessions_and_metadata() -> Vec<Op> {
+    vec![
         Op::OpenSession,
         Op::CloseSession { client: CLIENT },
-        // Either is out of date after the other.
+        // Each of the first two updates is stale once the other has been applied.
         note(0, None, "here"),
         note(0, Some("here"), "there"),
         note(1, None, "elsewhere"),
-    ];
-    let is_there = Compare { relation: Relation::Greater, ..is_missing };
+    ]
+}
+
+/// The requests of the session [`CLIENT`]. A sequence that repeats one of them retries it.
+fn tagged_commands() -> [Command; 9] {
+    let is_there = Compare { relation: Relation::Greater, ..is_missing() };
     let late = vec![TxnOp::Simple(SimpleOp::Put(put(B, "9")))];
-    // Of the two that it compares the first is there more often.
+    // The first of the two compared keys exists more often, so the second compare often decides.
     let compares = vec![Compare { keys: one(B), ..is_there.clone() }, is_there];
     let unless_missing = Op::Txn(Txn { compares, then: late, otherwise: Vec::new() });
     let tagged = [
-        (1, Op::Put(keeps_value)),
+        (1, Op::Put(keeps_value())),
         (2, Op::Put(Put { prev_kv: true, ..put(A, "7") })),
-        // It writes nothing where it is told too early, and must not do so later.
+        // If its compares fail, a retry must not write either, even if they would hold by then.
         (3, unless_missing),
         (4, Op::CloseSession { client: CLIENT }),
-        // Somebody else may put the key anew before it comes again.
+        // Another command may put the key again before the retry, which must not delete it.
         (5, Op::Del(delete(one(A)))),
         (6, Op::CloseSession { client: OTHER }),
         (7, Op::NoOp),
-        // Two sessions are used by one entry, and over at once.
+        // One entry uses two sessions, so both expire at the same index.
         (8, Op::OpenSession),
-        // It asks for nothing that was there. Told again it is answered from memory, and its session is in use.
+        // This put asks for no previous value. Its retry gets the stored response and keeps the session alive.
         (9, Op::Put(put(C, "0"))),
     ];
-    let tagged = tagged.map(|(sequence, op)| Command::tagged(CLIENT, sequence, op));
-    plain.into_iter().chain(malformed()).map(Command::new).chain(tagged).collect()
+    tagged.map(|(sequence, op)| Command::tagged(CLIENT, sequence, op))
 }
 
-/// What is refused whatever there is, and a transaction that almost is.
+/// Commands that are refused whatever the store holds, and one transaction that is just within the limit.
 fn malformed() -> [Op; 11] {
     let with_value = Put { ignore_value: true, ..put(A, "1") };
     let with_lease = Put { ignore_lease: true, lease: LEASE, ..put(A, "1") };
     let never = Compare { keys: one(A), target: Target::Version(0), relation: Relation::Less };
     let txn = |then| Txn { compares: Vec::new(), then, otherwise: Vec::new() };
-    // Its steps are not carried out, and are looked at still.
+    // A branch is validated even if it is not taken.
     let not_taken = |then| Op::Txn(Txn { compares: vec![never.clone()], ..txn(then) });
     let with_nested = |compares| {
         let inner = Txn { compares: vec![never.clone(); compares], then: Vec::new(), otherwise: Vec::new() };
         Op::Txn(txn(vec![TxnOp::Txn(inner)]))
     };
     let twice = vec![TxnOp::Simple(SimpleOp::Put(put(A, "1"))); 2];
-    // It puts a key that the first delete takes in, and the second does not.
+    // The put's key is covered by the first delete but not by the second.
     let deleted = [KeyRange::Between(B.into(), D.into()), before_c()];
     let then_put = |deleted: &[KeyRange], key| {
         let deletes = deleted.iter().map(|keys| TxnOp::Simple(SimpleOp::Delete(Delete::new(keys.clone()))));
         Op::Txn(txn(deletes.chain([TxnOp::Simple(SimpleOp::Put(put(key, "1")))]).collect()))
     };
-    // The last one begins before two that are apart, and ends behind them.
+    // The last delete encloses two disjoint ones.
     let apart = [KeyRange::Between(A.into(), B.into()), KeyRange::Between(C.into(), D.into())];
     let around = KeyRange::Between("a".into(), "z".into());
     let apart = [&apart[..], std::slice::from_ref(&around)].concat();
@@ -181,7 +212,7 @@ fn malformed() -> [Op; 11] {
         then_put(&apart, D),
         then_put(&[around, KeyRange::Between(A.into(), B.into())], D),
         then_put(&[one(A)], A),
-        // Either list of a nested transaction counts.
+        // Both branches of a nested transaction are validated.
         not_taken(vec![
             TxnOp::Simple(SimpleOp::Put(put(B, "1"))),
             TxnOp::Txn(Txn {
@@ -195,8 +226,8 @@ fn malformed() -> [Op; 11] {
     ]
 }
 
-/// Everything that can be asked without a change, in one transaction.
-fn questions() -> Command {
+/// One read-only transaction with every kind of compare and every read option.
+fn queries() -> Command {
     let targets = [
         Target::Value("2".into()),
         Target::Version(2),
@@ -227,29 +258,29 @@ fn questions() -> Command {
     Command::new(Op::Txn(Txn { compares: Vec::new(), then: asked, otherwise: Vec::new() }))
 }
 
-/// A store, what it should be, and how it is not.
+/// A state of the model: the store, the reference model, and their first difference.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Told<R: Rules = Shipped> {
     store: Store<BTreeEngine, R>,
-    meaning: ReferenceStore,
+    reference: ReferenceStore,
     wrong: Option<String>,
 }
 
-/// An entry of the log.
+/// A log entry.
 #[derive(Debug)]
-struct Line {
+struct LogEntry {
     command: Command,
-    /// In which the command is told; nothing if the entry is for consensus, and means to the store what [`Op::NoOp`] does.
+    /// The encoded command, or `None` for an entry of Raft itself, which the store treats like [`Op::NoOp`].
     bytes: Option<Bytes>,
 }
 
-impl Line {
-    fn new(command: Command) -> Line {
-        Line { bytes: Some(Bytes::from(to_bytes(&command))), command }
+impl LogEntry {
+    fn new(command: Command) -> LogEntry {
+        LogEntry { bytes: Some(Bytes::from(to_bytes(&command))), command }
     }
 
-    fn passed_over() -> Line {
-        Line { command: Command::new(Op::NoOp), bytes: None }
+    fn without_command() -> LogEntry {
+        LogEntry { command: Command::new(Op::NoOp), bytes: None }
     }
 }
 
@@ -259,50 +290,54 @@ where
 {
     fn begin() -> Told<R> {
         let store = Store::open(BTreeEngine::new(TTL_ENTRIES));
-        let mut told = Told { store, meaning: ReferenceStore::new(TTL_ENTRIES), wrong: None };
-        for op in beginning() {
-            told.wrong = told.wrong.take().or(told.tell(&Line::new(Command::new(op))).err());
+        let mut state = Told { store, reference: ReferenceStore::new(TTL_ENTRIES), wrong: None };
+        for op in setup() {
+            let verdict = state.apply(&LogEntry::new(Command::new(op)));
+            state.wrong = state.wrong.take().or(verdict.err());
         }
-        told
+        state
     }
 
-    /// Tells the next command.
+    /// Applies the next entry to the store and to the reference model.
     ///
     /// # Errors
-    /// The store does not answer what that means.
-    fn tell(&mut self, Line { command, bytes }: &Line) -> Result<(), String> {
+    /// The store fails, or the two responses differ.
+    fn apply(&mut self, LogEntry { command, bytes }: &LogEntry) -> Result<(), String> {
         let at = EntryId::new(Term(1), self.store.applied().index.next());
         let answer = match bytes {
             Some(bytes) => StateMachine::apply(&mut self.store, at, bytes).map(Some),
             None => StateMachine::skip(&mut self.store, at).map(|()| None),
         };
         let answer = answer.map_err(|fault| fault.to_string())?;
-        let meant = self.meaning.apply(at.index.0, command);
-        let Some(answer) = answer.filter(|answer| *answer != meant) else { return Ok(()) };
+        let expected = self.reference.apply(at.index.0, command);
+        let Some(answer) = answer.filter(|answer| *answer != expected) else { return Ok(()) };
         Err(format!(
-            "{command:?} at {} returns {answer:?}, but the reference model returns {meant:?}",
+            "{command:?} at {} returns {answer:?}, but the reference model returns {expected:?}",
             at.index
         ))
     }
 
-    /// Tells the next command, asks what has become of it, and restores the store from its snapshot: an empty one, and one that
-    /// lacks only this command.
-    fn check(&mut self, line: &Line, sequences: &Sequences) -> Result<(), String> {
+    /// Applies the next entry, and compares the queries, member metadata and sessions with the reference model. Then
+    /// restores the snapshot into an empty store, and into one that lacks only this entry.
+    fn check(&mut self, entry: &LogEntry, sequences: &Sequences) -> Result<(), String> {
         let behind = self.store.clone();
-        self.tell(line)?;
-        sequences.answered.of(self, || self.clone().tell(&sequences.questions))?;
-        let noted = self.store.members();
-        if !noted.iter().eq(self.meaning.notes().iter().map(|(member, note)| (*member, note))) {
+        self.apply(entry)?;
+        sequences.answered.of(self, || self.clone().apply(&sequences.queries))?;
+
+        let metadata = self.store.members();
+        if !metadata.iter().eq(self.reference.notes().iter().map(|(member, note)| (*member, note))) {
             return Err(format!(
-                "the member metadata is {noted:?}, but the reference model has {:?}",
-                self.meaning.notes()
+                "the member metadata is {metadata:?}, but the reference model has {:?}",
+                self.reference.notes()
             ));
         }
+
         let sessions = self.store.sessions().len();
-        let (_, meant) = self.meaning.len();
-        if sessions != meant {
-            return Err(format!("the store has {sessions} sessions, but the reference model has {meant}"));
+        let (_, expected) = self.reference.len();
+        if sessions != expected {
+            return Err(format!("the store has {sessions} sessions, but the reference model has {expected}"));
         }
+
         let bytes = StateMachine::snapshot(&self.store).map_err(|fault| fault.to_string())?;
         for mut restored in [Store::default(), behind] {
             StateMachine::restore(&mut restored, &bytes).map_err(|fault| fault.to_string())?;
@@ -314,47 +349,47 @@ where
     }
 }
 
-/// All sequences of so many commands.
+/// The model of all command sequences up to a given length.
 #[derive(Debug)]
 pub struct Sequences {
     length: u64,
-    commands: Vec<Line>,
-    questions: Line,
-    /// Whether a store answers them as it should. Many sequences lead to one store.
+    commands: Vec<LogEntry>,
+    queries: LogEntry,
+    /// Caches the verdict of the queries, because many sequences lead to the same store.
     answered: Remembered<Result<(), String>>,
     counters: Counters,
 }
 
 impl Sequences {
-    /// Sequences of up to `length` commands after the beginning.
+    /// Creates the model for sequences of up to `length` commands after the setup.
     #[must_use]
     pub fn new(length: u8) -> Sequences {
-        let mut commands: Vec<Line> = commands().into_iter().map(Line::new).collect();
-        commands.push(Line::passed_over());
-        let questions = Line::new(questions());
+        let mut commands: Vec<LogEntry> = commands().into_iter().map(LogEntry::new).collect();
+        commands.push(LogEntry::without_command());
+        let queries = LogEntry::new(queries());
         let answered = Remembered::everything();
-        Sequences { length: u64::from(length), commands, questions, answered, counters: Counters::default() }
+        Sequences { length: u64::from(length), commands, queries, answered, counters: Counters::default() }
     }
 }
 
 impl Model for Sequences {
     type State = Told;
-    /// The position of the command in the list.
+    /// The index of the command in the alphabet.
     type Action = usize;
 
     fn init_states(&self) -> Vec<Told> {
         vec![Told::begin()]
     }
 
-    fn actions(&self, told: &Told, actions: &mut Vec<usize>) {
-        let is_over = told.store.applied().index.0 >= beginning().len() as u64 + self.length;
-        if self.counters.expand() && !is_over && told.wrong.is_none() {
+    fn actions(&self, state: &Told, actions: &mut Vec<usize>) {
+        let is_over = state.store.applied().index.0 >= setup().len() as u64 + self.length;
+        if self.counters.expand() && !is_over && state.wrong.is_none() {
             actions.extend(0..self.commands.len());
         }
     }
 
-    fn next_state(&self, told: &Told, action: usize) -> Option<Told> {
-        let mut next = told.clone();
+    fn next_state(&self, state: &Told, action: usize) -> Option<Told> {
+        let mut next = state.clone();
         let verdict = guarded(|| next.check(&self.commands[action], self));
         next.wrong = verdict.and_then(|verdict| verdict).err();
         self.counters.count(0);
@@ -362,15 +397,15 @@ impl Model for Sequences {
     }
 
     fn format_action(&self, action: &usize) -> String {
-        let Line { command, bytes } = &self.commands[*action];
+        let LogEntry { command, bytes } = &self.commands[*action];
         if bytes.is_some() { format!("{command:?}") } else { "an entry without a store command".to_owned() }
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always("commands_do_what_they_mean", |_, told: &Told| told.wrong.is_none()),
-            Property::sometimes("all_keys_are_gone", |_, told: &Told| told.meaning.len().0 == 0),
-            Property::sometimes("all_sessions_are_over", |_, told: &Told| told.meaning.len().1 == 0),
+            Property::always("commands_do_what_they_mean", |_, state: &Told| state.wrong.is_none()),
+            Property::sometimes("all_keys_are_gone", |_, state: &Told| state.reference.len().0 == 0),
+            Property::sometimes("all_sessions_are_over", |_, state: &Told| state.reference.len().1 == 0),
         ]
     }
 }
@@ -382,8 +417,8 @@ impl Explored for Sequences {
         &self.counters
     }
 
-    fn wrong(&self, told: &Told) -> Option<String> {
-        told.wrong.clone()
+    fn wrong(&self, state: &Told) -> Option<String> {
+        state.wrong.clone()
     }
 }
 
@@ -392,21 +427,21 @@ mod tests {
     use super::*;
     use crate::bugs::{Bug, Injected, with_bug};
 
-    /// Whether some sequence of up to `length` more commands shows that the store is wrong.
-    fn finds_violation(told: &Told<Injected>, sequences: &Sequences, length: u8) -> bool {
-        told.wrong.is_some()
+    /// Whether some sequence of up to `length` more commands makes the store differ from the reference model.
+    fn finds_violation(state: &Told<Injected>, sequences: &Sequences, length: u8) -> bool {
+        state.wrong.is_some()
             || (length > 0
-                && sequences.commands.iter().any(|line| {
-                    let mut next = told.clone();
-                    next.wrong = next.check(line, sequences).err();
+                && sequences.commands.iter().any(|entry| {
+                    let mut next = state.clone();
+                    next.wrong = next.check(entry, sequences).err();
                     finds_violation(&next, sequences, length - 1)
                 }))
     }
 
     #[test]
     fn sequences_of_two_commands_detect_wrong_stores() {
-        let convicted = |bug| with_bug(bug, || finds_violation(&Told::begin(), &Sequences::new(2), 2));
-        assert!(!convicted(None));
+        let is_detected = |bug| with_bug(bug, || finds_violation(&Told::begin(), &Sequences::new(2), 2));
+        assert!(!is_detected(None));
         let bugs = [
             Bug::RetriesApplied,
             Bug::OldRequestsApplied,
@@ -416,7 +451,7 @@ mod tests {
             Bug::ComparesSeeSteps,
         ];
         for bug in bugs {
-            assert!(convicted(Some(bug)), "{bug}");
+            assert!(is_detected(Some(bug)), "{bug}");
         }
     }
 }

@@ -23,89 +23,91 @@ use stateright::{Model, Property};
 use crate::checker::exhaust::{Counters, Explored};
 use crate::support::guard::guarded;
 
-/// How many keys a node holds.
+/// The capacity of a node, in keys.
 const FULL: u16 = 64;
 
-/// What is done to a key. Keys are numbered in their order.
+/// A change to one key. Keys are numbered in ascending order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Change {
-    /// It gets a value.
+    /// Inserts the key or replaces its value.
     Put(u16),
-    /// It is removed, if it is there.
+    /// Removes the key, if it exists.
     Remove(u16),
 }
 
-/// How a tree begins: with even numbers, so that there is room for another key before and after each.
+/// The shape of an initial tree. Its keys have even numbers, so that a new key fits between any two.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Beginning {
-    /// One node, and it is full.
+enum Shape {
+    /// A single full node.
     Full,
-    /// Two nodes that join as soon as the first has one key less.
+    /// Two nodes that merge as soon as the first loses a key.
     Sparse,
-    /// A root with as many nodes below it as it can hold, of which the first is full.
+    /// A full root, whose first child is full too.
     Wide,
 }
 
-impl Beginning {
-    const ALL: [Beginning; 3] = [Beginning::Full, Beginning::Sparse, Beginning::Wide];
+impl Shape {
+    const ALL: [Shape; 3] = [Shape::Full, Shape::Sparse, Shape::Wide];
 
-    /// What makes it.
+    /// The changes that build this tree.
     fn changes(self) -> Vec<Change> {
         let put = |position| Change::Put(2 * position);
         let remove = |position| Change::Remove(2 * position);
         match self {
-            Beginning::Full => (0..FULL).map(put).collect(),
-            Beginning::Sparse => {
+            Shape::Full => (0..FULL).map(put).collect(),
+            Shape::Sparse => {
                 let first = FULL / 4 + 1..FULL;
                 let second = FULL..FULL + FULL / 4;
                 (0..2 * FULL).map(put).chain(first.chain(second).map(remove)).collect()
             }
-            // Keys that arrive in falling order halve the first node again and again.
-            Beginning::Wide => (0..FULL / 2 * (FULL + 1)).rev().map(put).collect(),
+            // Inserting keys in descending order splits the first node repeatedly.
+            Shape::Wide => (0..FULL / 2 * (FULL + 1)).rev().map(put).collect(),
         }
     }
 
-    /// Where its nodes begin, where the middle of a full one is, and where the keys end.
+    /// The keys at which nodes begin, at which a full node splits, and at which the tree ends.
     fn edges(self) -> &'static [u16] {
         match self {
-            Beginning::Full => &[0, FULL, 2 * FULL],
-            Beginning::Sparse => &[0, FULL / 2 + 2, 2 * FULL + FULL / 2, 4 * FULL],
-            Beginning::Wide => &[0, FULL, 2 * FULL, 3 * FULL, (FULL / 2 + 1) * FULL, (FULL + 1) * FULL],
+            Shape::Full => &[0, FULL, 2 * FULL],
+            Shape::Sparse => &[0, FULL / 2 + 2, 2 * FULL + FULL / 2, 4 * FULL],
+            Shape::Wide => &[0, FULL, 2 * FULL, 3 * FULL, (FULL / 2 + 1) * FULL, (FULL + 1) * FULL],
         }
     }
 
-    /// The keys that are changed then.
+    /// The keys that the model changes: those near an edge, and [`APART`].
     fn keys(self) -> impl Iterator<Item = u16> {
         self.edges().iter().flat_map(|edge| edge.saturating_sub(2)..edge + 2).chain([APART])
     }
 }
 
-/// A tree, what it should hold, and how it does not.
+/// A state of the model: the tree, its expected contents, and their first difference.
 #[derive(Clone, Debug)]
 pub struct Grown {
-    beginning: Beginning,
+    shape: Shape,
     changes: Vec<Change>,
     tree: Tree<u16>,
-    meant: BTreeMap<Key, u16>,
+    expected: BTreeMap<Key, u16>,
     wrong: Option<String>,
 }
 
 impl PartialEq for Grown {
     fn eq(&self, other: &Grown) -> bool {
-        (self.beginning, &self.changes) == (other.beginning, &other.changes)
+        (self.shape, &self.changes) == (other.shape, &other.changes)
     }
 }
 
 impl Hash for Grown {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        (self.beginning, &self.changes).hash(state);
+        (self.shape, &self.changes).hash(state);
     }
 }
 
-/// The number of the last key. With others it shares eight bytes less than they do: as many as are compared at once.
+/// The number of the last key. It shortens the common prefix of the keys by at least the eight bytes that the tree
+/// compares at once.
 const APART: u16 = u16::MAX;
 
-/// The key of a number. Those of the first node are in two folders, whose names differ behind more than is compared at once.
+/// The key with this number. The keys of the first node have two prefixes, which differ only after the first eight
+/// bytes.
 fn key(number: u16) -> Key {
     if number == APART {
         return Key::from("folders");
@@ -115,46 +117,46 @@ fn key(number: u16) -> Key {
 }
 
 impl Grown {
-    fn begin(beginning: Beginning) -> Grown {
+    fn begin(shape: Shape) -> Grown {
         let tree = Tree::new();
-        let meant = BTreeMap::new();
-        let mut grown = Grown { beginning, changes: Vec::new(), tree, meant, wrong: None };
-        let made = guarded(|| {
-            let changes = beginning.changes().into_iter();
-            changes.enumerate().try_for_each(|(at, change)| grown.carry_out(change, at as u16))?;
-            grown.check(&key(FULL))
+        let expected = BTreeMap::new();
+        let mut state = Grown { shape, changes: Vec::new(), tree, expected, wrong: None };
+        let verdict = guarded(|| {
+            let changes = shape.changes().into_iter();
+            changes.enumerate().try_for_each(|(at, change)| state.apply(change, at as u16))?;
+            state.check(&key(FULL))
         });
-        grown.wrong = made.and_then(|made| made).err();
-        grown
+        state.wrong = verdict.and_then(|verdict| verdict).err();
+        state
     }
 
     fn change(&mut self, change: Change) {
         let value = u16::MAX - self.changes.len() as u16;
-        let judged = guarded(|| {
-            self.carry_out(change, value)?;
+        let verdict = guarded(|| {
+            self.apply(change, value)?;
             let (Change::Put(number) | Change::Remove(number)) = change;
             self.check(&key(number))
         });
-        self.wrong = judged.and_then(|judged| judged).err();
+        self.wrong = verdict.and_then(|verdict| verdict).err();
         self.changes.push(change);
     }
 
-    /// Changes a key.
+    /// Applies a change to the tree and to the expected contents.
     ///
     /// # Errors
-    /// What was removed is not what was there.
-    fn carry_out(&mut self, change: Change, value: u16) -> Result<(), String> {
+    /// A removal returned the wrong value.
+    fn apply(&mut self, change: Change, value: u16) -> Result<(), String> {
         match change {
             Change::Put(number) => {
                 self.tree.insert(key(number), value);
-                self.meant.insert(key(number), value);
+                self.expected.insert(key(number), value);
             }
             Change::Remove(number) => {
                 let removed = self.tree.remove(&key(number));
-                let meant = self.meant.remove(&key(number));
-                if removed != meant {
+                let expected = self.expected.remove(&key(number));
+                if removed != expected {
                     return Err(format!(
-                        "the removal returned {removed:?}, but the stored value was {meant:?}"
+                        "the removal returned {removed:?}, but the stored value was {expected:?}"
                     ));
                 }
             }
@@ -162,16 +164,17 @@ impl Grown {
         Ok(())
     }
 
-    /// Whether the tree holds what it should, seen from a key too.
+    /// Checks the tree's invariants, every key's value, and the ranges that start or end at `here`.
     fn check(&self, here: &[u8]) -> Result<(), String> {
         self.tree.check();
-        if let Some((key, value)) = self.meant.iter().find(|(key, value)| self.tree.get(key) != Some(*value))
+        if let Some((key, value)) =
+            self.expected.iter().find(|(key, value)| self.tree.get(key) != Some(*value))
         {
             return Err(format!("{key:?} does not have the value {value}"));
         }
         for side in [Bound::Included(here), Bound::Excluded(here)] {
             for keys in [(side, Bound::Unbounded), (Bound::Unbounded, side)] {
-                if !self.tree.range(keys).eq(self.meant.range::<[u8], _>(keys)) {
+                if !self.tree.range(keys).eq(self.expected.range::<[u8], _>(keys)) {
                     return Err(format!("the range {keys:?} has the wrong contents"));
                 }
             }
@@ -180,7 +183,7 @@ impl Grown {
     }
 }
 
-/// All trees that so many changes make of the beginnings.
+/// The model of all short sequences of changes to the initial trees.
 #[derive(Debug)]
 pub struct Trees {
     changes: usize,
@@ -188,7 +191,7 @@ pub struct Trees {
 }
 
 impl Trees {
-    /// Trees of up to `changes` changes after the beginning.
+    /// Creates the model for up to `changes` changes to each initial tree.
     #[must_use]
     pub fn new(changes: u8) -> Trees {
         Trees { changes: usize::from(changes), counters: Counters::default() }
@@ -200,24 +203,24 @@ impl Model for Trees {
     type Action = Change;
 
     fn init_states(&self) -> Vec<Grown> {
-        Beginning::ALL.map(Grown::begin).into()
+        Shape::ALL.map(Grown::begin).into()
     }
 
-    fn actions(&self, grown: &Grown, actions: &mut Vec<Change>) {
-        if self.counters.expand() && grown.changes.len() < self.changes && grown.wrong.is_none() {
-            actions.extend(grown.beginning.keys().flat_map(|key| [Change::Put(key), Change::Remove(key)]));
+    fn actions(&self, state: &Grown, actions: &mut Vec<Change>) {
+        if self.counters.expand() && state.changes.len() < self.changes && state.wrong.is_none() {
+            actions.extend(state.shape.keys().flat_map(|key| [Change::Put(key), Change::Remove(key)]));
         }
     }
 
-    fn next_state(&self, grown: &Grown, change: Change) -> Option<Grown> {
-        let mut next = grown.clone();
+    fn next_state(&self, state: &Grown, change: Change) -> Option<Grown> {
+        let mut next = state.clone();
         next.change(change);
         self.counters.count(usize::from(matches!(change, Change::Remove(_))));
         Some(next)
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        vec![Property::always("trees_hold_what_they_should", |_, grown: &Grown| grown.wrong.is_none())]
+        vec![Property::always("trees_hold_what_they_should", |_, state: &Grown| state.wrong.is_none())]
     }
 }
 
@@ -228,7 +231,7 @@ impl Explored for Trees {
         &self.counters
     }
 
-    fn wrong(&self, grown: &Grown) -> Option<String> {
-        grown.wrong.clone()
+    fn wrong(&self, state: &Grown) -> Option<String> {
+        state.wrong.clone()
     }
 }

@@ -11,7 +11,7 @@ use std::sync::{Mutex, MutexGuard};
 
 use crate::support::interned::{Map, content_hash};
 
-/// Results by the hashes of their arguments. By default nothing is kept.
+/// A cache of results, keyed by the hash of their arguments. The default value caches nothing.
 #[derive(Debug)]
 pub(crate) struct Remembered<V>(Option<Mutex<Map<u64, V>>>);
 
@@ -22,13 +22,15 @@ impl<V> Default for Remembered<V> {
 }
 
 impl<V: Clone> Remembered<V> {
-    /// Keeps every result.
+    /// Creates a cache that keeps every result.
     pub(crate) fn everything() -> Remembered<V> {
         Remembered(Some(Mutex::default()))
     }
 
-    /// What `compute` returns, which must depend on nothing but `arguments`. It does on the [bug](crate::bugs) that is active, so a
-    /// model serves one bug or none. If it panics, nothing is kept.
+    /// Returns the cached result for `arguments`, or computes it. Nothing is cached if `compute` panics.
+    ///
+    /// `compute` must depend only on `arguments`. The active [bug](crate::bugs) is not part of the key, so a cache must
+    /// always be used under the same one.
     pub(crate) fn of(&self, arguments: &impl Hash, compute: impl FnOnce() -> V) -> V {
         let Some(results) = &self.0 else { return compute() };
         let key = content_hash(arguments);

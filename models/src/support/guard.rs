@@ -12,10 +12,10 @@ thread_local! {
     static PANICKED: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
-/// Runs `body`; a panic becomes its message and place, and nothing of it is printed.
+/// Runs `body` and catches a panic without printing it.
 ///
 /// # Errors
-/// It panicked.
+/// `body` panicked. The error has the panic's message and location.
 pub fn guarded<T>(body: impl FnOnce() -> T) -> Result<T, String> {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use crate::support::interned::content_hash;
 
-/// A value that never changes. It is compared, ordered and printed as its content is.
+/// An immutable value with its hash. It compares, orders and prints like the value.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Hashed<T> {
     value: Arc<T>,
@@ -27,7 +27,7 @@ impl<T: Hash> From<T> for Hashed<T> {
 }
 
 impl<T: Clone + Hash> Hashed<T> {
-    /// A copy, to which this is done where it will stay.
+    /// Returns a copy with `change` applied. The copy is changed on the heap, so it is never moved.
     #[must_use]
     pub fn changed(&self, change: impl FnOnce(&mut T)) -> Hashed<T> {
         let mut value = Arc::clone(&self.value);

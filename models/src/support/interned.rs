@@ -20,17 +20,17 @@ use std::hash::{BuildHasherDefault, Hash, Hasher};
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
-/// A value that a [`Table`] has.
-pub struct Interned<T: 'static>(&'static Known<T>);
+/// A reference to a value in a [`Table`].
+pub struct Interned<T: 'static>(&'static Stored<T>);
 
-/// The hash is in front, since it is what most ask for.
+/// The hash comes first, because most accesses read only the hash.
 #[repr(C)]
-struct Known<T> {
-    /// Of the content.
+struct Stored<T> {
+    /// The hash of `value`.
     hash: u64,
     value: T,
-    /// The hashes of its images under all renamings, where [`symmetry`](crate::cluster::symmetry) asks for them. They
-    /// follow from the value and are no part of it.
+    /// The hashes of the value's images under all renamings, for [`symmetry`](crate::cluster::symmetry) reduction. They
+    /// are derived data, which neither equality nor the hash reads.
     orbit: OnceLock<Orbit>,
 }
 
@@ -47,21 +47,21 @@ impl<T> Interned<T> {
         self.0.hash
     }
 
-    /// The hash of the content, or 0 of nothing. It takes no branch, where nobody could guess which.
+    /// The hash of the content, or 0 for `None`. It avoids a branch that the processor could not predict.
     #[inline]
     pub(crate) fn hash_or_zero(value: Option<Interned<T>>) -> u64 {
         let hash = value.map(|value| &value.0.hash);
         *std::hint::select_unpredictable(hash.is_some(), hash, Some(&0)).unwrap_or(&0)
     }
 
-    /// The value, for as long as the process lives.
+    /// The value. It lives until the process ends.
     #[must_use]
     #[inline]
     pub(crate) fn value(self) -> &'static T {
         &self.0.value
     }
 
-    /// Notes the hashes of its images. Returns whether they are those that were noted before.
+    /// Records the hashes of the value's images. Returns `false` if different ones were recorded before.
     pub(crate) fn has_orbit(self, hashes: impl Iterator<Item = u64>) -> bool {
         let hashes: Box<[u64]> = hashes.collect();
         let least = hashes.iter().copied().min().expect("a value is an image of itself");
@@ -69,21 +69,21 @@ impl<T> Interned<T> {
         known.hashes == hashes
     }
 
-    /// Whether its images are known.
+    /// Whether the value's images are recorded.
     pub(crate) fn is_related(self) -> bool {
         self.0.orbit.get().is_some()
     }
 
     fn orbit(self) -> &'static Orbit {
-        self.0.orbit.get().expect("images are noted when a value is first made")
+        self.0.orbit.get().expect("images are recorded when a value is interned")
     }
 
-    /// The hash of its image under the renaming of this number.
+    /// The hash of the value's image under the renaming with this index.
     pub(crate) fn image_hash(self, renaming: usize) -> u64 {
         self.orbit().hashes[renaming]
     }
 
-    /// The least hash of all its images, which is that of each of them.
+    /// The least hash of the value's images. All its images have the same rank.
     pub(crate) fn rank(self) -> u64 {
         self.orbit().least
     }
@@ -126,11 +126,11 @@ impl<T: fmt::Debug> fmt::Debug for Interned<T> {
     }
 }
 
-/// Part of something that may be interned or not. Either way it hashes and compares as its content does.
+/// A shared value that may be interned. Both variants hash and compare by content.
 pub enum Shared<T: 'static> {
-    /// A table has it.
+    /// A value in a [`Table`].
     Interned(Interned<T>),
-    /// It lives as long as somebody has it.
+    /// A reference-counted value.
     Counted(Arc<T>),
 }
 
@@ -197,10 +197,10 @@ impl<T: fmt::Debug> fmt::Debug for Shared<T> {
     }
 }
 
-/// A map whose keys are content hashes, alone or with small numbers: what they hash to has no pattern as it is.
+/// A map whose keys are content hashes, possibly with small numbers. Such keys are already uniformly distributed.
 pub type Map<K, V> = HashMap<K, V, BuildHasherDefault<Mixed>>;
 
-/// Hashes few words that have no pattern: it only puts them together.
+/// A hasher for keys that are already hashes. It combines their words without mixing them further.
 #[derive(Default)]
 pub struct Mixed(u64);
 
@@ -225,7 +225,7 @@ impl Hasher for Mixed {
     }
 }
 
-/// Every value of a kind, once.
+/// An intern table, which stores each distinct value once.
 pub struct Table<T: 'static>(Map<u64, Interned<T>>);
 
 impl<T> Default for Table<T> {
@@ -235,14 +235,14 @@ impl<T> Default for Table<T> {
 }
 
 impl<T: Hash + Eq> Table<T> {
-    /// The one value of this content.
+    /// Returns the interned value that equals `value`, and stores it first if it is new.
     ///
     /// # Panics
-    /// Another content has the same hash, or it is the hash that stands for nothing: from here on states
-    /// would be mistaken for each other.
+    /// A different value has the same hash, or the hash is 0, which marks an absent value. Either would make distinct
+    /// states look equal.
     pub fn intern(&mut self, value: T) -> Interned<T> {
         let hash = content_hash(&value);
-        assert!(hash != 0, "0 is the hash of what is not there");
+        assert!(hash != 0, "the hash 0 is reserved for an absent value");
         match self.0.entry(hash) {
             Entry::Occupied(known) => {
                 assert!(
@@ -252,21 +252,21 @@ impl<T: Hash + Eq> Table<T> {
                 *known.get()
             }
             Entry::Vacant(free) => {
-                let known = Known { hash, orbit: OnceLock::new(), value };
+                let known = Stored { hash, orbit: OnceLock::new(), value };
                 *free.insert(Interned(Box::leak(Box::new(known))))
             }
         }
     }
 
-    /// The value of a hash.
+    /// The value with this hash.
     ///
     /// # Panics
-    /// There is none.
+    /// There is no such value.
     pub(crate) fn named(&self, hash: u64) -> Interned<T> {
         self.0[&hash]
     }
 
-    /// How many values there are.
+    /// The number of values.
     pub(crate) fn len(&self) -> usize {
         self.0.len()
     }
@@ -280,35 +280,43 @@ pub fn content_hash<T: Hash + ?Sized>(value: &T) -> u64 {
     hasher.finish()
 }
 
-/// The hash of a short row of words, of which the processor works on several at once: every two are multiplied, under keys
-/// of their own, and the products are added. This is the NH of UMAC (Black, Halevi, Krawczyk, Krovetz and Rogaway, 1999): two
-/// rows of one length have one sum with probability 2⁻⁶⁴ over the keys, which are fixed here. The sum is folded once.
+/// Hashes a short array of words. Each pair of words is added to its keys and multiplied, and the products are summed,
+/// so the processor can work on several pairs at once.
+///
+/// This is the NH hash of UMAC (Black, Halevi, Krawczyk, Krovetz and Rogaway, 1999). Two arrays of one length have the
+/// same sum with probability 2⁻⁶⁴ over the keys, which are fixed here. The sum is then folded to 64 bits.
 #[must_use]
 #[inline]
 pub(crate) fn row_hash<const WORDS: usize>(words: &[u64; WORDS]) -> u64 {
-    const { assert!(WORDS <= ROW_MAX && WORDS.is_multiple_of(2), "every two words have keys") };
+    const { assert!(WORDS <= ROW_MAX && WORDS.is_multiple_of(2), "every pair of words has keys") };
     let (pairs, _) = words.as_chunks::<2>();
     let product = |([one, other], keys): (&[u64; 2], &[u64; 2])| {
         u128::from(one.wrapping_add(keys[0])) * u128::from(other.wrapping_add(keys[1]))
     };
     let sum = pairs.iter().zip(&ROW_KEYS).map(product).fold(0, u128::wrapping_add);
-    #[allow(clippy::cast_possible_truncation)] // both halves are used
-    let (low, high) = (sum as u64, (sum >> 64) as u64);
+    let (low, high) = halves(sum);
     Folding::fold(low ^ 0xa076_1d64_78bd_642f, high ^ 0xe703_7ed1_a0b4_28db)
 }
 
-/// What the hash of a part adds to that of a whole which has it at this place. Hashes have no pattern, so neither have
-/// sums of odd multiples of them; and a part is exchanged by the multiple of a difference.
+/// The low and the high 64 bits of `value`.
+#[inline(always)]
+#[allow(clippy::cast_possible_truncation)] // both halves are returned
+fn halves(value: u128) -> (u64, u64) {
+    (value as u64, (value >> 64) as u64)
+}
+
+/// The term that a part at position `place` adds to the hash of a whole: its hash times an odd constant. The function
+/// is linear, so replacing a part adds the term for the difference of the two hashes.
 #[must_use]
 #[inline]
 pub(crate) fn placed_hash(place: usize, hash: u64) -> u64 {
     hash.wrapping_mul(ROW_KEYS.as_flattened()[place] | 1)
 }
 
-/// The most words of a row, and the most places of a whole.
+/// The maximum number of words for [`row_hash`], and of positions for [`placed_hash`].
 pub(crate) const ROW_MAX: usize = 32;
 
-/// Keys without a pattern, two by two: the first numbers of SplitMix64.
+/// Pseudorandom keys in pairs: the first outputs of SplitMix64.
 const ROW_KEYS: [[u64; 2]; ROW_MAX / 2] = {
     let mut keys = [[0; 2]; ROW_MAX / 2];
     let mut state = 0_u64;
@@ -323,7 +331,7 @@ const ROW_KEYS: [[u64; 2]; ROW_MAX / 2] = {
     keys
 };
 
-/// Multiplies into 128 bits and folds the halves together, one word at a time.
+/// A folded-multiply hasher. For each word it multiplies into 128 bits, and XORs the two halves.
 pub struct Folding(u64);
 
 impl Default for Folding {
@@ -336,8 +344,7 @@ impl Folding {
     #[inline]
     fn fold(left: u64, right: u64) -> u64 {
         let product = u128::from(left) * u128::from(right);
-        #[allow(clippy::cast_possible_truncation)] // both halves are used
-        let (low, high) = (product as u64, (product >> 64) as u64);
+        let (low, high) = halves(product);
         low ^ high
     }
 }

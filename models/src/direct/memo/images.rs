@@ -2,15 +2,15 @@
 
 use super::*;
 
-impl<P: Subject> Known<P> {
-    /// Whether the image of this under a renaming is the other: what is sent to each member, in this order, what
-    /// is told, and what is shown and broken.
-    fn corresponds(&self, other: &Known<P>, renaming: &Renaming) -> bool {
+impl<P: Subject> CachedStep<P> {
+    /// Whether `other` is the image of this step under `renaming`. Compares the packets to each member in order, the
+    /// answers, the witnesses and the violated property.
+    fn corresponds(&self, other: &CachedStep<P>, renaming: &Renaming) -> bool {
         let mut sent: Vec<Packet> = self.sent.iter().map(|(_, packet)| renaming.packet(packet)).collect();
         let mut others: Vec<&Packet> = other.sent.iter().map(|(_, packet)| &**packet).collect();
         sent.sort_by_key(Packet::to);
         others.sort_by_key(|packet| packet.to());
-        let told = |known: &Known<P>| known.moved.map_or(Vec::new(), |moved| moved.told.clone());
+        let told = |known: &CachedStep<P>| known.moved.map_or(Vec::new(), |moved| moved.told.clone());
         let told_now: Vec<Told> = told(self).iter().map(|told| renaming.told(told)).collect();
         sent.iter().eq(others)
             && told_now == told(other)
@@ -21,13 +21,13 @@ impl<P: Subject> Known<P> {
 }
 
 impl<P: Subject> Tables<P> {
-    /// The images of a queue, and of what is left without its oldest packets, are noted.
+    /// Records the images of a queue, and of each of its suffixes on a FIFO link.
     pub(super) fn relate_queue(&mut self, network: Network, renamings: &Renamings, queue: Interned<Queue>) {
         if queue.is_related() {
             return;
         }
         let images = renamings.iter().map(|(_, renaming)| self.queue_image(network, renaming, &queue));
-        renamings.relate(&images.collect::<Vec<_>>()).expect("packets are rewritten, one image each");
+        renamings.relate(&images.collect::<Vec<_>>()).expect("a packet has exactly one image per renaming");
         if let Link(Some(rest)) = queue.rest {
             self.relate_queue(network, renamings, rest);
         }
@@ -40,7 +40,8 @@ impl<P: Subject> Tables<P> {
         self.queues.intern(image)
     }
 
-    /// Computes a step under every renaming, the first of which changes nothing. They must correspond.
+    /// Computes a step under every renaming, starting with the identity. Fails unless the results are images of each
+    /// other.
     pub(super) fn run_images(
         &mut self,
         renamings: &Renamings,
@@ -49,8 +50,8 @@ impl<P: Subject> Tables<P> {
         id: usize,
         before: Interned<Member<P>>,
         event: &Event,
-    ) -> Result<Vec<(StepKey, Known<P>)>, Broken> {
-        let mut images: Vec<(StepKey, Known<P>)> = Vec::new();
+    ) -> Result<Vec<(StepKey, CachedStep<P>)>, Broken> {
+        let mut images: Vec<(StepKey, CachedStep<P>)> = Vec::new();
         for (number, renaming) in renamings.iter() {
             let before = self.members.named(before.image_hash(number));
             let event = renaming.event(event, |packet| self.packets.intern(packet).into());
@@ -70,7 +71,7 @@ impl<P: Subject> Tables<P> {
         Ok(images)
     }
 
-    /// Judges a step under every renaming, as [`Tables::judge`] does. The verdicts must correspond.
+    /// Runs [`Tables::check`] under every renaming. Fails unless the verdicts are images of each other.
     pub(super) fn check_images(
         &mut self,
         renamings: &Renamings,
@@ -78,15 +79,15 @@ impl<P: Subject> Tables<P> {
         id: usize,
         state: &State<P>,
         told: &[Told],
-    ) -> Result<Vec<(VerdictKey, Learned)>, Broken> {
-        let mut images: Vec<(VerdictKey, Learned)> = Vec::new();
+    ) -> Result<Vec<(VerdictKey, StepVerdict)>, Broken> {
+        let mut images: Vec<(VerdictKey, StepVerdict)> = Vec::new();
         for (number, renaming) in renamings.iter() {
             let mut image = state.clone();
             let row = state.parts.row();
             let image_of = |member: Interned<Member<P>>| self.members.named(member.image_hash(number));
             let mut members: Vec<_> =
                 (0..state.count()).map(|at| image_of(row.member(renaming.origin(at)))).collect();
-            // The context is still that of before the step.
+            // The context must be the one before the step, so build the row with the old member first.
             let before = image_of(before);
             let id = renaming.position(id);
             let after = std::mem::replace(&mut members[id], before);

@@ -12,14 +12,14 @@ use crate::support::interned::Mixed;
 
 /// A map whose keys are made of content hashes.
 pub(super) struct Lookup<K, V> {
-    /// None, or a power of two of which at most half are taken.
-    places: Vec<Option<(K, V)>>,
+    /// Empty, or a power of two of slots, of which at most half are occupied.
+    slots: Vec<Option<(K, V)>>,
     len: usize,
 }
 
 impl<K, V> Default for Lookup<K, V> {
     fn default() -> Lookup<K, V> {
-        Lookup { places: Vec::new(), len: 0 }
+        Lookup { slots: Vec::new(), len: 0 }
     }
 }
 
@@ -32,15 +32,15 @@ impl<K: Hash + Eq, V> Lookup<K, V> {
         *self = Lookup::default();
     }
 
-    /// Where a key is, with its value, or else where it belongs.
+    /// Returns the slot of a key and its value, or else the free slot where the key belongs.
     #[inline(always)]
     fn find(&self, key: &K) -> (usize, Option<&V>) {
         let mut hasher = Mixed::default();
-        let mask = self.places.len().wrapping_sub(1);
+        let mask = self.slots.len().wrapping_sub(1);
         key.hash(&mut hasher);
         #[allow(clippy::cast_possible_truncation)] // only its low bits are used
         let mut at = hasher.finish() as usize & mask;
-        while let Some(Some((other, value))) = self.places.get(at) {
+        while let Some(Some((other, value))) = self.slots.get(at) {
             if other == key {
                 return (at, Some(value));
             }
@@ -54,21 +54,23 @@ impl<K: Hash + Eq, V> Lookup<K, V> {
         self.find(key).1
     }
 
-    /// A key has this value from now on.
+    /// Inserts a value, or replaces the existing one.
     pub(super) fn insert(&mut self, key: K, value: V) {
-        if 2 * self.len >= self.places.len() {
-            let old = std::mem::take(self).places;
-            self.places.resize_with(2 * old.len().max(1), || None);
+        if 2 * self.len >= self.slots.len() {
+            let old = std::mem::take(self).slots;
+            self.slots.resize_with(2 * old.len().max(1), || None);
             self.extend(old.into_iter().flatten());
         }
         let (at, _) = self.find(&key);
-        self.len += usize::from(self.places[at].replace((key, value)).is_none());
+        self.len += usize::from(self.slots[at].replace((key, value)).is_none());
     }
 }
 
 impl<K: Hash + Eq, V> Extend<(K, V)> for Lookup<K, V> {
     fn extend<I: IntoIterator<Item = (K, V)>>(&mut self, entries: I) {
-        entries.into_iter().for_each(|(key, value)| self.insert(key, value));
+        for (key, value) in entries {
+            self.insert(key, value);
+        }
     }
 }
 
@@ -81,7 +83,7 @@ mod tests {
     use super::*;
 
     proptest! {
-        /// Some keys come again, and many want the last place, after which comes the first.
+        /// The keys include duplicates, and many that hash to the last slot, so that probes wrap around.
         #[test]
         fn it_is_a_map(keys in prop::collection::vec(prop_oneof![0_u64..40, (0_u64..40).prop_map(|key| !(key << 32))], 0..200)) {
             let mut lookup = Lookup::default();

@@ -26,11 +26,11 @@
 //!
 //! Left out: eviction, and sharing between models, whose bugs, limits or policies may differ.
 
-mod computed;
-mod followed;
+mod cached;
+mod converged;
 mod images;
 mod lookup;
-mod recalled;
+mod uncached;
 
 use std::hash::{Hash, Hasher};
 
@@ -40,9 +40,9 @@ use dkv::kv;
 use dkv::raft::{Configuration as Members, NodeId};
 use serde::Serialize;
 
-use self::followed::Followed;
+use self::cached::{CachedStep, StepKey, StepVerdict, Tables, VerdictKey};
+use self::converged::ConvergenceCache;
 use self::lookup::Lookup;
-use self::recalled::{Known, Learned, StepKey, Tables, VerdictKey};
 use crate::bugs::{self, Bug, with_bug};
 use crate::cluster::input::MemberInput;
 use crate::cluster::invariants::check_cluster;
@@ -60,65 +60,65 @@ use crate::properties::{Broken, NO_PANIC};
 use crate::support::guard::guarded;
 use crate::support::interned::{Interned, Shared, Table, content_hash, placed_hash};
 
-/// Whether steps are remembered.
+/// Whether steps and verdicts are cached.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Stepping {
     /// Every distinct step is computed once.
     #[default]
     Memoised,
-    /// Every step is computed when it is taken, and forgotten.
+    /// Every step is computed each time. A verdict is skipped if it cannot have changed.
     Once,
-    /// So is every verdict, whether it can differ from the last or not.
+    /// Every step and every verdict is computed each time.
     Plain,
 }
 
-/// What a model has computed so far.
+/// Takes the steps of the direct model, and caches their results.
 pub struct Memo<P: Subject> {
     stepping: Stepping,
     bug: Option<Bug>,
-    /// Whether a cut link carries what is sent over it, as only a bug lets it.
+    /// Whether cut links still carry packets. Only an injected bug sets this.
     cut_links_carry: bool,
-    /// What the steps so far have shown.
+    /// The witnesses of all steps so far.
     pub(crate) noted: WitnessSet,
-    /// What clients were told so far, if somebody listens.
+    /// If set, collects the answers to clients.
     pub(crate) heard: Option<Vec<Told>>,
-    /// What members were given so far, if somebody explains it.
+    /// If set, collects the inputs of the members.
     pub(crate) given: Option<Vec<MemberInput<P>>>,
-    /// Stands in for the ledger of a state while that learns.
-    no_ledger: Ledger<Command>,
-    /// Of the last step that was computed.
+    /// A placeholder that is swapped with a state's ledger while a check updates that ledger.
+    spare_ledger: Ledger<Command>,
+    /// The outcome of the last uncached step. Its buffers are reused.
     outcome: Outcome<P>,
     tables: Tables<P>,
-    steps: Lookup<StepKey, Known<P>>,
+    steps: Lookup<StepKey, CachedStep<P>>,
     verdicts: Lookup<VerdictKey, CheckContext>,
-    /// From where healed clusters were followed until all were equal.
-    pub(crate) followed: Followed,
+    /// The states from which a fair run has converged.
+    pub(crate) converged: ConvergenceCache,
 }
 
-/// How much a memo holds.
+/// The sizes of a step cache.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Sizes {
     /// Distinct members.
     pub members: usize,
-    /// Distinct standings of members.
+    /// Distinct member summaries.
     pub standings: usize,
     /// Distinct queues.
     pub queues: usize,
     /// Distinct steps of one member.
     pub steps: usize,
-    /// Distinct verdicts over the cluster.
+    /// Distinct cluster-wide verdicts.
     pub verdicts: usize,
 }
 
 impl Sizes {
-    /// All of it.
+    /// The sum of all sizes.
     pub(crate) fn total(self) -> usize {
         self.members + self.standings + self.queues + self.steps + self.verdicts
     }
 }
 
 impl<P: Subject> Memo<P> {
-    /// Nothing is computed yet. Members have the bug that is active now, if `R` has bugs.
+    /// Creates an empty cache. If `P` has injected bugs, the members get the active one.
     #[must_use]
     #[inline(never)]
     pub fn new(stepping: Stepping) -> Memo<P> {
@@ -129,45 +129,46 @@ impl<P: Subject> Memo<P> {
             noted: WitnessSet::default(),
             heard: None,
             given: None,
-            no_ledger: Ledger::new(&Members::default()),
+            spare_ledger: Ledger::new(&Members::default()),
             outcome: Outcome::default(),
             tables: Tables::default(),
             steps: Lookup::default(),
             verdicts: Lookup::default(),
-            followed: Followed::default(),
+            converged: ConvergenceCache::default(),
         }
     }
 
-    /// What somebody finds who only looks ahead, and what that has shown: nobody has come there, and nothing of it is noted.
+    /// Runs `look` as a look-ahead, and returns its result and its witnesses. The search has not reached those states,
+    /// so their witnesses are not added to `noted`.
     pub(crate) fn ahead<T>(&mut self, look: impl FnOnce(&mut Memo<P>) -> T) -> (T, WitnessSet) {
         let noted = std::mem::take(&mut self.noted);
         let found = look(self);
         (found, std::mem::replace(&mut self.noted, noted))
     }
 
-    /// How much it holds.
+    /// The sizes of the cache.
     #[must_use]
     pub fn sizes(&self) -> Sizes {
         Sizes {
             members: self.tables.members.len(),
-            standings: self.tables.standings.len(),
+            standings: self.tables.summaries.len(),
             queues: self.tables.queues.len(),
             steps: self.steps.len(),
             verdicts: self.verdicts.len(),
         }
     }
 
-    /// Whether what becomes of a healed cluster is remembered, and nobody wants to hear it again.
-    pub(crate) fn remembers(&self) -> bool {
+    /// Whether fair runs may be cached. They may not while answers are collected, because a cached run gives none.
+    pub(crate) fn caches_fair_runs(&self) -> bool {
         self.stepping == Stepping::Memoised && self.heard.is_none()
     }
 
-    /// The bug that its members have.
+    /// The injected bug of the members.
     pub(crate) fn bug(&self) -> Option<Bug> {
         self.bug
     }
 
-    /// Puts a state together, interned if its steps are remembered.
+    /// Builds an initial state. Its parts are interned if steps are cached.
     pub(crate) fn compose(
         &mut self,
         configuration: &'static Configuration,
@@ -182,25 +183,25 @@ impl<P: Subject> Memo<P> {
         } else {
             Parts::Owned(Box::new(Owned::new(members, ledger)))
         };
-        State::founded(configuration, count, parts)
+        State::initial(configuration, count, parts)
     }
 
-    /// Sets under which renamings everything new is computed.
+    /// Sets the renamings under which each new step is computed.
     pub(crate) fn rename_by(&mut self, renamings: Option<&'static Renamings>) {
         if self.tables.renamings.is_none() && renamings.is_none() {
             return;
         }
-        // What is known was computed under others.
+        // The cached results were computed under other renamings.
         self.steps.clear();
         self.verdicts.clear();
-        self.followed = Followed::default();
+        self.converged = ConvergenceCache::default();
         self.tables.pushes.clear();
         self.tables.takes.clear();
         self.tables.renamings = renamings;
     }
 
-    /// From here on everything new is computed under every renaming of the members. Those of this state, in which
-    /// nothing is on its way, become each other's images.
+    /// Turns on symmetry reduction, and records the members of `state` as images of each other. Fails if a link is cut
+    /// or a packet is in flight.
     pub(crate) fn relate(&mut self, state: &State<P>) -> Result<(), Broken> {
         assert!(self.stepping == Stepping::Memoised, "symmetry reduction needs the step cache");
         if !state.cut.is_empty() || state.packets().next().is_some() {
@@ -216,7 +217,7 @@ impl<P: Subject> Memo<P> {
         renamings.relate(&ledgers)
     }
 
-    /// Takes a packet off a link.
+    /// Removes a packet from a link and returns it.
     #[inline(always)]
     pub(crate) fn take(
         &mut self,
@@ -231,7 +232,7 @@ impl<P: Subject> Memo<P> {
             return state.parts.owned_mut().on_link(at, |queue| queue.take(position));
         }
         let row = state.parts.row_mut();
-        let queue = row.link(at).0.expect("only what is on a link is taken");
+        let queue = row.link(at).0.expect("the link has a packet");
         let rest = match network {
             Network::Fifo => queue.rest,
             Network::Unordered => self.tables.without(queue, position),
@@ -240,8 +241,8 @@ impl<P: Subject> Memo<P> {
         queue.packets[usize::from(position)].clone()
     }
 
-    /// Gives the member `id` an event, does what it asks for, and judges it. Returns whether that made any
-    /// difference, which only timers and compactions do not always.
+    /// Runs `event` on the member `id`, executes the effects, and checks the step. Returns whether the step changed
+    /// anything. The result is meaningful only for timers and compactions.
     #[inline(always)]
     pub(crate) fn step(
         &mut self,
@@ -254,25 +255,25 @@ impl<P: Subject> Memo<P> {
             given.push(MemberInput::to(state, id, event, sync));
         }
         match self.stepping {
-            Stepping::Memoised => self.recall(sync, state, id, event),
-            Stepping::Once | Stepping::Plain => self.compute(sync, state, id, event),
+            Stepping::Memoised => self.step_cached(sync, state, id, event),
+            Stepping::Once | Stepping::Plain => self.step_uncached(sync, state, id, event),
         }
     }
 
-    /// The links that lose what is sent over them.
-    fn losing(&self, state: &State<P>) -> LinkSet {
+    /// The links that drop the packets sent over them.
+    fn dropping_links(&self, state: &State<P>) -> LinkSet {
         if self.cut_links_carry { LinkSet::NONE } else { state.cut }
     }
 }
 
-/// A panic of the judge is a verdict too.
+/// Runs a check. A panic in the check becomes a violation too.
 fn guarded_check(check: impl FnOnce() -> Result<(), Broken>) -> Result<(), Broken> {
     guarded(check).unwrap_or_else(|detail| Err(Broken { property: NO_PANIC, detail }))
 }
 
-/// What clients were told becomes part of the state.
+/// Ends a step: checks the earlier promises to clients, and records those that the step's answers make.
 #[inline(always)]
-fn conclude<P: Subject>(
+fn finish_step<P: Subject>(
     heard: &mut Option<Vec<Told>>,
     state: &mut State<P>,
     verdict: Result<(), Broken>,
@@ -283,11 +284,13 @@ fn conclude<P: Subject>(
     }
     verdict?;
     state.promises.check(state.configuration, state.ledger())?;
-    told.iter().for_each(|told| promise(state, told));
+    for told in told {
+        promise(state, told);
+    }
     Ok(())
 }
 
-#[inline(never)] // most steps tell nobody anything
+#[inline(never)] // most steps answer no client
 fn promise<P: Subject>(state: &mut State<P>, told: &Told) {
     let mut promises = state.promises;
     promises.answer(told, state.configuration, state.ledger(), state.packets());

@@ -14,7 +14,8 @@ use stateright::{Model, Property};
 use super::{Action, Cluster, Links, Replica};
 use crate::checker::exhaust::{Counters, Explored};
 
-/// So many replicas and values: 1, 2, … in the order of proposal.
+/// The abstract cluster as a stateright model, with bounded replicas and values. The values are 1, 2, … in the order of
+/// proposal.
 #[derive(Debug)]
 pub struct Bounds {
     replicas: usize,
@@ -22,10 +23,10 @@ pub struct Bounds {
     counters: Counters,
 }
 
-/// The name of a situation, and whether a state shows it.
+/// A `sometimes` property: its name and its condition.
 type Witness = (&'static str, fn(&Bounds, &Cluster<u8>) -> bool);
 
-/// The situations that an exhausted run must have met.
+/// The situations that an exhausted run must reach.
 const WITNESSES: [Witness; 6] = [
     ("commits_while_one_is_cut_off", |bounds, cluster| {
         let is_behind = |id: &usize| cluster.replicas[id].prefix < cluster.committed.len();
@@ -59,7 +60,7 @@ impl Bounds {
         Bounds { replicas, values, counters: Counters::default() }
     }
 
-    /// The directions between some replicas and the others.
+    /// The links between the replicas for which `is_inside` holds and all others, in both directions.
     fn between(&self, is_inside: impl Fn(usize) -> bool) -> Links {
         let all = || 0..self.replicas;
         all()
@@ -73,7 +74,7 @@ impl<V> Action<V> {
     /// The names of the kinds of actions, for reports.
     pub const KINDS: [&str; 7] = ["lead", "follow", "crash", "cut", "restore", "join", "leave"];
 
-    /// The position of this action's kind in [`Action::KINDS`].
+    /// The index of this action's kind in [`Action::KINDS`].
     #[must_use]
     pub fn kind(&self) -> usize {
         match self {
@@ -93,7 +94,7 @@ fn cut_off(bounds: &Bounds, cluster: &Cluster<u8>) -> impl Iterator<Item = usize
     (0..bounds.replicas).filter(|id| bounds.between(|other| other == *id).is_subset(&cluster.cuts))
 }
 
-/// Every log that might be taken, in a fixed order.
+/// Every log that a replica could adopt, in a fixed order.
 fn logs(cluster: &Cluster<u8>) -> Vec<Replica<u8>> {
     let mut tails: Vec<Vec<u8>> = vec![Vec::new()];
     let mut grown = 0;
@@ -111,16 +112,16 @@ fn logs(cluster: &Cluster<u8>) -> Vec<Replica<u8>> {
         .collect()
 }
 
-/// The cluster healed, after everybody took the longest log that holds everything committed, after that was
-/// committed, and after everybody learned so.
+/// Runs the abstract cluster to convergence. All links are restored. Every replica adopts the longest log that has all
+/// committed values. That log is committed, and every replica learns of the commit.
 ///
 /// # Errors
-/// Which of these steps is impossible.
+/// One of these steps is not allowed.
 pub fn settled(cluster: &Cluster<u8>) -> Result<Cluster<u8>, &'static str> {
     let mut next = cluster.clone();
     next.step(Action::Restore(cluster.cuts.clone()))?;
     let leader = cluster.replicas.iter().max_by_key(|(_, replica)| (replica.prefix, replica.tail.len()));
-    let (leader, log) = leader.ok_or("nobody is there")?;
+    let (leader, log) = leader.ok_or("the cluster has no replica")?;
     let tell_all = |next: &mut Cluster<u8>, learned: usize| {
         cluster.replicas.iter().try_for_each(|(id, replica)| {
             let known = replica.known.max(learned);
@@ -160,7 +161,7 @@ impl Model for Bounds {
             actions.extend(logs.iter().cloned().map(|log| Action::Follow(*id, log)));
             actions.extend(logs.iter().cloned().map(|log| Action::Crash(*id, log)));
         }
-        // Each partition by the side that replica 0 is not on.
+        // Enumerate each partition once, by the side that does not contain replica 0.
         for side in 1..1_u32 << (self.replicas - 1) {
             actions.push(Action::Cut(self.between(|id| id > 0 && side & (1 << (id - 1)) != 0)));
         }

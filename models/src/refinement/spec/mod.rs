@@ -18,33 +18,33 @@ use stateright::actor::{Actor, Id, Out};
 
 pub mod explore;
 
-/// Directions between two replicas.
+/// Directed links, as pairs of replica ids.
 pub type Links = BTreeSet<(usize, usize)>;
-/// Who must agree: a majority of each of these sets.
+/// The voter sets of a configuration. A commit needs a majority of each, so a joint configuration has two.
 pub type Electorate = Vec<BTreeSet<usize>>;
 type Verdict = Result<(), &'static str>;
 
-/// A replica's log: so much of the committed sequence, then a tail that is not acknowledged.
+/// A replica's log: a prefix of the committed sequence, followed by an unacknowledged tail.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Replica<V> {
-    /// How much of the committed sequence the log begins with.
+    /// The length of the log's common prefix with the committed sequence.
     pub prefix: usize,
     /// The rest of the log.
     pub tail: Vec<V>,
-    /// How much of the prefix the replica knows to be committed.
+    /// The commit index: how much of the prefix the replica knows to be committed.
     pub known: usize,
 }
 
-/// What a replica is told.
+/// A message from the abstract cluster to a replica.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Order<V> {
-    /// This is its log.
+    /// Replace the log with this one.
     Take(Replica<V>),
-    /// After so many values, these are committed.
+    /// These values were committed, after a committed sequence of this length.
     Committed(usize, Vec<V>),
 }
 
-/// The behaviour of every replica.
+/// The actor of an abstract replica. It only applies the orders that it receives.
 #[derive(Clone, Copy, Debug)]
 pub struct Obey<V>(pub PhantomData<V>);
 
@@ -72,37 +72,38 @@ impl<V: Clone + Debug + Ord + Hash> Actor for Obey<V> {
     }
 }
 
-/// What may happen.
+/// A step of the abstract cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Action<V> {
-    /// As this electorate holds them, so many values of a tail are committed; new ones are appended to it.
+    /// `Lead(at, electorate, commits, proposes)`: the replica `at` commits the first `commits` values of its tail,
+    /// which a quorum of `electorate` must hold. It then appends `proposes`.
     Lead(usize, Electorate, usize, Vec<V>),
-    /// A replica takes another log, or learns that more of its log is committed.
+    /// A replica adopts another log, or learns that more of its log is committed.
     Follow(usize, Replica<V>),
-    /// A replica starts again with what its disk holds.
+    /// A replica crashes, and keeps only the log on its disk.
     Crash(usize, Replica<V>),
-    /// Directions fail: a partition.
+    /// These links are cut.
     Cut(Links),
-    /// Directions work again. If all do, the cluster is healed.
+    /// These links are restored.
     Restore(Links),
-    /// A replica with nothing joins.
+    /// An empty replica joins.
     Join(usize),
-    /// A replica leaves for good.
+    /// A replica leaves permanently.
     Leave(usize),
 }
 
 /// The abstract cluster.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Cluster<V> {
-    /// Everything ever committed, in order.
+    /// All committed values, in order.
     pub committed: Vec<V>,
-    /// Everything ever proposed that is not committed.
+    /// The values that were proposed and are not committed.
     pub open: BTreeSet<V>,
-    /// The directions that carry nothing.
+    /// The links that are cut.
     pub cuts: Links,
     /// The replicas.
     pub replicas: BTreeMap<usize, Replica<V>>,
-    /// Who agreed to the last commit.
+    /// The electorate of the last commit.
     pub electorate: Electorate,
 }
 
@@ -111,7 +112,7 @@ fn ensure(holds: bool, refusal: &'static str) -> Verdict {
 }
 
 impl<V: Clone + Debug + Ord + Hash> Cluster<V> {
-    /// A cluster of replicas that hold nothing.
+    /// Creates a cluster of empty replicas.
     pub fn new(count: usize) -> Cluster<V> {
         let committed = vec![];
         let open = BTreeSet::new();
@@ -121,12 +122,13 @@ impl<V: Clone + Debug + Ord + Hash> Cluster<V> {
         Cluster { committed, open, cuts, replicas: (0..count).map(start).collect(), electorate }
     }
 
-    /// Whether a majority holds everything committed.
+    /// Whether a quorum of the last electorate holds all committed values.
     pub fn is_safe(&self) -> bool {
         let len = self.committed.len();
         len == 0 || self.agrees(&self.electorate, |replica| replica.prefix == len)
     }
 
+    /// Whether `holds` is true for a majority of each set of `electorate`.
     fn agrees(&self, electorate: &Electorate, holds: impl Fn(&Replica<V>) -> bool) -> bool {
         let agrees = |id: &&usize| self.replicas.get(id).is_some_and(&holds);
         electorate.iter().all(|set| set.iter().filter(agrees).count() * 2 > set.len())
@@ -139,6 +141,7 @@ impl<V: Clone + Debug + Ord + Hash> Cluster<V> {
         self.replicas.insert(id, state);
     }
 
+    /// Replaces a replica's log, if the log is valid and no committed value loses its quorum.
     fn take(&mut self, id: usize, log: Replica<V>) -> Verdict {
         ensure(
             log.known <= log.prefix && log.prefix <= self.committed.len(),
@@ -150,46 +153,15 @@ impl<V: Clone + Debug + Ord + Hash> Cluster<V> {
         ensure(self.is_safe(), "loses a committed value")
     }
 
-    /// Carries out an action, or says why it is impossible; the cluster then means nothing any more.
+    /// Applies an action, or returns the guard that forbids it. After an error the cluster is invalid.
     pub fn step(&mut self, action: Action<V>) -> Verdict {
-        let len = self.committed.len();
-        let replica = |id: usize| self.replicas.get(&id).ok_or("does not exist");
         match action {
             Action::Lead(at, electorate, commits, proposes) => {
-                let mut log = replica(at)?.clone();
-                if commits > 0 {
-                    ensure(
-                        log.prefix == len && log.tail.len() >= commits,
-                        "commits a value that it does not hold",
-                    )?;
-                    let values = log.tail[..commits].to_vec();
-                    let holds = |other: &Replica<V>| other.prefix == len && other.tail.starts_with(&values);
-                    ensure(self.agrees(&electorate, holds), "commits a value that no majority holds")?;
-                    self.open.retain(|value| !values.contains(value));
-                    self.committed.extend(values.iter().cloned());
-                    self.electorate = electorate;
-                    let ids: Vec<usize> = self.replicas.keys().copied().collect();
-                    ids.iter().for_each(|id| self.tell(*id, Order::Committed(len, values.clone())));
-                    log = Replica { known: len + commits, ..self.replicas[&at].clone() };
-                }
-                let new = |value: &V| !self.open.contains(value) && !self.committed.contains(value);
-                ensure(proposes.iter().all(new), "proposes a value twice")?;
-                self.open.extend(proposes.iter().cloned());
-                log.tail.extend(proposes);
-                self.tell(at, Order::Take(log));
+                self.lead(at, electorate, commits, proposes)?
             }
-            Action::Follow(at, log) => {
-                let now = replica(at)?;
-                let reached = self.replicas.keys().any(|id| *id != at && !self.cuts.contains(&(*id, at)));
-                ensure(
-                    reached || (now.prefix, &now.tail) == (log.prefix, &log.tail),
-                    "changes its log while unreachable",
-                )?;
-                ensure(log.known >= now.known, "lowers its commit index")?;
-                self.take(at, log)?;
-            }
+            Action::Follow(at, log) => self.follow(at, log)?,
             Action::Crash(at, log) => {
-                ensure(log.known <= replica(at)?.known, "raises its commit index in a crash")?;
+                ensure(log.known <= self.replica(at)?.known, "raises its commit index in a crash")?;
                 self.take(at, log)?;
             }
             Action::Cut(links) => self.cuts.extend(links),
@@ -207,5 +179,56 @@ impl<V: Clone + Debug + Ord + Hash> Cluster<V> {
             }
         }
         Ok(())
+    }
+
+    fn replica(&self, id: usize) -> Result<&Replica<V>, &'static str> {
+        self.replicas.get(&id).ok_or("does not exist")
+    }
+
+    fn lead(&mut self, at: usize, electorate: Electorate, commits: usize, proposes: Vec<V>) -> Verdict {
+        let len = self.committed.len();
+        let mut log = self.replica(at)?.clone();
+        if commits > 0 {
+            // Only a replica with the whole committed sequence may extend it. This is leader completeness.
+            ensure(log.prefix == len && log.tail.len() >= commits, "commits a value that it does not hold")?;
+            self.commit(electorate, &log.tail[..commits])?;
+            log = Replica { known: len + commits, ..self.replicas[&at].clone() };
+        }
+
+        let is_new = |value: &V| !self.open.contains(value) && !self.committed.contains(value);
+        ensure(proposes.iter().all(is_new), "proposes a value twice")?;
+        self.open.extend(proposes.iter().cloned());
+        log.tail.extend(proposes);
+        self.tell(at, Order::Take(log));
+        Ok(())
+    }
+
+    /// Appends `values` to the committed sequence, if a quorum of `electorate` holds them.
+    fn commit(&mut self, electorate: Electorate, values: &[V]) -> Verdict {
+        let len = self.committed.len();
+        let holds = |other: &Replica<V>| other.prefix == len && other.tail.starts_with(values);
+        ensure(self.agrees(&electorate, holds), "commits a value that no majority holds")?;
+
+        self.open.retain(|value| !values.contains(value));
+        self.committed.extend(values.iter().cloned());
+        self.electorate = electorate;
+
+        // The values move from each holder's tail to its prefix. No log changes, so this ignores the cuts.
+        let ids: Vec<usize> = self.replicas.keys().copied().collect();
+        for id in ids {
+            self.tell(id, Order::Committed(len, values.to_vec()));
+        }
+        Ok(())
+    }
+
+    fn follow(&mut self, at: usize, log: Replica<V>) -> Verdict {
+        let now = self.replica(at)?;
+
+        // A follower gets its entries from another replica, so some link to it must work.
+        let is_reachable = self.replicas.keys().any(|id| *id != at && !self.cuts.contains(&(*id, at)));
+        let is_same_log = now.prefix == log.prefix && now.tail == log.tail;
+        ensure(is_reachable || is_same_log, "changes its log while unreachable")?;
+        ensure(log.known >= now.known, "lowers its commit index")?;
+        self.take(at, log)
     }
 }

@@ -5,19 +5,19 @@
 
 use super::*;
 
-/// The parts of states, each content once.
+/// The intern tables for the parts of states, and the caches of queue operations.
 pub(super) struct Tables<P: Subject> {
-    /// Under which images of everything new are computed as well.
+    /// If set, every new value is also computed under these renamings.
     pub(super) renamings: Option<&'static Renamings>,
     pub(super) members: Table<Member<P>>,
-    pub(super) standings: Table<MemberSummary<P>>,
+    pub(super) summaries: Table<MemberSummary<P>>,
     pub(super) packets: Table<Packet>,
     pub(super) queues: Table<Queue>,
     pub(super) ledgers: Table<Ledger<Command>>,
-    /// The hashes of a ledger and of the standings beside it.
+    /// The hash of a ledger, with the hashes of all member summaries.
     contexts: Table<(u64, [u64; MEMBERS_MAX])>,
     moves: Table<Move<P>>,
-    /// The hash of a move that tells somebody something, and what clients were promised before it.
+    /// The hash of a move that answers a client, with the promises before the move.
     answers: Table<(u64, u64)>,
     pub(super) pushes: Lookup<(u64, u64), Interned<Queue>>,
     pub(super) takes: Lookup<(u64, u8), Link>,
@@ -28,8 +28,8 @@ pub(super) struct Tables<P: Subject> {
 pub(super) struct StepKey {
     member: u64,
     event: u64,
-    /// The kind of the event, what else it has, who takes it, and when the disk syncs.
-    manner: u64,
+    /// Packs the event's kind and small argument, the member's id and the disk's sync mode.
+    packed: u64,
 }
 
 impl StepKey {
@@ -41,54 +41,55 @@ impl StepKey {
         sync: DiskSync,
     ) -> StepKey {
         let (kind, event, small) = event.key();
-        let manner = small << 24 | u64::from(kind) << 16 | (id as u64) << 8 | sync as u64;
-        StepKey { member: member.content_hash(), event, manner }
+        let packed = small << 24 | u64::from(kind) << 16 | (id as u64) << 8 | sync as u64;
+        StepKey { member: member.content_hash(), event, packed }
     }
 }
 
 impl Hash for StepKey {
     #[inline]
     fn hash<H: Hasher>(&self, hasher: &mut H) {
-        hasher.write_u64(self.member ^ placed_hash(0, self.event ^ self.manner << 16).rotate_left(32));
+        hasher.write_u64(self.member ^ placed_hash(0, self.event ^ self.packed << 16).rotate_left(32));
     }
 }
 
-/// What is known of one member's step.
-pub(super) struct Known<P: Subject> {
+/// The cached result of one member's step.
+pub(super) struct CachedStep<P: Subject> {
     pub(super) member: Interned<Member<P>>,
-    /// Over which link, and what.
+    /// The packets sent, each with the index of its link.
     pub(super) sent: Box<[(usize, Interned<Packet>)]>,
-    /// Unless nobody else sees a difference.
+    /// `None` if the step changes no summary and answers no client, so that it needs no cluster-wide check.
     pub(super) moved: Option<Interned<Move<P>>>,
     pub(super) broken: Option<Box<Broken>>,
     pub(super) noted: WitnessSet,
 }
 
-/// All of a step that its verdict depends on.
+/// The part of a step that its cluster-wide verdict depends on.
 #[derive(PartialEq, Eq, Hash)]
 pub(super) struct Move<P: Subject> {
     pub(super) told: Vec<Told>,
     id: usize,
-    /// The hash of the member's standing afterwards.
-    standing: u64,
-    /// The member in the middle, if it compacted what it had just committed.
+    /// The hash of the member's summary after the step.
+    summary: u64,
+    /// The member in the middle of the step, if the step compacted entries that it had just committed.
     pub(super) midway: Option<Interned<Member<P>>>,
-    /// Whom it takes for the leader, if it tells anybody anything.
+    /// The leader that the member believes in. Only the check of an answer reads it, so it is `None` without answers.
     leader: Option<NodeId>,
 }
 
-/// The hash of a context, and that of a move with what else its verdict depends on. Of nothing else a memo has as many.
+/// The hash of a context, and the hash of a move with the promises that it depends on. Verdicts are the most numerous
+/// entries of the cache, so the key is small.
 pub(super) type VerdictKey = (u64, u64);
 
-/// The context after a step that breaks nothing.
-pub(super) type Learned = Result<CheckContext, Broken>;
+/// The context after a step, or the step's violation.
+pub(super) type StepVerdict = Result<CheckContext, Broken>;
 
 impl<P: Subject> Default for Tables<P> {
     fn default() -> Tables<P> {
         Tables {
             renamings: None,
             members: Table::default(),
-            standings: Table::default(),
+            summaries: Table::default(),
             packets: Table::default(),
             queues: Table::default(),
             ledgers: Table::default(),
@@ -104,7 +105,7 @@ impl<P: Subject> Default for Tables<P> {
 
 impl<P: Subject> Tables<P> {
     pub(super) fn member(&mut self, mut member: Member<P>) -> Interned<Member<P>> {
-        member.standing = self.standings.intern(MemberSummary::clone(&member.standing)).into();
+        member.summary = self.summaries.intern(MemberSummary::clone(&member.summary)).into();
         self.members.intern(member)
     }
 
@@ -113,12 +114,14 @@ impl<P: Subject> Tables<P> {
         members: impl Iterator<Item = Interned<Member<P>>>,
         ledger: Interned<Ledger<Command>>,
     ) -> CheckContext {
-        let mut standings = [0; MEMBERS_MAX];
-        standings.iter_mut().zip(members).for_each(|(hash, member)| *hash = member.standing.content_hash());
-        CheckContext { hash: self.contexts.intern((ledger.content_hash(), standings)).content_hash(), ledger }
+        let mut summaries = [0; MEMBERS_MAX];
+        for (hash, member) in summaries.iter_mut().zip(members) {
+            *hash = member.summary.content_hash();
+        }
+        CheckContext { hash: self.contexts.intern((ledger.content_hash(), summaries)).content_hash(), ledger }
     }
 
-    /// The move by which the member `id` became `after`.
+    /// Interns the move that turned the member `id` into `after`.
     pub(super) fn moved(
         &mut self,
         id: usize,
@@ -127,10 +130,11 @@ impl<P: Subject> Tables<P> {
         told: Vec<Told>,
     ) -> Interned<Move<P>> {
         let leader = after.node().filter(|_| !told.is_empty()).and_then(|node| node.leader());
-        self.moves.intern(Move { told, id, standing: after.standing.content_hash(), midway, leader })
+        self.moves.intern(Move { told, id, summary: after.summary.content_hash(), midway, leader })
     }
 
-    /// Of a state that has not entered the next context yet. Promises are of no account unless somebody is told something.
+    /// The key of a move's verdict. `state` must still have the context from before the move. The promises are part of
+    /// the key only if the move answers a client.
     #[inline(always)]
     fn verdict_key(&mut self, state: &State<P>, moved: Interned<Move<P>>) -> VerdictKey {
         let cause = match moved.told.is_empty() {
@@ -140,7 +144,7 @@ impl<P: Subject> Tables<P> {
         (state.parts.row().context().hash, cause)
     }
 
-    /// Runs the shipped code.
+    /// Runs the production code for one step, and interns the result.
     pub(super) fn run(
         &mut self,
         configuration: &Configuration,
@@ -148,31 +152,33 @@ impl<P: Subject> Tables<P> {
         id: usize,
         before: Interned<Member<P>>,
         event: &Event,
-    ) -> (StepKey, Known<P>) {
+    ) -> (StepKey, CachedStep<P>) {
         let mut member = Member::clone(&before);
         let mut outcome = Outcome::default();
         P::run(configuration, sync, &mut member, event, &mut outcome);
-        let Outcome { before: stood, midway, sent, told, noted, verdict, .. } = outcome;
+        let Outcome { before: old_summary, midway, sent, told, noted, verdict, .. } = outcome;
+
         let has_panicked = verdict.as_ref().is_err_and(|broken| broken.property == NO_PANIC);
         let member = if has_panicked { before } else { self.member(member) };
         let midway = midway.map(|midway| self.member(*midway));
         let link = |packet: &Packet| link_between(configuration.replicas.into(), id, index_of(packet.to()));
         let sent =
             sent.iter().map(|packet| (link(packet), self.packets.intern(Packet::clone(packet)))).collect();
-        let moved = (stood.is_some() || !told.is_empty()).then(|| self.moved(id, midway, &member, told));
-        let known = Known { member, sent, moved, broken: verdict.err().map(Box::new), noted };
+        let moved =
+            (old_summary.is_some() || !told.is_empty()).then(|| self.moved(id, midway, &member, told));
+        let known = CachedStep { member, sent, moved, broken: verdict.err().map(Box::new), noted };
         (StepKey::new(id, before, event, sync), known)
     }
 
-    /// A link with one more packet.
+    /// Returns `link` with one more packet.
     #[inline(always)]
     fn push(&mut self, network: Network, link: Link, packet: Interned<Packet>) -> Link {
         let known = self.pushes.get(&(link.content_hash(), packet.content_hash())).copied();
-        Link(Some(known.unwrap_or_else(|| self.learn_push(network, link, packet))))
+        Link(Some(known.unwrap_or_else(|| self.cache_push(network, link, packet))))
     }
 
     #[cold]
-    fn learn_push(&mut self, network: Network, link: Link, packet: Interned<Packet>) -> Interned<Queue> {
+    fn cache_push(&mut self, network: Network, link: Link, packet: Interned<Packet>) -> Interned<Queue> {
         let mut packets = Vec::new();
         let mut rest = Link::default();
         if let Some(queue) = link.queue() {
@@ -190,7 +196,7 @@ impl<P: Subject> Tables<P> {
         queue
     }
 
-    /// A link that keeps no order, without the packet at a position.
+    /// Returns an unordered link without the packet at `position`.
     pub(super) fn without(&mut self, queue: Interned<Queue>, position: u8) -> Link {
         let key = (queue.content_hash(), position);
         if let Some(known) = self.takes.get(&key) {
@@ -204,31 +210,33 @@ impl<P: Subject> Tables<P> {
         rest
     }
 
-    /// Judges a move with everybody else. The member is among those of `state` already, and was `before`.
+    /// Checks a move against the rest of the cluster. `state` already holds the new member, and `before` is the old
+    /// one.
     pub(super) fn check(
         &mut self,
         before: &Member<P>,
         moved: Interned<Move<P>>,
         state: &State<P>,
-    ) -> (VerdictKey, Learned) {
+    ) -> (VerdictKey, StepVerdict) {
         let Move { told, id, midway, .. } = &*moved;
         let mut ledger = state.ledger().clone();
-        let before = &before.standing;
+        let before = &before.summary;
         let midway = midway.as_deref();
         let verdict =
             guarded_check(|| check_cluster(before, midway, *id, state, told, &mut ledger, &mut self.replay));
-        let learned = verdict.map(|()| {
+
+        let verdict = verdict.map(|()| {
             let ledger = self.ledgers.intern(ledger);
             self.context(state.parts.row().members(), ledger)
         });
-        (self.verdict_key(state, moved), learned)
+        (self.verdict_key(state, moved), verdict)
     }
 }
 
 impl<P: Subject> Memo<P> {
-    /// Looks up what becomes of the member, and computes it if nobody has.
+    /// Takes a step from the cache, and computes it first on a miss. Returns whether the step changed anything.
     #[inline(always)]
-    pub(super) fn recall(
+    pub(super) fn step_cached(
         &mut self,
         sync: DiskSync,
         state: &mut State<P>,
@@ -236,19 +244,21 @@ impl<P: Subject> Memo<P> {
         event: &Event,
     ) -> Result<bool, Broken> {
         let configuration = state.configuration;
-        let losing = self.losing(state);
+        let dropping_links = self.dropping_links(state);
         let row = state.parts.row_mut();
         let before = row.member(id);
+
         let key = StepKey::new(id, before, event, sync);
         let known = loop {
             match self.steps.get(&key) {
                 Some(known) => break known,
-                None => self.learn_step(configuration, sync, id, before, event)?,
+                None => self.cache_step(configuration, sync, id, before, event)?,
             }
         };
+
         self.noted.add(known.noted);
         for (link, packet) in &known.sent {
-            if !losing.contains(*link) {
+            if !dropping_links.contains(*link) {
                 row.put(*link, self.tables.push(configuration.network, row.link(*link), *packet));
             }
         }
@@ -256,20 +266,21 @@ impl<P: Subject> Memo<P> {
         if let Some(broken) = &known.broken {
             return Err(Broken::clone(broken));
         }
+
         let Some(moved) = known.moved else {
             return Ok(before.content_hash() != known.member.content_hash() || !known.sent.is_empty());
         };
         let context = match self.verdicts.get(&self.tables.verdict_key(state, moved)) {
             Some(context) => Ok(*context),
-            None => self.learn_verdict(before, moved, state),
+            None => self.cache_verdict(before, moved, state),
         };
         let verdict = context.map(|context| state.parts.row_mut().enter(context));
-        conclude(&mut self.heard, state, verdict, &moved.told).map(|()| true)
+        finish_step(&mut self.heard, state, verdict, &moved.told).map(|()| true)
     }
 
     #[cold]
     #[inline(never)]
-    fn learn_step(
+    fn cache_step(
         &mut self,
         configuration: &Configuration,
         sync: DiskSync,
@@ -286,17 +297,17 @@ impl<P: Subject> Memo<P> {
 
     #[cold]
     #[inline(never)]
-    fn learn_verdict(
+    fn cache_verdict(
         &mut self,
         before: Interned<Member<P>>,
         moved: Interned<Move<P>>,
         state: &State<P>,
-    ) -> Learned {
+    ) -> StepVerdict {
         let mut images = with_bug(self.bug, || match self.tables.renamings {
             None => Ok(vec![self.tables.check(&before, moved, state)]),
             Some(renamings) => self.tables.check_images(renamings, before, moved.id, state, &moved.told),
         })?;
-        // What breaks something ends a search, and is not worth its room.
+        // A violation ends the search, so it is not worth caching.
         self.verdicts
             .extend(images.iter().filter_map(|(key, context)| Some((*key, *context.as_ref().ok()?))));
         images.swap_remove(0).1
