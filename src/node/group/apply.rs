@@ -49,9 +49,9 @@ impl From<ApplyError> for End {
 
 /// The apply thread's ends of its channels to the [flusher] and the [copier](super::copier).
 pub(super) struct StoreChannels {
-    pub(super) flushes: mpsc::Sender<flusher::Job>,
-    pub(super) bases: Receiver<(Base, FlushId)>,
-    pub(super) copies: Receiver<StoredEngine>,
+    pub(super) to_flusher: mpsc::Sender<flusher::Job>,
+    pub(super) from_flusher: Receiver<(Base, FlushId)>,
+    pub(super) from_copier: Receiver<StoredEngine>,
     /// The copies that were taken from their queue.
     pub(super) accepted: Vec<StoredEngine>,
 }
@@ -62,10 +62,10 @@ pub(super) struct Applier<D: Disk, F> {
     pub(super) channels: StoreChannels,
     pub(super) hint: AppliedHint<F>,
     pub(super) files: Snapshots<Arc<D>>,
-    pub(super) views: Publisher<Index, Arc<SharedEngine>>,
-    pub(super) rosters: Publisher<Index, Roster>,
-    pub(super) jobs: Sender<Job>,
-    pub(super) report: Sender<Input>,
+    pub(super) publish_view: Publisher<Index, Arc<SharedEngine>>,
+    pub(super) publish_roster: Publisher<Index, Roster>,
+    pub(super) to_snapshots: Sender<Job>,
+    pub(super) to_driver: Sender<Input>,
     pub(super) pulse: Arc<Pulse>,
     pub(super) metrics: Arc<Metrics>,
     /// For the metrics: the number of leases before the next entry.
@@ -83,27 +83,29 @@ impl<D: Disk, F: DiskFile> Applier<D, F> {
     pub(super) fn run(
         mut self,
         mut apply: ApplyLoop<SharedEngine>,
-        mut work: Receiver<ApplyWork>,
+        mut from_driver: Receiver<ApplyWork>,
     ) -> Result<(), ServerError> {
         let mut batch = Vec::new();
         let mut bases = Vec::new();
         let pulse = Arc::clone(&self.pulse);
-        // A conversion goes on without waiting for an entry.
-        let mut is_due = apply.machine().engine().awaits_conversion();
+        // An unfinished conversion goes on without waiting for the first entry.
+        let mut skips_wait = apply.machine().engine().awaits_conversion();
         loop {
-            let is_open = std::mem::take(&mut is_due)
-                || block_on(poll_fn(|context| {
-                    let has_bases = self.channels.bases.poll_take(context, &mut bases) == Poll::Ready(Ok(()));
-                    match work.poll_take(context, &mut batch) {
-                        Poll::Pending if has_bases => Poll::Ready(true),
-                        taken => taken.map(|taken| taken.is_ok()),
-                    }
-                }));
+            let is_open = skips_wait || self.wait(&mut from_driver, &mut batch, &mut bases);
+            skips_wait = false;
+
             let _busy = pulse.busy();
             self.begun = Some(Instant::now());
-            bases.drain(..).for_each(|base| apply.flushed(base));
-            batch.drain(..).for_each(|work| apply.push(work));
-            match if is_open { self.run_batch(&mut apply) } else { Err(End::Closed) } {
+            for base in bases.drain(..) {
+                apply.flushed(base);
+            }
+            for work in batch.drain(..) {
+                apply.push(work);
+            }
+            if !is_open {
+                return Ok(());
+            }
+            match self.run_batch(&mut apply) {
                 Ok(()) => {}
                 Err(End::Closed) => return Ok(()),
                 Err(End::Failed(error)) => return Err(error),
@@ -111,17 +113,43 @@ impl<D: Disk, F: DiskFile> Applier<D, F> {
         }
     }
 
+    /// Waits for work from the event loop, or for new bases from the flusher. Returns false once the event loop is
+    /// gone.
+    fn wait(
+        &mut self,
+        from_driver: &mut Receiver<ApplyWork>,
+        batch: &mut Vec<ApplyWork>,
+        bases: &mut Vec<(Base, FlushId)>,
+    ) -> bool {
+        block_on(poll_fn(|context| {
+            // A closed queue of bases ends nothing: an engine in memory has no flusher.
+            let has_bases = self.channels.from_flusher.poll_take(context, bases) == Poll::Ready(Ok(()));
+            match from_driver.poll_take(context, batch) {
+                Poll::Ready(taken) => Poll::Ready(taken.is_ok()),
+                Poll::Pending if has_bases => Poll::Ready(true),
+                Poll::Pending => Poll::Pending,
+            }
+        }))
+    }
+
+    /// Does all queued work, and waits for the running flush whenever the apply loop cannot go on without it.
     fn run_batch(&mut self, apply: &mut ApplyLoop<SharedEngine>) -> Result<(), End> {
         while let Some(wait) = apply.run(self)? {
             self.stores.monitor.waits.add(u64::from(wait == Wait::Backlog));
             while apply.machine().engine().is_flushing() {
                 let mut bases = Vec::new();
-                let taken = self.pulse.while_waiting(|| block_on(self.channels.bases.take(&mut bases)));
+                // A slow flush is no stall of this thread. The store has a pulse of its own.
+                let taken =
+                    self.pulse.while_waiting(|| block_on(self.channels.from_flusher.take(&mut bases)));
                 taken.map_err(|_| End::Closed)?;
-                bases.into_iter().for_each(|base| apply.flushed(base));
+                for base in bases {
+                    apply.flushed(base);
+                }
             }
         }
+
         self.conversion.follow(apply.machine().engine(), &self.stores);
+        // `count_batch` has added these counts to the metrics.
         apply.engine_mut().changed = Default::default();
         if let Some(unused) = apply.engine_mut().switch_maps() {
             // Freeing the nodes here would delay the next entries. That happens only if no thread can start.
@@ -130,6 +158,7 @@ impl<D: Disk, F: DiskFile> Applier<D, F> {
         Ok(())
     }
 
+    /// Adds the changes and the duration of a batch to the metrics.
     fn count_batch(&self, engine: &SharedEngine) {
         let activity = &self.metrics.activity;
         activity.puts.add(engine.changed.puts);
@@ -141,16 +170,18 @@ impl<D: Disk, F: DiskFile> Applier<D, F> {
         }
     }
 
-    /// Takes the copy at this entry. An earlier one was overtaken before it was loaded.
+    /// Takes the copy of the leader's store at this entry, and waits for the copier to pass it on if necessary.
     fn take_copy(&mut self, last: EntryId) -> Result<StoredEngine, End> {
         loop {
             if self.channels.accepted.is_empty() {
-                block_on(self.channels.copies.take(&mut self.channels.accepted)).map_err(|_| End::Closed)?;
+                block_on(self.channels.from_copier.take(&mut self.channels.accepted))
+                    .map_err(|_| End::Closed)?;
             }
             let copy = self.channels.accepted.remove(0);
             if copy.position().applied == last {
                 return Ok(copy);
             }
+            // A later snapshot overtook this copy before it was loaded.
             copy.discard().map_err(|error| End::Failed(ServerError::Storage(error)))?;
         }
     }
@@ -182,6 +213,7 @@ impl<D: Disk, F: DiskFile> Executor<SharedEngine> for Applier<D, F> {
         let is_on_disk = self.stores.options.is_on_disk();
         loop {
             let is_complete = sweep(if is_on_disk { SWEEP_CHANGES_ON_DISK } else { SWEEP_CHANGES })?;
+            // In memory, the count of changes bounds the step. On disk their cost varies, so the time does.
             if is_complete || !is_on_disk || begun.elapsed() >= SWEEP_TIME_ON_DISK {
                 self.metrics.activity.sweep_steps.add(begun.elapsed());
                 return Ok(is_complete);
@@ -194,19 +226,22 @@ impl<D: Disk, F: DiskFile> Executor<SharedEngine> for Applier<D, F> {
     }
 
     fn flush(&mut self, flush: Flush) -> Result<(), End> {
-        self.channels.flushes.send(flusher::Job::Flush(flush)).map_err(|_| End::Closed)
+        self.channels.to_flusher.send(flusher::Job::Flush(flush)).map_err(|_| End::Closed)
     }
 
     fn load(&mut self, snapshot: &SnapshotMeta) -> Result<SharedEngine, End> {
         self.metrics.activity.loads_begun.add(1);
+        // A checkpoint has no file. Its state is a copy of the leader's store.
         let StoredEngine { engine, writer, .. } = if is_checkpoint(snapshot) {
             self.take_copy(snapshot.last)?
         } else {
             start::load(&self.stores, &self.files, snapshot).map_err(End::Failed)?
         };
+        // Later flushes belong to the new store, so the flusher must switch before it gets one.
         if let Some(writer) = writer {
-            self.channels.flushes.send(flusher::Job::Switch(writer)).map_err(|_| End::Closed)?;
+            self.channels.to_flusher.send(flusher::Job::Switch(writer)).map_err(|_| End::Closed)?;
         }
+
         self.metrics.activity.loads_ended.add(1);
         self.begun = None;
         self.lease_count = engine.lease_count();
@@ -215,24 +250,26 @@ impl<D: Disk, F: DiskFile> Executor<SharedEngine> for Applier<D, F> {
 
     fn publish(&mut self, roster: Option<&Roster>, engine: &SharedEngine) {
         let applied = engine.position().applied;
+        // The hint precedes the view, so that a restarted member replays all that clients have seen.
         self.hint.set(applied);
         if let Some(roster) = roster {
-            self.rosters.publish(applied.index, roster.clone());
+            self.publish_roster.publish(applied.index, roster.clone());
         }
-        self.views.publish(applied.index, Arc::new(engine.view()));
+        self.publish_view.publish(applied.index, Arc::new(engine.view()));
         self.count_batch(engine);
     }
 
     fn report(&mut self, reports: impl Iterator<Item = Input>) -> Result<(), End> {
+        // The event loop wakes once, when all reports are queued.
         let mut wakeups = Wakeups::default();
         for report in reports {
-            wakeups.add(self.report.push_quietly(report).map_err(|_| End::Closed)?);
+            wakeups.add(self.to_driver.push_quietly(report).map_err(|_| End::Closed)?);
         }
         Ok(())
     }
 
     fn write_snapshot(&mut self, view: SharedEngine, configuration: Configuration) -> Result<(), End> {
-        drop(self.jobs.push(Job::Write(Box::new(view), configuration)));
+        drop(self.to_snapshots.push(Job::Write(Box::new(view), configuration)));
         Ok(())
     }
 }

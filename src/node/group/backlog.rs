@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 use crate::host::ApplyWork;
 use crate::raft::{Index, Payload};
 
+/// The backlog is full beyond this size.
 const BYTES_MAX: u64 = 64 << 20;
 
 /// The memory of an entry beside its command.
@@ -20,6 +21,7 @@ pub(super) struct Backlog {
 }
 
 impl Backlog {
+    /// Counts the entries of work that goes to the apply thread.
     pub(super) fn add(&mut self, work: &ApplyWork) {
         let ApplyWork::Entries { entries, .. } = work else { return };
         let sizes = entries.iter().map(|entry| match &entry.payload {
@@ -28,13 +30,17 @@ impl Backlog {
         });
         let size_bytes = sizes.sum();
         self.size_bytes += size_bytes;
-        self.waiting.extend(entries.last().map(|last| (last.id.index, size_bytes)));
+        if let Some(last) = entries.last() {
+            self.waiting.push_back((last.id.index, size_bytes));
+        }
     }
 
+    /// Forgets each piece of work whose entries are all applied.
     pub(super) fn applied(&mut self, applied: Index) {
         while let Some((_, size_bytes)) = self.waiting.pop_front_if(|(last, _)| *last <= applied) {
             self.size_bytes -= size_bytes;
         }
+        debug_assert!(!self.waiting.is_empty() || self.size_bytes == 0, "an empty backlog has no size");
     }
 
     pub(super) fn is_full(&self) -> bool {

@@ -1,6 +1,7 @@
 //! The clock of a host: `CLOCK_BOOTTIME`.
 //!
-//! [`Instant`] stands still while the machine is suspended. A leader that resumed would then take its read lease for valid.
+//! [`Instant`] stands still while the machine is suspended. A leader that resumed would then take its read lease for
+//! valid.
 
 use std::time::Duration;
 
@@ -33,6 +34,7 @@ impl Clock {
         instant + at.saturating_sub(time)
     }
 
+    /// Relates the two clocks anew, so that timers account for the suspensions so far.
     pub(super) fn align(&mut self) {
         self.aligned = (self.now(), Instant::now());
     }

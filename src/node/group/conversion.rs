@@ -14,6 +14,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// The conversion of a smaller store is not worth a message.
 const LOGGED_BYTES_MIN: u64 = 1 << 20;
 
+/// The state of a conversion between two batches.
 #[derive(Default)]
 pub(super) struct Conversion {
     is_running: bool,
@@ -38,11 +39,14 @@ impl Conversion {
         let (growth_bytes, reserve_bytes) = space(stores.options.kind, engine.size_bytes());
         let wanted_bytes = growth_bytes + reserve_bytes;
         let free_bytes = stores.disk.path().and_then(|path| free_bytes(&path)).unwrap_or(u64::MAX);
-        self.is_running = free_bytes >= if self.is_running { reserve_bytes } else { wanted_bytes };
+        // A running conversion has already taken some of its growth, so it only has to leave the reserve.
+        let required_bytes = if self.is_running { reserve_bytes } else { wanted_bytes };
+        self.is_running = free_bytes >= required_bytes;
+
+        // The monitor shows what a paused conversion needs. Only the start of a pause is logged.
         let needed_bytes = if self.is_running { 0 } else { wanted_bytes };
-        if stores.monitor.conversion_needs_bytes.swap(needed_bytes, Ordering::Relaxed) == 0
-            && !self.is_running
-        {
+        let was_paused = stores.monitor.conversion_needs_bytes.swap(needed_bytes, Ordering::Relaxed) != 0;
+        if !self.is_running && !was_paused {
             tracing::warn!(
                 "the store keeps its old layout for now: its conversion needs {} MiB of free disk space, and {} MiB are free",
                 needed_bytes.div_ceil(1 << 20),
@@ -52,16 +56,21 @@ impl Conversion {
         self.is_running
     }
 
-    /// Takes the engine after a batch.
+    /// Shows the state of the conversion after a batch, and logs its progress from time to time.
     pub(super) fn follow(&mut self, engine: &SharedEngine, stores: &Stores) {
         let is_converting = engine.awaits_conversion();
         stores.monitor.is_converting.store(is_converting, Ordering::Relaxed);
         if !is_converting {
             stores.monitor.conversion_needs_bytes.store(0, Ordering::Relaxed);
-            if mem::take(self).logged_at.is_some() {
+            // The end is logged only if the progress was.
+            let ended = mem::take(self);
+            if ended.logged_at.is_some() {
                 tracing::info!("converted the store: its large values are apart from its index");
             }
-        } else if self.is_running
+            return;
+        }
+
+        if self.is_running
             && engine.size_bytes() >= LOGGED_BYTES_MIN
             && self.logged_at.is_none_or(|at| at.elapsed() >= PROGRESS_INTERVAL)
             // The flush thread reports a store that cannot be read.

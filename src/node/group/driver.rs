@@ -3,50 +3,47 @@
 //! The loop never waits for a disk or a peer. The [log writer](super::log_writer), the [apply thread](super::apply) and
 //! the [snapshot worker](super::snapshot_worker) run on their own threads and report back through one queue. Each turn
 //! takes everything that waits: reads first, then reports, packets, due timers, and the other requests as one batch.
-//! It then publishes its status, carries out the effects of the whole turn, and wakes the threads that got work.
+//! It then publishes its status, carries out the [effects] of the whole turn, and wakes the threads that got work.
 //!
 //! While a ReadIndex is under way, a new read has to wait for the next one. So it does not wake the loop. The turn that
 //! ends the ReadIndex takes it, and does so first, so that it joins the next batch before that begins.
 
+mod effects;
+
 use std::collections::BTreeMap;
 use std::future::poll_fn;
-use std::mem::take;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use tokio::task::{JoinSet, spawn_blocking, yield_now};
-use tokio::time::{Instant, sleep_until};
+use tokio::task::{JoinSet, yield_now};
+use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::Running;
 use super::backlog::Backlog;
 use super::clock::Clock;
 use super::log_writer::{CHECK_INTERVAL, Job as LogJob};
-use super::snapshot_worker::Job;
+use super::snapshot_worker::Job as SnapshotJob;
 use super::timers::TimerFile;
-use crate::handoff::{Publisher, Receiver, Sender, Wakeups, Watch, answer};
+use crate::handoff::{Closed, Publisher, Receiver, Sender, Watch};
 use crate::host::admission::LogPosition;
 use crate::host::metadata::Roster;
-use crate::host::turn::{Waiters, drain_effects};
-use crate::host::{
-    ApplyWork, CopyWork, Effect, Fetched, Host, Input, Output, Packet, Repair, Request, SnapshotFault,
-    SnapshotWork, Thread, Ticket,
-};
+use crate::host::turn::Waiters;
+use crate::host::{ApplyWork, CopyWork, Host, Input, Output, Packet, Request, Thread, Ticket};
 use crate::machine::Level;
 use crate::node::client::RaftStatus;
 use crate::node::client::calls::{Call, Waiter};
 use crate::node::membership::admission;
 use crate::node::membership::liveness::SharedVerdicts;
 use crate::node::metrics::Metrics;
-use crate::node::process::{Event, Process};
+use crate::node::process::Process;
 use crate::node::recorder::Recorder;
 use crate::node::status::{Stall, Status};
-use crate::node::storage::fetch::{Fetch, decode_entries};
 use crate::node::storage::pulse::Pulse;
 use crate::node::transport::peers::{Lane, Peers};
 use crate::node::transport::{FetchCall, ForwardedChange};
-use crate::raft::{Index, MemberChange, Message, NodeId, Refusal, RequestId, Term};
+use crate::raft::{Index, Message, NodeId, Refusal, Term};
 use crate::replica::{Failure, Rules};
 
 /// How often the loop looks for waiting requests whose clients have gone.
@@ -57,29 +54,29 @@ pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The loop's ends of its channels.
 pub(super) struct Channels {
-    pub(super) calls: Receiver<Call>,
-    pub(super) reads: Receiver<Call>,
-    pub(super) reports: Receiver<Input>,
-    pub(super) packets: Receiver<Packet>,
+    pub(super) calls_from_clients: Receiver<Call>,
+    pub(super) reads_from_clients: Receiver<Call>,
+    pub(super) from_workers: Receiver<Input>,
+    pub(super) packets_from_peers: Receiver<Packet>,
     /// The feature level that each peer names when it connects.
-    pub(super) named_levels: Receiver<(NodeId, Level)>,
+    pub(super) levels_from_peers: Receiver<(NodeId, Level)>,
     pub(super) has_space: Watch<u64, bool>,
     pub(super) pulses: [Arc<Pulse>; Thread::ALL.len()],
     /// The admission thread's writes. It has a pulse of its own, so that its progress hides no stall of the log.
     pub(super) admission_pulse: Arc<Pulse>,
-    pub(super) stalls: Publisher<u64, Vec<Stall>>,
-    pub(super) log: Sender<LogJob>,
-    pub(super) apply: Sender<ApplyWork>,
-    pub(super) snapshots: Sender<Job>,
-    pub(super) copy: Sender<CopyWork>,
-    pub(super) fetches: Sender<FetchCall>,
+    pub(super) publish_stalls: Publisher<u64, Vec<Stall>>,
+    pub(super) to_log: Sender<LogJob>,
+    pub(super) to_applier: Sender<ApplyWork>,
+    pub(super) to_snapshots: Sender<SnapshotJob>,
+    pub(super) to_copier: Sender<CopyWork>,
+    pub(super) fetches_to_transport: Sender<FetchCall>,
     pub(super) running: Running,
-    pub(super) admission: Sender<admission::Command>,
+    pub(super) to_admission: Sender<admission::Command>,
     pub(super) peers: Peers,
-    pub(super) forwarded_changes: Sender<ForwardedChange>,
-    pub(super) status: Publisher<u64, Arc<RaftStatus>>,
+    pub(super) changes_to_transport: Sender<ForwardedChange>,
+    pub(super) publish_status: Publisher<u64, Arc<RaftStatus>>,
     /// This member's durable position while it leads, for the transport to send to the peers.
-    pub(super) position: Publisher<LogPosition, ()>,
+    pub(super) publish_position: Publisher<LogPosition, ()>,
     pub(super) timers: TimerFile,
     /// How long a sample may wait for a heartbeat to wake the loop.
     pub(super) sample_slack: Duration,
@@ -87,6 +84,16 @@ pub(super) struct Channels {
     pub(super) verdicts: SharedVerdicts,
     pub(super) roster: Watch<Index, Roster>,
     pub(super) process: Process,
+}
+
+/// The inputs of one turn. The lists are reused, so that taking inputs allocates nothing.
+#[derive(Default)]
+struct Inputs {
+    reads: Vec<Call>,
+    reports: Vec<Input>,
+    levels: Vec<(NodeId, Level)>,
+    packets: Vec<Packet>,
+    calls: Vec<Call>,
 }
 
 /// A host with its channels.
@@ -109,11 +116,13 @@ pub(crate) struct Driver<R> {
     log_checked_at: Instant,
     /// The budget that the log has been given for its archive.
     archive_budget_bytes: Option<u64>,
+    /// The previous sample of each pulse.
     samples: [Option<u64>; Thread::ALL.len()],
     admission_sample: Option<u64>,
     store_sample: Option<u64>,
     backlog: Backlog,
-    stalls: (u64, Vec<Stall>),
+    stalls: Vec<Stall>,
+    stalls_version: u64,
     is_disk_full: bool,
     status: Arc<RaftStatus>,
     status_version: u64,
@@ -150,7 +159,8 @@ impl<R: Rules> Driver<R> {
             admission_sample: None,
             store_sample: None,
             backlog: Backlog::default(),
-            stalls: (0, Vec::new()),
+            stalls: Vec::new(),
+            stalls_version: 0,
             is_disk_full: false,
         };
         driver.recorder.record(&mut driver.output);
@@ -161,125 +171,174 @@ impl<R: Rules> Driver<R> {
 
     /// Runs until the worker threads are gone.
     pub(in crate::node) async fn run(mut self) {
-        let mut calls = Vec::new();
-        let mut reports = Vec::new();
-        let mut packets = Vec::new();
-        let mut levels = Vec::new();
-        let mut reads = Vec::new();
+        let mut inputs = Inputs::default();
         let mut timer = pin!(sleep_until(self.sample_at));
         loop {
-            let sample_by = self.sample_at + self.channels.sample_slack;
-            let wake_at = self.host.deadline().map_or(sample_by, |at| sample_by.min(self.clock.instant(at)));
-            // Most turns postpone a deadline. Waking too early is cheaper than moving the timer each time.
-            if wake_at < timer.deadline() || timer.is_elapsed() {
-                timer.as_mut().reset(wake_at);
-            }
+            self.set_timer(timer.as_mut());
             let is_reading = self.host.is_reading();
             let mut has_waited = false;
-            let workers_are_gone = poll_fn(|context| {
-                if let Poll::Ready(Err(_)) = self.channels.reports.poll_take(context, &mut reports) {
-                    return Poll::Ready(true);
-                }
-                while let Poll::Ready(Some(answered)) = self.outstanding.poll_join_next(context) {
-                    reports.extend(answered.ok().flatten());
-                }
-                // The loop goes on without clients or peers.
-                let woken = [
-                    !reports.is_empty(),
-                    self.channels.packets.poll_take(context, &mut packets) == Poll::Ready(Ok(())),
-                    self.channels.named_levels.poll_take(context, &mut levels) == Poll::Ready(Ok(())),
-                    self.channels.calls.poll_take(context, &mut calls) == Poll::Ready(Ok(())),
-                    !is_reading && self.channels.reads.poll_take(context, &mut reads) == Poll::Ready(Ok(())),
-                    timer.as_mut().poll(context).is_ready(),
-                ];
-                if woken.contains(&true) {
-                    return Poll::Ready(false);
-                }
-                has_waited = true;
-                Poll::Pending
+            let woken = poll_fn(|context| {
+                let polled = self.poll_inputs(context, &mut inputs, timer.as_mut(), is_reading);
+                has_waited |= polled.is_pending();
+                polled
             });
-            if workers_are_gone.await {
+            if woken.await.is_err() {
                 return;
             }
+
             if !has_waited {
                 // A busy loop never waits, but the transport shares its thread.
                 yield_now().await;
             }
             if is_reading {
-                _ = self.channels.reads.poll_take(&mut Context::from_waker(Waker::noop()), &mut reads);
+                // These reads did not wake the loop. The no-op waker keeps the next ones from doing so.
+                let mut context = Context::from_waker(Waker::noop());
+                _ = self.channels.reads_from_clients.poll_take(&mut context, &mut inputs.reads);
             }
-            self.follow_disk();
-            let has_sampled = self.sample_threads();
-            self.cancel_abandoned();
-            self.submit(&mut reads);
-            reports.drain(..).for_each(|report| self.step(report));
-            self.backlog.applied(self.host.replica().node().applied_index());
-            levels.drain(..).for_each(|(peer, level)| self.step(Input::PeerLevel(peer, level)));
-            packets.drain(..).for_each(|packet| self.receive(packet));
-            if self.host.deadline().is_some_and(|at| at <= self.clock.now()) {
-                self.step(Input::Tick);
-            }
-            self.submit(&mut calls);
-            self.publish();
-            self.execute();
-            self.recorder.flush();
-            if has_sampled {
-                self.tend_log();
-                self.channels.timers.save(self.host.saved_timers(), &self.channels.process);
-            }
+            self.turn(&mut inputs);
         }
     }
 
+    /// Makes the timer fire by the host's next deadline, and in time for the next sample.
+    fn set_timer(&self, timer: Pin<&mut Sleep>) {
+        let sample_by = self.sample_at + self.channels.sample_slack;
+        let wake_at = self.host.deadline().map_or(sample_by, |at| sample_by.min(self.clock.instant(at)));
+        // Most turns postpone a deadline. Waking too early is cheaper than moving the timer each time.
+        if wake_at < timer.deadline() || timer.is_elapsed() {
+            timer.reset(wake_at);
+        }
+    }
+
+    /// Takes all waiting inputs, and is ready if there are any or the timer has fired. Fails once all workers are gone.
+    fn poll_inputs(
+        &mut self,
+        context: &mut Context<'_>,
+        inputs: &mut Inputs,
+        timer: Pin<&mut Sleep>,
+        is_reading: bool,
+    ) -> Poll<Result<(), Closed>> {
+        const TAKEN: Poll<Result<(), Closed>> = Poll::Ready(Ok(()));
+        let Inputs { reads, reports, levels, packets, calls } = inputs;
+        let channels = &mut self.channels;
+        if let Poll::Ready(Err(closed)) = channels.from_workers.poll_take(context, reports) {
+            return Poll::Ready(Err(closed));
+        }
+        while let Poll::Ready(Some(answered)) = self.outstanding.poll_join_next(context) {
+            if let Ok(Some(report)) = answered {
+                reports.push(report);
+            }
+        }
+
+        // All sources are polled even if one is ready, so that a turn takes everything that waits. A closed one is
+        // ignored: the loop goes on without clients or peers.
+        let are_ready = [
+            !reports.is_empty(),
+            channels.packets_from_peers.poll_take(context, packets) == TAKEN,
+            channels.levels_from_peers.poll_take(context, levels) == TAKEN,
+            channels.calls_from_clients.poll_take(context, calls) == TAKEN,
+            // A new read cannot join the ReadIndex that is under way, so it is not worth a turn.
+            !is_reading && channels.reads_from_clients.poll_take(context, reads) == TAKEN,
+            timer.poll(context).is_ready(),
+        ];
+        if are_ready.contains(&true) { TAKEN } else { Poll::Pending }
+    }
+
+    /// Passes all inputs to the host, and then carries out the effects of all those steps together.
+    fn turn(&mut self, inputs: &mut Inputs) {
+        self.follow_disk();
+        let has_sampled = self.sample_threads();
+        self.cancel_abandoned();
+
+        // Reads come first. A later input may end the current ReadIndex, and they must be there to join the next one.
+        self.submit(&mut inputs.reads);
+        for report in inputs.reports.drain(..) {
+            self.step(report);
+        }
+        // The reports may have shortened the backlog, which decides on the packets and proposals below.
+        self.backlog.applied(self.host.replica().node().applied_index());
+        // A peer names its level before it sends packets, and the host must see them in that order.
+        for (peer, level) in inputs.levels.drain(..) {
+            self.step(Input::PeerLevel(peer, level));
+        }
+        for packet in inputs.packets.drain(..) {
+            self.receive(packet);
+        }
+        // Timers follow the packets, so that a heartbeat which has arrived can still postpone an election.
+        if self.host.deadline().is_some_and(|at| at <= self.clock.now()) {
+            self.step(Input::Tick);
+        }
+        self.submit(&mut inputs.calls);
+
+        // The status precedes the replies, so that a client never finds a status that is older than its reply.
+        self.publish();
+        self.execute();
+        self.recorder.flush();
+
+        // These need not run in every turn, so they share the interval of the samples.
+        if has_sampled {
+            self.tend_log();
+            self.channels.timers.save(self.host.saved_timers(), &self.channels.process);
+        }
+    }
+
+    /// Passes one input to the host. Its effects collect in `output` until the end of the turn.
     fn step(&mut self, input: Input) {
         self.host.step_into(self.clock.now(), input, &mut self.output);
         self.recorder.record(&mut self.output);
     }
 
+    /// Tells the host when the disk becomes full for the log or the store, and when it has space again.
     fn follow_disk(&mut self) {
-        let is_full = !self.channels.has_space.latest().value || self.channels.running.0.is_full();
-        if self.is_disk_full != is_full {
-            self.is_disk_full = !self.is_disk_full;
-            self.step(Input::DiskFull(self.is_disk_full));
-            if is_full {
-                drop(self.channels.log.push(LogJob::Release));
-            }
+        let is_full = !self.channels.has_space.latest().value || self.channels.running.monitor.is_full();
+        if self.is_disk_full == is_full {
+            return;
+        }
+        self.is_disk_full = is_full;
+        self.step(Input::DiskFull(is_full));
+        if is_full {
+            // The log can give up its purged segments and its archive at once.
+            drop(self.channels.to_log.push(LogJob::Release));
         }
     }
 
     /// Tells the log how much it may archive, and lets it free its space if it is idle.
     fn tend_log(&mut self) {
         if let Some(budget_bytes) = self.host.archive_budget_bytes()
-            && self.archive_budget_bytes.replace(budget_bytes) != Some(budget_bytes)
+            && self.archive_budget_bytes != Some(budget_bytes)
         {
-            drop(self.channels.log.push(LogJob::ArchiveBudget(budget_bytes)));
+            self.archive_budget_bytes = Some(budget_bytes);
+            drop(self.channels.to_log.push(LogJob::ArchiveBudget(budget_bytes)));
         }
         if self.log_checked_at.elapsed() >= CHECK_INTERVAL {
             self.log_checked_at = Instant::now();
-            drop(self.channels.log.push(LogJob::Check));
+            drop(self.channels.to_log.push(LogJob::Check));
         }
     }
 
-    /// Returns whether a sample was due.
+    /// Tells the host's watchdog which workers are stuck, if a sample is due. Returns whether it was.
     fn sample_threads(&mut self) -> bool {
         let now = Instant::now();
-        let is_due = self.sample_at <= now;
-        if is_due {
-            self.sample_at = now + SAMPLE_INTERVAL;
-            self.clock.align();
-            let mut are_stuck: [bool; Thread::ALL.len()] =
-                std::array::from_fn(|at| self.channels.pulses[at].is_stuck(&mut self.samples[at]));
-            // An idle member writes only to admit a peer. If that write hangs, so would the log's.
-            are_stuck[Thread::Log as usize] |=
-                self.channels.admission_pulse.is_stuck(&mut self.admission_sample);
-            are_stuck[Thread::Snapshots as usize] |=
-                self.channels.running.0.pulse.is_stuck(&mut self.store_sample);
-            self.step(Input::Stuck(are_stuck));
+        if now < self.sample_at {
+            return false;
         }
-        is_due
+        self.sample_at = now + SAMPLE_INTERVAL;
+        // The machine may have been suspended, which only the host's clock counts.
+        self.clock.align();
+
+        let mut are_stuck: [bool; Thread::ALL.len()] =
+            std::array::from_fn(|at| self.channels.pulses[at].is_stuck(&mut self.samples[at]));
+        // An idle member writes only to admit a peer. If that write hangs, so would the log's.
+        are_stuck[Thread::Log as usize] |= self.channels.admission_pulse.is_stuck(&mut self.admission_sample);
+        // The host has no name for the threads that write a store, so they count as the snapshot worker.
+        are_stuck[Thread::Snapshots as usize] |=
+            self.channels.running.monitor.pulse.is_stuck(&mut self.store_sample);
+        self.step(Input::Stuck(are_stuck));
+        true
     }
 
     /// Keeps the host from retrying for clients that have gone.
     fn cancel_abandoned(&mut self) {
+        // The search visits every request that can be cancelled, so it does not run in every turn.
         if self.host.cancellable().next().is_none() || self.swept_at.elapsed() < SWEEP_INTERVAL {
             return;
         }
@@ -294,11 +353,14 @@ impl<R: Rules> Driver<R> {
         }
     }
 
+    /// Passes a peer's packet to the host, unless it would add to a full backlog.
     fn receive(&mut self, packet: Packet) {
         if let Packet::Raft { envelope, .. } = &packet
             && matches!(&envelope.message, Message::AppendEntries { entries, .. } if !entries.is_empty())
             && self.backlog.is_full()
         {
+            // The apply thread is too far behind, and more entries would only take memory. The leader sends them
+            // again, as after a loss in the network.
             return;
         }
         if let Packet::Raft { envelope, .. } = &packet
@@ -310,9 +372,12 @@ impl<R: Rules> Driver<R> {
         self.step(Input::Packet(packet));
     }
 
+    /// Passes the clients' calls to the host. All requests among them form one batch, and so one step.
     fn submit(&mut self, calls: &mut Vec<Call>) {
         for call in calls.drain(..) {
             match call {
+                // The apply thread is too far behind. Only proposals would add to its backlog, so only they are
+                // refused.
                 Call::Request(Request::Propose(_), waiter) if self.backlog.is_full() => {
                     drop(waiter.answer(Err(Failure::Refused(Refusal::Busy))));
                 }
@@ -326,177 +391,15 @@ impl<R: Rules> Driver<R> {
         }
     }
 
-    /// Carries out the effects in order. A push fails only if its worker is gone, and then the server is stopping.
-    fn execute(&mut self) {
-        let mut effects = take(&mut self.output.effects);
-        let mut wakeups = Wakeups::default();
-        // Whether the lease served the read whose reply comes next.
-        let mut by_lease = None;
-        for effect in drain_effects(&mut effects) {
-            let Channels { log, apply, snapshots, copy, peers, heartbeat, .. } = &mut self.channels;
-            match effect {
-                Effect::Write(write) => {
-                    let frees_space = write.purge.is_some_and(|purge| {
-                        !purge.keep_suffix || self.is_disk_full || self.host.is_compacting()
-                    });
-                    let job = if frees_space { LogJob::Compact(write) } else { LogJob::Write(write) };
-                    log.push_quietly(job).into_iter().for_each(|it| wakeups.add(it));
-                }
-                Effect::Apply(work) => {
-                    self.backlog.add(&work);
-                    apply.push_quietly(work).into_iter().for_each(|it| wakeups.add(it));
-                }
-                Effect::Copy(work) => drop(copy.push(work)),
-                Effect::FetchEntries { leader, after } => self.fetch_entries(leader, after),
-                Effect::Send(packet) => {
-                    if let Packet::Raft { envelope, .. } = &packet
-                        && let Message::Heartbeat { .. } = envelope.message
-                    {
-                        let term = self.status.term;
-                        let now = Instant::now();
-                        self.heartbeats.entry(envelope.to).or_insert(now);
-                        if self
-                            .last_heartbeat
-                            .replace((term, now))
-                            .is_some_and(|(then, at)| then == term && now - at > 2 * *heartbeat)
-                        {
-                            self.metrics.activity.late_heartbeats.add(1);
-                        }
-                    }
-                    peers.send(packet);
-                }
-                Effect::Snapshot(work) => drop(snapshots.push(match work {
-                    SnapshotWork::Send(envelope) => {
-                        let queue = peers.queue(envelope.to, Lane::Bulk).clone();
-                        Job::Send(envelope, queue)
-                    }
-                    SnapshotWork::Stage(stage, chunk) => Job::Stage(stage, chunk),
-                    SnapshotWork::Install(snapshot) => Job::Install(snapshot),
-                    SnapshotWork::RemoveBefore(last) => Job::RemoveBefore(last),
-                })),
-                Effect::SnapshotFailed(fault, reason) => {
-                    // The usual cause is a lack of space.
-                    if matches!(fault, SnapshotFault::Write | SnapshotFault::Receive) {
-                        drop(log.push(LogJob::Release));
-                    }
-                    let line = self.metrics.snapshot_faults.failed(fault, &reason);
-                    self.channels.process.report(Event::Warning(line));
-                }
-                Effect::SnapshotRecovered(fault) => {
-                    let line = self.metrics.snapshot_faults.recovered(fault);
-                    self.channels.process.report(Event::Warning(line.to_owned()));
-                }
-                Effect::Reply(ticket, outcome) => {
-                    let count = self
-                        .waiters
-                        .answer(ticket, outcome, |waiter, outcome| wakeups.add(waiter.answer(outcome)));
-                    match by_lease.take() {
-                        Some(true) => self.metrics.lease_reads.add(count),
-                        Some(false) => self.metrics.quorum_reads.add(count),
-                        None => {}
-                    }
-                }
-                Effect::ForwardChange { request, leader, changes } => {
-                    self.forward_change(request, leader, changes)
-                }
-                Effect::Stalled(thread, is_stalled) => {
-                    let (version, stalls) = &mut self.stalls;
-                    stalls.retain(|stall| stall.0 != thread);
-                    stalls.extend(is_stalled.then_some(Stall(thread)));
-                    *version += 1;
-                    self.channels.stalls.publish(*version, stalls.clone());
-                }
-                Effect::Successors(spares) => self.channels.verdicts.lock().successors = spares,
-                Effect::Dead(dead) => {
-                    for id in self.channels.verdicts.set_dead(dead) {
-                        let line =
-                            format!("member {} has been dead for longer than dead-after", self.name(id));
-                        self.channels.process.report(Event::Warning(line));
-                    }
-                }
-                Effect::Repaired(repair) => self.report_repair(repair),
-                Effect::MovingLeader(to) => {
-                    let line = format!(
-                        "transferring leadership to {}, which is in the leader-region",
-                        self.name(to)
-                    );
-                    self.channels.process.report(Event::Warning(line));
-                }
-                Effect::ReadServed { by_lease: served } => by_lease = Some(served),
-                Effect::ReserveGeneration(generation) => {
-                    let (responder, reserved) = answer();
-                    drop(self.channels.admission.push(admission::Command::Reserve(generation, responder)));
-                    self.outstanding.spawn(async { reserved.await.ok().map(|()| Input::GenerationReserved) });
-                }
-            }
-        }
-        self.output.effects = effects;
-    }
-
-    fn name(&self, id: NodeId) -> String {
-        let name = self.channels.roster.latest().value.note(id).map(|note| note.name).unwrap_or_default();
-        if name.is_empty() { format!("{id:x}") } else { format!("{} ({id:x})", name.escape_debug()) }
-    }
-
-    fn report_repair(&self, Repair { dead, spare }: Repair) {
-        let dead = self.name(dead);
-        let (counter, line) = match spare.map(|spare| self.name(spare)) {
-            Some(spare) => {
-                (&self.metrics.replacements, format!("replaced dead voter {dead} by spare {spare}"))
-            }
-            None => (&self.metrics.evictions, format!("evicted dead learner {dead}")),
-        };
-        counter.add(1);
-        self.channels.process.report(Event::Warning(line));
-    }
-
-    fn forward_change(&mut self, request: RequestId, leader: NodeId, changes: Vec<MemberChange>) {
-        let (responder, outcome) = answer();
-        let is_sent =
-            self.channels.forwarded_changes.push(ForwardedChange { leader, changes, responder }).is_ok();
-        let failure = if is_sent {
-            Failure::Unknown
-        } else {
-            Failure::Refused(Refusal::NotLeader { hint: Some(leader) })
-        };
-        self.outstanding.spawn(async move {
-            Some(Input::ChangeAnswered(request, outcome.await.unwrap_or(Err(failure))))
-        });
-    }
-
-    fn fetch_entries(&mut self, leader: NodeId, after: Index) {
-        let (responder, call) = answer();
-        let metrics = Arc::clone(&self.metrics);
-        drop(self.channels.fetches.push(FetchCall {
-            donor: leader,
-            fetch: Fetch::Entries(after),
-            responder,
-        }));
-        self.outstanding.spawn(async move {
-            let fetched = match call.await {
-                Ok(Ok(bytes)) => spawn_blocking(move || decode_entries(&bytes)).await.ok()?,
-                _ => Fetched::Failed,
-            };
-            if let Fetched::Entries(entries) = &fetched {
-                metrics.activity.fetched_entries.add(entries.len() as u64);
-                if let Some(last) = entries.last() {
-                    tracing::info!(
-                        "catching up from the archive of member {leader:x}: fetched up to entry {}",
-                        last.id.index
-                    );
-                }
-            }
-            Some(Input::Fetched { leader, after, fetched })
-        });
-    }
-
     /// Publishes the Raft status if it has changed, and a leader's durable position.
     fn publish(&mut self) {
         let node = self.host.replica().node();
         match LogPosition::of_leader(node) {
-            Some(position) => self.channels.position.advance(position),
+            Some(position) => self.channels.publish_position.advance(position),
+            // A heartbeat that stayed unanswered must not count as a round trip when this member leads again.
             None => self.heartbeats.clear(),
         }
+
         if self.status.describes(node) {
             return;
         }
@@ -508,7 +411,7 @@ impl<R: Rules> Driver<R> {
             self.connect_to_members();
         }
         self.status_version += 1;
-        self.channels.status.publish(self.status_version, self.status.clone());
+        self.channels.publish_status.publish(self.status_version, self.status.clone());
     }
 
     /// Opens the queues to all members. The transport then connects at once, so that each peer records this

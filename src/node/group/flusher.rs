@@ -32,13 +32,14 @@ pub(super) enum Job {
     Switch(Writer),
 }
 
+/// The state of the thread, apart from the store's writer.
 pub(super) struct Flusher {
     pub(super) stores: Arc<Stores>,
     pub(super) source: Arc<Source>,
     /// Takes each new base to the apply thread.
-    pub(super) bases: Sender<(Base, FlushId)>,
+    pub(super) to_applier: Sender<(Base, FlushId)>,
     /// Requests for a rewrite. The answer says whether the disk had space for it.
-    pub(super) defragments: Receiver<Responder<bool>>,
+    pub(super) from_clients: Receiver<Responder<bool>>,
 }
 
 /// When the next rewrite is due, and who waits for it.
@@ -46,7 +47,7 @@ pub(super) struct Flusher {
 struct Rewrites {
     due_at: Option<Instant>,
     /// The requests that wait for the jobs which were queued before them.
-    asked: Vec<Responder<bool>>,
+    queued: Vec<Responder<bool>>,
     /// Those jobs. Later ones stay in the queue, so that a stream of flushes cannot delay a request for ever.
     earlier_jobs: VecDeque<Job>,
     /// The requests that the running rewrite answers.
@@ -68,6 +69,7 @@ impl Flusher {
         outcome
     }
 
+    /// Alternates between one job and one step of a rewrite, so that neither waits long for the other.
     fn work(&mut self, mut writer: Writer, jobs: &mpsc::Receiver<Job>) -> io::Result<()> {
         let monitor = Arc::clone(&self.stores.monitor);
         let mut rewrites = Rewrites::default();
@@ -78,32 +80,41 @@ impl Flusher {
         loop {
             // A running rewrite may have copied what a new request wants freed.
             if !writer.is_rewriting() {
-                rewrites.take_requests(&mut self.defragments, jobs);
+                rewrites.take_requests(&mut self.from_clients, jobs);
             }
+            // With a rewrite to work on, the thread takes only a job that is already there.
             let has_work = writer.is_rewriting() || !rewrites.served.is_empty();
             let job = match rewrites.earlier_jobs.pop_front() {
                 Some(job) => Ok(job),
                 None => jobs.recv_timeout(if has_work { Duration::ZERO } else { POLL_INTERVAL }),
             };
+
             match job {
                 Ok(Job::Flush(flush)) => {
                     let begun = Instant::now();
                     let batch = writer.write(flush, true)?;
                     monitor.flushes.add(begun.elapsed());
                     flushed_at = Instant::now();
-                    drop(self.bases.push(writer.base()));
+                    drop(self.to_applier.push(writer.base()));
+                    // A running rewrite must repeat the flush. Members that copy the store need it too, even if the
+                    // rewrite fails.
                     let followed = writer.follow(&batch);
                     self.source.follow(&writer, Some(batch));
                     followed.or_else(|error| rewrites.give_up(&mut writer, error))?;
                 }
                 Ok(Job::Switch(next)) => {
-                    rewrites.retired.push(std::mem::replace(&mut writer, next).into_store());
+                    // Views may still read the old store, so it is removed later.
+                    let old = std::mem::replace(&mut writer, next);
+                    rewrites.retired.push(old.into_store());
                     writer.go_live();
                     self.source.follow(&writer, None);
                 }
                 Err(RecvTimeoutError::Timeout) => {}
+                // The apply thread has ended.
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
             }
+
+            // A read may have failed on any thread. This one stops the server for it.
             writer.check_reads()?;
             let now = Instant::now();
             if measure_at <= now {
@@ -111,36 +122,43 @@ impl Flusher {
                 writer.measure()?;
                 if monitor.conversion_needs_bytes().is_some() {
                     // This starts a batch, in which the apply thread looks at the free space again.
-                    drop(self.bases.push(writer.base()));
+                    drop(self.to_applier.push(writer.base()));
                 }
-                let is_bloated = writer.is_bloated(now - flushed_at >= BLOATED_FOR)?;
+                // A rewrite is due only if every measurement until then finds the store too large.
+                let is_idle = now - flushed_at >= BLOATED_FOR;
+                let is_bloated = writer.is_bloated(is_idle)?;
                 rewrites.due_at = is_bloated.then(|| rewrites.due_at.unwrap_or(now + BLOATED_FOR));
             }
             self.rewrite(&mut writer, &mut rewrites).or_else(|error| rewrites.give_up(&mut writer, error))?;
         }
     }
 
-    /// Takes one step of a rewrite, if one is due or under way.
+    /// Takes one step of a rewrite, if one is under way, requested or due. Removes the stores that are no longer read.
     fn rewrite(&mut self, writer: &mut Writer, rewrites: &mut Rewrites) -> io::Result<()> {
         let is_due = writer.is_rewriting()
             || !rewrites.served.is_empty()
             || rewrites.due_at.is_some_and(|at| at <= Instant::now());
         if is_due && let Some(old) = writer.rewrite()? {
+            // That was the last step, and the writer has switched to the new store.
             rewrites.due_at = None;
             rewrites.retired.push(old);
             rewrites.done.append(&mut rewrites.served);
             self.stores.monitor.rewrites.add(1);
             self.source.follow(writer, None);
-            drop(self.bases.push(writer.base()));
+            drop(self.to_applier.push(writer.base()));
             let disk_bytes = writer.measure()?;
             tracing::info!("rewrote the store to free disk space: it takes {} MiB now", disk_bytes >> 20);
             // The apply thread lets go of the old store within moments. A client's view may keep it for longer.
             return Ok(());
         }
+
+        // A store that only this list holds has no view left.
         for store in rewrites.retired.extract_if(.., |store| Arc::strong_count(store) == 1) {
             self.stores.remove(store)?;
         }
-        rewrites.done.drain(..).for_each(|request| request.answer(true));
+        for request in rewrites.done.drain(..) {
+            request.answer(true);
+        }
         Ok(())
     }
 }
@@ -148,14 +166,15 @@ impl Flusher {
 impl Rewrites {
     /// Takes new requests if none is under way. Serves them once the jobs before them are done.
     fn take_requests(&mut self, requests: &mut Receiver<Responder<bool>>, jobs: &mpsc::Receiver<Job>) {
-        if self.asked.is_empty() && self.served.is_empty() {
-            let taken = requests.poll_take(&mut Context::from_waker(Waker::noop()), &mut self.asked);
+        if self.queued.is_empty() && self.served.is_empty() {
+            let taken = requests.poll_take(&mut Context::from_waker(Waker::noop()), &mut self.queued);
             if taken == Poll::Ready(Ok(())) {
+                // The flushes that wait may hold the deletes whose space the requests want back.
                 self.earlier_jobs.extend(jobs.try_iter());
             }
         }
         if self.earlier_jobs.is_empty() {
-            self.served.append(&mut self.asked);
+            self.served.append(&mut self.queued);
         }
     }
 
@@ -166,7 +185,9 @@ impl Rewrites {
         }
         tracing::warn!("cannot rewrite the store: the disk needs free space for a second copy of the data");
         self.due_at = Some(Instant::now() + FULL_DISK_PAUSE);
-        self.served.drain(..).for_each(|request| request.answer(false));
+        for request in self.served.drain(..) {
+            request.answer(false);
+        }
         writer.cancel_rewrite()
     }
 }

@@ -1,5 +1,5 @@
-//! The thread that stops a server whose data directory is no longer [in place](crate::node::storage::disk::tracking). It also
-//! tells the host of a lost snapshot file, which the host replaces.
+//! The thread that stops a server whose data directory is no longer [in place](crate::node::storage::disk::tracking).
+//! It also tells the host of a lost snapshot file, which the host replaces.
 //!
 //! The check blocks on the file system, so it never runs on the event loop. The event loop only asks for it. The thread
 //! therefore ends, and releases the directory, as soon as the server stops.
@@ -18,16 +18,18 @@ use crate::node::storage::disk::{COPY_ON_WRITE_REMEDY, Tracker};
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The handle of the thread.
-pub(crate) struct Guard(Sender<()>);
+pub(crate) struct Guard {
+    to_thread: Sender<()>,
+}
 
 impl Guard {
     /// Starts the thread. It warns once if the file system is copy-on-write, and has no work on a simulated disk.
     pub(crate) fn spawn(
         tracker: Option<Arc<Tracker>>,
-        host: Sender<Input>,
+        to_driver: Sender<Input>,
         process: &Process,
     ) -> io::Result<Guard> {
-        let (request, mut requests) = queue(1);
+        let (to_thread, mut requests) = queue(1);
         let reporter = process.clone();
         process.spawn("directory", move || {
             let Some(tracker) = tracker else { return Ok(()) };
@@ -38,21 +40,23 @@ impl Guard {
                 )));
             }
             while block_on(requests.take(&mut Vec::new())).is_ok() {
+                // Writes to a deleted or replaced file still succeed, and would be lost. So that stops the server.
                 tracker.check()?;
+                // A lost snapshot does not, because the member can write it again.
                 if let Some((last, reason)) = tracker.lost_snapshot() {
-                    drop(host.push(Input::SnapshotFailed(SnapshotFault::Read, last, reason)));
+                    drop(to_driver.push(Input::SnapshotFailed(SnapshotFault::Read, last, reason)));
                 }
             }
             Ok(())
         })?;
-        Ok(Guard(request))
+        Ok(Guard { to_thread })
     }
 
     /// Asks for checks until it is dropped.
     pub(crate) async fn run<N>(self, interval: Duration) -> N {
         loop {
             // The queue is full while a check is slow.
-            self.0.push(()).ok();
+            self.to_thread.push(()).ok();
             next_tick(interval).await;
         }
     }

@@ -25,7 +25,7 @@ const IDLE_CHECKS: usize = 256;
 #[derive(Debug)]
 pub(super) enum Job {
     Write(Write<Bytes>),
-    /// The same for a purge whose disk space must be free when the write is reported.
+    /// A write with a purge whose disk space must be free when the write is reported.
     Compact(Write<Bytes>),
     /// Sets the disk space that the archive may take.
     ArchiveBudget(u64),
@@ -41,8 +41,8 @@ struct Writer<'a, D: Disk> {
     batch: Vec<Write<Bytes>>,
     /// The size of the batches since the previous check.
     written_bytes: usize,
-    reports: &'a Sender<Input>,
-    spares: &'a Sender<()>,
+    to_driver: &'a Sender<Input>,
+    to_preallocator: &'a Sender<()>,
     metrics: &'a Metrics,
     pulse: &'a Pulse,
 }
@@ -55,13 +55,20 @@ struct Writer<'a, D: Disk> {
 pub(super) fn run<D: Disk>(
     wal: Wal<D>,
     mut jobs: Receiver<Job>,
-    reports: &Sender<Input>,
-    spares: &Sender<()>,
+    to_driver: &Sender<Input>,
+    to_preallocator: &Sender<()>,
     metrics: &Metrics,
     pulse: &Pulse,
 ) -> io::Result<()> {
-    let writer =
-        RefCell::new(Writer { wal, batch: Vec::new(), written_bytes: 0, reports, spares, metrics, pulse });
+    let writer = RefCell::new(Writer {
+        wal,
+        batch: Vec::new(),
+        written_bytes: 0,
+        to_driver,
+        to_preallocator,
+        metrics,
+        pulse,
+    });
     let ended = commit_in_groups(
         &mut jobs,
         |jobs| writer.borrow_mut().sync(jobs),
@@ -72,6 +79,8 @@ pub(super) fn run<D: Disk>(
 }
 
 impl<D: Disk> Writer<'_, D> {
+    /// Makes all writes among the jobs durable as one batch, and frees disk space if a job calls for that. The error is
+    /// `None` if the server has stopped.
     fn sync(&mut self, jobs: &mut Vec<Job>) -> Result<(), Option<io::Error>> {
         let segment = self.wal.segment();
         let mut reclaims = false;
@@ -85,24 +94,32 @@ impl<D: Disk> Writer<'_, D> {
                 Job::Release => self.release()?,
             }
         }
+        // Recovery would take a batch without writes for the end marker.
         if !self.batch.is_empty() {
             self.append()?;
         }
-        reclaims |= is_checked && take(&mut self.written_bytes) < self.wal.segment_bytes() / IDLE_CHECKS;
+
+        // A busy log soon reuses its purged segments. An idle one would only keep their disk space.
+        if is_checked {
+            let written_bytes = take(&mut self.written_bytes);
+            reclaims |= written_bytes < self.wal.segment_bytes() / IDLE_CHECKS;
+        }
         let has_reclaimed = reclaims && self.pulse.during(|| self.wal.reclaim())?;
+        // Both a new segment and a reclaim may leave the log without a preallocated segment.
         if has_reclaimed || self.wal.segment() != segment {
-            // The queue is full if a request is already waiting.
-            self.spares.push(()).ok();
+            self.request_segment();
         }
         Ok(())
     }
 
+    /// Appends the batch. While the disk is full, it retries until there is space or the server stops.
     fn append(&mut self) -> Result<(), Option<io::Error>> {
         let time = loop {
             let begun = Instant::now();
             match self.pulse.during(|| self.wal.append(&self.batch)) {
                 Ok(()) => break begun.elapsed(),
-                Err(AppendError::Full) if self.reports.is_abandoned() => return Err(None),
+                // The server has stopped. No write of the batch was reported as durable, so it may be dropped.
+                Err(AppendError::Full) if self.to_driver.is_abandoned() => return Err(None),
                 // The writes are kept, and reads go on meanwhile.
                 Err(AppendError::Full) => {
                     self.release()?;
@@ -111,6 +128,7 @@ impl<D: Disk> Writer<'_, D> {
                 Err(AppendError::Failed(error)) => return Err(Some(error)),
             }
         };
+
         let Writer { wal, metrics, .. } = self;
         metrics.log_syncs.add(wal.last_sync());
         metrics.activity.log_writes.add(time.saturating_sub(wal.last_sync()));
@@ -119,21 +137,28 @@ impl<D: Disk> Writer<'_, D> {
         Ok(())
     }
 
+    /// Frees the purged segments and the whole archive. The archive keeps its budget, so it may grow again.
     fn release(&mut self) -> io::Result<()> {
         self.pulse.during(|| {
             let budget_bytes = self.wal.set_archive_budget(0)?;
             if self.wal.reclaim()? {
-                self.spares.push(()).ok();
+                self.request_segment();
             }
             self.wal.set_archive_budget(budget_bytes).map(drop)
         })
     }
 
+    fn request_segment(&self) {
+        // The queue is full if a request is already waiting.
+        self.to_preallocator.push(()).ok();
+    }
+
+    /// Reports the writes of the batch as durable, and then marks the end of the log.
     fn announce(&mut self) {
         let count = u32::try_from(self.batch.len()).expect("a batch has fewer than 2^32 writes");
         if count > 0 {
             // The push fails only when the server is stopping.
-            drop(self.reports.push(Input::Report(ReplicaInput::Persisted(count))));
+            drop(self.to_driver.push(Input::Report(ReplicaInput::Persisted(count))));
             // No request waits for this. If it fails, the next append reports the error.
             drop(self.pulse.during(|| self.wal.mark_end()));
             self.batch.clear();

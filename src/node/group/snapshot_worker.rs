@@ -43,19 +43,20 @@ pub(super) enum Job {
 pub(super) fn run<D: Disk>(
     files: Snapshots<Arc<D>>,
     is_on_disk: bool,
-    mut work: Receiver<Job>,
-    reports: &Sender<Input>,
-    purged: &Sender<()>,
+    mut jobs: Receiver<Job>,
+    to_driver: &Sender<Input>,
+    to_memory: &Sender<()>,
     activity: &Activity,
 ) -> io::Result<()> {
     let mut worker = Worker { files, is_on_disk, verified: None };
     let mut batch = Vec::new();
-    while block_on(work.take(&mut batch)).is_ok() {
+    while block_on(jobs.take(&mut batch)).is_ok() {
         for job in batch.drain(..) {
             if let Job::RemoveBefore(_) = job {
-                // The queue is full if a signal is already waiting.
-                purged.push(()).ok();
+                // A newer snapshot lets the log drop entries from memory. The queue is full if a signal already waits.
+                to_memory.push(()).ok();
             }
+
             let begun = Instant::now();
             let report = worker.work(job)?;
             match report {
@@ -67,7 +68,11 @@ pub(super) fn run<D: Disk>(
                 }
                 _ => {}
             }
-            if report.is_some_and(|report| reports.push(report).is_err()) {
+
+            if let Some(report) = report
+                && to_driver.push(report).is_err()
+            {
+                // The server has stopped, so the remaining jobs are of no use.
                 return Ok(());
             }
         }
@@ -87,50 +92,10 @@ impl<D: Disk> Worker<D> {
     /// Does one job, and returns its report if it has one.
     fn work(&mut self, job: Job) -> io::Result<Option<Input>> {
         Ok(match job {
-            Job::Write(view, configuration) => {
-                let last = view.position().applied;
-                let state = |put: Put<'_>| write_snapshot::<Shipped, _>(&*view, CHUNK_BYTES, put);
-                Some(match self.files.write_file(last, &configuration, state) {
-                    Ok((size_bytes, checksum)) => {
-                        self.files.sync_names()?;
-                        Input::Report(ReplicaInput::SnapshotWritten { last, size_bytes, checksum })
-                    }
-                    Err(error) => failure(SnapshotFault::Write, last, error),
-                })
-            }
-            Job::Send(_, queue) if queue.waiting() >= WAITING_CHUNKS_MAX => None,
-            Job::Send(envelope, queue) => {
-                let Message::InstallSnapshot { snapshot, offset, length } = &envelope.message else {
-                    return Ok(None);
-                };
-                match self.read_chunk(snapshot, *offset, *length) {
-                    Ok(chunk) => {
-                        drop(queue.push(Packet::Raft { envelope, chunk: Some(Bytes::from(chunk)) }));
-                        None
-                    }
-                    Err(error) => Some(failure(SnapshotFault::Read, snapshot.last, error)),
-                }
-            }
-            // These jobs were queued before the host learned that their transfer had failed.
-            Job::Stage(stage, _) if stage.offset > 0 && !self.files.is_receiving(&stage.snapshot) => {
-                Some(Input::Report(ReplicaInput::SnapshotRejected(stage.snapshot.last)))
-            }
-            Job::Install(snapshot) if !self.files.is_receiving(&snapshot) => {
-                Some(Input::Report(ReplicaInput::SnapshotRejected(snapshot.last)))
-            }
-            Job::Stage(stage, bytes) => {
-                let fits = self.files.check_space(&stage.snapshot, 1 + u64::from(self.is_on_disk));
-                let staged = fits.and_then(|()| self.files.stage(&stage, &bytes));
-                staged.err().map(|error| self.discard(stage.snapshot.last, error))
-            }
-            Job::Install(snapshot) => Some(match self.files.install_file(&snapshot) {
-                Ok(true) => {
-                    self.files.sync_names()?;
-                    Input::Report(ReplicaInput::SnapshotInstalled(snapshot.last))
-                }
-                Ok(false) => self.discard(snapshot.last, io::Error::other("size or checksum mismatch")),
-                Err(error) => self.discard(snapshot.last, error),
-            }),
+            Job::Write(view, configuration) => Some(self.write(&view, &configuration)?),
+            Job::Send(envelope, to_peer) => self.send(envelope, &to_peer),
+            Job::Stage(stage, chunk) => self.stage(&stage, &chunk),
+            Job::Install(snapshot) => Some(self.install(&snapshot)?),
             Job::RemoveBefore(last) => {
                 self.files.remove_before(last)?;
                 self.files.discard_received(last);
@@ -139,12 +104,77 @@ impl<D: Disk> Worker<D> {
         })
     }
 
+    /// Writes a snapshot of the view.
+    fn write(&mut self, view: &SharedEngine, configuration: &Configuration) -> io::Result<Input> {
+        let last = view.position().applied;
+        let state = |put: Put<'_>| write_snapshot::<Shipped, _>(view, CHUNK_BYTES, put);
+        match self.files.write_file(last, configuration, state) {
+            Ok((size_bytes, checksum)) => {
+                // The report lets the log name this file, so the name must be durable first.
+                self.files.sync_names()?;
+                Ok(Input::Report(ReplicaInput::SnapshotWritten { last, size_bytes, checksum }))
+            }
+            // Nothing depends on the unfinished file, so the member goes on.
+            Err(error) => Ok(failure(SnapshotFault::Write, last, error)),
+        }
+    }
+
+    /// Sends a message with the chunk that it names. Only a failure to read the chunk has a report.
+    fn send(&mut self, envelope: Envelope<Bytes>, to_peer: &Sender<Packet>) -> Option<Input> {
+        // The peer has not taken the earlier chunks, so this one would only take memory.
+        if to_peer.waiting() >= WAITING_CHUNKS_MAX {
+            return None;
+        }
+        let Message::InstallSnapshot { snapshot, offset, length } = &envelope.message else { return None };
+        match self.read_chunk(snapshot, *offset, *length) {
+            Ok(chunk) => {
+                drop(to_peer.push(Packet::Raft { envelope, chunk: Some(Bytes::from(chunk)) }));
+                None
+            }
+            Err(error) => Some(failure(SnapshotFault::Read, snapshot.last, error)),
+        }
+    }
+
+    /// Stores a received chunk. Only a failure has a report.
+    fn stage(&mut self, stage: &Stage, chunk: &Bytes) -> Option<Input> {
+        let last = stage.snapshot.last;
+        // This chunk was queued before the host learned that its transfer had failed.
+        if stage.offset > 0 && !self.files.is_receiving(&stage.snapshot) {
+            return Some(Input::Report(ReplicaInput::SnapshotRejected(last)));
+        }
+        // An engine on disk needs the space twice: for the file, and for the store that is built from it.
+        let copies = 1 + u64::from(self.is_on_disk);
+        let fits = self.files.check_space(&stage.snapshot, copies);
+        let staged = fits.and_then(|()| self.files.stage(stage, chunk));
+        staged.err().map(|error| self.discard(last, error))
+    }
+
+    /// Installs the received snapshot, if its size and its checksum are those that the leader has named.
+    fn install(&mut self, snapshot: &SnapshotMeta) -> io::Result<Input> {
+        // This job was queued before the host learned that its transfer had failed.
+        if !self.files.is_receiving(snapshot) {
+            return Ok(Input::Report(ReplicaInput::SnapshotRejected(snapshot.last)));
+        }
+        Ok(match self.files.install_file(snapshot) {
+            Ok(true) => {
+                // The report lets the log name this file, so the name must be durable first.
+                self.files.sync_names()?;
+                Input::Report(ReplicaInput::SnapshotInstalled(snapshot.last))
+            }
+            Ok(false) => self.discard(snapshot.last, io::Error::other("size or checksum mismatch")),
+            Err(error) => self.discard(snapshot.last, error),
+        })
+    }
+
     /// Reads a chunk to send. Before the last chunk of a transfer it verifies the whole file.
     fn read_chunk(&mut self, snapshot: &SnapshotMeta, offset: u64, length: u32) -> io::Result<Vec<u8>> {
+        // A transfer begins, and the file may have been damaged since the previous one.
         if offset == 0 {
             self.verified = None;
         }
-        if offset + u64::from(length) == snapshot.size_bytes && self.verified != Some(snapshot.last) {
+        // The peer would reject a damaged file at every attempt. Only this member can replace it, so it must notice.
+        let is_last_chunk = offset + u64::from(length) == snapshot.size_bytes;
+        if is_last_chunk && self.verified != Some(snapshot.last) {
             self.files.verify(snapshot)?;
             self.verified = Some(snapshot.last);
         }
@@ -163,10 +193,11 @@ impl<D: Disk> Worker<D> {
     }
 }
 
+/// The report of a failed job on the snapshot that ends at `last`.
 fn failure(fault: SnapshotFault, last: EntryId, error: io::Error) -> Input {
-    // The remedy in a `Damage` is for a member that cannot start.
+    // A `Corruption` gives only its reason, because its remedy is for a member that cannot start.
     let reason =
-        error.downcast::<Corruption>().map_or_else(|error| error.to_string(), |damage| damage.reason);
+        error.downcast::<Corruption>().map_or_else(|error| error.to_string(), |corruption| corruption.reason);
     Input::SnapshotFailed(fault, last, format!("{}: {reason}", snapshot_name(last)))
 }
 

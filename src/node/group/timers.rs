@@ -39,10 +39,16 @@ impl TimerFile {
 
     /// Begins an update, unless nothing has changed or an update still waits.
     pub(super) fn save(&mut self, timers: SavedTimers, process: &Process) {
-        if timers == self.saved || self.updates.push(encode(&timers, self.log)).is_err() {
+        if timers == self.saved {
+            return;
+        }
+        // The previous update still waits. `saved` stays as it is, so the next call tries again.
+        if self.updates.push(encode(&timers, self.log)).is_err() {
             return;
         }
         self.saved = timers;
+
+        // The first update starts the thread.
         if let Some((disk, updates)) = self.unstarted.take() {
             drop(process.spawn("timers", move || {
                 write_all(&disk, updates);
@@ -52,6 +58,7 @@ impl TimerFile {
     }
 }
 
+/// Writes each update until the event loop is gone. It creates the file if there is none that it can open.
 fn write_all(disk: &AnyDisk, mut updates: Receiver<Vec<u8>>) {
     let mut file = TwoSlotFile::open(disk, FILE).ok().flatten().map(|(file, _)| file);
     let mut batch = Vec::new();
@@ -70,7 +77,9 @@ fn encode(timers: &SavedTimers, log: u64) -> Vec<u8> {
     let nanos = |time: Duration| time.as_nanos() as u64;
     let head = [log, timers.ticks, nanos(timers.since_tick), nanos(timers.uptime)];
     let samples = timers.samples.iter().flat_map(|(at, revision)| [nanos(*at), revision.0]);
-    head.into_iter().chain(samples).for_each(|word| bytes.put_u64(word));
+    for word in head.into_iter().chain(samples) {
+        bytes.put_u64(word);
+    }
     bytes
 }
 
@@ -80,7 +89,8 @@ fn decode(content: &[u8], log: u64) -> Result<SavedTimers, DecodeError> {
     let mut timers = SavedTimers::default();
     if reader.take(MAGIC.len())? == MAGIC && reader.u64()? == log {
         timers.ticks = reader.u64()?;
-        [timers.since_tick, timers.uptime] = [reader.u64()?, reader.u64()?].map(Duration::from_nanos);
+        timers.since_tick = Duration::from_nanos(reader.u64()?);
+        timers.uptime = Duration::from_nanos(reader.u64()?);
         while let Ok(at) = reader.u64() {
             timers.samples.push((Duration::from_nanos(at), Revision(reader.u64()?)));
         }
