@@ -1,13 +1,13 @@
 //! The archive: purged segments that a member keeps for followers that were away, and the reading of purged entries.
 //!
-//! An archived segment is only renamed, to `archive-NUMBER-LOWEST`. A start does not read it. `LOWEST` is the lowest index
-//! that a write in the segment has replaced, or 0 if a snapshot has replaced the whole log.
+//! An archived segment is only renamed, to `archive-NUMBER-LOWEST`. A start does not read it. `LOWEST` is the lowest
+//! index that a write in the segment has replaced, or 0 if a snapshot has replaced the whole log.
 //!
 //! A write replaces all entries from its first one on. So the final version of an entry is in the newest segment whose
 //! `LOWEST` does not exceed the entry's index. The final version of a purged entry is committed.
 //!
-//! This holds only if no later write is overlooked. The archive therefore has no gap and ends where the log begins, and a
-//! segment counts only if all its batches are intact.
+//! This holds only if no later write is overlooked. The archive therefore has no gap and ends where the log begins, and
+//! a segment counts only if all its batches are intact.
 
 use std::collections::VecDeque;
 use std::io;
@@ -79,7 +79,7 @@ impl Archive {
         name
     }
 
-    /// Forgets the oldest file if the archive exceeds the limit, and returns its name.
+    /// Forgets the oldest file if the archive exceeds the limit, and returns its name. A limit of 0 keeps no file.
     pub(super) fn pop_beyond(&self, catalog: &mut Catalog, limit_bytes: u64) -> Option<String> {
         let (oldest, size_bytes) =
             catalog.archived.pop_front_if(|_| limit_bytes == 0 || self.size_bytes() > limit_bytes)?;
@@ -98,12 +98,20 @@ impl Archive {
         after: Index,
     ) -> io::Result<Option<Vec<Entry<Bytes>>>> {
         let catalog = self.catalog();
-        if catalog.live.is_empty() || after >= catalog.purged {
-            return Ok((!catalog.live.is_empty()).then(Vec::new));
+        // The budget is less than a segment, so this member keeps no archive.
+        if catalog.live.is_empty() {
+            return Ok(None);
         }
+        // The next entry is not purged, so it may not be committed. Raft itself sends such entries.
+        if after >= catalog.purged {
+            return Ok(Some(Vec::new()));
+        }
+
         let Some(found) = catalog.find(disk, after.next())? else { return Ok(None) };
+        // The file is open, and the log's thread must not wait while it is read.
         drop(catalog);
         let entries = found.read(after).map_err(|error| in_file(&found.listed, &error))?;
+        // The segment may lack the next entry, for example if a snapshot has replaced it.
         Ok(entries.first().is_some_and(|first| first.id.index == after.next()).then_some(entries))
     }
 }
@@ -121,7 +129,7 @@ fn read_header(file: &impl DiskFile, log: u64, number: u64) -> io::Result<Header
     let mut bytes = [0; HEADER_BYTES];
     file.read_at(0, &mut bytes)?;
     let header = Header::of(&bytes).map_err(corrupt)?;
-    let is_expected = (header.log, header.number) == (log, number);
+    let is_expected = header.log == log && header.number == number;
     is_expected.then_some(header).ok_or_else(|| corrupt("the header belongs to another segment"))
 }
 
@@ -132,11 +140,14 @@ impl Catalog {
         let mut last = self.purged;
         let mut next = None::<&Listed>;
         for listed in self.archived.iter().map(|(listed, _)| listed).chain(&self.live).rev() {
+            // This segment does not have the entry. It replaces those from `lowest` on, so their versions in older
+            // segments are not final.
             if listed.lowest > index {
                 last = last.min(listed.lowest.prev());
                 next = Some(listed);
                 continue;
             }
+            // The reader must know where the batches end, or a corrupt last one would go unnoticed.
             let first_batch = |next: &Listed| {
                 let header = disk.open(&next.name).and_then(|file| read_header(&file, log, next.number));
                 header.map(|header| header.first_batch).map_err(|error| in_file(next, &error))
@@ -155,6 +166,7 @@ impl<F: DiskFile> Found<F> {
         let header = read_header(&self.file, self.log, self.listed.number)?;
         let mut bytes = vec![0; usize::try_from(self.file.length_bytes()?).map_err(io::Error::other)?];
         self.file.read_at(0, &mut bytes)?;
+
         let mut entries = Vec::<Entry<Bytes>>::new();
         let mut offset = HEADER_BYTES;
         for batch in header.first_batch..self.end_batch {
@@ -166,6 +178,7 @@ impl<F: DiskFile> Found<F> {
                 continue;
             }
             for write in from_bytes::<Vec<Write<Bytes>>>(frame.content)? {
+                // A write replaces all entries from its first one on, even if none of its own is wanted.
                 if let Some(replaced) = replaced_from(&write) {
                     entries.truncate(entries.partition_point(|entry| entry.id.index < replaced));
                 }
@@ -179,8 +192,10 @@ impl<F: DiskFile> Found<F> {
 
 /// The index from which a write replaces the log's entries, or 0 if it drops all of them.
 pub(super) fn replaced_from(write: &Write<Bytes>) -> Option<Index> {
-    let drops_all = write.purge.is_some_and(|purge| !purge.keep_suffix);
-    drops_all.then_some(Index::ZERO).or(write.entries.first().map(|first| first.id.index))
+    if write.purge.is_some_and(|purge| !purge.keep_suffix) {
+        return Some(Index::ZERO);
+    }
+    write.entries.first().map(|first| first.id.index)
 }
 
 impl<D: Disk> Wal<D> {
@@ -193,6 +208,7 @@ impl<D: Disk> Wal<D> {
         let mut catalog = Catalog::default();
         let mut size_bytes = 0;
         let mut next = self.segments.front().expect("a log has a segment").number;
+        // The newest file comes first, and each one must directly precede the one before.
         for name in self.disk.names()?.into_iter().rev() {
             let Some((number, lowest)) = archive_of(&name) else { continue };
             let length_bytes = |file: D::File| read_header(&file, self.id, number).and(file.length_bytes());
@@ -202,9 +218,12 @@ impl<D: Disk> Wal<D> {
                     next = number;
                     size_bytes += length_bytes;
                 }
+                // The file is unreadable, belongs to another log, or lies before a gap. A missing segment might have
+                // replaced its entries.
                 _ => self.disk.remove(&name)?,
             }
         }
+
         self.archive_budget_bytes = size_bytes;
         self.publish(&mut catalog);
         self.archive = Arc::new(Archive { catalog: Mutex::new(catalog), size_bytes: size_bytes.into() });
@@ -214,6 +233,7 @@ impl<D: Disk> Wal<D> {
     /// Shows readers the log's segments and its purge point.
     pub(super) fn publish(&self, catalog: &mut Catalog) {
         let listed = |&Segment { number, lowest, .. }| Listed { name: segment_name(number), number, lowest };
+        // An archive that cannot hold one segment is off, which readers see from an empty list.
         let is_on = self.archive_budget_bytes >= self.segment_bytes as u64;
         catalog.live = self.segments.iter().filter(|_| is_on).map(listed).collect();
         catalog.log = self.id;

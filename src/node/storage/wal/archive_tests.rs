@@ -10,7 +10,7 @@ use crate::random::Random;
 
 const WORKS: &str = "the disk works";
 
-/// A log with the duties of its server, and every entry that it has purged.
+/// A log that is driven as a server drives it, with every entry that it has purged.
 struct Log {
     disk: SimulatedDisk,
     wal: Wal<SimulatedDisk>,
@@ -31,7 +31,9 @@ impl Log {
     }
 
     fn restart(&mut self) {
-        (self.wal, self.state) = Wal::open(self.disk.clone(), SEGMENT).expect("the log is intact");
+        let (wal, state) = Wal::open(self.disk.clone(), SEGMENT).expect("the log is intact");
+        self.wal = wal;
+        self.state = state;
         self.archive = self.wal.open_archive().expect(WORKS);
     }
 

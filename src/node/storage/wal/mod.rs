@@ -2,9 +2,9 @@
 //!
 //! # Batches
 //!
-//! The log is a sequence of batches. A batch holds all [`Write`]s that were waiting when the previous batch became durable
-//! (group commit). It has one checksum and is synced before the next batch begins. So a batch is atomic, as [`Durable`]
-//! requires, and recovery can tell two cases apart:
+//! The log is a sequence of batches. A batch holds all [`Write`]s that were waiting when the previous batch became
+//! durable (group commit). It has one checksum and is synced before the next batch begins. So a batch is atomic, as
+//! [`Durable`] requires, and recovery can tell two cases apart:
 //!
 //! - An invalid batch at the end was torn by a crash. It was never acknowledged, so it is dropped.
 //! - An invalid batch before a valid one was once durable. The log is corrupt and is [refused](OpenError::Damaged), because
@@ -15,20 +15,23 @@
 //!
 //! # Segments
 //!
-//! Batches are stored in segments: files of a fixed size that are filled with zeros before use, so that a sync updates no
-//! file system metadata. Another thread should [preallocate](prepare_spare) them. Otherwise the log does it on demand.
+//! Batches are stored in segments: files of a fixed size that are filled with zeros before use, so that a sync updates
+//! no file system metadata. Another thread should [preallocate](prepare_spare) them. Otherwise the log does it on
+//! demand.
 //!
 //! A segment starts with the state after all earlier segments, except for the entries: the term, the vote, the latest
-//! snapshot record and the purge point. The oldest segment can be recycled once the newest one starts with a purge point beyond
-//! its entries. Every checksum covers the segment's number, so the old batches of a recycled segment are invalid.
+//! snapshot record and the purge point. The oldest segment can be recycled once the newest one starts with a purge
+//! point beyond its entries. Every checksum covers the segment's number, so the old batches of a recycled segment are
+//! invalid.
 //!
 //! # Errors
 //!
-//! After a failed write or sync the content of the disk is unknown, and a later success would prove nothing. The log then
-//! accepts no writes until [`Wal::open`] has read it again. A disk without space for a new segment is different: nothing
-//! has been written, and the batch can be retried.
+//! After a failed write or sync the content of the disk is unknown, and a later success would prove nothing. The log
+//! then accepts no writes until [`Wal::open`] has read it again. A disk without space for a new segment is different:
+//! nothing has been written, and the batch can be retried.
 //!
-//! Left out: reading entries that are not purged from an open log (a node keeps them in memory), compression and encryption.
+//! Left out: reading entries that are not purged from an open log (a node keeps them in memory), compression and
+//! encryption.
 
 mod archive;
 mod reclaim;
@@ -79,12 +82,16 @@ impl Base {
         Base { hard_state: disk.hard_state, snapshot: disk.snapshot.clone(), purged: disk.purged }
     }
 
-    fn take(&mut self, write: &Write<Bytes>) {
-        self.hard_state = write.hard_state.unwrap_or(self.hard_state);
+    fn apply(&mut self, write: &Write<Bytes>) {
+        if let Some(hard_state) = write.hard_state {
+            self.hard_state = hard_state;
+        }
         if let Some(snapshot) = &write.snapshot {
             self.snapshot.clone_from(snapshot);
         }
-        self.purged = write.purge.map_or(self.purged, |purge| purge.to);
+        if let Some(purge) = write.purge {
+            self.purged = purge.to;
+        }
     }
 }
 
@@ -92,7 +99,7 @@ impl Base {
 #[derive(Clone, Copy, Debug)]
 struct Segment {
     number: u64,
-    /// What was purged when it began.
+    /// The purge point when it began.
     purged: Index,
     /// The highest index of an entry in it.
     highest: Index,
@@ -105,13 +112,18 @@ impl Segment {
         Segment { number, purged, highest: Index::ZERO, lowest: Index(u64::MAX) }
     }
 
-    fn take(&mut self, write: &Write<Bytes>) {
-        self.highest = write.entries.last().map_or(self.highest, |last| self.highest.max(last.id.index));
-        self.lowest = archive::replaced_from(write).map_or(self.lowest, |from| self.lowest.min(from));
+    /// Notes a write that the segment holds. `highest` never falls, because replaced entries stay in the file.
+    fn add(&mut self, write: &Write<Bytes>) {
+        if let Some(last) = write.entries.last() {
+            self.highest = self.highest.max(last.id.index);
+        }
+        if let Some(from) = archive::replaced_from(write) {
+            self.lowest = self.lowest.min(from);
+        }
     }
 }
 
-/// A log that is open to be written.
+/// A log that is open for writing.
 #[derive(Debug)]
 pub struct Wal<D: Disk> {
     disk: D,
@@ -134,12 +146,12 @@ pub struct Wal<D: Disk> {
     archive_budget_bytes: u64,
 }
 
-/// Why a batch was not taken.
+/// Why a batch was not appended.
 #[derive(Debug)]
 pub enum AppendError {
-    /// There is no room on the disk. Nothing was written; the same may be tried again.
+    /// The disk has no space for a new segment. Nothing was written, so the batch can be retried.
     Full,
-    /// The disk failed, now or before. What it holds is not known: the node must stop.
+    /// The disk failed, in this call or an earlier one. Its content is unknown, so the member must stop.
     Failed(io::Error),
 }
 
@@ -155,10 +167,10 @@ impl fmt::Display for AppendError {
 impl std::error::Error for AppendError {}
 
 impl<D: Disk> Wal<D> {
-    /// Makes a log that begins with the content of `genesis`, which has no entries. `id` should be drawn at random.
+    /// Creates a log that begins with the content of `genesis`, which has no entries. `id` should be random.
     ///
     /// # Errors
-    /// There is a log already ([`io::ErrorKind::AlreadyExists`]), or the disk failed.
+    /// A log already exists ([`io::ErrorKind::AlreadyExists`]), or the disk failed.
     ///
     /// # Panics
     /// `genesis` has entries.
@@ -167,12 +179,11 @@ impl<D: Disk> Wal<D> {
         if recovery::segments(&disk)?.next().is_some() {
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, "a write-ahead log already exists"));
         }
+
         let base = Base::of(genesis);
         let header = Header { log: id, number: 1, first_batch: 1 };
-        let (file, capacity, offset) = begin(&disk, header, &base, segment_bytes, 0)?;
+        let (file, capacity, offset) = create_segment(&disk, header, &base, segment_bytes, 0)?;
         let segments = VecDeque::from([Segment::new(1, base.purged.index)]);
-        let next_batch = 2;
-        let buffer = Vec::new();
         Ok(Wal {
             disk,
             id,
@@ -181,9 +192,10 @@ impl<D: Disk> Wal<D> {
             file,
             capacity,
             offset,
-            next_batch,
+            // The first batch holds `base`.
+            next_batch: 2,
             base,
-            buffer,
+            buffer: Vec::new(),
             failure: None,
             last_sync: Duration::ZERO,
             archive: Arc::default(),
@@ -191,7 +203,7 @@ impl<D: Disk> Wal<D> {
         })
     }
 
-    /// Opens a log, and returns what it holds: all that was ever acknowledged, and perhaps the one batch after it.
+    /// Opens a log, and returns its content: every acknowledged batch, and perhaps the one batch after them.
     ///
     /// # Errors
     /// There is no log, it is damaged, or the disk failed. Nothing was changed.
@@ -200,11 +212,9 @@ impl<D: Disk> Wal<D> {
         let Summary { log: id, end_bytes, next_batch, segments, .. } = summary;
         let last = segments.back().expect("a log has a segment");
         let mut file = disk.open(&segment_name(last.number))?;
-        // A process that was killed may have left the last batch with the system alone.
+        // A killed process may have left its last batch only in the page cache. The caller will take it for durable.
         file.sync()?;
         let capacity = usize::try_from(file.length_bytes()?).unwrap_or(usize::MAX);
-        let base = Base::of(&durable);
-        let buffer = Vec::new();
         let wal = Wal {
             disk,
             id,
@@ -214,8 +224,8 @@ impl<D: Disk> Wal<D> {
             capacity,
             offset: end_bytes,
             next_batch,
-            base,
-            buffer,
+            base: Base::of(&durable),
+            buffer: Vec::new(),
             failure: None,
             last_sync: Duration::ZERO,
             archive: Arc::default(),
@@ -224,19 +234,24 @@ impl<D: Disk> Wal<D> {
         Ok((wal, durable))
     }
 
-    /// Writes these as one batch, and returns when it is durable.
+    /// Appends the writes as one batch, and returns when it is durable.
     ///
     /// # Errors
     /// See [`AppendError`].
     pub fn append(&mut self, writes: &[Write<Bytes>]) -> Result<(), AppendError> {
+        // After a failure the content of the disk is unknown, so a later success would prove nothing.
         if let Some(failure) = &self.failure {
             return Err(AppendError::Failed(io::Error::other(failure.clone())));
         }
+
+        // A batch is atomic through its one checksum, so it never spans two segments.
         self.begin_batch(writes);
-        let begins_segment = self.offset + frame_bytes(self.buffer.len()) > self.capacity;
+        let begins_segment = !self.batch_fits();
         if begins_segment {
             self.begin_segment()?;
         }
+        debug_assert!(self.batch_fits(), "a new segment has space for the batch that needs it");
+
         let segment = self.segments.back_mut().expect("a log has a segment");
         seal(&mut self.buffer, self.id, segment.number, self.next_batch);
         let written = self.file.write_at(self.offset as u64, &self.buffer).and_then(|()| {
@@ -245,21 +260,27 @@ impl<D: Disk> Wal<D> {
             self.last_sync = begun.elapsed();
             synced
         });
+        // The tracker rereads a recent batch from time to time, to notice an overwritten file.
         if written.is_ok()
             && let Some(tracker) = self.disk.tracker()
         {
             let bytes = *self.buffer.first_chunk().expect("a frame has a header");
             tracker.appended(BatchHeader { segment: segment.number, offset: self.offset as u64, bytes });
         }
+
         for write in writes {
-            self.base.take(write);
-            segment.take(write);
+            self.base.apply(write);
+            segment.add(write);
         }
         self.offset += self.buffer.len();
         self.next_batch += 1;
-        let recycled = |()| if begins_segment { self.replace_spare() } else { Ok(()) };
-        let appended = written.map_err(explain_overwrite).and_then(recycled);
-        appended.map_err(|error| AppendError::Failed(self.fail(error)))?;
+        written.map_err(|error| AppendError::Failed(self.fail(explain_overwrite(error))))?;
+
+        // The new segment may have used up the spare, and may have freed older segments.
+        if begins_segment {
+            self.replace_spare().map_err(|error| AppendError::Failed(self.fail(error)))?;
+        }
+        // Readers of the archive get only purged entries, so only a purge changes what they may read.
         if writes.iter().any(|write| write.purge.is_some()) {
             self.publish(&mut self.archive.catalog());
         }
@@ -272,7 +293,7 @@ impl<D: Disk> Wal<D> {
         error
     }
 
-    /// Its id, which tells it from any other log.
+    /// The random id that distinguishes this log from any other.
     #[must_use]
     pub fn id(&self) -> u64 {
         self.id
@@ -284,7 +305,7 @@ impl<D: Disk> Wal<D> {
         (segment_name(self.segments.back().expect("a log has a segment").number), self.offset)
     }
 
-    /// How long the disk took to make the last batch durable that was written.
+    /// How long the sync of the latest batch took.
     #[must_use]
     pub fn last_sync(&self) -> Duration {
         self.last_sync
@@ -312,9 +333,16 @@ impl<D: Disk> Wal<D> {
     /// The disk failed. The log then accepts no writes, as after a failed [`append`](Wal::append).
     pub fn mark_end(&mut self) -> io::Result<()> {
         self.begin_batch(&[]);
-        if self.failure.is_some() || self.offset + frame_bytes(self.buffer.len()) > self.capacity {
+        // After a failure, the last batch may not be durable.
+        if self.failure.is_some() {
             return Ok(());
         }
+        // The marker only helps to detect corruption, which is not worth a new segment.
+        if !self.batch_fits() {
+            return Ok(());
+        }
+
+        // The offset and the batch number stay, so that the next batch overwrites the marker.
         let segment = self.segments.back().expect("a log has a segment");
         seal(&mut self.buffer, self.id, segment.number, self.next_batch);
         let written = self.file.write_at(self.offset as u64, &self.buffer);
@@ -326,14 +354,22 @@ impl<D: Disk> Wal<D> {
         self.buffer.clear();
         self.buffer.resize(FRAME_HEADER_BYTES, 0);
         self.buffer.put_count(writes.len());
-        writes.iter().for_each(|write| write.encode(&mut self.buffer));
+        for write in writes {
+            write.encode(&mut self.buffer);
+        }
+    }
+
+    /// Whether the current segment has space for the batch in the buffer.
+    fn batch_fits(&self) -> bool {
+        self.offset + frame_bytes(self.buffer.len()) <= self.capacity
     }
 
     /// Switches to a new segment with space for the batch in the buffer.
     fn begin_segment(&mut self) -> Result<(), AppendError> {
         let number = self.segments.back().expect("a log has a segment").number + 1;
         let header = Header { log: self.id, number, first_batch: self.next_batch };
-        match begin(&self.disk, header, &self.base, self.segment_bytes, frame_bytes(self.buffer.len())) {
+        let needed_bytes = frame_bytes(self.buffer.len());
+        match create_segment(&self.disk, header, &self.base, self.segment_bytes, needed_bytes) {
             Ok((file, capacity, offset)) => {
                 self.segments.push_back(Segment::new(number, self.base.purged.index));
                 self.file = file;
@@ -342,16 +378,16 @@ impl<D: Disk> Wal<D> {
                 self.next_batch += 1;
                 Ok(())
             }
-            // The segment has its name only when it is complete.
+            // A segment gets its name only when it is complete, so the log is unchanged and can go on.
             Err(error) if is_full(&error) => Err(AppendError::Full),
             Err(error) => Err(AppendError::Failed(self.fail(error))),
         }
     }
 }
 
-/// Makes a segment: its header and its first batch, which holds `base`, with room for another one of `needed_bytes`.
-/// Returns the file, its size, and where that goes.
-fn begin<D: Disk>(
+/// Creates a segment whose first batch holds `base`, with space for a second batch of `needed_bytes`. Returns the file,
+/// its size, and the offset of that second batch.
+fn create_segment<D: Disk>(
     disk: &D,
     header: Header,
     base: &Base,
@@ -365,8 +401,10 @@ fn begin<D: Disk>(
     base.purged.encode(&mut batch);
     seal(&mut batch, header.log, header.number, header.first_batch);
     start.extend_from_slice(&batch);
+
+    // The file gets its name only once its start is durable, so recovery never finds a half-written header.
     let wanted = segment_bytes.max(start.len() + needed_bytes);
-    let (mut file, capacity) = next(disk, wanted)?;
+    let (mut file, capacity) = take_next_file(disk, wanted)?;
     file.write_at(0, &start)?;
     file.sync()?;
     disk.rename(NEXT, &segment_name(header.number))?;
@@ -374,10 +412,11 @@ fn begin<D: Disk>(
     Ok((file, capacity, start.len()))
 }
 
-/// Returns a zeroed or recycled segment named [`NEXT`].
-fn next<D: Disk>(disk: &D, wanted_bytes: usize) -> io::Result<(D::File, usize)> {
-    // Another one may take the spare segment's name at any time, so it is opened under one that is the log's alone.
+/// Returns a file named [`NEXT`] of at least this size, and its size. It is the spare if that is large enough.
+fn take_next_file<D: Disk>(disk: &D, wanted_bytes: usize) -> io::Result<(D::File, usize)> {
+    // The preallocator may replace the spare at any time, so the log first gives it a name that only the log uses.
     match disk.rename(SPARE, NEXT) {
+        // No spare is ready.
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         renamed => {
             renamed?;
@@ -399,6 +438,7 @@ pub fn prepare_spare(disk: &impl Disk, segment_bytes: usize) -> io::Result<()> {
     if disk.names()?.iter().any(|name| name == SPARE) {
         return Ok(());
     }
+    // The log may take the spare at any time, so the file gets that name only when it is complete.
     preallocate(disk, SPARE_WRITING, segment_bytes)?;
     disk.rename(SPARE_WRITING, SPARE)
 }
@@ -413,7 +453,7 @@ fn preallocate<D: Disk>(disk: &D, name: &str, length_bytes: usize) -> io::Result
         if end == length_bytes || end.is_multiple_of(CHUNK_BYTES) { file.sync() } else { Ok(()) }
     });
     if let Err(error) = written {
-        // Others may need the room that it takes.
+        // The disk may be full, and the unfinished file would only take space.
         drop(disk.remove(name));
         return Err(error);
     }

@@ -1,11 +1,11 @@
 //! Recycles purged segments, and frees their disk space when the log does not need them again.
 //!
-//! A purge frees several segments at once, and the log uses them up before the next purge. So they keep their names, and
-//! each new segment turns only one of them into the spare. A busy log then never has to zero a segment. With an
+//! A purge frees several segments at once, and the log uses them up before the next purge. So they keep their names,
+//! and each new segment turns only one of them into the spare. A busy log then never has to zero a segment. With an
 //! [archive](super::archive), a purged segment joins that, and the archive's oldest file becomes the spare.
 //!
-//! A segment is free only when a later segment starts after the purge. A log with few writes may take a long time to fill
-//! its current segment, so [`Wal::reclaim`] starts the next one early.
+//! A segment is free only when a later segment starts after the purge. A log with few writes may take a long time to
+//! fill its current segment, so [`Wal::reclaim`] starts the next one early.
 
 use std::io;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::node::storage::disk::{Disk, DiskFile, free_bytes};
 use crate::node::storage::layout::segment_name;
 use crate::raft::Index;
 
-/// Beginning a segment early must free at least this many.
+/// A segment is begun early only if that frees at least this many others.
 const PURGED_SEGMENTS_MIN: usize = 2;
 
 /// How many free segments may be left when a purge frees more. The log has shrunk if there are others.
@@ -26,20 +26,28 @@ impl<D: Disk> Wal<D> {
     /// Frees the space of all purged segments that the archive does not keep. Returns whether it changed the log.
     ///
     /// # Errors
-    /// The disk failed, and the log takes nothing any more.
+    /// The disk failed. The log then accepts no writes.
     pub(crate) fn reclaim(&mut self) -> io::Result<bool> {
+        // The archive's limit follows the free disk space, so it may have fallen since the budget was set.
         self.set_archive_budget(self.archive_budget_bytes)?;
-        let purged = self.segments.iter().take_while(|segment| segment.highest <= self.base.purged.index);
-        let purged = purged.count();
-        let free = self.free_segments(0);
-        if self.failure.is_some() || (free == 0 && purged < PURGED_SEGMENTS_MIN) {
+        if self.failure.is_some() {
             return Ok(false);
         }
-        // The buffer is as large as the largest batch so far.
+
+        // A segment with only purged entries is free once a later segment starts after the purge.
+        let is_purged = |segment: &&Segment| segment.highest <= self.base.purged.index;
+        let purged = self.segments.iter().take_while(is_purged).count();
+        let free = self.free_segments(0);
+        if free == 0 && purged < PURGED_SEGMENTS_MIN {
+            return Ok(false);
+        }
+
+        // The buffer is as large as the largest batch so far, so it is freed too.
         self.buffer = Vec::new();
         self.begin_batch(&[]);
         let begun = if purged - free < PURGED_SEGMENTS_MIN { Ok(()) } else { self.begin_segment() };
         let reclaimed = match begun {
+            // Without space for a new segment, those that are already free can still go.
             Ok(()) | Err(AppendError::Full) => {
                 self.recycle(self.free_segments(0)).and_then(|()| self.drop_oversized_spare())
             }
@@ -63,9 +71,12 @@ impl<D: Disk> Wal<D> {
 
     /// Recycles a segment after the log has begun another.
     pub(super) fn replace_spare(&mut self) -> io::Result<()> {
+        // Free segments normally stay for reuse. But if a purge frees more while others are still unused, the log has
+        // shrunk and will not need them all.
         let unused = self.free_segments(1);
         let has_more = self.free_segments(0) > unused;
-        self.recycle(if has_more { unused.saturating_sub(UNUSED_SEGMENTS_MAX) } else { 0 })
+        let surplus = if has_more { unused.saturating_sub(UNUSED_SEGMENTS_MAX) } else { 0 };
+        self.recycle(surplus)
     }
 
     /// How many segments had only purged entries when a segment began. `age` counts back from the newest segment.
@@ -76,6 +87,7 @@ impl<D: Disk> Wal<D> {
 
     /// Takes `count` free segments out of the log, and further ones until there is a spare.
     fn recycle(&mut self, mut count: usize) -> io::Result<()> {
+        // No file could be recycled, so the directory need not be listed or synced.
         if self.free_segments(0) == 0 && self.archive.size_bytes() == 0 {
             return Ok(());
         }
@@ -83,7 +95,8 @@ impl<D: Disk> Wal<D> {
         let archive = Arc::clone(&self.archive);
         let mut catalog = archive.catalog();
         self.trim_archive(&mut catalog, self.archive_limit(), &mut has_spare)?;
-        // The oldest first: whatever a crash leaves is a log.
+
+        // The oldest segment goes first, so that a crash leaves no gap in the log.
         while (count > 0 || !has_spare)
             && self.free_segments(0) > 0
             && let Some(oldest) = self.segments.pop_front()
@@ -100,7 +113,9 @@ impl<D: Disk> Wal<D> {
     fn retire(&self, segment: Segment, catalog: &mut Catalog, has_spare: &mut bool) -> io::Result<()> {
         let name = segment_name(segment.number);
         let limit_bytes = self.archive_limit();
+        // Without an archive no segment fits, so its size need not be read.
         let size_bytes = if limit_bytes == 0 { u64::MAX } else { self.disk.open(&name)?.length_bytes()? };
+        // If the segment does not fit, this empties the archive. Older files are of no use before a gap.
         self.trim_archive(catalog, limit_bytes.saturating_sub(size_bytes), has_spare)?;
         if size_bytes > limit_bytes {
             return self.discard(&name, has_spare);
@@ -108,6 +123,7 @@ impl<D: Disk> Wal<D> {
         self.disk.rename(&name, &self.archive.push(catalog, segment, size_bytes))
     }
 
+    /// Discards the oldest archived files until the rest is within the limit.
     fn trim_archive(&self, catalog: &mut Catalog, limit_bytes: u64, has_spare: &mut bool) -> io::Result<()> {
         while let Some(name) = self.archive.pop_beyond(catalog, limit_bytes) {
             match self.discard(&name, has_spare) {
@@ -121,23 +137,30 @@ impl<D: Disk> Wal<D> {
 
     /// Makes a file the spare, or removes it if there is one.
     fn discard(&self, name: &str, has_spare: &mut bool) -> io::Result<()> {
-        if *has_spare { self.disk.remove(name) } else { self.disk.rename(name, SPARE) }?;
+        if *has_spare {
+            return self.disk.remove(name);
+        }
+        self.disk.rename(name, SPARE)?;
         *has_spare = true;
         Ok(())
     }
 
-    /// The archive takes no more space than it leaves free. It is useless before a snapshot that replaced the log.
+    /// The disk space that the archive may take at present.
     fn archive_limit(&self) -> u64 {
-        if self.archive_budget_bytes == 0 || self.segments.iter().any(|segment| segment.lowest == Index::ZERO)
-        {
+        if self.archive_budget_bytes == 0 {
             return 0;
         }
+        // A snapshot has replaced the whole log, so no older entry leads up to the current ones.
+        if self.segments.iter().any(|segment| segment.lowest == Index::ZERO) {
+            return 0;
+        }
+        // The archive takes no more space than it leaves free.
         let free_bytes = self.disk.path().and_then(|path| free_bytes(&path));
         let half_bytes = free_bytes.map_or(u64::MAX, |free| free.midpoint(self.archive.size_bytes()));
         self.archive_budget_bytes.min(half_bytes)
     }
 
-    /// A segment that was made for one large batch would otherwise be reused for ever.
+    /// Removes a spare that is larger than a segment. It was made for one large batch, and would be reused for ever.
     fn drop_oversized_spare(&self) -> io::Result<()> {
         let length_bytes = self.disk.open(SPARE).and_then(|spare| spare.length_bytes());
         if length_bytes.is_ok_and(|length| length > self.segment_bytes as u64) {

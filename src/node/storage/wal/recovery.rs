@@ -19,9 +19,9 @@ use crate::raft::{Bytes, Durable, EntryId, HardState, SnapshotMeta, Write};
 pub enum OpenError {
     /// There is no log.
     Missing,
-    /// There is one, and it must not be used, or cannot.
+    /// The log is corrupt, or has a format that this build cannot read.
     Damaged(Corruption),
-    /// The disk did not answer.
+    /// The disk failed.
     Disk(io::Error),
 }
 
@@ -38,7 +38,7 @@ impl fmt::Display for OpenError {
 impl std::error::Error for OpenError {}
 
 impl From<io::Error> for OpenError {
-    /// What was found out about a file may have come as an error of the disk.
+    /// An I/O error may wrap a [`Corruption`].
     fn from(error: io::Error) -> OpenError {
         error.downcast().map_or_else(OpenError::Disk, OpenError::Damaged)
     }
@@ -47,16 +47,15 @@ impl From<io::Error> for OpenError {
 /// A batch of the log, as it is read.
 #[derive(Clone, Copy, Debug)]
 pub struct Batch<'a> {
-    /// The file that it is in.
+    /// The name of its segment.
     pub file: &'a str,
-    /// Where it begins there.
+    /// Its offset in that file.
     pub offset_bytes: usize,
     /// Its number.
     pub number: u64,
-    /// Whether it is the first of a segment, which repeats what is known.
+    /// Whether it is the first of a segment, which repeats the state after the earlier segments.
     pub begins_segment: bool,
-    /// What was written. Nothing for the first of a segment, and for one that only shows that those before it were
-    /// durable.
+    /// Its writes. The first batch of a segment and the end marker have none.
     pub writes: &'a [Write<Bytes>],
 }
 
@@ -69,9 +68,9 @@ pub struct Summary {
     pub end_bytes: usize,
     /// The number of the next batch.
     pub next_batch: u64,
-    /// Whether something stands there: a batch that a crash interrupted, or one that is being written.
+    /// Whether an incomplete batch lies there: a crash has interrupted it, or it is being written.
     pub is_torn: bool,
-    /// Whether the last file has a size that no segment is given, so that something was cut off.
+    /// Whether the last file has a size that no segment is created with, which means that it was truncated.
     pub is_cut: bool,
     pub(super) segments: VecDeque<Segment>,
 }
@@ -95,7 +94,7 @@ pub(super) fn segments(disk: &impl Disk) -> io::Result<impl Iterator<Item = u64>
     Ok(disk.names()?.into_iter().filter_map(|name| segment_number(&name)))
 }
 
-/// Reads a log without changing it, and shows every batch.
+/// Reads a log without changing it, and passes each batch to `visit`.
 ///
 /// # Errors
 /// As for [`Wal::open`](super::Wal::open).
@@ -112,11 +111,12 @@ pub fn inspect(
 /// The disk failed.
 pub fn cut_torn(disk: &impl Disk, summary: &Summary) -> io::Result<()> {
     let mut file = disk.open(&summary.last_file())?;
-    // Without its number it is no batch. What else is left of it means nothing, as all that stands there.
+    // Recovery knows a torn batch by the number in its header, so erasing the header is enough.
     file.write_at(summary.end_bytes as u64, &[0; FRAME_HEADER_BYTES])?;
     file.sync()
 }
 
+/// Replays all segments, oldest first, and checks that they form one log without gaps.
 pub(super) fn read(
     disk: &impl Disk,
     mut visit: impl FnMut(Batch<'_>),
@@ -124,14 +124,16 @@ pub(super) fn read(
     let numbers: Vec<u64> = segments(disk)?.collect();
     let last = *numbers.last().ok_or(OpenError::Missing)?;
     let damaged = |number| {
-        move |(offset, kind, reason)| {
+        move |Defect { offset, kind, reason }| {
             let file = segment_name(number);
             let offset_bytes = offset as u64;
             OpenError::Damaged(Corruption { kind, file, offset_bytes, reason, remedy: REPLACE })
         }
     };
-    // Segments are dropped by what was purged when the last one began, so earlier ones may have a gap before that.
+    // The purge point at the start of the last segment decides which segments may be recycled. The entries up to that
+    // point may therefore have gaps, and are skipped.
     let (_, Base { purged, .. }, _) = first_batch(&read_file(disk, last)?, last).map_err(damaged(last))?;
+
     let mut reader: Option<LogReader> = None;
     for number in numbers {
         let bytes = read_file(disk, number)?;
@@ -142,12 +144,14 @@ pub(super) fn read(
         let read = read.and_then(|reading| reading.read_batches(&bytes, number == last, &mut visit));
         reader = Some(read.map_err(damaged(number))?);
     }
+
     let LogReader { header, offset, next_batch, is_torn, is_cut, segments, durable, .. } =
         reader.ok_or(OpenError::Missing)?;
     let summary = Summary { log: header.log, end_bytes: offset, next_batch, is_torn, is_cut, segments };
     Ok((summary, durable))
 }
 
+/// Reads a whole segment. One of another format version is refused here, so that it is not reported as altered.
 fn read_file(disk: &impl Disk, number: u64) -> Result<Vec<u8>, OpenError> {
     let name = segment_name(number);
     let file = disk.open(&name)?;
@@ -156,30 +160,38 @@ fn read_file(disk: &impl Disk, number: u64) -> Result<Vec<u8>, OpenError> {
     file.read_at(0, &mut bytes)?;
     let Some(version) = Header::other_version(&bytes) else { return Ok(bytes) };
     let reason = format!("unsupported log format version {version}");
-    let kind = Kind::OtherVersion;
-    let remedy = USE_ITS_VERSION;
-    Err(OpenError::Damaged(Corruption { kind, file: name, offset_bytes: 0, reason, remedy }))
+    Err(OpenError::Damaged(Corruption {
+        kind: Kind::OtherVersion,
+        file: name,
+        offset_bytes: 0,
+        reason,
+        remedy: USE_ITS_VERSION,
+    }))
 }
 
-/// The offset, the kind and the evidence of a corruption.
-type Defect = (usize, Kind, String);
+/// A corruption within one segment.
+struct Defect {
+    offset: usize,
+    kind: Kind,
+    reason: String,
+}
 
-fn altered<T>(offset: usize, reason: impl Into<String>) -> Result<T, Defect> {
-    Err((offset, Kind::Altered, reason.into()))
+fn altered(offset: usize, reason: impl Into<String>) -> Defect {
+    Defect { offset, kind: Kind::Altered, reason: reason.into() }
 }
 
 /// A log that is being read.
 struct LogReader {
     header: Header,
-    /// Where to go on in the present segment.
+    /// The offset of the next batch in the current segment.
     offset: usize,
     next_batch: u64,
     is_torn: bool,
     is_cut: bool,
     segments: VecDeque<Segment>,
-    /// What the writes so far came to, but the entries.
+    /// The state after the writes so far, except for the entries.
     base: Base,
-    /// The log from where the last segment lets it begin.
+    /// The content of the log, from the purge point at the start of the last segment.
     durable: Durable<Bytes>,
 }
 
@@ -191,35 +203,34 @@ impl LogReader {
         let Base { hard_state, snapshot, .. } = base.clone();
         let durable = Durable { hard_state, snapshot, purged, entries: VecDeque::new() };
         let next_batch = header.first_batch + 1;
-        let is_torn = false;
-        let is_cut = false;
         let segments = [segment].into();
-        Ok(LogReader { header, offset, next_batch, is_torn, is_cut, segments, base, durable })
+        Ok(LogReader { header, offset, next_batch, is_torn: false, is_cut: false, segments, base, durable })
     }
 
     /// Continues with a segment, which must start with the state that was read so far.
     fn next_segment(mut self, bytes: &[u8], number: u64) -> Result<LogReader, Defect> {
         let (header, base, offset) = first_batch(bytes, number)?;
         if header.log != self.header.log {
-            return Err((8, Kind::Foreign, "the segment belongs to another log".to_owned()));
+            let reason = "the segment belongs to another log".to_owned();
+            return Err(Defect { offset: 8, kind: Kind::Foreign, reason });
         }
         if number != self.header.number + 1 {
             let reason = format!("segment {} is missing before this one", self.header.number + 1);
-            return Err((0, Kind::Missing, reason));
+            return Err(Defect { offset: 0, kind: Kind::Missing, reason });
         }
+        // This reveals a corrupt batch at the end of the previous segment, which alone would look like a torn write.
         if header.first_batch != self.next_batch {
             let reason = format!(
                 "the segment starts with batch {}, expected batch {}",
                 header.first_batch, self.next_batch
             );
-            return altered(0, reason);
+            return Err(altered(0, reason));
         }
         if base != self.base {
-            return altered(
-                HEADER_BYTES,
-                "the segment's initial state does not match the end of the previous segment",
-            );
+            let reason = "the segment's initial state does not match the end of the previous segment";
+            return Err(altered(HEADER_BYTES, reason));
         }
+
         self.segments.push_back(Segment::new(number, base.purged.index));
         self.header = header;
         self.offset = offset;
@@ -227,6 +238,7 @@ impl LogReader {
         Ok(self)
     }
 
+    /// Replays the batches of the current segment, and decides whether they end cleanly, torn or corrupt.
     fn read_batches(
         mut self,
         bytes: &[u8],
@@ -237,60 +249,70 @@ impl LogReader {
         let mut is_marked = false;
         let number = self.header.first_batch;
         visit(Batch { file, offset_bytes: HEADER_BYTES, number, begins_segment: true, writes: &[] });
+
         while let Some(frame) = frame_at(bytes, self.offset, self.header)
             && frame.batch == self.next_batch
         {
             let offset_bytes = self.offset;
             let undecodable = |error: DecodeError| {
-                (
-                    offset_bytes,
-                    Kind::Altered,
-                    format!("batch {} has a valid checksum but cannot be decoded: {error}", frame.batch),
-                )
+                let reason =
+                    format!("batch {} has a valid checksum but cannot be decoded: {error}", frame.batch);
+                altered(offset_bytes, reason)
             };
             let writes: Vec<Write<Bytes>> = crate::codec::from_bytes(frame.content).map_err(undecodable)?;
             visit(Batch { file, offset_bytes, number: frame.batch, begins_segment: false, writes: &writes });
             if writes.is_empty() {
-                // It shows that what is before it was durable. The next batch takes its place.
+                // This is the end marker. The offset stays before it, because the next batch overwrites it.
                 is_marked = true;
                 break;
             }
             for write in writes {
-                self.segments.back_mut().expect("a segment is being read").take(&write);
-                self.base.take(&write);
-                let write = without_purged(write, &mut self.durable);
-                if let Err((kind, reason)) = fits(&self.durable, &write) {
-                    let reason = format!("batch {} has a valid checksum but contains {reason}", frame.batch);
-                    return Err((offset_bytes, kind, reason));
-                }
-                self.durable.apply(write);
+                self.replay(write)?;
             }
             self.offset = frame.end;
             self.next_batch = frame.batch + 1;
         }
+
+        // A batch begins only after the previous one is durable. So if a later one is intact, the invalid batch here
+        // was once durable, and dropping it would forget what this member has acknowledged.
         if let Some((at, batch)) = later_frame(bytes, self.offset, self.header, self.next_batch) {
             let reason = format!(
                 "batch {} is corrupt, and valid batch {batch} follows it at byte {at}",
                 self.next_batch
             );
-            return altered(self.offset, reason);
+            return Err(altered(self.offset, reason));
         }
-        // Whether the next segment goes on where this one ends is seen there.
+        // Only the last segment can end with a torn write. For any other, `next_segment` checks that no batch is lost.
         self.is_torn = is_last && !is_marked && batch_named_at(bytes, self.offset) == Some(self.next_batch);
         self.is_cut = !bytes.len().is_multiple_of(ALIGNMENT);
         Ok(self)
     }
+
+    /// Applies one write of the batch at the current offset.
+    fn replay(&mut self, write: Write<Bytes>) -> Result<(), Defect> {
+        self.segments.back_mut().expect("a segment is being read").add(&write);
+        self.base.apply(&write);
+        let write = without_purged(write, &mut self.durable);
+        if let Err((kind, reason)) = check_follows(&self.durable, &write) {
+            let reason = format!("batch {} has a valid checksum but contains {reason}", self.next_batch);
+            return Err(Defect { offset: self.offset, kind, reason });
+        }
+        self.durable.apply(write);
+        Ok(())
+    }
 }
 
-/// The header of a segment, and its first batch.
+/// Reads the header and the first batch of a segment. Returns them with the offset of the second batch.
 fn first_batch(bytes: &[u8], number: u64) -> Result<(Header, Base, usize), Defect> {
-    let header = Header::of(bytes).map_err(|reason| (0, Kind::Altered, reason.to_owned()))?;
+    let header = Header::of(bytes).map_err(|reason| altered(0, reason))?;
     if header.number != number {
-        return altered(16, format!("the header belongs to segment {}", header.number));
+        return Err(altered(16, format!("the header belongs to segment {}", header.number)));
     }
+
+    // A segment gets its name only after this batch is durable, so the batch cannot be torn.
     let frame = frame_at(bytes, HEADER_BYTES, header).filter(|frame| frame.batch == header.first_batch);
     let Some(Frame { content, end, .. }) = frame else {
-        return altered(HEADER_BYTES, "the first batch of the segment is corrupt");
+        return Err(altered(HEADER_BYTES, "the first batch of the segment is corrupt"));
     };
     let mut reader = Reader::new(content);
     let mut base = || {
@@ -298,18 +320,21 @@ fn first_batch(bytes: &[u8], number: u64) -> Result<(Header, Base, usize), Defec
         let snapshot = SnapshotMeta::decode(&mut reader)?;
         Ok(Base { hard_state, snapshot, purged: EntryId::decode(&mut reader)? })
     };
-    let base = base().map_err(|error: DecodeError| (HEADER_BYTES, Kind::Altered, error.to_string()))?;
+    let base = base().map_err(|error: DecodeError| altered(HEADER_BYTES, error.to_string()))?;
     Ok((header, base, end))
 }
 
-/// What is left of a write for a log that begins later than it did then. What the write cuts off goes.
+/// Adapts an old write to a log that starts at a later purge point. Returns the part of the write beyond that point,
+/// and removes from `disk` the entries that the rest has replaced.
 fn without_purged(mut write: Write<Bytes>, disk: &mut Durable<Bytes>) -> Write<Bytes> {
     let purged = disk.purged.index;
+    // The log already starts at or after this purge. But if a snapshot replaced the whole log, no earlier entry counts.
     if let Some(purge) = write.purge.take_if(|purge| purge.to.index <= purged)
         && !purge.keep_suffix
     {
         disk.entries.clear();
     }
+    // A write replaces all entries from its first one on, and this one starts before all that `disk` holds.
     if write.entries.first().is_some_and(|first| first.id.index <= purged) {
         disk.entries.clear();
         write.entries.retain(|entry| entry.id.index > purged);
@@ -317,12 +342,13 @@ fn without_purged(mut write: Write<Bytes>, disk: &mut Durable<Bytes>) -> Write<B
     write
 }
 
-/// Whether a write can follow: [`Durable::apply`] asserts what is asked here.
-fn fits(disk: &Durable<Bytes>, write: &Write<Bytes>) -> Result<(), (Kind, &'static str)> {
+/// Checks that a write can follow the log so far. [`Durable::apply`] asserts the same, but a bad disk must not panic.
+fn check_follows(disk: &Durable<Bytes>, write: &Write<Bytes>) -> Result<(), (Kind, &'static str)> {
     let purged = write.purge.map_or(disk.purged, |purge| purge.to).index;
     if purged < disk.purged.index {
         return Err((Kind::Altered, "a purge point before the previous one"));
     }
+    // The purge comes before the write's entries, so they must follow what it leaves.
     let keeps = write.purge.is_none_or(|purge| purge.keep_suffix);
     let last = if keeps { disk.last().index.max(purged) } else { purged };
     match write.entries.first().map(|entry| entry.id.index) {

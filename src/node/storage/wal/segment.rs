@@ -5,8 +5,8 @@
 //! frame    length u32 of the content  crc32c u32  batch u64  content  zeros up to a multiple of 8
 //! ```
 //!
-//! The checksum of a frame covers the log's id and the segment's number, which are not in it, then its batch number, its
-//! length and its content.
+//! The checksum of a frame covers the log's id and the segment's number, which are not in it, then its batch number,
+//! its length and its content.
 
 use crate::codec::{Crc32c, Reader, Writer};
 use crate::node::storage::corruption;
@@ -16,7 +16,7 @@ pub(crate) const MAGIC: &[u8; 8] = b"DKVLOG01";
 /// The size of a header, in bytes.
 pub(super) const HEADER_BYTES: usize = 40;
 
-/// What stands before the content of a batch, in bytes.
+/// The size of a frame's header, which precedes the content of its batch, in bytes.
 pub(super) const FRAME_HEADER_BYTES: usize = 16;
 
 /// Frames begin at multiples of this, and segments end there.
@@ -36,7 +36,9 @@ pub(super) struct Header {
 impl Header {
     pub(super) fn to_bytes(self) -> Vec<u8> {
         let mut bytes = MAGIC.to_vec();
-        [self.log, self.number, self.first_batch].into_iter().for_each(|word| bytes.put_u64(word));
+        bytes.put_u64(self.log);
+        bytes.put_u64(self.number);
+        bytes.put_u64(self.first_batch);
         let checksum = Crc32c::new().update(&bytes).finish();
         bytes.put_u32(checksum);
         bytes.put_u32(0);
@@ -44,7 +46,7 @@ impl Header {
         bytes
     }
 
-    /// The version of a segment that another version of this program wrote.
+    /// The format version of a segment, if it differs from this build's.
     pub(super) fn other_version(segment: &[u8]) -> Option<String> {
         corruption::other_version(segment, MAGIC)
     }
@@ -58,22 +60,27 @@ impl Header {
         let mut reader = Reader::new(&bytes[MAGIC.len()..]);
         let mut word = || reader.u64().map_err(|_| "the file is shorter than a header");
         let header = Header { log: word()?, number: word()?, first_batch: word()? };
+        // Encoding the header again checks both its checksum and its padding.
         if header.to_bytes() == bytes { Ok(header) } else { Err("the header's checksum does not match") }
     }
 }
 
-/// How much room a frame takes that is `length` bytes long without its padding.
+/// The size of a frame of `length` bytes with its padding.
 pub(super) fn frame_bytes(length: usize) -> usize {
     length.next_multiple_of(ALIGNMENT)
 }
 
+/// The checksum of a frame. It covers the segment's number, so the old frames of a recycled file are invalid.
 fn checksum(log: u64, number: u64, batch: u64, content: &[u8]) -> u32 {
     let mut salt = Vec::with_capacity(32);
-    [log, number, batch, content.len() as u64].into_iter().for_each(|word| salt.put_u64(word));
+    salt.put_u64(log);
+    salt.put_u64(number);
+    salt.put_u64(batch);
+    salt.put_u64(content.len() as u64);
     Crc32c::new().update(&salt).update(content).finish()
 }
 
-/// Completes a frame whose content stands behind room for the frame's header.
+/// Completes a frame: fills in its header, for which the first bytes are reserved, and pads it.
 pub(super) fn seal(frame: &mut Vec<u8>, log: u64, number: u64, batch: u64) {
     let content = &frame[FRAME_HEADER_BYTES..];
     let mut header = Vec::with_capacity(FRAME_HEADER_BYTES);
@@ -89,7 +96,7 @@ pub(super) fn seal(frame: &mut Vec<u8>, log: u64, number: u64, batch: u64) {
 pub(super) struct Frame<'a> {
     pub(super) batch: u64,
     pub(super) content: &'a [u8],
-    /// Where the next one begins.
+    /// The offset of the next frame.
     pub(super) end: usize,
 }
 
@@ -99,6 +106,7 @@ pub(super) fn frame_at(segment: &[u8], offset: usize, header: Header) -> Option<
     let length = reader.u32().ok()?;
     let expected = reader.u32().ok()?;
     let batch = reader.u64().ok()?;
+    // These are preallocated zeros, or an old frame of a recycled file. Neither needs a checksum to be rejected.
     if length == 0 || batch < header.first_batch {
         return None;
     }
@@ -107,23 +115,25 @@ pub(super) fn frame_at(segment: &[u8], offset: usize, header: Header) -> Option<
     is_intact.then(|| Frame { batch, content, end: offset + frame_bytes(FRAME_HEADER_BYTES + content.len()) })
 }
 
-/// The number in what would be the header of a frame at `offset`, intact or not.
+/// The batch number that a frame at `offset` would have. Nothing is verified.
 pub(super) fn batch_named_at(segment: &[u8], offset: usize) -> Option<u64> {
     let number = segment.get(offset + 8..offset + FRAME_HEADER_BYTES)?;
     number.try_into().ok().map(u64::from_le_bytes)
 }
 
-/// Whether an intact batch later than `batch` stands anywhere after `offset`, and where.
+/// Searches from `offset` on for an intact batch later than `batch`. Returns its offset and its number.
 pub(super) fn later_frame(segment: &[u8], offset: usize, header: Header, batch: u64) -> Option<(usize, u64)> {
-    // No more batches fit into a segment than headers: whatever names a higher number is no frame, and need not be
-    // summed up.
+    // A segment cannot hold more batches than frame headers. So a higher number belongs to no frame, and needs no
+    // checksum.
     let most = batch + (segment.len() / FRAME_HEADER_BYTES) as u64;
     let names_later =
         |at: &usize| batch_named_at(segment, *at).is_some_and(|number| number > batch && number <= most);
+
     // A frame begins with a length that is not zero, so none begins in the preallocated zeros at the end.
     const ZEROS: [u8; 4096] = [0; 4096];
     let zero_blocks = segment.rchunks(ZEROS.len()).take_while(|block| **block == ZEROS).count();
     let end = segment.len() - zero_blocks * ZEROS.len();
+
     let candidates = (offset.next_multiple_of(ALIGNMENT)..end).step_by(ALIGNMENT).filter(names_later);
     candidates.filter_map(|at| Some((at, frame_at(segment, at, header)?.batch))).next()
 }

@@ -15,7 +15,7 @@ pub(super) fn genesis() -> Durable<Bytes> {
     Durable::genesis(NodeId(0), Configuration::of_voters([NodeId(0), NodeId(1), NodeId(2)]))
 }
 
-/// What a node might write next: entries, over others too; a term and a vote; a snapshot's mark and a purge.
+/// A random next write of a node: entries that may replace others, a term and a vote, or a snapshot record and a purge.
 pub(super) fn next_write(disk: &Durable<Bytes>, random: &mut Random) -> Write<Bytes> {
     let mut write = Write::default();
     let last = disk.last();
@@ -46,14 +46,14 @@ pub(super) fn next_write(disk: &Durable<Bytes>, random: &mut Random) -> Write<By
     write
 }
 
-/// A log with what it should hold after each batch that it was given.
+/// The expected content of a log after each batch that it was given.
 struct Written {
     states: Vec<Durable<Bytes>>,
     /// How many of the batches were acknowledged.
     acknowledged: usize,
 }
 
-/// Writes batches to a log until it fails, or there were enough.
+/// Writes batches to a log until it fails or has acknowledged `batches` of them.
 fn work(wal: &mut Wal<SimulatedDisk>, start: Durable<Bytes>, batches: usize, random: &mut Random) -> Written {
     let mut written = Written { states: vec![start], acknowledged: 0 };
     while written.acknowledged < batches {
@@ -69,7 +69,7 @@ fn work(wal: &mut Wal<SimulatedDisk>, start: Durable<Bytes>, batches: usize, ran
             break;
         }
         written.acknowledged += 1;
-        // As long as nothing waits.
+        // Only some batches get an end marker.
         if random.chance(500) && wal.mark_end().is_err() {
             break;
         }
@@ -81,8 +81,7 @@ fn open(disk: &SimulatedDisk) -> Result<(Wal<SimulatedDisk>, Durable<Bytes>), Op
     Wal::open(disk.clone(), SEGMENT)
 }
 
-/// Every operation of a workload is the last before a crash, for several workloads. Then the log goes on, and is
-/// opened once more.
+/// Crashes after each operation of several workloads. The log then takes more writes, and is opened once more.
 #[test]
 fn a_crash_at_any_operation_loses_nothing_that_was_acknowledged() {
     let mut points = 0;
@@ -173,8 +172,7 @@ fn a_full_disk_refuses_a_batch_and_takes_it_later() {
     assert_eq!(open(&disk).expect("it is intact").1, expected);
 }
 
-/// Whatever byte of whatever segment changes: the log is refused, or it is complete, or the change is in its very last
-/// batch and it lacks that.
+/// After a change of any byte, the log is refused or complete. Only a change in its last batch may drop that batch.
 #[test]
 fn a_changed_byte_is_noticed() {
     let disk = SimulatedDisk::new();
@@ -211,7 +209,7 @@ fn a_changed_byte_is_noticed() {
     assert_eq!(inspect(&disk, |_| ()).expect("it is as it was").1, *complete);
 }
 
-/// What follows the last batch shows that it was durable, until the next one takes its place.
+/// The end marker shows that the last batch was durable.
 #[test]
 fn a_change_in_the_last_batch_is_noticed_once_its_end_is_marked() {
     let disk = SimulatedDisk::new();
@@ -264,7 +262,7 @@ fn a_segment_that_is_missing_or_foreign_is_noticed() {
     assert!(foreign.contains("the header belongs to segment 1"), "{foreign}");
 }
 
-/// What was purged leaves the disk, and its files are used again.
+/// The number of files stays bounded, because purged segments are recycled.
 #[test]
 fn segments_that_were_purged_are_used_again() {
     let disk = SimulatedDisk::new();
@@ -293,7 +291,7 @@ fn segments_that_were_purged_are_used_again() {
     assert_eq!(state.entries.iter().map(|entry| entry.id.index).collect::<VecDeque<_>>(), held);
 }
 
-/// Why nothing is promised on a disk that lies.
+/// The log guarantees nothing on a disk that acknowledges a sync without doing it.
 #[test]
 fn a_disk_that_lies_loses_what_was_acknowledged() {
     let loses = |seed| {
