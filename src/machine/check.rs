@@ -18,6 +18,7 @@ impl Txn {
     }
 }
 
+/// Checks the sizes of the lists, and each put. A nested transaction gets only the budget that its parent leaves.
 fn check_ops(txn: &Txn, budget: usize) -> Result<(), Refusal> {
     let left = txn.check_size(budget)?;
     txn.then.iter().chain(&txn.otherwise).try_for_each(|op| match op {

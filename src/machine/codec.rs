@@ -1,4 +1,5 @@
-//! The encoding of commands and responses. Those of level 1 keep version 1, which [`codec::kv`](crate::codec::kv) defines.
+//! The encoding of commands and responses. Those of level 1 keep version 1, which [`codec::kv`](crate::codec::kv)
+//! defines.
 //!
 //! ```text
 //! command   version:1=2  0 raise level:1 digest:4 | 1 put | 2 txn | 3 compact revision:8 | 4 grant id:8 ttl:8
@@ -65,6 +66,7 @@ macro_rules! variant {
 
 impl Wire for Command {
     fn encode(&self, out: &mut Vec<u8>) {
+        // A command of level 1 writes its own version, so that older releases can read it.
         if !matches!(self, Command::Store(_)) {
             out.put_u8(VERSION);
         }
@@ -91,6 +93,7 @@ impl Wire for Command {
         }
         Ok(match reader.tag(12)? {
             0 => {
+                // A member that does not know the level must stop, and not apply what follows by older rules.
                 let unknown = reader.error("the cluster has a feature level that needs a later release");
                 Command::Raise { level: Level::new(reader.u8()?).ok_or(unknown)?, digest: reader.u32()? }
             }
@@ -113,8 +116,9 @@ impl Wire for (LeaseId, Index) {
     const MIN_BYTES: usize = 16;
 
     fn encode(&self, out: &mut Vec<u8>) {
-        self.0.encode(out);
-        self.1.encode(out);
+        let (lease, renewed) = self;
+        lease.encode(out);
+        renewed.encode(out);
     }
 
     fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
@@ -193,6 +197,7 @@ impl Wire for Response {
     const MIN_BYTES: usize = 10;
 
     fn encode(&self, out: &mut Vec<u8>) {
+        // An outcome of level 1 keeps its old encoding, because the member that asked may run an older release.
         let version = if let Outcome::Store(_) = self.outcome { RESPONSE_VERSION } else { VERSION };
         variant!(out, version, self.revision);
         match &self.outcome {

@@ -1,8 +1,8 @@
 //! Bounds the memory that one entry needs.
 //!
-//! An entry is applied atomically and in memory. From [level 3](Level::QUEUES) on, an engine on disk leaves large values
-//! where they are, so an entry needs memory for the keys that it removes and for the values that it returns or copies.
-//! A [`Budget`] limits both. It counts only keys and lengths, so every member refuses the same entries.
+//! An entry is applied atomically and in memory. From [level 3](Level::QUEUES) on, an engine on disk leaves large
+//! values where they are, so an entry needs memory for the keys that it removes and for the values that it returns or
+//! copies. A [`Budget`] limits both. It counts only keys and lengths, so every member refuses the same entries.
 //!
 //! A store with values in its rows loads each value that an entry replaces. A [`Removal`] measures those beforehand.
 
@@ -131,6 +131,7 @@ impl Removal {
     }
 }
 
+/// Whether the sizes of these rows add up to more than the limit.
 fn exceed(
     rows: impl Iterator<Item = Indexed>,
     size: impl Fn(&[u8], &IndexRow) -> u64,

@@ -32,7 +32,9 @@ impl<R: Rules, const MAX: u32> Counts<R, MAX> {
         let starts = Arc::new(vec![Key::from("")]);
         let sizes = Arc::new(vec![0]);
         let mut counts = Counts { starts, sizes, rules: PhantomData };
-        keys.for_each(|key| counts.push(key));
+        for key in keys {
+            counts.push(key);
+        }
         counts
     }
 
@@ -55,6 +57,7 @@ impl<R: Rules, const MAX: u32> Counts<R, MAX> {
     pub fn push(&mut self, key: &Key) {
         let sizes = Arc::make_mut(&mut self.sizes);
         match sizes.last_mut() {
+            // Buckets start half full, so that the next inserts do not split them.
             Some(size) if *size < MAX / 2 => *size += 1,
             _ => {
                 sizes.push(1);
@@ -75,6 +78,7 @@ impl<R: Rules, const MAX: u32> Counts<R, MAX> {
         let at = self.bucket(key);
         let sizes = Arc::make_mut(&mut self.sizes);
         sizes[at] -= u32::from(R::bucket_counts_delete());
+        // Small buckets are merged, so that their number follows that of the keys. The first has no predecessor.
         if at > 0 && sizes[at] < MAX / 4 {
             sizes[at - 1] += sizes.remove(at);
             Arc::make_mut(&mut self.starts).remove(at);
@@ -91,6 +95,7 @@ impl<R: Rules, const MAX: u32> Counts<R, MAX> {
         let (from, until) = match keys {
             KeyRange::Between(from, until) if self.bucket(from) < self.bucket(until) => (from, Some(until)),
             KeyRange::From(from) => (from, None),
+            // The range lies within one bucket, so walking it is cheap.
             KeyRange::One(from) | KeyRange::Between(from, _) => {
                 return keys_from(from).take_while(|key| keys.contains(key.borrow())).count() as u64;
             }
@@ -98,24 +103,23 @@ impl<R: Rules, const MAX: u32> Counts<R, MAX> {
         // The bucket of a key, and how many of that bucket's keys precede the key.
         let locate = |key: &[u8]| {
             let at = self.bucket(key);
-            (
-                at,
-                keys_from(&self.starts[at]).take_while(|found| found.borrow().as_slice() < key).count()
-                    as u64,
-            )
+            let preceding = keys_from(&self.starts[at]).take_while(|found| found.borrow().as_slice() < key);
+            (at, preceding.count() as u64)
         };
         let (first, before) = locate(from);
         let (last, within) = until.map_or((self.sizes.len(), 0), |until| locate(until));
         self.sizes[first..last].iter().map(|size| u64::from(*size)).sum::<u64>() + within - before
     }
 
+    /// The bucket of a key. There always is one, because the first starts at the empty key.
     fn bucket(&self, key: &[u8]) -> usize {
         self.starts.partition_point(|start| start.as_slice() <= key) - 1
     }
 
+    /// Splits a bucket at its middle key if it exceeds `MAX`, which bounds the walk of a count.
     fn split_if_full<I: Iterator<Item: Borrow<Key>>>(&mut self, at: usize, keys_from: impl Fn(&[u8]) -> I) {
         let size = self.sizes[at];
-        let half = self.sizes[at] / 2;
+        let half = size / 2;
         if size > MAX
             && let Some(middle) = keys_from(&self.starts[at]).nth(half as usize)
         {

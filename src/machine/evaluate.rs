@@ -1,5 +1,5 @@
-//! Evaluates commands from level 2 on, without writing to the engine. The result is committed as one batch, or dropped if
-//! the command is refused. The transactions of shards and the merges of links run their operations here too.
+//! Evaluates commands from level 2 on, without writing to the engine. The result is committed as one batch, or dropped
+//! if the command is refused. The transactions of shards and the merges of links run their operations here too.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -21,7 +21,7 @@ use crate::kv::{
     self, Blob, Change, Delete, DeleteOutcome, EngineError, Key, KeyRange, KeyValue, LeaseId, Put,
     PutOutcome, Range, RangeOutcome, Record, Revision, SessionChange, View,
 };
-use crate::raft::{Bytes, EntryId, NodeId};
+use crate::raft::{Bytes, EntryId, Index, NodeId, Term};
 
 /// Why an evaluation ends early.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -84,6 +84,7 @@ impl Effects {
     /// Adds the change of a key that follows all keys so far.
     pub(super) fn push(&mut self, change: Change) {
         match change {
+            // A single put needs no map.
             Change::Put(kv) if self.keys().next().is_none() => self.first_put = Some(kv),
             Change::Put(kv) => drop(self.changes.0.insert(kv.key, Some(kv.record))),
             Change::Delete(key) => drop(self.changes.0.insert(key, None)),
@@ -96,7 +97,8 @@ impl Effects {
         first.chain(self.changes.0.iter().map(|(key, record)| (key, record.as_ref())))
     }
 
-    /// As [`keys`](Self::keys), for those that get an event. One that a transaction of level 1 creates and deletes gets none.
+    /// As [`keys`](Self::keys), for those that get an event. One that a transaction of level 1 creates and deletes gets
+    /// none.
     pub(crate) fn keys_with_events(&self) -> impl Iterator<Item = (&Key, Option<&Record>)> {
         let logged: BTreeSet<&[u8]> = history::logged_keys(&self.rows).collect();
         self.keys().filter(move |(key, _)| logged.contains(&key[..]))
@@ -108,8 +110,11 @@ pub(crate) struct Evaluation<'a, V, R> {
     base: &'a V,
     /// The record of each changed key, or `None` for a deleted one.
     changes: BTreeMap<Key, Option<Record>>,
+    /// What the entry may still remove and load.
     budget: Budget,
+    /// The change of a command that is a single put.
     first_put: Option<KeyValue>,
+    /// The state before the entry.
     meta: Meta,
     journal: Journal,
     leases: Vec<LeaseChange>,
@@ -117,6 +122,7 @@ pub(crate) struct Evaluation<'a, V, R> {
 }
 
 impl<'a, V: Tables, R: Rules> Evaluation<'a, V, R> {
+    /// An evaluation without a limit on its cost.
     pub(crate) fn new(base: &'a V, meta: Meta) -> Self {
         Evaluation {
             base,
@@ -135,90 +141,141 @@ impl<'a, V: Tables, R: Rules> Evaluation<'a, V, R> {
         Evaluation { budget: Budget::of_entry(meta.level, base), ..Evaluation::new(base, meta) }
     }
 
+    /// Returns all changes of the evaluation.
     pub(crate) fn finish(mut self) -> Effects {
         self.end_revision();
         let Evaluation { changes, first_put, journal: Journal { mut rows, next }, leases, .. } = self;
         rows.extend(leases.iter().map(|change| change.to_change()));
         let changes = Changes(changes);
+        // `next` is at the first revision without changes, so an entry that changes no key keeps the revision.
         let revision = Revision(next.revision.0 - 1);
         Effects { first_put, changes, rows, leases, sessions: None, note: None, revision }
     }
 
     /// Evaluates the command of entry `id`.
     pub(crate) fn command(&mut self, id: EntryId, command: &Command) -> Result<Outcome, Halt> {
-        let base = self.base;
-        let meta = self.meta;
-        let latest = base.position().revision;
-        let renewed = |id_of_lease, ttl_seconds| {
-            LeaseChange::Renewed(Lease { id: id_of_lease, ttl_seconds, renewed: id.index, tick: meta.ticks })
-        };
         match command {
             Command::Store(_) => unreachable!("`Machine::evaluate` routes the commands of level 1"),
-            &Command::Raise { level, digest } => {
-                if level > meta.level && R::raise_is_current(digest, members_digest(base.members())) {
-                    // A store that never changed has lost no history.
-                    let is_new = latest == Revision::FIRST && meta.level == Level::FIRST;
-                    let complete = Meta { compacted: None, first_event: Revision::FIRST, ..meta };
-                    self.set_meta(Meta { level, ..if is_new { complete } else { meta } });
-                }
-            }
-            _ if meta.level < Level::HISTORY => return Err(Refusal::LevelTooLow.into()),
+            &Command::Raise { level, digest } => self.raise(level, digest),
+            // All other commands need the tables, which a store at level 1 must not have.
+            _ if self.meta.level < Level::HISTORY => return Err(Refusal::LevelTooLow.into()),
             Command::Put(put) => return self.only_put(put, put.lease).map(Outcome::Store),
             Command::Txn(txn) => return self.txn(txn).map(Outcome::Txn),
-            &Command::Compact(revision) => {
-                meta.check_read(revision, latest)?;
-                if meta.compacted == Some(revision) {
-                    return Err(Refusal::Compacted.into());
-                }
-                self.set_meta(Meta {
-                    compacted: Some(revision),
-                    first_event: meta.first_event.max(revision),
-                    ..meta
-                });
+            &Command::Compact(revision) => self.compact(revision)?,
+            &Command::Grant { id: lease, ttl_seconds } => self.grant(id, lease, ttl_seconds)?,
+            &Command::Revoke(lease) => {
+                Lease::get(self.base, lease)?.ok_or(Refusal::LeaseNotFound)?;
+                self.revoke(lease)?;
             }
-            &Command::Grant { id, ttl_seconds } => {
-                if id == LeaseId::NONE {
-                    return Err(Refusal::LeaseNotFound.into());
-                } else if !(1..=TTL_SECONDS_MAX).contains(&ttl_seconds) {
-                    return Err(Refusal::InvalidTtl.into());
-                } else if Lease::get(base, id)?.is_some() {
-                    return Err(Refusal::LeaseExists.into());
-                }
-                self.leases.push(renewed(id, ttl_seconds));
-            }
-            &Command::Revoke(id) => {
-                Lease::get(base, id)?.ok_or(Refusal::LeaseNotFound)?;
-                self.revoke(id)?;
-            }
-            Command::Renew(ids) => {
-                let mut ttls = Vec::with_capacity(ids.len());
-                for id in ids {
-                    let lease = Lease::get(base, *id)?;
-                    self.leases.extend(lease.map(|lease| renewed(lease.id, lease.ttl_seconds)));
-                    ttls.push(lease.map_or(0, |lease| lease.ttl_seconds));
-                }
-                return Ok(Outcome::Renewed(ttls));
-            }
-            Command::Expire { term, leases } => {
-                for &(lease, seen) in leases.iter().filter(|_| R::expiry_is_of_leader(*term, id.term)) {
-                    // A lease that does not fit beside the earlier ones stays, and the leader proposes it again.
-                    let fits = |keys| self.changes.is_empty() || keys < self.budget.keys_left();
-                    if Lease::get(base, lease)?.is_some_and(|found| R::expiry_is_current(seen, found.renewed))
-                        && Lease::counted_keys(base, lease)?.is_some_and(fits)
-                    {
-                        self.revoke(lease)?;
-                    }
-                }
-            }
-            &Command::Tick(count) => {
-                if R::tick_is_current(count, meta.ticks) {
-                    self.set_meta(Meta { ticks: meta.ticks + 1, ..meta });
-                }
-            }
-            Command::Configure(setting) => self.journal.rows.push(setting.to_change(base)?),
+            Command::Renew(leases) => return Ok(Outcome::Renewed(self.renew(id, leases)?)),
+            Command::Expire { term, leases } => self.expire(id, *term, leases)?,
+            &Command::Tick(count) => self.tick(count),
+            Command::Configure(setting) => self.journal.rows.push(setting.to_change(self.base)?),
+            // The hosts act on these entries, which change no state.
             Command::ReadLease { .. } | Command::ReleaseReadLease(_) => {}
         }
         Ok(Outcome::Store(kv::Outcome::NoOp))
+    }
+
+    /// Raises the feature level. `digest` is that of the member metadata on which the leader has decided.
+    fn raise(&mut self, level: Level, digest: u32) {
+        // A level never falls, and two leaders may propose the same raise.
+        if level <= self.meta.level {
+            return;
+        }
+        // A member was added or rolled back since the leader decided, and may not know the level.
+        if !R::raise_is_current(digest, members_digest(self.base.members())) {
+            return;
+        }
+
+        let mut meta = Meta { level, ..self.meta };
+        // Level 1 keeps no history. But a store that never changed has lost none, so its history is complete.
+        if self.meta.level == Level::FIRST && self.base.position().revision == Revision::FIRST {
+            meta.compacted = None;
+            meta.first_event = Revision::FIRST;
+        }
+        self.set_meta(meta);
+    }
+
+    /// Makes the revisions before `revision` unreadable. Each member sweeps their rows later.
+    fn compact(&mut self, revision: Revision) -> Result<(), Refusal> {
+        self.meta.check_read(revision, self.base.position().revision)?;
+        // The compacted revision can still be read. But as in etcd, it cannot be compacted again.
+        if self.meta.compacted == Some(revision) {
+            return Err(Refusal::Compacted);
+        }
+        let first_event = self.meta.first_event.max(revision);
+        self.set_meta(Meta { compacted: Some(revision), first_event, ..self.meta });
+        Ok(())
+    }
+
+    /// Creates the lease `id` in the entry `entry`.
+    fn grant(&mut self, entry: EntryId, id: LeaseId, ttl_seconds: u64) -> Result<(), Halt> {
+        // In a key's record, this id means that the key has no lease.
+        if id == LeaseId::NONE {
+            return Err(Refusal::LeaseNotFound.into());
+        }
+        if !(1..=TTL_SECONDS_MAX).contains(&ttl_seconds) {
+            return Err(Refusal::InvalidTtl.into());
+        }
+        if Lease::get(self.base, id)?.is_some() {
+            return Err(Refusal::LeaseExists.into());
+        }
+        self.start_ttl(entry, id, ttl_seconds);
+        Ok(())
+    }
+
+    /// Renews leases, and returns the time to live of each.
+    fn renew(&mut self, entry: EntryId, ids: &[LeaseId]) -> Result<Vec<u64>, EngineError> {
+        let mut ttls = Vec::with_capacity(ids.len());
+        for &id in ids {
+            match Lease::get(self.base, id)? {
+                Some(Lease { ttl_seconds, .. }) => {
+                    self.start_ttl(entry, id, ttl_seconds);
+                    ttls.push(ttl_seconds);
+                }
+                // One entry holds the renewals of many clients, so a missing lease must not fail the others.
+                None => ttls.push(0),
+            }
+        }
+        Ok(ttls)
+    }
+
+    /// Lets a lease's time to live run from this entry on.
+    fn start_ttl(&mut self, entry: EntryId, id: LeaseId, ttl_seconds: u64) {
+        let lease = Lease { id, ttl_seconds, renewed: entry.index, tick: self.meta.ticks };
+        self.leases.push(LeaseChange::Renewed(lease));
+    }
+
+    /// Revokes the leases that the leader of `term` has found expired. Each comes with the last renewal that it saw.
+    fn expire(&mut self, entry: EntryId, term: Term, leases: &[(LeaseId, Index)]) -> Result<(), EngineError> {
+        // A deposed leader's proposal was forwarded to its successor, whose own timers decide.
+        if !R::expiry_is_of_leader(term, entry.term) {
+            return Ok(());
+        }
+        for &(id, seen) in leases {
+            // The lease has already ended.
+            let Some(lease) = Lease::get(self.base, id)? else { continue };
+            // A renewal has reached the log before this entry.
+            if !R::expiry_is_current(seen, lease.renewed) {
+                continue;
+            }
+            // The first lease with keys always ends. A later one that does not fit into the entry's budget stays, and
+            // the leader proposes it again.
+            let fits = |keys| self.changes.is_empty() || keys < self.budget.keys_left();
+            if Lease::counted_keys(self.base, id)?.is_some_and(fits) {
+                self.revoke(id)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Advances the lease clock, if it still shows `count`.
+    fn tick(&mut self, count: u64) {
+        // Two leaders may propose the same tick. If both counted, leases would seem older than they are.
+        if R::tick_is_current(count, self.meta.ticks) {
+            self.set_meta(Meta { ticks: self.meta.ticks + 1, ..self.meta });
+        }
     }
 
     fn set_meta(&mut self, meta: Meta) {
@@ -232,10 +289,12 @@ impl<'a, V: Tables, R: Rules> Evaluation<'a, V, R> {
         }
     }
 
-    /// A lease can always end, even one that got its keys before there was a limit.
+    /// Ends a lease, and deletes its keys in one revision.
     fn revoke(&mut self, id: LeaseId) -> Result<(), EngineError> {
         for key in Lease::keys(self.base, id) {
             if let Some((key, row)) = self.get(&key?)? {
+                // The keys count, but never refuse: a lease must be able to end even if it got them before there was a
+                // limit.
                 _ = self.budget.remove(&key);
                 self.remove(key, row);
             }
@@ -243,6 +302,7 @@ impl<'a, V: Tables, R: Rules> Evaluation<'a, V, R> {
                 self.end_revision();
             }
         }
+        // As in etcd, each lease has a revision of its own, even if one entry ends several.
         self.end_revision();
         self.leases.push(LeaseChange::Ended(id));
         Ok(())
@@ -255,8 +315,10 @@ impl<'a, V: Tables, R: Rules> Evaluation<'a, V, R> {
         let mut branches = Vec::new();
         let mut taken = Vec::new();
         self.choose(txn, &mut branches, &mut taken)?;
+
         for op in &taken {
             if let Op::Put(put) = op {
+                // A put that keeps the key's value or lease needs a key that existed before the transaction.
                 if (put.ignore_value || put.ignore_lease) && self.base.index_get(&put.key)?.is_none() {
                     return Err(kv::Refusal::KeyNotFound.into());
                 }
@@ -278,6 +340,8 @@ impl<'a, V: Tables, R: Rules> Evaluation<'a, V, R> {
         branches: &mut Vec<bool>,
         taken: &mut Vec<&'t Op>,
     ) -> Result<(), EngineError> {
+        // Even the compares of a nested transaction see the state before the entry, as in etcd. A range without keys is
+        // compared as one missing key.
         let mut succeeded = true;
         for compare in &txn.compares {
             succeeded = succeeded && verdict(compare, self.base)?.unwrap_or_else(|| compare.holds_for(None));
@@ -292,6 +356,7 @@ impl<'a, V: Tables, R: Rules> Evaluation<'a, V, R> {
         Ok(())
     }
 
+    /// Runs the branches that [`choose`](Self::choose) has listed. It meets the transactions in the same order.
     fn run(&mut self, txn: &Txn, branches: &mut impl Iterator<Item = bool>) -> Result<TxnOutcome, Halt> {
         let succeeded = branches.next().expect("each transaction on the path was decided");
         let mut outcomes = Vec::new();
@@ -308,7 +373,9 @@ impl<'a, V: Tables, R: Rules> Evaluation<'a, V, R> {
     pub(crate) fn operation(&mut self, op: &Op) -> Result<OpOutcome, Halt> {
         Ok(match op {
             Op::Range(range, revision) => {
-                revision.map_or(Ok(()), |revision| self.check_read(revision))?;
+                if let Some(revision) = revision {
+                    self.check_read(*revision)?;
+                }
                 OpOutcome::Range(self.read(range, *revision)?)
             }
             Op::Put(put) => OpOutcome::Put(self.put_in_txn(put)?),
@@ -323,6 +390,7 @@ impl<'a, V: Tables, R: Rules> Evaluation<'a, V, R> {
             return Ok(());
         }
         let count = Lease::counted_keys(self.base, lease)?.ok_or(Refusal::LeaseNotFound)?;
+        // One entry must be able to delete all keys of a lease. A key that is already attached adds nothing to them.
         if count >= self.base.sizes().removed_keys_max
             && self.base.index_get(key)?.is_none_or(|(_, row)| row.lease() != lease)
         {
@@ -331,9 +399,11 @@ impl<'a, V: Tables, R: Rules> Evaluation<'a, V, R> {
         Ok(())
     }
 
+    /// Checks that a transaction may read at `revision`.
     fn check_read(&self, revision: Revision) -> Result<(), Halt> {
         let base = self.base;
         let mut meta = self.meta;
+        // Only an injected bug takes this branch. Members sweep at different times, so they would answer differently.
         if R::txn_reads_until_swept() {
             meta.compacted = Some(history::first_unswept(base, &meta)?).min(meta.compacted);
         }
@@ -348,6 +418,7 @@ impl<'a, V: Tables, R: Rules> Evaluation<'a, V, R> {
         }
     }
 
+    /// Answers a read in a transaction, and counts what it returns against the budget.
     fn read(&mut self, range: &Range, revision: Option<Revision>) -> Result<RangeOutcome, Halt> {
         let Evaluation { base, changes, budget, .. } = self;
         let keys = &range.keys;
@@ -355,6 +426,9 @@ impl<'a, V: Tables, R: Rules> Evaluation<'a, V, R> {
             budget.load(&key, &row, !range.keys_only)?;
             Ok(row.key_value(key, *base, !range.keys_only)?)
         };
+
+        // A read of the latest state sees the earlier operations. If they changed its range, the engine's count is of
+        // no use, and the keys are counted one by one.
         if revision.is_none() && changes.range::<[u8], _>(keys.bounds()).next().is_some() {
             let count = || changed(*base, changes, keys).try_fold(0, |count, row| row.map(|_| count + 1));
             return read_rows(range, changed(*base, changes, keys), load, count);
@@ -385,15 +459,17 @@ impl<'a, V: Tables, R: Rules> Evaluation<'a, V, R> {
     /// Returns the key's new record, adds the change to the history, and attaches the key to `lease`.
     fn put(&mut self, put: &Put<impl Blob>, lease: LeaseId) -> Result<(KeyValue, PutOutcome), Halt> {
         let old = self.get(put.key.as_slice())?;
-        let has_value = put.prev_kv || put.ignore_value;
+        let uses_value = put.prev_kv || put.ignore_value;
         let mut found = None;
         if let Some((key, row)) = old.clone() {
-            if has_value {
+            if uses_value {
                 self.budget.load(&key, &row, true)?;
             }
-            let has_value = has_value || row.reference().is_none();
+            // A value that is stored apart costs a read, so it is loaded only if the put returns or keeps it.
+            let has_value = uses_value || row.reference().is_none();
             found = Some(row.key_value(key, self.base, has_value)?);
         }
+
         let (kv, previous) = txn::put_over(found, put, self.journal.next.revision)?;
         let prev_kv = previous.filter(|_| put.prev_kv);
         self.journal.record::<R>(&kv.key, old.map(|(_, row)| row), Some(&kv.record));
@@ -410,13 +486,17 @@ impl<'a, V: Tables, R: Rules> Evaluation<'a, V, R> {
         Ok(outcome)
     }
 
+    /// Deletes the keys of a range, as the operations so far have left it.
     pub(super) fn delete(&mut self, delete: &Delete) -> Result<DeleteOutcome, Halt> {
-        // A delete that is too large is refused before it has taken memory.
+        // A delete that is too large is refused before it has taken memory. The engine still counts the keys that
+        // earlier operations have deleted, so each change so far raises the bound.
         let keys_max = self.budget.keys_left().saturating_add(self.changes.len() as u64);
         let is_range = !matches!(delete.keys, KeyRange::One(_));
         if is_range && self.budget.is_limited() && self.base.count(&delete.keys)? > keys_max {
             return Err(Refusal::TooManyKeys.into());
         }
+
+        // The walk reads the changes, so the keys are collected first and removed afterwards.
         let mut found = Vec::new();
         let mut prev_kvs = Vec::new();
         for row in changed(self.base, &self.changes, &delete.keys) {
@@ -429,10 +509,13 @@ impl<'a, V: Tables, R: Rules> Evaluation<'a, V, R> {
             found.push((key, row));
         }
         let deleted = found.len() as u64;
-        found.into_iter().for_each(|(key, row)| self.remove(key, row));
+        for (key, row) in found {
+            self.remove(key, row);
+        }
         Ok(DeleteOutcome { deleted, prev_kvs })
     }
 
+    /// Deletes a key whose current row is `row`.
     fn remove(&mut self, key: Key, row: IndexRow) {
         self.journal.record::<R>(&key, Some(row), None);
         self.changes.insert(key, None);
@@ -450,9 +533,11 @@ fn changed<'a>(
     iter::from_fn(move || {
         loop {
             let Some((changed, _)) = changes.peek() else { return stored.next() };
+            // A stored key before the next change comes first, and so does an error.
             if let Some(row) = stored.next_if(|row| !row.as_ref().is_ok_and(|(key, _)| key >= changed)) {
                 return Some(row);
             }
+            // The change hides the stored row of its key. A delete yields nothing in its place.
             stored.next_if(|row| row.as_ref().is_ok_and(|(key, _)| key == *changed));
             if let Some((key, Some(record))) = changes.next() {
                 return Some(Ok((key.clone(), record.clone().into())));

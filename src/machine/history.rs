@@ -46,13 +46,9 @@ impl ChangeId {
     pub(super) fn split(row_key: &[u8]) -> (&[u8], ChangeId) {
         let (rest, sequence) = row_key.split_last_chunk().expect("a history row ends with its change");
         let (escaped, revision) = rest.split_last_chunk().expect("a history row ends with its change");
-        (
-            escaped,
-            ChangeId {
-                revision: Revision(u64::from_be_bytes(*revision)),
-                sequence: u32::from_be_bytes(*sequence),
-            },
-        )
+        let revision = Revision(u64::from_be_bytes(*revision));
+        let sequence = u32::from_be_bytes(*sequence);
+        (escaped, ChangeId { revision, sequence })
     }
 }
 
@@ -63,21 +59,25 @@ fn escape(key: &[u8]) -> Vec<u8> {
         escaped.extend_from_slice(part);
         escaped.extend([0, 255]);
     }
+    // No zero follows the last part, so its 0 255 becomes the end, 0 0.
     escaped.pop();
     escaped.push(0);
     escaped
 }
 
+/// The inverse of [`escape`].
 fn unescape(escaped: &[u8]) -> Key {
     let content = &escaped[..escaped.len() - 2];
     if !content.contains(&0) {
         return content.into();
     }
+    // Each zero is followed by a 255, which is dropped.
     let mut follows_zero = false;
     let bytes = content.iter().copied().filter(|byte| !core::mem::replace(&mut follows_zero, *byte == 0));
     bytes.collect::<Vec<u8>>().as_slice().into()
 }
 
+/// The key of the row in `Past` that holds what change `id` has replaced.
 fn past_key(mut escaped: Vec<u8>, id: ChangeId) -> Key {
     escaped.extend(id.to_bytes());
     escaped.as_slice().into()
@@ -97,8 +97,12 @@ pub(crate) fn old_versions(
 ) -> Result<impl Iterator<Item = Indexed>, EngineError> {
     let meta = Meta::of(view)?;
     let escaped = escape(prefix);
+    // Without its end, the escaped prefix is a prefix of all longer escaped keys.
     let from = &escaped[..escaped.len() - 2];
-    let is_kept = move |found: &Indexed| !matches!(found, Ok((key, row)) if is_obsolete::<super::Shipped>(&meta, Table::Past, key, &row.words));
+    let is_kept = move |found: &Indexed| match found {
+        Ok((key, row)) => !is_obsolete::<super::Shipped>(&meta, Table::Past, key, &row.words),
+        Err(_) => true,
+    };
     let rows = view.past_rows(from.into(), after_prefix(from)).filter(is_kept);
     Ok(rows.map(|found| found.map(|(key, row)| (key_of_past(&key), row))))
 }
@@ -133,11 +137,9 @@ pub(super) fn log(
     };
     let event = Row { words: [kind as u64, 0, 0, 0], bytes: key.into() };
     rows.push(RowChange::new(Table::Events, id.to_bytes()[..].into(), Some(event)));
-    rows.extend(old.map(|old| RowChange {
-        table: Table::Past,
-        key: past_key(escape(key), id),
-        row: Some(old),
-    }));
+    if let Some(old) = old {
+        rows.push(RowChange { table: Table::Past, key: past_key(escape(key), id), row: Some(old) });
+    }
 }
 
 /// The keys of the changes that [`log`] has added to `rows`.
@@ -168,6 +170,7 @@ pub(crate) fn changes(
 /// The oldest revision from which this member still has all events. Until the sweep, it precedes `meta.first_event`.
 pub(super) fn first_unswept(view: &impl Tables, meta: &Meta) -> Result<Revision, EngineError> {
     let first = changes(view, ChangeId::first_of(Revision(0))).next().transpose()?;
+    // A sweep may have stopped within a revision, whose events are then incomplete.
     let whole =
         first.map(|Logged { id, .. }| if id.sequence == 0 { id.revision } else { id.revision.next() });
     Ok(whole.map_or(meta.first_event, |revision| revision.min(meta.first_event)))
@@ -201,16 +204,21 @@ impl Logged {
         let until = after_prefix(&escaped);
         for found in view.past_rows(past_key(escaped, ChangeId::first_of(revision)), until) {
             let (row_key, replaced) = found?;
+            // The key's next change has replaced the record that this change wrote.
             if ChangeId::split(&row_key).1 > self.id {
                 record = Some(replaced);
                 break;
             }
+            // A transaction may change a key several times. The previous record is the one from before its revision,
+            // unless the key was deleted and is created again.
             if replaced.mod_revision() < revision && self.kind != Kind::Created {
                 previous = Some(replaced);
             }
         }
+
         let record = match (self.kind, record) {
             (Kind::Deleted, _) => None,
+            // The key has not changed since, so the change's record is still the live one.
             (_, None) => view.index_get(&self.key)?.map(|(_, live)| live),
             (_, replaced) => replaced,
         };
@@ -243,12 +251,13 @@ fn replaced_after(
         };
         let escaped = ChangeId::split(&first).0;
         let mut record = None;
-        // The first round stops at the wanted row, and the second at the next key.
+        // Two rounds pass all rows of this key. The first stops at the wanted row, and the second at the next key.
         for end in [revision.next(), Revision(u64::MAX)] {
             let precedes = |found: &Indexed| {
                 let split = found.as_ref().map(|(row_key, _)| ChangeId::split(row_key));
                 split.is_ok_and(|(key, id)| key == escaped && id.revision < end)
             };
+            // A few steps are cheaper than a seek, but a key may have any number of rows.
             if (0..view.sizes().steps_before_seek).all(|_| rows.next_if(precedes).is_some()) {
                 rows = seek(escaped.to_vec(), end);
             }
@@ -302,12 +311,16 @@ pub(crate) fn visits_at(
     revision: Revision,
 ) -> impl Iterator<Item = Result<Visit, EngineError>> {
     let mut live = view.index_range(keys);
+    // The latest revision needs no history. For an older one, the live keys are merged with the replaced records.
     let mut merge = (revision < view.position().revision)
         .then(|| alloc::boxed::Box::new((live.next(), replaced_after(view, keys, revision).peekable())));
     iter::from_fn(move || {
         let Some((next_live, past)) = merge.as_deref_mut() else {
             return Some(live.next()?.map(|(key, row)| Visit::Found(key, row)));
         };
+
+        // The lower key comes first, and an error before any key. For the same key, the history comes before the live
+        // record.
         let takes_past = match (&*next_live, past.peek()) {
             (Some(Err(_)), _) | (_, None) => false,
             (Some(Ok((current, _))), Some(Ok((key, _)))) => key <= current,
@@ -315,8 +328,10 @@ pub(crate) fn visits_at(
         };
         let found = if takes_past {
             match past.next()? {
+                // The key has not changed since the revision. If it is live, the next step finds it.
                 Ok((key, None)) => return Some(Ok(Visit::Skipped(key))),
                 Ok((key, Some(record))) => {
+                    // The key has changed since the revision, so its live record is too new.
                     if matches!(next_live, Some(Ok((current, _))) if *current == key) {
                         *next_live = live.next();
                     }
@@ -329,6 +344,8 @@ pub(crate) fn visits_at(
             *next_live = live.next();
             current
         };
+
+        // A record that was written after the revision means that the key did not exist then.
         Some(found.map(|(key, row)| {
             if row.mod_revision() > revision { Visit::Skipped(key) } else { Visit::Found(key, row) }
         }))
@@ -342,12 +359,14 @@ pub fn count_at(view: &impl Tables, keys: &KeyRange, revision: Revision) -> Resu
     let mut created = 0;
     let mut deleted = 0;
     for change in changes(view, ChangeId::first_of(revision.next())) {
+        // The range has ended first, so all its keys are counted.
         let Some(visit) = visits.next() else { return Ok(walked) };
         walked += u64::from(visit?.found().is_some());
         let Logged { kind, key, .. } = change?;
         created += u64::from(kind == Kind::Created && keys.contains(&key));
         deleted += u64::from(kind == Kind::Deleted && keys.contains(&key));
     }
+    // The events have ended first. Undoing them on the current count gives the count at the revision.
     Ok(view.count(keys)? + deleted - created)
 }
 
@@ -393,12 +412,14 @@ pub(super) fn is_obsolete<R: Rules>(meta: &Meta, table: Table, row_key: &[u8], w
         return false;
     }
     let revision = ChangeId::split(row_key).1.revision;
+    // The second word of a record is its mod revision.
     let is_previous_value = table == Table::Past && words[1] < revision.0;
-    R::is_event_obsolete(revision, meta.first_event)
-        || (is_previous_value && Some(revision) <= meta.compacted)
+    let is_compacted_value = is_previous_value && Some(revision) <= meta.compacted;
+    R::is_event_obsolete(revision, meta.first_event) || is_compacted_value
 }
 
-/// Lists the rows to remove among `budget` changes from `from` on. Returns where to go on, unless the sweep is complete.
+/// Lists the rows to remove among `budget` changes from `from` on. Returns where to go on, unless the sweep is
+/// complete.
 pub(super) fn sweep<R: Rules>(
     view: &impl Tables,
     meta: &Meta,
@@ -408,15 +429,19 @@ pub(super) fn sweep<R: Rules>(
 ) -> Result<Option<ChangeId>, EngineError> {
     for (visited, change) in changes(view, from).enumerate() {
         let Logged { id, key, kind } = change?;
+        // The changes ascend, so no later one is compacted either.
         if Some(id.revision) > meta.compacted {
             break;
         }
         if visited == budget {
             return Ok(Some(id));
         }
+
+        // The events of the compacted revision stay, because a watch may start there.
         if R::is_event_obsolete(id.revision, meta.first_event) {
             removals.push(RowChange::new(Table::Events, id.to_bytes()[..].into(), None));
         }
+        // Only an update or a delete has replaced a record.
         if kind != Kind::Created {
             let key = past_key(escape(&key), id);
             if view.past_row(&key)?.is_some_and(|row| is_obsolete::<R>(meta, Table::Past, &key, &row.words)) {

@@ -106,6 +106,7 @@ impl IndexRow {
 /// Whether a compare holds in `view`, or `None` if its range has no key. Only a compare of values reads any.
 pub(crate) fn verdict(compare: &Compare, view: &impl Tables) -> Result<Option<bool>, EngineError> {
     let holds_for = |row: IndexRow| -> Result<bool, EngineError> {
+        // A value in the row costs no read. One that is stored apart is loaded only if it is compared.
         let has_record = row.reference().is_none() || matches!(compare.target, Target::Value(_));
         let record = if has_record { row.load(view)?.into() } else { row.with_value(Bytes::default()) };
         Ok(compare.holds_for(Some(&record)))
@@ -113,11 +114,14 @@ pub(crate) fn verdict(compare: &Compare, view: &impl Tables) -> Result<Option<bo
     if let KeyRange::One(key) = &compare.keys {
         return view.index_get(key)?.map(|(_, row)| holds_for(row)).transpose();
     }
+    // As in etcd, a compare of a range must hold for every key in it.
     let mut verdict = None;
     for found in view.index_range(&compare.keys) {
-        if !*verdict.insert(holds_for(found?.1)?) {
-            break;
+        let (_, row) = found?;
+        if !holds_for(row)? {
+            return Ok(Some(false));
         }
+        verdict = Some(true);
     }
     Ok(verdict)
 }

@@ -25,9 +25,12 @@ impl Journal {
     pub(super) fn record<R: Rules>(&mut self, key: &[u8], old: Option<IndexRow>, new: Option<&Record>) {
         let before = old.as_ref().map_or(LeaseId::NONE, IndexRow::lease);
         let after = new.map_or(LeaseId::NONE, |record| record.lease);
-        if before != LeaseId::NONE && before != after && (new.is_none() || R::put_detaches_old_lease()) {
+        // A key that stayed attached to its old lease would be deleted when that lease ends.
+        let leaves_lease = before != LeaseId::NONE && before != after;
+        if leaves_lease && (new.is_none() || R::put_detaches_old_lease()) {
             self.rows.push(attachment(before, key, false));
         }
+        // A key that a transaction of level 1 both creates and deletes has no net change, and so no event.
         if old.is_some() || new.is_some() {
             history::log(&mut self.rows, self.next, key, old, new.is_none());
             self.next.sequence += 1;

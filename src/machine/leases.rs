@@ -28,6 +28,12 @@ pub const TTL_SECONDS_MAX: u64 = 9_000_000_000;
 
 pub(super) const ID_BYTES: usize = 8;
 
+/// The word of a `Leases` row that holds the number of counted keys.
+const COUNT: usize = 3;
+
+/// The word of a `Leased` row that is 1 if the key is counted. Keys that were put before level 3 are not.
+const IS_COUNTED: usize = 0;
+
 /// A lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
@@ -66,7 +72,7 @@ impl Lease {
 
     /// The number of keys that count towards the limit of a lease, if it exists.
     pub(super) fn counted_keys(view: &impl Tables, id: LeaseId) -> Result<Option<u64>, EngineError> {
-        Ok(view.row(Table::Leases, &id.0.to_be_bytes())?.map(|row| row.words[3]))
+        Ok(view.row(Table::Leases, &id.0.to_be_bytes())?.map(|row| row.words[COUNT]))
     }
 
     /// The most time that can remain when the lease clock shows `ticks`. The first tick after the renewal may have
@@ -93,6 +99,7 @@ pub enum LeaseChange {
 }
 
 impl LeaseChange {
+    /// The lease's row with a count of 0. [`count_keys`] fills that in.
     pub(super) fn to_change(self) -> RowChange {
         let (id, row) = match self {
             LeaseChange::Renewed(Lease { id, ttl_seconds, renewed, tick }) => {
@@ -113,28 +120,38 @@ pub(super) fn attachment(id: LeaseId, key: &[u8], is_attached: bool) -> RowChang
 /// Completes the rows of an entry with the counts of the leases that it changes.
 pub(super) fn count_keys(view: &impl Tables, rows: &mut Vec<RowChange>) -> Result<(), EngineError> {
     let has_leases = rows.iter().any(|change| matches!(change.table, Table::Leases | Table::Leased));
+    // Below level 3, other members may run a release that does not count, and all must write the same rows.
     if !has_leases || Meta::of(view)?.level < Level::QUEUES {
         return Ok(());
     }
-    // The last change of each row decides.
+
+    // The last change of each row decides. A renewed lease keeps its stored count.
     let mut leases = BTreeMap::new();
-    let mut keys = BTreeMap::new();
     for change in rows.extract_if(.., |change| change.table == Table::Leases) {
         leases.insert(change.key, change.row);
     }
     for (id, row) in &mut leases {
         if let (Some(row), Some(stored)) = (row, view.row(Table::Leases, id)?) {
-            row.words[3] = stored.words[3];
+            row.words[COUNT] = stored.words[COUNT];
         }
     }
+
+    // Each key that this entry attaches is counted. A lease that ends in this entry needs no count.
+    let mut keys = BTreeMap::new();
     for RowChange { key, row, .. } in rows.iter_mut().filter(|change| change.table == Table::Leased) {
-        row.iter_mut().for_each(|row| row.words[0] = 1);
-        if leases.get(&key[..ID_BYTES]) != Some(&None) {
+        if let Some(row) = row {
+            row.words[IS_COUNTED] = 1;
+        }
+        let has_ended = leases.get(&key[..ID_BYTES]) == Some(&None);
+        if !has_ended {
             keys.insert(&*key, row.is_some());
         }
     }
+
     for (key, is_counted) in keys {
-        if view.row(Table::Leased, key)?.is_some_and(|row| row.words[0] == 1) == is_counted {
+        // The count stays if a counted key is put again, or if a key that was never counted is detached.
+        let was_counted = view.row(Table::Leased, key)?.is_some_and(|row| row.words[IS_COUNTED] == 1);
+        if was_counted == is_counted {
             continue;
         }
         let id = &key[..ID_BYTES];
@@ -143,7 +160,7 @@ pub(super) fn count_keys(view: &impl Tables, rows: &mut Vec<RowChange>) -> Resul
             leases.insert(id.into(), view.row(Table::Leases, id)?.map(Into::into));
         }
         if let Some(Some(lease)) = leases.get_mut(id) {
-            let count = &mut lease.words[3];
+            let count = &mut lease.words[COUNT];
             *count = if is_counted { count.saturating_add(units) } else { count.saturating_sub(units) };
         }
     }

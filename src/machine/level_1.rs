@@ -49,10 +49,12 @@ impl<'a, E: TableEngine, R: Rules> DryRun<'a, E, R> {
         DryRun { engine, keeps_history, writes, loaded, budget, position, effects, rules: PhantomData }
     }
 
+    /// The store that runs on this engine.
     pub(super) fn store(&mut self) -> Store<&mut Self> {
         Store::open(self)
     }
 
+    /// Evaluates a put that is the whole command.
     pub(super) fn put(
         mut self,
         id: EntryId,
@@ -62,26 +64,41 @@ impl<'a, E: TableEngine, R: Rules> DryRun<'a, E, R> {
         Ok((self.store().apply_put(id, session, put)?.into(), self.effects))
     }
 
+    /// Evaluates any command of level 1. It first works out which keys the command will write and load, because the
+    /// store itself knows neither the history, nor values that are stored apart, nor the budget.
     pub(super) fn command(mut self, id: EntryId, command: &kv::Command) -> Result<(Response, Effects), Halt> {
+        let delete;
         let mut ops = Vec::new();
-        let delete =
-            if let kv::Op::Del(delete) = &command.op { Some(SimpleOp::Delete(delete.clone())) } else { None };
-        ops.extend(&delete);
-        if let kv::Op::Txn(txn) = &command.op {
-            for op in self.branch(txn)? {
-                match op {
-                    TxnOp::Simple(op) => ops.push(op),
-                    TxnOp::Txn(nested) => ops.extend(self.branch(nested)?),
+        match &command.op {
+            kv::Op::Del(op) => {
+                delete = SimpleOp::Delete(op.clone());
+                ops.push(&delete);
+            }
+            kv::Op::Txn(txn) => {
+                for op in self.branch(txn)? {
+                    match op {
+                        TxnOp::Simple(op) => ops.push(op),
+                        TxnOp::Txn(nested) => ops.extend(self.branch(nested)?),
+                    }
                 }
             }
+            _ => {}
         }
+
         for op in &ops {
-            let (keys, returned, has_values) = returns(op);
-            self.writes.extend((!matches!(op, SimpleOp::Range(_))).then(|| keys.clone()));
-            self.loaded.extend((returned > 0 && has_values).then_some(keys));
+            let Footprint { keys, records_max, has_values } = Footprint::of(op);
+            if !matches!(op, SimpleOp::Range(_)) {
+                self.writes.push(keys.clone());
+            }
+            if records_max > 0 && has_values {
+                self.loaded.push(keys);
+            }
         }
+        // A command that is too large is refused before the store has taken memory for it.
         if self.budget.is_limited() {
-            ops.into_iter().try_for_each(|op| self.count(op))?;
+            for op in ops {
+                self.count(op)?;
+            }
         }
         Ok((self.store().apply(id, command)?.into(), self.effects))
     }
@@ -89,7 +106,10 @@ impl<'a, E: TableEngine, R: Rules> DryRun<'a, E, R> {
     /// The operations that a transaction will run.
     fn branch<'t, O>(&mut self, txn: &'t Txn<O>) -> Result<&'t [O], EngineError> {
         for compare in &txn.compares {
-            self.loaded.extend(matches!(compare.target, Target::Value(_)).then(|| compare.keys.clone()));
+            // The store decides the compare again, and needs the values for that.
+            if matches!(compare.target, Target::Value(_)) {
+                self.loaded.push(compare.keys.clone());
+            }
             if !verdict(compare, self.engine)?.unwrap_or_else(|| compare.holds_for(None)) {
                 return Ok(&txn.otherwise);
             }
@@ -97,13 +117,15 @@ impl<'a, E: TableEngine, R: Rules> DryRun<'a, E, R> {
         Ok(&txn.then)
     }
 
-    /// Counts the keys of an operation as they are before the entry.
+    /// Counts the keys of an operation against the budget, as they are before the entry.
     fn count(&mut self, op: &SimpleOp) -> Result<(), Halt> {
-        let (keys, returned, has_values) = returns(op);
+        let Footprint { keys, records_max, has_values } = Footprint::of(op);
         let is_delete = matches!(op, SimpleOp::Delete(_));
         // A delete gets the values of its range even if only another operation uses them.
         let is_loaded = !is_delete || self.loaded.contains(&keys);
-        for found in self.engine.index_range(&keys).take(if is_delete { usize::MAX } else { returned }) {
+        // A delete removes all keys of its range, even if it returns none.
+        let visited_max = if is_delete { usize::MAX } else { records_max };
+        for found in self.engine.index_range(&keys).take(visited_max) {
             let (key, row) = found?;
             if is_delete {
                 self.budget.remove(&key)?;
@@ -116,14 +138,34 @@ impl<'a, E: TableEngine, R: Rules> DryRun<'a, E, R> {
     }
 }
 
-/// The keys of an operation, how many of their records it uses at most, and whether it uses their values.
-fn returns(op: &SimpleOp) -> (KeyRange, usize, bool) {
-    match op {
-        SimpleOp::Put(put) => {
-            (KeyRange::One(put.key.clone()), (put.prev_kv || put.ignore_value).into(), true)
+/// What an operation uses of the stored records.
+struct Footprint {
+    keys: KeyRange,
+    /// How many records of these keys it returns or copies at most.
+    records_max: usize,
+    /// Whether it needs their values.
+    has_values: bool,
+}
+
+impl Footprint {
+    fn of(op: &SimpleOp) -> Footprint {
+        match op {
+            SimpleOp::Put(put) => Footprint {
+                keys: KeyRange::One(put.key.clone()),
+                records_max: usize::from(put.prev_kv || put.ignore_value),
+                has_values: true,
+            },
+            SimpleOp::Delete(delete) => Footprint {
+                keys: delete.keys.clone(),
+                records_max: if delete.prev_kv { usize::MAX } else { 0 },
+                has_values: true,
+            },
+            SimpleOp::Range(range) => Footprint {
+                keys: range.keys.clone(),
+                records_max: returned_keys_max(range),
+                has_values: !range.keys_only,
+            },
         }
-        SimpleOp::Delete(delete) => (delete.keys.clone(), if delete.prev_kv { usize::MAX } else { 0 }, true),
-        SimpleOp::Range(range) => (range.keys.clone(), returned_keys_max(range), !range.keys_only),
     }
 }
 
@@ -157,6 +199,7 @@ impl<E: Tables, R> View for &mut DryRun<'_, E, R> {
 impl<E: TableEngine, R: Rules> Engine for &mut DryRun<'_, E, R> {
     type View = E::View;
 
+    /// Keeps the store's batch as the entry's effects, and derives its history.
     fn commit<C: IntoIterator<Item = Change>>(&mut self, batch: Batch<C>) -> Result<(), EngineError> {
         let Batch { changes, sessions, note, position } = batch;
         assert_eq!(self.position, self.engine.position(), "an entry has one batch");
@@ -164,14 +207,19 @@ impl<E: TableEngine, R: Rules> Engine for &mut DryRun<'_, E, R> {
         self.effects.revision = position.revision;
         self.effects.sessions = Some(sessions);
         self.effects.note = note;
-        changes.into_iter().for_each(|change| self.effects.push(change));
+        for change in changes {
+            self.effects.push(change);
+        }
+
+        // Older releases keep no history at level 1, and all members must have the same state.
         if !self.keeps_history {
             return Ok(());
         }
         let mut changes = Vec::from_iter(self.effects.keys());
         let mut journal = Journal::new(position.revision);
         if self.writes.len() > 1 {
-            // A key that survives got its record from the last write, and one that is gone went with the first.
+            // Events follow the order of the operations. A key that survives got its record from the last write,
+            // and one that is gone went with the first.
             changes.sort_by_cached_key(|(key, new)| match new {
                 Some(_) => self.writes.iter().rposition(|keys| keys.contains(key)),
                 None => self.writes.iter().position(|keys| keys.contains(key)),
@@ -184,7 +232,7 @@ impl<E: TableEngine, R: Rules> Engine for &mut DryRun<'_, E, R> {
         Ok(())
     }
 
-    /// Looks the key up once instead of twice.
+    /// Commits a put without flags. It looks the key up once, for both the new record and the history.
     fn commit_put<B: Blob>(
         &mut self,
         put: &Put<B>,
@@ -192,12 +240,14 @@ impl<E: TableEngine, R: Rules> Engine for &mut DryRun<'_, E, R> {
         position: Position,
     ) -> Result<(), EngineError> {
         let old = self.engine.index_get(put.key.as_slice())?;
+        // The put replaces the old value, so one that is stored apart is not read.
         let without_value = |(key, row): (_, IndexRow)| {
             let is_inline = row.reference().is_none();
             row.key_value(key, self.engine, is_inline)
         };
         let found = old.clone().map(without_value).transpose()?;
         let (kv, _) = put_over(found, put, position.revision).expect("a put without flags is valid");
+
         self.commit(Batch { changes: [], sessions, note: None, position })?;
         if self.keeps_history {
             let mut journal = Journal::new(position.revision);

@@ -3,7 +3,8 @@
 //! A candidate watches the key before its own, so a release wakes only one of them.
 //!
 //! A call that fails or is cancelled while it waits deletes its key. That may happen after the client has called again
-//! with the same lease. So, unlike in etcd, every call writes the key, and deletes it only if its own write is the latest.
+//! with the same lease. So, unlike in etcd, every call writes the key, and deletes it only if its own write is the
+//! latest.
 
 use alloc::vec::Vec;
 use alloc::{format, vec};
@@ -84,6 +85,7 @@ impl Candidate {
             unreachable!("unexpected outcome of a put: {:?}", response.outcome)
         };
         let written = response.revision;
+        // If the key existed, an earlier call with this lease has taken its place, and may hold the lock.
         let created = outcome.prev_kv.map_or(written, |kv| kv.record.create_revision);
         let candidates = candidates(name);
         let key = key_of(name, lease);
@@ -100,15 +102,21 @@ impl Candidate {
         let revision = view.position().revision;
         let created = self.created;
         assert!(revision >= self.written, "the view precedes the candidate's write");
+        // The lease has ended, or the key was deleted. Nothing of this call is left to remove.
         if !self.is_in(view)? {
             self.gives_up = false;
             return Ok(Next::Expired);
         }
+        // This view is linearizable and still has the key. No earlier candidate can appear, because revisions only
+        // rise.
         if self.phase == Phase::Confirming {
             return Ok(Next::Acquired(revision));
         }
+
+        // The predecessor is the closest earlier candidate.
         let distance = |other: Revision| (other < created).then(|| created.0 - other.0);
         let Some(predecessor) = lowest(view, &self.candidates, distance)? else {
+            // The call has not waited, and its own write has just shown that the lease lives.
             if self.phase == Phase::Joined {
                 return Ok(Next::Acquired(revision));
             }
@@ -116,6 +124,9 @@ impl Candidate {
             self.phase = Phase::Confirming;
             return Ok(Next::Read);
         };
+
+        // With an earlier candidate, the lease does not hold the lock, so the call may give up its key. It waits for
+        // the predecessor's key to go, or for its own.
         self.phase = Phase::Waiting;
         self.gives_up = true;
         let deletes = [predecessor.key.as_slice().into(), self.key.clone()].map(|key| {
@@ -132,6 +143,7 @@ impl Candidate {
         self.gives_up.then(|| delete_if(self.key.clone(), Target::ModRevision(self.written.0.cast_signed())))
     }
 
+    /// Whether the candidate's key exists. A key with another create revision has lost this candidate's place.
     fn is_in(&self, view: &impl View) -> Result<bool, EngineError> {
         Ok(view.get(&self.key)?.is_some_and(|kv| kv.record.create_revision == self.created))
     }
@@ -167,11 +179,13 @@ impl Observer {
         })
     }
 
-    /// Takes an event. After a delete it returns `None`, and needs a view. It also needs one if its watcher is compacted.
+    /// Takes an event. After a delete it returns `None`, and needs a view. It also needs one if its watcher is
+    /// compacted.
     pub(crate) fn take_event(&mut self, event: &Event) -> Option<Observation> {
         Some(self.follow(event.revision, KeyValue { record: event.record.clone()?, key: event.key.clone() }))
     }
 
+    /// Watches the leader's key, and reports it unless it is the one that was reported last.
     fn follow(&mut self, revision: Revision, leader: KeyValue) -> Observation {
         let watcher = watcher(KeyRange::One(leader.key.as_slice().into()), revision);
         // After a compaction the same leader may be found again.
@@ -180,6 +194,7 @@ impl Observer {
     }
 }
 
+/// The key of a lease among the candidates: the name, a slash, and the lease's id in hexadecimal.
 fn key_of(name: &[u8], lease: LeaseId) -> Bytes {
     let suffix = format!("/{}{:x}", if lease.0 < 0 { "-" } else { "" }, lease.0.unsigned_abs());
     Bytes::from([name, suffix.as_bytes()].concat())

@@ -71,16 +71,20 @@ impl Lowering {
         random: impl FnMut() -> u64,
     ) -> Result<Next, Halt> {
         assert!(self.attempts_left > 0, "the transaction has ended");
+        // The level has risen meanwhile, so the log can take the transaction as it is.
         if Meta::of(view)?.level >= Level::HISTORY {
             return Ok(Next::ProposeUnchanged(Command::Txn(Txn::clone(&self.txn))));
         }
+        // The view is linearizable, so a transaction that fails on it may fail without an entry.
         evaluate_txn(view, &self.txn)?;
+
         let mut rewrite = Rewrite::new(view.position().revision, random);
         let lowered = rewrite.txn(&self.txn);
         if let Some(refusal) = rewrite.refusal.filter(|_| lowered.check().is_err()) {
-            // The transaction deletes a range that holds one of the random keys.
+            // The transaction deletes a range that holds one of the random keys, so its aborts cannot be expressed.
             return Err(refusal.into());
         }
+
         self.attempts_left -= 1;
         self.revision = Some(rewrite.revision);
         self.refusal = rewrite.refusal;
@@ -92,6 +96,7 @@ impl Lowering {
         let refusal = match outcome {
             Outcome::Store(kv::Outcome::Txn(outcome)) => {
                 let response = Response { revision, outcome: Outcome::Txn(lift(outcome)) };
+                // If the attempt had a view, the reads at a revision are still to be answered from it.
                 return Ok(if self.revision.is_some() {
                     Next::FillIn(response)
                 } else {
@@ -103,8 +108,9 @@ impl Lowering {
             outcome => unreachable!("unexpected outcome of a transaction: {outcome:?}"),
         };
         match (refusal, self.refusal) {
-            // The store has aborted it, and nothing has changed.
+            // A compare has turned out differently in the log, and the store has met an abort. Nothing has changed.
             (Refusal::Store(_), Some(_)) if self.attempts_left > 0 => Ok(Next::Read),
+            // No attempt is left. The client gets the error that the abort stands for.
             (Refusal::Store(_), Some(cause)) => Err(cause),
             _ => Err(refusal),
         }
@@ -163,30 +169,44 @@ impl<R: FnMut() -> u64> Rewrite<R> {
     }
 
     fn txn(&mut self, txn: &Txn) -> kv::Txn {
-        let [then, otherwise] = [&txn.then, &txn.otherwise].map(|ops| {
-            if self.fails(ops) {
-                return vec![abort(None).into()];
-            }
-            let mut is_first = true;
-            let ops = ops.iter().map(|op| {
-                let Op::Txn(nested) = op else { return simple(op).into() };
-                let branches = [&nested.then, &nested.otherwise].map(|ops| (ops, self.fails(ops)));
-                let [then, otherwise] = branches.map(|(ops, fails)| {
-                    if fails {
-                        vec![abort((!is_first).then(&mut self.random))]
-                    } else {
-                        ops.iter().map(simple).collect()
-                    }
-                });
-                is_first &= branches.iter().all(|(_, fails)| !fails);
-                TxnOp::Txn(kv::Txn { compares: nested.compares.clone(), then, otherwise })
-            });
-            ops.collect()
-        });
+        let then = self.branch(&txn.then);
+        let otherwise = self.branch(&txn.otherwise);
         kv::Txn { compares: txn.compares.clone(), then, otherwise }
     }
 
-    /// Whether a branch names a lease, or another revision than the view's.
+    /// Converts a branch of the outer transaction. Each branch that would fail becomes an abort.
+    fn branch(&mut self, ops: &[Op]) -> Vec<TxnOp> {
+        if self.fails(ops) {
+            return vec![abort(None).into()];
+        }
+        let mut lowered = Vec::with_capacity(ops.len());
+        let mut has_abort = false;
+        for op in ops {
+            let Op::Txn(nested) = op else {
+                lowered.push(simple(op).into());
+                continue;
+            };
+            let then_fails = self.fails(&nested.then);
+            let otherwise_fails = self.fails(&nested.otherwise);
+            // A branch may put a key only once, so only the first nested transaction that aborts can use the empty key.
+            // Its own two branches exclude each other, and may share it.
+            let mut convert = |ops: &[Op], fails: bool| {
+                if fails {
+                    vec![abort(has_abort.then(&mut self.random))]
+                } else {
+                    ops.iter().map(simple).collect()
+                }
+            };
+            let then = convert(&nested.then, then_fails);
+            let otherwise = convert(&nested.otherwise, otherwise_fails);
+            has_abort |= then_fails || otherwise_fails;
+            lowered.push(TxnOp::Txn(kv::Txn { compares: nested.compares.clone(), then, otherwise }));
+        }
+        lowered
+    }
+
+    /// Whether a branch would fail, because level 1 has no leases and no revision but the view's. Notes the first
+    /// error.
     fn fails(&mut self, ops: &[Op]) -> bool {
         let refusal = ops.iter().find_map(|op| match op {
             Op::Range(_, Some(named)) => {
@@ -199,6 +219,7 @@ impl<R: FnMut() -> u64> Rewrite<R> {
     }
 }
 
+/// Converts any operation except a nested transaction.
 fn simple(op: &Op) -> SimpleOp {
     match op {
         Op::Range(range, None) => SimpleOp::Range(range.clone()),

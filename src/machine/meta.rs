@@ -86,11 +86,14 @@ impl Meta {
     }
 
     pub(super) fn of_row(&Row { words: [level, compacted, first_event, ticks], .. }: &Row) -> Meta {
+        // A number that does not fit becomes a level that no build knows.
         let level = Level(level.try_into().unwrap_or(u8::MAX));
+        // The row holds the compacted revision plus 1, or 0 for none.
         let compacted = compacted.checked_sub(1);
         Meta { level, compacted: compacted.map(Revision), first_event: Revision(first_event), ticks }
     }
 
+    /// The change that stores this state.
     pub(crate) fn to_change(self) -> RowChange {
         let compacted = self.compacted.map_or(0, |revision| revision.0 + 1);
         let words = [u64::from(self.level.0), compacted, self.first_event.0, self.ticks];

@@ -106,9 +106,16 @@ pub struct Machine<E = ReferenceEngine, R = Shipped> {
     engine: E,
     /// The changes of leases since the last [`Report`]. `None` means that the next report lists all leases.
     lease_changes: Option<Vec<LeaseChange>>,
-    /// Where an unfinished sweep goes on, and the compacted revision and the first event that it serves.
-    sweep: Option<(ChangeId, (Option<Revision>, Revision))>,
+    sweep: Option<UnfinishedSweep>,
     rules: PhantomData<R>,
+}
+
+/// Where a sweep goes on, and the bounds of the history that it serves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+struct UnfinishedSweep {
+    next: ChangeId,
+    compacted: Option<Revision>,
+    first_event: Revision,
 }
 
 /// What a [`Host`](crate::host::Host) needs to know of the state machine after it has applied entries.
@@ -154,7 +161,8 @@ impl<E: TableEngine, R: Rules> Machine<E, R> {
         self.engine.position().applied
     }
 
-    /// Applies an encoded [`Command`] as entry `id`, without permissions or stamps. This builds stores that have no log.
+    /// Applies an encoded [`Command`] as entry `id`, without permissions or stamps. This builds stores that have no
+    /// log.
     ///
     /// # Errors
     /// This build cannot decode the command, or the engine failed.
@@ -174,6 +182,9 @@ impl<E: TableEngine, R: Rules> Machine<E, R> {
         let has_history = meta.level >= Level::HISTORY;
         let store = || DryRun::<E, R>::new(&self.engine, meta.level);
         let mut evaluation = Evaluation::<E, R>::of_entry(&self.engine, meta);
+
+        // The store of level 1 evaluates its own commands, because it keeps their sessions. From level 2 on, a put or a
+        // delete without a session does not need it, and is evaluated directly.
         let evaluated = match command {
             Decoded::Put { session: None, put } if has_history => {
                 evaluation.put_of_level_1(put).map(Outcome::Store)
@@ -190,8 +201,10 @@ impl<E: TableEngine, R: Rules> Machine<E, R> {
             },
             Decoded::Other(command) => evaluation.command(id, command),
         };
+
         let (outcome, effects) = match evaluated {
             Ok(outcome) => (outcome, evaluation.finish()),
+            // A refused command changes nothing, so what it has done so far is dropped.
             Err(Halt::Refused(refusal)) => (Outcome::Refused(refusal), Effects::of_rows(&self.engine, [])),
             Err(Halt::Engine(error)) => return Err(error),
         };
@@ -203,33 +216,43 @@ impl<E: TableEngine, R: Rules> Machine<E, R> {
         let Effects { first_put, changes, mut rows, leases, sessions, note, revision } = effects;
         leases::count_keys(&self.engine, &mut rows)?;
         assert!(revision >= self.engine.position().revision, "entry {id} lowers the revision");
+
+        // Unused sessions expire by the log index, so every entry must expire them, whichever part has evaluated it.
         let expirations = || DryRun::<E, R>::new(&self.engine, Level::FIRST).store().expirations(id);
         let sessions = sessions.unwrap_or_else(expirations);
         let changes = first_put.map(Change::Put).into_iter().chain(changes);
         let position = Position { applied: id, revision };
         self.engine.commit_all(Batch { changes, sessions, note, position }, rows)?;
         assert_eq!(self.engine.position(), position, "engine is not at the batch's position");
+
+        // Nothing is collected while the next report lists all leases anyway.
         if let Some(unreported) = &mut self.lease_changes {
             unreported.extend(leases);
         }
         Ok(())
     }
 
-    /// Removes the rows of up to `budget` changes that a compaction at `compacted` has made obsolete. Returns whether none
-    /// remain. A sweep changes nothing that a read or a snapshot can see.
+    /// Removes the rows of up to `budget` changes that a compaction at `compacted` has made obsolete. Returns whether
+    /// none remain. A sweep changes nothing that a read or a snapshot can see.
     pub fn sweep(&mut self, compacted: Revision, budget: usize) -> Result<bool, EngineError> {
         let latest = Meta::of(&self.engine)?;
         let mut meta = latest;
+        // The caller may ask for less than is compacted, so that watchers can still get the later events.
         if Some(compacted) < latest.compacted {
             meta.compacted = Some(compacted);
             meta.first_event = compacted;
         }
-        let resumed = self.sweep.filter(|(_, served)| *served == (meta.compacted, meta.first_event));
-        let from = resumed.map_or(ChangeId::first_of(Revision(0)), |(next, _)| next);
+
+        // A sweep resumes only under the same bounds. Others may make rows obsolete that it has already passed.
+        let Meta { compacted, first_event, .. } = meta;
+        let resumed =
+            self.sweep.filter(|sweep| sweep.compacted == compacted && sweep.first_event == first_event);
+        let from = resumed.map_or(ChangeId::first_of(Revision(0)), |sweep| sweep.next);
+
         let mut removals = Vec::new();
         let next = history::sweep::<R>(&self.engine, &meta, from, budget, &mut removals)?;
         commit_rows(&mut self.engine, removals)?;
-        self.sweep = next.map(|next| (next, (meta.compacted, meta.first_event)));
+        self.sweep = next.map(|next| UnfinishedSweep { next, compacted, first_event });
         Ok(next.is_none())
     }
 
@@ -239,6 +262,8 @@ impl<E: TableEngine, R: Rules> Machine<E, R> {
         if meta.level == Level::FIRST {
             return Ok(None);
         }
+
+        // After a start or a restore, the host has no earlier state to which it could apply changes.
         let lists_all_leases = self.lease_changes.is_none();
         let leases = match self.lease_changes.replace(Vec::new()) {
             Some(changes) => changes,
@@ -281,5 +306,6 @@ impl<E: TableEngine, R: Rules> Machine<E, R> {
 pub(crate) fn forget_history(engine: &mut impl TableEngine) -> Result<(), EngineError> {
     let Meta { level, ticks, .. } = Meta::of(engine)?;
     let meta = Meta { level, ticks, ..Meta::without_history(engine.position().revision) };
+    // A store at level 1 has no history, and must get no rows.
     commit_rows(engine, Vec::from_iter((level > Level::FIRST).then(|| meta.to_change())))
 }

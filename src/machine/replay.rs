@@ -42,6 +42,7 @@ impl<E: TableEngine> Replay<E> {
             Change::Delete(key) => (key, true),
         };
         let mut rows = Vec::new();
+        // An earlier change is compacted, so it leaves no history.
         if self.next.revision >= self.meta.first_event {
             let old = self.engine.index_get(key)?.map(|(_, old)| old);
             // A delete at the compacted revision is an event, although the record that it deleted is gone.
@@ -70,6 +71,8 @@ impl<E: TableEngine> Replay<E> {
         let mut rest = Some(KeyRange::all());
         let mut done_bytes = 0;
         let mut detached_keys = 0;
+
+        // Each round walks a bounded number of keys, and commits their attachments.
         while let Some(keys) = rest.take() {
             let mut attachments = Vec::new();
             let mut detached = Vec::new();

@@ -103,6 +103,7 @@ pub(super) fn decode(row: &Row) -> Result<Vec<Setting>, DecodeError> {
     from_bytes(&row.bytes)
 }
 
+/// The settings that were ever set, as the row lists them.
 fn stored(view: &impl Tables) -> Result<Vec<Setting>, EngineError> {
     let row = view.row(Table::Meta, KEY)?;
     Ok(row.map_or(Vec::new(), |row| decode(&row).expect("the row was checked when it was loaded")))
@@ -112,9 +113,15 @@ impl Setting {
     /// The change that stores this value in `view`.
     pub(super) fn to_change(&self, view: &impl Tables) -> Result<RowChange, EngineError> {
         let mut settings = stored(view)?;
+        // This removes all earlier values of the same setting.
         let highest = settings.extract_if(.., |other| discriminant(other) == discriminant(self)).max();
-        settings
-            .extend(highest.filter(|highest| matches!(self, Setting::ReadLeaseMillis(_)) && highest > self));
+        // A read lease of the old duration may still be running, so a new leader must know the longest one.
+        if matches!(self, Setting::ReadLeaseMillis(_))
+            && let Some(highest) = highest
+            && highest > *self
+        {
+            settings.push(highest);
+        }
         settings.push(self.clone());
         let row = Row { bytes: to_bytes(&settings).into(), ..Row::default() };
         Ok(RowChange::new(Table::Meta, KEY.into(), Some(row)))

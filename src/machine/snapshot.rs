@@ -39,13 +39,13 @@ pub fn write_snapshot<R: Rules, E: From<EngineError>>(
     mut take: impl FnMut(&[u8]) -> Result<(), E>,
 ) -> Result<(), E> {
     let meta = Meta::of(view)?;
+    // At level 1, a member with an older release may have to read the snapshot.
     if meta.level == Level::FIRST && !R::writes_tables_at_level_1() {
         return v1::write_snapshot::<kv::Shipped, E>(view, piece_bytes, take);
     }
-    let mut piece = alloc::vec![VERSION];
-    view.position().encode(&mut piece);
-    v1::put_sessions(view.sessions(), &mut piece);
-    v1::put_notes(view.members(), &mut piece);
+
+    let mut piece = Vec::new();
+    put_head(view, &mut piece);
     let mut flush = |piece: &mut Vec<u8>| {
         if piece.len() >= piece_bytes {
             take(piece)?;
@@ -61,17 +61,32 @@ pub fn write_snapshot<R: Rules, E: From<EngineError>>(
     for table in Table::ALL.into_iter().filter(|table| R::snapshot_has(*table)) {
         for found in view.rows(table, "".into()) {
             let (key, row) = found?;
+            // Members sweep at different times. Without the obsolete rows, their snapshots are still equal.
             if !is_obsolete::<R>(&meta, table, &key, &row.words) && R::snapshot_has_row(table, &key) {
-                piece.extend([ROW, table as u8]);
-                key.encode(&mut piece);
-                row.words.iter().for_each(|word| piece.put_u64(*word));
-                row.bytes.encode(&mut piece);
+                put_row(table, &key, &row, &mut piece);
                 flush(&mut piece)?;
             }
         }
     }
     piece.put_u8(END);
     take(&piece)
+}
+
+/// Encodes what precedes the items of a snapshot.
+fn put_head(view: &impl Tables, piece: &mut Vec<u8>) {
+    piece.put_u8(VERSION);
+    view.position().encode(piece);
+    v1::put_sessions(view.sessions(), piece);
+    v1::put_notes(view.members(), piece);
+}
+
+fn put_row(table: Table, key: &Key, row: &Row, piece: &mut Vec<u8>) {
+    piece.extend([ROW, table as u8]);
+    key.encode(piece);
+    for word in row.words {
+        piece.put_u64(word);
+    }
+    row.bytes.encode(piece);
 }
 
 /// A decoded snapshot.
@@ -104,6 +119,7 @@ pub(crate) fn read_items<E: From<DecodeError>>(
     };
     let mut order = Order { revision: head.position.revision, last_key: None, last_row: None };
     take(Item::Head(head))?;
+
     loop {
         let item = match &mut keys_left {
             None => pieces.next(|reader| order.item(reader))?,
@@ -128,6 +144,7 @@ pub(crate) fn read_items<E: From<DecodeError>>(
 pub(crate) fn read_level<E: From<DecodeError>>(
     mut more: impl FnMut(&mut Vec<u8>) -> Result<bool, E>,
 ) -> Result<Level, E> {
+    // The first row states the level. The input then ends early, and the error that this causes is ignored.
     let level = core::cell::Cell::new(None);
     let read = read_items(
         |buffer| if level.get().is_none() { more(buffer) } else { Ok(false) },
@@ -138,7 +155,11 @@ pub(crate) fn read_level<E: From<DecodeError>>(
             Ok(())
         },
     );
-    level.get().map_or_else(|| read.map(|()| Level::FIRST), Ok)
+    match level.get() {
+        Some(level) => Ok(level),
+        // A snapshot of level 1 has no rows.
+        None => read.map(|()| Level::FIRST),
+    }
 }
 
 impl Snapshot {
@@ -166,7 +187,11 @@ impl Snapshot {
     /// Decodes a snapshot that is all in memory.
     pub fn from_bytes(bytes: &[u8]) -> Result<Snapshot, DecodeError> {
         let mut rest = Some(bytes);
-        Snapshot::read(|buffer| Ok(rest.take().map(|bytes| buffer.extend_from_slice(bytes)).is_some()))
+        Snapshot::read(|buffer| {
+            let Some(bytes) = rest.take() else { return Ok(false) };
+            buffer.extend_from_slice(bytes);
+            Ok(true)
+        })
     }
 
     /// The position of the state.
@@ -178,6 +203,7 @@ impl Snapshot {
     /// Replaces all content of an engine.
     pub(crate) fn install<R: Rules>(self, engine: &mut impl TableEngine) -> Result<(), EngineError> {
         let Snapshot { mut store, rows } = self;
+        // The stored revision counts. The newest key does not tell it, because the last change may have been a delete.
         let newest = || store.keys.iter().map(|kv| kv.record.mod_revision).max().unwrap_or_default();
         store.position.revision = R::restored_revision(store.position.revision, newest);
         engine.replace(store)?;
@@ -204,29 +230,38 @@ impl Order {
             END if self.last_row.is_none() => Err(reader.error("the snapshot lacks its feature level")),
             END => Ok(None),
             KEY if self.last_row.is_none() => self.key(reader).map(Some),
+            // All keys precede the first row.
             KEY => Err(invalid),
-            _ => {
-                let table = Table::ALL[usize::from(reader.tag(Table::ALL.len() as u8)?)];
-                let key = Key::decode(reader)?;
-                let words = [reader.u64()?, reader.u64()?, reader.u64()?, reader.u64()?];
-                let row = Row { words, bytes: Wire::decode(reader)? };
-                let is_meta = table == Table::Meta && *key == *meta::KEY;
-                if is_meta {
-                    check_meta(&Meta::of_row(&row), self.revision).map_err(|why| reader.error(why))?;
-                } else if table == Table::Meta && *key == *super::settings::KEY {
-                    super::settings::decode(&row).map_err(|_| reader.error("the settings are malformed"))?;
-                }
-                let ascends = match &self.last_row {
-                    Some((last_table, last_key)) => (*last_table, last_key) < (table, &key),
-                    None => is_meta,
-                };
-                let is_valid = ascends && is_row_key(table, &key);
-                is_valid.then_some(Some(Item::Row(table, key, row))).ok_or(invalid)
-            }
+            _ => self.row(reader)?.map(Some).ok_or(invalid),
         }
+    }
+
+    /// Decodes a row. Returns `None` if it is out of order, or if its key does not fit its table.
+    fn row(&self, reader: &mut Reader<'_>) -> Result<Option<Item>, DecodeError> {
+        let table = Table::ALL[usize::from(reader.tag(Table::ALL.len() as u8)?)];
+        let key = Key::decode(reader)?;
+        let words = [reader.u64()?, reader.u64()?, reader.u64()?, reader.u64()?];
+        let row = Row { words, bytes: Wire::decode(reader)? };
+
+        // The readers of these two rows trust them, so they are checked here.
+        let is_meta = table == Table::Meta && *key == *meta::KEY;
+        if is_meta {
+            check_meta(&Meta::of_row(&row), self.revision).map_err(|why| reader.error(why))?;
+        } else if table == Table::Meta && *key == *super::settings::KEY {
+            super::settings::decode(&row).map_err(|_| reader.error("the settings are malformed"))?;
+        }
+
+        let ascends = match &self.last_row {
+            Some((last_table, last_key)) => (*last_table, last_key) < (table, &key),
+            // The first row must state the feature level.
+            None => is_meta,
+        };
+        let is_valid = ascends && is_row_key(table, &key);
+        Ok(is_valid.then_some(Item::Row(table, key, row)))
     }
 }
 
+/// Checks that this build can run a store with this state, and that its bounds fit the snapshot's revision.
 fn check_meta(meta: &Meta, revision: Revision) -> Result<(), &'static str> {
     if meta.level > Level::LATEST {
         Err("the snapshot has a feature level that needs a later release")
@@ -251,6 +286,7 @@ fn is_row_key(table: Table, key: &[u8]) -> bool {
     }
 }
 
+/// Decodes what precedes the items of a snapshot. The caller has checked the version.
 fn head(reader: &mut Reader<'_>) -> Result<kv::Snapshot, DecodeError> {
     reader.u8()?;
     // One entry may take several revisions, so the log index does not bound the revision.

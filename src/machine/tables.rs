@@ -116,6 +116,7 @@ impl Usage {
         let size =
             |bytes: Option<usize>| bytes.map_or(0, |bytes| (key_bytes + bytes) as u64 + ROW_OVERHEAD_BYTES);
         let total = match table {
+            // The quota does not count this table.
             Table::Meta => return,
             Table::Events | Table::Past => &mut self.history_bytes,
             Table::Leases | Table::Leased | Table::Stamps | Table::Feed => &mut self.live_bytes,
@@ -132,8 +133,8 @@ pub trait Tables: View {
     /// Iterates over a table in ascending order, from the row `from` on. The iterator ends after an error.
     fn rows(&self, table: Table, from: Key) -> impl Iterator<Item = Result<(Key, Row), EngineError>>;
 
-    /// As [`rows`](Tables::rows), but ends before the row `until`. A reader that knows its end must name it: to find the
-    /// row after the end, an engine on disk may have to pass any number of deleted rows.
+    /// As [`rows`](Tables::rows), but ends before the row `until`. A reader that knows its end must name it: to find
+    /// the row after the end, an engine on disk may have to pass any number of deleted rows.
     fn rows_before(
         &self,
         table: Table,

@@ -2,15 +2,15 @@
 
 use alloc::vec::Vec;
 
-use super::{END, Item, KEY, ROW, VERSION, read_items, write_snapshot};
-use crate::codec::kv as v1;
+use super::{END, Item, KEY, put_head, put_row, read_items, write_snapshot};
 use crate::codec::{DecodeError, Wire, Writer};
 use crate::kv::{EngineError, Key};
 use crate::machine::history::is_obsolete;
-use crate::machine::{Level, Meta, Row, Shipped, Table, Tables};
+use crate::machine::{Level, Meta, Shipped, Table, Tables};
 
 /// Streams what [`write_snapshot`] would write for a store that has the `key_count` keys and the rows of the snapshot
-/// in `more`. The position, the sessions, the members and the rows of the `Meta` table come from `head`, which holds nothing else.
+/// in `more`. The position, the sessions, the members and the rows of the `Meta` table come from `head`, which holds
+/// nothing else.
 pub(crate) fn rewrite_snapshot<E: From<DecodeError> + From<EngineError>>(
     more: impl FnMut(&mut Vec<u8>) -> Result<bool, E>,
     head: &impl Tables,
@@ -20,6 +20,7 @@ pub(crate) fn rewrite_snapshot<E: From<DecodeError> + From<EngineError>>(
 ) -> Result<(), E> {
     let meta = Meta::of(head)?;
     let mut piece = Vec::new();
+    // From level 2 on, each item has a tag. A snapshot of level 1 counts its keys instead.
     let is_tagged = meta.level > Level::FIRST;
     if is_tagged {
         put_head(head, &mut piece);
@@ -32,14 +33,18 @@ pub(crate) fn rewrite_snapshot<E: From<DecodeError> + From<EngineError>>(
         piece.truncate(piece.len() - size_of::<u32>());
         piece.put_count(key_count);
     }
+
     read_items(more, |item| {
         match item {
             Item::Head(_) => {}
             Item::Key(kv) => {
-                piece.extend(is_tagged.then_some(KEY));
+                if is_tagged {
+                    piece.put_u8(KEY);
+                }
                 kv.encode(&mut piece);
             }
             Item::Row(table, key, row) => {
+                // `head` replaces or removes each row of this table. Its bounds decide which rows of the history stay.
                 let row = if table == Table::Meta { head.row(table, &key)? } else { Some(row) };
                 if let Some(row) = row.filter(|row| !is_obsolete::<Shipped>(&meta, table, &key, &row.words)) {
                     put_row(table, &key, &row, &mut piece);
@@ -52,7 +57,9 @@ pub(crate) fn rewrite_snapshot<E: From<DecodeError> + From<EngineError>>(
         }
         Ok(())
     })?;
-    piece.extend(is_tagged.then_some(END));
+    if is_tagged {
+        piece.put_u8(END);
+    }
     take(&piece)
 }
 
@@ -86,18 +93,4 @@ pub(crate) fn extract_snapshot<E: From<DecodeError> + From<EngineError>>(
     }
     piece.put_u8(END);
     take(&piece)
-}
-
-fn put_head(head: &impl Tables, piece: &mut Vec<u8>) {
-    piece.put_u8(VERSION);
-    head.position().encode(piece);
-    v1::put_sessions(head.sessions(), piece);
-    v1::put_notes(head.members(), piece);
-}
-
-fn put_row(table: Table, key: &Key, row: &Row, piece: &mut Vec<u8>) {
-    piece.extend([ROW, table as u8]);
-    key.encode(piece);
-    row.words.iter().for_each(|word| piece.put_u64(*word));
-    row.bytes.encode(piece);
 }

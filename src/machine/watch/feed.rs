@@ -1,13 +1,13 @@
 //! Feeds watchers from groups whose history this member cannot read from a view of its own.
 //!
-//! In a sharded cluster, the watchers of one stream may follow different groups. They share no revisions, so each has its
-//! own position and reports its own progress. A watcher asks for its next events with a [`Fetch`]. The caller takes that
-//! to any replica of the group, and brings back a [`Page`]. The replica checks the client's permissions and its own
-//! slots on the view from which it reads the page.
+//! In a sharded cluster, the watchers of one stream may follow different groups. They share no revisions, so each has
+//! its own position and reports its own progress. A watcher asks for its next events with a [`Fetch`]. The caller takes
+//! that to any replica of the group, and brings back a [`Page`]. The replica checks the client's permissions and its
+//! own slots on the view from which it reads the page.
 //!
-//! A watcher still has no queue. If its events arrive while the stream has no credit, they are dropped and the watcher is
-//! *starved*. When credit returns, the starved watchers take *turns* to fetch again, oldest first. The page of a turn is
-//! sent whatever the credit is by then, so no event is dropped twice.
+//! A watcher still has no queue. If its events arrive while the stream has no credit, they are dropped and the watcher
+//! is *starved*. When credit returns, the starved watchers take *turns* to fetch again, oldest first. The page of a
+//! turn is sent whatever the credit is by then, so no event is dropped twice.
 //!
 //! Each watcher is in exactly one of three states: its fetch is due, its fetch is under way, or it is starved.
 
@@ -24,8 +24,8 @@ use super::{Stream, Watcher, Watchers, before, send};
 use crate::kv::Revision;
 use crate::machine::{Rules, Sizes};
 
-/// How often a watcher with `progress_notify` is told of a new revision. A move of slots compacts its source, and a client
-/// that resumes from an older revision would fail.
+/// How often a watcher with `progress_notify` is told of a new revision. A move of slots compacts its source, and a
+/// client that resumes from an older revision would fail.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The fetches of one stream.
@@ -55,15 +55,36 @@ pub(super) struct Cursor {
     report_at: Duration,
 }
 
+impl Cursor {
+    /// Whether a page without events, which ends before `next`, is reported as progress. That settles an owed report.
+    fn take_progress(&mut self, progress_notify: bool, next: Revision, now: Duration) -> bool {
+        // The report would name a revision that the group may not have reached.
+        if self.is_early {
+            return false;
+        }
+        if take(&mut self.owes_progress) {
+            return true;
+        }
+        // Without a request, only a new revision is reported, and at most once in each interval.
+        progress_notify && next > self.reported && now >= self.report_at
+    }
+}
+
 impl Feed {
+    /// Forgets a watcher, whichever state it is in.
     pub(super) fn remove(&mut self, id: WatchId) {
-        self.starved.remove(&self.cursors.remove(&id).expect("each watcher has a cursor").ticket);
+        let cursor = self.cursors.remove(&id).expect("each watcher has a cursor");
+        self.starved.remove(&cursor.ticket);
         self.turns.remove(&id);
     }
 
     /// Gives a free turn to the watcher that has been starved for longest.
     pub(super) fn next_turn(&mut self) -> Option<WatchId> {
-        let id = self.starved.first_entry().filter(|_| self.turns.len() < self.sizes.turns_max)?.remove();
+        // Each turn may exceed the stream's credit by a page, so their number is limited.
+        if self.turns.len() >= self.sizes.turns_max {
+            return None;
+        }
+        let (_, id) = self.starved.pop_first()?;
         assert!(self.turns.insert(id), "a starved watcher has no turn");
         Some(id)
     }
@@ -107,8 +128,10 @@ impl<R: Rules> Watchers<R> {
         let feed = feed.as_mut().expect("the stream is fed");
         let cursor = feed.cursors.get_mut(&watch).expect("each watcher has a cursor");
         assert!(!feed.starved.contains_key(&cursor.ticket), "a starved watcher does not fetch");
+
         feed.last_ticket += 1;
         cursor.ticket = feed.last_ticket;
+        // Only a page that is fetched after a request for progress is recent enough to answer it.
         cursor.owes_progress |= take(&mut cursor.is_progress_requested);
         let Watcher { selector, next, .. } = &watchers[&watch];
         Some(Fetch { stream, watch, selector: selector.clone(), from: *next, ticket: cursor.ticket })
@@ -120,7 +143,9 @@ impl<R: Rules> Watchers<R> {
         let Some(Stream { watchers, credit, feed: Some(feed), .. }) = self.streams.get_mut(&stream) else {
             return;
         };
+        // The watcher has ended. Another ticket means that the client has used its id for a new one.
         let Some(cursor) = feed.cursors.get_mut(&id).filter(|cursor| cursor.ticket == ticket) else { return };
+
         let message = |id, next, body| Message::new(stream, Some(id), before(next), body);
         let (mut events, next) = match page {
             Page::Events { events, next } => (events, next),
@@ -129,27 +154,32 @@ impl<R: Rules> Watchers<R> {
             Page::Denied(error) if is_cured_by_login(error) => {
                 let all =
                     watchers.iter().map(|(id, watcher)| message(*id, watcher.next, Body::Denied(error)));
-                return Vec::from_iter(all).into_iter().for_each(|message| self.end(message, out));
+                for message in Vec::from_iter(all) {
+                    self.end(message, out);
+                }
+                return;
             }
             Page::Denied(error) => return self.end(message(id, from, Body::Denied(error)), out),
         };
+
         let watcher = watchers.get_mut(&id).expect("each cursor has a watcher");
         assert_eq!(watcher.next, from, "only a page moves a fed watcher");
+        // The group may have ignored the filters.
         events.retain(|event| passes_filter(&selector, event.record.is_none()));
-        let may_send = feed.turns.remove(&id) || *credit > 0;
+        // A page that moves the watcher shows that the group has reached its start.
         cursor.is_early &= next == from;
+        // The page of a turn is sent whatever the credit is, so that no event is dropped twice.
+        let has_turn = feed.turns.remove(&id);
+        let may_send = has_turn || *credit > 0;
+
         let reply = if events.is_empty() {
-            let has_news = watcher.progress_notify && next > cursor.reported && now >= cursor.report_at;
-            (may_send && !cursor.is_early && (take(&mut cursor.owes_progress) || has_news))
-                .then(|| message(id, next, Body::Progress))
+            let reports = may_send && cursor.take_progress(watcher.progress_notify, next, now);
+            reports.then(|| message(id, next, Body::Progress))
         } else if may_send {
-            watcher.receive::<R>(
-                stream,
-                id,
-                &Selection::of(events.into_iter().map(Arc::new), &selector),
-                next,
-            )
+            let selection = Selection::of(events.into_iter().map(Arc::new), &selector);
+            watcher.receive::<R>(stream, id, &selection, next)
         } else {
+            // A watcher has no queue. It keeps its position, and fetches these events again in its turn.
             feed.starved.insert(ticket, id);
             return;
         };
@@ -158,6 +188,7 @@ impl<R: Rules> Watchers<R> {
             cursor.report_at = now + REPORT_INTERVAL;
             send(credit, reply, out);
         }
+
         watcher.next = next;
         self.due.insert((stream, id));
         self.schedule(stream);

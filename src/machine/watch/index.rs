@@ -1,8 +1,8 @@
 //! Finds the watchers of a key.
 //!
-//! Watchers with equal selectors form a group. A group is filed under an *anchor*: its single key, or the common prefix of
-//! the two ends of its range. Every key in a range starts with that prefix. So a lookup tries the key itself, and its
-//! prefixes of those lengths that some anchor has.
+//! Watchers with equal selectors form a group. A group is filed under an *anchor*: its single key, or the common prefix
+//! of the two ends of its range. Every key in a range starts with that prefix. So a lookup tries the key itself, and
+//! its prefixes of those lengths that some anchor has.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -30,7 +30,8 @@ fn anchor(keys: &KeyRange) -> (&[u8], bool) {
     match keys {
         KeyRange::One(key) => (key, false),
         KeyRange::Between(from, until) => {
-            (&from[..from.iter().zip(until.iter()).take_while(|(a, b)| a == b).count()], true)
+            let common_bytes = from.iter().zip(until.iter()).take_while(|(a, b)| a == b).count();
+            (&from[..common_bytes], true)
         }
         KeyRange::From(_) => (&[], true),
     }
@@ -46,7 +47,8 @@ impl Index {
         self.len
     }
 
-    pub(super) fn insert(&mut self, selector: &Selector, watcher: (StreamId, WatchId)) {
+    /// Adds a watcher to the group of its selector.
+    pub(super) fn insert(&mut self, selector: &Selector, stream: StreamId, id: WatchId) {
         self.len += 1;
         let (anchor, is_prefix) = anchor(&selector.keys);
         if is_prefix {
@@ -54,12 +56,15 @@ impl Index {
         }
         let groups = self.groups.entry(anchor.into()).or_insert_with(|| Vec::with_capacity(1));
         match groups.binary_search_by(|group| group.selector.cmp(selector)) {
-            Ok(at) => _ = groups[at].watchers.insert(watcher),
-            Err(at) => groups.insert(at, Group { selector: selector.clone(), watchers: [watcher].into() }),
+            Ok(at) => _ = groups[at].watchers.insert((stream, id)),
+            Err(at) => {
+                groups.insert(at, Group { selector: selector.clone(), watchers: [(stream, id)].into() })
+            }
         }
     }
 
-    pub(super) fn remove(&mut self, selector: &Selector, watcher: (StreamId, WatchId)) {
+    /// Removes a watcher, and with it any group, anchor or prefix length that no other watcher uses.
+    pub(super) fn remove(&mut self, selector: &Selector, stream: StreamId, id: WatchId) {
         const FILED: &str = "the watcher is in this index";
         self.len -= 1;
         let (anchor, is_prefix) = anchor(&selector.keys);
@@ -70,9 +75,10 @@ impl Index {
                 self.prefix_lengths.remove(&anchor.len());
             }
         }
+
         let groups = self.groups.get_mut(anchor).expect(FILED);
         let at = groups.binary_search_by(|group| group.selector.cmp(selector)).expect(FILED);
-        groups[at].watchers.remove(&watcher);
+        groups[at].watchers.remove(&(stream, id));
         if groups[at].watchers.is_empty() {
             groups.remove(at);
         }

@@ -168,6 +168,7 @@ impl Message {
     }
 }
 
+/// The credit that an event costs. Its previous record counts only for a watcher that gets it.
 pub(super) fn event_cost(event: &Event, prev_kv: bool) -> usize {
     let of = |record: &Record| OVERHEAD_BYTES + event.key.len() + record.value.len();
     let previous = event.previous.as_ref().filter(|_| prev_kv).map_or(0, of);

@@ -1,12 +1,12 @@
 //! Delivers the events of the history to the watchers of one member.
 //!
-//! A watcher has no queue: it is a position in the history. All watchers that are *synced* share one position, so an event
-//! is read once. Each stream has a credit in bytes, which its messages use up and the caller returns when they are sent.
-//! A watcher that has events but no credit falls *behind*, as does one that starts in the past. The watchers of a stream
-//! that are behind read the history together, and rejoin the others when they have caught up.
+//! A watcher has no queue: it is a position in the history. All watchers that are *synced* share one position, so an
+//! event is read once. Each stream has a credit in bytes, which its messages use up and the caller returns when they
+//! are sent. A watcher that has events but no credit falls *behind*, as does one that starts in the past. The watchers
+//! of a stream that are behind read the history together, and rejoin the others when they have caught up.
 //!
-//! In a sharded cluster the history may be on another member. Its streams are *fed* with pages of events instead of reading
-//! a view, as `feed.rs` describes. Ids, credit and the guarantees are the same.
+//! In a sharded cluster the history may be on another member. Its streams are *fed* with pages of events instead of
+//! reading a view, as `feed.rs` describes. Ids, credit and the guarantees are the same.
 //!
 //! # Guarantees
 //!
@@ -25,6 +25,7 @@ use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::marker::PhantomData;
+use core::mem::replace;
 
 use self::feed::Feed;
 use self::index::Index;
@@ -45,7 +46,8 @@ pub const WATCHED_KEY_BYTES_MAX: usize = Sizes::PRODUCTION.watched_key_bytes_max
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct Watcher {
     selector: Selector,
-    /// The first revision that it needs. For a synced watcher this is a lower bound, and the shared position is another.
+    /// The first revision that it needs. For a synced watcher this is a lower bound, and the shared position is
+    /// another.
     next: Revision,
     progress_notify: bool,
     fragment: bool,
@@ -69,6 +71,16 @@ impl Stream {
     /// The revision in a rejection or a cancellation. A fed stream has no revision of its own.
     fn revision(&self, latest: Revision) -> Revision {
         if self.feed.is_some() { Revision(0) } else { latest }
+    }
+
+    /// The id for a watcher whose client has chosen none. It skips the ids that the client has chosen for others.
+    fn take_free_id(&mut self) -> WatchId {
+        while self.watchers.contains_key(&self.next_id) {
+            self.next_id += 1;
+        }
+        let id = self.next_id;
+        self.next_id += 1;
+        id
     }
 }
 
@@ -111,6 +123,7 @@ fn before(revision: Revision) -> Revision {
     Revision(revision.0.saturating_sub(1))
 }
 
+/// Sends a message even if that takes the credit below zero. The caller decides whether a message may wait.
 fn send(credit: &mut i64, message: Message, out: &mut Vec<Message>) {
     *credit -= message.cost as i64;
     out.push(message);
@@ -125,8 +138,10 @@ impl Watcher {
         all: &Selection,
         end: Revision,
     ) -> Option<Message> {
+        // The watcher may start in the future, or be ahead of the others in its pass.
         let skipped = all.events.partition_point(|event| !R::watcher_wants(event.revision, self.next));
         let Selection { events, cost } = match skipped {
+            // The watchers of a group share this list, so that it is encoded once.
             0 => all.clone(),
             _ if skipped == all.events.len() => return None,
             _ => Selection::of(all.events[skipped..].iter().cloned(), &self.selector),
@@ -194,14 +209,17 @@ impl<R: Rules> Watchers<R> {
         };
         let open = self.streams.get_mut(&stream).expect("it is open");
         assert!(open.feed.is_none(), "a fed stream reads no view");
+
+        // No watcher needs the events since the shared position, so it skips them.
         if self.synced.is_empty() {
             self.next = latest.next();
         }
+        // A watcher that starts in the past reads the history. If its start is compacted, `catch_up` ends it.
         if watcher.next < self.next.max(first_event) {
             open.behind.insert(id);
-            open.index.insert(&watcher.selector, (stream, id));
+            open.index.insert(&watcher.selector, stream, id);
         } else {
-            self.synced.insert(&watcher.selector, (stream, id));
+            self.synced.insert(&watcher.selector, stream, id);
         }
         open.watchers.insert(id, watcher);
         self.schedule(stream);
@@ -234,13 +252,8 @@ impl<R: Rules> Watchers<R> {
             send(&mut open.credit, message, out);
             return None;
         }
-        let id = id.unwrap_or_else(|| {
-            while open.watchers.contains_key(&open.next_id) {
-                open.next_id += 1;
-            }
-            open.next_id += 1;
-            open.next_id - 1
-        });
+
+        let id = id.unwrap_or_else(|| open.take_free_id());
         send(&mut open.credit, Message::new(stream, Some(id), now, Body::Created), out);
         self.count += 1;
         self.key_bytes += bytes;
@@ -265,14 +278,12 @@ impl<R: Rules> Watchers<R> {
     /// Ends a watcher. As in etcd, an unknown id gets no answer.
     pub fn cancel(&mut self, stream: StreamId, id: WatchId, view: &impl Tables, out: &mut Vec<Message>) {
         let Some(open) = self.streams.get(&stream) else { return };
-        self.end(
-            Message::new(stream, Some(id), open.revision(view.position().revision), Body::Cancelled),
-            out,
-        );
+        let revision = open.revision(view.position().revision);
+        self.end(Message::new(stream, Some(id), revision, Body::Cancelled), out);
     }
 
-    /// Ends each watcher for which `denial` gives a reason. Its last message has the revision after which it can resume.
-    /// Fed watchers are left to their groups.
+    /// Ends each watcher for which `denial` gives a reason. Its last message has the revision after which it can
+    /// resume. Fed watchers are left to their groups.
     pub(crate) fn end_denied(
         &mut self,
         denial: impl Fn(StreamId, &KeyRange) -> Option<AuthError>,
@@ -281,20 +292,25 @@ impl<R: Rules> Watchers<R> {
         let mut denied = Vec::new();
         for (stream, open) in self.streams.iter().filter(|(_, open)| open.feed.is_none()) {
             for (id, watcher) in &open.watchers {
-                let body = denial(*stream, &watcher.selector.keys).map(Body::Denied);
+                let Some(error) = denial(*stream, &watcher.selector.keys) else { continue };
+                // A synced watcher has also had all events before the shared position.
                 let next = if open.behind.contains(id) { watcher.next } else { watcher.next.max(self.next) };
-                denied.extend(body.map(|body| Message::new(*stream, Some(*id), before(next), body)));
+                denied.push(Message::new(*stream, Some(*id), before(next), Body::Denied(error)));
             }
         }
-        denied.into_iter().for_each(|message| self.end(message, out));
+        for message in denied {
+            self.end(message, out);
+        }
     }
 
-    /// Asks for one progress report for all watchers of a stream. [`advance`](Watchers::advance) sends it once they have
-    /// all reached the revision of `view`. On a fed stream, each watcher reports by itself.
+    /// Asks for one progress report for all watchers of a stream. [`advance`](Watchers::advance) sends it once they
+    /// have all reached the revision of `view`. On a fed stream, each watcher reports by itself.
     pub fn request_progress(&mut self, stream: StreamId, view: &impl Tables) {
         let Some(open) = self.streams.get_mut(&stream) else { return };
         if let Some(feed) = &mut open.feed {
-            feed.cursors.values_mut().for_each(|cursor| cursor.is_progress_requested = true);
+            for cursor in feed.cursors.values_mut() {
+                cursor.is_progress_requested = true;
+            }
         } else {
             self.progress
                 .insert(stream, ProgressRequest { least: view.position().revision, blocked_by: None });
@@ -306,27 +322,34 @@ impl<R: Rules> Watchers<R> {
         let revision = before(self.next);
         for (stream, Stream { watchers, credit, behind, feed, .. }) in &mut self.streams {
             for (id, watcher) in watchers.iter_mut().filter(|(_, watcher)| watcher.progress_notify) {
-                let is_synced = !behind.contains(id) || R::reports_progress_while_behind();
+                let was_idle = replace(&mut watcher.is_idle, true);
+                // The watcher's events have shown its progress.
+                if !was_idle {
+                    continue;
+                }
+                // A fed watcher has a position of its own, and reports it with its next page.
                 if let Some(cursor) = feed.as_mut().and_then(|feed| feed.cursors.get_mut(id)) {
-                    cursor.owes_progress |= watcher.is_idle;
-                } else if watcher.is_idle
-                    && is_synced
-                    && *credit > 0
-                    && R::progress_reaches(revision, watcher.next)
-                {
+                    cursor.owes_progress = true;
+                    continue;
+                }
+                // A client resumes after the reported revision. So a watcher that is behind would lose events, and one
+                // that is ahead of this member would get some twice.
+                let is_synced = !behind.contains(id) || R::reports_progress_while_behind();
+                if is_synced && *credit > 0 && R::progress_reaches(revision, watcher.next) {
                     send(credit, Message::new(*stream, Some(*id), revision, Body::Progress), out);
                 }
-                watcher.is_idle = true;
             }
         }
     }
 
-    /// Does a bounded amount of delivery. Call it after every other method and for every new view, and again at once while
-    /// it returns true.
+    /// Does a bounded amount of delivery. Call it after every other method and for every new view, and again at once
+    /// while it returns true.
     pub fn advance(&mut self, view: &impl Tables, out: &mut Vec<Message>) -> Result<bool, EngineError> {
         let meta = Meta::of(view)?;
         let end = view.position().revision.next();
         self.advance_synced(view, &meta, out)?;
+        // The streams that are behind take turns, so that a long history delays neither them nor the synced watchers
+        // for long.
         for _ in 0..view.sizes().streams_per_advance.min(self.runnable.len()) {
             let Some(&stream) = self.runnable.range(self.turn..).next().or(self.runnable.first()) else {
                 break;
@@ -338,6 +361,7 @@ impl<R: Rules> Watchers<R> {
         Ok(self.next < end || !self.runnable.is_empty())
     }
 
+    /// Makes one pass for all synced watchers. Those that cannot take its events fall behind.
     fn advance_synced(
         &mut self,
         view: &impl Tables,
@@ -349,6 +373,7 @@ impl<R: Rules> Watchers<R> {
         let mut fallen = Vec::new();
         // One view may bring both an event and its compaction. Such an event is delivered as long as it is not swept.
         if start < meta.first_event && start < first_unswept(view, meta)? {
+            // Events are lost. `catch_up` ends each watcher that needs them.
             fallen.extend(self.synced.watchers());
         } else if start < end && !self.synced.is_empty() {
             let pass = Pass::read::<R>(view, &self.synced, start..end, None)?;
@@ -357,7 +382,10 @@ impl<R: Rules> Watchers<R> {
                 for &(stream, id) in &group.watchers {
                     let Stream { watchers, credit, .. } = self.streams.get_mut(&stream).expect("it is open");
                     if *credit <= 0 {
-                        fallen.extend(R::starved_watcher_resumes().then_some((stream, id)));
+                        // A watcher has no queue, so it reads these events again when its stream has credit.
+                        if R::starved_watcher_resumes() {
+                            fallen.push((stream, id));
+                        }
                         continue;
                     }
                     let selection = selection.get_or_insert_with(|| pass.select(&group.selector));
@@ -370,12 +398,14 @@ impl<R: Rules> Watchers<R> {
             end = pass.end;
         }
         self.next = end;
+
+        // A watcher that falls behind needs a position of its own, which is where this pass began.
         for (stream, id) in fallen {
             let open = self.streams.get_mut(&stream).expect("it is open");
             let watcher = open.watchers.get_mut(&id).expect("it is indexed");
             watcher.next = watcher.next.max(start);
-            self.synced.remove(&watcher.selector, (stream, id));
-            open.index.insert(&watcher.selector, (stream, id));
+            self.synced.remove(&watcher.selector, stream, id);
+            open.index.insert(&watcher.selector, stream, id);
             open.behind.insert(id);
             self.schedule(stream);
         }
@@ -390,12 +420,16 @@ impl<R: Rules> Watchers<R> {
         meta: &Meta,
         out: &mut Vec<Message>,
     ) -> Result<(), EngineError> {
+        // A watcher whose next events are compacted must end, because it may skip none. A start of 0 counts as the
+        // first revision.
         let open = &self.streams[&stream];
         let is_compacted = |id: &WatchId| open.watchers[id].next.max(Revision::FIRST) < meta.first_event;
         for id in open.behind.iter().copied().filter(is_compacted).collect::<Vec<WatchId>>() {
             let body = Body::Compacted(meta.first_event);
             self.end(Message::new(stream, Some(id), view.position().revision, body), out);
         }
+
+        // The pass goes no further than the shared position, where the watchers rejoin the synced ones.
         let Stream { watchers, credit, behind, index, .. } =
             self.streams.get_mut(&stream).expect("it is open");
         let Some(start) = behind.iter().map(|id| watchers[id].next).min() else { return Ok(()) };
@@ -416,15 +450,17 @@ impl<R: Rules> Watchers<R> {
                 }
             }
         }
+
         behind.retain(|id| {
             let watcher = watchers.get_mut(id).expect("it is behind");
+            // A starved watcher has missed events of this pass, so it keeps its position.
             if !starved.contains(id) {
                 watcher.next = watcher.next.max(end);
             }
             let has_caught_up = watcher.next >= self.next;
             if has_caught_up {
-                index.remove(&watcher.selector, (stream, *id));
-                self.synced.insert(&watcher.selector, (stream, *id));
+                index.remove(&watcher.selector, stream, *id);
+                self.synced.insert(&watcher.selector, stream, *id);
             }
             !has_caught_up
         });
@@ -432,13 +468,20 @@ impl<R: Rules> Watchers<R> {
         Ok(())
     }
 
+    /// Sends each requested progress report that is true for all watchers of its stream. The others keep waiting.
     fn answer_progress(&mut self, out: &mut Vec<Message>) {
         let revision = before(self.next);
         self.progress.retain(|stream, ProgressRequest { least, blocked_by }| {
             let Stream { watchers, credit, behind, .. } = self.streams.get_mut(stream).expect("it is open");
-            if revision < *least || (!behind.is_empty() && !R::reports_progress_while_behind()) {
+            // The synced watchers have not reached the revision of the request yet.
+            if revision < *least {
                 return true;
             }
+            // A client resumes after the reported revision, so a watcher that is behind would lose events.
+            if !behind.is_empty() && !R::reports_progress_while_behind() {
+                return true;
+            }
+            // A watcher that is ahead of this member would resume too early, and get events twice.
             let is_blocking = |next: &Revision| !R::progress_reaches(revision, *next);
             let furthest = || watchers.values().map(|watcher| watcher.next).max();
             *blocked_by = blocked_by.filter(is_blocking).or_else(|| furthest().filter(is_blocking));
@@ -450,10 +493,12 @@ impl<R: Rules> Watchers<R> {
         });
     }
 
-    /// Sends the last message of a watcher, if it exists.
+    /// Removes a watcher and sends its last message, unless it has already ended.
     fn end(&mut self, message: Message, out: &mut Vec<Message>) {
-        if message.watch.is_some_and(|id| self.remove(message.stream, id)) {
-            send(&mut self.streams.get_mut(&message.stream).expect("it is open").credit, message, out);
+        let Some(id) = message.watch else { return };
+        if self.remove(message.stream, id) {
+            let open = self.streams.get_mut(&message.stream).expect("it is open");
+            send(&mut open.credit, message, out);
         }
     }
 
@@ -461,6 +506,7 @@ impl<R: Rules> Watchers<R> {
     fn remove(&mut self, stream: StreamId, id: WatchId) -> bool {
         let Some(open) = self.streams.get_mut(&stream) else { return false };
         let Some(Watcher { selector, next, .. }) = open.watchers.remove(&id) else { return false };
+        // This watcher may be the one that holds a progress report back.
         if let Some(request) = self.progress.get_mut(&stream) {
             request.blocked_by.take_if(|start| *start == next);
         }
@@ -468,11 +514,12 @@ impl<R: Rules> Watchers<R> {
             feed.remove(id);
             self.due.remove(&(stream, id));
         } else if open.behind.remove(&id) {
-            open.index.remove(&selector, (stream, id));
+            open.index.remove(&selector, stream, id);
         } else {
-            self.synced.remove(&selector, (stream, id));
+            self.synced.remove(&selector, stream, id);
         }
-        (self.count, self.key_bytes) = (self.count - 1, self.key_bytes - key_bytes(&selector.keys));
+        self.count -= 1;
+        self.key_bytes -= key_bytes(&selector.keys);
         self.schedule(stream);
         true
     }

@@ -35,8 +35,9 @@ impl Selection {
     }
 }
 
+/// Whether a selector wants this kind of event.
 pub(super) fn passes_filter(selector: &Selector, is_delete: bool) -> bool {
-    !if is_delete { selector.no_delete } else { selector.no_put }
+    if is_delete { !selector.no_delete } else { !selector.no_put }
 }
 
 impl<'a> Pass<'a> {
@@ -60,12 +61,13 @@ impl<'a> Pass<'a> {
             if revision >= revisions.end {
                 break;
             }
-            if (work >= sizes.changes_per_pass || bytes >= sizes.pass_bytes)
-                && (sequence == 0 || R::splits_revisions())
-            {
+            // A full pass still ends only between two revisions, because a message holds whole revisions.
+            let is_full = work >= sizes.changes_per_pass || bytes >= sizes.pass_bytes;
+            if is_full && (sequence == 0 || R::splits_revisions()) {
                 end = if sequence == 0 { revision } else { revision.next() };
                 break;
             }
+
             let mut candidates = 0;
             let mut is_wanted = false;
             let mut prev_kv = false;
@@ -76,25 +78,32 @@ impl<'a> Pass<'a> {
                 {
                     groups.insert(selector, group);
                     is_wanted = true;
-                    prev_kv = prev_kv || selector.prev_kv;
+                    prev_kv |= selector.prev_kv;
                 }
             }
+            // Many groups under one anchor take time too, even if none wants the change.
             work += 1 + candidates / 16;
-            if is_wanted {
-                let event = change.event(view, |previous| {
-                    if Some(revision) <= compacted
-                        || (!prev_kv && previous.value_bytes() >= sizes.apart_bytes_min)
-                    {
-                        return false;
-                    }
-                    // One delete may remove more values than fit into memory.
-                    previous_bytes += previous.value_bytes() - previous.inline_bytes();
-                    previous.reference().is_none() || previous_bytes <= sizes.previous_bytes_max
-                })?;
-                bytes += event_cost(&event, true);
-                events.push(Arc::new(event));
+            if !is_wanted {
+                continue;
             }
+
+            let event = change.event(view, |previous| {
+                // The previous record is compacted. Whether this member has swept it yet must make no difference.
+                if Some(revision) <= compacted {
+                    return false;
+                }
+                // A large value may cost a read, so it is loaded only if a watcher asks for it.
+                if !prev_kv && previous.value_bytes() >= sizes.apart_bytes_min {
+                    return false;
+                }
+                // One delete may remove more values than fit into memory, so the reads of one pass are limited.
+                previous_bytes += previous.value_bytes() - previous.inline_bytes();
+                previous.reference().is_none() || previous_bytes <= sizes.previous_bytes_max
+            })?;
+            bytes += event_cost(&event, true);
+            events.push(Arc::new(event));
         }
+
         let mut by_key: Vec<usize> = (0..events.len()).collect();
         by_key.sort_unstable_by_key(|at| &events[*at].key);
         Ok(Pass { end, groups, events, by_key })
@@ -108,6 +117,7 @@ impl<'a> Pass<'a> {
             self.by_key[first..].iter().take_while(|at| selector.keys.contains(&self.events[**at].key));
         let mut chosen: Vec<usize> =
             within.copied().filter(|at| passes_filter(selector, self.events[*at].record.is_none())).collect();
+        // They were found by key, and are sent in the order of the history.
         chosen.sort_unstable();
         Selection::of(chosen.into_iter().map(|at| Arc::clone(&self.events[at])), selector)
     }
