@@ -1,14 +1,15 @@
 //! Copies a leader's store to a follower while writes go on.
 //!
-//! The *recipient* asks, and the *donor* answers with one of two things: the next rows of its latest base, or the changes
-//! of the next flush. Changes come first. So after each answer the copy equals the donor's store at one flush, as far
-//! as the rows have got. When they have reached the end, the copy is the whole state at that flush.
+//! The *recipient* asks, and the *donor* answers with one of two things: the next rows of its latest base, or the
+//! changes of the next flush. Changes come first. So after each answer the copy equals the donor's store at one flush,
+//! as far as the rows have got. When they have reached the end, the copy is the whole state at that flush.
 //!
-//! The recipient then follows the flushes up to the checkpoint that Raft has sent it. If it is already past that one, it
-//! asks for a newer one. Every checkpoint is a flush, so the copy arrives exactly at its entry.
+//! The recipient then follows the flushes up to the checkpoint that Raft has sent it. If it is already past that one,
+//! it asks for a newer one. Every checkpoint is a flush, so the copy arrives exactly at its entry.
 //!
-//! The donor pins no view and keeps no log for a copy. It keeps the flushes that a recipient still needs, up to a limit.
-//! A lost answer is asked for again. The copy starts over if the limit is exceeded, or if the donor restarts or changes.
+//! The donor pins no view and keeps no log for a copy. It keeps the flushes that a recipient still needs, up to a
+//! limit. A lost answer is asked for again. The copy starts over if the limit is exceeded, or if the donor restarts or
+//! changes.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use core::marker::PhantomData;
@@ -93,17 +94,20 @@ impl<F: Clone, R: Rules> Donor<F, R> {
     /// Decides what to send to a recipient.
     pub fn answer<K>(&mut self, to: NodeId, cursor: Option<Cursor<K>>) -> Answer<K, F> {
         let latest = self.latest;
-        let oldest = self.oldest();
-        let cursor = cursor.filter(|Cursor { flush, .. }| {
-            flush.lineage == latest.lineage
-                && flush.number <= latest.number
-                && (flush.number >= oldest || !R::restarts_after_gap())
-        });
-        let has = cursor.as_ref().map_or(latest.number, |cursor| cursor.flush.number.max(oldest));
+        let cursor = cursor.filter(|cursor| self.can_continue(cursor.flush));
+
+        // From here on, the flushes after the recipient's are kept for it. A new copy begins at the latest one.
+        let has = cursor.as_ref().map_or(latest.number, |cursor| cursor.flush.number.max(self.oldest()));
         self.recipients.insert(to, has);
         self.trim();
+        assert!(
+            (self.oldest()..=latest.number).contains(&has),
+            "the flushes that a recipient needs are kept"
+        );
+
         let Some(Cursor { rest, .. }) = cursor else { return Answer::Start(latest) };
         let next = self.kept.get((has - self.oldest()) as usize);
+        // Further rows come from the latest base, so the rows that are copied already must reach that flush first.
         match (next.filter(|_| rest.is_none() || R::sends_changes_before_rows()), rest) {
             (Some((flush, _)), rest) => {
                 Answer::Changes(FlushId { number: has + 1, ..latest }, flush.clone(), rest)
@@ -113,11 +117,22 @@ impl<F: Clone, R: Rules> Donor<F, R> {
         }
     }
 
+    /// Whether a copy that is at this flush can go on. Otherwise it starts over.
+    fn can_continue(&self, flush: FlushId) -> bool {
+        // The flush is not one of this store: the donor has restarted, or the copy began at another member.
+        if flush.lineage != self.latest.lineage || flush.number > self.latest.number {
+            return false;
+        }
+        // If the next flush was dropped, the rows that are copied already would miss its changes.
+        flush.number >= self.oldest() || !R::restarts_after_gap()
+    }
+
     /// The number of the flush before the first that is kept.
     fn oldest(&self) -> u64 {
         self.latest.number - self.kept.len() as u64
     }
 
+    /// Forgets the recipients whose next flush was dropped, and drops the flushes that no recipient needs.
     fn trim(&mut self) {
         let oldest = self.oldest();
         self.recipients.retain(|_, has| *has >= oldest);
@@ -144,7 +159,9 @@ impl<K: Clone, R: Rules> Recipient<K, R> {
     #[must_use]
     pub fn next(&self, checkpoint: Index) -> Option<Fetch<K>> {
         match self.cursor {
+            // Raft continues the log after the checkpoint, so the copy must be complete and at exactly that entry.
             Some(Cursor { applied, rest: None, .. }) if R::may_install(applied, checkpoint) => None,
+            // A copy cannot go back, so it needs a newer checkpoint.
             Some(Cursor { applied, rest: None, .. }) if applied > checkpoint => {
                 Some(Fetch::Checkpoint(applied))
             }
@@ -155,6 +172,8 @@ impl<K: Clone, R: Rules> Recipient<K, R> {
     /// Takes the cursor after an answer. Returns whether the answer must go into an empty store.
     pub fn advance(&mut self, cursor: Cursor<K>, is_start: bool) -> bool {
         let is_first = self.cursor.replace(cursor).is_none();
-        is_first || (is_start && R::restart_empties_copy())
+        // The rows of an abandoned copy may have been deleted at the donor since.
+        let starts_over = is_start && R::restart_empties_copy();
+        is_first || starts_over
     }
 }

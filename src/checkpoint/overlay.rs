@@ -68,20 +68,28 @@ impl<L: Clone + Default, B, R: Rules> Overlay<L, B, R> {
 
     /// Ends the active layer and returns it, to be flushed. Checkpoints that may be reported go to `durable`.
     pub fn freeze(&mut self, mut checkpoint: Option<EntryId>, durable: &mut Vec<EntryId>) -> L {
-        durable.extend(checkpoint.take_if(|_| !R::checkpoint_waits_for_flush()));
+        // A reported checkpoint lets the log be purged, so it must wait with its layer until the flush is durable.
+        if !R::checkpoint_waits_for_flush() {
+            durable.extend(checkpoint.take());
+        }
         let layer = mem::take(&mut self.active);
+        // Reads need these changes until a base contains them.
         let kept = if R::keeps_frozen_changes() { layer.clone() } else { L::default() };
         Arc::make_mut(&mut self.frozen).push((kept, checkpoint));
         layer
     }
 
-    /// Takes the base after a durable flush, and drops the layers that it contains. A rewritten store repeats its last id.
+    /// Takes the base after a durable flush, and drops the layers that it contains. A rewritten store repeats its last
+    /// id.
     pub fn flushed(&mut self, base: B, id: FlushId, durable: &mut Vec<EntryId>) {
+        // A flush of the previous store may end after the switch to a copy.
         let is_own = |known: &FlushId| known.lineage == id.lineage || !R::checks_lineage();
         let Some((_, known)) = self.base.as_ref().filter(|(_, known)| is_own(known)) else { return };
+
+        // Each flush writes one layer, the oldest first.
         let count = self.frozen.len().min(id.number.saturating_sub(known.number) as usize);
-        durable
-            .extend(Arc::make_mut(&mut self.frozen).drain(..count).filter_map(|(_, checkpoint)| checkpoint));
+        let flushed = Arc::make_mut(&mut self.frozen).drain(..count);
+        durable.extend(flushed.filter_map(|(_, checkpoint)| checkpoint));
         self.base = Some((base, id));
     }
 
@@ -92,6 +100,7 @@ impl<L: Clone + Default, B, R: Rules> Overlay<L, B, R> {
         in_base: impl FnOnce(&B) -> Result<Option<V>, E>,
     ) -> Result<Option<V>, E> {
         let found = iter::once(&self.active).chain(self.frozen()).find_map(in_layer);
+        // A delete is an answer too: the base may still have the row.
         match found.filter(|value| value.is_some() || R::delete_hides_store()) {
             Some(value) => Ok(value),
             None => self.base().map_or(Ok(None), in_base),
@@ -136,6 +145,7 @@ where
     type Item = Result<(K, V), E>;
 
     fn next(&mut self) -> Option<Result<(K, V), E>> {
+        // An engine in memory never flushes, so it has only the active layer.
         let Some(base) = &mut self.base else {
             return self.active.find_map(|(key, value)| Some(Ok((key, value?))));
         };
@@ -143,18 +153,22 @@ where
             let layers = iter::once(&mut self.active).chain(&mut self.frozen).enumerate();
             // Among equal keys, the newest layer is the minimum.
             let first = layers.filter_map(|(at, layer)| Some((&layer.peek()?.0, at))).min();
+            // A layer also wins against the base. An error has no key, and is returned at once.
             let at = match (first, base.peek()) {
                 (Some((key, at)), Some(Ok((stored, _)))) if key <= stored => at,
                 (Some((_, at)), None) => at,
                 _ => return base.next().inspect(|row| self.has_failed = row.is_err()),
             };
             let (key, value) = if at == 0 { self.active.next() } else { self.frozen[at - 1].next() }?;
+
+            // This row hides the same key in the older layers and in the base.
             for older in &mut self.frozen[at..] {
                 older.next_if(|(other, _)| *other == key);
             }
             if value.is_some() || R::delete_hides_store() {
                 base.next_if(|row| row.as_ref().is_ok_and(|(stored, _)| *stored == key));
             }
+            // A delete yields no row, and the scan goes on.
             if let Some(value) = value {
                 return Some(Ok((key, value)));
             }

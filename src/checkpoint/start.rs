@@ -22,17 +22,19 @@ pub enum Fitness {
 /// Classifies a store at entry `applied`. `was_live` says whether the member has applied entries of its own log to it.
 #[must_use]
 pub fn fitness<R: Rules, C: Clone>(applied: EntryId, was_live: bool, log: &Durable<C>) -> Fitness {
+    // The entries between the store and the snapshot may be purged.
     if applied.index < log.snapshot.last.index {
-        Fitness::Behind
-    } else if applied == log.snapshot.last
-        || log.entry(applied.index).is_some_and(|entry| entry.id == applied)
-    {
-        Fitness::Usable
-    } else if was_live {
-        Fitness::LogIsShort
-    } else if R::copy_waits_for_log() {
-        Fitness::Uninstalled
-    } else {
-        Fitness::Usable
+        return Fitness::Behind;
     }
+    // The term must match too: at the index of a copy, the log may still have an entry that never committed.
+    let is_in_log = log.entry(applied.index).is_some_and(|entry| entry.id == applied);
+    if applied == log.snapshot.last || is_in_log {
+        return Fitness::Usable;
+    }
+    // An entry is applied only when it is durable, so the log has lost data.
+    if was_live {
+        return Fitness::LogIsShort;
+    }
+    // The member stopped before its log named this copy, so that log does not continue it.
+    if R::copy_waits_for_log() { Fitness::Uninstalled } else { Fitness::Usable }
 }

@@ -1,7 +1,7 @@
 //! Stores large values apart from the index, so that each is written once.
 //!
-//! From feature level 3 on, an engine on disk gives each large value the next number, and stores it under that number in
-//! [`Space::Values`]. Its live row holds a reference. An update or a delete moves that row into the history, and the
+//! From feature level 3 on, an engine on disk gives each large value the next number, and stores it under that number
+//! in [`Space::Values`]. Its live row holds a reference. An update or a delete moves that row into the history, and the
 //! sweep removes the value with it. Values, rows and the next number pass through the same layers, so each flush is
 //! atomic for all of them. A copy and a rewrite take them as they are, and so read the values in the order of writing.
 //!
@@ -67,10 +67,16 @@ impl Values {
 
     /// Takes note of a row that is stored as it is. `apart_bytes_min` is the size of a large value.
     pub fn note<R: Rules>(&mut self, space: Space, key: &Key, row: &IndexRow, apart_bytes_min: usize) {
-        if let (Space::Values, Some(id)) = (space, key.first_chunk().filter(|_| R::copy_continues_numbers()))
+        // A copy receives values under the donor's numbers, and must not give one of those to a new value.
+        if space == Space::Values
+            && R::copy_continues_numbers()
+            && let Some(id) = key.first_chunk()
         {
             self.next = self.next.max(u64::from_be_bytes(*id).saturating_add(1));
-        } else if space.has_records()
+            return;
+        }
+        // A large value stays in this row, so the conversion must begin here at the latest.
+        if space.has_records()
             && row.inline_bytes() >= apart_bytes_min
             && self.unconverted.as_ref().is_none_or(|(first, from)| (space, key) < (*first, from))
         {
@@ -113,10 +119,12 @@ pub(crate) fn found_value(reference: Reference, found: Option<IndexRow>) -> Resu
 
 /// Whether an engine at this level stores large values apart.
 pub fn separates<R: Rules>(engine: &impl Spaces, level: Level) -> bool {
+    // Below level 3, an older release that knows no references may still open the store.
     engine.is_on_disk() && (level >= Level::QUEUES || !R::separates_only_at_level_3())
 }
 
-/// Returns a row as it is to be stored. If the engine `separates`, a large value is added and replaced by its reference.
+/// Returns a row as it is to be stored. If the engine `separates`, a large value is added and replaced by its
+/// reference.
 pub fn place<R: Rules>(
     engine: &mut impl Spaces,
     separates: bool,
@@ -136,6 +144,7 @@ pub fn place<R: Rules>(
             IndexRow { words: row.words, value: Value::Apart(reference) }
         }
         _ => {
+            // The row stays as it is. If its value is large, a later conversion must find it.
             engine.values().note::<R>(space, key, &row, apart_bytes_min);
             row
         }
@@ -152,22 +161,29 @@ pub fn commit<R: Rules>(
     rows: Vec<RowChange>,
 ) -> Result<(), EngineError> {
     let separates = engine.is_on_disk() && separates::<R>(engine, Meta::of(engine)?.level);
+
+    // A reference in a new row of a table has come from a live row, which this batch replaces or deletes.
     let mut moved: Vec<Reference> =
         rows.iter().filter_map(|change| change.row.as_ref()?.reference()).collect();
     moved.sort_unstable();
+
     let rows = rows.into_iter().map(|RowChange { table, key, row }| (Space::Table(table), key, row));
     let changes = changes.map(|change| match change {
         Change::Put(KeyValue { key, record }) => (Space::Live, key, Some(record.into())),
         Change::Delete(key) => (Space::Live, key, None),
     });
     for (space, key, row) in rows.chain(changes) {
-        match (space, row.map(|row| place::<R>(engine, separates, space, &key, row))) {
+        let row = row.map(|row| place::<R>(engine, separates, space, &key, row));
+        match (space, row) {
+            // A row of the history is new, so there is no old row to read.
             (Space::Table(Table::Events | Table::Past), Some(row)) => engine.add(space, key, row),
             (_, row) => {
                 let Some(old) = engine.set(space, key, row)?.and_then(|old| old.reference()) else {
                     continue;
                 };
-                if R::frees_value() && !(R::keeps_moved_value() && moved.binary_search(&old).is_ok()) {
+                // Exactly one row names each value, so the value is garbage unless the history has taken it over.
+                let has_moved = R::keeps_moved_value() && moved.binary_search(&old).is_ok();
+                if !has_moved && R::frees_value() {
                     engine.set(Space::Values, value_key(old), None)?;
                 }
             }
@@ -183,15 +199,19 @@ pub fn commit<R: Rules>(
 pub fn convert<R: Rules>(engine: &mut impl Spaces, bytes_max: u64) -> Result<(), EngineError> {
     let Some((space, from)) = engine.values().unconverted.take() else { return Ok(()) };
     let apart_bytes_min = engine.sizes().apart_bytes_min;
+
+    // The rows are collected first, because the engine cannot change during a scan.
     let mut large = Vec::new();
     let rest = if space == Space::Live {
         let keys = KeyRange::From(from.as_slice().into());
         let next = find_large(engine.index_range(&keys), apart_bytes_min, bytes_max, &mut large)?;
+        // The history follows when the live keys are done.
         next.map(|key| (space, key)).or_else(|| R::converts_history().then(|| (PAST, "".into())))
     } else {
         find_large(engine.past_rows(from, None), apart_bytes_min, bytes_max, &mut large)?
             .map(|key| (space, key))
     };
+
     for (key, row) in large {
         let row = place::<R>(engine, true, space, &key, row);
         engine.set(space, key, Some(row))?;
@@ -214,7 +234,9 @@ fn find_large(
             return Ok(Some(key));
         }
         read_bytes += ROW_COST_BYTES + (key.len() + row.inline_bytes()) as u64;
-        large.extend((row.inline_bytes() >= apart_bytes_min).then_some((key, row)));
+        if row.inline_bytes() >= apart_bytes_min {
+            large.push((key, row));
+        }
     }
     Ok(None)
 }
@@ -231,6 +253,7 @@ pub fn check<E>(
 ) -> Result<Option<alloc::string::String>, E> {
     let mut named = Vec::new();
     let mut stored = Vec::new();
+    // If the recorded state is right, noting all rows again does not change it.
     let mut seen = values.clone();
     for found in rows {
         let (space, key, row) = found?;
@@ -240,6 +263,7 @@ pub fn check<E>(
             stored.push(Reference { id: u64::from_be_bytes(*id), length: row.value_bytes() as u32 });
         }
     }
+
     named.sort_unstable();
     let first_lacking = |all: &[Reference], within: &[Reference]| {
         all.iter().find(|reference| within.binary_search(reference).is_err()).map(|reference| reference.id)

@@ -74,6 +74,7 @@ impl HostName {
         let bare = name.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(&name);
         let ip = if bare == "localhost" { Some(Ipv4Addr::LOCALHOST) } else { ipv4(bare) };
         match ip.map(IpAddr::V4).or_else(|| bare.parse().ok()) {
+            // An IPv4-mapped IPv6 address equals the IPv4 address in it.
             Some(ip) => HostName::Ip(ip.to_canonical()),
             None => HostName::Name(name),
         }
@@ -92,7 +93,9 @@ fn ipv4(text: &str) -> Option<Ipv4Addr> {
             None => u64::from_str_radix(part, if part.starts_with('0') { 8 } else { 10 }),
         };
         let width = if parts.peek().is_some() { 8 } else { free_bits };
-        bits = bits << width | number.ok().filter(|number| width > 0 && number >> width == 0)?;
+        // A fifth number has no bits left, and each number must fit into its own.
+        let number = number.ok().filter(|number| width > 0 && number >> width == 0)?;
+        bits = bits << width | number;
         free_bits = free_bits.checked_sub(width)?;
     }
     u32::try_from(bits).ok().map(Ipv4Addr::from_bits)

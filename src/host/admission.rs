@@ -80,6 +80,7 @@ impl LogPosition {
     pub(crate) fn of_leader(node: &Node<Bytes, impl raft::Rules>) -> Option<LogPosition> {
         let term = node.durable_hard_state().term;
         let last = node.durable_index();
+        // A position pairs a term with the log of that term, so the leader's term must be durable too.
         (node.is_leader() && term == node.term()).then_some(LogPosition { term, last })
     }
 
@@ -222,24 +223,30 @@ impl fmt::Display for Refusal {
 
 impl core::error::Error for Refusal {}
 
+/// Checks the incarnation and the position that a member presents against what a peer remembers of it.
 fn compare<H: Rules>(
     known: Incarnation,
     acknowledged: LogPosition,
     incarnation: Incarnation,
     position: LogPosition,
 ) -> Result<(), Refusal> {
+    // The member has only reconnected. Its position is that of its start, and may be below what it has acknowledged
+    // since.
     if incarnation == known {
-        // It has only reconnected.
-        Ok(())
-    } else if incarnation.directory != known.directory {
-        Err(Refusal::OtherDirectory)
-    } else if H::is_older_generation(incarnation.generation, known.generation) {
-        Err(Refusal::OlderGeneration { found: incarnation.generation - 1, known: known.generation })
-    } else if H::is_behind(position, acknowledged) {
-        Err(Refusal::OlderLog { found: position, known: acknowledged })
-    } else {
-        Ok(())
+        return Ok(());
     }
+    if incarnation.directory != known.directory {
+        return Err(Refusal::OtherDirectory);
+    }
+    // Each start raises the generation, so this directory has missed the start that the peer knows.
+    if H::is_older_generation(incarnation.generation, known.generation) {
+        return Err(Refusal::OlderGeneration { found: incarnation.generation - 1, known: known.generation });
+    }
+    // A copy that was made during the latest run has the right generation, and only its log shows the loss.
+    if H::is_behind(position, acknowledged) {
+        return Err(Refusal::OlderLog { found: position, known: acknowledged });
+    }
+    Ok(())
 }
 
 /// What one member knows about its own incarnations and those of its peers.
@@ -268,9 +275,17 @@ impl<H: Rules> Admission<H> {
         token: u64,
     ) -> (Self, Incarnation) {
         let next = Incarnation { token, ..record.next_incarnation() };
+        // An unconfirmed incarnation is used again. Otherwise a refused directory would look newer after each attempt.
         let incarnation = *record.others.entry(record.identity.member).or_insert(next);
-        let (superseded, permit, doubters) = Default::default();
-        (Admission { record, positions, superseded, permit, doubters, rules: PhantomData }, incarnation)
+        let admission = Admission {
+            record,
+            positions,
+            superseded: BTreeMap::new(),
+            permit: Permit::default(),
+            doubters: BTreeSet::new(),
+            rules: PhantomData,
+        };
+        (admission, incarnation)
     }
 
     /// What must be durable.
@@ -295,6 +310,7 @@ impl<H: Rules> Admission<H> {
     /// Takes the confirmation back, because a peer refused the incarnation late.
     pub fn withdraw(&mut self) {
         let Record { identity, start, others } = &mut self.record;
+        // An incarnation that is still unconfirmed has not raised the generation.
         if let Entry::Vacant(unconfirmed) = others.entry(identity.member) {
             unconfirmed.insert(*start);
             *start = Incarnation { generation: start.generation - 1, token: 0, ..*start };
@@ -315,6 +331,7 @@ impl<H: Rules> Admission<H> {
     /// Forgets the peers that were removed from the cluster.
     pub fn forget(&mut self, is_removed: impl Fn(NodeId) -> bool) {
         let own = self.record.identity.member;
+        // The entry under this member's own id is its unconfirmed incarnation, and no peer.
         self.record.others.retain(|peer, _| *peer == own || !is_removed(*peer));
         self.positions.retain(|peer, _| !is_removed(*peer));
         self.superseded.retain(|peer, _| !is_removed(*peer));
@@ -344,22 +361,32 @@ impl<H: Rules> Admission<H> {
     /// the member with the sender's id. Nothing is recorded.
     pub fn answer(&mut self, claim: &Claim, is_removed: bool) -> Answer {
         let Record { identity: Identity { member: own, .. }, start, others } = &self.record;
+
+        // Sort the members that both know by whether they know the same directory.
         let mut same = Vec::new();
         let mut different = Vec::new();
         for (member, directory) in claim.met.iter().chain([(&claim.from, &claim.incarnation.directory)]) {
-            match if member == own { Some(start) } else { others.get(member) } {
+            let known = if member == own { Some(start) } else { others.get(member) };
+            match known {
                 Some(known) if known.directory == *directory => same.push(*member),
                 Some(_) => different.push(*member),
                 None => {}
             }
         }
-        // A disagreement about only one of the two is what an empty directory looks like.
-        if different != [*own] && different != [claim.from] && H::are_strangers(same.len(), different.len()) {
+
+        // Members that mostly disagree belong to different clusters. But a disagreement about only the sender or only
+        // the receiver is what an empty directory looks like.
+        let may_be_empty_directory = different == [*own] || different == [claim.from];
+        if !may_be_empty_directory && H::are_strangers(same.len(), different.len()) {
             return Answer::Stranger;
-        } else if different.contains(own) {
+        }
+        // The sender knows another directory under this member's id, so this member is in no position to refuse it.
+        if different.contains(own) {
             return Answer::WrongReceiver;
         }
-        // The sender may have taken this member for its own before either had met anybody.
+
+        // Agreement about this member's directory alone proves nothing. A stranger may have recorded it before either
+        // of them had met a peer.
         let is_proven = same.iter().any(|member| member != own);
         if is_removed {
             return Answer::Removed { is_proven };
@@ -372,9 +399,15 @@ impl<H: Rules> Admission<H> {
 
     /// Records an accepted peer that is about to send packets. Returns whether the acceptance still holds.
     pub fn enter(&mut self, claim: &Claim, permit: Permit) -> bool {
-        (permit == self.permit || H::admits_after_withdrawal())
-            && matches!(self.answer(claim, false), Answer::Accepted(_))
-            && self.admit(claim.from, claim.incarnation, claim.position).is_ok()
+        // A start was taken back since the acceptance. A slow connection must not record that start again.
+        if permit != self.permit && !H::admits_after_withdrawal() {
+            return false;
+        }
+        // Other connections may have changed the record since the acceptance.
+        if !matches!(self.answer(claim, false), Answer::Accepted(_)) {
+            return false;
+        }
+        self.admit(claim.from, claim.incarnation, claim.position).is_ok()
     }
 
     /// Whether this very incarnation has acknowledged more than it started with.
@@ -389,12 +422,16 @@ impl<H: Rules> Admission<H> {
     pub fn take_back(&mut self, claim: &Claim) -> bool {
         let peer = claim.from;
         let Record { identity, others, .. } = &mut self.record;
+        // All acceptances expire even if nothing is recorded, because a connection of that incarnation may be about to
+        // enter.
         self.permit.0 += 1;
         let is_recorded = peer != identity.member && others.get(&peer) == Some(&claim.incarnation);
         if !is_recorded || !H::forgets_withdrawn_start() {
             return false;
         }
+
         if let Some(earlier) = self.superseded.remove(&peer) {
+            // The member's true directory lacks what the stale copy has acknowledged, and must not be refused for that.
             others.insert(peer, earlier);
             self.positions.entry(peer).and_modify(|known| *known = claim.position.min(*known));
         } else {
@@ -413,12 +450,25 @@ impl<H: Rules> Admission<H> {
     pub fn hear(&mut self, peer: NodeId, is_proven: bool, configuration: &Configuration) -> bool {
         let Record { identity: Identity { member: own, .. }, start, others } = &self.record;
         self.doubters.insert(peer);
+        if is_proven || H::obeys_unproven_refusal() {
+            return true;
+        }
+
+        // An empty directory has nothing to compare, so its refusal is never proven. This member may be such a one if
+        // it has never run, or has met no peer although it needs peers.
+        if start.generation == 0 {
+            return true;
+        }
         let voters = &configuration.voters;
         let is_quorum_alone = voters.len() == 1 && voters.contains(own);
-        let has_met_nobody = others.keys().all(|member| member == own);
-        let is_new = start.generation == 0 || (has_met_nobody && !is_quorum_alone);
+        let has_met_no_peer = others.keys().all(|member| member == own);
+        if has_met_no_peer && !is_quorum_alone {
+            return true;
+        }
+
+        // The refusal may come from another cluster, which must not stop a member that can still work.
         let may_have_quorum = 2 * voters.difference(&self.doubters).count() > voters.len();
-        is_proven || is_new || !may_have_quorum || H::obeys_unproven_refusal()
+        !may_have_quorum
     }
 
     /// Answers a peer that asks whether it would be admitted.
@@ -437,11 +487,14 @@ impl<H: Rules> Admission<H> {
                 let acknowledged = self.positions.get(&peer).copied().unwrap_or_default();
                 compare::<H>(*known, acknowledged, incarnation, position)?;
             }
+            // A peer that does not fit into the record could later return with a stale directory unnoticed.
             None if others.keys().filter(|id| **id != identity.member).count() >= PEERS_MAX => {
                 return Err(Refusal::TooManyPeers);
             }
+            // Nothing is known of this peer, so any directory will do.
             None => {}
         }
+        // A probe is not recorded, because another peer may still refuse this incarnation.
         if H::records_probes() {
             others.insert(peer, incarnation);
         }
@@ -459,8 +512,13 @@ impl<H: Rules> Admission<H> {
         position: LogPosition,
     ) -> Result<(), Refusal> {
         self.probe(peer, incarnation, position)?;
-        let earlier = self.record.others.insert(peer, incarnation).filter(|earlier| *earlier != incarnation);
-        self.superseded.extend(earlier.map(|earlier| (peer, earlier)));
+        let earlier = self.record.others.insert(peer, incarnation);
+        // The earlier incarnation is needed again if this one is taken back. A reconnection must not overwrite it.
+        if let Some(earlier) = earlier
+            && earlier != incarnation
+        {
+            self.superseded.insert(peer, earlier);
+        }
         Ok(())
     }
 }

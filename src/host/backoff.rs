@@ -17,6 +17,7 @@ pub(super) struct Backoff {
 impl Backoff {
     /// Begins a pause.
     pub(super) fn fail<H: Rules>(&mut self, now: Duration, election: Duration) {
+        // After so long, this failure is a new incident.
         if now > self.until + election * FORGET_AFTER_ELECTIONS {
             self.failures = 0;
         }

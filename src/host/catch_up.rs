@@ -14,7 +14,7 @@ use alloc::vec::Vec;
 use super::compaction::payload_bytes;
 use super::{Effect, Fetched, Host, Output, Packet, ReplicaInput, Rules};
 use crate::machine::Level;
-use crate::raft::{Bytes, Entry, EntryId, Envelope, Index, Message, NodeId};
+use crate::raft::{Bytes, Entry, EntryId, Envelope, Index, Limits, Message, NodeId};
 use crate::replica;
 
 /// After this many failed fetches in a row, the follower copies the store.
@@ -39,6 +39,22 @@ struct Running {
     awaited: Index,
 }
 
+impl Running {
+    /// Takes the entries of the next append. Those after the checkpoint are not known to be in the leader's log.
+    fn take_append(&mut self, limits: &Limits) -> Vec<Entry<Bytes>> {
+        let mut entries = Vec::new();
+        let mut size_bytes = 0;
+        while entries.len() < limits.append_entries_max as usize
+            && size_bytes < limits.append_bytes_max
+            && let Some(entry) = self.entries.pop_front_if(|entry| entry.id.index <= self.checkpoint.index)
+        {
+            size_bytes += payload_bytes(&entry);
+            entries.push(entry);
+        }
+        entries
+    }
+}
+
 impl<R: replica::Rules, H: Rules> Host<R, H> {
     fn has_archives(&self) -> bool {
         self.levels.current >= Level::QUEUES
@@ -49,6 +65,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     #[must_use]
     pub fn archive_budget_bytes(&self) -> Option<u64> {
         let has_peers = self.node().configuration().members().any(|id| id != self.node().id());
+        // An archive serves only peers, and a full disk needs its space for the log.
         let is_kept = self.config.is_on_disk && has_peers && !self.full_disk.is_full;
         let budget_bytes = self.config.archive_bytes.min(self.compaction.store_bytes());
         self.has_archives().then_some(if is_kept { budget_bytes } else { 0 })
@@ -56,21 +73,33 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
 
     /// A leader has announced a checkpoint. Returns whether this member fetches entries instead of copying the store.
     pub(super) fn catches_up_from_archive(&mut self, leader: NodeId, checkpoint: EntryId) -> bool {
-        let has_failed = self.catch_up.failures.is_some_and(|(fetch, count)| {
-            fetch == (leader, self.node().commit_index()) && count >= FAILURES_MAX
-        });
-        let is_copying = self.copying.is_some_and(|(donor, _)| donor == leader);
-        if has_failed || is_copying || self.config.archive_bytes == 0 || !self.has_archives() {
+        if self.config.archive_bytes == 0 || !self.has_archives() {
             return false;
         }
+        // This leader has not delivered the very entries that come next, so only a copy can help.
+        let next_fetch = (leader, self.node().commit_index());
+        if self.catch_up.failures.is_some_and(|(fetch, count)| fetch == next_fetch && count >= FAILURES_MAX) {
+            return false;
+        }
+        // A copy from this leader is under way, and the newer checkpoint only moves its goal.
+        if self.copying.is_some_and(|(donor, _)| donor == leader) {
+            return false;
+        }
+
         match &mut self.catch_up.running {
+            // The leader repeats its announcement, and may have taken a newer checkpoint. The fetched entries stay
+            // valid.
             Some(running) if running.leader == leader => {
                 running.checkpoint = running.checkpoint.max(checkpoint);
             }
             other => {
-                let entries = VecDeque::new();
-                let awaited = Index::ZERO;
-                *other = Some(Running { leader, checkpoint, asked_after: None, entries, awaited });
+                *other = Some(Running {
+                    leader,
+                    checkpoint,
+                    asked_after: None,
+                    entries: VecDeque::new(),
+                    awaited: Index::ZERO,
+                });
             }
         }
         true
@@ -80,8 +109,10 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     pub(super) fn take_fetched(&mut self, leader: NodeId, after: Index, fetched: Fetched, out: &mut Output) {
         let is_awaited =
             |running: &mut Running| (running.leader, running.asked_after) == (leader, Some(after));
+        // The answer may belong to a catch-up that has ended.
         let Some(running) = self.catch_up.running.take_if(is_awaited) else { return };
         let earlier = self.catch_up.failures.take().filter(|(fetch, _)| *fetch == (leader, after));
+
         let count = match fetched {
             // The leader has purged no further entry, so it has missed an acknowledgement.
             Fetched::Entries(entries) if entries.is_empty() => return self.append(leader, entries, out),
@@ -90,6 +121,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
                     Some(Running { asked_after: None, entries: entries.into(), ..running });
                 return;
             }
+            // The leader lacks the next entry, so asking again would not help.
             Fetched::Entries(_) | Fetched::Missing => FAILURES_MAX,
             Fetched::Failed => earlier.map_or(0, |(_, count)| count) + 1,
         };
@@ -102,11 +134,15 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             let node = self.replica.node();
             let leader = running.leader;
             let commit = node.commit_index();
-            let limits = node.limits();
+
+            // The entries pass as appends of the current leader, and are needed only up to the checkpoint. A copy
+            // replaces them.
             if node.leader() != Some(leader) || running.checkpoint.index <= commit || self.copying.is_some() {
                 self.catch_up.running = None;
                 return;
             }
+
+            // The replica may have got some of the entries from the leader meanwhile.
             while running.entries.pop_front_if(|entry| entry.id.index <= commit).is_some() {}
             if running.entries.is_empty() {
                 if running.asked_after.is_none() {
@@ -115,21 +151,15 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
                 }
                 return;
             }
+
+            // No leader paces these appends. Without this wait, entries would pile up before the disk and the store.
             if node.durable_index() < commit || node.applied_index() < running.awaited {
                 return;
             }
-            let mut entries = Vec::new();
-            let mut size_bytes = 0;
-            while entries.len() < limits.append_entries_max as usize
-                && size_bytes < limits.append_bytes_max
-                && let Some(entry) =
-                    running.entries.pop_front_if(|it| it.id.index <= running.checkpoint.index)
-            {
-                size_bytes += payload_bytes(&entry);
-                entries.push(entry);
-            }
+            let entries = running.take_append(node.limits());
             running.awaited = commit;
             self.append(leader, entries, out);
+            // The replica did not take the append. The next announcement begins another catch-up.
             if self.node().commit_index() == commit {
                 self.catch_up.running = None;
             }
@@ -139,10 +169,12 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     /// Passes the committed entries after the commit index to the replica, as an append of its leader.
     fn append(&mut self, leader: NodeId, entries: Vec<Entry<Bytes>>, out: &mut Output) {
         let node = self.node();
-        let Some(prev) = node.log().id_at(node.commit_index()).filter(|_| node.leader() == Some(leader))
-        else {
+        // The append carries the current term, so it must come from that term's leader.
+        if node.leader() != Some(leader) {
             return;
-        };
+        }
+        let Some(prev) = node.log().id_at(node.commit_index()) else { return };
+
         let leader_commit = prev.index.plus(entries.len() as u64);
         let message = Message::AppendEntries { prev, entries, leader_commit };
         let envelope = Envelope { from: leader, to: node.id(), term: node.term(), message };

@@ -42,26 +42,25 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     ) {
         let own = self.node().id();
         let term = self.node().term();
+
+        // Only the leader knows which members keep up, so the checks below run there.
         if let Some(leader) = self.node().leader().filter(|leader| *leader != own) {
+            // A change takes one hop. Members that disagree about the leader would otherwise pass it to and fro.
             if is_forwarded {
-                return self.conclude(
-                    key,
-                    Err(Failure::Refused(Refusal::NotLeader { hint: Some(leader) })),
-                    out,
-                );
+                let refusal = Refusal::NotLeader { hint: Some(leader) };
+                return self.conclude(key, Err(Failure::Refused(refusal)), out);
             }
-            return out.effects.push(Effect::ForwardChange {
-                request: self.begin_attempt(key),
-                leader,
-                changes,
-            });
+            let request = self.begin_attempt(key);
+            return out.effects.push(Effect::ForwardChange { request, leader, changes });
         }
-        if changes
-            .iter()
-            .any(|change| matches!(change, MemberChange::AddLearner(id) if self.is_duplicate(*id)))
-        {
+
+        let adds_duplicate =
+            |change: &MemberChange| matches!(change, MemberChange::AddLearner(id) if self.is_duplicate(*id));
+        if changes.iter().any(adds_duplicate) {
             return self.conclude(key, Ok(Reply::Rejected(MembershipError::UrlExists)), out);
         }
+
+        // Without a reachable quorum of the new voters, the cluster could not even undo the change.
         if let Some(objection) = self.replica.objection(&changes, |peer| self.is_reachable(peer)) {
             // Followers hear only the leader. So a new leader needs time to learn which peers are up.
             let may_pass = matches!(objection, Objection::NotInSync | Objection::TooFewStarted);
@@ -70,12 +69,17 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             }
             return self.conclude(key, Ok(Reply::Rejected(objection.into())), out);
         }
+
+        // A reachable voter may still be unable to append. The change waits a while for it to show that it can.
         if let Some((objection, until)) = self.objection_of_lagging_voters(&changes) {
             if self.now < until {
                 return self.park(key, Failure::Refused(Refusal::ChangeInProgress));
             }
             return self.conclude(key, Ok(Reply::Rejected(objection.into())), out);
         }
+
+        // A leader that removes itself leaves the cluster without one for an election timeout. So it transfers
+        // leadership first, and the change is tried again under its successor.
         if changes.contains(&MemberChange::Remove(own))
             && self.resigned_until <= self.now
             && let Some(successor) = self.replica.heir(|peer| self.is_reachable(peer))
@@ -85,6 +89,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             self.submit(Caller::Nobody, Operation::Transfer(successor));
             return self.conclude(key, Err(Failure::Refused(Refusal::Transferring)), out);
         }
+
         let request = Request::ChangeMembers(self.begin_attempt(key), changes);
         self.step_replica(ReplicaInput::Request(request), out);
     }
@@ -95,6 +100,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         // The goal stays fixed while the change waits, because under load a healthy voter is always a little behind.
         let earlier = self.awaited.take().filter(|(_, until)| self.now < *until + election);
         let (goal, until) = earlier.unwrap_or((self.node().commit_index(), self.now + 2 * election));
+
         // If writes are refused already, replacing the full members is the way out.
         let ignores_space = self.quorum_is_full();
         let can_append = |peer| {
@@ -103,6 +109,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             let has_space = ignores_space || !self.has_full_disk(peer);
             H::is_reachable(self.is_reachable(peer) && keeps_up && has_space)
         };
+
         let objection = self.replica.objection(changes, can_append)?;
         self.awaited = Some((goal, until));
         Some((objection, until))
@@ -117,6 +124,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             && (configuration.contains(id) || self.is_url_taken(configuration, None, &urls))
     }
 
+    /// Whether a packet from this peer has arrived within the longest election timeout.
     pub(super) fn is_reachable(&self, peer: NodeId) -> bool {
         let is_recent = |at: &Duration| self.now < *at + 2 * self.config.timeouts.election;
         H::is_reachable(self.heard.get(&peer).is_some_and(is_recent))

@@ -7,7 +7,7 @@
 use super::{CopyWork, Effect, Host, Output, ReplicaInput, Rules};
 use crate::checkpoint::is_checkpoint;
 use crate::machine::Level;
-use crate::raft::{EntryId, Index};
+use crate::raft::{EntryId, Index, NodeId};
 use crate::replica;
 
 impl<R: replica::Rules, H: Rules> Host<R, H> {
@@ -20,9 +20,12 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     /// A copy is durable and stands at entry `last`.
     pub(super) fn take_copy(&mut self, last: EntryId, out: &mut Output) {
         let before = self.node().log().snapshot().last;
+        // A newer checkpoint may have moved the goal since the copy was reported.
         if self.incoming_checkpoint() == Some(last) {
             self.step_replica(ReplicaInput::SnapshotInstalled(last), out);
         }
+
+        // The replica may have caught up meanwhile, so only its log tells whether it took the copy.
         let is_accepted = self.node().log().snapshot().last != before;
         out.effects.push(Effect::Copy(if is_accepted { CopyWork::Accepted } else { CopyWork::Declined }));
     }
@@ -30,37 +33,49 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     /// A recipient needs a snapshot at or after entry `least`. It asks until it has one.
     pub(super) fn take_checkpoint_request(&mut self, least: Index, out: &mut Output) {
         let node = self.node();
-        if node.is_leader() && node.log().snapshot().last.index < least && least <= node.applied_index() {
+        let is_too_old = node.log().snapshot().last.index < least;
+        let would_reach = least <= node.applied_index();
+        // Only a leader announces its snapshot. A request that is dropped here comes again.
+        if node.is_leader() && is_too_old && would_reach {
             self.order_snapshot_if_idle(out);
         }
     }
 
     /// Starts, redirects or cancels the copy, and replaces a snapshot of the kind that the engine does not write.
     pub(super) fn follow_checkpoints(&mut self, out: &mut Output) {
-        let node = self.node();
-        let donor = node.leader().or(self.copying.map(|(donor, _)| donor));
-        let mut goal = donor.zip(self.incoming_checkpoint());
-        if let Some((donor, last)) = goal {
-            let is_of_former_leader = self.copying.is_some_and(|(old, sent)| old != donor && sent == last);
-            let is_useless = is_of_former_leader || donor == node.id() || last.index <= node.commit_index();
-            if is_useless || self.catches_up_from_archive(donor, last) {
-                goal = None;
-                self.step_replica(ReplicaInput::SnapshotRejected(last), out);
-            }
-        }
-        if core::mem::replace(&mut self.copying, goal) != goal {
+        let goal = self.choose_copy(out);
+        if self.copying != goal {
+            self.copying = goal;
             let work = goal.map_or(CopyWork::Cancel, |(donor, last)| CopyWork::Reach(donor, last));
             out.effects.push(Effect::Copy(work));
         }
 
         // A member on disk no longer needs a snapshot file, and a member in memory cannot serve a checkpoint.
         let snapshot = self.node().log().snapshot();
-        let applied = self.node().applied_index();
-        if is_checkpoint(snapshot) != self.config.is_on_disk
-            && self.levels.current >= Level::HISTORY
-            && (Index(1)..applied).contains(&snapshot.last.index)
-        {
+        let is_of_other_kind = is_checkpoint(snapshot) != self.config.is_on_disk;
+        let has_checkpoints = self.levels.current >= Level::HISTORY;
+        // A new snapshot replaces the present one only if it ends at a later entry.
+        let is_replaceable = (Index(1)..self.node().applied_index()).contains(&snapshot.last.index);
+        if is_of_other_kind && has_checkpoints && is_replaceable {
             self.order_snapshot_if_idle(out);
         }
+    }
+
+    /// The donor and the checkpoint that this member should copy. Rejects a checkpoint that it will not copy.
+    fn choose_copy(&mut self, out: &mut Output) -> Option<(NodeId, EntryId)> {
+        let node = self.node();
+        // A copy goes on while no leader is known, because its donor may be heard again.
+        let donor = node.leader().or(self.copying.map(|(donor, _)| donor))?;
+        let last = self.incoming_checkpoint()?;
+
+        // A checkpoint is a flush of the leader that announced it. Another member need not have a flush at that entry.
+        let is_of_former_leader = self.copying.is_some_and(|(old, sent)| old != donor && sent == last);
+        let has_caught_up = last.index <= node.commit_index();
+        let is_useless = is_of_former_leader || donor == node.id() || has_caught_up;
+        if is_useless || self.catches_up_from_archive(donor, last) {
+            self.step_replica(ReplicaInput::SnapshotRejected(last), out);
+            return None;
+        }
+        Some((donor, last))
     }
 }

@@ -1,5 +1,5 @@
-//! The entries that a leader proposes by itself. Each kind has at most one proposal under way, and pauses for a heartbeat
-//! interval after it. The state machine fences them, so one that arrives late or twice has no effect.
+//! The entries that a leader proposes by itself. Each kind has at most one proposal under way, and pauses for a
+//! heartbeat interval after it. The state machine fences them, so one that arrives late or twice has no effect.
 
 use core::time::Duration;
 
@@ -36,6 +36,7 @@ pub(super) struct Chores([State; Chore::ALL.len()]);
 impl Chores {
     /// The proposal has an outcome. What it changed is in the reports, so the outcome itself does not matter.
     pub(super) fn end(&mut self, chore: Chore, pause_until: Duration) {
+        assert_eq!(self.0[chore as usize], State::Proposed, "only a chore that was proposed ends");
         self.0[chore as usize] = State::PausedUntil(pause_until);
     }
 }
@@ -48,15 +49,18 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
 
     /// Proposes what is due. A leader takes a step at least once per heartbeat interval, so chores need no deadline.
     pub(super) fn advance_chores(&mut self) {
+        // Until a leader has applied its own term, it may lack entries that change what is due.
         if !self.may_do_chores() {
             return;
         }
         for chore in Chore::ALL {
             match self.chores.0[chore as usize] {
+                // The state does not show the proposal yet, so the same command would be due again.
                 State::Proposed => continue,
                 State::PausedUntil(until) if self.now < until => continue,
                 State::Idle | State::PausedUntil(_) => {}
             }
+
             let command: Option<Command> = match chore {
                 Chore::Raise => self.due_raise(),
                 Chore::Expire => self.due_expiry(),

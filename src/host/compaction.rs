@@ -115,21 +115,26 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     /// Takes a worker's report.
     pub(super) fn take_report(&mut self, report: ReplicaInput, out: &mut Output) {
         // A file from an earlier leader may end at the same entry as a checkpoint, but it is no copy.
-        if matches!(report, ReplicaInput::SnapshotInstalled(last) if self.incoming_checkpoint() == Some(last))
+        if let ReplicaInput::SnapshotInstalled(last) = report
+            && self.incoming_checkpoint() == Some(last)
         {
             return;
         }
         let ReplicaInput::SnapshotWritten { last, size_bytes, checksum } = report else {
             return self.step_replica(report, out);
         };
+
         self.compaction.is_writing = false;
         if self.compaction.failed.take().is_some() {
             out.effects.push(Effect::SnapshotRecovered(SnapshotFault::Write));
         }
+        // The replica purges its log when it learns of a new snapshot, and a follower may still need those entries.
         if !self.compaction.is_damaged(last) {
             return self.withhold(last.index, report);
         }
-        // The file was rewritten in place, which changes nothing for the replica.
+
+        // The file was rewritten in place, which changes nothing for the replica. It is valid only if it matches what
+        // the log names.
         let named = self.node().log().snapshot();
         if (named.size_bytes, named.checksum) == (size_bytes, checksum) {
             self.compaction.damaged = None;
@@ -137,6 +142,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         }
     }
 
+    /// The snapshot that ends at `last` could not be received, written or read.
     pub(super) fn take_fault(
         &mut self,
         fault: SnapshotFault,
@@ -151,11 +157,14 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
                 state.is_writing = false;
                 state.failed = Some(last);
                 state.writes.fail::<H>(self.now, self.config.timeouts.election);
-                let refused = |ticket| Effect::Reply(ticket, Err(Failure::Refused(Refusal::NoRoom)));
                 out.effects.push(Effect::SnapshotFailed(fault, reason));
+
+                // The write is repeated until it succeeds, but a defragment request has no timeout and must not wait
+                // for that.
+                let refused = |ticket| Effect::Reply(ticket, Err(Failure::Refused(Refusal::NoRoom)));
                 out.effects.extend(state.served.drain(..).chain(state.waiting.drain(..)).map(refused));
             }
-            // The file of a replaced snapshot is rightly gone.
+            // Only the log's snapshot counts, and only once. The file of a replaced snapshot is rightly gone.
             SnapshotFault::Read
                 if last == self.replica.node().log().snapshot().last && !state.is_damaged(last) =>
             {
@@ -166,10 +175,14 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         }
     }
 
+    /// Schedules a compaction if the store has lost half of its peak size. The old snapshot still takes that space.
     pub(super) fn take_store_size(&mut self, size_bytes: u64) {
         let state = &mut self.compaction;
-        (state.store_bytes, state.peak_bytes) = (size_bytes, state.peak_bytes.max(size_bytes));
+        state.store_bytes = size_bytes;
+        state.peak_bytes = state.peak_bytes.max(size_bytes);
+
         let has_shrunk = state.peak_bytes - size_bytes >= size_bytes.max(self.config.thresholds.shrunk_bytes);
+        // The wait counts from the first such size, and is called off if the store grows again.
         let at = state.shrunk_at.unwrap_or(self.now + self.config.timeouts.election * SHRUNK_ELECTIONS);
         state.shrunk_at = has_shrunk.then_some(at);
     }
@@ -177,9 +190,11 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     /// Does what is due for a compaction or a failed write.
     pub(super) fn advance_compaction(&mut self, out: &mut Output) {
         let snapshot = self.node().log().snapshot().last;
+        // A newer snapshot has replaced the damaged one.
         if self.compaction.damaged.take_if(|damaged| *damaged != snapshot).is_some() {
             out.effects.push(Effect::SnapshotRecovered(SnapshotFault::Read));
         }
+
         let state = &self.compaction;
         if let Some(last) = state.failed.filter(|_| !state.is_writing) {
             if last.index <= snapshot.index {
@@ -187,34 +202,45 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
                 self.take_report(ReplicaInput::SnapshotWritten { last, size_bytes: 0, checksum: 0 }, out);
                 self.follow_transfers(out);
             } else if state.writes.pause(self.now).is_none() && H::retries_snapshot_write() {
+                // The replica still waits for the failed snapshot, and asks for no other.
                 self.order_snapshot(out);
             }
         }
+
+        // Requests that arrived during one compaction need the next, so this loops.
         while self.compaction.phase.is_some() || self.begin_compaction(out) {
             if !self.run_compaction(out) {
                 return;
             }
             self.compaction.phase = None;
-            out.effects.extend(
-                self.compaction.served.drain(..).map(|ticket| Effect::Reply(ticket, Ok(Reply::Done))),
-            );
+            for ticket in self.compaction.served.drain(..) {
+                out.effects.push(Effect::Reply(ticket, Ok(Reply::Done)));
+            }
         }
     }
 
-    /// Begins a compaction if there is a reason for one.
+    /// Begins a compaction if there is a reason for one. Returns whether it did.
     fn begin_compaction(&mut self, out: &mut Output) -> bool {
         let now = self.now;
         let node = self.replica.node();
+        let applied = node.applied_index();
         let state = &mut self.compaction;
+        debug_assert!(state.phase.is_none() && state.served.is_empty(), "the previous compaction has ended");
+
         let repairs =
             state.damaged.is_some() && state.repairs.pause(now).is_none() && H::replaces_damaged_snapshot();
-        if !repairs && state.waiting.is_empty() && state.shrunk_at.is_none_or(|at| now < at) {
+        let is_requested = !state.waiting.is_empty();
+        let has_shrunk = state.shrunk_at.is_some_and(|at| at <= now);
+        if !repairs && !is_requested && !has_shrunk {
             return false;
         }
+
         if repairs {
+            // Each attempt begins a pause, because the disk may damage the new file too.
             state.repairs.fail::<H>(now, self.config.timeouts.election);
             let snapshot = node.log().snapshot().last.index;
-            let applied = node.applied_index();
+            // There is no later entry to take a new snapshot of, so the same file is written again. That needs a store
+            // at exactly the snapshot's entry.
             if H::repairs_in_place(snapshot, applied) {
                 if !state.is_writing && state.failed.is_none() && snapshot == applied {
                     self.order_snapshot(out);
@@ -222,35 +248,44 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
                 return false;
             }
         }
+
         state.served = take(&mut state.waiting);
         state.shrunk_at = None;
         state.peak_bytes = state.store_bytes;
+        let end = applied.plus(self.no_ops_needed());
+        self.compaction.phase = Some(Phase::NoOps { end, batch_end: applied, deadline: now });
+        true
+    }
 
-        let log = node.log();
-        let applied = node.applied_index();
+    /// How many no-ops must precede the snapshot. They displace the entries that the log keeps behind it, if those are
+    /// large.
+    fn no_ops_needed(&self) -> u64 {
+        let log = self.node().log();
+        let applied = self.node().applied_index();
         let keep_entries = self.replica.snapshot_policy().keep_entries;
         let kept_after = Index(applied.0.saturating_sub(keep_entries)).max(log.purged().index);
         let kept_bytes: u64 = log.range(kept_after, applied.max(kept_after)).map(payload_bytes).sum();
+        let are_large = kept_bytes > self.compaction.store_bytes.max(self.config.thresholds.kept_bytes);
         // A member on disk keeps many more entries, but only a few tens of megabytes of them.
-        let displaces =
-            !self.config.is_on_disk && kept_bytes > state.store_bytes.max(self.config.thresholds.kept_bytes);
-        let no_ops = if displaces { keep_entries } else { 0 };
-        state.phase = Some(Phase::NoOps { end: applied.plus(no_ops), batch_end: applied, deadline: now });
-        true
+        if are_large && !self.config.is_on_disk { keep_entries } else { 0 }
     }
 
     /// Takes the compaction as far as it gets. Returns whether it is complete.
     fn run_compaction(&mut self, out: &mut Output) -> bool {
         let applied = self.node().applied_index();
         if let Some(Phase::NoOps { end, batch_end, deadline }) = self.compaction.phase {
+            // The current batch may still commit.
             if applied < batch_end && self.now < deadline {
                 return false;
             }
-            // Without a quorum the snapshot is taken as the log is.
+            // The next batch follows only if this one was applied. Without a quorum the snapshot is taken as the log
+            // is.
             if (batch_end..end).contains(&applied) && self.node().leader().is_some() {
                 let count = self.config.thresholds.no_ops_per_batch.min(end.0 - applied.0);
                 let no_op = Bytes::from(to_bytes(&Command::new(Op::NoOp)));
-                (0..count).for_each(|_| self.submit(Caller::Nobody, Operation::Propose(no_op.clone())));
+                for _ in 0..count {
+                    self.submit(Caller::Nobody, Operation::Propose(no_op.clone()));
+                }
                 let batch_end = applied.plus(count);
                 let deadline = self.now + self.config.timeouts.patience;
                 self.compaction.phase = Some(Phase::NoOps { end, batch_end, deadline });
@@ -258,9 +293,11 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             }
             self.compaction.phase = Some(Phase::Snapshot(applied));
         }
+
         let Some(Phase::Snapshot(goal)) = self.compaction.phase else { return false };
         let node = self.node();
         let state = &self.compaction;
+        // The snapshot exists, but the space is free only when the older files are removed.
         if goal <= node.log().snapshot().last.index {
             return goal <= state.removed_before;
         }
@@ -268,9 +305,12 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         if node.log().configuration_at(applied.max(node.log().snapshot().last.index)).voters.is_empty() {
             return true;
         }
+        // That snapshot may reach the goal. If it does not, a later step orders another.
         if self.is_snapshot_under_way() {
             return false;
         }
+
+        // The replica would postpone the snapshot until the transfer ends, which may never happen.
         let mut followers = node.progress().into_iter().flatten();
         let is_transferring = node.incoming_snapshot().is_some()
             || followers.any(|(_, follower)| matches!(follower.flow, Flow::Snapshot { .. }));
@@ -282,6 +322,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         false
     }
 
+    /// Whether a snapshot is being written, must be written again, or has yet to be reported to the replica.
     fn is_snapshot_under_way(&self) -> bool {
         self.replica.is_taking_snapshot()
             || self.compaction.is_writing
@@ -297,6 +338,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
 
     /// Orders a snapshot of everything that was handed to the store.
     fn order_snapshot(&mut self, out: &mut Output) {
+        assert!(!self.compaction.is_writing, "the host orders one snapshot at a time");
         let snapshot = Some(self.node().log().configuration_at(self.node().handed_index()).clone());
         out.effects.push(Effect::Apply(ApplyWork::Entries {
             entries: Vec::new(),

@@ -99,7 +99,8 @@ pub enum Input {
     Packet(Packet),
     /// These requests arrived together. Their proposals become one log write, and their reads one ReadIndex.
     Requests(Vec<(Ticket, Request)>),
-    /// The callers of these [cancellable](super::Host::cancellable) requests are gone. The requests end without a reply.
+    /// The callers of these [cancellable](super::Host::cancellable) requests are gone. The requests end without a
+    /// reply.
     Cancel(Vec<Ticket>),
     /// The [deadline](super::Host::deadline) has passed. Pass waiting packets in first: they may reset timers.
     Tick,
@@ -257,12 +258,14 @@ pub struct Output {
 }
 
 impl Output {
+    /// Runs one step of the replica, and adds it to the journal if there is one.
     pub(super) fn record(
         &mut self,
         input: ReplicaInput,
         step: impl FnOnce(ReplicaInput) -> ReplicaEffects,
     ) -> ReplicaEffects {
         let Some(journal) = &mut self.journal else { return step(input) };
+        // The input goes in first, so that a recording has it even if the step panics.
         let (_, recorded) = journal.push_mut((recorded::input(input.clone()), None));
         let effects = step(input);
         *recorded = Some(recorded_effects(effects.clone()));

@@ -4,7 +4,8 @@
 //! flight than the transport can queue. Further writes wait here, and have no effect if they time out or are cancelled.
 //!
 //! A broken connection loses packets too. The follower then sends its forwards again, and the leader ignores those that
-//! it has seen. A lost answer cannot be repeated, so a forward that stays unanswered for an election timeout is given up.
+//! it has seen. A lost answer cannot be repeated, so a forward that stays unanswered for an election timeout is given
+//! up.
 
 use alloc::collections::{BTreeSet, VecDeque};
 use core::time::Duration;

@@ -43,14 +43,17 @@ struct Forwards {
 impl Forwards {
     /// Returns the answer to a forward that must not reach the replica.
     fn screen<H: Rules>(&mut self, request: u64, is_full: bool) -> Option<Failure> {
+        // A copy of a refused forward must be refused too, even if the disk has space again.
         let may_be_refused = self.refused.is_some_and(|(low, high)| (low..=high).contains(&request));
         if !is_full && !may_be_refused {
             self.highest_taken = self.highest_taken.max(Some(request));
             return None;
         }
+        // The replica may have taken a copy of this forward, so a refusal would be a false promise.
         if !H::is_unseen_forward(request, self.highest_taken) {
             return Some(Failure::Unknown);
         }
+
         if H::remembers_refused_forwards() {
             let (low, high) = self.refused.unwrap_or((request, request));
             self.refused = Some((low.min(request), high.max(request)));
@@ -65,6 +68,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         self.full_disk.is_full || self.longest_stall().is_some()
     }
 
+    /// Whether a peer's latest notice of a full disk still holds.
     pub(super) fn has_full_disk(&self, peer: NodeId) -> bool {
         H::heeds_full_followers()
             && self.full_disk.full_peers.get(&peer).is_some_and(|until| self.now < *until)
@@ -73,21 +77,31 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     /// Whether this member leads and must refuse a command. Edits of member metadata may use the followers' reserve,
     /// so that an operator can replace them.
     pub(super) fn lacks_space_for(&self, command: &Bytes) -> bool {
-        self.node().is_leader()
-            && (self.full_disk.is_full || (self.quorum_is_full() && note(command).is_none()))
+        // A follower forwards the command, and the leader decides.
+        if !self.node().is_leader() {
+            return false;
+        }
+        if self.full_disk.is_full {
+            return true;
+        }
+        self.quorum_is_full() && note(command).is_none()
     }
 
+    /// Whether full disks leave the leader without a quorum that can append.
     pub(super) fn quorum_is_full(&self) -> bool {
         if !self.full_disk.full_peers.keys().any(|peer| self.has_full_disk(*peer)) {
             return false;
         }
+
         let can_append =
             |id: &&NodeId| **id == self.node().id() || (self.is_reachable(**id) && !self.has_full_disk(**id));
+        // A quorum that is missing only because voters are down is no matter of space.
         let is_blocked = |voters: &BTreeSet<NodeId>| {
             voters.iter().any(|id| self.has_full_disk(*id))
                 && 2 * voters.iter().filter(can_append).count() <= voters.len()
         };
         let configuration = self.node().configuration();
+        // A joint configuration needs a majority of each set.
         is_blocked(&configuration.voters) || configuration.outgoing.as_ref().is_some_and(is_blocked)
     }
 
@@ -98,6 +112,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             out.effects.push(Effect::Send(Packet::Forward { from: packet.to(), to: packet.from(), forward }));
         };
         match *packet {
+            // A member that would have to resign at once does not take over. The leader's transfer times out.
             Packet::Raft { envelope: Envelope { message: Message::TimeoutNow, .. }, .. } => {
                 !self.is_unfit_to_lead()
             }
@@ -107,10 +122,12 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
                 }
                 true
             }
+            // A notice comes with every heartbeat, so it ends by itself once the peer has space again.
             Packet::Forward { from, forward: Forward::Answer { request: NOTICE, .. }, .. } => {
                 self.full_disk.full_peers.insert(from, self.now + self.config.timeouts.election);
                 false
             }
+            // Only the leader of the forward's term may refuse it. Any other member may have accepted a copy earlier.
             Packet::Forward { from, forward: Forward::Propose { request, term, ref command }, .. }
                 if self.node().is_leader() && term == self.node().term() =>
             {
@@ -120,8 +137,10 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
                     state.term = term;
                     state.forwards = BTreeMap::new();
                 }
-                let failure = state.forwards.entry(from).or_default().screen::<H>(request.0, lacks_space);
-                failure.map(|failure| refuse(request, failure)).is_none()
+                let forwards = state.forwards.entry(from).or_default();
+                let Some(failure) = forwards.screen::<H>(request.0, lacks_space) else { return true };
+                refuse(request, failure);
+                false
             }
             _ => true,
         }

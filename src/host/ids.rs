@@ -40,6 +40,7 @@ impl RequestIds {
         H::may_issue_id(self.reserved)
     }
 
+    /// The next id. After the highest one, the ids wrap around within their range.
     pub(super) fn issue(&mut self) -> RequestId {
         let id = RequestId(self.next);
         self.next = self.next.checked_add(1).unwrap_or(FLOOR);
@@ -49,6 +50,7 @@ impl RequestIds {
 
     /// The generation to make durable now, if the block runs low.
     pub(super) fn reservation(&mut self) -> Option<u64> {
+        // The other half of the block serves requests while the reservation is made durable.
         if self.is_reserving || self.reserved > (self.block / 2).cast_signed() {
             return None;
         }

@@ -32,15 +32,15 @@ pub(crate) enum Verdict {
 fn verdict(own: u64, is_voter: bool, voters: usize, evidence: &[Evidence]) -> Verdict {
     let count = |wanted: Evidence| evidence.iter().filter(|found| **found == wanted).count();
     let agreeing = count(Evidence::Hash(own));
+    // A voter counts towards its own majority, and a learner does not.
     if agreeing + usize::from(is_voter) > voters / 2 {
-        Verdict::Agrees
-    } else if evidence.iter().any(|other| count(*other) > voters / 2) {
-        Verdict::Corrupt
-    } else if agreeing < evidence.len() {
-        Verdict::Disputed
-    } else {
-        Verdict::Unknown
+        return Verdict::Agrees;
     }
+    // The majority must agree among itself. Peers that merely all differ from this member may be the corrupt ones.
+    if evidence.iter().any(|other| count(*other) > voters / 2) {
+        return Verdict::Corrupt;
+    }
+    if agreeing < evidence.len() { Verdict::Disputed } else { Verdict::Unknown }
 }
 
 /// One comparison of a replica with the other voters of its group.
@@ -91,6 +91,7 @@ impl Check {
     pub(crate) fn verdict(&self, own: u64) -> Option<Verdict> {
         match verdict(own, self.is_voter, self.voters, &self.evidence) {
             Verdict::Unknown | Verdict::Disputed if !self.awaited.is_empty() => None,
+            // The keys are right so far, but the entries that are not applied yet may be the damaged ones.
             Verdict::Agrees if !self.is_current => Some(Verdict::Unknown),
             verdict => Some(verdict),
         }
@@ -120,6 +121,7 @@ impl Schedule {
     pub(crate) const FIRST: Schedule =
         Schedule { checked_at: Duration::ZERO, compacted: None, retry: Some(Duration::ZERO) };
 
+    /// Whether the shortest of the pauses that apply has passed since the last check.
     pub(crate) fn is_due(&self, checks: Checks, now: Duration, compacted: Option<Revision>) -> bool {
         let after_compaction = checks.after_compaction.filter(|_| compacted != self.compacted);
         let mut pauses = [self.retry, checks.periodic, after_compaction].into_iter().flatten();
@@ -129,6 +131,7 @@ impl Schedule {
     /// Records a check that has ended at `now`.
     pub(crate) fn record(&mut self, verdict: Verdict, now: Duration, compacted: Option<Revision>) {
         let pause = (2 * self.retry.unwrap_or_default()).clamp(RETRY_MIN, RETRY_MAX);
+        // A check without a verdict is repeated even if the operator has enabled no periodic checks.
         let retry = matches!(verdict, Verdict::Disputed | Verdict::Unknown).then_some(pause);
         *self = Schedule { checked_at: now, compacted, retry };
     }

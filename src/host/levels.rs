@@ -4,8 +4,8 @@
 //! leader raises the level when all members, learners too, have done both and are reachable. The metadata is what the
 //! entry is fenced by. The handshake covers a member that was rolled back and has not yet replaced its metadata.
 //!
-//! An older release stops at a `Raise` whether or not the fence lets it take effect. So the leader appends the entry only
-//! while its decision holds, and never forwards it to a successor.
+//! An older release stops at a `Raise` whether or not the fence lets it take effect. So the leader appends the entry
+//! only while its decision holds, and never forwards it to a successor.
 
 use alloc::collections::BTreeMap;
 
@@ -39,23 +39,35 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         above.rev().find_map(|number| self.raise_to(Level(number)))
     }
 
+    /// The raise to `level`, if every member is ready for it. A member that cannot read that level would stop.
     fn raise_to(&self, level: Level) -> Option<Command> {
         let node = self.node();
-        let configuration = self.node().configuration();
+        let configuration = node.configuration();
+        // A change of members is not applied yet, so the roster may not describe all that get the entry.
         if *configuration != self.roster.configuration {
             return None;
         }
+
+        // Metadata may predate a rollback, so a peer must also be up and have named the level in its handshake.
         let is_connected = |id: NodeId| {
+            if id == node.id() || !H::raise_needs_handshake() {
+                return true;
+            }
             let has_named = self.levels.of_peers.get(&id).is_some_and(|named| *named >= level);
-            id == node.id() || (has_named && self.is_reachable(id)) || !H::raise_needs_handshake()
+            has_named && self.is_reachable(id)
         };
         let has_advertised =
             |id: NodeId| self.roster.members.get(id).is_some_and(|note| advertised_level(note) >= level);
+        // Learners count too, because they apply the same log.
         let counted =
             || configuration.members().filter(|id| configuration.is_voter(*id) || H::raise_counts_learners());
         let ready = counted().filter(|id| is_connected(*id) && has_advertised(*id)).count();
-        let digest = || members_digest(&self.roster.members);
-        H::may_raise(ready, counted().count()).then(|| Command::Raise { level, digest: digest() })
+        if !H::may_raise(ready, counted().count()) {
+            return None;
+        }
+
+        // The digest fences the entry: it has no effect if any metadata changes before it is applied.
+        Some(Command::Raise { level, digest: members_digest(&self.roster.members) })
     }
 
     /// Whether a `Raise` that this member decided on earlier may be appended now.
@@ -64,11 +76,12 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         !H::rechecks_raise() || (self.may_do_chores() && is_due())
     }
 
-    /// Whether clients' writes should wait for the level to rise, so that a new cluster's history is complete. They wait
-    /// for at most one election timeout under the first leader, and not at all beside an older member.
+    /// Whether clients' writes should wait for the level to rise, so that a new cluster's history is complete. They
+    /// wait for at most one election timeout under the first leader, and not at all beside an older member.
     pub(super) fn awaits_first_raise(&mut self) -> bool {
         let levels = &mut self.levels;
         let wanted = self.config.max_level.min(Level::HISTORY);
+        // Once the wait has ended for any of these reasons, it never begins again.
         levels.is_new = levels.is_new
             && levels.current < wanted
             && levels.of_peers.values().all(|named| *named >= wanted)
@@ -76,15 +89,18 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         levels.is_new
     }
 
-    /// Whether this member's metadata has lost its level or region. An older release drops them from all initial members
-    /// at each start.
+    /// Whether this member's metadata has lost its level or region. An older release drops them from all initial
+    /// members at each start.
     pub(super) fn must_advertise(&self) -> bool {
-        let own = || self.roster.members.get(self.node().id());
         let level = self.config.max_level;
         let region = &self.config.region;
-        let may_be_lost =
-            self.levels.current < level || (self.levels.current == Level::FIRST && region.is_some());
-        may_be_lost
-            && own().is_some_and(|note| advertised_level(note) != level || advertised_region(note) != *region)
+        // The level matters until the cluster has reached it. The region is at risk only while release 0.1.0 can run.
+        let level_matters = self.levels.current < level;
+        let region_is_at_risk = self.levels.current == Level::FIRST && region.is_some();
+        if !level_matters && !region_is_at_risk {
+            return false;
+        }
+        let own = self.roster.members.get(self.node().id());
+        own.is_some_and(|note| advertised_level(note) != level || advertised_region(note) != *region)
     }
 }

@@ -50,7 +50,9 @@ impl Metadata {
         bytes.put_bytes(told.as_bytes());
         for urls in [peer_urls, client_urls] {
             bytes.put_count(urls.len());
-            urls.iter().for_each(|url| bytes.put_bytes(url.as_bytes()));
+            for url in urls {
+                bytes.put_bytes(url.as_bytes());
+            }
         }
         bytes.into()
     }
@@ -58,8 +60,13 @@ impl Metadata {
     /// Encodes the metadata with the level that the member advertises, whether it is a spare, and its region.
     pub(super) fn to_bytes_with(&self, level: Level, is_spare: bool, region: Option<&Region>) -> Bytes {
         let mut bytes = self.to_bytes().to_vec();
-        bytes[1] |= if is_spare { SPARE } else { 0 };
-        bytes.extend((level > Level::FIRST || region.is_some()).then_some(level.number()));
+        if is_spare {
+            bytes[1] |= SPARE;
+        }
+        // Level 1 is left out, so that the bytes equal those of release 0.1.0. A region needs the level before it.
+        if level > Level::FIRST || region.is_some() {
+            bytes.push(level.number());
+        }
         if let Some(region) = region {
             region.encode(&mut bytes);
         }
@@ -73,7 +80,10 @@ impl Metadata {
         let uses_tls = |url: &str| url.starts_with("https://");
         let is_same =
             Address::of(&self.told) == Address::of(&told) && uses_tls(&self.told) == uses_tls(&told);
-        let has_moved = !told.is_empty() && (is_first || (!self.told.is_empty() && !is_same));
+        // An operator may have set the peer URLs. They hold until the member advertises another URL than at its
+        // previous start.
+        let has_changed = !self.told.is_empty() && !is_same;
+        let has_moved = !told.is_empty() && (is_first || has_changed);
         let peer_urls = if has_moved { vec![told.clone()] } else { self.peer_urls };
         Metadata { name, client_urls, told, peer_urls, ..self }
     }
@@ -195,6 +205,7 @@ impl Roster {
     /// An id that no member has had.
     #[must_use]
     pub fn next_id(&self) -> NodeId {
+        // Metadata is never deleted, so it covers the removed members too.
         let noted = self.members.iter().map(|(member, _)| member);
         NodeId(noted.chain(self.configuration.members()).max().map_or(1, |last| last.0 + 1))
     }

@@ -35,8 +35,8 @@
 //! | whether a member's keys are corrupt | `integrity` |
 //! | with which members a cluster starts, given only their addresses | [`seeds`] |
 //!
-//! [`admission`] and [`seeds`] are values of their own, because they decide before the replica starts. [`Rules`] holds the decisions
-//! that a checker replaces to inject a bug.
+//! [`admission`] and [`seeds`] are values of their own, because they decide before the replica starts. [`Rules`] holds
+//! the decisions that a checker replaces to inject a bug.
 //!
 //! # Guarantees
 //!
@@ -55,6 +55,7 @@ mod changes;
 mod checkpoints;
 mod chores;
 mod compaction;
+mod config;
 mod effects;
 mod forwards;
 mod full_disk;
@@ -92,6 +93,7 @@ use self::announcements::{Announcements, may_commit};
 use self::catch_up::CatchUp;
 use self::chores::Chores;
 use self::compaction::Compaction;
+pub use self::config::{Config, Timeouts};
 pub use self::effects::{
     ApplyWork, CopyWork, Effect, Fetched, Input, MembershipError, Outcome, Output, Repair, Reply, Request,
     SnapshotFault, SnapshotWork, Thread, Ticket,
@@ -102,7 +104,7 @@ pub use self::ids::IDS_PER_GENERATION;
 use self::ids::RequestIds;
 use self::leases::LeaseTimers;
 use self::levels::Levels;
-use self::metadata::{Metadata, Roster};
+use self::metadata::Roster;
 use self::placement::Placement;
 pub use self::placement::critical_regions;
 use self::procedures::Procedures;
@@ -121,7 +123,7 @@ pub(crate) use self::thresholds::Thresholds;
 use self::transfers::Transfers;
 use self::watchdog::Watchdog;
 use crate::checkpoint::is_checkpoint;
-use crate::machine::{Level, Region, Report};
+use crate::machine::{Level, Report};
 use crate::raft::{Bytes, EntryId, Index, Message, Node, NodeId, Raft, Term, Timer};
 use crate::random::Random;
 use crate::replica::{self, Forward, Replica};
@@ -133,108 +135,6 @@ pub type Packet = replica::Packet<Bytes, Response>;
 pub type ReplicaInput = replica::Input<Bytes, Response>;
 /// The effects of one step of that replica.
 pub type ReplicaEffects = replica::Effects<Bytes, Response>;
-
-/// A member's timeouts. All members of a cluster should use the same values.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Timeouts {
-    /// The time between two heartbeats of a leader.
-    pub heartbeat: Duration,
-    /// The shortest election timeout. The longest is twice this.
-    pub election: Duration,
-    /// The request timeout: how long a request waits for a leader and for its outcome.
-    pub patience: Duration,
-}
-
-impl Timeouts {
-    /// Timeouts with etcd's request timeout: five seconds plus two election timeouts.
-    #[must_use]
-    pub fn new(heartbeat: Duration, election: Duration) -> Timeouts {
-        Timeouts { heartbeat, election, patience: Duration::from_secs(5) + 2 * election }
-    }
-
-    /// By how much a read lease of this duration can delay a failover.
-    #[must_use]
-    pub fn failover_delay(self, read_lease: Duration) -> Duration {
-        Shipped::read_lease_wait(read_lease).saturating_sub(self.election)
-    }
-}
-
-impl Default for Timeouts {
-    /// etcd's defaults.
-    fn default() -> Timeouts {
-        Timeouts::new(Duration::from_millis(100), Duration::from_millis(1000))
-    }
-}
-
-/// What stays fixed while a host runs.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
-pub struct Config {
-    /// The timeouts.
-    pub timeouts: Timeouts,
-    /// The generation of this [incarnation](admission::Incarnation). It must be durable already.
-    pub generation: u64,
-    /// A random number, drawn anew at each start.
-    pub seed: u64,
-    /// The name and URLs that this member publishes.
-    pub metadata: Metadata,
-    /// The initial members, if this member bootstrapped the cluster with them.
-    pub initial_members: BTreeMap<NodeId, Metadata>,
-    /// How many request ids one generation covers. Checkers lower it.
-    pub ids_per_generation: u64,
-    /// How many writes a follower has in flight to its leader, at least 1. Checkers lower it.
-    pub forwards_max: usize,
-    /// The highest feature level that this member agrees to. [`Config::new`] sets level 1.
-    pub max_level: Level,
-    /// How much history this member keeps when it leads.
-    pub retention: Retention,
-    /// Whether the engine is on disk. From feature level 2 on, its snapshots are then checkpoints.
-    pub is_on_disk: bool,
-    /// The limit on this member's [archive](Host::archive_budget_bytes). With 0, which [`Config::new`] sets, it fetches
-    /// no purged entries either.
-    pub archive_bytes: u64,
-    /// Whether this member offers to take the place of a dead voter, for as long as it is a learner.
-    pub is_spare: bool,
-    /// Whether the cluster is sharded. A dead member is then removed only after [`Input::Released`] has named it.
-    pub is_sharded: bool,
-    /// The region that this member publishes.
-    pub region: Option<Region>,
-    /// What the previous run on this log has saved. With it, the host's time must start at zero.
-    pub(crate) timers: SavedTimers,
-    /// How long a leader may wait for an append that tells a follower of a commit. [`Config::new`] sets zero.
-    pub(crate) commit_delay: Duration,
-    pub(crate) thresholds: Thresholds,
-}
-
-impl Config {
-    /// The configuration of a member that joined a running cluster.
-    #[must_use]
-    pub fn new(timeouts: Timeouts, generation: u64, seed: u64, metadata: Metadata) -> Config {
-        let initial_members = BTreeMap::new();
-        let ids_per_generation = IDS_PER_GENERATION;
-        let max_level = Level::FIRST;
-        let retention = Retention::default();
-        Config {
-            timeouts,
-            generation,
-            seed,
-            metadata,
-            initial_members,
-            ids_per_generation,
-            forwards_max: FORWARDS_MAX,
-            max_level,
-            retention,
-            is_on_disk: false,
-            archive_bytes: 0,
-            is_spare: false,
-            is_sharded: false,
-            region: None,
-            timers: SavedTimers::default(),
-            commit_delay: Duration::ZERO,
-            thresholds: Thresholds::default(),
-        }
-    }
-}
 
 /// A term and its leader, as far as this member knows them.
 type Leadership = (Term, Option<NodeId>);
@@ -290,15 +190,15 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         roster: Roster,
         out: &mut Output,
     ) -> Self {
+        let snapshot = replica.node().log().snapshot();
+        let is_new = config.max_level > Level::FIRST && replica.node().applied_index() == Index::ZERO;
         let mut host = Host {
-            snapshots: SnapshotFiles::new(replica.node().log().snapshot().last),
-            compaction: Compaction::new(replica.node().log().snapshot().size_bytes),
+            snapshots: SnapshotFiles::new(snapshot.last),
+            compaction: Compaction::new(snapshot.size_bytes),
             transfers: Transfers::default(),
             copying: None,
             catch_up: CatchUp::default(),
-            levels: Levels::new(
-                config.max_level > Level::FIRST && replica.node().applied_index() == Index::ZERO,
-            ),
+            levels: Levels::new(is_new),
             lease_timers: LeaseTimers::resume(config.timers.ticks, config.timers.since_tick),
             history: History::resume(&config),
             chores: Chores::default(),
@@ -322,18 +222,21 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             watchdog: Watchdog::default(),
             rules: PhantomData,
         };
+
+        // The log does not say when its entries arrived, so a read lease among them counts as received now. The first
+        // report of the store covers the applied entries.
         let node = host.replica.node();
         let unapplied = node.log().entries().filter(|entry| entry.id.index > node.applied_index());
         host.read_lease.receive::<H>(now, unapplied);
         host.pass_on(effects, false, out);
+
         // A sole voter has no leader to wait for.
         let configuration = host.node().configuration();
-        if !host.node().is_leader()
-            && !configuration.is_joint()
-            && configuration.voters.iter().eq([&host.node().id()])
-        {
+        let is_sole_voter = !configuration.is_joint() && configuration.voters.iter().eq([&host.node().id()]);
+        if is_sole_voter && !host.node().is_leader() {
             host.timers[Timer::Election as usize] = Some(now);
         }
+
         host.announce();
         host.settle(out);
         host
@@ -353,13 +256,11 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             self.read_deadline(),
             self.procedures.deadline(),
             self.announcement_deadline(),
+            self.compaction.deadline(self.now),
+            self.history.deadline(),
+            self.read_lease_deadline(),
         ];
-        self.timers
-            .into_iter()
-            .chain(own)
-            .chain([self.compaction.deadline(self.now), self.history.deadline(), self.read_lease_deadline()])
-            .flatten()
-            .min()
+        self.timers.into_iter().chain(own).flatten().min()
     }
 
     /// Whether no request or procedure is under way.
@@ -381,13 +282,16 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
 
     /// As [`step`](Host::step), but appends to a buffer that the caller reuses.
     pub fn step_into(&mut self, now: Duration, input: Input, out: &mut Output) {
+        // Time passes first. The input must not be handled under a read lease that ended while this member was paused.
         let elapsed = now.saturating_sub(self.now);
         self.now += elapsed;
         self.read_lease.expire::<H>(self.now, self.now - elapsed);
         self.run_lease_timers(elapsed);
         self.note_pause(elapsed);
+
         match input {
             Input::Packet(packet) => {
+                // Even a packet that is dropped shows that its sender is up.
                 self.heard.insert(packet.from(), self.now);
                 self.steward.hear::<H>(packet.from());
                 if !self.is_early_chunk(&packet) && self.screen_packet(&packet, out) {
@@ -395,7 +299,9 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
                 }
             }
             Input::Requests(requests) => {
-                requests.into_iter().for_each(|(ticket, request)| self.accept(ticket, request, out));
+                for (ticket, request) in requests {
+                    self.accept(ticket, request, out);
+                }
             }
             Input::Cancel(tickets) => {
                 self.procedures.cancel(&tickets);
@@ -422,6 +328,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             Input::GenerationReserved => self.ids.reserved(),
             Input::ChangeAnswered(request, outcome) => self.take_outcome(request, outcome, out),
         }
+
         self.settle(out);
     }
 
@@ -433,14 +340,19 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         (self.node().term(), self.node().leader())
     }
 
+    /// Passes the applied state on to the decisions that depend on it.
     fn take_machine_report(&mut self, report: &Report) {
-        if core::mem::replace(&mut self.levels.current, report.meta.level) != report.meta.level {
+        // A new cluster parks its clients' writes until the level rises.
+        if self.levels.current != report.meta.level {
+            self.levels.current = report.meta.level;
             self.requests.unpark();
         }
-        self.steward.settings.clone_from(&report.settings);
+        // The store was opened or replaced, and may cover a read lease whose entry this host has never seen.
         if report.lists_all_leases {
             self.read_lease.receive_store::<H>(self.now, report.settings.longest_read_lease);
         }
+
+        self.steward.settings.clone_from(&report.settings);
         self.lease_timers.follow(report);
         self.history.follow(report);
     }
@@ -472,22 +384,37 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             self.advance_catch_up(out);
             self.advance_sweep(out);
             self.advance_chores();
-            let has_stepped = self.dispatch(out) | self.begin_read(out);
-            if !has_stepped {
+
+            // The steps above only queue their requests. Reads come last, so that the batch has all that are queued.
+            let has_dispatched = self.dispatch(out);
+            let has_begun_read = self.begin_read(out);
+            if !has_dispatched && !has_begun_read {
                 break;
             }
         }
-        out.effects.extend(self.ids.reservation().map(Effect::ReserveGeneration));
+        debug_assert!(
+            !self.requests.has_queued() || !self.ids.is_available::<H>(),
+            "a request stays queued only for lack of ids"
+        );
+
+        if let Some(generation) = self.ids.reservation() {
+            out.effects.push(Effect::ReserveGeneration(generation));
+        }
     }
 
+    /// Passes an input to the replica. Every input takes this way, so that the host sees all effects.
     fn step_replica(&mut self, input: ReplicaInput, out: &mut Output) {
+        // A new leader must not commit while its predecessor may still read under a lease. The input is passed on
+        // later.
         if self.holds_back(&input) {
             return;
         }
+
         self.snapshots.observe(&input);
         let may_commit = may_commit(&input);
         let effects = out.record(input, |input| self.replica.step(input));
         self.pass_on(effects, may_commit, out);
+
         if let Some(last) = self.snapshots.take_removal::<H>(self.node().applied_index()) {
             out.effects.push(Effect::Snapshot(SnapshotWork::RemoveBefore(last)));
         }
@@ -495,6 +422,8 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
 
     /// Translates the effects of one replica step, keeping their order.
     fn pass_on(&mut self, effects: ReplicaEffects, may_commit: bool, out: &mut Output) {
+        // Only a leader holds a read lease. Any other member may be elected next, and must then wait for the leases
+        // that it has logged.
         if !self.node().is_leader() {
             self.read_lease.forget_own();
             self.read_lease.receive::<H>(self.now, effects.write.iter().flat_map(|write| &write.entries));
@@ -503,6 +432,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             self.snapshots.written::<H>(write.snapshot.as_ref().map(|snapshot| snapshot.last));
             out.effects.push(Effect::Write(write));
         }
+
         for envelope in effects.messages {
             match envelope.message {
                 Message::InstallSnapshot { .. } => self.send_chunk(envelope, out),
@@ -515,10 +445,20 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             }
             self.send_or_hold(Packet::Forward { from: self.node().id(), to, forward }, false, out);
         }
-        let stage = effects.stage.map(|(stage, chunk)| SnapshotWork::Stage(stage, chunk));
-        let install = effects.install.filter(|snapshot| !is_checkpoint(snapshot)).map(SnapshotWork::Install);
-        out.effects.extend(stage.into_iter().chain(install).map(Effect::Snapshot));
-        out.effects.extend(effects.load.map(|snapshot| Effect::Apply(ApplyWork::Load(snapshot))));
+
+        if let Some((stage, chunk)) = effects.stage {
+            out.effects.push(Effect::Snapshot(SnapshotWork::Stage(stage, chunk)));
+        }
+        // A checkpoint has no file to install. `follow_checkpoints` has the leader's store copied instead.
+        if let Some(snapshot) = effects.install
+            && !is_checkpoint(&snapshot)
+        {
+            out.effects.push(Effect::Snapshot(SnapshotWork::Install(snapshot)));
+        }
+        if let Some(snapshot) = effects.load {
+            out.effects.push(Effect::Apply(ApplyWork::Load(snapshot)));
+        }
+
         let log = self.node().log();
         // The snapshot is taken once everything that was handed out is applied.
         let snapshot =
@@ -530,15 +470,20 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             let wants_responses = effects.wants_responses;
             out.effects.push(Effect::Apply(ApplyWork::Entries { entries, wants_responses, snapshot }));
         }
+
         for replica::Answer { request, outcome } in effects.answers {
             self.take_outcome(request, outcome.map(Reply::from), out);
         }
-        effects.cancelled.iter().for_each(|timer| self.timers[timer as usize] = None);
+
+        for timer in effects.cancelled.iter() {
+            self.timers[timer as usize] = None;
+        }
         for timer in effects.set.iter() {
             self.timers[timer as usize] = Some(self.now + self.duration(timer));
         }
     }
 
+    /// For how long a Raft timer runs. The election timeout is random, so that split votes are rare (§5.2).
     fn duration(&self, timer: Timer) -> Duration {
         let Timeouts { heartbeat, election, .. } = self.config.timeouts;
         match timer {

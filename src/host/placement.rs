@@ -1,8 +1,9 @@
 //! Decides by the members' regions where the leader should be, and which spare may replace a voter.
 //!
-//! A leader outside the [preferred region](crate::machine::Settings::leader_region) checks that region's voters once per
-//! election timeout. A voter passes if it has answered since the previous check, and has what was committed then. After
-//! [`STABLE_CHECKS`] passes in a row it gets the leadership. A transfer delays writes, so a cool-down follows each attempt.
+//! A leader outside the [preferred region](crate::machine::Settings::leader_region) checks that region's voters once
+//! per election timeout. A voter passes if it has answered since the previous check, and has what was committed then.
+//! After [`STABLE_CHECKS`] passes in a row it gets the leadership. A transfer delays writes, so a cool-down follows
+//! each attempt.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use core::time::Duration;
@@ -23,6 +24,7 @@ pub fn critical_regions<T: Ord>(voters: impl IntoIterator<Item = Option<T>>) -> 
         *counts.entry(region).or_insert(0) += 1;
     }
     let total: usize = counts.values().sum();
+    // A quorum is more than half of the voters, so losing exactly half is already too much.
     counts.into_iter().filter(|(_, count)| 2 * count >= total).filter_map(|(region, _)| region).collect()
 }
 
@@ -67,29 +69,40 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             self.placement.check = None;
             return;
         };
+
         let passes = match &self.placement.check {
             Some(previous) if now < previous.at + election => return,
             Some(previous) => self.check_voters(region, previous),
+            // The first check only sets the time and the commit index that the second compares with.
             None => BTreeMap::new(),
         };
         let target = self.replica.heir(|id| passes.get(&id) == Some(&STABLE_CHECKS));
         let placement = &mut self.placement;
         placement.check = Some(Check { at: now, committed: node.commit_index(), passes });
+
+        let Some(target) = target else { return };
+        // A transfer delays writes. It must not come often, nor disturb a change of voters or another transfer.
         let is_busy = node.configuration().is_joint() || node.transferee().is_some();
-        if let Some(target) = target.filter(|_| placement.cools_until <= now && !is_busy) {
-            let (term, attempts) = placement.attempts;
-            let failures = if term == node.term() { attempts } else { 0 };
-            placement.attempts = (node.term(), failures.saturating_add(1));
-            placement.cools_until = now + H::leader_move_cool_down(election, failures);
-            out.effects.push(Effect::MovingLeader(target));
-            self.submit(Caller::Nobody, Operation::Transfer(target));
+        if now < placement.cools_until || is_busy {
+            return;
         }
+
+        // A transfer that succeeds ends the term, so all earlier attempts in this term have failed.
+        let (term, attempts) = placement.attempts;
+        let failures = if term == node.term() { attempts } else { 0 };
+        placement.attempts = (node.term(), failures.saturating_add(1));
+        placement.cools_until = now + H::leader_move_cool_down(election, failures);
+        out.effects.push(Effect::MovingLeader(target));
+        self.submit(Caller::Nobody, Operation::Transfer(target));
     }
 
+    /// The peers in `region` that pass this check, each with its passes in a row. One that fails is left out, and
+    /// starts over.
     fn check_voters(&self, region: &Region, previous: &Check) -> BTreeMap<NodeId, u32> {
         let passing = self.node().progress().into_iter().flatten().filter(|&(&id, progress)| {
             self.roster.region(id).as_deref() == Some(region.as_str())
                 && self.heard.get(&id).is_some_and(|at| *at >= previous.at)
+// Writes would wait while a target that lags catches up, and one with a full disk would decline.
                 && H::may_get_leadership(progress.match_index, previous.committed)
                 && !self.has_full_disk(id)
         });

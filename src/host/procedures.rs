@@ -123,6 +123,7 @@ enum Next {
 }
 
 impl Procedure {
+    /// Its ticket, if a client began it and it has only read so far. Stopping it later would leave a change half done.
     fn cancellable(&self) -> Option<Ticket> {
         match self.purpose {
             Purpose::Client(ticket) if !self.has_written => Some(ticket),
@@ -147,6 +148,7 @@ impl Procedures {
     /// Hands a procedure the outcome of its request, unless it was cancelled.
     pub(super) fn resume(&mut self, number: u64, outcome: Outcome) {
         if let Some(procedure) = self.running.get_mut(&number) {
+            assert!(procedure.is_waiting, "a procedure gets one outcome for each of its requests");
             procedure.is_waiting = false;
             procedure.received = Some(outcome);
         }
@@ -162,18 +164,24 @@ impl Procedures {
             .retain(|_, procedure| procedure.cancellable().is_none_or(|ticket| !tickets.contains(&ticket)));
     }
 
-    fn begin(&mut self, purpose: Purpose, steps: Vec<Step>) {
-        let steps = steps.into();
+    fn has(&self, purpose: Purpose) -> bool {
+        self.running.values().any(|procedure| procedure.purpose == purpose)
+    }
+
+    /// Adds a procedure, and returns its number.
+    fn begin(&mut self, purpose: Purpose, steps: Vec<Step>) -> u64 {
         let procedure = Procedure {
             purpose,
-            steps,
+            steps: steps.into(),
             is_waiting: false,
             has_written: false,
             received: None,
             outcome: Ok(Reply::Done),
         };
-        self.running.insert(self.next_number, procedure);
+        let number = self.next_number;
+        self.running.insert(number, procedure);
         self.next_number += 1;
+        number
     }
 }
 
@@ -182,6 +190,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     pub(super) fn accept(&mut self, ticket: Ticket, request: Request, out: &mut Output) {
         let client = Caller::Client(ticket);
         let mut reply = |reply| out.effects.push(Effect::Reply(ticket, Ok(reply)));
+        // A membership change begins with a read, so that its checks see every change that was committed before it.
         let steps = match request {
             Request::Propose(command) => return self.submit(client, Operation::Propose(command)),
             Request::Read => return self.submit(client, Operation::Read),
@@ -199,6 +208,8 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
                 vec![Step::Read, Step::RequireMember(id), Step::RequireLearner(id), change]
             }
             Request::RemoveMember(id) => {
+                // The mark comes first. Once the member has left, its peers need the mark to tell it that it was
+                // removed.
                 let change = Step::Change(MemberChange::Remove(id));
                 vec![Step::Read, Step::RequireMember(id), Step::Edit(id, Edit::MarkRemoved), change]
             }
@@ -215,12 +226,14 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         self.procedures.begin(Purpose::Client(ticket), steps);
     }
 
+    /// Begins the procedure with which this member publishes its metadata after a start.
     pub(super) fn announce(&mut self) {
         self.procedures.begin(Purpose::Announce, self.announcement());
     }
 
     fn announcement(&self) -> Vec<Step> {
         let mut steps = vec![Step::Edit(self.node().id(), Edit::Announce)];
+        // The log does not name the initial members. A member that joins must find even one that has never started.
         steps.extend(self.config.initial_members.keys().map(|id| Step::Edit(*id, Edit::Introduce)));
         steps.push(Step::PromoteSelf);
         steps
@@ -236,6 +249,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         let peers = node.progress().into_iter().flatten();
         let mut voters: Vec<_> =
             peers.filter(|(id, _)| **id != node.id() && node.configuration().voters.contains(id)).collect();
+        // A voter with a full disk would decline, and writes wait while one that lags catches up.
         voters.sort_by_key(|(id, progress)| {
             (
                 self.has_full_disk(**id),
@@ -245,48 +259,50 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         voters.into_iter().map(|(id, _)| Step::Transfer(*id)).collect()
     }
 
-    /// Runs every procedure as far as it gets without waiting.
+    /// Runs every procedure as far as it gets without waiting, and begins those that this member needs by itself.
     pub(super) fn advance_procedures(&mut self, out: &mut Output) {
         let runnable = self.procedures.running.iter().filter(|(_, procedure)| !procedure.is_waiting);
         for number in runnable.map(|(number, _)| *number).collect::<Vec<_>>() {
             self.advance_procedure(number, out);
         }
-        let is_announcing = |procedure: &Procedure| procedure.purpose == Purpose::Announce;
-        if !self.procedures.running.values().any(is_announcing) && self.must_advertise() {
+
+        // The reason for each of these lasts while its procedure runs, so only one of a kind runs at a time.
+        if !self.procedures.has(Purpose::Announce) && self.must_advertise() {
             // The pause lets an older member see that its own edit has won.
             let pause = Step::Wait(Condition::Never, self.now + self.config.timeouts.election);
-            self.procedures
-                .begin(Purpose::Announce, vec![pause, Step::Edit(self.node().id(), Edit::Announce)]);
+            let edit = Step::Edit(self.node().id(), Edit::Announce);
+            self.procedures.begin(Purpose::Announce, vec![pause, edit]);
         }
-        let is_resigning = |procedure: &Procedure| procedure.purpose == Purpose::Resign;
-        if self.must_resign() && !self.procedures.running.values().any(is_resigning) {
-            let number = self.procedures.next_number;
-            self.procedures.begin(Purpose::Resign, self.transfers());
+        if self.must_resign() && !self.procedures.has(Purpose::Resign) {
+            let number = self.procedures.begin(Purpose::Resign, self.transfers());
             self.advance_procedure(number, out);
         }
-        let is_repairing = |procedure: &Procedure| procedure.purpose == Purpose::Repair;
-        if let Some(repair) =
-            self.due_repair().filter(|_| !self.procedures.running.values().any(is_repairing))
+        if let Some(repair) = self.due_repair()
+            && !self.procedures.has(Purpose::Repair)
         {
-            let number = self.procedures.next_number;
             let steps = vec![Step::Edit(repair.dead, Edit::MarkRemoved), Step::Repair(repair)];
-            self.procedures.begin(Purpose::Repair, steps);
+            let number = self.procedures.begin(Purpose::Repair, steps);
             self.advance_procedure(number, out);
         }
     }
 
+    /// Runs the steps of a procedure until one must wait. After the last step, it answers the client.
     fn advance_procedure(&mut self, number: u64, out: &mut Output) {
         let mut procedure = self.procedures.running.remove(&number).expect("it is running");
+        assert!(!procedure.is_waiting, "a procedure does not run while its request is open");
+
         if let Some(outcome) = procedure.received.take() {
             match (procedure.steps.front(), &outcome) {
                 (Some(Step::Repair(repair)), Ok(Reply::Changed(_))) => {
                     out.effects.push(Effect::Repaired(*repair))
                 }
+                // The spare may have stopped taking entries, so it must show anew that it keeps up.
                 (Some(Step::Repair(_)), _) => self.steward.require_of_spares(self.node().commit_index()),
                 _ => {}
             }
             self.take_step_outcome(&mut procedure, outcome);
         }
+
         while !procedure.steps.is_empty() {
             match self.run_step(&mut procedure) {
                 Next::Continue => continue,
@@ -304,11 +320,13 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             self.procedures.running.insert(number, procedure);
             return;
         }
+
         if let Purpose::Client(ticket) = procedure.purpose {
             out.effects.push(Effect::Reply(ticket, procedure.outcome));
         }
     }
 
+    /// Runs the current step. One that makes a request stays in place until its outcome arrives.
     fn run_step(&self, procedure: &mut Procedure) -> Next {
         let steps = &mut procedure.steps;
         let roster = &self.roster;
@@ -335,25 +353,21 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
                 return Next::Continue;
             }
             Step::Register(metadata, tried) => {
-                return swap_metadata(*tried.insert(roster.next_id()), None, metadata.clone());
+                let id = roster.next_id();
+                *tried = Some(id);
+                return swap_metadata(id, None, metadata.clone());
             }
             Step::Edit(id, edit) => {
                 let known = roster.members.get(*id);
-                let (level, is_spare, region) = match (&*edit, known) {
-                    (Edit::Announce, _) => {
-                        (self.config.max_level, self.config.is_spare, self.config.region.clone())
-                    }
-                    (_, Some(known)) => {
-                        (advertised_level(known), offers_to_vote(known), advertised_region(known))
-                    }
-                    (_, None) => (Level::FIRST, false, None),
-                };
-                let edited = self.edited(*id, edit).to_bytes_with(level, is_spare, region.as_ref());
+                let edited = self.edited_bytes(*id, edit);
+                // The step is over once the roster shows the result, whichever request has put it there.
                 if known != Some(&edited) {
                     return swap_metadata(*id, known.cloned(), edited);
                 }
             }
             Step::PromoteSelf => {
+                // The leader rejects the promotion until this learner has caught up, and the announcement then starts
+                // over.
                 let own = self.node().id();
                 if !roster.configuration.is_voter(own) && roster.note(own).is_some_and(|own| own.is_to_vote) {
                     steps[0] = Step::Change(MemberChange::Promote(own));
@@ -361,6 +375,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
                 }
             }
             Step::Wait(condition, until) if self.now < *until && !self.holds(condition) => return Next::Wait,
+            // The check has passed, or the wait is over.
             Step::RequireMember(_) | Step::RequireLearner(_) | Step::RequireFreeUrls(..) | Step::Wait(..) => {
             }
         }
@@ -368,21 +383,21 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         Next::Continue
     }
 
+    /// Decides from the outcome of the current step's request which steps remain.
     fn take_step_outcome(&self, procedure: &mut Procedure, outcome: Outcome) {
         let step = procedure.steps.pop_front().expect("a step made the request");
         match (step, outcome) {
+            // The remaining steps are transfers to other voters, in case this one failed.
             (Step::Transfer(_), Ok(_)) => procedure.steps.clear(),
+            (Step::Transfer(_), Err(_)) if procedure.purpose != Purpose::Resign => {}
+            // This member has recovered, or no longer leads.
+            (Step::Transfer(_), Err(_)) if !self.must_resign() => procedure.steps.clear(),
             (Step::Transfer(_), Err(_)) => {
-                if procedure.purpose == Purpose::Resign {
-                    if !self.must_resign() {
-                        procedure.steps.clear();
-                    } else if procedure.steps.is_empty() {
-                        let pause = self
-                            .longest_stall()
-                            .unwrap_or_default()
-                            .clamp(RESIGN_PAUSE_MIN, RESIGN_PAUSE_MAX);
-                        procedure.steps.push_back(Step::Wait(Condition::Never, self.now + pause));
-                    }
+                // No voter took over. Each transfer delays writes, so the next round must not follow at once.
+                if procedure.steps.is_empty() {
+                    let stall = self.longest_stall().unwrap_or_default();
+                    let pause = stall.clamp(RESIGN_PAUSE_MIN, RESIGN_PAUSE_MAX);
+                    procedure.steps.push_back(Step::Wait(Condition::Never, self.now + pause));
                 }
             }
             // The step runs again to see whether its compare-and-swap won. A member that has just joined gets this
@@ -392,13 +407,14 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
                 procedure.steps.push_front(step);
                 procedure.steps.push_front(Step::Wait(Condition::Applied(entry.index), until));
             }
-            // A member that removed itself never applies the new configuration.
+            // The reply waits until the member list shows the change. A member that removed itself never applies it.
             (_, Ok(Reply::Changed(next))) if next.contains(self.node().id()) => {
                 procedure.steps.push_front(Step::Wait(Condition::Configuration(next), self.now + APPLY_WAIT));
             }
             (step, failed @ (Ok(Reply::Rejected(_)) | Err(_))) => {
                 let had_no_effect = failed != Err(Failure::Unknown);
                 self.abort(procedure, failed);
+                // The member stays, so its mark is taken back. After an unknown outcome, the removal may still commit.
                 if let Step::Change(MemberChange::Remove(id)) | Step::Repair(Repair { dead: id, .. }) = step
                     && had_no_effect
                 {
@@ -412,16 +428,24 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     /// Drops the remaining steps. The first failure is the one that the client gets.
     fn abort(&self, procedure: &mut Procedure, failed: Outcome) {
         procedure.steps.clear();
-        if procedure.purpose == Purpose::Announce {
-            if failed != Ok(Reply::Rejected(MembershipError::NotLearner)) {
+        match procedure.purpose {
+            // This member is a voter already, so the last step has nothing left to do.
+            Purpose::Announce if failed == Ok(Reply::Rejected(MembershipError::NotLearner)) => {}
+            // No client would repeat an announcement, so it starts over by itself.
+            Purpose::Announce => {
                 procedure.steps.push_back(Step::Wait(Condition::Never, self.now + ANNOUNCE_PAUSE));
                 procedure.steps.extend(self.announcement());
             }
-        } else if procedure.purpose == Purpose::Repair {
             // The next attempt would follow at once, and most likely fail for the same reason.
-            procedure.steps.push_back(Step::Wait(Condition::Never, self.now + self.config.timeouts.election));
-        } else if matches!(procedure.outcome, Ok(Reply::Done | Reply::Added(_))) {
-            procedure.outcome = failed;
+            Purpose::Repair => {
+                let until = self.now + self.config.timeouts.election;
+                procedure.steps.push_back(Step::Wait(Condition::Never, until));
+            }
+            Purpose::Client(_) | Purpose::Resign => {
+                if matches!(procedure.outcome, Ok(Reply::Done | Reply::Added(_))) {
+                    procedure.outcome = failed;
+                }
+            }
         }
     }
 
@@ -433,6 +457,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         }
     }
 
+    /// Whether a member of `among` other than `own` has one of these peer URLs, in any spelling.
     pub(super) fn is_url_taken(&self, among: &Configuration, own: Option<NodeId>, urls: &[String]) -> bool {
         let roster = Roster { configuration: among.clone(), members: self.roster.members.clone() };
         let members = roster.list(&self.config.initial_members);
@@ -441,11 +466,28 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         taken.any(|taken| urls.iter().any(|url| Address::of(url) == Address::of(taken)))
     }
 
+    /// The encoded metadata of a member after an edit.
+    fn edited_bytes(&self, id: NodeId, edit: &Edit) -> Bytes {
+        let edited = self.edited(id, edit);
+        // Only the member itself knows its level, its region and whether it is a spare. Every other edit keeps them.
+        match (edit, self.roster.members.get(id)) {
+            (Edit::Announce, _) => {
+                edited.to_bytes_with(self.config.max_level, self.config.is_spare, self.config.region.as_ref())
+            }
+            (_, Some(known)) => {
+                let region = advertised_region(known);
+                edited.to_bytes_with(advertised_level(known), offers_to_vote(known), region.as_ref())
+            }
+            (_, None) => edited.to_bytes_with(Level::FIRST, false, None),
+        }
+    }
+
     fn edited(&self, id: NodeId, edit: &Edit) -> Metadata {
         let initial = || self.config.initial_members.get(&id).cloned();
         let known = self.roster.note(id).or_else(initial).unwrap_or_default();
         match edit {
             Edit::Announce => known.announced(&self.config.metadata),
+            // The member has not announced itself. It may have been removed already, and must keep that mark.
             Edit::Introduce if known.told.is_empty() => {
                 let is_removed = known.is_removed;
                 Metadata { is_removed, ..initial().unwrap_or(known) }
@@ -458,6 +500,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     }
 }
 
+/// Proposes to set a member's metadata to `note`, if it still is `known`.
 fn swap_metadata(member: NodeId, known: Option<Bytes>, note: Bytes) -> Next {
     let command = Command::new(Op::Note(MemberNote { member, known, note }));
     Next::Request(Operation::Propose(Bytes::from(to_bytes(&command))))

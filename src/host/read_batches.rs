@@ -21,7 +21,11 @@ impl<T> Default for ReadBatches<T> {
 impl<T> ReadBatches<T> {
     /// Adds a reader. Only an injected bug sets `joins_open`.
     pub(crate) fn join(&mut self, reader: T, joins_open: bool) {
-        self.open.as_mut().filter(|_| joins_open).unwrap_or(&mut self.next).push(reader);
+        match &mut self.open {
+            Some(open) if joins_open => open.push(reader),
+            // The open ReadIndex began before this reader came, and may miss a write that the reader must see.
+            Some(_) | None => self.next.push(reader),
+        }
     }
 
     /// Opens the next batch if readers wait and none is open. Returns whether it did.
@@ -33,6 +37,7 @@ impl<T> ReadBatches<T> {
         begins
     }
 
+    /// Closes the open batch and returns its readers.
     pub(crate) fn end(&mut self) -> Vec<T> {
         self.open.take().unwrap_or_default()
     }

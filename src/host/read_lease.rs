@@ -5,12 +5,12 @@
 //! successor        receives ──────── commits nothing ─────────╡ Δ(1 + ρ) after the receipt
 //! ```
 //!
-//! A lease is used only once it is committed, so every later leader has received it, and did so after its proposal. If no
-//! clock's rate is off by more than ρ, nothing commits elsewhere while the lease is used. The holder's commit index is
-//! then the cluster's.
+//! A lease is used only once it is committed, so every later leader has received it, and did so after its proposal. If
+//! no clock's rate is off by more than ρ, nothing commits elsewhere while the lease is used. The holder's commit index
+//! is then the cluster's.
 //!
-//! [`Holder`] is the first line and [`Successor`] the second. The successor only delays acknowledgements and receipts, as
-//! a slow network or disk may, so writes are safe under any clock.
+//! [`Holder`] is the first line and [`Successor`] the second. The successor only delays acknowledgements and receipts,
+//! as a slow network or disk may, so writes are safe under any clock.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec;
@@ -82,6 +82,7 @@ impl ReadLease {
                 Some(Command::ReadLease { term, millis }) => {
                     self.await_lease::<H>(Some(term), now, Duration::from_millis(millis.into()));
                 }
+                // The holder stopped using its lease before it logged the release.
                 Some(Command::ReleaseReadLease(term)) => {
                     self.successor.expiries.remove(&Some(term));
                 }
@@ -92,11 +93,13 @@ impl ReadLease {
 
     /// The store was opened or replaced. Its entries may include a lease of up to `longest`.
     pub(super) fn receive_store<H: Rules>(&mut self, now: Duration, longest: Duration) {
+        // This member does not know when it received those entries, so it assumes the worst: just now.
         if !longest.is_zero() && H::store_counts_as_read_lease() {
             self.await_lease::<H>(None, now, longest);
         }
     }
 
+    /// Notes a lease that another member may hold from `now` on. The wait has a margin, because this clock may be fast.
     fn await_lease<H: Rules>(&mut self, term: Option<Term>, now: Duration, duration: Duration) {
         let expiry = self.successor.expiries.entry(term).or_default();
         *expiry = (*expiry).max(now + H::read_lease_wait(duration));
@@ -115,6 +118,7 @@ impl ReadLease {
 }
 
 impl<R: replica::Rules, H: Rules> Host<R, H> {
+    /// When the lease must be renewed, or when a new leader may make its first commit.
     pub(super) fn read_lease_deadline(&self) -> Option<Duration> {
         let ReadLease { holder, successor, .. } = &self.read_lease;
         let renewal = holder.renew_at.filter(|at| self.now < *at && *at < holder.wanted_until);
@@ -126,11 +130,16 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     fn awaits_read_leases(&self) -> bool {
         let node = self.node();
         let successor = &self.read_lease.successor;
-        (!successor.expiries.is_empty() || successor.loading_until.is_some_and(|until| self.now < until))
-            && node.is_leader()
-            && node.log().term_at(node.commit_index()) != Some(node.term())
+        let is_loading = successor.loading_until.is_some_and(|until| self.now < until);
+        if successor.expiries.is_empty() && !is_loading {
+            return false;
+        }
+        // A leader that has committed in its term has waited already.
+        node.is_leader() && node.log().term_at(node.commit_index()) != Some(node.term())
     }
 
+    /// A leader that has yet to load its snapshot does not know the leases in it, and assumes the longest that is
+    /// allowed.
     fn follow_snapshot_load(&mut self) {
         let node = self.replica.node();
         let until = &mut self.read_lease.successor.loading_until;
@@ -147,6 +156,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         let node = self.replica.node();
         let successor = &mut self.read_lease.successor;
         match *input {
+            // The leader's own disk counts towards the quorum. Receipts are counts, so they add up.
             ReplicaInput::Persisted(count) => successor.receipts += count,
             // Only an entry of the leader's own term commits anything, so followers can catch up meanwhile.
             ReplicaInput::Packet(Packet::Raft {
@@ -169,10 +179,16 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             return false;
         }
         let ReadLease { holder, reads, .. } = &mut self.read_lease;
+        // Even a read that finds no lease asks for one, for the reads that follow.
         holder.wanted_until = self.now + IDLE_LEASES * duration;
+        if holder.valid_until.is_none() {
+            return false;
+        }
+
+        // The read waits for the commit index, because a follower may have applied more than this leader.
         let index = H::lease_read_index(node.commit_index(), node.applied_index());
-        reads.extend(holder.valid_until.map(|_| (index, key)));
-        holder.valid_until.is_some()
+        reads.push_back((index, key));
+        true
     }
 
     /// Passes on the inputs whose wait is over, answers reads, and renews the lease.
@@ -181,19 +197,24 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         if !self.awaits_read_leases() {
             self.pass_held_inputs(out);
         }
+
+        // A lease is used only once it is committed, because only then does every successor have it.
         let now = self.now;
         let applied = self.replica.node().applied_index();
         let holder = &mut self.read_lease.holder;
         while let Some(lease) = holder.proposed.pop_front_if(|lease| lease.index <= applied) {
+            // It counts from its proposal, because a successor may have received it right then.
             let until = H::read_lease_start(lease.at, now) + H::read_lease_use(lease.duration);
             holder.valid_until = holder.valid_until.max((now < until).then_some(until));
         }
+
         while let Some((_, key)) = self.read_lease.reads.pop_front_if(|(index, _)| *index <= applied) {
             self.conclude_read(key, Ok(Reply::Done), true, out);
         }
         self.renew_read_lease(out);
     }
 
+    /// Passes on what [`holds_back`](Host::holds_back) has kept. To the replica, the disk and the network were slow.
     fn pass_held_inputs(&mut self, out: &mut Output) {
         if let count @ 1.. = take(&mut self.read_lease.successor.receipts) {
             self.step_replica(ReplicaInput::Persisted(count), out);
@@ -205,16 +226,23 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         }
     }
 
+    /// Proposes a lease if reads want one and half of the previous one has passed.
     fn renew_read_lease(&mut self, out: &mut Output) {
         let now = self.now;
         let duration = self.steward.settings.read_lease;
         let holder = &self.read_lease.holder;
-        let is_due = now < holder.wanted_until
-            && holder.renew_at.is_none_or(|at| at <= now)
-            && holder.proposed.len() < PROPOSED_MAX;
-        if !is_due || duration.is_zero() || !self.may_do_chores() || self.is_unfit_to_lead() {
+        // A leader without reads appends no leases.
+        if duration.is_zero() || holder.wanted_until <= now {
             return;
         }
+        if holder.renew_at.is_some_and(|at| now < at) || holder.proposed.len() >= PROPOSED_MAX {
+            return;
+        }
+        // A leader that is about to resign would only make its successor wait.
+        if !self.may_do_chores() || self.is_unfit_to_lead() {
+            return;
+        }
+
         let lease = Command::ReadLease { term: self.node().term(), millis: duration.as_millis() as u32 };
         if let Some(index) = self.append_at_once(&lease, out) {
             let holder = &mut self.read_lease.holder;
@@ -226,6 +254,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     /// Gives up the lease before a transfer. If the release cannot be logged, the successor waits as after a crash.
     pub(super) fn release_read_lease(&mut self, out: &mut Output) {
         if self.read_lease.holder.renew_at.is_some() && self.ids.is_available::<H>() {
+            // Lease reads stop first, because a successor that has the release commits without waiting.
             if H::release_stops_lease_reads() {
                 self.read_lease.forget_own();
             }
@@ -235,16 +264,20 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
 
     /// Appends a command to this leader's log now or never. A request would be retried, and might then be reordered.
     fn append_at_once(&mut self, command: &Command, out: &mut Output) -> Option<Index> {
+        debug_assert!(self.node().is_leader(), "only a leader holds or renews a read lease");
         let command = Bytes::from(to_bytes(command));
         let index = self.node().log().last().index.next();
+        // The replica refuses proposals during a transfer. Like any proposal, this one also needs space and an id.
         if self.node().transferee().is_some()
             || self.lacks_space_for(&command)
             || !self.ids.is_available::<H>()
         {
             return None;
         }
+
         let request = Request::Propose(vec![(self.ids.issue(), command)]);
         self.step_replica(ReplicaInput::Request(request), out);
+        // The replica may have refused the proposal, so only its log tells.
         (self.node().log().last().index == index).then_some(index)
     }
 }

@@ -34,14 +34,19 @@ impl Reads {
         self.current.is_none()
     }
 
+    /// Adds a read to the next batch. The open ReadIndex began before the read, and may miss a write that it must see.
     pub(super) fn join<H: Rules>(&mut self, key: Key) {
         self.batches.join(key, H::read_joins_open_batch());
     }
 
     /// Ends the open batch if `request` is its ReadIndex, and returns its reads.
     pub(super) fn end(&mut self, request: RequestId) -> Vec<Key> {
-        let ended = self.current.take_if(|current| current.request == request);
-        ended.map(|_| self.batches.end()).unwrap_or_default()
+        if self.current.take_if(|current| current.request == request).is_none() {
+            return Vec::new();
+        }
+        let reads = self.batches.end();
+        debug_assert!(!reads.is_empty(), "a ReadIndex belongs to an open batch");
+        reads
     }
 }
 
@@ -58,14 +63,21 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
 
     /// Opens the next batch if reads wait and none is open. Returns whether it did.
     pub(super) fn begin_read(&mut self, out: &mut Output) -> bool {
-        let begins = self.ids.is_available::<H>() && self.reads.batches.begin();
-        if begins {
+        // The ReadIndex needs an id, so the reads wait until the next generation is durable.
+        if !self.ids.is_available::<H>() {
+            return false;
+        }
+        let has_begun = self.reads.batches.begin();
+        if has_begun {
             self.request_read_index(self.now + self.config.timeouts.patience, out);
         }
-        begins
+        has_begun
     }
 
+    /// Asks the replica for the ReadIndex of the open batch.
     fn request_read_index(&mut self, deadline: Duration, out: &mut Output) {
+        debug_assert!(self.reads.current.is_none(), "one ReadIndex is under way at a time");
+        debug_assert!(self.ids.is_available::<H>(), "a ReadIndex begins only while there are ids");
         let request = self.ids.issue();
         let check_at = self.now + self.config.timeouts.election;
         self.reads.current = Some(ReadIndex { request, deadline, check_at, leadership: self.leadership() });
@@ -76,6 +88,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     pub(super) fn check_read(&mut self, out: &mut Output) {
         let Some(current) = &mut self.reads.current else { return };
         if current.deadline <= self.now {
+            // The replica answers the cancellation with a failure, which ends the batch.
             let request = current.request;
             self.step_replica(ReplicaInput::Cancel(request), out);
         } else if current.check_at <= self.now {
@@ -84,12 +97,15 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         }
     }
 
+    /// Repeats a ReadIndex that began under another leader, which may never answer.
     pub(super) fn repeat_read_under_new_leader(&mut self, out: &mut Output) {
         if self.reads.current.is_some_and(|current| current.leadership != self.leadership()) {
             self.repeat_read(out);
         }
     }
 
+    /// Replaces the ReadIndex if it may be lost. The new one also begins after all reads of the batch, so it serves
+    /// them too.
     fn repeat_read(&mut self, out: &mut Output) {
         let Some(ReadIndex { request, deadline, .. }) = self.reads.current else { return };
         // Nothing can be lost if this member answers the request itself, or knows the read index already.

@@ -66,6 +66,7 @@ impl<W> Renewal<W> {
         for (group, waiter) in waiting {
             groups.push((group.len(), waiter));
             ids.extend(group);
+            // The entry is full, so the next one would gain nothing by waiting.
             if ids.len() >= leases_max {
                 next_batch = now;
                 break;
@@ -77,27 +78,32 @@ impl<W> Renewal<W> {
 
     /// Begins an attempt in this member's current term, and returns the command to propose without a caller.
     pub(crate) fn attempt(&mut self, term: Term) -> Command {
-        assert!(self.term.replace(term).is_none(), "the previous attempt is open");
+        assert!(self.term.is_none(), "the previous attempt is open");
+        self.term = Some(term);
         Command::Renew(self.ids.clone())
     }
 
     /// Whether the driver must end the attempt with [`Failure::Unknown`], given this member's current term.
     ///
-    /// A proposal that went to a dead leader fails only an election timeout after the next one is elected. A short lease
-    /// cannot wait for that.
+    /// A proposal that went to a dead leader fails only an election timeout after the next one is elected. A short
+    /// lease cannot wait for that.
     pub(crate) fn is_overtaken(&self, term: Term) -> bool {
         self.term.is_some_and(|began| began != term)
     }
 
     /// Ends the open attempt.
     pub(crate) fn take_outcome(mut self, outcome: Result<Response, Failure>, now: Duration) -> Next<W> {
-        assert!(self.term.take().is_some(), "no attempt is open");
+        assert!(self.term.is_some(), "no attempt is open");
+        self.term = None;
+
         let mut renewed = match outcome {
             Ok(Response { revision, outcome: Outcome::Renewed(ttls) }) => {
                 assert_eq!(ttls.len(), self.ids.len(), "each lease has a time to live");
                 Ok((revision, ttls.into_iter()))
             }
             Ok(_) => Err(RenewalError::LevelTooLow),
+            // The leader was lost. Unlike other writes, a renewal may be applied twice, so even an unknown outcome is
+            // repeated.
             Err(Failure::Unknown | Failure::Lost | Failure::Refused(Refusal::NotLeader { .. }))
                 if now < self.deadline =>
             {
@@ -105,6 +111,8 @@ impl<W> Renewal<W> {
             }
             Err(failure) => Err(RenewalError::Failed(failure)),
         };
+
+        // The times to live are in the order of the ids, so each group takes the next ones.
         let answers = self.groups.into_iter().map(|(count, waiter)| match &mut renewed {
             Ok((revision, ttls)) => (waiter, Ok((*revision, ttls.take(count).collect()))),
             Err(error) => (waiter, Err(*error)),

@@ -93,7 +93,12 @@ impl Requests {
         self.pending.is_empty()
     }
 
+    pub(super) fn has_queued(&self) -> bool {
+        !self.queued.is_empty()
+    }
+
     pub(super) fn deadline(&self) -> Option<Duration> {
+        // Deadlines ascend with the keys, so the oldest request times out first.
         let oldest = self.pending.first_key_value().map(|(_, pending)| pending.deadline);
         [oldest, self.retry_at, self.grace_until, self.forwards.doubted.map(|(_, until)| until)]
             .into_iter()
@@ -119,11 +124,20 @@ impl Requests {
         }
     }
 
+    /// Forgets an attempt and frees its place among the forwards. Returns its request, unless the attempt has ended
+    /// already.
     fn end_attempt(&mut self, request: RequestId) -> Option<Key> {
         self.forwards.in_flight.remove(&request);
-        self.attempts.remove(&request)
+        let key = self.attempts.remove(&request);
+        debug_assert!(
+            self.forwards.in_flight.len() <= self.attempts.len(),
+            "each forward in flight is an open attempt"
+        );
+        key
     }
 
+    /// The clients' requests that wait for an attempt, either parked or for room to be forwarded. They have had no
+    /// effect.
     fn parked_tickets(&self) -> impl Iterator<Item = (Key, Ticket)> {
         self.parked.iter().chain(&self.forwards.waiting).filter_map(|key| {
             match self.pending.get(key)?.caller {
@@ -133,6 +147,7 @@ impl Requests {
         })
     }
 
+    /// Ends these requests without a reply. One that is in flight stays, because it may take effect.
     pub(super) fn cancel_parked(&mut self, mut tickets: Vec<Ticket>) {
         tickets.sort_unstable();
         let cancelled = self.parked_tickets().filter(|(_, ticket)| tickets.binary_search(ticket).is_ok());
@@ -142,6 +157,7 @@ impl Requests {
         self.forwards.waiting.retain(|key| self.pending.contains_key(key));
     }
 
+    /// Queues all parked requests for another attempt.
     pub(super) fn unpark(&mut self) {
         self.queued.append(&mut self.parked);
         self.retry_at = None;
@@ -154,17 +170,23 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         self.requests.parked_tickets().map(|(_, ticket)| ticket).chain(self.procedures.cancellable())
     }
 
+    /// Queues a request. The next [`dispatch`](Host::dispatch) attempts it, together with the others of this step.
     pub(super) fn submit(&mut self, caller: Caller, operation: Operation) {
         let pending = Pending {
             caller,
             operation,
             deadline: self.now + self.config.timeouts.patience,
+            // If it times out before its first attempt, it certainly has no effect.
             failure: Failure::Refused(Refusal::Busy),
             leadership: self.leadership(),
             attempt: None,
             forwarded_in: None,
         };
         let requests = &mut self.requests;
+        debug_assert!(
+            requests.pending.last_key_value().is_none_or(|(_, last)| last.deadline <= pending.deadline),
+            "deadlines ascend with the keys"
+        );
         requests.pending.insert(requests.next_key, pending);
         requests.queued.push(requests.next_key);
         requests.next_key += 1;
@@ -173,30 +195,38 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     /// How many more proposals this member may hand to its replica now.
     fn room_for_proposals(&self) -> usize {
         match self.node().leader() {
+            // Each forward is a packet, and the transport drops those that it cannot queue.
             Some(leader) if leader != self.node().id() => {
                 self.config.forwards_max.saturating_sub(self.requests.forwards.in_flight.len())
             }
+            // Nothing is forwarded: the replica appends or refuses each proposal itself.
             Some(_) | None => usize::MAX,
         }
     }
 
-    /// Begins an attempt for each queued request, as long as there are ids. Returns whether it began any.
+    /// Begins an attempt for each queued request, as long as there are ids. Returns whether it went through the queue.
     pub(super) fn dispatch(&mut self, out: &mut Output) -> bool {
+        // The requests stay queued until the next generation is durable.
         if !self.ids.is_available::<H>() {
             return false;
         }
+        // The writes that have waited for room go first, so that newer ones cannot starve them.
         let room = self.room_for_proposals();
         self.requests.queued.splice(..0, self.requests.forwards.release(room));
         if self.requests.queued.is_empty() {
             return false;
         }
+
         let mut proposals = Vec::new();
         let holds_writes = self.awaits_first_raise();
         for key in take(&mut self.requests.queued) {
+            // The release must be logged first, because a leader refuses proposals during a transfer.
             if let Some(Pending { operation: Operation::Transfer(_), .. }) = self.requests.pending.get(&key) {
                 self.release_read_lease(out);
             }
+
             let leadership = self.leadership();
+            // The request may have timed out or been cancelled while it waited.
             let Some(pending) = self.requests.pending.get_mut(&key) else { continue };
             if !self.ids.is_available::<H>() {
                 self.requests.queued.push(key);
@@ -206,35 +236,26 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
                 self.requests.forwards.waiting.push_back(key);
                 continue;
             }
+
             pending.leadership = leadership;
+            // From here on the request may take effect, so a timeout must not report it as refused.
             pending.failure = H::failure_in_flight(pending.failure);
-            let is_held = holds_writes && matches!(pending.caller, Caller::Client(_));
-            let is_raise = pending.caller == Caller::Chore(Chore::Raise);
+            let caller = pending.caller;
             match pending.operation.clone() {
-                Operation::Propose(command) if is_raise && !self.may_append_raise(&command) => {
-                    self.finish(key, Err(Failure::Lost), out);
+                Operation::Propose(command) => {
+                    self.propose(key, caller, command, holds_writes, &mut proposals, out)
                 }
-                Operation::Propose(command) if self.lacks_space_for(&command) => {
-                    self.finish(key, Err(Failure::Refused(Refusal::NoRoom)), out);
-                }
-                Operation::Propose(_) if is_held || self.cannot_apply() => {
-                    self.park(key, Failure::Refused(Refusal::NotLeader { hint: None }));
-                }
-                // It must not wait for the batch, which a configuration change may overtake.
-                Operation::Propose(command) if is_raise => {
-                    let request = replica::Request::Propose(vec![(self.begin_attempt(key), command)]);
-                    self.step_replica(ReplicaInput::Request(request), out);
-                }
-                Operation::Propose(command) => proposals.push((self.begin_attempt(key), command)),
                 Operation::Read => {
                     if !self.read_under_lease(key) {
                         self.reads.join::<H>(key);
                     }
                 }
                 Operation::Change { changes, is_forwarded } => self.change(key, changes, is_forwarded, out),
+                // A repair counts as forwarded, so that it never reaches a leader that has not decided on it.
                 Operation::Repair(repair) if self.due_repair() == Some(repair) || !H::rechecks_repair() => {
                     self.change(key, repair.changes::<H>(), true, out);
                 }
+                // The decision no longer holds. For example, the dead member has come back.
                 Operation::Repair(_) => self.finish(key, Err(Failure::Lost), out),
                 Operation::Transfer(to) => {
                     let request = replica::Request::TransferLeadership(self.begin_attempt(key), to);
@@ -242,17 +263,58 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
                 }
             }
         }
+
+        // One request for all proposals makes one log write.
         if !proposals.is_empty() {
             self.step_replica(ReplicaInput::Request(replica::Request::Propose(proposals)), out);
         }
         true
     }
 
+    /// Makes one attempt at a proposal. It usually joins `batch`, which the caller passes to the replica.
+    fn propose(
+        &mut self,
+        key: Key,
+        caller: Caller,
+        command: Bytes,
+        holds_writes: bool,
+        batch: &mut Vec<(RequestId, Bytes)>,
+        out: &mut Output,
+    ) {
+        // An older release stops at any `Raise`, so one that is no longer due must not reach a log.
+        let is_raise = caller == Caller::Chore(Chore::Raise);
+        if is_raise && !self.may_append_raise(&command) {
+            return self.finish(key, Err(Failure::Lost), out);
+        }
+        // The space that is left on a full disk is for the writes under way.
+        if self.lacks_space_for(&command) {
+            return self.finish(key, Err(Failure::Refused(Refusal::NoRoom)), out);
+        }
+        // A new cluster's writes wait for the level that keeps history. A member that has stalled could not answer, and
+        // a parked write times out without effect.
+        let awaits_raise = holds_writes && matches!(caller, Caller::Client(_));
+        if awaits_raise || self.cannot_apply() {
+            return self.park(key, Failure::Refused(Refusal::NotLeader { hint: None }));
+        }
+
+        let proposal = (self.begin_attempt(key), command);
+        if is_raise {
+            // It must not wait for the batch, which a configuration change may overtake.
+            self.step_replica(ReplicaInput::Request(replica::Request::Propose(vec![proposal])), out);
+        } else {
+            batch.push(proposal);
+        }
+    }
+
+    /// Gives the next attempt of a request its id. The id is new, because a leader never proposes one id twice.
     pub(super) fn begin_attempt(&mut self, key: Key) -> RequestId {
+        debug_assert!(self.ids.is_available::<H>(), "an attempt begins only while there are ids");
+        let pending = self.requests.pending.get_mut(&key).expect("only a pending request is attempted");
+        debug_assert!(pending.attempt.is_none(), "a request has one attempt at a time");
+
         let request = self.ids.issue();
+        pending.attempt = Some(request);
         self.requests.attempts.insert(request, key);
-        self.requests.pending.get_mut(&key).expect("only a pending request is attempted").attempt =
-            Some(request);
         request
     }
 
@@ -261,6 +323,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         if let Some(key) = self.requests.end_attempt(request) {
             self.conclude(key, outcome, out);
         } else {
+            // The id may be that of the ReadIndex, whose outcome holds for all reads of its batch.
             for key in self.reads.end(request) {
                 self.conclude_read(key, outcome.clone(), false, out);
             }
@@ -281,10 +344,14 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     pub(super) fn conclude(&mut self, key: Key, outcome: Outcome, out: &mut Output) {
         let Err(failure) = outcome else { return self.finish(key, outcome, out) };
         let Some(pending) = self.requests.pending.get(&key) else { return };
+
+        // Another party decides whether to repeat these: the caller of a transfer, the steward, or the member that
+        // forwarded the change.
         let is_single_attempt = matches!(
             pending.operation,
             Operation::Transfer(_) | Operation::Repair(_) | Operation::Change { is_forwarded: true, .. }
         );
+        // Only an attempt that certainly had no effect is repeated. Otherwise a write could be applied twice.
         if H::may_retry(failure) && !is_single_attempt {
             self.park(key, failure);
         } else {
@@ -300,14 +367,17 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         pending.failure = failure;
         pending.attempt = None;
         pending.forwarded_in = None;
+
         if leader.is_some() && pending.leadership != leadership {
             requests.queued.push(key);
         } else {
+            // Nothing has changed, so an immediate attempt would fail in the same way.
             requests.parked.push(key);
             requests.retry_at.get_or_insert(self.now + self.config.timeouts.heartbeat);
         }
     }
 
+    /// Ends a request and hands its outcome to the caller. A request that has ended already gets no second one.
     fn finish(&mut self, key: Key, outcome: Outcome, out: &mut Output) {
         match self.requests.pending.remove(&key).map(|pending| pending.caller) {
             Some(Caller::Client(ticket)) => out.effects.push(Effect::Reply(ticket, outcome)),
@@ -322,16 +392,21 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         let leadership @ (term, leader) = self.leadership();
         let node = self.replica.node();
         let requests = &mut self.requests;
+
         // An earlier leader may never answer, and its forwards must not hold up those to its successor.
         if requests.leadership.0 != term {
             requests.forwards.in_flight.clear();
         }
+        // A new leader may accept what its predecessor refused.
         if requests.leadership != leadership {
             requests.leadership = leadership;
             if leader.is_some() {
                 requests.unpark();
             }
         }
+
+        // The forwards of earlier terms are now applied, or will never commit. Their leaders get one election timeout
+        // to say which.
         let applied_term = node.log().term_at(node.applied_index()).unwrap_or_default();
         if applied_term > requests.applied_term {
             requests.applied_term = applied_term;
@@ -344,12 +419,16 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         let leader = self.node().leader();
         let from = self.node().id();
         let Requests { forwards, attempts, pending, .. } = &mut self.requests;
+        // Forwards and their answers use only the connections with the leader.
         let Some(&last) = forwards.in_flight.last().filter(|_| leader == Some(peer)) else { return };
+        // The leader does not repeat an answer that was lost, so these forwards get an earlier deadline.
         forwards.doubted = Some((last, self.now + self.config.timeouts.election));
+
         // With a full disk, release 0.1.0 refuses the copy of a forward that it has accepted.
         if self.levels.of_peers.get(&peer).is_none_or(|level| *level == Level::FIRST) {
             return;
         }
+        // Each copy has the id and the term of its original, so the leader proposes at most one of the two.
         for &request in &forwards.in_flight {
             if let Some(Pending {
                 operation: Operation::Propose(command), forwarded_in: Some(term), ..
@@ -369,17 +448,26 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         {
             self.give_up(*key, out);
         }
+
+        // The leaders of earlier terms have had their time to answer. A client can read whether its write took effect.
         if self.requests.grace_until.take_if(|until| *until <= now).is_some() {
             let Requests { pending, applied_term, .. } = &self.requests;
             let is_orphan = |pending: &Pending| pending.forwarded_in.is_some_and(|term| term < *applied_term);
             let orphans = pending.iter().filter(|(_, pending)| is_orphan(pending)).map(|(key, _)| *key);
-            orphans.collect::<Vec<_>>().into_iter().for_each(|key| self.give_up(key, out));
+            for key in orphans.collect::<Vec<_>>() {
+                self.give_up(key, out);
+            }
         }
+
+        // The answers to these forwards were probably lost with a connection, and newer writes need their places.
         if let Some((last, _)) = self.requests.forwards.doubted.take_if(|(_, until)| *until <= now) {
             let Requests { forwards, attempts, .. } = &self.requests;
             let lost = forwards.in_flight.range(..=last).filter_map(|request| attempts.get(request).copied());
-            lost.collect::<Vec<_>>().into_iter().for_each(|key| self.give_up(key, out));
+            for key in lost.collect::<Vec<_>>() {
+                self.give_up(key, out);
+            }
         }
+
         let has_leader = self.node().leader().is_some();
         let requests = &mut self.requests;
         requests.queued.retain(|key| requests.pending.contains_key(key));
@@ -388,14 +476,17 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             if has_leader {
                 requests.unpark();
             } else if !requests.parked.is_empty() {
+                // Without a leader, another attempt would be refused too.
                 requests.retry_at = Some(now + self.config.timeouts.heartbeat);
             }
         }
     }
 
+    /// Fails a request with its latest failure, and cancels its attempt.
     fn give_up(&mut self, key: Key, out: &mut Output) {
         let Some(&Pending { failure, attempt, .. }) = self.requests.pending.get(&key) else { return };
         self.finish(key, Err(failure), out);
+        // The attempt ends first, so that the replica's answer to the cancellation is ignored.
         if let Some(request) = attempt {
             self.requests.end_attempt(request);
             self.step_replica(ReplicaInput::Cancel(request), out);

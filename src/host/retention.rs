@@ -1,8 +1,8 @@
 //! Decides when history is compacted automatically, and when its rows are swept.
 //!
 //! The leader proposes a `Compact` for whichever limit of its [`Retention`] is exceeded. Every member then sweeps the
-//! obsolete rows in small steps between its entries. The sweep starts one heartbeat interval late, so that synced watchers
-//! get the last events first.
+//! obsolete rows in small steps between its entries. The sweep starts one heartbeat interval late, so that synced
+//! watchers get the last events first.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -59,9 +59,11 @@ enum Sweep {
 }
 
 impl History {
+    /// The state at a start. Only a limit by period needs the samples of earlier runs.
     pub(super) fn resume(config: &Config) -> History {
         let Some(Keep::Period(_)) = config.retention.keep else { return History::default() };
         let SavedTimers { uptime, samples, .. } = &config.timers;
+        // The saved uptime is rounded down, and no sample may lie in its future.
         let samples = samples.iter().map(|(at, revision)| (*at.min(uptime), *revision)).collect();
         History { earlier_uptime: *uptime, samples, ..History::default() }
     }
@@ -72,15 +74,17 @@ impl History {
             .then(|| (self.earlier_uptime + now, self.samples.iter().copied().collect()))
     }
 
+    /// Takes the applied state, and repeats the sweep if more rows may be obsolete.
     pub(super) fn follow(&mut self, report: &Report) {
         // Rows can become obsolete without a compaction. A group that gives up slots drops the events of its compacted
         // revision too, and a copy brings the rows that its donor has not swept.
-        let first_event = core::mem::replace(&mut self.first_event, report.meta.first_event);
-        if (first_event != self.first_event || report.lists_all_leases)
-            && self.compacted == report.meta.compacted
-        {
-            (self.swept, self.is_step_outdated) = (None, matches!(self.sweep, Some(Sweep::Running(_))));
+        let may_have_obsolete_rows = self.first_event != report.meta.first_event || report.lists_all_leases;
+        if may_have_obsolete_rows && self.compacted == report.meta.compacted {
+            self.swept = None;
+            self.is_step_outdated = matches!(self.sweep, Some(Sweep::Running(_)));
         }
+
+        self.first_event = report.meta.first_event;
         self.revision = report.revision;
         self.compacted = report.meta.compacted;
         self.usage = report.usage;
@@ -94,24 +98,33 @@ impl History {
         self.waiting.push((ticket, self.compacted));
     }
 
+    /// A step of the sweep is done. Unless it was the last, the next one is due at once.
     pub(super) fn take_swept(&mut self, is_complete: bool, now: Duration) {
-        if let Some(Sweep::Running(compacted)) = self.sweep {
-            let is_complete = !core::mem::take(&mut self.is_step_outdated) && is_complete;
-            self.sweep = (!is_complete).then_some(Sweep::Due(compacted, now));
-            self.swept = if is_complete { Some(compacted) } else { self.swept };
+        let Some(Sweep::Running(compacted)) = self.sweep else { return };
+        // An outdated step may have missed the rows that became obsolete while it ran.
+        let is_outdated = core::mem::take(&mut self.is_step_outdated);
+        if is_complete && !is_outdated {
+            self.sweep = None;
+            self.swept = Some(compacted);
+        } else {
+            self.sweep = Some(Sweep::Due(compacted, now));
         }
     }
 
     /// The revision to compact at if the history takes too much memory. Each round halves the number of revisions.
     fn over_size(&self, history_bytes_max: u64, quota_bytes: u64) -> Option<Revision> {
         let Usage { live_bytes, history_bytes, .. } = self.usage;
+        // The history yields to live keys: it gets at most half of what they leave of the quota.
         if history_bytes <= history_bytes_max.min(quota_bytes.saturating_sub(live_bytes) / 2) {
             return None;
         }
         let half = (self.revision.0 - self.compacted.unwrap_or(Revision(0)).0) / 2;
-        Some(Revision(self.revision.0 - if self.usage.total_bytes() >= quota_bytes { 0 } else { half }))
+        // A store that has reached its quota keeps no history at all.
+        let kept = if self.usage.total_bytes() >= quota_bytes { 0 } else { half };
+        Some(Revision(self.revision.0 - kept))
     }
 
+    /// The revision to compact at if the history reaches back too far.
     fn over_age(&self, keep: Keep, now: Duration) -> Option<Revision> {
         match keep {
             Keep::Period(period) => {
@@ -119,6 +132,7 @@ impl History {
             }
             Keep::Revisions(count) => {
                 let oldest = self.revision.0.checked_sub(count)?;
+                // The slack of a tenth avoids a compaction after every write.
                 (oldest > self.compacted.unwrap_or(Revision::FIRST).0.saturating_add(count / 10))
                     .then_some(Revision(oldest))
             }
@@ -127,11 +141,12 @@ impl History {
 
     /// Samples the revision ten times per period, and keeps one sample that is older than the period.
     fn sample(&mut self, period: Duration, now: Duration) {
-        if self
+        // A second sample of the same revision would allow no further compaction.
+        let is_due = self
             .samples
             .back()
-            .is_none_or(|(at, revision)| now - *at >= period / 10 && *revision < self.revision)
-        {
+            .is_none_or(|(at, revision)| now - *at >= period / 10 && *revision < self.revision);
+        if is_due {
             self.samples.push_back((now, self.revision));
         }
         while self.samples.get(1).is_some_and(|(at, _)| now - *at >= period) {
@@ -140,21 +155,25 @@ impl History {
     }
 
     /// The revision to compact at, if a limit is exceeded.
-    fn due(&self, Retention { bytes, keep }: Retention, now: Duration) -> Option<Revision> {
+    fn due(&self, retention: Retention, now: Duration) -> Option<Revision> {
         // The usage is too high until the previous compaction is swept. The limit on age waits too: otherwise it could
         // keep a sweep pending for ever, and the size would never be checked.
         if self.swept != self.compacted {
             return None;
         }
+
+        let Retention { bytes, keep } = retention;
         let by_size =
             bytes.and_then(|(history_bytes_max, quota_bytes)| self.over_size(history_bytes_max, quota_bytes));
-        let revision = by_size.max(keep.and_then(|keep| self.over_age(keep, now)));
-        revision.filter(|revision| *revision > self.compacted.unwrap_or(Revision::FIRST))
+        let by_age = keep.and_then(|keep| self.over_age(keep, now));
+        // The stricter limit wins, unless its revision is compacted already.
+        by_size.max(by_age).filter(|revision| *revision > self.compacted.unwrap_or(Revision::FIRST))
     }
 
     /// Starts or continues the sweep, `delay` after a compaction, and answers the requests that waited for it.
     fn sweep(&mut self, now: Duration, delay: Duration, effects: &mut Vec<Effect>) {
         match self.sweep {
+            // The delay lets synced watchers get the last events before their rows are removed.
             None if self.swept != self.compacted => {
                 self.sweep = self.compacted.map(|compacted| Sweep::Due(compacted, now + delay));
             }
@@ -164,6 +183,7 @@ impl History {
             }
             None | Some(_) => {}
         }
+
         let done = self.waiting.extract_if(.., |(_, compacted)| *compacted <= self.swept);
         effects.extend(done.map(|(ticket, _)| Effect::Reply(ticket, Ok(Reply::Done))));
     }
@@ -174,6 +194,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         self.history.due(self.config.retention, self.history.earlier_uptime + self.now).map(Command::Compact)
     }
 
+    /// Samples the revision and sweeps. Followers sample too, so that a new leader knows how old the history is.
     pub(super) fn advance_sweep(&mut self, out: &mut Output) {
         if let Some(Keep::Period(period)) = self.config.retention.keep {
             self.history.sample(period, self.history.earlier_uptime + self.now);
@@ -185,7 +206,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::Meta;
+    use crate::machine::{Meta, Settings};
 
     const DELAY: Duration = Duration::from_millis(100);
     const BY_SIZE: Retention = Retention { bytes: Some((250, 1000)), keep: None };
@@ -308,8 +329,14 @@ mod tests {
         let report = |first_event, lists_all_leases| {
             let meta =
                 Meta { compacted: Some(Revision(20)), first_event, ..Meta::without_history(Revision(20)) };
-            let (settings, usage) = Default::default();
-            Report { meta, settings, revision: Revision(20), usage, leases: Vec::new(), lists_all_leases }
+            Report {
+                meta,
+                settings: Settings::default(),
+                revision: Revision(20),
+                usage: Usage::default(),
+                leases: Vec::new(),
+                lists_all_leases,
+            }
         };
         for (is_running, is_copy) in [(false, false), (true, false), (false, true), (true, true)] {
             let mut history = History::default();

@@ -127,13 +127,14 @@ pub trait Rules: Clone + Copy + Debug + Default + Eq + Hash {
         true
     }
 
-    /// Whether a peer must be reachable, and have named the level in its handshake. Its metadata may predate a rollback.
+    /// Whether a peer must be reachable, and have named the level in its handshake. Its metadata may predate a
+    /// rollback.
     fn raise_needs_handshake() -> bool {
         true
     }
 
-    /// Whether a `Raise` is dropped unless it is still due when it is appended. An older release stops at any `Raise`, even
-    /// one that has no effect.
+    /// Whether a `Raise` is dropped unless it is still due when it is appended. An older release stops at any `Raise`,
+    /// even one that has no effect.
     fn rechecks_raise() -> bool {
         true
     }
@@ -188,7 +189,8 @@ pub trait Rules: Clone + Copy + Debug + Default + Eq + Hash {
         true
     }
 
-    /// Whether a member of a sharded cluster stays until its replicas have moved. A data group may need it for a quorum.
+    /// Whether a member of a sharded cluster stays until its replicas have moved. A data group may need it for a
+    /// quorum.
     fn removal_waits_for_replicas() -> bool {
         true
     }

@@ -22,7 +22,8 @@ use crate::codec::kv::wire_variants;
 use crate::codec::{DecodeError, Reader, Wire, Writer};
 use crate::random::Random;
 
-/// A process that may become an initial member. Candidates are ordered by their numbers, and get their ids in that order.
+/// A process that may become an initial member. Candidates are ordered by their numbers, and get their ids in that
+/// order.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub struct Candidate {
@@ -142,6 +143,8 @@ impl<H: Rules> Bootstrap<H> {
     /// Takes the answer of the seed at this position in the terms. Answers may be late or repeated.
     pub fn hear(&mut self, seed: usize, answer: Answer) -> Next {
         match answer {
+            // A cluster starts only when all its initial members have recorded its list. So this process is one of them
+            // only if its own list has that id.
             Answer::Running(cluster) => {
                 let is_own = |list: &Vec<_>| cluster_id(list) == cluster || !H::checks_running_cluster();
                 return self.recorded.clone().filter(is_own).map_or(Next::Join, Next::Start);
@@ -151,20 +154,26 @@ impl<H: Rules> Bootstrap<H> {
             }
             Answer::Waiting(candidate, _, cluster) => self.heard[seed] = Some((candidate, cluster)),
         }
+
         let Some(list) = self.recorded.clone() else { return self.record() };
         let cluster = Some(cluster_id(&list));
         let (candidate, recorded) = self.heard[seed].as_ref().expect("it has just answered");
-        let is_listed = list.iter().any(|listed| listed.number == candidate.number);
-        if !is_listed && !H::keeps_agreed_list() {
-            return self.record();
-        } else if !is_listed || (recorded.is_some() && *recorded != cluster) {
+        // The seed has a new directory. The list must stay, because another process may have started with it.
+        if !list.iter().any(|listed| listed.number == candidate.number) {
+            return if H::keeps_agreed_list() { Next::Stuck(Conflict::OtherList) } else { self.record() };
+        }
+        // The seed will never record this list, because it keeps its own.
+        if recorded.is_some() && *recorded != cluster {
             return Next::Stuck(Conflict::OtherList);
         }
+
         // Seeds may swap their addresses, so one process can be heard at two of them.
         let has_agreed = |listed: &&Candidate| {
             self.heard.iter().flatten().any(|(heard, id)| heard.number == listed.number && *id == cluster)
         };
         let agreed = list.iter().filter(has_agreed).count();
+        // All must agree. A seed that has not recorded this list could still become an initial member of another
+        // cluster.
         if H::bootstrap_needs_agreement(agreed, list.len()) { Next::Start(list) } else { Next::Wait }
     }
 
@@ -172,7 +181,10 @@ impl<H: Rules> Bootstrap<H> {
     fn record(&mut self) -> Next {
         let heard = self.heard.iter().map(|heard| heard.as_ref().map(|(candidate, _)| candidate.clone()));
         let Some(mut list) = heard.collect::<Option<Vec<Candidate>>>() else { return Next::Wait };
+        // All processes must arrive at the same list, whatever the order of their seeds.
         list.sort();
+
+        // A recorded list is final, so one that cannot work must not be recorded.
         let shares_name = |one: &Candidate| {
             !one.name.is_empty() && list.iter().filter(|other| other.name == one.name).count() > 1
         };
@@ -210,7 +222,9 @@ impl Wire for Candidate {
 impl Wire for Terms {
     fn encode(&self, out: &mut Vec<u8>) {
         out.put_count(self.seeds.len());
-        self.seeds.iter().for_each(|seed| out.put_bytes(seed.as_bytes()));
+        for seed in &self.seeds {
+            out.put_bytes(seed.as_bytes());
+        }
         out.put_u64(self.shards);
     }
 

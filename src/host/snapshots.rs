@@ -24,6 +24,7 @@ impl SnapshotFiles {
     /// A log write was issued, which may name a snapshot.
     pub(super) fn written<H: Rules>(&mut self, snapshot: Option<EntryId>) {
         self.unsynced.push_back(snapshot);
+        // Until this write is durable, a restart needs the snapshot that the log named before.
         if !H::removal_waits_for_sync() {
             self.advance(snapshot);
         }
@@ -33,10 +34,14 @@ impl SnapshotFiles {
     pub(super) fn observe(&mut self, input: &ReplicaInput) {
         match *input {
             ReplicaInput::Persisted(count) => {
+                debug_assert!(
+                    count as usize <= self.unsynced.len(),
+                    "only writes that were issued become durable"
+                );
                 let named = self.unsynced.drain(..count as usize).flatten().last();
                 self.advance(named);
             }
-            // A newer snapshot overtook this one while it was being written.
+            // If a newer snapshot overtook this one while it was being written, its file is obsolete already.
             ReplicaInput::SnapshotWritten { last, .. } | ReplicaInput::SnapshotInstalled(last) => {
                 self.has_older |= last < self.latest;
             }
@@ -53,8 +58,11 @@ impl SnapshotFiles {
 
     /// The snapshot whose predecessors can be removed now.
     pub(super) fn take_removal<H: Rules>(&mut self, applied: Index) -> Option<EntryId> {
-        let is_due = self.has_older && H::may_remove_before(self.latest.index, applied);
-        self.has_older &= !is_due;
-        is_due.then_some(self.latest)
+        // Until the store has reached the latest snapshot, it may still have to load an older one.
+        if !self.has_older || !H::may_remove_before(self.latest.index, applied) {
+            return None;
+        }
+        self.has_older = false;
+        Some(self.latest)
     }
 }

@@ -49,11 +49,21 @@ struct Withheld {
     reports: Vec<ReplicaInput>,
     /// The end of the newest of those snapshots.
     last: Index,
-    /// The followers' furthest progress, as the sums of their indexes and offsets, and when they made it.
-    progress: ((u64, u64), Duration),
+    /// The followers' furthest progress, and when they made it.
+    progress: Progress,
+    progressed_at: Duration,
     /// The last entry that `grown_bytes` includes.
     counted: Index,
     grown_bytes: u64,
+}
+
+/// How far all followers together have come. The indexes are compared first, because an offset ends with its transfer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+struct Progress {
+    /// The sum of their matched indexes, each up to the withheld snapshot.
+    indexes: u64,
+    /// The sum of their offsets in the snapshot that is being sent.
+    offsets: u64,
 }
 
 impl Transfers {
@@ -66,26 +76,34 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     /// Sends a chunk, unless its file is damaged or its transfer pauses.
     pub(super) fn send_chunk(&mut self, envelope: Envelope<Bytes>, out: &mut Output) {
         let Message::InstallSnapshot { snapshot, offset, length } = &envelope.message else { return };
+        // A checkpoint has no file to read, so its announcement goes out directly.
         if is_checkpoint(snapshot) {
             return out.effects.push(Effect::Send(Packet::Raft { envelope, chunk: Some(Bytes::default()) }));
         }
+        // The transfer waits until a compaction has replaced the file.
         if self.compaction.is_damaged(snapshot.last) {
             return;
         }
+
         let now = self.now;
         let election = self.config.timeouts.election;
         let transfer = self.transfers.outgoing.entry(envelope.to).or_default();
-        let before = core::mem::replace(&mut transfer.chunk, (snapshot.last, *offset));
-        if before != transfer.chunk {
+        let chunk = (snapshot.last, *offset);
+        if chunk != transfer.chunk {
+            let (previous_snapshot, _) = transfer.chunk;
+            transfer.chunk = chunk;
             transfer.repeats = Backoff::default();
-            if before.0 == snapshot.last && *offset == 0 {
+            // The same snapshot starts over, so the follower could not store it or found it damaged.
+            if previous_snapshot == snapshot.last && *offset == 0 {
                 transfer.restarts.fail::<H>(now, election);
                 let reason = format!("member {:x} discarded the snapshot that it was receiving", envelope.to);
                 out.effects.push(Effect::SnapshotFailed(SnapshotFault::Send, reason));
             }
         }
+
         // A chunk without bytes only asks whether the snapshot is installed.
         if *length > 0 {
+            // The replica sends the chunk again with a later heartbeat.
             if transfer.restarts.pause(now).or(transfer.repeats.pause(now)).is_some() {
                 return;
             }
@@ -101,6 +119,8 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             && matches!(packet, Packet::Raft { chunk: Some(_), .. })
     }
 
+    /// Rejects the leader's snapshot and begins a pause. The leader restarts the transfer, which may fail in the same
+    /// way.
     pub(super) fn fail_receiving(&mut self, last: EntryId, reason: String, out: &mut Output) {
         self.transfers.failed_incoming = Some(last.index);
         self.transfers.receiving.fail::<H>(self.now, self.config.timeouts.election);
@@ -110,10 +130,14 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
 
     /// Takes a `SnapshotWritten` report. [`follow_transfers`](Host::follow_transfers) passes it on.
     pub(super) fn withhold(&mut self, last: Index, report: ReplicaInput) {
-        let progress = ((0, 0), self.now);
+        assert!(
+            matches!(report, ReplicaInput::SnapshotWritten { .. }),
+            "only the report of a snapshot is withheld"
+        );
+        // The limits on the wait count from the first report, so that further snapshots do not extend it.
         let counted = self.node().log().last().index;
-        let withheld =
-            self.transfers.withheld.get_or_insert(Withheld { progress, counted, ..Withheld::default() });
+        let first = Withheld { progressed_at: self.now, counted, ..Withheld::default() };
+        let withheld = self.transfers.withheld.get_or_insert(first);
         withheld.last = withheld.last.max(last);
         withheld.reports.push(report);
     }
@@ -125,14 +149,18 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             let progress = node.progress().and_then(|followers| followers.get(to));
             progress.is_some_and(|progress| matches!(progress.flow, Flow::Snapshot { .. }))
         });
+        // The fault ends when this member has caught up, whether by a snapshot or by entries.
         if self.transfers.failed_incoming.take_if(|last| *last <= node.commit_index()).is_some() {
             out.effects.push(Effect::SnapshotRecovered(SnapshotFault::Receive));
         }
+
         let Some(mut withheld) = self.transfers.withheld.take() else { return };
         if H::keeps_log_for_followers() && self.is_worth_waiting(&mut withheld) {
             self.transfers.withheld = Some(withheld);
         } else {
-            withheld.reports.into_iter().for_each(|report| self.step_replica(report, out));
+            for report in withheld.reports {
+                self.step_replica(report, out);
+            }
         }
     }
 
@@ -140,25 +168,31 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     fn is_worth_waiting(&self, withheld: &mut Withheld) -> bool {
         let log = self.node().log();
         let election = self.config.timeouts.election;
+        // Only a leader has followers to wait for.
         let Some(followers) = self.node().progress() else { return false };
+        // The old snapshot cannot be sent, so a follower that needs one waits for the new one.
         if self.compaction.is_damaged(log.snapshot().last) {
             return false;
         }
+
         let mut is_needed = false;
-        let mut progress = (0, 0);
+        let mut progress = Progress::default();
         for (id, follower) in followers {
             let is_heard = self.heard.get(id).is_some_and(|at| self.now <= *at + 2 * election);
             // A copy needs no log until it is installed.
             let is_copying = is_checkpoint(log.snapshot()) && matches!(follower.flow, Flow::Snapshot { .. });
             is_needed |= is_heard && !is_copying && follower.match_index < withheld.last;
-            progress.0 += follower.match_index.min(withheld.last).0;
+            progress.indexes += follower.match_index.min(withheld.last).0;
             if let Flow::Snapshot { offset, .. } = follower.flow {
-                progress.1 += offset;
+                progress.offsets += offset;
             }
         }
-        if progress > withheld.progress.0 {
-            withheld.progress = (progress, self.now);
+        // Only a new maximum counts, so a transfer that keeps starting over does not extend the wait.
+        if progress > withheld.progress {
+            withheld.progress = progress;
+            withheld.progressed_at = self.now;
         }
+
         let appended = log.range(withheld.counted.max(log.purged().index), log.last().index);
         withheld.grown_bytes += appended.map(payload_bytes).sum::<u64>();
         withheld.counted = log.last().index;
@@ -170,8 +204,9 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         } else {
             self.config.thresholds.withheld_log_bytes
         };
-        is_needed
-            && self.now < withheld.progress.1 + stall
-            && withheld.grown_bytes < grown_bytes_min.max(2 * size_bytes)
+        // The log is in memory, so it must not grow without bound for a follower that is stuck or too slow.
+        let has_stalled = self.now >= withheld.progressed_at + stall;
+        let is_outpaced = withheld.grown_bytes >= grown_bytes_min.max(2 * size_bytes);
+        is_needed && !has_stalled && !is_outpaced
     }
 }

@@ -64,9 +64,12 @@ impl<W> Waiters<W> {
         outcome: Outcome,
         mut deliver: impl FnMut(W, Outcome),
     ) -> u64 {
+        // A ticket is forgotten once all its clients have gone.
         let Some((first, others)) = self.by_ticket.remove(&ticket) else { return 0 };
         let count = 1 + others.len() as u64;
-        others.into_iter().for_each(|waiter| deliver(waiter, outcome.clone()));
+        for waiter in others {
+            deliver(waiter, outcome.clone());
+        }
         deliver(first, outcome);
         count
     }
@@ -97,10 +100,13 @@ pub(crate) fn drain_effects(effects: &mut Vec<Effect>) -> impl Iterator<Item = E
 
 /// Whether `effect` is an acknowledgement that `next` implies.
 fn is_superseded(effect: &Effect, next: &Effect) -> bool {
-    let both = acknowledgement(effect).zip(acknowledgement(next));
-    both.is_some_and(|((leader, matched), (next_leader, next))| leader == next_leader && matched <= next)
+    let Some((leader, matched)) = acknowledgement(effect) else { return false };
+    let Some((next_leader, next_matched)) = acknowledgement(next) else { return false };
+    // An acknowledgement covers all earlier entries, but only for the leader and the term that it names.
+    leader == next_leader && matched <= next_matched
 }
 
+/// If an effect acknowledges entries: its receiver and term, and the last of those entries.
 fn acknowledgement(effect: &Effect) -> Option<((NodeId, Term), Index)> {
     let Effect::Send(Packet::Raft { envelope, .. }) = effect else { return None };
     let Message::AppendAccepted { matched } = envelope.message else { return None };

@@ -41,6 +41,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         // A longer gap means that the whole process was paused, which says nothing about one thread.
         let gap = (self.now - self.watchdog.sampled_at).min(self.stall_limit() / 4);
         self.watchdog.sampled_at = self.now;
+
         for (thread, is_stuck) in Thread::ALL.into_iter().zip(are_stuck) {
             let was_stalled = self.is_stalled(thread);
             let stuck_for = &mut self.watchdog.stuck_for[thread as usize];
@@ -51,6 +52,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         }
     }
 
+    /// For how long a thread may make no progress before it counts as stalled.
     fn stall_limit(&self) -> Duration {
         STALL_MIN.max(2 * self.config.timeouts.election)
     }
