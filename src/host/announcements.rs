@@ -13,7 +13,7 @@ use alloc::collections::BTreeMap;
 use core::time::Duration;
 
 use super::{Effect, Host, Output, Packet, ReplicaInput, Rules};
-use crate::raft::{Index, Message, NodeId};
+use crate::raft::{Envelope, Index, Message, NodeId};
 use crate::replica::{self, Forward};
 
 /// A failure multiplies the pause by this, and a success halves it. Holding thus goes on if three in four succeed.
@@ -112,7 +112,10 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         });
 
         // A periodic heartbeat is never held: it keeps the follower from starting an election.
-        let is_heartbeat = matches!(&packet, Packet::Raft { envelope, .. } if matches!(envelope.message, Message::Heartbeat { .. }));
+        let is_heartbeat = matches!(
+            packet,
+            Packet::Raft { envelope: Envelope { message: Message::Heartbeat { .. }, .. }, .. }
+        );
         if !may_commit || !is_heartbeat {
             return follower.send(packet, out);
         }
