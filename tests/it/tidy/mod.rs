@@ -1,8 +1,10 @@
-//! Checks the repository's structure: module dependencies, file lengths, names and links in documents. The
-//! last tests check that these checks can fail.
+//! Checks the repository's structure: module dependencies, file lengths, statements, names and links in documents.
+//! The last tests check that these checks can fail.
 
 mod imports;
+mod kit;
 mod processes;
+mod statements;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -41,7 +43,7 @@ const ARROWS: &[(&str, &str)] = &[
         "raft kv codec machine state_machine shard geo auth replica node handoff tls proto client threads",
     ),
     ("client", "tls proto"),
-    ("embed", "raft kv machine shard replica node api client tls threads"),
+    ("embed", "raft kv machine shard replica node api proto client tls threads"),
     (
         "tools",
         "embed raft kv codec machine checkpoint replica host cluster sim node api tls proto client shard geo auth",
@@ -448,7 +450,7 @@ fn the_workflow_runs_every_step_of_the_nightly() {
 fn the_digest_of_the_models_names_every_pure_module() {
     let read = |name: &str| fs::read_to_string(root().join(name)).unwrap_or_else(|e| panic!("{name}: {e}"));
     let mut pure = vec!["src/lib.rs".to_owned()];
-    for item in read("src/lib.rs").split(";\n").filter(|item| !item.contains("#[cfg(feature = \"std\")]")) {
+    for item in read("src/lib.rs").split(";\n").filter(|item| !item.contains("#[cfg(feature = ")) {
         let last_line = item.lines().last().unwrap_or_default();
         if let Some(module) = last_line.trim_start_matches("pub ").strip_prefix("mod ") {
             let is_folder = root().join("src").join(module).is_dir();
