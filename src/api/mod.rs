@@ -27,7 +27,7 @@ mod auth;
 mod backend;
 mod cluster;
 mod compat;
-mod errors;
+pub(crate) mod errors;
 pub(crate) mod geo;
 mod grpc;
 mod health;

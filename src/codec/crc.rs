@@ -4,10 +4,10 @@
 //! With the `std` feature the `crc32c` crate computes it, with the processor's CRC instruction where there is
 //! one. That crate needs `std`, so a `no_std` build uses lookup tables.
 
-#[cfg(feature = "std")]
+#[cfg(feature = "server")]
 use ::crc32c::crc32c_append as append;
 
-#[cfg(not(feature = "std"))]
+#[cfg(not(feature = "server"))]
 use self::portable::append;
 
 /// An incremental CRC-32C. The result does not depend on how the input is split.
@@ -48,7 +48,7 @@ pub fn crc32c(bytes: &[u8]) -> u32 {
     Crc32c::new().update(bytes).finish()
 }
 
-#[cfg(any(test, not(feature = "std")))]
+#[cfg(any(test, not(feature = "server")))]
 mod portable {
     /// The polynomial, bit-reversed, because the algorithm shifts to the right.
     const POLYNOMIAL_REFLECTED: u32 = 0x82F6_3B78;

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::{oneshot, watch};
 
+use super::client::Client;
 use super::config::Config;
 use super::directory;
 use super::error::{Error, ErrorKind, ServeError};
@@ -27,22 +28,30 @@ const RELEASE_POLL: Duration = Duration::from_millis(5);
 #[derive(Debug)]
 #[must_use = "dropping a member stops it"]
 pub struct Member {
-    urls: Urls,
-    state: watch::Receiver<State>,
-    stop: Option<oneshot::Sender<Stop>>,
-    thread: Option<JoinHandle<()>>,
+    access: Access,
+    thread: MemberThread,
 }
 
-#[derive(Clone, Debug, Default)]
-struct Urls {
-    client: String,
-    peer: String,
+/// How a member that has started is reached.
+#[derive(Clone, Debug)]
+struct Access {
+    client_url: String,
+    peer_url: String,
+    client: Client,
+}
+
+/// The member's thread. Dropping this stops the thread, and waits for it.
+#[derive(Debug)]
+struct MemberThread {
+    state: watch::Receiver<State>,
+    stop: Option<oneshot::Sender<Stop>>,
+    handle: Option<JoinHandle<()>>,
 }
 
 /// What the thread has reported. Each field is set at most once.
 #[derive(Clone, Debug, Default)]
 struct State {
-    urls: Option<Urls>,
+    access: Option<Access>,
     is_ready: bool,
     outcome: Option<Result<(), Error>>,
 }
@@ -51,31 +60,38 @@ impl Member {
     pub(super) async fn start(config: Config) -> Result<Member, Error> {
         let (report, state) = watch::channel(State::default());
         let (stop, stopped) = oneshot::channel();
-        let thread = threads::spawn_with_large_stack("member", move || {
+        let handle = threads::spawn_with_large_stack("member", move || {
             // Making the plan starts the first threads.
             let supervisor = Supervisor::of_this_thread();
             let plan = Plan::new(config).map_err(|error| Error::new(ErrorKind::Config, error));
             let outcome = plan.and_then(|plan| run(plan, &supervisor, &report, stopped));
             report.send_modify(|state| state.outcome = Some(outcome));
         });
-        let thread = thread.map_err(|error| Error::new(ErrorKind::Other, error))?;
-        // The handle exists before the first wait, so that a cancelled start stops the thread.
-        let mut member = Member { urls: Urls::default(), state, stop: Some(stop), thread: Some(thread) };
-        let state = member.wait_for(|state| state.urls.is_some()).await?;
-        member.urls = state.urls.expect("only a failure ends a member that was not asked to stop");
-        Ok(member)
+        let handle = handle.map_err(|error| Error::new(ErrorKind::Other, error))?;
+        // This exists before the first wait, so that a cancelled start stops the thread.
+        let thread = MemberThread { state, stop: Some(stop), handle: Some(handle) };
+        let state = thread.wait_for(|state| state.access.is_some()).await?;
+        let access = state.access.expect("only a failure ends a member that was not asked to stop");
+        Ok(Member { access, thread })
+    }
+
+    /// A client that reaches this member within the process. Wait until the member is [ready](Member::ready), or the
+    /// first requests may fail for lack of a leader.
+    #[must_use]
+    pub fn client(&self) -> Client {
+        self.access.client.clone()
     }
 
     /// The first advertised client URL, such as `http://127.0.0.1:41623`. It has the actual port in place of port 0.
     #[must_use]
     pub fn client_url(&self) -> &str {
-        &self.urls.client
+        &self.access.client_url
     }
 
     /// The advertised peer URL, through which other members can [join](super::Builder::join).
     #[must_use]
     pub fn peer_url(&self) -> &str {
-        &self.urls.peer
+        &self.access.peer_url
     }
 
     /// Waits until the member has reached a quorum and caught up, for the first time since its start. This has no
@@ -84,13 +100,16 @@ impl Member {
     /// # Errors
     /// The member has stopped by itself.
     pub async fn ready(&self) -> Result<(), Error> {
-        self.wait_for(|state| state.is_ready).await.map(drop)
+        self.thread.wait_for(|state| state.is_ready).await.map(drop)
     }
 
     /// Waits until the member stops by itself, for example because its disk failed, it was removed, or one of its
     /// threads panicked.
     pub async fn failed(&self) -> Error {
-        self.wait_for(|_| false).await.expect_err("only a failure ends a member that was not asked to stop")
+        self.thread
+            .wait_for(|_| false)
+            .await
+            .expect_err("only a failure ends a member that was not asked to stop")
     }
 
     /// Transfers leadership, answers open requests and stops. The ports and the data directory are then free.
@@ -98,12 +117,14 @@ impl Member {
     /// # Errors
     /// The member had stopped by itself, or the directory is still in use after 30 seconds.
     pub async fn stop(mut self) -> Result<(), Error> {
-        if let Some(stop) = self.stop.take() {
+        if let Some(stop) = self.thread.stop.take() {
             stop.send(Stop::Graceful).ok();
         }
-        self.wait_for(|_| false).await.map(drop)
+        self.thread.wait_for(|_| false).await.map(drop)
     }
+}
 
+impl MemberThread {
     /// Waits until `holds` is true or the member has ended.
     async fn wait_for(&self, holds: fn(&State) -> bool) -> Result<State, Error> {
         let mut states = self.state.clone();
@@ -114,10 +135,14 @@ impl Member {
     }
 }
 
-impl Drop for Member {
+impl Drop for MemberThread {
     fn drop(&mut self) {
+        // The thread takes a closed channel for a request to stop at once.
         drop(self.stop.take());
-        drop(self.thread.take().map(JoinHandle::join));
+        if let Some(handle) = self.handle.take() {
+            // A drop cannot report a panic. `Member::stop` and `Member::failed` do.
+            drop(handle.join());
+        }
     }
 }
 
@@ -129,7 +154,8 @@ fn run(
     mut stop: oneshot::Receiver<Stop>,
 ) -> Result<(), Error> {
     plan.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
-    let urls = Urls { client: plan.clients.advertised[0].to_string(), peer: plan.settings.note.told.clone() };
+    let client_url = plan.clients.advertised[0].to_string();
+    let peer_url = plan.settings.note.told.clone();
     let path = plan.settings.directory.clone();
     let mut holders = vec![plan.links.holders()];
     let mut has_locked = false;
@@ -144,7 +170,8 @@ fn run(
         };
         tracing::info!("{} {}", server.name(), server.describe());
         holders.push(server.running_workers());
-        report.send_modify(|state| state.urls = Some(urls));
+        let access = Access { client_url, peer_url, client: Client::new(server.open_pipe()) };
+        report.send_modify(|state| state.access = Some(access));
         let ready = server.ready();
         let report = report.clone();
         tokio::spawn(async move {

@@ -1,16 +1,8 @@
 //! Runs a whole dkv server inside a program, as etcd's `embed` package does.
 //!
-//! A [`Builder`] starts a [`Member`]. It is the server of `dkv serve`, with watches, leases, users, TLS and shards, and
-//! any etcd client can connect to it.
-//!
-//! ```no_run
-//! # async fn run() -> Result<(), dkv::embed::Error> {
-//! let member = dkv::embed::Builder::new("data").start().await?;
-//! member.ready().await?;
-//! println!("etcd clients can connect to {}", member.client_url());
-//! member.stop().await
-//! # }
-//! ```
+//! A [`Builder`] starts a [`Member`]. It is the server of `dkv serve`, with watches, leases, users, TLS and shards. The
+//! program uses it through a [`Client`], and any etcd client can connect to its [URL](Member::client_url). The
+//! [first page](crate) has an example.
 //!
 //! A member runs on its own threads, so the caller may use any runtime, and one process may run several members. It
 //! installs no signal handler, prints nothing and never exits the process. It logs through `tracing`, and raises the
@@ -39,6 +31,7 @@
 
 mod addresses;
 mod builder;
+mod client;
 pub(crate) mod config;
 mod directory;
 mod error;
@@ -55,6 +48,7 @@ mod sockets;
 mod urls;
 
 pub use self::builder::Builder;
+pub use self::client::{Client, Event, Lease, Reply, RequestError, RequestErrorKind, Watcher};
 pub(crate) use self::config::Config;
 pub(crate) use self::error::ServeError;
 pub use self::error::{Error, ErrorKind};

@@ -12,6 +12,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 use tracing::Level;
 
+use super::client::Pipe;
 use super::directory;
 use super::error::ServeError;
 use super::listen::SocketFile;
@@ -133,6 +134,11 @@ impl<R: Rules> Server<R> {
                 sleep(READY_RETRY).await;
             }
         })
+    }
+
+    /// Serves a client within the process too, and returns its end of the connection.
+    pub(super) fn open_pipe(&self) -> Pipe {
+        Pipe::serve(&self.api, &self.workers)
     }
 
     /// Has a strong reference for each worker thread that may still hold client connections.

@@ -37,7 +37,7 @@ impl Address {
     }
 }
 
-#[cfg(feature = "std")]
+#[cfg(feature = "server")]
 impl Address {
     /// Whether it has both a host and a port.
     pub(crate) fn is_complete(&self) -> bool {

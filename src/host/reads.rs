@@ -52,7 +52,7 @@ impl Reads {
 
 impl<R: replica::Rules, H: Rules> Host<R, H> {
     /// Whether a read that arrives now must wait for the end of the open batch.
-    #[cfg(feature = "std")]
+    #[cfg(feature = "server")]
     pub(crate) fn is_reading(&self) -> bool {
         !self.reads.is_idle()
     }

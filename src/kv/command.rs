@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 use core::fmt;
 use core::ops::Bound;
 
-use super::key::Key;
+use super::key::{Key, after_prefix};
 use super::members::MemberNote;
 use crate::raft::types::Bytes;
 
@@ -286,6 +286,16 @@ impl KeyRange {
     #[must_use]
     pub fn all() -> KeyRange {
         KeyRange::From(Bytes::default())
+    }
+
+    /// Every key that starts with `prefix`.
+    #[must_use]
+    pub fn prefix(prefix: impl AsRef<[u8]>) -> KeyRange {
+        let prefix = prefix.as_ref();
+        match after_prefix(prefix) {
+            Some(end) => KeyRange::Between(prefix.into(), end.as_slice().into()),
+            None => KeyRange::From(prefix.into()),
+        }
     }
 
     /// Converts etcd's `key` and `range_end`. An empty end selects the single key, a single zero byte selects

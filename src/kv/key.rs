@@ -47,6 +47,12 @@ impl Key {
     }
 }
 
+/// The first key after all keys with this prefix, if there is one.
+pub(crate) fn after_prefix(prefix: &[u8]) -> Option<Key> {
+    let last = prefix.iter().rposition(|byte| *byte < u8::MAX)?;
+    Some([&prefix[..last], &[prefix[last] + 1]].concat().as_slice().into())
+}
+
 impl From<&[u8]> for Key {
     fn from(content: &[u8]) -> Key {
         Key::short(content).unwrap_or_else(|| Key(Form::Long(Arc::from(content))))

@@ -1,4 +1,4 @@
-//! The replicated state machine: a key-value store with transactions and client sessions.
+//! A sorted key-value store with etcd's transactions and with client sessions, and the types of its requests.
 //!
 //! # Determinism
 //!
@@ -96,6 +96,7 @@ pub use command::{
 };
 pub use engine::{BTreeEngine, Batch, Change, Engine, EngineError, Position, Snapshot, View};
 pub use key::Key;
+pub(crate) use key::after_prefix;
 pub use members::{MemberNote, Members};
 pub use response::{
     DeleteOutcome, KeyValue, Outcome, PutOutcome, RangeOutcome, Record, Refusal, Response, SimpleOutcome,

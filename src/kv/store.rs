@@ -535,7 +535,7 @@ mod tests {
     }
 
     #[test]
-    #[cfg(feature = "std")]
+    #[cfg(feature = "server")]
     fn an_entry_out_of_order_is_not_survived() {
         for (term, index) in [(2, 2), (2, 4), (1, 3)] {
             let mut store: Store = Store::default();

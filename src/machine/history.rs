@@ -17,8 +17,8 @@ use core::iter;
 use super::index::{IndexRow, Indexed, Value};
 use super::meta::Meta;
 use super::rules::Rules;
-use super::tables::{Row, RowChange, Table, Tables, after_prefix};
-use crate::kv::{EngineError, Key, KeyRange, KeyValue, Range, RangeOutcome, Record, Revision};
+use super::tables::{Row, RowChange, Table, Tables};
+use crate::kv::{EngineError, Key, KeyRange, KeyValue, Range, RangeOutcome, Record, Revision, after_prefix};
 use crate::raft::Bytes;
 
 /// Identifies a change.
@@ -84,13 +84,13 @@ fn past_key(mut escaped: Vec<u8>, id: ChangeId) -> Key {
 }
 
 /// The key whose record a row of the `Past` table holds.
-#[cfg(feature = "std")]
+#[cfg(feature = "server")]
 pub(crate) fn key_of_past(row_key: &[u8]) -> Key {
     unescape(ChangeId::split(row_key).0)
 }
 
 /// The replaced records of the keys with a prefix, as far as they are not compacted.
-#[cfg(feature = "std")]
+#[cfg(feature = "server")]
 pub(crate) fn old_versions(
     view: &impl Tables,
     prefix: &[u8],
@@ -276,7 +276,7 @@ pub(crate) enum Visit {
     /// A key as it was at the revision.
     Found(Key, IndexRow),
     /// A key whose live record or history belongs to other revisions. The next step may still find this key.
-    Skipped(#[cfg_attr(not(feature = "std"), expect(dead_code))] Key),
+    Skipped(#[cfg_attr(not(feature = "server"), expect(dead_code))] Key),
 }
 
 impl Visit {

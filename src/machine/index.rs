@@ -64,7 +64,7 @@ impl IndexRow {
         if let Value::Apart(reference) = self.value { Some(reference) } else { None }
     }
 
-    #[cfg(feature = "std")]
+    #[cfg(feature = "server")]
     pub(crate) fn create_revision(&self) -> Revision {
         Revision(self.words[0])
     }

@@ -16,8 +16,8 @@ use core::time::Duration;
 
 use super::cost::key_units;
 use super::meta::{Level, Meta};
-use super::tables::{Row, RowChange, Table, Tables, after_prefix};
-use crate::kv::{EngineError, Key, LeaseId};
+use super::tables::{Row, RowChange, Table, Tables};
+use crate::kv::{EngineError, Key, LeaseId, after_prefix};
 use crate::raft::Index;
 
 /// The least time between two ticks of the lease clock.

@@ -75,7 +75,7 @@ impl Meta {
     }
 
     /// The level in a `Meta` table, whose rows `get` looks up.
-    #[cfg(feature = "std")]
+    #[cfg(feature = "server")]
     pub(crate) fn level_of<'a>(get: impl FnOnce(&[u8]) -> Option<&'a Row>) -> Level {
         get(KEY).map_or(Level::FIRST, |row| Meta::of_row(row).level)
     }

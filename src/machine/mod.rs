@@ -45,7 +45,7 @@ pub(crate) mod lowering;
 mod meta;
 mod reference;
 mod region;
-#[cfg(feature = "std")]
+#[cfg(feature = "server")]
 mod replay;
 mod rules;
 mod settings;
@@ -60,11 +60,11 @@ use core::marker::PhantomData;
 pub use self::auth_error::AuthError;
 pub use self::check::check_txn;
 pub(crate) use self::codec::{Decoded, read_lease_command};
-#[cfg(feature = "std")]
+#[cfg(feature = "server")]
 pub(crate) use self::command::txn_bytes;
 pub use self::command::{Command, Op, OpOutcome, Outcome, Refusal, Response, Txn, TxnOutcome, for_each_op};
 pub(crate) use self::command::{KeyUse, outcomes_bytes};
-#[cfg(feature = "std")]
+#[cfg(feature = "server")]
 pub(crate) use self::cost::KEY_UNIT_BYTES;
 pub(crate) use self::cost::Removal;
 pub use self::counts::Counts;
@@ -73,7 +73,7 @@ pub use self::evaluate::{Halt, evaluate_txn};
 pub(crate) use self::history::{ChangeId, changes};
 pub use self::history::{Event, count_at, range_at, read_at};
 pub(crate) use self::history::{Visit, index_at, returned_keys_max, visits_at};
-#[cfg(feature = "std")]
+#[cfg(feature = "server")]
 pub(crate) use self::history::{key_of_past, old_versions};
 pub use self::index::{IndexRow, Reference};
 pub(crate) use self::index::{Indexed, Value, verdict};
@@ -82,21 +82,22 @@ use self::level_1::DryRun;
 pub use self::meta::{Level, Meta, members_digest};
 pub use self::reference::ReferenceEngine;
 pub use self::region::{InvalidRegion, Region};
-#[cfg(feature = "std")]
+#[cfg(feature = "server")]
 pub(crate) use self::replay::Replay;
 pub use self::rules::{Rules, Shipped};
 pub(crate) use self::settings::READ_LEASE_MAX;
 pub use self::settings::{Setting, Settings};
 pub use self::sizes::Sizes;
-#[cfg(feature = "std")]
+#[cfg(feature = "server")]
 pub(crate) use self::snapshot::{
     Item, read_items, read_level,
     rewrite::{extract_snapshot, rewrite_snapshot},
 };
 pub use self::snapshot::{Snapshot, write_snapshot};
+pub(crate) use self::tables::commit_rows;
 pub use self::tables::{Row, RowChange, Table, TableEngine, Tables, Usage};
-pub(crate) use self::tables::{after_prefix, commit_rows};
 use crate::codec::kv::ApplyError;
+pub(crate) use crate::kv::after_prefix;
 use crate::kv::{self, Batch, Change, EngineError, Position, Revision};
 use crate::raft::{Bytes, EntryId};
 
@@ -302,7 +303,7 @@ impl<E: TableEngine, R: Rules> Machine<E, R> {
 }
 
 /// Marks all history as compacted, events of the latest revision included. A restore that skips revisions needs this.
-#[cfg(feature = "std")]
+#[cfg(feature = "server")]
 pub(crate) fn forget_history(engine: &mut impl TableEngine) -> Result<(), EngineError> {
     let Meta { level, ticks, .. } = Meta::of(engine)?;
     let meta = Meta { level, ticks, ..Meta::without_history(engine.position().revision) };

@@ -8,7 +8,7 @@
 //! The live keys come first, then the rows by table and key, all strictly ascending. The first row is the [`Meta`] row.
 //! Rows that await the sweep are left out, so equal logs give equal bytes.
 
-#[cfg(feature = "std")]
+#[cfg(feature = "server")]
 pub(super) mod rewrite;
 
 use alloc::vec::Vec;
@@ -140,7 +140,7 @@ pub(crate) fn read_items<E: From<DecodeError>>(
 }
 
 /// The feature level of a snapshot. It is stated after the keys, and this reads no further.
-#[cfg(feature = "std")]
+#[cfg(feature = "server")]
 pub(crate) fn read_level<E: From<DecodeError>>(
     mut more: impl FnMut(&mut Vec<u8>) -> Result<bool, E>,
 ) -> Result<Level, E> {

@@ -93,7 +93,7 @@ impl Usage {
     }
 
     /// The size of one live key.
-    #[cfg(feature = "std")]
+    #[cfg(feature = "server")]
     pub(crate) fn of_key(key_bytes: usize, value_bytes: usize) -> u64 {
         (key_bytes + value_bytes) as u64 + KEY_OVERHEAD_BYTES
     }
@@ -198,12 +198,6 @@ pub trait TableEngine: Engine + Tables {
         batch: Batch<C>,
         rows: Vec<RowChange>,
     ) -> Result<(), EngineError>;
-}
-
-/// The first key after all keys with this prefix, if there is one.
-pub(crate) fn after_prefix(prefix: &[u8]) -> Option<Key> {
-    let last = prefix.iter().rposition(|byte| *byte < u8::MAX)?;
-    Some([&prefix[..last], &[prefix[last] + 1]].concat().as_slice().into())
 }
 
 /// Changes rows and nothing else. The position stays.

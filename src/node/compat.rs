@@ -15,12 +15,15 @@ pub use super::{
     storage::{applied_hint as committed, snapshots, wal},
     transport::rpc as questions,
 };
+#[doc(hidden)]
 pub use crate::host::Timeouts as Pace;
 use crate::host::admission::{Incarnation, LogPosition, Record};
 
 /// Member metadata: names and URLs, which etcd calls attributes.
 pub mod notes {
-    pub use crate::host::metadata::{Listed, Metadata, Metadata as Note, Roster};
+    #[doc(hidden)]
+    pub use crate::host::metadata::Metadata as Note;
+    pub use crate::host::metadata::{Listed, Metadata, Roster};
 }
 
 #[doc(hidden)]
@@ -39,23 +42,27 @@ pub mod damage {
 impl Client {
     /// A copy of [`raft_status`](Client::raft_status).
     #[must_use]
+    #[doc(hidden)]
     pub fn standing(&self) -> RaftStatus {
         Arc::unwrap_or_clone(self.raft_status())
     }
 
     /// The earlier name of [`quota_usage`](Client::quota_usage).
     #[must_use]
+    #[doc(hidden)]
     pub fn filling(&self) -> QuotaUsage {
         self.quota_usage()
     }
 
     /// The earlier name of [`has_space`](Client::has_space).
     #[must_use]
+    #[doc(hidden)]
     pub fn has_room(&self) -> bool {
         self.has_space()
     }
 
     /// The earlier name of [`resign`](Client::resign).
+    #[doc(hidden)]
     pub async fn hand_over(&self, within: Duration) {
         self.resign(within).await;
     }
@@ -64,6 +71,7 @@ impl Client {
 impl Record {
     /// As [`refusal`](Record::refusal), with the refusal as a message.
     #[must_use]
+    #[doc(hidden)]
     pub fn refused_after(&self, known: Incarnation, told: LogPosition, held: LogPosition) -> Option<String> {
         self.refusal(known, told, held).map(|refusal| refusal.to_string())
     }

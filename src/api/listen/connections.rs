@@ -95,7 +95,7 @@ pub(crate) fn http_server(limits: RequestLimits) -> auto::Builder<TokioExecutor>
 
 /// As [`serve`], for any kind of socket and service. With `workers`, this task only accepts.
 pub(crate) async fn serve_on(
-    listener: Listener,
+    mut listener: Listener,
     credentials: Option<Arc<Credentials>>,
     service: Service,
     api: Arc<Api>,

@@ -34,7 +34,7 @@ pub(crate) async fn serve(
     threads: Option<NonZeroU16>,
     value_bytes: usize,
 ) -> io::Result<()> {
-    let listener = Listener::Tcp(listener);
+    let mut listener = Listener::Tcp(listener);
     let workers = Workers::start(threads)?;
     loop {
         let (socket, _) = listener.accept().await?;

@@ -1,8 +1,11 @@
-//! The sockets on which clients connect: TCP, or Unix domain sockets.
+//! The sockets on which clients connect: TCP, Unix domain sockets, or pipes within the process.
 
+use std::future::pending;
 use std::io;
 
+use tokio::io::DuplexStream;
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
+use tokio::sync::mpsc;
 
 use crate::tls::Stream;
 use crate::tls::refusals::Ends;
@@ -10,12 +13,15 @@ use crate::tls::refusals::Ends;
 pub(crate) enum Listener {
     Tcp(TcpListener),
     Unix(UnixListener),
+    /// Gets the server's end of each pipe that an embedded member's client opens.
+    InProcess(mpsc::Receiver<DuplexStream>),
 }
 
 /// An accepted connection that belongs to no runtime yet.
 pub(crate) enum Socket {
     Tcp(std::net::TcpStream),
     Unix(std::os::unix::net::UnixStream),
+    InProcess(DuplexStream),
 }
 
 impl Socket {
@@ -24,13 +30,14 @@ impl Socket {
         Ok(match self {
             Socket::Tcp(stream) => Box::new(TcpStream::from_std(stream)?),
             Socket::Unix(stream) => Box::new(UnixStream::from_std(stream)?),
+            Socket::InProcess(stream) => Box::new(stream),
         })
     }
 }
 
 impl Listener {
     /// Waits for a connection. Only a TCP connection has addresses for the log.
-    pub(crate) async fn accept(&self) -> io::Result<(Socket, Option<Ends>)> {
+    pub(crate) async fn accept(&mut self) -> io::Result<(Socket, Option<Ends>)> {
         match self {
             Listener::Tcp(listener) => {
                 let (stream, _) = listener.accept().await?;
@@ -40,6 +47,11 @@ impl Listener {
                 Ok((Socket::Tcp(stream.into_std()?), ends))
             }
             Listener::Unix(listener) => Ok((Socket::Unix(listener.accept().await?.0.into_std()?), None)),
+            Listener::InProcess(pipes) => match pipes.recv().await {
+                Some(stream) => Ok((Socket::InProcess(stream), None)),
+                // No client is left that could connect.
+                None => pending().await,
+            },
         }
     }
 }

@@ -1,8 +1,8 @@
 //! The keys and the history of a store or a backup, by prefix.
 
 use super::tally::{Figures, Tally};
-use crate::kv::{EngineError, KeyRange};
-use crate::machine::{Item, Table, Tables, after_prefix, key_of_past, old_versions};
+use crate::kv::{EngineError, KeyRange, after_prefix};
+use crate::machine::{Item, Table, Tables, key_of_past, old_versions};
 use crate::proto::dkv::{Grouping, SpaceResponse, SpaceRow};
 
 impl Figures for SpaceRow {

@@ -23,8 +23,11 @@ use super::metrics::activity::SLOW_READ;
 use super::metrics::integrity::Integrity;
 use super::quota::{Quota, QuotaUsage};
 use super::runtime::wake_soon;
+pub use super::status::RaftStatus;
+/// The name in release 0.1.0.
+#[doc(hidden)]
+pub use super::status::RaftStatus as Standing;
 use super::status::Status;
-pub use super::status::{RaftStatus, RaftStatus as Standing};
 use super::storage::engine::copy::Source;
 use super::storage::engine::{Monitor, Options, SharedEngine, Stores};
 use super::storage::wal::Archive;

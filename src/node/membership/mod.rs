@@ -10,8 +10,11 @@ use std::future::pending;
 
 pub use super::storage::member_file;
 use crate::handoff::Watch;
+pub use crate::host::MembershipError;
+/// The name in release 0.1.0.
+#[doc(hidden)]
+pub use crate::host::MembershipError as Denial;
 use crate::host::metadata::Roster;
-pub use crate::host::{MembershipError, MembershipError as Denial};
 use crate::raft::{Index, NodeId};
 
 /// Completes when this server has applied the removal of `member`.

@@ -19,7 +19,10 @@ use self::activity::Activity;
 use self::integrity::Integrity;
 use self::pullers::Pullers;
 use self::snapshot_faults::SnapshotFaults;
-pub use super::instruments::{Counter, Histogram, Histogram as Times};
+/// The name in release 0.1.0.
+#[doc(hidden)]
+pub use super::instruments::Histogram as Times;
+pub use super::instruments::{Counter, Histogram};
 use crate::codec::from_bytes;
 use crate::machine::{Command, Outcome};
 use crate::raft::NodeId;

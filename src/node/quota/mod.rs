@@ -34,6 +34,7 @@ pub enum QuotaUsage {
 }
 
 /// The name in release 0.1.0.
+#[doc(hidden)]
 pub use self::QuotaUsage as Filling;
 
 impl QuotaUsage {

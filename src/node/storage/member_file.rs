@@ -7,7 +7,10 @@ use std::collections::BTreeMap;
 use std::io;
 
 use crate::codec::{DecodeError, Reader, Writer};
-pub use crate::host::admission::{Identity, Incarnation, Incarnation as Start, Record};
+/// The name in release 0.1.0.
+#[doc(hidden)]
+pub use crate::host::admission::Incarnation as Start;
+pub use crate::host::admission::{Identity, Incarnation, Record};
 use crate::machine::Level;
 use crate::node::storage::corruption::{Corruption, Kind, PUT_BACK, USE_ITS_VERSION, other_version};
 use crate::node::storage::disk::Disk;

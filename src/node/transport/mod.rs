@@ -24,8 +24,13 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
+/// The name in release 0.1.0.
+#[doc(hidden)]
 pub use self::Context as Newcomer;
-pub use self::faulty::{Faults, Faulty, LinkProfile, LinkProfile as Weather};
+/// The name in release 0.1.0.
+#[doc(hidden)]
+pub use self::faulty::LinkProfile as Weather;
+pub use self::faulty::{Faults, Faulty, LinkProfile};
 pub use self::hub::Hub;
 use self::peers::Outgoing;
 use super::client::Client;

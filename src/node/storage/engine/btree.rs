@@ -15,7 +15,8 @@ use redb::{
 
 use super::blocks::Blocks;
 use super::store::{Rows, Tree, TreeView, Write, decode_row, encode_row};
-use crate::machine::{IndexRow, after_prefix};
+use crate::kv::after_prefix;
+use crate::machine::IndexRow;
 
 const TABLE: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("rows");
 

@@ -1,5 +1,7 @@
 //! Members that `dkv::embed` runs in the test's own process, as `etcdctl` sees them.
 
+mod client;
+
 use std::net::{TcpListener, UdpSocket};
 use std::process::Stdio;
 use std::time::Duration;
