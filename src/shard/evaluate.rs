@@ -24,17 +24,20 @@ pub(crate) fn evaluate<R: Rules>(
         Stop::Reply(reply) => Ok((*reply, Effects::of_rows(view, []))),
         Stop::Engine(error) => Err(error),
     })?;
+
     // All members have agreed to the meta group's level. A data group takes it with the first command that needs it.
     let level = command.level();
     if level > Level::HISTORY {
         let meta = Meta::of(view)?;
-        effects.rows.extend(
-            (Level::HISTORY..level).contains(&meta.level).then(|| Meta { level, ..meta }.to_change()),
-        );
+        // A group below level 2 is not founded yet, and `with_history` must raise it first.
+        if (Level::HISTORY..level).contains(&meta.level) {
+            effects.rows.push(Meta { level, ..meta }.to_change());
+        }
     }
     Ok((reply, effects))
 }
 
+/// Passes a command to its handler. A handler that returns a reply as an error has changed nothing.
 fn execute<R: Rules>(view: &impl Tables, id: EntryId, command: &Command) -> Applied {
     match command {
         Command::Map(change) => change_map(view, change),
@@ -75,12 +78,15 @@ fn with_history(view: &impl Tables) -> Result<Option<RowChange>, EngineError> {
     Ok((meta.level < Level::HISTORY).then(|| raised.to_change()))
 }
 
+/// Applies a change to the meta group's map, or replies why the map refuses it.
 fn change_map(view: &impl Tables, change: &Change) -> Applied {
     let map = Map::changed(read_map(view)?, change).map_err(Reply::Unchanged)?;
     Ok((Reply::Done, Effects::of_rows(view, with_history(view)?.into_iter().chain([state::set(MAP, &map)]))))
 }
 
+/// Gives a new data group its initial slots.
 fn found(view: &impl Tables, slots: &Slots) -> Applied {
+    // A late copy of the command must not undo the moves since.
     if Ownership::of(view)?.is_some() {
         return Err(Reply::Done.into());
     }

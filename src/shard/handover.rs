@@ -32,18 +32,23 @@ fn drain<R: Rules>(
     let locks = Locks::of(view)?;
     let on_slots = locks.0.iter().filter(|(_, lock)| lock.slots.intersects(slots));
     let (binding, waiting): (Vec<_>, Vec<_>) = on_slots.partition(|(_, lock)| locks.is_binding::<R>(lock));
+    // A transaction with a binding lock may still commit here, and the target would miss its writes. The others rely on
+    // nothing yet, so they lose their locks and try again.
     let frozen_at = (binding.is_empty() || R::freezes_with_locks()).then(|| view.position().revision);
     ownership.outgoing = Some(Outgoing { epoch, slots: slots.clone(), frozen_at });
     Ok(waiting.into_iter().flat_map(|(txn, _)| unlock(*txn)).collect())
 }
 
+/// Stores the result of [`drain`]. `Conflict` tells the mover that locks remain, and that it must ask again.
 fn drained(view: &impl Tables, ownership: &Ownership, epoch: u64, evicted: Vec<RowChange>) -> Applied {
     let reply = if ownership.frozen_at(epoch).is_some() { Reply::Done } else { Reply::Conflict };
     Ok((reply, Effects::of_rows(view, evicted.into_iter().chain([ownership.to_change()]))))
 }
 
+/// Freezes the slots of a move at level 2. The move commits as soon as they are frozen.
 pub(super) fn freeze<R: Rules>(view: &impl Tables, epoch: u64, slots: &Slots) -> Applied {
     let mut ownership = ownership(view)?;
+    // The command is repeated, or its move has ended here.
     if ownership.frozen_at(epoch).is_some() || !R::is_new_epoch(epoch, ownership.epoch) {
         return Err(Reply::Done.into());
     }
@@ -51,60 +56,78 @@ pub(super) fn freeze<R: Rules>(view: &impl Tables, epoch: u64, slots: &Slots) ->
     drained(view, &ownership, epoch, evicted)
 }
 
+/// Freezes the slots of a move, and commits the move once the target's `cursor` shows that it has all their changes.
 pub(super) fn suspend<R: Rules>(view: &impl Tables, epoch: u64, slots: &Slots, cursor: &Cursor) -> Applied {
     let mut ownership = ownership(view)?;
+    // The move has ended here. If it was cancelled, a late command must not freeze its slots again.
     if !R::is_new_epoch(epoch, ownership.epoch) {
         return Err(Reply::NotOwner.into());
-    } else if ownership.has_committed(epoch) {
+    }
+    // A commit is final, even if this command has an older cursor.
+    if ownership.has_committed(epoch) {
         return Err(Reply::Done.into());
     }
+
     let evicted = match ownership.frozen_at(epoch) {
         Some(_) => Vec::new(),
         None => drain::<R>(view, &mut ownership, epoch, slots)?,
     };
+    // While the target lacks changes, the source can take the slots back, so they do not depend on the target yet.
     ownership.is_revocable = ownership.frozen_at(epoch).is_some_and(|last| !cursor.is_past(last));
     drained(view, &ownership, epoch, evicted)
 }
 
 /// Serves the slots of a move again, unless it has committed.
 fn revoke<R: Rules>(ownership: &mut Ownership, epoch: u64) {
+    // After the commit the target may serve the slots at any moment, and they would have two owners.
     let may_revoke = R::may_revoke(ownership.has_committed(epoch));
     if ownership.outgoing.take_if(|outgoing| outgoing.epoch == epoch && may_revoke).is_some() {
         ownership.is_revocable = false;
     }
 }
 
+/// Serves suspended slots again, unless their move has committed. The epoch stays open, so the move can go on.
 pub(super) fn resume<R: Rules>(view: &impl Tables, epoch: u64) -> Applied {
     let mut ownership = ownership(view)?;
     revoke::<R>(&mut ownership, epoch);
     Ok(store(view, Reply::Done, &ownership))
 }
 
+/// Keeps the slots of a move for good, unless the move has committed.
 pub(super) fn cancel<R: Rules>(view: &impl Tables, epoch: u64, slots: &Slots) -> Applied {
     let mut ownership = ownership(view)?;
     revoke::<R>(&mut ownership, epoch);
+    // Slots that are still frozen, or are gone, show that the move has committed.
     if !slots.without(&ownership.served()).is_empty() {
         return Err(Reply::NotOwner.into());
-    } else if R::cancel_ends_epoch() {
+    }
+    // Otherwise a late `Suspend` could freeze the slots again, and commit a move that the map has dropped.
+    if R::cancel_ends_epoch() {
         ownership.epoch = ownership.epoch.max(epoch);
     }
     Ok(store(view, Reply::Done, &ownership))
 }
 
+/// Gives up the frozen slots of a move whose target serves them. Their keys are purged afterwards.
 pub(super) fn release(view: &impl Tables, epoch: u64) -> Applied {
     let mut ownership = ownership(view)?;
     let outgoing = ownership.outgoing.take().filter(|outgoing| outgoing.epoch == epoch);
+    // A late or repeated command finds no frozen slots of its move.
     let Some(Outgoing { slots, frozen_at: Some(frozen_at), .. }) = outgoing else {
         return Err(Reply::Done.into());
     };
+
     ownership.slots = ownership.slots.without(&slots);
     ownership.epoch = epoch;
-    ownership.arrivals.iter_mut().for_each(|arrival| arrival.slots = arrival.slots.without(&slots));
+    for arrival in &mut ownership.arrivals {
+        arrival.slots = arrival.slots.without(&slots);
+    }
     ownership.arrivals.retain(|arrival| !arrival.slots.is_empty());
     ownership.purge = Some(Key::from(""));
+
     // An event takes its value from the live key, so the events of the purged keys must go first.
     let mut meta = Meta::of(view)?;
-    (meta.compacted, meta.first_event) =
-        (meta.compacted.max(Some(frozen_at)), meta.first_event.max(frozen_at.next()));
+    meta.compacted = meta.compacted.max(Some(frozen_at));
+    meta.first_event = meta.first_event.max(frozen_at.next());
     Ok((Reply::Done, Effects::of_rows(view, [meta.to_change(), ownership.to_change()])))
 }

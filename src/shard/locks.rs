@@ -3,8 +3,8 @@
 //! A lock is granted when no earlier one conflicts with it, so none is overtaken. A transaction waits in one group at a
 //! time, in the order of the groups, so there are no deadlocks.
 //!
-//! A request within one group is one step, and needs no lock. It waits with a ticket, which holds back later locks but no
-//! other such request. Otherwise plain puts of a hot key would keep each other in the queue for ever.
+//! A request within one group is one step, and needs no lock. It waits with a ticket, which holds back later locks but
+//! no other such request. Otherwise plain puts of a hot key would keep each other in the queue for ever.
 
 use alloc::vec::Vec;
 use core::ops::Bound;
@@ -58,6 +58,7 @@ fn first_key(keys: &KeyRange) -> &[u8] {
     first
 }
 
+/// Whether a range ends before `key`. A range that ends before its own first key is empty.
 fn ends_before(keys: &KeyRange, key: &[u8]) -> bool {
     match keys.bounds().1 {
         Bound::Included(last) => last < key,
@@ -69,6 +70,7 @@ fn ends_before(keys: &KeyRange, key: &[u8]) -> bool {
 /// Whether two sorted lists share a key.
 fn overlap(mut left: &[KeyRange], mut right: &[KeyRange]) -> bool {
     while let ([a, ..], [b, ..]) = (left, right) {
+        // A range that ends before the other list's first range also ends before all its later ones.
         if ends_before(a, first_key(b)) {
             left = &left[1..];
         } else if ends_before(b, first_key(a)) {
@@ -81,12 +83,17 @@ fn overlap(mut left: &[KeyRange], mut right: &[KeyRange]) -> bool {
 }
 
 impl Footprint {
+    /// The keys that a transaction must lock.
     pub(super) fn of<R: Rules>(txn: &Txn) -> Footprint {
         let mut footprint = Footprint::default();
         footprint.add::<R>(txn);
         for list in [&mut footprint.reads, &mut footprint.writes] {
+            // `overlap` needs sorted ranges that are not empty.
             list.retain(|keys| !ends_before(keys, first_key(keys)));
-            list.retain(|keys| R::locks_ranges() || matches!(keys, KeyRange::One(_)));
+            // A lock on a range also keeps new keys out of it. Only an injected bug allows such phantoms.
+            if !R::locks_ranges() {
+                list.retain(|keys| matches!(keys, KeyRange::One(_)));
+            }
             list.sort_by(|a, b| first_key(a).cmp(first_key(b)));
             list.dedup();
         }
@@ -95,6 +102,7 @@ impl Footprint {
 
     fn add<R: Rules>(&mut self, txn: &Txn) {
         self.reads.extend(txn.compares.iter().map(|compare| compare.keys.clone()));
+        // The branch depends on the compares of all groups, so it is not known when the locks are taken.
         for op in txn.then.iter().chain(txn.otherwise.iter().filter(|_| R::locks_both_branches())) {
             match op.key_use() {
                 // History does not change.
@@ -115,6 +123,7 @@ impl Footprint {
         self.reads.iter().any(|keys| keys.contains(key))
     }
 
+    /// Whether one of the two may write a key that the other uses. Reads do not conflict with each other.
     fn conflicts_with(&self, other: &Footprint) -> bool {
         overlap(&self.writes, &other.writes)
             || overlap(&self.writes, &other.reads)
@@ -145,16 +154,30 @@ impl Locks {
     /// The transactions that a lock waits for, the latest first. A lock that waits for none is granted, and stays so.
     pub(super) fn blockers(&self, lock: &Lock) -> impl Iterator<Item = TxnId> {
         let earlier = &self.0[..self.0.partition_point(|(_, other)| other.prepared < lock.prepared)];
+        // Tickets do not wait for each other, because each of their requests runs in one step.
         let blocks = |other: &Lock| {
             !(other.is_ticket() && lock.is_ticket()) && other.footprint.conflicts_with(&lock.footprint)
         };
         earlier.iter().rev().filter(move |(_, other)| blocks(other)).map(|(txn, _)| *txn)
     }
 
+    /// Whether an earlier lock conflicts with this one, so that it is not granted yet.
+    pub(super) fn must_wait(&self, lock: &Lock) -> bool {
+        self.blockers(lock).next().is_some()
+    }
+
     /// Whether a transaction may rely on the keys of its lock staying as they are.
     pub(super) fn is_binding<R: Rules>(&self, lock: &Lock) -> bool {
-        lock.queued.is_none()
-            || (!lock.is_ticket() && R::queued_lock_binds(self.blockers(lock).next().is_none()))
+        // A lock from `Prepare` binds at once, even while a reader waits with it. That keeps further writers out.
+        if lock.queued.is_none() {
+            return true;
+        }
+        // A ticket has no verdicts to protect.
+        if lock.is_ticket() {
+            return false;
+        }
+        // A lock from `Enqueue` gets its verdicts only when it is granted.
+        R::queued_lock_binds(!self.must_wait(lock))
     }
 }
 
@@ -165,10 +188,8 @@ pub(super) fn is_locked<R: Rules>(
 ) -> Result<bool, EngineError> {
     let locks = Locks::of(view)?;
     let footprint = core::cell::LazyCell::new(footprint);
-    Ok(locks
-        .0
-        .iter()
-        .any(|(_, lock)| lock.footprint.conflicts_with(&footprint) && locks.is_binding::<R>(lock)))
+    let keeps_out = |lock: &Lock| lock.footprint.conflicts_with(&footprint) && locks.is_binding::<R>(lock);
+    Ok(locks.0.iter().any(|(_, lock)| keeps_out(lock)))
 }
 
 /// The transactions that the lock of `txn` waits for in a group, the latest first.

@@ -1,6 +1,8 @@
 //! The state of the meta group: the slots and the replicas of each data group, and the queue of moves.
+//!
+//! `change` applies a [`Change`] to it.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::fmt;
 
@@ -86,16 +88,6 @@ impl Placement {
     #[must_use]
     pub fn vacancies(&self) -> usize {
         self.replicas.iter().filter_map(|place| vacated_by(*place)).count()
-    }
-
-    fn set_replicas(&mut self, replicas: Vec<NodeId>, version: u64) {
-        if replicas != self.replicas {
-            let places = self.replicas.iter().chain(&self.leaving).copied();
-            self.leaving = places.filter(|member| !replicas.contains(member)).collect();
-            self.unstarted.retain(|member| replicas.contains(member));
-            self.replicas = replicas;
-            self.unsettled = Some(version);
-        }
     }
 }
 
@@ -259,27 +251,6 @@ impl fmt::Display for ChangeError {
 impl core::error::Error for ChangeError {}
 
 impl Map {
-    /// The map of a new cluster. It needs at least one group and one member.
-    pub fn new(groups: u16, members: &[NodeId]) -> Result<Map, ChangeError> {
-        if groups == 0 {
-            return Err(ChangeError::LastGroup);
-        }
-        let moves = Vec::new();
-        let initial_groups = groups;
-        let mut map = Map {
-            version: 1,
-            groups: BTreeMap::new(),
-            moves,
-            initial_groups,
-            last_group: 0,
-            last_epoch: 0,
-            level: Level::HISTORY,
-            pending: Pending::default(),
-        };
-        (0..groups).try_for_each(|_| map.add_group(members))?;
-        map.check_load()
-    }
-
     /// The group that serves a slot.
     #[must_use]
     pub fn owner(&self, slot: u16) -> GroupId {
@@ -290,6 +261,8 @@ impl Map {
     /// The slots with which a group starts.
     #[must_use]
     pub fn initial_slots(&self, GroupId(group): GroupId) -> Slots {
+        // The initial groups get equal runs, in the order of their ids. For a later group both edges are the end of
+        // the slots, so it starts with none.
         let groups = u32::from(self.initial_groups);
         let edge = |count: u16| (u32::from(count).min(groups) * u32::from(SLOTS) / groups) as u16;
         Slots::range(edge(group.saturating_sub(1))..edge(group))
@@ -304,6 +277,7 @@ impl Map {
     /// Whether a group existed and was removed. This never changes back, so a stale map may answer it.
     #[must_use]
     pub fn is_removed(&self, group: GroupId) -> bool {
+        // A higher id may belong to a group that this map does not know yet.
         (1..=self.last_group).contains(&group.0) && !self.groups.contains_key(&group)
     }
 
@@ -347,6 +321,7 @@ impl Map {
     /// Whether the move with this epoch is complete or undone. This never changes back, so a stale map may answer it.
     #[must_use]
     pub fn has_ended(&self, epoch: u64) -> bool {
+        // A higher epoch may belong to a move that this map does not know yet.
         epoch <= self.last_epoch && self.moves.iter().all(|intent| intent.epoch != epoch)
     }
 
@@ -370,210 +345,5 @@ impl Map {
     #[must_use]
     pub fn is_busy(&self) -> bool {
         !self.moves.is_empty() || self.groups.values().any(|placement| placement.is_retiring)
-    }
-
-    /// The map after a change. A late or repeated report of progress changes nothing.
-    pub fn changed(map: Option<Map>, change: &Change) -> Result<Map, ChangeError> {
-        match (map, change) {
-            (None, Change::Found { groups, members }) => Map::new(*groups, members),
-            (None, _) => Err(ChangeError::NotFounded),
-            (Some(before), _) => {
-                let mut map = Map { version: before.version + 1, ..before.clone() };
-                map.apply(change)?;
-                let is_same = Map { version: before.version, ..map.clone() } == before;
-                if is_same { Ok(before) } else { map.check_load() }
-            }
-        }
-    }
-
-    fn apply(&mut self, change: &Change) -> Result<(), ChangeError> {
-        let version = self.version;
-        match change {
-            Change::Found { .. } => {}
-            Change::AddGroup { group, members } => {
-                self.require_idle()?;
-                if *group != self.next_group() {
-                    return Err(ChangeError::Busy);
-                }
-                self.add_group(members)?;
-                self.pending.added = (self.level >= Level::QUEUES).then_some(*group);
-                self.spread_slots();
-            }
-            Change::RemoveGroup(group) => {
-                self.require_idle()?;
-                self.placement(*group)?.is_retiring = true;
-                if self.groups.len() == 1 {
-                    return Err(ChangeError::LastGroup);
-                }
-                self.spread_slots();
-            }
-            Change::MoveSlots { slots, to } => {
-                self.require_idle()?;
-                self.placement(*to)?;
-                let sources = self.groups.iter().filter(|(from, _)| *from != to);
-                let moves = sources.map(|(from, source)| (source.slots.intersection(slots), *from, *to));
-                self.enqueue(moves.collect());
-            }
-            Change::MoveReplica { group, from, to } => {
-                let placement = self.placement(*group)?;
-                if !placement.replicas.contains(from) {
-                    return Err(ChangeError::NotAReplica);
-                } else if placement.replicas.contains(to) {
-                    return Err(ChangeError::AlreadyAReplica);
-                }
-                let replicas = placement.replicas.iter().map(|at| if at == from { *to } else { *at });
-                placement.set_replicas(replicas.collect(), version);
-            }
-            Change::Rebalance { members } => {
-                let vacant = |it: &Placement| if self.level >= Level::QUEUES { it.vacancies() } else { 0 };
-                if self.groups.values().any(|it| it.replicas.len() - vacant(it) > members.len()) {
-                    return Err(ChangeError::TooFewMembers);
-                }
-                // A move of slots may be waiting for these very replicas.
-                if !self.is_busy() {
-                    self.spread_slots();
-                }
-                for (group, mut replicas) in balance::replicas(&self.groups, members) {
-                    // A vacancy that these members cannot fill is kept for the next one.
-                    let placement = self.placement(group)?;
-                    let vacancies = placement.replicas.iter().filter(|place| vacated_by(**place).is_some());
-                    replicas.extend(vacancies.take(placement.replicas.len().saturating_sub(replicas.len())));
-                    placement.set_replicas(replicas, version);
-                }
-            }
-            Change::Switch(epoch) => {
-                if let Some(Move { slots, from, to, .. }) = self.current_move(*epoch).cloned() {
-                    let source = self.placement(from)?;
-                    source.slots = source.slots.without(&slots);
-                    let target = self.placement(to)?;
-                    target.slots = target.slots.union(&slots);
-                }
-            }
-            Change::EndMove(epoch) => {
-                if self.current_move(*epoch).is_some() {
-                    // The last move had committed, so the cancellation has undone nothing.
-                    self.pending.cancellation.take_if(|_| *epoch == self.last_epoch);
-                    self.end_move();
-                }
-            }
-            &Change::Cancel { epoch, cause } => {
-                if self.moves.iter().any(|intent| intent.epoch == epoch) {
-                    self.moves.truncate(1);
-                    self.pending.cancellation.get_or_insert(Cancellation {
-                        epoch: self.moves[0].epoch,
-                        version,
-                        cause,
-                    });
-                }
-            }
-            Change::Revert(epoch) => {
-                if self.current_move(*epoch).is_some() {
-                    self.pending.added.into_iter().for_each(|group| self.remove_group(group));
-                    self.end_move();
-                }
-            }
-            Change::Lead(leaders) => {
-                for leader in leaders {
-                    self.placement(leader.group)?.unsettled = Some(version);
-                }
-                self.pending.leaders.clone_from(leaders);
-            }
-            Change::Settle { group, version } => {
-                let placement = self.placement(*group)?;
-                if placement.unsettled == Some(*version) {
-                    placement.unsettled = None;
-                    placement.leaving = Vec::new();
-                    placement.lost = Vec::new();
-                    self.pending.leaders.retain(|leader| leader.group != *group);
-                }
-            }
-            Change::Start { group, member } => {
-                self.placement(*group)?.unstarted.retain(|other| other != member)
-            }
-            Change::Lose { group, replica } => {
-                let placement = self.placement(*group)?;
-                if !placement.lost.contains(replica) {
-                    placement.lost.push(*replica);
-                    placement.unsettled = Some(version);
-                }
-            }
-            Change::Retire(group) => {
-                if self.moves.is_empty() && self.groups.get(group).is_some_and(|found| found.is_retiring) {
-                    self.remove_group(*group);
-                }
-            }
-        }
-        Ok(())
-    }
-
-    fn end_move(&mut self) {
-        self.moves.remove(0);
-        self.pending.added = None;
-        if self.pending.cancellation.is_some() {
-            self.groups
-                .values_mut()
-                .for_each(|placement| placement.is_retiring &= placement.slots.is_empty());
-        }
-    }
-
-    fn remove_group(&mut self, group: GroupId) {
-        self.groups.remove(&group);
-        self.pending.leaders.retain(|leader| leader.group != group);
-    }
-
-    fn placement(&mut self, group: GroupId) -> Result<&mut Placement, ChangeError> {
-        self.groups.get_mut(&group).ok_or(ChangeError::NoSuchGroup(group))
-    }
-
-    fn current_move(&self, epoch: u64) -> Option<&Move> {
-        self.moves.first().filter(|current| current.epoch == epoch)
-    }
-
-    fn require_idle(&self) -> Result<(), ChangeError> {
-        if self.is_busy() { Err(ChangeError::Busy) } else { Ok(()) }
-    }
-
-    fn add_group(&mut self, members: &[NodeId]) -> Result<(), ChangeError> {
-        if self.groups.len() >= usize::from(GROUPS_MAX) || self.last_group == u16::MAX {
-            return Err(ChangeError::TooManyGroups);
-        } else if members.is_empty() {
-            return Err(ChangeError::TooFewMembers);
-        }
-        let group = self.next_group();
-        let founders = balance::least_loaded(&self.groups, members);
-        // While a member is being replaced, the new group keeps a place for its successor too.
-        let places = self.groups.values().flat_map(|placement| placement.replicas.iter().copied());
-        let vacancies: BTreeSet<NodeId> =
-            places.filter(|place| vacated_by(*place).is_some() && self.level >= Level::QUEUES).collect();
-        let placement = Placement {
-            slots: self.initial_slots(group),
-            replicas: founders.iter().copied().chain(vacancies).take(REPLICAS).collect(),
-            unstarted: founders.clone(),
-            founders,
-            lost: Vec::new(),
-            leaving: Vec::new(),
-            unsettled: None,
-            is_retiring: false,
-        };
-        self.groups.insert(group, placement);
-        self.last_group = group.0;
-        Ok(())
-    }
-
-    fn spread_slots(&mut self) {
-        self.enqueue(balance::slots(&self.groups));
-    }
-
-    fn enqueue(&mut self, moves: Vec<(Slots, GroupId, GroupId)>) {
-        for (slots, from, to) in moves.into_iter().filter(|(slots, ..)| !slots.is_empty()) {
-            self.last_epoch += 1;
-            self.pending.cancellation = None;
-            self.moves.push(Move { epoch: self.last_epoch, slots, from, to });
-        }
-    }
-
-    fn check_load(self) -> Result<Map, ChangeError> {
-        let is_overloaded = balance::loads(&self.groups).values().any(|load| *load > GROUPS_PER_MEMBER_MAX);
-        if is_overloaded { Err(ChangeError::TooManyGroups) } else { Ok(self) }
     }
 }

@@ -186,6 +186,8 @@ impl Command {
             Command::Prepare { part, .. } | Command::Enqueue { part, .. } => {
                 part.ops.iter().any(Op::may_grow)
             }
+            // Only the scan of a move can be refused.
+            // The changes after it may be the last ones, for which frozen slots wait.
             Command::Import { page, .. } => {
                 !matches!(page.from, Cursor::Follow { .. }) && !page.puts.is_empty()
             }
@@ -304,7 +306,7 @@ pub enum Reply {
     Failed(Failure),
     /// The result of `Measure`, as the quota counts, and the key at which to go on.
     Measured { bytes: u64, next: Option<Key> },
-    /// The lock of a `Turn` is not granted. This entry last took or renewed the first lock that it waits for. It stays the
-    /// same only while the queue stands still.
+    /// The lock of a `Turn` is not granted. This entry last took or renewed the first lock that it waits for. It stays
+    /// the same only while the queue stands still.
     Waiting(Index),
 }

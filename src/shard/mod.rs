@@ -7,7 +7,8 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `slots`, `map`, `balance` | slots; the state of the meta group; where slots and replicas should be |
+//! | `slots`, `map`, `change` | slots; the state of the meta group; how that state changes |
+//! | `balance` | where slots, replicas and leaders should be |
 //! | `message`, `codec` | the requests that a group answers, and their encoding |
 //! | `evaluate`, `state`, `scope`, `locks` | what a group stores, and how it evaluates a command |
 //! | `participant`, `transfer`, `handover`, `reads` | a group's part in transactions, in moves and in reads |
@@ -40,6 +41,7 @@
 
 pub(crate) mod admin;
 mod balance;
+mod change;
 mod codec;
 mod compat;
 pub(crate) mod control;

@@ -30,16 +30,23 @@ const REFUSALS_MAX: u8 = 5;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Phase {
     Start,
-    /// `Receive`, or `Import` with whether the source should freeze next.
+    /// `Receive` or `Import` at the target. The flag says whether the source should freeze next.
     Importing(bool),
     /// The target discards an incomplete copy.
     Discarding,
+    /// The source reads a page.
     Exporting,
+    /// `Suspend` or `Freeze` at the source, while the target is at this cursor.
     Freezing(Cursor),
+    /// The meta group routes the slots to the target.
     Switching,
+    /// The source gives up the slots.
     Releasing,
+    /// The source deletes its copy.
     Purging,
+    /// The meta group takes the move off its queue.
     Ending,
+    /// The source is asked to keep the slots.
     Cancelling,
     /// The meta group is asked to cancel the change.
     GivingUp,
@@ -77,9 +84,12 @@ impl Mover {
     /// Notes how a page compares with the writes and compactions at the source. Returns whether they outpace the copy.
     fn is_outpaced(&mut self, page: &Page) -> bool {
         match (&page.from, &page.to) {
+            // The source has compacted changes that the target needs, so the copy starts over.
             (_, Cursor::Start) => {
-                (self.least_lag, self.restarts) = (u64::MAX, RESTARTS_MAX.min(self.restarts + 1))
+                self.least_lag = u64::MAX;
+                self.restarts = RESTARTS_MAX.min(self.restarts + 1);
             }
+            // The page follows the changes, and ends behind the source. It gains only if the lag is the least so far.
             (Cursor::Follow { revision: from, .. }, Cursor::Follow { revision: to, .. })
                 if from < to && !page.is_caught_up =>
             {
@@ -87,9 +97,134 @@ impl Mover {
                 self.stalls = if lag < self.least_lag { 0 } else { STALLS_MAX.min(self.stalls + 1) };
                 self.least_lag = self.least_lag.min(lag);
             }
+            // A page of the scan, or one within a single revision, says nothing about the pace.
             _ => {}
         }
         self.stalls == STALLS_MAX || self.restarts == RESTARTS_MAX
+    }
+
+    /// Begins the move at its target. If it has begun already, the reply says how far it is.
+    fn receive(&mut self) -> Step<bool> {
+        let Move { epoch, slots, to, .. } = self.intent.clone();
+        self.send(Phase::Importing(false), propose(to, Command::Receive { epoch, slots }))
+    }
+
+    /// Reads the page that the target waits for.
+    fn export(&mut self, cursor: Cursor) -> Step<bool> {
+        let Move { epoch, slots, from, .. } = self.intent.clone();
+        self.send(Phase::Exporting, (from, Request::Read(Query::Export { epoch, slots, cursor })))
+    }
+
+    /// Passes a page to the target, and decides whether the source freezes its slots after it.
+    fn import(&mut self, map: &Map, page: Page) -> Step<bool> {
+        let Move { epoch, to, .. } = self.intent;
+        if self.refusals > 0 {
+            // At level 2 a move can commit before its copy is complete. A cancellation cannot undo it then, and its
+            // slots would wait for space for ever. So the page is sent as an entry, to which the quota does not apply.
+            if map.is_cancelled(epoch) {
+                let entry = Command::Import { epoch, page }.to_entry();
+                return self.send(Phase::Importing(false), (to, Request::Entry(entry.into())));
+            }
+            // Only refusals of the same page add up. Another cursor shows that the target has found space.
+            let refused_at = self.refused_at.get_or_insert_with(|| page.from.clone());
+            if *refused_at != page.from {
+                self.refusals = 0;
+                self.refused_at = None;
+            }
+        }
+
+        // Requests wait while the slots are frozen, so the copy should catch up first. A copy that never would gets
+        // the slots frozen early, but only if the source can resume them.
+        let freezes_early = can_undo(map) && self.is_outpaced(&page);
+        let freezes = freezes_early || page.is_caught_up;
+        self.send(Phase::Importing(freezes), propose(to, Command::Import { epoch, page }))
+    }
+
+    /// Asks the source to stop serving the slots. From the target's `cursor` it learns whether the move can commit.
+    fn freeze(&mut self, map: &Map, cursor: Cursor) -> Step<bool> {
+        let Move { epoch, slots, from, .. } = self.intent.clone();
+        let command = if can_undo(map) {
+            Command::Suspend { epoch, slots, cursor: cursor.clone() }
+        } else {
+            Command::Freeze { epoch, slots }
+        };
+        self.send(Phase::Freezing(cursor), propose(from, command))
+    }
+
+    /// Decides whether to wait for space at the target, or to cancel the change.
+    fn target_is_full(&mut self, map: &Map) -> Step<bool> {
+        let Move { epoch, to, .. } = self.intent;
+        let may_cancel = can_undo(map) && !map.is_cancelled(epoch);
+        if may_cancel && self.refusals >= REFUSALS_MAX {
+            return self
+                .send(Phase::GivingUp, change_map(Change::Cancel { epoch, cause: Cause::NoRoom(to) }));
+        }
+        // A compaction may be about to free space.
+        self.refusals = REFUSALS_MAX.min(self.refusals + 1);
+        self.pause(Phase::Start, Pause::NoRoom)
+    }
+
+    /// Takes the next step of the copy, from the first `Receive` until the target serves the slots.
+    fn copy(&mut self, map: &Map, reply: Option<Reply>) -> Step<bool> {
+        let Move { epoch, to, .. } = self.intent;
+        match (self.phase.clone(), reply) {
+            // The target must delete the keys of an abandoned copy before it takes new ones.
+            (Phase::Importing(_) | Phase::Discarding, Some(Reply::Purging)) => {
+                self.send(Phase::Discarding, propose(to, Command::Purge))
+            }
+            (Phase::Discarding, Some(Reply::Done)) => self.receive(),
+
+            (Phase::Importing(false), Some(Reply::Receiving(cursor))) => self.export(cursor),
+            (Phase::Exporting, Some(Reply::Page(page))) => self.import(map, page),
+            (Phase::Importing(_), Some(Reply::Failed(Failure::Refused(Refusal::NoRoom)))) => {
+                self.target_is_full(map)
+            }
+
+            (Phase::Importing(true), Some(Reply::Receiving(cursor))) => self.freeze(map, cursor),
+            // Transactions still hold locks on the slots. The source grants no new ones, so ask again after a pause.
+            (phase @ Phase::Freezing(_), Some(Reply::Conflict)) => self.pause(phase, Pause::Moved),
+            (Phase::Freezing(cursor), None) => self.freeze(map, cursor),
+            // The slots are frozen, so the earlier pace of their writes no longer counts.
+            (Phase::Freezing(cursor), Some(Reply::Done)) => {
+                self.stalls = 0;
+                self.restarts = 0;
+                self.export(cursor)
+            }
+
+            // The target serves the slots, since this page or since an earlier mover's.
+            (Phase::Importing(_), Some(Reply::Done)) => {
+                self.send(Phase::Switching, change_map(Change::Switch(epoch)))
+            }
+            _ => self.start_over(),
+        }
+    }
+
+    /// Takes the next step after the target serves the slots: the map changes, and the source deletes its copy.
+    fn clean_up(&mut self, reply: Option<Reply>) -> Step<bool> {
+        let Move { epoch, from, .. } = self.intent;
+        match (&self.phase, reply) {
+            // `Release` compacts the source's history, so its watchers first get time to read the last events.
+            (Phase::Switching, Some(Reply::Done)) => self.pause(Phase::Releasing, Pause::Grace),
+            (Phase::Releasing, None) => self.send(Phase::Releasing, propose(from, Command::Release(epoch))),
+            // One `Purge` deletes only some of the keys.
+            (Phase::Releasing, Some(Reply::Done)) | (Phase::Purging, Some(Reply::Purging)) => {
+                self.send(Phase::Purging, propose(from, Command::Purge))
+            }
+            (Phase::Purging, Some(Reply::Done)) => {
+                self.send(Phase::Ending, change_map(Change::EndMove(epoch)))
+            }
+            _ => self.start_over(),
+        }
+    }
+
+    /// Handles a failed or unexpected reply. Every step can be repeated, so the mover begins again after a pause.
+    fn start_over(&mut self) -> Step<bool> {
+        self.pause(Phase::Start, Pause::Unavailable)
+    }
+
+    fn send(&mut self, phase: Phase, call: Call) -> Step<bool> {
+        self.phase = phase;
+        Next::Round(alloc::vec![call]).into()
     }
 
     fn pause(&mut self, phase: Phase, pause: Pause) -> Step<bool> {
@@ -98,77 +233,41 @@ impl Mover {
     }
 }
 
+/// Whether the cluster has the commands that resume frozen slots and cancel a move.
+fn can_undo(map: &Map) -> bool {
+    map.level >= Level::QUEUES
+}
+
 impl Procedure for Mover {
     type Output = bool;
 
     fn step(&mut self, map: &Map, mut replies: Vec<Reply>) -> Step<bool> {
-        let Move { epoch, slots, from, to } = self.intent.clone();
-        let export =
-            |slots, cursor| -> Call { (from, Request::Read(Query::Export { epoch, slots, cursor })) };
-        let can_undo = map.level >= Level::QUEUES;
-        let (phase, call) = match (self.phase.clone(), replies.pop()) {
+        let Move { epoch, from, .. } = self.intent;
+        match (&self.phase, replies.pop()) {
+            // Only the source knows whether a cancelled move can still be undone.
             (Phase::Start, _) if map.is_cancelled(epoch) => {
-                (Phase::Cancelling, propose(from, Command::Cancel { epoch, slots }))
+                let slots = self.intent.slots.clone();
+                self.send(Phase::Cancelling, propose(from, Command::Cancel { epoch, slots }))
             }
-            (Phase::Cancelling, Some(Reply::Done)) => (Phase::Ending, change_map(Change::Revert(epoch))),
-            (Phase::Start, _)
-            | (Phase::Discarding, Some(Reply::Done))
-            | (Phase::Cancelling, Some(Reply::NotOwner)) => {
-                (Phase::Importing(false), propose(to, Command::Receive { epoch, slots }))
+            (Phase::Start, _) => self.receive(),
+            // A group is removed only after its moves, so this move has ended.
+            (_, Some(Reply::Removed)) => Next::Done(true).into(),
+
+            // The source keeps the slots.
+            (Phase::Cancelling, Some(Reply::Done)) => {
+                self.send(Phase::Ending, change_map(Change::Revert(epoch)))
             }
-            (Phase::Importing(_) | Phase::Discarding, Some(Reply::Purging)) => {
-                (Phase::Discarding, propose(to, Command::Purge))
+            // The move had committed, so it must be completed despite the cancellation.
+            (Phase::Cancelling, Some(Reply::NotOwner)) => self.receive(),
+
+            (Phase::Importing(_) | Phase::Discarding | Phase::Exporting | Phase::Freezing(_), reply) => {
+                self.copy(map, reply)
             }
-            (Phase::Importing(false), Some(Reply::Receiving(cursor))) => {
-                (Phase::Exporting, export(slots, cursor))
-            }
-            (Phase::Freezing(cursor), Some(Reply::Done)) => {
-                self.stalls = 0;
-                self.restarts = 0;
-                (Phase::Exporting, export(slots, cursor))
-            }
-            // At level 2 a move can commit before its copy is complete. Its slots would wait for space for ever.
-            (Phase::Exporting, Some(Reply::Page(page))) if self.refusals > 0 && map.is_cancelled(epoch) => (
-                Phase::Importing(false),
-                (to, Request::Entry(Command::Import { epoch, page }.to_entry().into())),
-            ),
-            (Phase::Exporting, Some(Reply::Page(page))) => {
-                if self.refusals > 0 && *self.refused_at.get_or_insert_with(|| page.from.clone()) != page.from
-                {
-                    self.refusals = 0;
-                    self.refused_at = None;
-                }
-                let freezes = (can_undo && self.is_outpaced(&page)) || page.is_caught_up;
-                (Phase::Importing(freezes), propose(to, Command::Import { epoch, page }))
-            }
-            (Phase::Importing(true), Some(Reply::Receiving(cursor))) | (Phase::Freezing(cursor), None) => {
-                let command = match can_undo {
-                    true => Command::Suspend { epoch, slots, cursor: cursor.clone() },
-                    false => Command::Freeze { epoch, slots },
-                };
-                (Phase::Freezing(cursor), propose(from, command))
-            }
-            (Phase::Importing(_), Some(Reply::Failed(Failure::Refused(Refusal::NoRoom)))) => {
-                if !can_undo || map.is_cancelled(epoch) || self.refusals < REFUSALS_MAX {
-                    self.refusals = REFUSALS_MAX.min(self.refusals + 1);
-                    return self.pause(Phase::Start, Pause::NoRoom);
-                }
-                (Phase::GivingUp, change_map(Change::Cancel { epoch, cause: Cause::NoRoom(to) }))
-            }
-            (phase @ Phase::Freezing(_), Some(Reply::Conflict)) => return self.pause(phase, Pause::Moved),
-            (Phase::Importing(_), Some(Reply::Done)) => (Phase::Switching, change_map(Change::Switch(epoch))),
-            (Phase::Switching, Some(Reply::Done)) => return self.pause(Phase::Releasing, Pause::Grace),
-            (Phase::Releasing, None) => (Phase::Releasing, propose(from, Command::Release(epoch))),
-            (Phase::Releasing, Some(Reply::Done)) | (Phase::Purging, Some(Reply::Purging)) => {
-                (Phase::Purging, propose(from, Command::Purge))
-            }
-            (Phase::Purging, Some(Reply::Done)) => (Phase::Ending, change_map(Change::EndMove(epoch))),
-            // A group is removed only after its moves.
-            (Phase::Ending, Some(Reply::Done)) | (_, Some(Reply::Removed)) => return Next::Done(true).into(),
-            _ => return self.pause(Phase::Start, Pause::Unavailable),
-        };
-        self.phase = phase;
-        Next::Round(alloc::vec![call]).into()
+            (Phase::Switching | Phase::Releasing | Phase::Purging, reply) => self.clean_up(reply),
+            (Phase::Ending, Some(Reply::Done)) => Next::Done(true).into(),
+            // A call has failed, or the mover has asked for a cancellation. It then sees that in the map at its start.
+            (Phase::Cancelling | Phase::Ending | Phase::GivingUp, _) => self.start_over(),
+        }
     }
 
     fn give_up(&self) -> bool {

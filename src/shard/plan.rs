@@ -13,40 +13,62 @@ use super::slots::{Slots, slot_of_range};
 use crate::kv::{Compare, DeleteOutcome, KeyRange, PutOutcome, RangeOutcome, Relation, Target};
 use crate::machine::{KeyUse, Op, OpOutcome, Txn, TxnOutcome, for_each_op};
 
-/// How many bytes of keys and values one request may compare, return, overwrite or delete, counted as for the quota. Its
-/// groups get equal shares.
+/// How many bytes of keys and values one request may compare, return, overwrite or delete, counted as for the quota.
+/// Its groups get equal shares.
 pub const REQUEST_BYTES_MAX: u64 = 64 << 20;
 
 /// The least share of a group.
 const SHARE_BYTES_MIN: u64 = 4 << 20;
 
-/// The slots that a transaction covers in each group. A range that is not within one tag covers all slots, or only those
-/// of the group `pinned`. A transaction without keys goes to the first group.
+/// The slots that a transaction covers in each group. A range that is not within one tag covers all slots, or only
+/// those of the group `pinned`. A transaction without keys goes to the first group.
 pub(super) fn groups_of(txn: &Txn, map: &Map, pinned: Option<GroupId>) -> BTreeMap<GroupId, Scope> {
     let mut covered = BTreeMap::<GroupId, Slots>::new();
     let mut is_wide = false;
-    let mut add = |keys: &KeyRange| match slot_of_range(keys) {
+    for_each_range(txn, |keys| match slot_of_range(keys) {
         Some(slot) => {
             let slots = covered.entry(map.owner(slot)).or_default();
             *slots = slots.union(&Slots::one(slot));
         }
         None => is_wide = true,
-    };
-    txn.compares.iter().for_each(|compare| add(&compare.keys));
-    for_each_op(txn, &mut |op| match op {
-        Op::Txn(nested) => nested.compares.iter().for_each(|compare| add(&compare.keys)),
-        _ => keys_of(op).iter().for_each(&mut add),
     });
-    for (group, placement) in map.groups.iter().filter(|_| is_wide) {
-        if pinned.map_or(!placement.slots.is_empty(), |pinned| pinned == *group) {
-            covered.insert(*group, placement.slots.clone());
+
+    // Keys are hashed, so a range beyond one tag may have keys in any slot.
+    if is_wide {
+        for (group, placement) in &map.groups {
+            let takes_part = match pinned {
+                Some(pinned) => pinned == *group,
+                None => !placement.slots.is_empty(),
+            };
+            if takes_part {
+                covered.insert(*group, placement.slots.clone());
+            }
         }
     }
+    // Even a transaction without keys needs a group that answers it.
     if covered.is_empty() {
         covered.insert(pinned.unwrap_or_else(|| map.owner(0)), Slots::default());
     }
+
+    // The groups check their parts independently, so each gets a fixed share of the limit.
     let bytes_max = SHARE_BYTES_MIN.max(REQUEST_BYTES_MAX / covered.len() as u64);
     covered.into_iter().map(|(group, slots)| (group, Scope { slots, bytes_max })).collect()
+}
+
+/// Visits the keys of every compare and operation, in all branches.
+fn for_each_range(txn: &Txn, mut visit: impl FnMut(&KeyRange)) {
+    for compare in &txn.compares {
+        visit(&compare.keys);
+    }
+    for_each_op(txn, &mut |op| {
+        if let Op::Txn(nested) = op {
+            for compare in &nested.compares {
+                visit(&compare.keys);
+            }
+        } else if let Some(keys) = keys_of(op) {
+            visit(&keys);
+        }
+    });
 }
 
 /// The condition under which a put that keeps a value or a lease is valid.
@@ -60,12 +82,14 @@ fn existence(op: &Op) -> Option<Compare> {
     })
 }
 
+/// Lists the compares and the operations of all branches.
 fn flatten(txn: &Txn, compares: &mut Vec<Compare>, ops: &mut Vec<Op>) {
     compares.extend_from_slice(&txn.compares);
     for op in txn.then.iter().chain(&txn.otherwise) {
         if let Op::Txn(nested) = op {
             flatten(nested, compares, ops);
         } else {
+            // No group may refuse a put after the commit, so its condition is evaluated with the compares.
             compares.extend(existence(op));
             ops.push(op.clone());
         }
@@ -80,21 +104,34 @@ fn walk(
     holds: &mut impl Iterator<Item = bool>,
     visit: &mut impl FnMut(&Op, bool, bool) -> Option<OpOutcome>,
 ) -> TxnOutcome {
+    // Every compare is consumed, even after one has failed, so that `holds` stays in step.
     let failures = holds.by_ref().take(txn.compares.len()).filter(|holds| !holds).count();
     let succeeded = failures == 0;
     let mut outcomes = Vec::new();
+
+    // A branch that does not run is walked too, for the same reason.
     for (branch, runs) in [(&txn.then, is_reached && succeeded), (&txn.otherwise, is_reached && !succeeded)] {
         for op in branch {
             let outcome = match op {
                 Op::Txn(nested) => Some(OpOutcome::Txn(walk(nested, runs, holds, visit))),
-                _ => visit(op, runs, existence(op).is_none() || holds.next() == Some(true)),
+                _ => {
+                    // Only an operation that needs its key has a compare of its own.
+                    let has_key = match existence(op) {
+                        Some(_) => holds.next() == Some(true),
+                        None => true,
+                    };
+                    visit(op, runs, has_key)
+                }
             };
-            outcomes.extend(outcome.filter(|_| runs));
+            if runs && let Some(outcome) = outcome {
+                outcomes.push(outcome);
+            }
         }
     }
     TxnOutcome { succeeded, outcomes }
 }
 
+/// Whether a group's scope may have some of these keys. A range beyond one tag may have keys in every scope.
 fn covers(scope: &Scope, keys: &KeyRange) -> bool {
     slot_of_range(keys).is_none_or(|slot| scope.slots.contains(slot))
 }
@@ -114,17 +151,21 @@ pub(super) struct Plan {
 /// The path through a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Choice {
+    /// Whether each compare of the plan holds.
     holds: Vec<bool>,
+    /// Whether each operation of the plan runs.
     runs: Vec<bool>,
 }
 
 impl Plan {
     pub(super) fn new(txn: &Txn, scopes: BTreeMap<GroupId, Scope>) -> Plan {
+        debug_assert!(!scopes.is_empty(), "every transaction has a home group");
         let mut plan = Plan { scopes: scopes.into_iter().collect(), ..Plan::default() };
         flatten(txn, &mut plan.compares, &mut plan.ops);
         plan
     }
 
+    /// Each group's share of the transaction. A range that spans groups is in the part of each.
     pub(super) fn parts<R: Rules>(&self, txn: &Txn) -> impl Iterator<Item = (GroupId, Part)> {
         let footprint = Footprint::of::<R>(txn);
         self.scopes.iter().map(move |(group, scope)| {
@@ -144,17 +185,8 @@ impl Plan {
         txn: &Txn,
         verdicts: impl Iterator<Item = &'a [Verdict]>,
     ) -> Option<Choice> {
-        let mut joined: Vec<Verdict> = alloc::vec![None; self.compares.len()];
-        for ((_, scope), verdicts) in self.scopes.iter().zip(verdicts) {
-            let covered =
-                self.compares.iter().zip(&mut joined).filter(|(found, _)| covers(scope, &found.keys));
-            for ((_, joined), verdict) in covered.zip(verdicts) {
-                *joined = verdict.map(|holds| holds && *joined != Some(false)).or(*joined);
-            }
-        }
-        let joined = self.compares.iter().zip(joined);
-        let holds: Vec<bool> =
-            joined.map(|(compare, verdict)| verdict.unwrap_or_else(|| compare.holds_for(None))).collect();
+        let holds = self.join_verdicts(verdicts);
+
         let mut runs = Vec::new();
         let mut is_valid = true;
         let mut deleted = Vec::<KeyRange>::new();
@@ -162,7 +194,8 @@ impl Plan {
             runs.push(op_runs);
             match op.key_use() {
                 KeyUse::Deletes(keys) if op_runs => deleted.push(keys.clone()),
-                // As in etcd, a put may follow the delete of a range without an end.
+                // As in etcd, a put may follow the delete of a range without an end. Its key is then missing, although
+                // it existed before the transaction.
                 KeyUse::Sets(key) if op_runs && existence(op).is_some() => {
                     is_valid &= has_key && !deleted.iter().any(|keys| keys.contains(key));
                 }
@@ -170,7 +203,30 @@ impl Plan {
             }
             None
         });
+        debug_assert_eq!(
+            runs.len(),
+            self.ops.len(),
+            "`walk` visits the operations that `flatten` has listed"
+        );
         is_valid.then_some(Choice { holds, runs })
+    }
+
+    /// Whether each compare holds, given the verdicts of each group on its part.
+    fn join_verdicts<'a>(&self, verdicts: impl Iterator<Item = &'a [Verdict]>) -> Vec<bool> {
+        let mut joined: Vec<Verdict> = alloc::vec![None; self.compares.len()];
+        for ((_, scope), verdicts) in self.scopes.iter().zip(verdicts) {
+            let covered =
+                self.compares.iter().zip(&mut joined).filter(|(found, _)| covers(scope, &found.keys));
+            for ((_, joined), verdict) in covered.zip(verdicts) {
+                // A compare must hold for every key in its range. A group without such a key has no say.
+                if let Some(holds) = *verdict {
+                    *joined = Some(holds && joined.unwrap_or(true));
+                }
+            }
+        }
+        // If no group has a key in its range, the compare is one of a missing key.
+        let joined = self.compares.iter().zip(joined);
+        joined.map(|(compare, verdict)| verdict.unwrap_or_else(|| compare.holds_for(None))).collect()
     }
 
     /// The operations of one group's part, each with its position in the plan and whether it runs.
@@ -179,6 +235,7 @@ impl Plan {
         ops.map(|(at, op)| (at, op, choice.runs[at]))
     }
 
+    /// Whether each operation of one group's part runs.
     pub(super) fn chosen(&self, scope: &Scope, choice: &Choice) -> Vec<bool> {
         self.ops_in(scope, choice).map(|(.., runs)| runs).collect()
     }
@@ -195,18 +252,22 @@ impl Plan {
             let mut outcomes = outcomes.into_iter().flatten();
             for (at, op, _) in self.ops_in(scope, choice).filter(|(.., runs)| *runs) {
                 let outcome = match (outcomes.next(), op) {
+                    // The outcome of a plain put is known without the group's reply. Any other one is not.
                     (None, Op::Put(put)) if !put.prev_kv => OpOutcome::Put(PutOutcome { prev_kv: None }),
                     (outcome, _) => outcome?,
                 };
                 joined[at] = Some(merge(joined[at].take(), outcome));
             }
         }
+
+        // The outcomes get the nesting of the transaction back.
         let mut joined = joined.into_iter();
         let mut next = |op: &Op, _, _| joined.next().flatten().map(|outcome| in_order(op, outcome));
         Some(walk(txn, true, &mut choice.holds.iter().copied(), &mut next))
     }
 }
 
+/// Adds one group's outcome of an operation to that of the groups before it.
 fn merge(joined: Option<OpOutcome>, outcome: OpOutcome) -> OpOutcome {
     match (joined, outcome) {
         (Some(OpOutcome::Range(mut all)), OpOutcome::Range(RangeOutcome { kvs, count, .. })) => {
@@ -219,6 +280,7 @@ fn merge(joined: Option<OpOutcome>, outcome: OpOutcome) -> OpOutcome {
             all.deleted += deleted;
             OpOutcome::Deleted(all)
         }
+        // This is the first group, or the operation is a put, which has only one.
         (_, outcome) => outcome,
     }
 }
@@ -228,6 +290,7 @@ fn in_order(op: &Op, mut outcome: OpOutcome) -> OpOutcome {
     match (op, &mut outcome) {
         (Op::Range(range, _), OpOutcome::Range(found)) => {
             found.kvs.sort_by(|a, b| a.key.cmp(&b.key));
+            // Each group has returned up to the limit, which includes its share of the first keys overall.
             if range.limit > 0 {
                 found.kvs.truncate(usize::try_from(range.limit).unwrap_or(usize::MAX));
             }

@@ -91,7 +91,8 @@ pub enum Pause {
     Unavailable,
     /// Watchers get time to read the last events of moved slots.
     Grace,
-    /// A lock is queued. The replica holds the next request until it is granted, so the driver only checks its deadline.
+    /// A lock is queued. The replica holds the next request until it is granted,
+    /// so the driver only checks its deadline.
     Turn,
     /// The target of a move has no space.
     NoRoom,

@@ -46,23 +46,28 @@ impl<R: Rules> Procedure for Recovery<R> {
         let group = self.group;
         let abort = |group| alloc::vec![propose(group, Command::Abort(txn))];
         let (phase, calls) = match (self.phase, &replies[..]) {
+            // Only the home knows the outcome. It answers `Abort` with the record of a commit, or else releases its
+            // lock, after which the transaction can never commit.
             (Phase::Start, _) if R::asks_before_release() || group == txn.home => {
                 (Phase::Asking, abort(txn.home))
             }
+            // Only an injected bug releases a lock without asking.
             (Phase::Start, _) => (Phase::Ending, abort(group)),
+            // The transaction has committed. The home has run its part with the decision, and the others must follow.
             (Phase::Asking, [Reply::Committed(record)]) => {
                 let others = record.iter().filter(|vote| vote.group != txn.home).cloned();
-                (
-                    Phase::Finishing,
-                    others.map(|vote| propose(vote.group, Command::Finish { txn, vote })).collect(),
-                )
+                let finishes = others.map(|vote| propose(vote.group, Command::Finish { txn, vote }));
+                (Phase::Finishing, finishes.collect())
             }
+            // The home has neither a lock nor a record, so no commit can need the lock in this group.
             (Phase::Asking, [Reply::Done | Reply::Removed]) if group != txn.home => {
                 (Phase::Ending, abort(group))
             }
+            // The record must outlive every lock. Without it, a lock that is left would count as aborted.
             (Phase::Finishing, replies) if R::may_forget(replies.iter().all(has_finished)) => {
                 (Phase::Ending, alloc::vec![propose(txn.home, Command::Forget(txn))])
             }
+            // Nothing is left to do, or a group has not answered. What remains causes another attempt.
             _ => return Next::Done(()).into(),
         };
         self.phase = phase;

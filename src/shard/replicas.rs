@@ -41,22 +41,33 @@ pub fn next_replica_change(wanted: &[NodeId], actual: &[Replica], leader: NodeId
     let is_wanted = |replica: &&Replica| replica.member.is_some_and(|member| wanted.contains(&member));
     let unwanted = || actual.iter().filter(|replica| !is_wanted(replica));
     let is_missing = |member: &&NodeId| actual.iter().all(|replica| replica.member != Some(**member));
-    let lost = actual.iter().filter(|replica| replica.is_lost);
-    if let Some(useless) = unwanted().filter(|replica| !replica.is_voter).chain(lost).next() {
-        ReplicaChange::Remove(useless.id)
-    } else if let Some(member) = wanted.iter().find(is_missing) {
-        ReplicaChange::Add(*member)
-    } else if actual.iter().any(|replica| !replica.is_voter) {
-        ReplicaChange::Wait
-    } else if let Some(voter) = unwanted().find(|replica| replica.id != leader) {
-        ReplicaChange::Remove(voter.id)
-    } else if unwanted().next().is_some() {
-        // The newest replica has just caught up, so it is running.
-        let newest = actual.iter().filter(is_wanted).map(|replica| replica.id).max();
-        newest.map_or(ReplicaChange::Wait, ReplicaChange::Transfer)
-    } else {
-        ReplicaChange::Settled
+
+    // An unwanted learner does not count for a quorum, and may never catch up.
+    if let Some(learner) = unwanted().find(|replica| !replica.is_voter) {
+        return ReplicaChange::Remove(learner.id);
     }
+    // A lost replica can never vote again, and its successor needs its address.
+    if let Some(lost) = actual.iter().find(|replica| replica.is_lost) {
+        return ReplicaChange::Remove(lost.id);
+    }
+    // All wanted members must vote before another voter leaves, so that the group never has fewer voters.
+    if let Some(member) = wanted.iter().find(is_missing) {
+        return ReplicaChange::Add(*member);
+    }
+    if actual.iter().any(|replica| !replica.is_voter) {
+        return ReplicaChange::Wait;
+    }
+    // The leader goes last, because it carries out these steps.
+    if let Some(voter) = unwanted().find(|replica| replica.id != leader) {
+        return ReplicaChange::Remove(voter.id);
+    }
+    // Only the leader is unwanted, and its successor will remove it.
+    // The newest replica has just caught up, so it is running.
+    if unwanted().next().is_some() {
+        let newest = actual.iter().filter(is_wanted).map(|replica| replica.id).max();
+        return newest.map_or(ReplicaChange::Wait, ReplicaChange::Transfer);
+    }
+    ReplicaChange::Settled
 }
 
 #[cfg(test)]

@@ -8,7 +8,9 @@ use super::message::{Part, Reply, Scope};
 use super::rules::Rules;
 use super::slots::{Slots, slot_of, slot_of_range};
 use super::state::Ownership;
-use crate::kv::{Compare, EngineError, Key, KeyRange, KeyValue, Members, Position, Range, Sessions, View};
+use crate::kv::{
+    Compare, EngineError, Key, KeyRange, KeyValue, Members, Position, Range, Revision, Sessions, View,
+};
 use crate::machine::{
     Halt, IndexRow, Indexed, Meta, Op, Reference, Refusal, Row, Sizes, Table, Tables, Txn, Usage,
     for_each_op, index_at, returned_keys_max,
@@ -53,6 +55,7 @@ pub(super) struct Scoped<'a, V> {
 impl<'a, V: Tables> Scoped<'a, V> {
     /// Checks that the group serves `slots`.
     pub(super) fn admit<R: Rules>(base: &'a V, slots: &'a Slots) -> Result<Self, Stop> {
+        // The sender's map is only a hint. Without this check, a group would answer for slots that have moved away.
         let ownership = Ownership::of(base)?.ok_or(Reply::NotOwner)?;
         if R::checks_ownership() && !slots.without(&ownership.served()).is_empty() {
             return Err(Reply::NotOwner.into());
@@ -67,14 +70,17 @@ impl<'a, V: Tables> Scoped<'a, V> {
 
     /// Whether the store has no key in this range that must be hidden.
     fn shows_all(&self, keys: &KeyRange) -> bool {
+        if let Some(slot) = slot_of_range(keys) {
+            return self.slots.contains(slot);
+        }
+        // The range may have keys of any slot. During a move, the store also has keys of slots that it does not own.
         let Ownership { slots, incoming, purge, .. } = &self.ownership;
-        slot_of_range(keys).map_or_else(
-            || slots == self.slots && incoming.is_none() && purge.is_none(),
-            |slot| self.slots.contains(slot),
-        )
+        slots == self.slots && incoming.is_none() && purge.is_none()
     }
 
+    /// [Checks](Self::check) a whole transaction, including the nested ones.
     pub(super) fn check_txn(&self, scope: &Scope, txn: &Txn) -> Result<(), Stop> {
+        // A plain put covers only one key, and is spared the lookup.
         if let ([], [Op::Put(_)], []) = (&txn.compares[..], &txn.then[..], &txn.otherwise[..]) {
             return Ok(());
         }
@@ -99,32 +105,45 @@ impl<'a, V: Tables> Scoped<'a, V> {
         ops: impl IntoIterator<Item = &'t Op>,
     ) -> Result<(), Stop> {
         let mut usage = Usage::default();
-        let mut add = |(key, row): (Key, IndexRow), has_value: bool| {
+        let mut add = |found: Indexed, has_value: bool| -> Result<(), Stop> {
+            let (key, row) = found?;
             usage.replace_key(key.len(), None, Some(if has_value { row.value_bytes() } else { 0 }));
             if usage.live_bytes > scope.bytes_max { Err(Stop::from(Reply::TooLarge)) } else { Ok(()) }
         };
+
+        // A compare returns no value, so only its keys count.
         for compare in compares {
-            self.index_range(&compare.keys).try_for_each(|kv| add(kv?, false))?;
+            self.index_range(&compare.keys).try_for_each(|found| add(found, false))?;
         }
         for op in ops {
             let Op::Range(range @ Range { keys, keys_only, .. }, revision) = op else {
+                // A write counts with the records that it replaces.
                 let keys = keys_of(op).unwrap_or_else(KeyRange::all);
-                self.index_range(&keys).try_for_each(|kv| add(kv?, true))?;
+                self.index_range(&keys).try_for_each(|found| add(found, true))?;
                 continue;
             };
             let latest = self.position().revision;
             if let Some(revision) = *revision {
-                // The history is not filtered by slot.
-                if slot_of_range(keys).is_none() && *self.slots != self.ownership.slots {
-                    return Err(Reply::NotOwner.into());
-                } else if Some(revision) < self.ownership.arrival(self.slots) {
-                    return Err(Reply::Refused(Refusal::Compacted).into());
-                }
-                Meta::of(self)?.check_read(revision, latest).map_err(Reply::Refused)?;
+                self.check_past_read(keys, revision, latest)?;
             }
+            // A read counts only with what it returns.
             let kvs = index_at(self, keys, revision.unwrap_or(latest));
-            kvs.take(returned_keys_max(range)).try_for_each(|kv| add(kv?, !keys_only))?;
+            kvs.take(returned_keys_max(range)).try_for_each(|found| add(found, !keys_only))?;
         }
+        Ok(())
+    }
+
+    /// Checks that the group's history shows these keys as they were at `revision`.
+    fn check_past_read(&self, keys: &KeyRange, revision: Revision, latest: Revision) -> Result<(), Stop> {
+        // The history is not filtered by slot, so a range over several slots must cover all those of the group.
+        if slot_of_range(keys).is_none() && *self.slots != self.ownership.slots {
+            return Err(Reply::NotOwner.into());
+        }
+        // History does not move with a slot, so the revisions before its arrival count as compacted.
+        if Some(revision) < self.ownership.arrival(self.slots) {
+            return Err(Reply::Refused(Refusal::Compacted).into());
+        }
+        Meta::of(self)?.check_read(revision, latest).map_err(Reply::Refused)?;
         Ok(())
     }
 }
@@ -191,6 +210,7 @@ impl<V: Tables> Tables for Scoped<'_, V> {
     fn index_range(&self, keys: &KeyRange) -> impl Iterator<Item = Indexed> {
         let shows_all = self.shows_all(keys);
         self.base.index_range(keys).filter(move |found| {
+            // An error passes the filter, so that the caller sees it.
             shows_all || found.as_ref().map_or(true, |(key, _)| self.slots.contains(slot_of(key)))
         })
     }

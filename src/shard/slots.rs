@@ -29,6 +29,7 @@ pub fn slot_of(key: &[u8]) -> u16 {
 pub fn slot_of_range(keys: &KeyRange) -> Option<u16> {
     match keys {
         KeyRange::One(key) => Some(slot_of(key)),
+        // All keys with the same prefix up to the end of a tag have that tag, and so one slot.
         KeyRange::Between(from, until) => {
             // `~` follows `}`, so this is the first key after the prefix.
             let end = [&from[..tag(from)?.end], b"~"].concat();
@@ -78,17 +79,22 @@ impl Slots {
     /// Whether the set has this slot.
     #[must_use]
     pub fn contains(&self, slot: u16) -> bool {
+        // After an odd number of edges, a run has started and not ended.
         self.edges.partition_point(|edge| *edge <= slot) % 2 == 1
     }
 
+    /// The slots that `keeps` accepts, given whether each of the two sets has them.
     fn combine(&self, other: &Slots, keeps: fn(bool, bool) -> bool) -> Slots {
+        // The result can change only at an edge of either set. The edges at which it does change are its own.
         let mut edges = [&self.edges[..], &other.edges[..]].concat();
         edges.sort_unstable();
         let mut is_inside = false;
         edges.retain(|edge| {
-            let is_kept = keeps(self.contains(*edge), other.contains(*edge));
-            core::mem::replace(&mut is_inside, is_kept) != is_kept
+            let was_inside = is_inside;
+            is_inside = keeps(self.contains(*edge), other.contains(*edge));
+            is_inside != was_inside
         });
+        debug_assert!(!is_inside, "the last run has an end");
         Slots { edges }
     }
 
@@ -182,6 +188,7 @@ impl Wire for Slots {
 
     fn decode(reader: &mut Reader<'_>) -> Result<Slots, DecodeError> {
         let edges = Vec::<u16>::decode(reader)?;
+        // `contains` and `combine` rely on whole runs in ascending order.
         let is_valid =
             edges.len() % 2 == 0 && edges.is_sorted_by(|a, b| a < b) && edges.last() <= Some(&SLOTS);
         if is_valid { Ok(Slots { edges }) } else { Err(reader.error("invalid set of slots")) }

@@ -41,7 +41,8 @@ impl Groups {
     }
 
     /// Answers a request. Both it and its reply pass through their encoding.
-    fn call(&mut self, (group, request): Call) -> Reply {
+    fn call(&mut self, call: Call) -> Reply {
+        let (group, request) = call;
         let machine = self.0.entry(group).or_insert_with(new_group);
         let reply = match from_bytes(&to_bytes(&request)).expect("it decodes") {
             Request::Propose(command) => apply::<Shipped, _, _>(machine, next_entry(machine), &command),
@@ -63,7 +64,9 @@ impl Groups {
     /// Takes one step, and leaves its replies in `replies`.
     fn step<P: Procedure>(&mut self, procedure: &mut P, replies: &mut Vec<Reply>) -> Option<P::Output> {
         let Step { background, next } = procedure.step(&self.map(), core::mem::take(replies));
-        background.into_iter().for_each(|call| drop(self.call(call)));
+        for call in background {
+            self.call(call);
+        }
         match next {
             Next::Round(calls) => *replies = calls.into_iter().map(|call| self.call(call)).collect(),
             Next::Pause(_) => {}

@@ -81,33 +81,38 @@ impl<R: Rules> Control<R> {
         let mut effects = Vec::new();
         let mut due = Vec::new();
         match (input, seen.map.as_deref()) {
+            // Everything else needs the map, which only a member that bootstraps the cluster can create.
             (Input::Tick(_), None) => {
-                due.extend(
-                    self.config
-                        .founding
-                        .clone()
-                        .map(|found| (Job::Found(GroupId::META), Work::change(found))),
-                );
+                if let Some(found) = &self.config.founding {
+                    due.push((Job::Found(GroupId::META), Work::change(found.clone())));
+                }
             }
             (Input::Tick(elapsed), Some(map)) => {
                 due = self.due(elapsed, map, seen);
-                // Only a move goes on for as long as it takes.
+                // Only a move goes on for as long as it takes, so it must be stopped when it is no longer due.
                 let is_over =
                     |job: &Job| matches!(job, Job::Move { .. }) && due.iter().all(|(due, _)| due != job);
                 effects.extend(self.running.extract_if(.., is_over).map(Effect::Stop));
             }
             (Input::Ended(job, outcome), map) => {
                 self.running.remove(&job);
-                due.extend(
-                    map.and_then(|map| self.follow_up(job, outcome, map, seen)).map(|work| (job, work)),
-                );
+                if let Some(work) = map.and_then(|map| self.follow_up(job, outcome, map, seen)) {
+                    due.push((job, work));
+                }
             }
             (Input::Exited(group, exit), _) => {
-                self.holders.get_mut(&group).into_iter().for_each(|it| it.exit(exit))
+                if let Some(holder) = self.holders.get_mut(&group) {
+                    holder.exit(exit);
+                }
             }
         }
-        let new = due.into_iter().filter(|(job, _)| self.running.insert(*job));
-        effects.extend(new.map(|(job, work)| Effect::Start(job, work)));
+
+        // A job is due at every tick until its work shows, but it has only one piece of work under way.
+        for (job, work) in due {
+            if self.running.insert(job) {
+                effects.push(Effect::Start(job, work));
+            }
+        }
         effects
     }
 
@@ -115,19 +120,29 @@ impl<R: Rules> Control<R> {
     fn due(&mut self, elapsed: Duration, map: &Map, seen: &Observation) -> Vec<(Job, Work<R>)> {
         let config = &self.config;
         let mut due = Vec::new();
-        map.groups_at(config.own).for_each(|group| _ = self.holders.entry(group).or_insert(Holder::Absent));
-        for (&group, holder) in &self.holders {
-            due.extend(holder.next(config.own, group, map, false).map(|work| (Job::Hold(group), work)));
+
+        // A holder exists for each group that the map places here, and stays until its directory is deleted.
+        for group in map.groups_at(config.own) {
+            self.holders.entry(group).or_insert(Holder::Absent);
         }
+        for (&group, holder) in &self.holders {
+            if let Some(work) = holder.next(config.own, group, map, false) {
+                due.push((Job::Hold(group), work));
+            }
+        }
+
+        // Followers advance their timers too, so that an election does not restart them.
         self.leaders.retain(|group, _| seen.replicas.contains_key(group));
         for (&group, replica) in &seen.replicas {
             let leader = self.leaders.entry(group).or_default();
             leader.advance(elapsed, config, map, replica);
             due.extend(holder::resize(config.own, group, map, replica));
+            // A removed group may have a leader until its replicas are deleted.
             if replica.is_leader && map.groups.contains_key(&group) {
                 leader.add_due(group, map, seen, &mut due);
             }
         }
+
         self.relocator.advance(elapsed, config, map);
         if seen.leads_meta {
             meta::add_due(&self.relocator, map, seen, &mut due);
@@ -139,7 +154,11 @@ impl<R: Rules> Control<R> {
     /// The work that follows an outcome at once.
     fn follow_up(&mut self, job: Job, outcome: Outcome, map: &Map, seen: &Observation) -> Option<Work<R>> {
         match (job, outcome) {
-            (Job::Hold(group), Outcome::Deleted) => self.holders.remove(&group).and(None),
+            // If the map still places the group here, the next tick begins with a new holder.
+            (Job::Hold(group), Outcome::Deleted) => {
+                self.holders.remove(&group);
+                None
+            }
             (Job::Hold(group), _) => {
                 self.holders.get_mut(&group)?.follow_up(self.config.own, group, map, outcome)
             }
@@ -147,9 +166,11 @@ impl<R: Rules> Control<R> {
                 self.leaders.get_mut(&group)?.place(group, version, map, seen)
             }
             (Job::Relocate, Outcome::Surveyed) => self.relocator.relocate(&self.config, map, seen),
+            // The target enforces the accounts, so it may get the slots, unless the move has ended meanwhile.
             (Job::Move { epoch, .. }, Outcome::AccountsCopied) => {
                 map.moves.first().filter(|intent| intent.epoch == epoch).map(Work::carry_out)
             }
+            // The next tick finds whatever is still due.
             _ => None,
         }
     }

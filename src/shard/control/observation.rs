@@ -102,6 +102,7 @@ impl StoreStatus {
 /// Finds out which of `members` holds each of a group's `replicas`.
 pub(crate) fn replicas_of(placement: &Placement, replicas: &[Member], members: &[Member]) -> Vec<Replica> {
     let replica = |&Member { id, ref name, ref addresses, is_voter }: &Member| {
+        // Each group has its own ids, so a replica is matched by its name. Until it has started, it has only addresses.
         let is_holder = |member: &&Member| match name.as_str() {
             "" => member.addresses.iter().any(|address| addresses.contains(address)),
             name => member.name == name,

@@ -154,7 +154,8 @@ impl<R> Work<R> {
     /// The beginning of a move. A new group gets the accounts before its first slots.
     pub(super) fn begin_move(intent: &Move, map: &Map) -> (Job, Work<R>) {
         let epoch = intent.epoch;
-        let is_cancelled = map.is_cancelled(intent.epoch);
+        let is_cancelled = map.is_cancelled(epoch);
+        // A cancellation must not wait for the target, which may be down.
         let work = if is_cancelled { Work::carry_out(intent) } else { Work::CopyAccounts(intent.to) };
         (Job::Move { epoch, is_cancelled }, work)
     }
@@ -178,24 +179,32 @@ impl<R: Rules> Procedure for Task<R> {
 
     fn step(&mut self, map: &Map, replies: Vec<Reply>) -> Step<Outcome> {
         let call = match (&mut *self, &replies[..]) {
+            // A recovery does not report whether it has succeeded.
+            // If not, the transaction is still open at a later tick.
             (Task::Recover(recovery), _) => return recovery.step(map, replies).map(|()| Outcome::Unfinished),
             (Task::Move(mover), _) => return mover.step(map, replies).map(|_| Outcome::Done),
+
             (Task::Retire(group), []) => {
                 return Next::Round(vec![(*group, Request::Read(Query::Describe))]).into();
             }
+            // Recovery takes a removed group for one without locks and records, so it must have none.
             (Task::Retire(group), [Reply::Summary(it)])
                 if it.slots.is_empty() && it.locks + it.records == 0 =>
             {
                 change_map(Change::Retire(*group))
             }
+
             (Task::Change(changes), []) => {
                 return Next::Round(changes.iter().cloned().map(change_map).collect()).into();
             }
             (Task::Call(call), []) => call.clone(),
+            // One `Purge` deletes only some of the keys.
             (Task::Call((group, _)), [Reply::Purging]) => propose(*group, Command::Purge),
             (Task::Call(_) | Task::Change(_), [Reply::Done, ..]) => return Next::Done(Outcome::Done).into(),
+            // A task does not retry. A later tick finds the work again if it is still due.
             _ => return Next::Done(Outcome::Unfinished).into(),
         };
+        // Whatever the task was, only this call is left of it.
         *self = Task::Call(call.clone());
         Next::Round(vec![call]).into()
     }
