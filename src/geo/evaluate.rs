@@ -34,6 +34,7 @@ impl From<EngineError> for Stop {
 impl From<Halt> for Stop {
     fn from(halt: Halt) -> Stop {
         match halt {
+            // Only a merge runs operations, so a refused one came from a batch.
             Halt::Refused(_) => Stop::Refused(Refusal::Malformed),
             Halt::Engine(error) => Stop::Engine(error),
         }
@@ -51,7 +52,9 @@ pub(crate) fn evaluate<R: Rules>(
     })
 }
 
+/// Evaluates a command on a copy of the state. A refusal that is returned as an error discards that copy.
 fn execute<R: Rules>(view: &impl Tables, command: &Command) -> Result<(Reply, Effects), Stop> {
+    // A member of level 1 could not store the stamps.
     if Meta::of(view)?.level < Level::HISTORY {
         return Err(Refusal::LevelTooLow.into());
     }
@@ -64,6 +67,7 @@ fn execute<R: Rules>(view: &impl Tables, command: &Command) -> Result<(Reply, Ef
             state.identify::<R>(*random);
             reply = Reply::Id(state.id);
         }
+        // The origins of new prefixes derive from the id, so `Identify` must come first.
         Command::Link { .. } if state.id == 0 => return Err(Refusal::Busy.into()),
         Command::Link { peer, prefixes } => {
             state.link(peer, prefixes, view.position().applied.term, &view.sizes())?
@@ -72,6 +76,7 @@ fn execute<R: Rules>(view: &impl Tables, command: &Command) -> Result<(Reply, Ef
         Command::Forget(prefix) => state.forget(prefix)?,
         Command::Merge(batch) => (reply, effects) = merge::<R>(view, &mut state, batch)?,
         Command::Tidy(random) => {
+            // A restored cluster gets its new id with its first `Tidy`.
             state.identify::<R>(*random);
             effects.rows = tidy::<R>(view, &mut state)?;
             if state.is_tidy_due::<R>() {
@@ -90,16 +95,20 @@ pub(crate) fn stamp_changes<R: Rules>(
     term: Term,
     clock: u64,
 ) -> Result<Option<Stamp>, EngineError> {
+    // A command that takes no revision has changed no key.
     if effects.revision == view.position().revision || !State::is_replicating(view)? {
         return Ok(None);
     }
+
     let changed = Vec::from_iter(effects.keys_with_events());
     let mut state = State::of(view)?;
     let mut rows = Vec::new();
     let mut highest = None;
     // A restored cluster may take a write before its first `Tidy`.
     state.identify::<R>(clock);
+
     for space in &mut state.spaces {
+        // All keys that one command changes in a prefix share a stamp. A prefix that it does not touch issues none.
         let mut issued = None;
         for &(key, record) in &changed {
             if space.stamps(key) {
@@ -112,6 +121,8 @@ pub(crate) fn stamp_changes<R: Rules>(
         }
         highest = highest.max(issued);
     }
+
+    // A write of local keys alone does not rewrite the state.
     if highest.is_some() {
         effects.rows.extend(rows.into_iter().chain([state.to_change()]));
     }
@@ -121,11 +132,15 @@ pub(crate) fn stamp_changes<R: Rules>(
 /// Prepares a store for a restored or recovered cluster: it loses its id and its links, and keeps its stamps.
 pub fn detach(engine: &mut impl TableEngine) -> Result<(), EngineError> {
     let mut state = State::of(engine)?;
+    // The store has never been linked, or is detached already.
     if state.id == 0 {
         return Ok(());
     }
+    // The store may have lost writes. Without an id it gets new origins, and its old peers no longer pull from it.
     state.id = 0;
     state.peers = Vec::new();
-    state.spaces.iter_mut().for_each(|space| space.links.clear());
+    for space in &mut state.spaces {
+        space.links.clear();
+    }
     commit_rows(engine, alloc::vec![state.to_change()])
 }

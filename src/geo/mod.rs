@@ -21,10 +21,11 @@
 //! * While [`State::is_replicating`], it wraps writes in [`Command::Write`].
 //!   It refuses a command for which [`State::leased_prefix`] finds a prefix.
 //! * To link, it proposes [`Command::Identify`] on both clusters, and then [`Command::Link`] with the other's id.
-//! * The leader sends [`State::pull`] to each linked cluster. The source answers with [`read_batch`], and may go on from
-//!   [`Batch::next_pull`] without waiting. Any member of the source may answer.
+//! * The leader sends [`State::pull`] to each linked cluster. The source answers with [`read_batch`], and may go on
+//!   from [`Batch::next_pull`] without waiting. Any member of the source may answer.
 //! * The leader proposes [`Command::Merge`] for each batch that [has news](State::has_news) and
-//!   [is not too far ahead](Batch::is_too_far_ahead). If its own pull then differs from the batch's next, it pulls anew.
+//!   [is not too far ahead](Batch::is_too_far_ahead).
+//!   If its own pull then differs from the batch's next, it pulls anew.
 //! * From time to time the leader proposes [`Command::Tidy`] if that [is due](State::is_tidy_due), and at once after a
 //!   link or a [`Reply::More`]. It also proposes what `revisit` finds.
 //!

@@ -1,7 +1,8 @@
 //! The decisions of a leader that pulls one prefix from one cluster.
 //!
 //! The batches that arrive during one commit form a round. They are proposed together, so a slow commit does not limit
-//! the throughput. If one of them is lost, the later ones are refused, and the stream is opened again at the stored cursor.
+//! the throughput. If one of them is lost, the later ones are refused,
+//! and the stream is opened again at the stored cursor.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -59,11 +60,14 @@ pub(crate) enum Hold {
 }
 
 impl Conditions {
-    /// Merges may exceed the quota by a quarter, so that two clusters that are full can still exchange their deletes.
+    /// Why a batch must not be proposed at present, if there is a reason.
     fn reason_to_hold(self, batch: &Batch) -> Option<Hold> {
+        // A merge would drag this cluster's stamps along, and a stamp never goes back.
         if batch.is_too_far_ahead(self.now_micros) {
             return Some(Hold::Ahead(Duration::from_micros(batch.clock - self.now_micros)));
         }
+        // Merges may exceed the quota by a quarter, so that two clusters that are full can still exchange their
+        // deletes. A batch without values needs no space.
         let is_full = self.used_bytes >= self.quota_bytes.saturating_add(self.quota_bytes / 4);
         (is_full && batch.changes.iter().any(|change| change.version.value.is_some())).then_some(Hold::Quota)
     }
@@ -141,33 +145,27 @@ impl Puller {
 
     /// Decides what comes next. `state` reads the member's latest view, which is not needed within a round.
     pub(crate) fn step(&mut self, state: impl FnOnce() -> State) -> Result<Next, Refusal> {
-        if let Phase::Merging { expected, batches, held } = &mut self.phase {
-            if let Some(batch) = batches.front().copied() {
-                if batch.awaits_reply {
-                    return Ok(Next::AwaitReply);
-                }
-                batches.pop_front();
-                return Ok(Next::Progress(batch.complete_at));
-            }
-            self.failures = 0;
-            if let Some(reason) = *held {
-                self.phase = Phase::Connected;
-                return Ok(Next::Hold(reason, HOLD));
-            }
-            self.phase = Phase::Streaming(expected.clone());
+        if let Some(next) = self.step_in_round() {
+            return Ok(next);
         }
+        debug_assert!(!matches!(self.phase, Phase::Merging { .. }), "the view is read only between rounds");
+
         let state = state();
         match (&self.phase, state.pull(self.source, &self.prefix)) {
             (Phase::Disconnected, _) if self.urls == 0 => Ok(Next::Stop),
             (Phase::Disconnected, _) => {
+                // Every batch would be refused, so no connection is worth making.
                 if state.space(&self.prefix).is_some_and(|space| space.is_rolled_back) {
                     return Err(Refusal::RolledBack);
                 }
                 self.phase = Phase::Connected;
                 Ok(Next::Connect)
             }
+            // The link is gone, or its prefix is not ready for batches.
             (_, None) => Ok(Next::Stop),
+            // The stream goes on from the stored cursor, so its next batch can be merged.
             (Phase::Streaming(expected), Some(stored)) if *expected == stored => Ok(Next::Receive),
+            // There is no stream, or a merge was lost or partial and left the cursor elsewhere.
             (_, Some(stored)) => {
                 self.phase = Phase::Streaming(stored.clone());
                 Ok(Next::Open(stored))
@@ -175,8 +173,31 @@ impl Puller {
         }
     }
 
-    /// Takes consecutive batches, each with the time at which the other cluster read it. Returns the commands to propose
-    /// at once and in order. Replies to an earlier round no longer matter.
+    /// The next step of the open round. Returns `None` if there is no round, or if it has ended and the stream goes on.
+    fn step_in_round(&mut self) -> Option<Next> {
+        let Phase::Merging { expected, batches, held } = &mut self.phase else { return None };
+        // Progress is reported in the order of the batches, and for each only after its merge.
+        if let Some(batch) = batches.front().copied() {
+            if batch.awaits_reply {
+                return Some(Next::AwaitReply);
+            }
+            batches.pop_front();
+            return Some(Next::Progress(batch.complete_at));
+        }
+
+        // A whole round has passed, so the link works.
+        self.failures = 0;
+        // The stream has moved past the batch that is held back, so a new one must follow the pause.
+        if let Some(reason) = *held {
+            self.phase = Phase::Connected;
+            return Some(Next::Hold(reason, HOLD));
+        }
+        self.phase = Phase::Streaming(expected.clone());
+        None
+    }
+
+    /// Takes consecutive batches, each with the time at which the other cluster read it. Returns the commands to
+    /// propose at once and in order. Replies to an earlier round no longer matter.
     pub(crate) fn take_round(
         &mut self,
         round: Vec<(Batch, u64)>,
@@ -190,16 +211,31 @@ impl Puller {
         let mut batches = VecDeque::new();
         let mut held = None;
         for (batch, clock) in round {
-            if mem::replace(&mut expected, batch.next_pull()) != batch.pull {
+            // Each batch of a stream must begin where the one before it has ended.
+            if batch.pull != expected {
                 return Err(Refusal::Stale);
             }
+            expected = batch.next_pull();
+
+            // A batch that is held back also holds back those after it, which could not be merged without it.
             held = held.or_else(|| conditions.reason_to_hold(&batch));
-            if held.is_none() {
-                let awaits_reply = state.has_news(&batch);
-                batches.push_back(Merging { awaits_reply, complete_at: batch.is_complete.then_some(clock) });
-                commands.extend(awaits_reply.then_some(Command::Merge(batch)));
+            if held.is_some() {
+                continue;
+            }
+
+            // A batch without news counts as progress, but takes no log entry.
+            let awaits_reply = state.has_news(&batch);
+            batches.push_back(Merging { awaits_reply, complete_at: batch.is_complete.then_some(clock) });
+            if awaits_reply {
+                commands.push(Command::Merge(batch));
             }
         }
+
+        debug_assert_eq!(
+            batches.iter().filter(|batch| batch.awaits_reply).count(),
+            commands.len(),
+            "the round awaits one reply for each command"
+        );
         self.phase = Phase::Merging { expected, batches, held };
         Ok(commands)
     }
@@ -211,8 +247,10 @@ impl Puller {
         batch.awaits_reply = false;
         match reply {
             Reply::Merged(conflicts) => Ok(conflicts),
+            // Pulling again at once would not help, so the link counts as failed.
             Reply::Refused(refusal @ (Refusal::Malformed | Refusal::RolledBack)) => Err(refusal),
             // The cursor has moved, or the link is gone.
+            // The rest of the round is dropped, and the next step reads the view.
             _ => {
                 batches.clear();
                 Ok(Vec::new())
@@ -222,8 +260,12 @@ impl Puller {
 
     /// Gives up the connection and the open round. The next step follows the pause, and uses the next URL.
     pub(crate) fn fail(&mut self) -> Backoff {
-        (self.phase, self.url) = (Phase::Disconnected, (self.url + 1) % self.urls);
+        assert!(self.urls > 0, "a puller without URLs stops before anything can fail");
+        self.phase = Phase::Disconnected;
+        self.url = (self.url + 1) % self.urls;
         self.failures += 1;
+
+        // One member may be down while the others work, so only a failure of all URLs lengthens the pause.
         let cycles = u32::try_from(self.failures / self.urls).unwrap_or(u32::MAX);
         Backoff { pause: (BACKOFF_MIN * 2u32.saturating_pow(cycles)).min(BACKOFF_MAX), is_broken: cycles > 0 }
     }

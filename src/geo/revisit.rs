@@ -25,8 +25,10 @@ pub(crate) fn revisit<R: Rules>(
 ) -> Result<(Option<Command>, u64), EngineError> {
     let state = State::of(view)?;
     let Some(space) = state.space(prefix) else { return Ok((None, 0)) };
+    // A merge must name a link and its cursor. Any link will do, but a prefix that is rolled back refuses all merges.
     let pull = space.links.first().and_then(|link| state.pull(link.peer, prefix));
     let Some(pull) = pull.filter(|_| !space.is_rolled_back) else { return Ok((None, 0)) };
+
     // Every frontier covers this stamp, so the value counts as replaced even if the tombstone is gone by then.
     let loser = Version { stamp: Stamp::default(), value: Some(Bytes::default()) };
     let mut changes = Vec::new();
@@ -35,17 +37,26 @@ pub(crate) fn revisit<R: Rules>(
     for (visited, listed) in feed(view, space.first_origin, after).enumerate() {
         let listed = listed?;
         let change = Change { key: listed.key, version: loser.clone() };
+        // The collection has yet to reach this place.
         if listed.sequence > space.swept {
             break;
-        } else if visited == view.sizes().keys_per_step || !fits(view, &change, &mut size_bytes) {
+        }
+        if visited == view.sizes().keys_per_step || !fits(view, &change, &mut size_bytes) {
             next = listed.sequence - 1;
             break;
-        } else if listed.is_deleted
+        }
+        // The frontier has caught up with what this tombstone replaced, so the next collection can remove it.
+        if listed.is_deleted
             && Stamped::get(view, &change.key)?.is_some_and(|found| space.is_settled::<R>(&found))
         {
             changes.push(change);
         }
     }
+    if changes.is_empty() {
+        return Ok((None, next));
+    }
+
+    // The batch ends at its own cursor and claims nothing about the source, so the link stays as it is.
     let batch = Batch {
         next: pull.cursor.clone(),
         pull,
@@ -57,5 +68,5 @@ pub(crate) fn revisit<R: Rules>(
         gaps: Vec::new(),
         acknowledged: 0,
     };
-    Ok(((!batch.changes.is_empty()).then_some(Command::Merge(batch)), next))
+    Ok((Some(Command::Merge(batch)), next))
 }

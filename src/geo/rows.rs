@@ -25,8 +25,8 @@ pub(super) struct Stamped {
     pub(super) stamp: Stamp,
     pub(super) sequence: u64,
     pub(super) is_deleted: bool,
-    /// Earlier values of the key that the frontier did not cover. They came in batches that were not complete. Only this
-    /// row shows that they were replaced.
+    /// Earlier values of the key that the frontier did not cover. They came in batches that were not complete. Only
+    /// this row shows that they were replaced.
     pub(super) unsettled: Frontier,
 }
 
@@ -40,6 +40,7 @@ impl Stamped {
         Ok(view.row(Table::Stamps, key)?.map(Stamped::of_row))
     }
 
+    /// The version of the key that this row belongs to, with its value from the store.
     pub(super) fn version(&self, view: &impl Tables, key: &[u8]) -> Result<Version, EngineError> {
         let found = if self.is_deleted { None } else { view.get(key)? };
         Ok(Version { stamp: self.stamp, value: found.map(|found| found.record.value) })
@@ -77,6 +78,7 @@ pub(super) struct Listed {
     pub(super) is_deleted: bool,
 }
 
+/// The key of a row of the `Feed` table. It is big-endian, so that the rows of a feed are in the order of their places.
 fn feed_key(feed: u64, sequence: u64) -> Key {
     (u128::from(feed) << 64 | u128::from(sequence)).to_be_bytes()[..].into()
 }
@@ -106,6 +108,9 @@ impl Space {
     /// Replaces the key's row `old`, and moves the key to the end of the feed.
     pub(super) fn record(&mut self, update: Update, old: Option<Stamped>, rows: &mut Vec<RowChange>) {
         let Update { key, stamp, is_deleted, sender } = update;
+
+        // A replaced value that the frontier does not cover could arrive again, and would look new. The row remembers
+        // such values, so that a tombstone is not collected too early.
         let mut unsettled = Frontier::default();
         if let Some(old) = old {
             self.unlist(&old, rows);
@@ -115,11 +120,14 @@ impl Space {
             }
             unsettled.stamps.retain(|stamp| !self.frontier.covers(*stamp));
         }
+
+        // The feed has no tombstone so far, so a collection need not search it.
         if self.tombstones == 0 {
             self.swept = self.sequence;
         }
         self.sequence += 1;
         self.tombstones += u64::from(is_deleted);
+
         let listed =
             Row { words: [self.sequence, sender, is_deleted.into(), 0], bytes: key.as_slice().into() };
         let feed_key = feed_key(self.first_origin, self.sequence);
@@ -140,6 +148,7 @@ impl Space {
         rows.push(RowChange::new(Table::Stamps, key, None));
     }
 
+    /// Removes a key's row from the feed, which lists each key only at its latest change.
     fn unlist(&mut self, old: &Stamped, rows: &mut Vec<RowChange>) {
         self.tombstones -= u64::from(old.is_deleted);
         rows.push(RowChange::new(Table::Feed, feed_key(self.first_origin, old.sequence), None));

@@ -40,6 +40,7 @@ impl Frontier {
         self.time_of(stamp.origin) >= stamp.time
     }
 
+    /// The time of the latest covered write of an origin, or 0 if it has none.
     pub(super) fn time_of(&self, origin: u64) -> u64 {
         self.stamps.iter().find(|own| own.origin == origin).map_or(0, |own| own.time)
     }
@@ -48,6 +49,7 @@ impl Frontier {
         other.stamps.iter().all(|stamp| self.covers(*stamp))
     }
 
+    /// Makes the frontier cover a stamp, and so all earlier ones of its origin. A frontier never goes back.
     pub(super) fn advance(&mut self, stamp: Stamp) {
         match self.stamps.binary_search_by_key(&stamp.origin, |own| own.origin) {
             Ok(at) => self.stamps[at] = self.stamps[at].max(stamp),
@@ -81,26 +83,40 @@ pub struct Version {
     pub value: Option<Bytes>,
 }
 
-/// What one cluster has for a key, and its frontier.
-pub(super) type Side<'a> = (Option<&'a Version>, &'a Frontier);
+/// What one cluster knows about a key.
+#[derive(Clone, Copy)]
+pub(super) struct Side<'a> {
+    /// Its value or tombstone, if it has either.
+    pub(super) version: Option<&'a Version>,
+    /// The writes that it has seen.
+    pub(super) frontier: &'a Frontier,
+}
 
-/// The version that a cluster keeps when it learns what another has.
+/// The version that a cluster keeps when it learns what another has. `None` means neither a value nor a tombstone.
 pub(super) fn join<R: Rules>(local: Side<'_>, remote: Side<'_>) -> Option<Version> {
     match (against::<R>(local, remote), against::<R>(remote, local)) {
-        // The tombstone was collected here already.
-        (None, _) if remote.0.is_some_and(|it| it.value.is_none() && local.1.covers(it.stamp)) => None,
+        // The higher stamp wins, and at equal stamps the tombstone.
+        // Every cluster chooses alike, in any order of merges.
         (Some(own), Some(other)) => Some(if R::outranks(&other, &own) { other } else { own }),
-        (own, other) => own.or(other),
+        (own, None) => own,
+        (None, Some(other)) => {
+            // This cluster has seen the tombstone and has collected it. Taking it back would undo the collection.
+            let is_tombstone = remote.version.is_some_and(|version| version.value.is_none());
+            let is_collected = is_tombstone && local.frontier.covers(other.stamp);
+            if is_collected { None } else { Some(other) }
+        }
     }
 }
 
-/// A side's version. If the other side has seen that write and no longer has it, some write has replaced it. It then
-/// counts as a tombstone, because the real tombstone may have been collected.
-fn against<R: Rules>((version, _): Side<'_>, (other, frontier): Side<'_>) -> Option<Version> {
-    let Version { stamp, value } = version?;
-    let is_replaced = frontier.covers(*stamp) && other.is_none_or(|other| other.stamp != *stamp);
-    Some(Version {
-        stamp: *stamp,
-        value: value.clone().filter(|_| !(is_replaced && R::drops_replaced_values())),
-    })
+/// The version of `side`, given what `other` knows.
+fn against<R: Rules>(side: Side<'_>, other: Side<'_>) -> Option<Version> {
+    let Version { stamp, value } = side.version?;
+    // If the other side has seen this write and no longer has it, some write has replaced it. The real tombstone may
+    // have been collected, so the value counts as one. Otherwise a restored backup would revive deleted keys.
+    let is_replaced =
+        other.frontier.covers(*stamp) && other.version.is_none_or(|other| other.stamp != *stamp);
+    if is_replaced && R::drops_replaced_values() {
+        return Some(Version { stamp: *stamp, value: None });
+    }
+    Some(Version { stamp: *stamp, value: value.clone() })
 }

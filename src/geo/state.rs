@@ -29,8 +29,8 @@ pub(super) const EXISTING_TIME: u64 = 1;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct State {
-    /// A random id, or 0 if the cluster has not needed one since it was created or restored. Raft's cluster id would not
-    /// do, because clusters with equal names and tokens share it.
+    /// A random id, or 0 if the cluster has not needed one since it was created or restored. Raft's cluster id would
+    /// not do, because clusters with equal names and tokens share it.
     pub id: u64,
     /// How many origins were derived from the id.
     pub(super) origins: u64,
@@ -153,12 +153,17 @@ impl Space {
 
     /// Issues the stamp of a local write whose proposer's clock showed `clock`.
     pub(super) fn next_stamp(&mut self, clock: u64, term: Term, gaps_max: usize) -> Stamp {
+        // The stamp outranks all that this cluster has written or merged, even if the proposer's clock is behind.
         self.clock = clock.max(self.clock.saturating_add(1));
         let stamp = Stamp { time: self.clock, origin: self.origin };
-        if core::mem::replace(&mut self.term, term) != term {
+
+        // A cluster that starts from an old copy writes in a new term. So each change of the term leaves a gap, in
+        // which another cluster's frontier would show the lost writes.
+        if self.term != term {
+            self.term = term;
             self.gaps.insert(0, Gap { after: self.frontier.time_of(self.origin), before: stamp });
             self.gaps.truncate(gaps_max);
-            // A cluster that has started from an old copy must not reuse places in the feed that others have passed.
+            // Such a cluster must not reuse places in the feed that others have passed either.
             self.sequence = self.sequence.max(clock);
         }
         self.frontier.advance(stamp);
@@ -167,6 +172,7 @@ impl Space {
 
     /// Whether another cluster's frontier has a local stamp that this cluster does not know.
     pub(super) fn has_lost_writes(&self, other: &Frontier) -> bool {
+        // A lost write is ahead of the frontier at first. Once this cluster has written again, it lies in a gap.
         other.time_of(self.origin) > self.frontier.time_of(self.origin)
             || self.gaps.iter().any(|gap| gap.contradicts(other))
     }
@@ -179,11 +185,18 @@ impl Space {
 
     /// How far in the feed tombstones may go. A prefix without links keeps them, since it may be linked again.
     pub(super) fn collectable<R: Rules>(&self) -> u64 {
-        R::collects_up_to(self.links.iter().map(|link| link.acknowledged).min().unwrap_or(0), self.sequence)
+        // A cluster that has not merged a tombstone still needs it, so the slowest link decides.
+        let acknowledged = self.links.iter().map(|link| link.acknowledged).min().unwrap_or(0);
+        R::collects_up_to(acknowledged, self.sequence)
     }
 
+    /// Whether a [`Tidy`](super::Command::Tidy) has work in this prefix.
     pub(super) fn is_tidy_due<R: Rules>(&self) -> bool {
-        self.phase != Phase::Active || (self.tombstones > 0 && self.swept < self.collectable::<R>())
+        match self.phase {
+            Phase::Stamping(_) | Phase::Forgetting => true,
+            // A part of the feed is acknowledged and not searched yet, and may have tombstones.
+            Phase::Active => self.tombstones > 0 && self.swept < self.collectable::<R>(),
+        }
     }
 }
 
@@ -201,6 +214,7 @@ impl State {
     }
 
     pub(super) fn to_change(&self) -> RowChange {
+        // The first word lets every write ask `is_replicating` without decoding the state.
         let row = Row { words: [self.spaces.len() as u64, 0, 0, 0], bytes: to_bytes(self).into() };
         RowChange::new(Table::Meta, KEY.into(), Some(row))
     }
@@ -218,6 +232,7 @@ impl State {
     /// The request for the next batch of a link, if the link exists and its prefix is ready.
     #[must_use]
     pub fn pull(&self, source: u64, prefix: &[u8]) -> Option<Pull> {
+        // A merge compares stamps, so it must wait until the existing keys have theirs.
         let space = self.space(prefix).filter(|space| space.phase == Phase::Active)?;
         let cursor = space.link(source)?.cursor.clone();
         Some(Pull {
@@ -233,16 +248,22 @@ impl State {
     #[must_use]
     pub fn has_news(&self, batch: &Batch) -> bool {
         let Some(space) = self.space(&batch.pull.prefix) else { return false };
-        let frees_tombstones = |link: &Link| space.tombstones > 0 && batch.acknowledged > link.acknowledged;
-        batch.next != batch.pull.cursor
-            || space.has_lost_writes(&batch.frontier)
-            || !space.frontier.covers_all(&batch.frontier)
-            || space.link(batch.pull.source).is_some_and(frees_tombstones)
+        if batch.next != batch.pull.cursor {
+            return true;
+        }
+        // A batch that leaves the cursor in place can still reveal a rollback, or advance the frontier.
+        if space.has_lost_writes(&batch.frontier) || !space.frontier.covers_all(&batch.frontier) {
+            return true;
+        }
+        // An acknowledgement is worth an entry only while tombstones wait for one.
+        let is_acknowledged = |link: &Link| batch.acknowledged > link.acknowledged;
+        space.tombstones > 0 && space.link(batch.pull.source).is_some_and(is_acknowledged)
     }
 
     /// Whether a [`Tidy`](super::Command::Tidy) has work.
     #[must_use]
     pub fn is_tidy_due<R: Rules>(&self) -> bool {
+        // A cluster with prefixes and without an id was restored. `Tidy` gives it a new id.
         self.spaces.iter().any(|space| self.id == 0 || space.is_tidy_due::<R>())
     }
 
@@ -266,20 +287,31 @@ impl State {
 
     /// Chooses an id, if the cluster has none. The prefixes of a restored cluster get new origins with it.
     pub(super) fn identify<R: Rules>(&mut self, random: u64) {
-        if self.id == 0 {
-            let earlier = self.spaces.first().map_or(0, |space| space.origin);
-            self.id = Random::new(random ^ earlier).next_u64().max(1);
-            for at in (0..self.spaces.len()).filter(|_| R::restore_changes_origin()) {
+        if self.id != 0 {
+            return;
+        }
+        // A write passes its clock for `random`, which may be 0 at every restore. The old origin makes the ids differ.
+        let earlier = self.spaces.first().map_or(0, |space| space.origin);
+        self.id = Random::new(random ^ earlier).next_u64().max(1);
+
+        // A restored cluster has lost writes of its old origins.
+        // New stamps under those would claim that it has seen them.
+        if R::restore_changes_origin() {
+            for at in 0..self.spaces.len() {
                 self.spaces[at].origin = self.next_origin();
             }
         }
     }
 
+    /// Derives an origin from the id. It is never 0, which stands for no origin in a cursor and in the feed.
     fn next_origin(&mut self) -> u64 {
+        assert_ne!(self.id, 0, "a cluster has an id before it derives origins");
         self.origins += 1;
         self.id.wrapping_add(self.origins).max(1)
     }
 
+    /// Links prefixes to a cluster, or gives the link with that name another id and other URLs. After a refusal, the
+    /// state must be discarded.
     pub(super) fn link(
         &mut self,
         peer: &Peer,
@@ -289,25 +321,27 @@ impl State {
     ) -> Result<(), Refusal> {
         if peer.id == self.id {
             return Err(Refusal::Itself);
-        } else if let Some(other) = self.peers.iter().find(|it| it.id == peer.id && it.name != peer.name) {
+        }
+        // Links are stored by the cluster's id, so two names would share them.
+        if let Some(other) = self.peers.iter().find(|it| it.id == peer.id && it.name != peer.name) {
             return Err(Refusal::LinkedAs(other.name.clone()));
         }
+
         match self.peers.iter_mut().find(|known| known.name == peer.name) {
             Some(known) => {
-                let old_id = core::mem::replace(known, peer.clone()).id;
-                for space in
-                    self.spaces.iter_mut().filter(|it| old_id != peer.id && it.link(old_id).is_some())
-                {
-                    if !prefixes.contains(&space.prefix) {
-                        return Err(Refusal::NameTaken(space.prefix.clone()));
-                    }
-                    space.links.retain(|link| link.peer != old_id);
+                let old_id = known.id;
+                *known = peer.clone();
+                // The name moves to another cluster, or its cluster was restored. The old cursors mean nothing there.
+                if old_id != peer.id {
+                    self.drop_links_to(old_id, prefixes)?;
                 }
             }
             None => self.peers.push(peer.clone()),
         }
+
         for prefix in prefixes {
             let space = self.space_for(prefix, term, sizes)?;
+            // A link that exists keeps its cursor.
             if space.link(peer.id).is_none() {
                 space.links.push(Link { peer: peer.id, ..Link::default() });
             }
@@ -316,11 +350,25 @@ impl State {
         if self.peers.len() > sizes.links_max { Err(Refusal::TooLarge) } else { Ok(()) }
     }
 
+    /// Ends all links to a cluster whose name another one takes over with `prefixes`.
+    fn drop_links_to(&mut self, peer: u64, prefixes: &[Key]) -> Result<(), Refusal> {
+        for space in self.spaces.iter_mut().filter(|space| space.link(peer).is_some()) {
+            // A prefix that the command does not list would silently stop being replicated.
+            if !prefixes.contains(&space.prefix) {
+                return Err(Refusal::NameTaken(space.prefix.clone()));
+            }
+            space.links.retain(|link| link.peer != peer);
+        }
+        Ok(())
+    }
+
     /// The space of a prefix, which is created if it is new.
     fn space_for(&mut self, prefix: &Key, term: Term, sizes: &Sizes) -> Result<&mut Space, Refusal> {
         let overlaps = |space: &&Space| space.prefix.starts_with(prefix) || prefix.starts_with(&space.prefix);
         match self.spaces.iter().find(overlaps) {
+            // The old stamps must be gone before these keys get new ones.
             Some(space) if space.phase == Phase::Forgetting => return Err(Refusal::Busy),
+            // A key has one stamp and one place in a feed, so it can belong to only one prefix.
             Some(space) if space.prefix != *prefix => return Err(Refusal::Overlaps(space.prefix.clone())),
             Some(_) => {}
             None if self.spaces.len() >= sizes.prefixes_max || prefix.len() > PREFIX_BYTES_MAX => {
@@ -334,6 +382,7 @@ impl State {
         self.space_mut(prefix)
     }
 
+    /// Ends the link with this name for one prefix, or for all. It is refused if that ends no link.
     pub(super) fn unlink(&mut self, name: &str, prefix: Option<&Key>) -> Result<(), Refusal> {
         let id = self.peers.iter().find(|peer| peer.name == name).ok_or(Refusal::NotLinked)?.id;
         let mut result = Err(Refusal::NotLinked);
@@ -347,12 +396,19 @@ impl State {
         result
     }
 
+    /// Forgets the clusters from which no prefix is pulled.
     fn drop_unused_peers(&mut self) {
         self.peers.retain(|peer| self.spaces.iter().any(|space| space.link(peer.id).is_some()));
     }
 
+    /// Begins to make a prefix ordinary again. `Tidy` then removes its stamps.
     pub(super) fn forget(&mut self, prefix: &[u8]) -> Result<(), Refusal> {
         let space = self.space_mut(prefix)?;
-        space.links.is_empty().then(|| space.phase = Phase::Forgetting).ok_or(Refusal::StillLinked)
+        // A link cannot work without the stamps.
+        if !space.links.is_empty() {
+            return Err(Refusal::StillLinked);
+        }
+        space.phase = Phase::Forgetting;
+        Ok(())
     }
 }

@@ -18,6 +18,7 @@ pub(super) fn tidy<R: Rules>(view: &impl Tables, state: &mut State) -> Result<Ve
             Phase::Active if space.is_tidy_due::<R>() => collect::<R>(view, &mut space, &mut rows)?,
             Phase::Active => {}
             Phase::Forgetting => {
+                // With its last stamp, the prefix itself is dropped.
                 if erase_stamps(view, &mut space, &mut rows)? {
                     continue;
                 }
@@ -28,21 +29,25 @@ pub(super) fn tidy<R: Rules>(view: &impl Tables, state: &mut State) -> Result<Ve
     Ok(rows)
 }
 
-/// Returns the next phase. The stamp does not depend on when this runs, so a restored cluster repeats it exactly.
+/// Stamps some of the keys that existed before their prefix was replicated, from `from` on. Returns the next phase.
 fn stamp_existing(
     view: &impl Tables,
     space: &mut Space,
     from: &Key,
     rows: &mut Vec<RowChange>,
 ) -> Result<Phase, EngineError> {
+    // The stamp does not depend on when this runs, so a restored cluster repeats it exactly.
     let stamp = Stamp { time: EXISTING_TIME, origin: space.first_origin };
     for (visited, found) in view.index_range(&KeyRange::From(from.as_slice().into())).enumerate() {
-        let key = found?.0;
+        let (key, _) = found?;
         if !key.starts_with(&space.prefix) {
             break;
-        } else if visited == view.sizes().keys_per_step {
+        }
+        if visited == view.sizes().keys_per_step {
             return Ok(Phase::Stamping(key));
-        } else if Stamped::get(view, &key)?.is_none() {
+        }
+        // A key that was written since the link has the stamp of that write, and keeps it.
+        if Stamped::get(view, &key)?.is_none() {
             space.record(Update { key, stamp, is_deleted: false, sender: NO_SENDER }, None, rows);
         }
     }
@@ -58,17 +63,23 @@ fn collect<R: Rules>(
     let end = space.collectable::<R>();
     for (visited, listed) in feed(view, space.first_origin, space.swept).enumerate() {
         let listed = listed?;
+        // Some linked cluster has not merged the feed from here on.
         if listed.sequence > end {
             break;
-        } else if visited == view.sizes().keys_per_step {
+        }
+        if visited == view.sizes().keys_per_step {
             return Ok(());
         }
+
         space.swept = listed.sequence;
+        // A tombstone stays while the frontier does not cover a value that it has replaced. Nothing else would keep
+        // that value from returning. `revisit` comes back to such tombstones.
         if listed.is_deleted
             && let Some(tombstone) = Stamped::get(view, &listed.key)?
             && space.is_settled::<R>(&tombstone)
         {
             space.erase(listed.key, &tombstone, rows);
+            // A cursor before this place can no longer follow the feed.
             space.collected = listed.sequence;
         }
     }
@@ -76,7 +87,7 @@ fn collect<R: Rules>(
     Ok(())
 }
 
-/// Returns whether no stamp remains.
+/// Removes some stamps of a prefix that is being forgotten. Returns whether none remains.
 fn erase_stamps(
     view: &impl Tables,
     space: &mut Space,
