@@ -48,7 +48,8 @@ pub trait Executor<E: Flushable> {
         unreachable!("an engine in memory does not flush")
     }
 
-    /// Opens an engine with the content of a snapshot file, or of the copy at a checkpoint. Later flushes go to its store.
+    /// Opens an engine with the content of a snapshot file, or of the copy at a checkpoint.
+    /// Later flushes go to its store.
     fn load(&mut self, snapshot: &SnapshotMeta) -> Result<E, Self::Error>;
 
     /// Shows readers the roster if it has changed, and then a view of the engine.
@@ -61,8 +62,8 @@ pub trait Executor<E: Flushable> {
     fn write_snapshot(&mut self, view: E, configuration: Configuration) -> Result<(), Self::Error>;
 }
 
-/// An engine that may be an [`Overlay`](crate::checkpoint::Overlay) over a store on disk. A clone is a view. The default
-/// bodies suit an engine that is always in memory.
+/// An engine that may be an [`Overlay`](crate::checkpoint::Overlay) over a store on disk. A clone is a view. The
+/// default bodies suit an engine that is always in memory.
 pub trait Flushable: TableEngine + Clone {
     /// The changes that one flush writes.
     type Flush;

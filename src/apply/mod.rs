@@ -163,9 +163,11 @@ impl<E: Flushable, R: Rules> ApplyLoop<E, R> {
     /// [flush](Self::flushed) and call this again.
     ///
     /// # Errors
-    /// An entry or a snapshot cannot be applied, or the executor failed. The member must stop, since it may skip neither.
+    /// An entry or a snapshot cannot be applied, or the executor failed.
+    /// The member must stop, since it may skip neither.
     pub fn run<X: Executor<E>>(&mut self, executor: &mut X) -> Result<Option<Wait>, X::Error> {
         while self.make_room(executor)? {
+            // An empty queue ends the batch.
             let Some(work) = self.queue.pop_front() else {
                 self.convert_beside_entries(executor)?;
                 return self.finish_batch(executor).map(|()| None);
@@ -177,6 +179,7 @@ impl<E: Flushable, R: Rules> ApplyLoop<E, R> {
                 ApplyWork::Load(snapshot) => self.load(snapshot, executor)?,
                 ApplyWork::Sweep(compacted) => self.sweep(*compacted, executor).map(|()| None)?,
             };
+            // The next call resumes this item. `applied_count` keeps its entries from being applied twice.
             if wait.is_some() {
                 self.queue.push_front(work);
                 return Ok(wait);
@@ -185,6 +188,7 @@ impl<E: Flushable, R: Rules> ApplyLoop<E, R> {
         Ok(Some(Wait::Backlog))
     }
 
+    /// Applies those of the entries that are not applied yet, and then begins a snapshot if the host has asked for one.
     fn apply<X: Executor<E>>(
         &mut self,
         entries: &[Entry<Bytes>],
@@ -193,27 +197,31 @@ impl<E: Flushable, R: Rules> ApplyLoop<E, R> {
         executor: &mut X,
     ) -> Result<Option<Wait>, X::Error> {
         for entry in &entries[self.applied_count..] {
+            // An entry loads the large values that it replaces while they are still in their rows. If they are too
+            // many, the store is converted first.
             if self.machine.engine().awaits_conversion()
                 && self.machine.replaces_too_much(entry).map_err(ApplyError::Engine)?
+                && let Some(wait) = self.convert_all(executor)?
             {
-                while self.machine.engine().awaits_conversion() {
-                    self.convert()?;
-                    if !self.make_room(executor)? {
-                        return Ok(Some(Wait::Backlog));
-                    }
-                }
+                return Ok(Some(wait));
             }
+
             let response = self.machine.apply(entry)?;
             executor.observe(entry, response.as_ref(), self.machine.engine(), &self.roster.configuration)?;
             self.applied_count += 1;
-            self.responses.extend(response.filter(|_| wants_responses).map(|response| (entry.id, response)));
+            if wants_responses && let Some(response) = response {
+                self.responses.push((entry.id, response));
+            }
             if let Payload::Configuration(next) = &entry.payload {
                 self.set_configuration(next);
             }
+
+            // One item may hold many entries, so the backlog is checked after each.
             if !self.make_room(executor)? {
                 return Ok(Some(Wait::Backlog));
             }
         }
+
         self.applied_count = 0;
         if let Some(last) = entries.last() {
             assert_eq!(last.id, self.machine.applied(), "only applied entries are reported");
@@ -232,12 +240,14 @@ impl<E: Flushable, R: Rules> ApplyLoop<E, R> {
         snapshot: &SnapshotMeta,
         executor: &mut X,
     ) -> Result<Option<Wait>, X::Error> {
+        assert_eq!(self.applied_count, 0, "a snapshot is loaded between two items of work");
         let last = snapshot.last;
         let applied = self.machine.applied();
         assert!(
             last.index >= applied.index,
             "cannot load a snapshot at {last}: {applied} is already applied"
         );
+        // The end of that flush would hand the old store to the new engine.
         if self.machine.engine().is_flushing() {
             return Ok(Some(Wait::Load));
         }
@@ -252,6 +262,7 @@ impl<E: Flushable, R: Rules> ApplyLoop<E, R> {
         self.has_new_configuration = true;
     }
 
+    /// Frees as much of the history before `compacted` as the executor allows at a time.
     fn sweep<X: Executor<E>>(&mut self, compacted: Revision, executor: &mut X) -> Result<(), X::Error> {
         let swept = executor.pace_sweep(|changes| self.machine.sweep(compacted, changes));
         let is_complete = swept.map_err(ApplyError::Engine)?;
@@ -267,7 +278,19 @@ impl<E: Flushable, R: Rules> ApplyLoop<E, R> {
         self.machine.engine_mut().convert(self.flush_bytes / CONVERSION_STEPS).map_err(ApplyError::Engine)
     }
 
-    /// Takes one step of a conversion and flushes it. The end of that flush starts the next batch, and so the next step.
+    /// Converts the rest of the store, unless it must wait for a flush first.
+    fn convert_all<X: Executor<E>>(&mut self, executor: &mut X) -> Result<Option<Wait>, X::Error> {
+        while self.machine.engine().awaits_conversion() {
+            self.convert()?;
+            if !self.make_room(executor)? {
+                return Ok(Some(Wait::Backlog));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Takes one step of a conversion and flushes it.
+    /// The end of that flush starts the next batch, and so the next step.
     fn convert_beside_entries<X: Executor<E>>(&mut self, executor: &mut X) -> Result<(), X::Error> {
         let engine = self.machine.engine();
         if engine.awaits_conversion() && !engine.is_flushing() && executor.may_convert(engine) {
@@ -287,6 +310,7 @@ impl<E: Flushable, R: Rules> ApplyLoop<E, R> {
         let is_on_disk = engine.backlog_bytes().is_some();
         let is_checkpoint =
             is_on_disk && Meta::of(engine).map_err(ApplyError::Engine)?.level >= Level::HISTORY;
+        // The file is begun at the end of the batch, after the host has learned that its entries are applied.
         if !is_checkpoint {
             self.snapshots.push((engine.clone(), configuration.clone()));
         }
@@ -301,6 +325,7 @@ impl<E: Flushable, R: Rules> ApplyLoop<E, R> {
     fn make_room<X: Executor<E>>(&mut self, executor: &mut X) -> Result<bool, X::Error> {
         let engine = self.machine.engine();
         match engine.backlog_bytes() {
+            // A disk that is slower than the writes must slow them down, or the changes would fill the memory.
             Some(bytes) if engine.is_flushing() => Ok(bytes / BACKLOG_FLUSHES < self.flush_bytes),
             Some(bytes) if bytes >= self.flush_bytes => self.flush(false, executor).map(|()| true),
             _ => Ok(true),
@@ -317,13 +342,17 @@ impl<E: Flushable, R: Rules> ApplyLoop<E, R> {
         let engine = self.machine.engine();
         let size_bytes = report.as_ref().map_or_else(|| engine.usage(), |report| report.usage).total_bytes();
         let size_steps = size_bytes / self.size_step_bytes;
-        let has_new_size = mem::replace(&mut self.size_steps, size_steps) != size_steps;
-        let has_new_roster =
-            mem::take(&mut self.has_new_configuration) || self.roster.members != *engine.members();
+        let has_new_size = size_steps != self.size_steps;
+        self.size_steps = size_steps;
+
+        let has_new_roster = self.has_new_configuration || self.roster.members != *engine.members();
+        self.has_new_configuration = false;
         self.roster.members.clone_from(engine.members());
 
+        // The view comes first, so a client that is told of an applied entry finds it there.
         executor.publish(has_new_roster.then_some(&self.roster), engine);
 
+        // The host learns of the new state before the work that led to it, and of entries before their checkpoint.
         let state = [
             has_new_size.then_some(Input::StoreSize(size_bytes)),
             has_new_roster.then(|| Input::Roster(self.roster.clone())),

@@ -146,6 +146,7 @@ impl Summary {
         RowChange::new(Table::Meta, SUMMARY.into(), Some(row))
     }
 
+    /// Invalidates all tokens so far, and drops the key that has signed them.
     pub(super) fn end_tokens(&mut self) {
         self.tokens_since = self.version;
         self.token_key = Secret::default();
@@ -178,7 +179,10 @@ impl Accounts {
 
     /// The changes that turn the rows of `old` into those of these accounts.
     pub(super) fn rows_over(&self, old: &Accounts) -> Vec<RowChange> {
-        let mut rows = Vec::from_iter((self.summary != old.summary).then(|| self.summary.to_change()));
+        let mut rows = Vec::new();
+        if self.summary != old.summary {
+            rows.push(self.summary.to_change());
+        }
         differences(ROLES, &old.roles, &self.roles, &mut rows);
         differences(USERS, &old.users, &self.users, &mut rows);
         rows
@@ -189,6 +193,7 @@ impl Accounts {
 /// skips those that the old cluster may have reached, and copied to its data groups.
 pub fn end_tokens(engine: &mut impl TableEngine) -> Result<(), EngineError> {
     let mut summary = Summary::of(engine)?;
+    // The store has never had an account, and version 0 must go on saying so.
     if summary.version == 0 {
         return Ok(());
     }
@@ -201,10 +206,12 @@ pub(super) fn malformed(error: DecodeError) -> EngineError {
     EngineError { reason: format!("a user or a role is malformed: {error}") }
 }
 
+/// The encoded user or role with this name. `kind` is [`USERS`] or [`ROLES`].
 pub(super) fn named_row(view: &impl Tables, kind: &[u8], name: &[u8]) -> Result<Option<Bytes>, EngineError> {
     Ok(view.row(Table::Meta, &[kind, name].concat())?.map(|row| row.bytes))
 }
 
+/// All users or all roles, by name.
 fn all<T: Wire>(view: &impl Tables, kind: &[u8]) -> Result<BTreeMap<String, T>, EngineError> {
     let mut all = BTreeMap::new();
     for found in view.rows(Table::Meta, kind.into()) {
@@ -215,6 +222,7 @@ fn all<T: Wire>(view: &impl Tables, kind: &[u8]) -> Result<BTreeMap<String, T>, 
     Ok(all)
 }
 
+/// Adds a change for each user or role that is new, has changed or is gone.
 fn differences<T: Wire + PartialEq>(
     kind: &[u8],
     old: &BTreeMap<String, T>,

@@ -40,23 +40,29 @@ fn require(holds: bool, error: AuthError) -> Result<(), AuthError> {
     if holds { Ok(()) } else { Err(error) }
 }
 
+/// Refuses the name of a new user or role if it is empty or too long.
 fn check_name(name: &str, if_empty: AuthError) -> Result<(), AuthError> {
-    require(!name.is_empty(), if_empty).and(require(name.len() <= NAME_BYTES_MAX, AuthError::TooLarge))
+    require(!name.is_empty(), if_empty)?;
+    require(name.len() <= NAME_BYTES_MAX, AuthError::TooLarge)
 }
 
 impl Accounts {
     /// The accounts after a change.
     pub(super) fn changed(&self, change: &Change, bytes_max: usize) -> Result<Accounts, AuthError> {
+        // The change works on a copy, so an error may leave it half done.
         let mut next = self.clone();
         next.summary.version += 1;
         let counts_in_etcd = next.apply(change)?;
         next.summary.revision += u64::from(counts_in_etcd);
-        // Accounts from etcd may exceed the limit. They can still shrink and get new passwords.
+
+        // The accounts must fit into the one entry that copies them to a data group.
         let size_bytes = to_bytes(&next).len();
-        let fits = size_bytes <= bytes_max
-            || size_bytes <= to_bytes(self).len()
-            || matches!(change, Change::SetPassword { .. });
-        require(fits, AuthError::TooLarge).map(|()| next)
+        if size_bytes <= bytes_max {
+            return Ok(next);
+        }
+        // Accounts from etcd may exceed the limit. They can still shrink and get new passwords.
+        let is_tolerated = size_bytes <= to_bytes(self).len() || matches!(change, Change::SetPassword { .. });
+        if is_tolerated { Ok(next) } else { Err(AuthError::TooLarge) }
     }
 
     fn user_mut(&mut self, name: &str) -> Result<&mut User, AuthError> {
@@ -67,70 +73,126 @@ impl Accounts {
         self.roles.get_mut(name).ok_or(AuthError::RoleNotFound)
     }
 
-    /// Returns whether etcd raises its auth revision for this change.
+    /// Applies a change to accounts that have their new version already. Returns whether etcd raises its auth revision
+    /// for this change.
     fn apply(&mut self, change: &Change) -> Result<bool, AuthError> {
-        let version = self.summary.version;
-        let is_enabled = self.summary.is_enabled;
-        let spares_root = |hits_root: bool| require(!(is_enabled && hits_root), AuthError::InvalidChange);
         match change {
             Change::Enable => {
-                let root = self.users.get(ROOT).ok_or(AuthError::NoRootUser)?;
-                require(root.roles.contains(ROOT), AuthError::NoRootRole)?;
-                self.summary.is_enabled = true;
+                self.enable()?;
                 return Ok(false);
             }
-            Change::Disable => {
-                self.summary.is_enabled = false;
-                self.summary.end_tokens();
-                return Ok(is_enabled);
-            }
-            Change::AddUser { name, password } => {
-                check_name(name, AuthError::NoUserName)?;
-                let user = User { password_set: version, password: password.clone(), ..User::default() };
-                require(self.users.insert(name.clone(), user).is_none(), AuthError::UserExists)?;
-            }
-            Change::DeleteUser(name) => {
-                spares_root(name == ROOT)?;
-                self.users.remove(name).ok_or(AuthError::UserNotFound)?;
-            }
-            Change::SetPassword { name, password } => {
-                let user = self.user_mut(name)?;
-                (user.password_set, user.password) =
-                    (version, user.password.as_ref().map(|_| password.clone()));
-            }
-            Change::GrantRole { user, role } => {
-                let exists = role == ROOT || self.roles.contains_key(role);
-                let is_new = self.user_mut(user)?.roles.insert(role.clone());
-                return require(exists, AuthError::RoleNotFound).map(|()| is_new);
-            }
-            Change::RevokeRole { user, role } => {
-                spares_root(user == ROOT && role == ROOT)?;
-                require(self.user_mut(user)?.roles.remove(role), AuthError::RoleNotGranted)?;
-            }
-            Change::AddRole(name) => {
-                check_name(name, AuthError::NoRoleName)?;
-                require(self.roles.insert(name.clone(), Vec::new()).is_none(), AuthError::RoleExists)?;
-            }
-            Change::DeleteRole(name) => {
-                spares_root(name == ROOT)?;
-                self.roles.remove(name).ok_or(AuthError::RoleNotFound)?;
-                self.users.values_mut().for_each(|user| _ = user.roles.remove(name));
-            }
-            Change::GrantPermission { role, permission } => {
-                let Permission { key, range_end, .. } = permission;
-                let has_keys =
-                    !key.is_empty() && (matches!(range_end.as_slice(), [] | [0]) || key < range_end);
-                require(has_keys, AuthError::InvalidChange)?;
-                let permissions = self.role_mut(role)?;
-                remove(permissions, key, range_end);
-                permissions.push(permission.clone());
-                permissions.sort();
-            }
+            Change::Disable => return Ok(self.disable()),
+            Change::AddUser { name, password } => self.add_user(name, password.as_ref())?,
+            Change::DeleteUser(name) => self.delete_user(name)?,
+            Change::SetPassword { name, password } => self.set_password(name, password)?,
+            Change::GrantRole { user, role } => return self.grant_role(user, role),
+            Change::RevokeRole { user, role } => self.revoke_role(user, role)?,
+            Change::AddRole(name) => self.add_role(name)?,
+            Change::DeleteRole(name) => self.delete_role(name)?,
+            Change::GrantPermission { role, permission } => self.grant_permission(role, permission)?,
             Change::RevokePermission { role, key, range_end } => {
-                require(remove(self.role_mut(role)?, key, range_end), AuthError::PermissionNotGranted)?;
+                let was_granted = remove(self.role_mut(role)?, key, range_end);
+                require(was_granted, AuthError::PermissionNotGranted)?;
             }
         }
         Ok(true)
+    }
+
+    /// Turns authentication on. Only root can change the accounts afterwards,
+    /// so that user must exist and have its role.
+    fn enable(&mut self) -> Result<(), AuthError> {
+        let root = self.users.get(ROOT).ok_or(AuthError::NoRootUser)?;
+        require(root.roles.contains(ROOT), AuthError::NoRootRole)?;
+        self.summary.is_enabled = true;
+        Ok(())
+    }
+
+    /// Turns authentication off. Returns whether it was on.
+    fn disable(&mut self) -> bool {
+        let was_enabled = self.summary.is_enabled;
+        self.summary.is_enabled = false;
+        // The tokens so far must not become valid again when it is turned back on.
+        self.summary.end_tokens();
+        was_enabled
+    }
+
+    /// Refuses a change that takes away root's rights while authentication is on. No caller might be left to undo it.
+    fn protect_root(&self, affects_root: bool) -> Result<(), AuthError> {
+        require(!(self.summary.is_enabled && affects_root), AuthError::InvalidChange)
+    }
+
+    fn add_user(&mut self, name: &str, password: Option<&Secret>) -> Result<(), AuthError> {
+        check_name(name, AuthError::NoUserName)?;
+        require(!self.users.contains_key(name), AuthError::UserExists)?;
+        // With the current version, the tokens of a deleted user of the same name stay invalid.
+        let user =
+            User { password_set: self.summary.version, password: password.cloned(), ..User::default() };
+        self.users.insert(name.into(), user);
+        Ok(())
+    }
+
+    fn delete_user(&mut self, name: &str) -> Result<(), AuthError> {
+        self.protect_root(name == ROOT)?;
+        self.users.remove(name).ok_or(AuthError::UserNotFound)?;
+        Ok(())
+    }
+
+    fn set_password(&mut self, name: &str, password: &Secret) -> Result<(), AuthError> {
+        let version = self.summary.version;
+        let user = self.user_mut(name)?;
+        // This invalidates the user's earlier tokens.
+        user.password_set = version;
+        // A user that was created without a password gets none, so only a certificate can name it.
+        if user.password.is_some() {
+            user.password = Some(password.clone());
+        }
+        Ok(())
+    }
+
+    /// Gives a user a role. Returns whether the user lacked it.
+    fn grant_role(&mut self, user: &str, role: &str) -> Result<bool, AuthError> {
+        // The role `root` needs no permissions, and can be granted without being added.
+        let role_exists = role == ROOT || self.roles.contains_key(role);
+        let user = self.user_mut(user)?;
+        require(role_exists, AuthError::RoleNotFound)?;
+        Ok(user.roles.insert(role.into()))
+    }
+
+    fn revoke_role(&mut self, user: &str, role: &str) -> Result<(), AuthError> {
+        self.protect_root(user == ROOT && role == ROOT)?;
+        let was_granted = self.user_mut(user)?.roles.remove(role);
+        require(was_granted, AuthError::RoleNotGranted)
+    }
+
+    fn add_role(&mut self, name: &str) -> Result<(), AuthError> {
+        check_name(name, AuthError::NoRoleName)?;
+        require(!self.roles.contains_key(name), AuthError::RoleExists)?;
+        self.roles.insert(name.into(), Vec::new());
+        Ok(())
+    }
+
+    fn delete_role(&mut self, name: &str) -> Result<(), AuthError> {
+        self.protect_root(name == ROOT)?;
+        self.roles.remove(name).ok_or(AuthError::RoleNotFound)?;
+        // Otherwise these users would get the permissions of a later role with the same name.
+        for user in self.users.values_mut() {
+            user.roles.remove(name);
+        }
+        Ok(())
+    }
+
+    fn grant_permission(&mut self, role: &str, permission: &Permission) -> Result<(), AuthError> {
+        let Permission { key, range_end, .. } = permission;
+        // An empty end means one key, and a zero byte all keys from it on. Any other end must follow the first key.
+        let has_valid_end = matches!(range_end.as_slice(), [] | [0]) || key < range_end;
+        require(!key.is_empty() && has_valid_end, AuthError::InvalidChange)?;
+
+        // A role has one permission for each range, so a grant can also lower the access.
+        let permissions = self.role_mut(role)?;
+        remove(permissions, key, range_end);
+        permissions.push(permission.clone());
+        permissions.sort();
+        Ok(())
     }
 }
 

@@ -1,4 +1,5 @@
-//! The encoding of commands and accounts. Fields follow each other in the listed order. A command begins with version 5.
+//! The encoding of commands and accounts. Fields follow each other in the listed order.
+//! A command begins with version 5.
 //!
 //! `rights` reads the encodings of [`User`] and [`Permission`] in place.
 

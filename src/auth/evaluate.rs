@@ -37,25 +37,36 @@ pub(crate) fn evaluate<R: Rules>(
 ) -> Result<(Option<Index>, Effects), Halt> {
     let rows = match command {
         Command::As(..) => unreachable!("the state machine unwraps a caller's command"),
+        // A member of level 1 could neither store nor enforce the accounts.
         _ if Meta::of(view)?.level < Level::HISTORY => return Err(Refusal::LevelTooLow.into()),
         Command::Change(caller, change) => {
+            // The caller is checked at this point of the log, because a revocation may have overtaken the change.
             permits::<R>(view, &caller, Need::Root)?;
             let old = Accounts::of(view)?;
             old.changed(&change, view.sizes().accounts_bytes_max)?.rows_over(&old)
         }
         Command::TokenKey(token_key) => {
             let old = Summary::of(view)?;
-            let is_due = old.token_key.bytes.is_empty();
-            Vec::from_iter(is_due.then(|| Summary { token_key, version: old.version + 1, ..old }.to_change()))
+            // Several members may propose a key at once.
+            // The first one stays, because it may have signed tokens already.
+            if old.token_key.bytes.is_empty() {
+                alloc::vec![Summary { token_key, version: old.version + 1, ..old }.to_change()]
+            } else {
+                Vec::new()
+            }
         }
         Command::Copy(accounts) => return copy(view, index, &accounts),
     };
     Ok((None, Effects::of_rows(view, rows)))
 }
 
+/// Replaces a data group's accounts by later ones.
+/// Returns the index of the entry that brought the latest, and the changes.
 fn copy(view: &impl Tables, index: Index, accounts: &Accounts) -> Result<(Option<Index>, Effects), Halt> {
     let mut rows = Vec::new();
     let mut copied = view.row(Table::Meta, COPIED)?.unwrap_or_default();
+    // A late copy must not undo a revocation. A repeated one keeps the first index, so that its sender waits only for
+    // the transactions that were authorized under older accounts.
     if accounts.summary.version > Summary::of(view)?.version {
         copied = Row { words: [index.0, 0, 0, 0], ..Row::default() };
         rows = accounts.rows_over(&Accounts::of(view)?);

@@ -57,7 +57,9 @@ pub fn permits<R: Rules>(view: &impl Tables, caller: &Caller, need: Need<'_>) ->
     let check = Check { view, rights, rules: PhantomData::<R> };
     let name = caller.user().unwrap_or_default();
     match need {
+        // A caller with the role `root` has passed above.
         Need::Root => require(false),
+        // `Rights::of` has refused a caller that is no user.
         Need::User => Ok(()),
         Need::ToBe(user) => require(user == name),
         Need::ToHave(role) => require(User::get(view, name)?.is_some_and(|user| user.roles.contains(role))),
@@ -86,8 +88,10 @@ struct Check<'a, V, R> {
 }
 
 impl<V: Tables, R: Rules> Check<'_, V, R> {
+    /// Checks the compares of a transaction, and each of its operations with `check`.
     fn txn<O>(&self, txn: &kv::Txn<O>, check: fn(&Self, &O) -> Checked) -> Checked {
         self.compares(&txn.compares)?;
+        // Both branches are checked, so the result does not depend on the compares, which may not be evaluated yet.
         let otherwise = txn.otherwise.iter().filter(|_| R::checks_both_branches());
         txn.then.iter().chain(otherwise).try_for_each(|op| check(self, op))
     }
@@ -97,6 +101,7 @@ impl<V: Tables, R: Rules> Check<'_, V, R> {
         ops.iter().try_for_each(|op| self.op(op))
     }
 
+    /// A compare reveals something about its keys, so it needs the permission to read them.
     fn compares(&self, compares: &[Compare]) -> Checked {
         compares.iter().try_for_each(|compare| self.read(&compare.keys))
     }
@@ -106,6 +111,7 @@ impl<V: Tables, R: Rules> Check<'_, V, R> {
             Op::Range(range, _) => self.read(&range.keys),
             Op::Put(put) => self.put(&put.key, put.lease, put.prev_kv),
             Op::Delete(delete) => self.delete(delete),
+            // Nesting must not hide an operation from the check. Only an injected bug skips it.
             Op::Txn(nested) if R::checks_nested() => self.txn(nested, Self::op),
             Op::Txn(_) => Ok(()),
         }
@@ -132,15 +138,21 @@ impl<V: Tables, R: Rules> Check<'_, V, R> {
 
     fn put(&self, key: &[u8], lease: LeaseId, prev_kv: bool) -> Checked {
         require(self.rights.covers_key(Access::Write, key))?;
-        require(!(prev_kv && R::checks_prev_kv()) || self.rights.covers_key(Access::Read, key))?;
+        // The previous value is returned, which is a read.
+        if prev_kv && R::checks_prev_kv() {
+            require(self.rights.covers_key(Access::Read, key))?;
+        }
         self.lease(Access::Write, lease)
     }
 
     fn delete(&self, delete: &Delete) -> Checked {
         require(self.rights.covers::<R>(Access::Write, &delete.keys))?;
+        // The deleted values are returned, which is a read.
         if delete.prev_kv && R::checks_prev_kv() { self.read(&delete.keys) } else { Ok(()) }
     }
 
+    /// A lease has no owner. Revoking it deletes its keys, and describing it can list them,
+    /// so its keys decide who may use it.
     fn lease(&self, access: Access, id: LeaseId) -> Checked {
         if id == LeaseId::NONE || !R::checks_lease_keys() {
             return Ok(());

@@ -33,10 +33,12 @@ impl<R: Rules> WatchGuard<R> {
         self.callers.remove(&stream);
     }
 
+    /// Why the caller of a stream may not watch these keys, if it may not. An unknown stream counts as anonymous.
     fn denial(&self, stream: StreamId, keys: &KeyRange, view: &impl Tables) -> Option<AuthError> {
         match permits::<R>(view, self.callers.get(&stream).unwrap_or(&Caller::Anonymous), Need::Read(keys)) {
             Ok(()) => None,
             Err(Halt::Refused(Refusal::Auth(error))) => Some(error),
+            // The accounts cannot be read. In doubt, no event is sent.
             Err(_) => Some(AuthError::PermissionDenied),
         }
     }
@@ -70,6 +72,8 @@ impl<R: Rules> WatchGuard<R> {
         out: &mut Vec<Message>,
     ) -> Result<bool, EngineError> {
         let version = Summary::of(view)?.version;
+        // Permissions change only with the version. The review comes first, so no event is sent from a view that has
+        // revoked the permission for it.
         if core::mem::replace(&mut self.reviewed, version) != version && R::reviews_watchers() {
             watchers.end_denied(|stream, keys| self.denial(stream, keys, view), out);
         }

@@ -38,6 +38,7 @@ impl Envelope<'_> {
     /// Removes the wrappers of an entry. A malformed wrapper stays, and [`command`](Self::command) reports it.
     pub(crate) fn open(entry: &Bytes) -> Envelope<'_> {
         let mut envelope = Envelope { caller: None, clock: None, body: Cow::Borrowed(entry) };
+        // The first bytes rule out most entries, so a plain put is not decoded here.
         if auth::has_caller(entry)
             && let Ok(auth::Command::As(caller, inner)) = auth::Command::of_entry(entry)
         {
@@ -57,8 +58,11 @@ impl Envelope<'_> {
         self.caller.is_some() || self.clock.is_some()
     }
 
+    /// Decodes the command within the wrappers.
     pub(crate) fn command(&self) -> Result<Command<'_>, DecodeError> {
         let body = &*self.body;
+        // A command in a wrapper that it may not have falls through to the machine's decoder,
+        // which rejects its first byte.
         if auth::is_command(body) && !self.is_wrapped() {
             auth::Command::of_entry(body).map(Command::Auth)
         } else if geo::is_command(body) && self.clock.is_none() {

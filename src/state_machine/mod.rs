@@ -1,8 +1,8 @@
 //! The state machine that servers, simulations and models apply their logs to. It is deterministic and performs no I/O.
 //!
-//! It has four parts. [`machine`] holds the keys, their history and the leases. [`auth`] (users and roles), [`geo`] (links
-//! between clusters) and [`shard`] (slots and two-phase commit) keep their state in its tables. These three do not know
-//! each other, and everything that connects them is in this module.
+//! It has four parts. [`machine`] holds the keys, their history and the leases. [`auth`] (users and roles), [`geo`]
+//! (links between clusters) and [`shard`] (slots and two-phase commit) keep their state in its tables. These three do
+//! not know each other, and everything that connects them is in this module.
 //!
 //! [`StateMachine::apply`] takes every command through the same steps:
 //!
@@ -63,8 +63,8 @@ impl<E: TableEngine, R: Rules> StateMachine<E, R> {
         StateMachine { machine: Machine::open(engine) }
     }
 
-    /// Applies the entry after [`applied`](Self::applied), and panics for any other. An entry of Raft's own has no
-    /// response.
+    /// Applies the entry after [`applied`](Self::applied), and panics for any other.
+    /// An entry of Raft's own has no response.
     ///
     /// # Errors
     /// This build cannot decode the command, or the engine failed.
@@ -84,6 +84,7 @@ impl<E: TableEngine, R: Rules> StateMachine<E, R> {
     fn execute(&self, id: EntryId, bytes: &Bytes) -> Result<(Response, Effects), ApplyError> {
         let envelope = Envelope::open(bytes);
         let command = envelope.command();
+        // The caller is checked here, because a revocation may overtake a check at the API.
         if R::Auth::checks_in_apply()
             && let Err(halt) = authorize::<R::Auth>(self.engine(), &envelope, command.as_ref().ok())
         {
@@ -113,6 +114,7 @@ impl<E: TableEngine, R: Rules> StateMachine<E, R> {
     fn evaluate_auth(&self, id: EntryId, command: auth::Command) -> Evaluated {
         let (copied, effects) = auth::evaluate::<R::Auth>(self.engine(), id.index, command)?;
         let Some(copied) = copied else { return Ok(respond(Outcome::Store(kv::Outcome::NoOp), effects)) };
+        // A lock from before the copy was authorized under older accounts. `Conflict` makes the sender ask again.
         let is_pending = shard::oldest_lock(self.engine())?.is_some_and(|prepared| prepared < copied);
         let reply = if is_pending { shard::Reply::Conflict } else { shard::Reply::Done };
         Ok((Response::Shard(effects.revision, Box::new(reply)), effects))
@@ -162,6 +164,7 @@ impl<E: TableEngine, R: Rules> StateMachine<E, R> {
         let Ok(Command::Machine(Decoded::Other(command))) = envelope.command() else { return Ok(false) };
         let Some(removal) = Removal::of_command(&command) else { return Ok(false) };
         let Sizes { apart_bytes_min, unconverted_bytes_max, .. } = self.engine().sizes();
+        // Only the values that a conversion would store apart count.
         let size = |_: &[u8], row: &IndexRow| {
             Some(row.inline_bytes()).filter(|bytes| *bytes >= apart_bytes_min).unwrap_or(0) as u64
         };

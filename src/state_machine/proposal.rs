@@ -39,18 +39,26 @@ impl Proposal for machine::Command {
         debug_assert!(
             matches!(self, Self::Store(_) | Self::Raise { .. }) || Meta::of(view)?.level >= Level::HISTORY
         );
+
         let is_write = match self {
             Self::Store(command) => matches!(command.op, kv::Op::Put(_) | kv::Op::Del(_) | kv::Op::Txn(_)),
             _ => matches!(self, Self::Put(_) | Self::Txn(_)),
         };
         let mut entry = to_bytes(self);
+        // Applying an entry reads no clock, so the time for the stamps of replicated keys travels in the entry.
         if is_write && geo::State::is_replicating(view)? {
             entry = geo::Command::Write { clock: clock(), command: entry.into() }.to_entry();
         }
-        // A compaction without a caller would count as the leader's own.
-        if matches!(self, Self::Compact(_))
-            || (*caller != Caller::Anonymous && Summary::of(view)?.version > 0)
-        {
+
+        let names_caller = match (self, caller) {
+            // A compaction without a caller would count as the leader's own.
+            (Self::Compact(_), _) => true,
+            // A client's command without a wrapper counts as anonymous anyway.
+            (_, Caller::Anonymous) => false,
+            // A cluster that has never had an account may have members that cannot decode the wrapper.
+            _ => Summary::of(view)?.version > 0,
+        };
+        if names_caller {
             entry = caller.wrap(&entry);
         }
         Ok(entry)

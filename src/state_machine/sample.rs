@@ -1,7 +1,7 @@
 //! Compares the keys of two replicas, for the [corruption checks](crate::host::integrity).
 //!
-//! The caller provides the hash functions. Members of different releases compare their hashes, so the hashed bytes must
-//! never change.
+//! The caller provides the hash functions. Members of different releases compare their hashes,
+//! so the hashed bytes must never change.
 //!
 //! Left out: the history, leases and users are not hashed.
 
@@ -72,21 +72,26 @@ impl Sample {
     pub(crate) fn answer(&self, asked: Point) -> Answer {
         let own = self.point;
         // A member that has applied nothing has not yet received the state from which a restored cluster began.
-        if asked.applied == Index::ZERO || own.applied < asked.applied || own.scope != asked.scope {
-            Answer::Ready(None)
-        } else if own.revision == asked.revision {
-            Answer::HashAt(asked.revision)
-        } else if own.revision < asked.revision || own.applied == asked.applied {
-            Answer::Ready(Some(Evidence::OtherRevision))
-        } else if self.oldest <= asked.revision {
-            Answer::HashAt(asked.revision)
-        } else {
-            Answer::Ready(None)
+        if asked.applied == Index::ZERO {
+            return Answer::Ready(None);
         }
+        // This replica lags, or it would hash other keys at the same revision.
+        if own.applied < asked.applied || own.scope != asked.scope {
+            return Answer::Ready(None);
+        }
+        if own.revision == asked.revision {
+            return Answer::HashAt(asked.revision);
+        }
+        // Equal entries must give equal revisions, and further entries never lower the revision.
+        if own.revision < asked.revision || own.applied == asked.applied {
+            return Answer::Ready(Some(Evidence::OtherRevision));
+        }
+        // This replica is ahead, and can answer only from its history.
+        if self.oldest <= asked.revision { Answer::HashAt(asked.revision) } else { Answer::Ready(None) }
     }
 
-    /// Hashes the keys of the sampled view as they were at `revision`. Returns `None` if the engine fails, or as soon as
-    /// `is_cancelled` holds.
+    /// Hashes the keys of the sampled view as they were at `revision`. Returns `None` if the engine fails, or as soon
+    /// as `is_cancelled` holds.
     pub(crate) fn hash(
         &self,
         view: &impl Tables,
@@ -97,7 +102,12 @@ impl Sample {
         assert_eq!(view.position().applied.index, self.point.applied, "the view is not the sampled one");
         let mut bytes = Vec::new();
         for visit in visits_at(view, &KeyRange::all(), revision) {
-            if let Visit::Found(key, row) = visit.ok().filter(|_| !is_cancelled())?
+            let visit = visit.ok()?;
+            if is_cancelled() {
+                return None;
+            }
+            // A move copies and deletes the keys of other slots without a new revision, so those are left out.
+            if let Visit::Found(key, row) = visit
                 && self.slots.as_ref().is_none_or(|slots| slots.contains(slot_of(&key)))
             {
                 bytes.clear();
