@@ -208,6 +208,7 @@ pub(super) fn malformed(error: DecodeError) -> EngineError {
 
 /// The encoded user or role with this name. `kind` is [`USERS`] or [`ROLES`].
 pub(super) fn named_row(view: &impl Tables, kind: &[u8], name: &[u8]) -> Result<Option<Bytes>, EngineError> {
+    debug_assert!(kind == USERS || kind == ROLES, "only users and roles have names");
     Ok(view.row(Table::Meta, &[kind, name].concat())?.map(|row| row.bytes))
 }
 

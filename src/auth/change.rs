@@ -54,6 +54,10 @@ impl Accounts {
         next.summary.version += 1;
         let counts_in_etcd = next.apply(change)?;
         next.summary.revision += u64::from(counts_in_etcd);
+        assert!(
+            !next.locks_out_root() || self.locks_out_root(),
+            "no change leaves authentication on without a root who could undo it"
+        );
 
         // The accounts must fit into the one entry that copies them to a data group.
         let size_bytes = to_bytes(&next).len();
@@ -63,6 +67,11 @@ impl Accounts {
         // Accounts from etcd may exceed the limit. They can still shrink and get new passwords.
         let is_tolerated = size_bytes <= to_bytes(self).len() || matches!(change, Change::SetPassword { .. });
         if is_tolerated { Ok(next) } else { Err(AuthError::TooLarge) }
+    }
+
+    /// Whether authentication is on, and the user root is missing or lacks its role.
+    fn locks_out_root(&self) -> bool {
+        self.summary.is_enabled && !self.users.get(ROOT).is_some_and(|root| root.roles.contains(ROOT))
     }
 
     fn user_mut(&mut self, name: &str) -> Result<&mut User, AuthError> {
@@ -76,6 +85,7 @@ impl Accounts {
     /// Applies a change to accounts that have their new version already. Returns whether etcd raises its auth revision
     /// for this change.
     fn apply(&mut self, change: &Change) -> Result<bool, AuthError> {
+        assert!(self.summary.version > 0, "version 0 means that there has never been an account");
         match change {
             Change::Enable => {
                 self.enable()?;

@@ -12,8 +12,8 @@ use super::rules::Rules;
 use super::stamp::{Frontier, Stamp, Version};
 use super::state::Space;
 use crate::codec::{from_bytes, to_bytes};
-use crate::kv::{EngineError, Key};
-use crate::machine::{Row, RowChange, Table, Tables, after_prefix};
+use crate::kv::{EngineError, Key, after_prefix};
+use crate::machine::{Row, RowChange, Table, Tables};
 use crate::raft::Bytes;
 
 /// The sender of a change that no other cluster is known to have.

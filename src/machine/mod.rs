@@ -97,7 +97,6 @@ pub use self::snapshot::{Snapshot, write_snapshot};
 pub(crate) use self::tables::commit_rows;
 pub use self::tables::{Row, RowChange, Table, TableEngine, Tables, Usage};
 use crate::codec::kv::ApplyError;
-pub(crate) use crate::kv::after_prefix;
 use crate::kv::{self, Batch, Change, EngineError, Position, Revision};
 use crate::raft::{Bytes, EntryId};
 

@@ -135,6 +135,10 @@ impl<D: Disk, F: DiskFile> Applier<D, F> {
     /// Does all queued work, and waits for the running flush whenever the apply loop cannot go on without it.
     fn run_batch(&mut self, apply: &mut ApplyLoop<SharedEngine>) -> Result<(), End> {
         while let Some(wait) = apply.run(self)? {
+            assert!(
+                apply.machine().engine().is_flushing(),
+                "the apply loop waits only for a flush that runs"
+            );
             self.stores.monitor.waits.add(u64::from(wait == Wait::Backlog));
             while apply.machine().engine().is_flushing() {
                 let mut bases = Vec::new();

@@ -169,6 +169,7 @@ impl Rewrites {
         if self.queued.is_empty() && self.served.is_empty() {
             let taken = requests.poll_take(&mut Context::from_waker(Waker::noop()), &mut self.queued);
             if taken == Poll::Ready(Ok(())) {
+                assert!(self.earlier_jobs.is_empty(), "only queued requests have earlier jobs");
                 // The flushes that wait may hold the deletes whose space the requests want back.
                 self.earlier_jobs.extend(jobs.try_iter());
             }

@@ -82,13 +82,17 @@ impl<D: Disk> Writer<'_, D> {
     /// Makes all writes among the jobs durable as one batch, and frees disk space if a job calls for that. The error is
     /// `None` if the server has stopped.
     fn sync(&mut self, jobs: &mut Vec<Job>) -> Result<(), Option<io::Error>> {
+        debug_assert!(self.batch.is_empty(), "a batch is announced before the next one begins");
         let segment = self.wal.segment();
         let mut reclaims = false;
         let mut is_checked = false;
         for job in jobs.drain(..) {
-            reclaims |= matches!(job, Job::Compact(_));
             match job {
-                Job::Write(write) | Job::Compact(write) => self.batch.push(write),
+                Job::Write(write) => self.batch.push(write),
+                Job::Compact(write) => {
+                    self.batch.push(write);
+                    reclaims = true;
+                }
                 Job::ArchiveBudget(bytes) => _ = self.pulse.during(|| self.wal.set_archive_budget(bytes))?,
                 Job::Check => is_checked = true,
                 Job::Release => self.release()?,

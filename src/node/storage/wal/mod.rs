@@ -47,7 +47,7 @@ use std::time::{Duration, Instant};
 pub(crate) use self::archive::Archive;
 pub use self::recovery::{Batch, OpenError, Summary, cut_torn, inspect};
 pub(super) use self::segment::MAGIC as SEGMENT_MAGIC;
-use self::segment::{FRAME_HEADER_BYTES, Header, frame_bytes, seal};
+use self::segment::{ALIGNMENT, FRAME_HEADER_BYTES, Header, frame_bytes, seal};
 use crate::codec::{Wire, Writer};
 use crate::node::storage::disk::tracking::BatchHeader;
 use crate::node::storage::disk::{Disk, DiskFile, explain_overwrite, is_full};
@@ -251,6 +251,10 @@ impl<D: Disk> Wal<D> {
             self.begin_segment()?;
         }
         debug_assert!(self.batch_fits(), "a new segment has space for the batch that needs it");
+        debug_assert!(
+            self.offset.is_multiple_of(ALIGNMENT),
+            "recovery looks for frames only at aligned offsets"
+        );
 
         let segment = self.segments.back_mut().expect("a log has a segment");
         seal(&mut self.buffer, self.id, segment.number, self.next_batch);
@@ -366,6 +370,7 @@ impl<D: Disk> Wal<D> {
 
     /// Switches to a new segment with space for the batch in the buffer.
     fn begin_segment(&mut self) -> Result<(), AppendError> {
+        assert!(self.failure.is_none(), "nothing is written after a failure");
         let number = self.segments.back().expect("a log has a segment").number + 1;
         let header = Header { log: self.id, number, first_batch: self.next_batch };
         let needed_bytes = frame_bytes(self.buffer.len());

@@ -38,6 +38,7 @@ impl<D: Disk> Wal<D> {
         let is_purged = |segment: &&Segment| segment.highest <= self.base.purged.index;
         let purged = self.segments.iter().take_while(is_purged).count();
         let free = self.free_segments(0);
+        assert!(free <= purged, "a free segment has only purged entries");
         if free == 0 && purged < PURGED_SEGMENTS_MIN {
             return Ok(false);
         }
@@ -111,6 +112,8 @@ impl<D: Disk> Wal<D> {
 
     /// Moves a segment that has left the log to the archive, or discards it.
     fn retire(&self, segment: Segment, catalog: &mut Catalog, has_spare: &mut bool) -> io::Result<()> {
+        let newest = self.segments.back().expect("a log keeps the segment that it writes");
+        assert!(segment.highest <= newest.purged, "recovery needs no entry of a segment that leaves the log");
         let name = segment_name(segment.number);
         let limit_bytes = self.archive_limit();
         // Without an archive no segment fits, so its size need not be read.
