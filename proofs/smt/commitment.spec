@@ -1,13 +1,15 @@
-; What is committed, and what is applied.
+; Committing and applying entries.
 ;
-; A leader commits an entry of its own term when a quorum has acknowledged it; `committed_to` remembers how far the leader of
-; each term came, and `committed_by` the quorum that it counted. A node's commit index carries, as a tag for the proof,
-; the term whose leader counted; nothing is decided by it.
+; A leader commits an entry of its own term once a quorum has acknowledged it. `committed_to` records the highest index
+; that each term's leader committed in this way, and `committed_by` the quorum that it counted.
+;
+; Every commit index carries a *commit tag*: the term of the leader that committed the index. The tag is a ghost value.
+; It tells the proof which term log holds the committed entries, and the code does not store it.
 
-(state commit (Node Index Term) Bool)         ; n knows that entries up to i or further are committed, as t's leader counted
-(state committed_to (Term) Index)             ; history: how far the leader of t committed by counting (i0: nothing)
-(state committed_by (Term) Quorum)            ; history: whom it counted
-(state applied (Index Term Value Term) Bool)  ; history: somebody applied at i an entry (term, payload); tag as above
+(state commit (Node Index Term) Bool)         ; n knows that all entries up to i are committed, with tag t
+(state committed_to (Term) Index)             ; history: the highest index that t's leader committed, or i0
+(state committed_by (Term) Quorum)            ; history: the quorum that acknowledged that index
+(state applied (Index Term Value Term) Bool)  ; history: some node applied (index, term, payload), with this tag
 
 (init (forall ((n Node) (i Index) (x Term)) (= (commit n i x) (and (= i i0) (= x t0)))))
 (init (forall ((t Term)) (= (committed_to t) i0)))
@@ -15,6 +17,7 @@
 
 ; --- actions ------------------------------------------------------------------------------------------------------
 
+; The leader commits index i. It counts replicas only for an entry of its own term (Figure 8 of the Raft paper).
 (action advance_commit ((n Node) (t Term) (i Index) (q Quorum))
   (paper §5.3 §5.4.2) (core node/replication::advance_commit)
   (guard is_leader (leads n t))
@@ -25,6 +28,7 @@
   (set committed_by ((w Term)) (ite (= w t) q (committed_by w)))
   (set commit       ((m Node) (j Index) (x Term)) (or (commit m j x) (and (= m n) (= x t) (ile j i)))))
 
+; A node applies a committed entry that is still in its log.
 (action apply ((n Node) (i Index) (x Term) (ct Term))
   (paper §5.3 Figure2) (core node/mod::finish)
   (guard committed (commit n i ct))
@@ -32,10 +36,10 @@
   (set applied ((j Index) (y Term) (v Value) (w Term))
     (or (applied j y v w) (and (= j i) (= y x) (= v (payload n i)) (= w ct)))))
 
-; --- what every step keeps ----------------------------------------------------------------------------------------
+; --- step properties ------------------------------------------------------------------------------------------------
 
 (step commit_monotonic ((n Node) (i Index) (t Term)) (=> (commit n i t) (post (commit n i t))) (except crash))
-; Whatever crashes leave of the disks, whoever was counted for the last committed entry still has it there.
+; The quorum that acknowledged a leader's last committed entry keeps it on disk, whatever a crash leaves.
 (step committed_never_lost ((t Term) (i Index) (n Node) (w Write))
   (=> (and (not (= i i0)) (= i (committed_to t)) (member n (committed_by t)) (post (surviving n w)))
       (post (disk_entry n w i t))))
@@ -55,6 +59,7 @@
   (=> (leads n t) (or (= (committed_to t) i0) (commit n (committed_to t) t))))
 
 (theorem committed_not_dead ((t Term)) (or (= (committed_to t) i0) (not (dead t (committed_to t)))))
+; The leader of every later term holds all entries that the leader of t committed.
 (theorem leader_completeness ((t Term) (u Term) (i Index) (x Term))
   (=> (and (tlt t u) (started u) (ile i (committed_to t)) (term_log t i x)) (term_log u i x)))
 (theorem later_leaders_share_committed_prefix ((t Term) (u Term) (i Index) (x Term))
@@ -77,5 +82,6 @@
   (=> (and (not (= (committed_to t) i0)) (member m (committed_by t)) (surviving m w)) (disk_entry m w (committed_to t) t)))
 (theorem committed_agree ((n Node) (m Node) (i Index) (t Term) (u Term) (x Term) (y Term))
   (=> (and (commit n i t) (commit m i u) (entry n i x) (entry m i y)) (and (= x y) (= (payload n i) (payload m i)))))
+; No two nodes apply different entries at one index.
 (theorem state_machine_safety ((i Index) (x Term) (v Value) (t Term) (y Term) (w Value) (u Term))
   (=> (and (applied i x v t) (applied i y w u)) (and (= x y) (= v w))))

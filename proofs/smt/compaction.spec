@@ -1,23 +1,25 @@
-; Compaction and snapshots.
+; Log compaction and snapshots.
 ;
-; `base` is the compaction point of a log, the entry up to which it was purged. `entry` remembers what stood
-; there, as history: no guard of an action looks below the base of the node that acts. A snapshot that ends at c
-; is the state of a machine that applied what was committed up to c, so it is named by c, by the term of its last
-; entry, and by the term whose leader counted; its content is a slice of that term's log. When it is taken and how
-; its bytes travel is not said.
+; `base` is the compaction point of a log: the entries up to it are purged. `entry` keeps those entries as history, but
+; the node that acts does not read them.
 ;
-; A node may campaign while a snapshot replaces its log. It cannot win, since it campaigns with a log that lacks something
-; committed. So `candidate` remembers the tag of that snapshot: the term whose leader committed it.
+; A snapshot that ends at index c is the state after applying the committed entries up to c. It is identified by c, the
+; term of its last entry and its commit tag (commitment.spec). Its content is a prefix of the tag's term log. The
+; specification omits when a snapshot is taken and how its bytes are transferred.
+;
+; A snapshot may replace the log of a candidate. That candidate cannot win, because it campaigned with a log that lacks
+; a committed entry. To prove this, `candidate` records the commit tag of the snapshot.
 
-(state base (Node Index Term) Bool)           ; n's log is purged up to i; tag as in commit
-(state install_snapshot (Term Index Term Term) Bool) ; message: term, last entry (index, term); tag as in commit
+(state base (Node Index Term) Bool)           ; n's log is purged up to i, with this commit tag
+(state install_snapshot (Term Index Term Term) Bool) ; message: term, last entry (index, term), commit tag
 
 (init (forall ((n Node) (i Index) (x Term)) (= (base n i x) (and (= i i0) (= x t0)))))
 (init (forall ((t Term) (i Index) (x Term) (u Term)) (not (install_snapshot t i x u))))
 
 ; --- actions ------------------------------------------------------------------------------------------------------
 
-; A snapshot was taken, and the log is purged. What is purged is committed; the code also asks that it is applied.
+; A node purges its log up to a committed index after it has taken a snapshot. The code also requires that the index is
+; applied.
 (action compact ((n Node) (a Index) (at Term) (b Index) (bt Term))
   (paper §7) (core node/snapshot::handle_snapshot_taken log::compact)
   (guard own_base (base n a at))
@@ -32,7 +34,7 @@
   (set install_snapshot ((w Term) (i Index) (y Term) (u Term))
     (or (install_snapshot w i y u) (and (= w t) (= i c) (= y x) (= u ct)))))
 
-; The log holds the snapshot's last entry: it stays, and what it holds up to there is committed.
+; The log contains the snapshot's last entry. The node keeps the log and commits it up to that entry.
 (action install_keeping_log ((n Node) (s Term) (t Term) (c Index) (x Term) (ct Term))
   (paper §7 Figure13) (core node/snapshot::handle_snapshot_installed)
   (guard in_term (term n s))
@@ -45,7 +47,7 @@
   (set applied ((i Index) (y Term) (v Value) (w Term))
     (or (applied i y v w) (and (ile i c) (term_log ct i y) (= v (term_payload ct i)) (= w ct)))))
 
-; It does not: the snapshot takes the place of the whole log.
+; The log lacks the snapshot's last entry, so the snapshot replaces the whole log.
 (action install_replacing_log ((n Node) (s Term) (t Term) (c Index) (x Term) (ct Term))
   (paper §7 Figure13) (core node/snapshot::handle_snapshot_installed log::compact)
   (guard in_term (term n s))
@@ -70,7 +72,8 @@
   (set applied ((i Index) (y Term) (v Value) (w Term))
     (or (applied i y v w) (and (ile i c) (term_log ct i y) (= v (term_payload ct i)) (= w ct)))))
 
-; What is committed here agrees with every leader of the term; so a snapshot of it may be acknowledged to the present one.
+; The node has already committed everything in the snapshot. Its committed entries match the log of the current term's
+; leader, so it may acknowledge the snapshot to that leader, even if an earlier leader sent it.
 (action find_snapshot_covered ((n Node) (s Term) (t Term) (c Index) (x Term) (ct Term) (kt Term))
   (paper §7) (core node/snapshot::handle_chunk node/snapshot::handle_snapshot_installed)
   (guard in_term (term n s))
@@ -79,7 +82,7 @@
   (guard committed (commit n c kt))
   (set matched ((m Node) (w Term) (j Index)) (or (matched m w j) (and (= m n) (= w s) (ile j c)))))
 
-; --- what every step keeps ----------------------------------------------------------------------------------------
+; --- step properties ------------------------------------------------------------------------------------------------
 
 (step compaction_monotonic ((n Node) (i Index) (t Term) (j Index) (u Term))
   (=> (and (base n i t) (post (base n j u))) (ile i j)) (except crash))

@@ -1,21 +1,23 @@
-; What a crash leaves.
+; Disks and crashes.
 ;
-; Term, vote and log go to disk in records, one after the other. After a crash a disk holds the effect of what was
-; synced and of some prefix of the records after it; so it is as the memory was after one of the writes from the latest
-; synced one on. `surviving n w` says that it may be as after w. A write adds a state to choose from, a sync
-; takes one away, a crash picks one of those that are left. The order of the writes is nowhere said: the proof holds
-; even for a disk that syncs them in any order, as long as it restores what memory once was.
+; A node writes its term, vote and log to disk as a sequence of records. After a crash the disk holds the synced records
+; and some prefix of the unsynced ones. It therefore equals the node's memory at the last synced write or at a later
+; one.
 ;
-; A write may be made at any moment, and several changes may share one. The code writes in the same step in which it changes
-; something.
+; A disk is modelled as the set of these possible post-crash states: `surviving n w` says that the state at write w is
+; in the set. A write adds a state, a sync removes one, and a crash picks one. Writes are not ordered, so the proof
+; holds even for a disk that syncs them in any order, provided that it restores a state that memory once had.
+;
+; A node may write at any time, and one write may cover several changes. The code writes in the step that makes the
+; change.
 
-(state surviving (Node Write) Bool)          ; a crash may leave n's disk as it was after this write
-(state disk_term (Node Write Term) Bool)     ; what that write leaves there: term,
-(state disk_vote (Node Write Node) Bool)     ;   vote,
-(state disk_entry (Node Write Index Term) Bool) ; log
+(state surviving (Node Write) Bool)          ; a crash may leave n's disk in the state of this write
+(state disk_term (Node Write Term) Bool)     ; the term in that state
+(state disk_vote (Node Write Node) Bool)     ; the vote in that state
+(state disk_entry (Node Write Index Term) Bool) ; the log in that state
 (state disk_payload (Node Write Index) Value)
 (state disk_last (Node Write Index) Bool)
-(state disk_base (Node Write Index Term) Bool) ; compaction point
+(state disk_base (Node Write Index Term) Bool) ; the compaction point in that state, with its commit tag
 
 (init (forall ((n Node) (w Write)) (= (surviving n w) (= w w0))))
 (init (forall ((n Node) (w Write) (t Term)) (= (disk_term n w t) (= t t0))))
@@ -27,7 +29,7 @@
 
 ; --- actions ------------------------------------------------------------------------------------------------------
 
-; A record is handed to the disk.
+; The node submits a write of its current term, vote and log. The write is not yet durable.
 (action write ((n Node) (w Write))
   (paper Figure2) (core node/mod::finish durable::apply)
   (guard unused (not (surviving n w)))
@@ -41,8 +43,8 @@
   (set disk_base    ((m Node) (v Write) (i Index) (x Term))
     (ite (and (= m n) (= v w)) (base m i x) (disk_base m v i x))))
 
-; The state after `gone` is overwritten for good, since one after it is durable; and the node learns from a receipt that its
-; disk is at `t` at least. A receipt for k writes is k of these.
+; A sync rules out the post-crash state `gone`, because a later write is durable. The disk's receipt tells the node that
+; its durable term is at least t. A receipt for k writes corresponds to k of these actions.
 (action sync ((n Node) (gone Write) (kept Write) (t Term))
   (paper Figure2 D§10.2.1) (core node/mod::handle_persisted durable::retire)
   (guard one_less (surviving n gone))
@@ -53,8 +55,11 @@
   (set durable_term ((m Node) (x Term)) (ite (= m n) (= x t) (durable_term m x)))
   (set past         ((m Node) (x Term)) (ite (= m n) (tlt x t) (past m x))))
 
-; A crash and the restart. A state machine may hold the entries up to `c` durably on its own, if they were on disk
-; whatever a crash had left, and were known to be committed in a term that was. It comes back with its snapshot at least.
+; The node crashes and restarts from the state of write w.
+;
+; A durable state machine may keep the entries up to c, and with them that commit index. This requires that the restored
+; log holds those entries, and that they were known to be committed in the restored term or before. In any case the node
+; restarts with the entries of its snapshot committed.
 (action crash ((n Node) (w Write) (t Term) (l Index) (c Index) (b Index) (bt Term))
   (paper Figure2 D§3.8) (core node/mod::restore)
   (guard left_by_crash (surviving n w))
@@ -78,8 +83,9 @@
     (ite (= m n) (or (and (commit m i x) (ile i c) (tle x t)) (and (ile i b) (= x bt))) (commit m i x)))
   (set base         ((m Node) (i Index) (x Term)) (ite (= m n) (disk_base n w i x) (base m i x))))
 
-; --- what every step keeps ----------------------------------------------------------------------------------------
+; --- step properties ------------------------------------------------------------------------------------------------
 
+; A vote on disk never changes within its term.
 (step vote_stability ((n Node) (w Write) (v Write) (t Term) (c Node) (d Node))
   (=> (and (surviving n w) (disk_term n w t) (disk_vote n w c)
            (post (surviving n v)) (post (disk_term n v t)) (post (disk_vote n v d)))

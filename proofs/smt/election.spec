@@ -1,27 +1,29 @@
 ; Terms, votes and leaders.
 ;
-; A node has a term and a vote in memory, and both on disk (disk.spec). What it says to others about them leaves when a
-; crash cannot take it back: `request_votes` and `send_vote` are actions of their own, after the sync. So there are two
-; notions of how far a node is. `term` is its term in memory, and a crash may lower it. `durable_term` is what receipts
-; have told it; `past` are the terms below, in which it will never act again.
+; A node holds its term and vote in memory and on disk (disk.spec). It reveals them only once a crash cannot revoke
+; them, so `request_votes` and `send_vote` are separate actions that follow the sync. A node therefore has two terms.
+; `term` is the term in memory, which a crash may lower. `durable_term` is the term that the disk has reported as
+; synced, in a *receipt*. `past` holds all terms below the durable one; the node will never act in them again.
 ;
-; A message is a fact that stays true: whoever may receive it may receive it late, twice, in any order or never.
+; A sent message is a fact that stays true. It may thus be received late, twice, in any order or never.
 
 (state term (Node Term) Bool)                 ; the current term of n
 (state voted (Node Node) Bool)                ; the vote of n in its current term
-(state candidate (Node Term Index Term Term) Bool) ; n campaigns in t with this last entry (index, term); and which snapshot
-                                              ; replaced its log since then, by its tag (compaction.spec), t0 if none did
-(state campaigned (Node Term Index Term) Bool) ; the same, though it may have given up since
+; n is a candidate in t with this last entry (index, term). The final argument is the commit tag of the snapshot that
+; has since replaced n's log (compaction.spec), or t0 if there is none.
+(state candidate (Node Term Index Term Term) Bool)
+(state campaigned (Node Term Index Term) Bool) ; n campaigned in its current term t, and may have stepped down since
 (state leads (Node Term) Bool)                ; n acts as leader of t
-(state durable_term (Node Term) Bool)         ; the term on n's disk as far as receipts tell
-(state past (Node Term) Bool)                 ; a term below that
-(state request_vote (Node Term Index Term) Bool) ; message: n asks for votes in t, its last entry is (index, term)
-(state asked (Node Term) Bool)                ; n has sent it
-(state vote (Node Term Node) Bool)            ; message: n's vote in t is for the other; or the own vote, counted
+(state durable_term (Node Term) Bool)         ; the highest term that n knows to be on its disk
+(state past (Node Term) Bool)                 ; the term is below n's durable term
+(state request_vote (Node Term Index Term) Bool) ; message: n requests votes in t, with its last entry (index, term)
+(state asked (Node Term) Bool)                ; n has sent a vote request in t
+(state vote (Node Term Node) Bool)            ; message: n votes for this candidate in t, possibly for itself
 (state elected (Node Term) Bool)              ; history: n was elected in t
-(state started (Term) Bool)                   ; history: somebody was elected in t
-(state boss (Term) Node)                      ; history: who
+(state started (Term) Bool)                   ; history: t has an elected leader
+(state boss (Term) Node)                      ; history: the elected leader of t
 
+; The durable term of n is at least t.
 (macro reached ((n Node) (t Term)) (or (durable_term n t) (past n t)))
 
 (init (forall ((n Node) (t Term)) (= (term n t) (= t t0))))
@@ -39,9 +41,9 @@
 
 ; --- actions ------------------------------------------------------------------------------------------------------
 
-; Starts an election, for whatever reason: a timeout after a pre-vote, or a leader that hands over. `TimeoutNow` is not among
-; the messages here, since whoever gets one does what it may do without: a transfer only chooses the moment, and makes
-; voters answer who would otherwise wait.
+; A node starts an election. The action is always enabled, so it covers a timeout followed by a pre-vote as well as a
+; leadership transfer. `TimeoutNow` needs no message here: it only chooses when a node campaigns, and makes voters
+; answer that would otherwise wait.
 (action campaign ((n Node) (t Term) (u Term) (li Index) (lt Term))
   (paper §5.2 D§3.10 D§9.6)
   (core node/election::campaign node/election::campaign_if_pre_elected node/election::handle_timeout_now)
@@ -56,8 +58,8 @@
     (ite (= m n) (and (= w u) (= i li) (= x lt)) (campaigned m w i x)))
   (set leads     ((m Node) (w Term)) (and (not (= m n)) (leads m w))))
 
-; The request leaves once the term is durable, even if the node has given up meanwhile: it may follow another leader of
-; the same term by then, or ask for pre-votes again.
+; The vote request is sent once the term is durable, even if the node is no longer a candidate. By then it may follow
+; another leader of the same term, or have started another pre-vote.
 (action request_votes ((n Node) (t Term) (li Index) (lt Term))
   (paper §5.2) (core node/election::ask_voters node/mod::hold_back)
   (guard campaigns (campaigned n t li lt))
@@ -66,7 +68,7 @@
     (or (request_vote m w i x) (and (= m n) (= w t) (= i li) (= x lt))))
   (set asked ((m Node) (w Term)) (or (asked m w) (and (= m n) (= w t)))))
 
-; Any message of a newer term; also a leader that steps down.
+; A node adopts a newer term, as on any message that carries one. A leader or candidate becomes a follower.
 (action adopt_term ((n Node) (t Term) (u Term))
   (paper §5.1) (core node/election::become_follower)
   (guard in_term (term n t))
@@ -77,12 +79,14 @@
   (set campaigned ((m Node) (w Term) (i Index) (x Term)) (and (not (= m n)) (campaigned m w i x)))
   (set leads     ((m Node) (w Term)) (and (not (= m n)) (leads m w))))
 
-; A leader that hears no quorum, or a candidate that gives up, follows in the same term.
+; A leader that has lost contact with a quorum, or a candidate that gives up, becomes a follower in the same term.
 (action step_down ((n Node))
   (paper D§6.2) (core node/election::handle_check_quorum node/election::become_follower)
   (set candidate ((m Node) (w Term) (i Index) (x Term) (r Term)) (and (not (= m n)) (candidate m w i x r)))
   (set leads     ((m Node) (w Term)) (and (not (= m n)) (leads m w))))
 
+; Node n, whose last entry is (mi, mt), votes in term u for candidate c, whose last entry is (li, lt). The vote is only
+; in memory until `send_vote`.
 (action grant_vote ((n Node) (t Term) (c Node) (u Term) (li Index) (lt Term) (mi Index) (mt Term))
   (paper §5.2 §5.4.1) (core node/election::handle_request_vote)
   (guard in_term (term n t))
@@ -97,7 +101,7 @@
   (set campaigned ((m Node) (w Term) (i Index) (x Term)) (and (campaigned m w i x) (or (not (= m n)) (= t u))))
   (set leads     ((m Node) (w Term)) (and (not (= m n)) (leads m w))))
 
-; A vote counts for others once no crash can take it back; so does a candidate's vote for itself.
+; A vote counts only once it is durable. This includes a candidate's vote for itself.
 (action send_vote ((n Node) (t Term) (c Node))
   (paper §5.2) (core node/election::count_own_vote node/mod::handle_persisted)
   (guard in_term (term n t))
@@ -106,7 +110,9 @@
   (guard vote_durable (forall ((w Write)) (=> (surviving n w) (and (disk_term n w t) (disk_vote n w c)))))
   (set vote ((m Node) (w Term) (d Node)) (or (vote m w d) (and (= m n) (= w t) (= d c)))))
 
-; That no snapshot replaced its log since it campaigned is not asked, but a lemma.
+; A candidate wins with the votes of quorum q, and its log becomes the term log of t. No guard requires that the log is
+; the one that it campaigned with; the lemma `log_not_replaced` proves that. The last three lemmas show that the winner
+; holds every earlier entry that is not dead (replication.spec).
 (action become_leader ((n Node) (t Term) (li Index) (lt Term) (r Term) (q Quorum))
   (paper §5.2) (core node/election::lead_if_elected node/election::become_leader)
   (guard campaigns (candidate n t li lt r))
@@ -130,7 +136,7 @@
   (set term_payload ((w Term) (i Index)) (ite (= w t) (payload n i) (term_payload w i)))
   (set term_last    ((w Term) (i Index)) (ite (= w t) (last n i) (term_last w i))))
 
-; --- what every step keeps ----------------------------------------------------------------------------------------
+; --- step properties ------------------------------------------------------------------------------------------------
 
 (step term_monotonic ((n Node) (t Term)) (=> (past n t) (post (past n t))))
 (step term_monotonic_in_memory ((n Node) (t Term) (u Term)) (=> (and (term n t) (post (term n u))) (tle t u)) (except crash))
@@ -173,8 +179,10 @@
 (invariant boss_elected      ((t Term)) (=> (started t) (elected (boss t) t)))
 (invariant elected_not_candidate ((n Node) (t Term) (i Index) (x Term) (r Term))
   (not (and (elected n t) (candidate n t i x r))))
+; Every quorum contains a node that voted for the term's leader. A second leader would need that node's vote too.
 (invariant elected_by_quorum ((t Term) (q Quorum))
   (=> (started t) (exists ((m Node)) (and (member m q) (vote m t (boss t))))))
 (invariant term_zero_not_started () (not (started t0)))
 
+; A term has at most one leader.
 (theorem election_safety ((n Node) (m Node) (t Term)) (=> (and (elected n t) (elected m t)) (= n m)))

@@ -1,15 +1,16 @@
 ; Linearizable reads (ReadIndex).
 ;
-; A leader that has committed an entry of its own term answers a read with its commit index, after a quorum has confirmed,
-; since the read began, that it still follows. `seen` remembers how far each leader had committed when a read began:
-; that is what the read must not miss, whoever answers it.
+; A leader that has committed an entry of its own term takes its commit index as the read index. It releases that index
+; once a quorum has confirmed its leadership after the read began. `seen` records what each leader had committed when
+; the read began. The read is linearizable if its index covers all of that.
 
-(state begun (Read) Bool)                     ; the name is in use
-(state read_index (Read Term Index) Bool)     ; the leader of t took the read on; it is to be served at i
-(state confirmed (Node Term Read) Bool)       ; message: n followed the leader of t after the read began
-(state answered (Read) Bool)                  ; the index was handed out
-(state seen (Read Term Index) Bool)           ; history: when it began, t's leader had committed up to i or further
+(state begun (Read) Bool)                     ; the read has begun
+(state read_index (Read Term Index) Bool)     ; t's leader accepted the read, with read index i
+(state confirmed (Node Term Read) Bool)       ; message: n was still in term t after the read began
+(state answered (Read) Bool)                  ; the read index was released
+(state seen (Read Term Index) Bool)           ; history: t's leader had committed i when the read began
 
+; No quorum can confirm the read for t's leader: each contains a node that left t without confirming it.
 (derived unconfirmable ((t Term) (r Read))
   (forall ((q Quorum)) (exists ((m Node)) (and (member m q) (past m t) (not (confirmed m t r))))))
 
@@ -31,8 +32,8 @@
   (set read_index ((s Read) (w Term) (i Index)) (or (read_index s w i) (and (= s r) (= w t) (= i c))))
   (set seen       ((s Read) (w Term) (i Index)) (or (seen s w i) (and (= s r) (ile i (committed_to w))))))
 
-; The answer to a heartbeat of the read's round; the leader counts itself. The code also waits until the term is durable;
-; nothing here needs it.
+; A node responds to a heartbeat of the read's round, or the leader counts itself. The code also waits until the term is
+; durable, which the proof does not need.
 (action confirm_leadership ((m Node) (t Term) (r Read) (c Index))
   (paper D§6.4) (core node/follower::handle_heartbeat node/replication::handle_heartbeat_response)
   (guard still_in_term (term m t))
@@ -45,7 +46,7 @@
   (guard confirmed_by_quorum (forall ((m Node)) (=> (member m q) (confirmed m t r))))
   (set answered ((s Read)) (or (answered s) (= s r))))
 
-; --- what every step keeps ----------------------------------------------------------------------------------------
+; --- step properties ------------------------------------------------------------------------------------------------
 
 (step unconfirmable_is_stable ((t Term) (r Read)) (=> (and (begun r) (unconfirmable t r)) (post (unconfirmable t r))))
 
@@ -65,5 +66,6 @@
 (invariant answered_was_confirmed ((r Read) (t Term) (c Index) (u Term) (i Index))
   (=> (and (answered r) (read_index r t c) (seen r u i)) (or (= i i0) (tle u t))))
 
+; An answered read's index covers every entry that was committed before the read began.
 (theorem linearizable ((r Read) (t Term) (c Index) (u Term) (i Index))
   (=> (and (answered r) (read_index r t c) (seen r u i)) (ile i c)))

@@ -1,24 +1,29 @@
-; Logs, and how they spread.
+; Logs and their replication.
 ;
-; A log is a set of (index, term) pairs with a payload at every index; (i0, t0) stands before the first entry. The log of
-; the leader of a term only grows, so there is one `term_log` for each term, and an AppendEntries need not carry
-; entries: they are the slice of the term log between `prev` and its end (Taube et al., PLDI 2018).
+; A log is a set of (index, term) pairs with a payload at every index. The sentinel (i0, t0) precedes the first entry. A
+; leader's log only grows, so each term has one *term log*, `term_log`. An AppendEntries message therefore need not
+; carry entries: it names the slice of the term log from `prev` to its last index (Taube et al., PLDI 2018).
 ;
-; `dead t i` says that entry i of term t can no longer be chosen: in every quorum somebody is beyond t and has not
-; acknowledged it. It stays true, and it replaces "there is a quorum that ..." wherever a proof would otherwise
-; jump between nodes and quorums (the idea of "choosable" of Padon et al., OOPSLA 2017).
+; `dead t i` says that entry (i, t) can no longer reach a quorum in term t: every quorum contains a node that left t
+; without acknowledging it. A dead entry stays dead. The invariants use `dead` instead of "there is a quorum that ...",
+; which would alternate quantifiers between nodes and quorums and leave the decidable fragment. An entry that is not
+; dead is *choosable* (Padon et al., OOPSLA 2017).
+;
+; The core of the proof: a node keeps each entry that it acknowledged unless the entry is dead (`accepted_kept`). Voters
+; refuse a candidate whose log is behind theirs, so every later leader holds each choosable entry
+; (`choosable_in_later_leaders`). A committed entry is not dead, which gives `leader_completeness`.
 
-(state entry (Node Index Term) Bool)          ; the log of n has at i an entry of this term
-(state payload (Node Index) Value)            ; what it carries
+(state entry (Node Index Term) Bool)          ; n's log has an entry of this term at i
+(state payload (Node Index) Value)            ; the payload of that entry
 (state last (Node Index) Bool)                ; the last index of n's log
-(state matched (Node Term Index) Bool)        ; n's log was found to agree with that of t's leader up to i or further
-(state append_entries (Term Index Term Index) Bool) ; message: term, prev (index, term), index of its last entry
-(state leader_commit (Term Index Term) Bool)  ; its commit index; the term in which that was known first
-(state append_accepted (Node Term Index) Bool) ; message: n holds, durably, what t's leader has up to i or further
-(state heartbeat (Node Term Index Term) Bool) ; message to n: term, commit index, the term in which that was known first
+(state matched (Node Term Index) Bool)        ; n has found that its log matches that of t's leader up to i
+(state append_entries (Term Index Term Index) Bool) ; message: term, prev (index, term), last index
+(state leader_commit (Term Index Term) Bool)  ; part of that message: term, commit index, commit tag (commitment.spec)
+(state append_accepted (Node Term Index) Bool) ; message: n durably holds the log of t's leader up to i
+(state heartbeat (Node Term Index Term) Bool) ; message to n: term, commit index, commit tag
 (state term_log (Term Index Term) Bool)       ; history: the log of the leader of t
-(state term_payload (Term Index) Value)
-(state term_last (Term Index) Bool)
+(state term_payload (Term Index) Value)       ; history: the payloads in that log
+(state term_last (Term Index) Bool)           ; history: the last index of that log
 
 (derived dead ((t Term) (i Index))
   (forall ((q Quorum)) (exists ((m Node)) (and (member m q) (past m t) (not (append_accepted m t i))))))
@@ -36,7 +41,7 @@
 
 ; --- actions ------------------------------------------------------------------------------------------------------
 
-; A command, a no-op or anything else that a leader appends.
+; The leader appends an entry, such as a command or a no-op.
 (action propose ((n Node) (t Term) (l Index) (i Index) (v Value))
   (paper §5.3 §8) (core node/mod::append_own)
   (guard is_leader (leads n t))
@@ -49,7 +54,7 @@
   (set term_payload ((w Term) (j Index)) (ite (and (= w t) (= j i)) v (term_payload w j)))
   (set term_last    ((w Term) (j Index)) (ite (= w t) (= j i) (term_last w j))))
 
-; Any slice of the log, empty ones too. It need not be durable at the leader.
+; The leader sends the entries after p up to e, possibly none. They need not be durable at the leader.
 (action send_append ((n Node) (t Term) (p Index) (pt Term) (e Index) (l Index) (c Index) (ct Term))
   (paper §5.3 D§10.2.1) (core node/replication::fill_pipeline)
   (guard is_leader (leads n t))
@@ -61,7 +66,8 @@
     (or (append_entries w i x j) (and (= w t) (= i p) (= x pt) (= j e))))
   (set leader_commit ((w Term) (i Index) (x Term)) (or (leader_commit w i x) (and (= w t) (= i c) (= x ct)))))
 
-; An append that agrees with what the log has: what is missing is added. What was purged is skipped unseen.
+; A follower receives entries that do not conflict with its log, and appends those that it lacks. It skips purged
+; entries without comparing them; the lemma `purged_agrees` shows that they match.
 (action receive_append_extend
     ((n Node) (s Term) (t Term) (p Index) (pt Term) (e Index) (l Index) (c Index) (ct Term) (b Index) (bt Term))
   (paper §5.3 Figure2) (core node/follower::handle_append node/follower::append_after_agreement)
@@ -87,7 +93,8 @@
   (set matched   ((m Node) (w Term) (j Index)) (or (matched m w j) (and (= m n) (= w t) (ile j e))))
   (set commit    ((m Node) (j Index) (x Term)) (or (commit m j x) (and (= m n) (= x ct) (ile j c) (ile j e)))))
 
-; An append that conflicts: the log is cut off there and goes on as the leader's.
+; A follower receives entries that conflict with its log at index k0. It truncates its log and takes the leader's
+; entries.
 (action receive_append_truncate
     ((n Node) (s Term) (t Term) (p Index) (pt Term) (e Index) (c Index) (ct Term) (k0 Index) (x0 Term) (y0 Term)
      (b Index) (bt Term))
@@ -117,7 +124,8 @@
   (set matched   ((m Node) (w Term) (j Index)) (or (matched m w j) (and (= m n) (= w t) (ile j e))))
   (set commit    ((m Node) (j Index) (x Term)) (or (commit m j x) (and (= m n) (= x ct) (ile j c) (ile j e)))))
 
-; A follower acknowledges what one append proved, and a leader counts itself, when no crash can take it back.
+; A follower acknowledges a prefix that matches the leader's log, or the leader counts itself. In both cases the prefix
+; must be durable.
 (action accept_append ((n Node) (t Term) (e Index))
   (paper §5.3 Figure2 D§10.2.1) (core node/follower::handle_append node/mod::handle_persisted node/replication::advance_commit)
   (guard same_term (term n t))
@@ -127,7 +135,7 @@
     (=> (and (surviving n w) (ile i e)) (= (disk_entry n w i x) (entry n i x)))))
   (set append_accepted ((m Node) (w Term) (j Index)) (or (append_accepted m w j) (and (= m n) (= w t) (ile j e)))))
 
-; A heartbeat carries the commit index, but not further than what its receiver has acknowledged.
+; A heartbeat carries a commit index, but at most the index that its receiver has acknowledged.
 (action send_heartbeat ((n Node) (t Term) (m Node) (c Index) (ct Term))
   (paper §5.2 Figure2) (core node/replication::heartbeat_where)
   (guard is_leader (leads n t))
@@ -136,7 +144,7 @@
   (set heartbeat ((k Node) (w Term) (i Index) (x Term))
     (or (heartbeat k w i x) (and (= k m) (= w t) (= i c) (= x ct)))))
 
-; Nothing is compared: what was acknowledged agrees.
+; The follower advances its commit index without comparing logs, because the entries that it acknowledged match.
 (action receive_heartbeat ((n Node) (s Term) (t Term) (l Index) (c Index) (ct Term))
   (paper §5.2 Figure2) (core node/follower::handle_heartbeat)
   (guard in_term (term n s))
@@ -152,7 +160,7 @@
   (set leads     ((m Node) (w Term)) (and (not (= m n)) (leads m w)))
   (set commit    ((m Node) (j Index) (x Term)) (or (commit m j x) (and (= m n) (= x ct) (ile j c) (ile j l)))))
 
-; --- what every step keeps ----------------------------------------------------------------------------------------
+; --- step properties ------------------------------------------------------------------------------------------------
 
 (step dead_is_stable ((t Term) (i Index)) (=> (dead t i) (post (dead t i))))
 (step term_log_append_only ((t Term) (i Index) (x Term))
@@ -190,6 +198,7 @@
       (and (= (entry n i x) (term_log t i x)) (= (last n i) (term_last t i))
            (=> (entry n i x) (= (payload n i) (term_payload t i))))))
 
+; Two logs that share an entry are identical up to that entry.
 (theorem log_matching ((n Node) (m Node) (j Index) (x Term) (i Index) (y Term))
   (=> (and (entry n j x) (entry m j x) (ile i j))
       (and (= (entry n i y) (entry m i y)) (=> (entry n i y) (= (payload n i) (payload m i))))))
@@ -210,7 +219,7 @@
   (=> (and (matched n t e) (term n t) (ile i e)) (= (entry n i x) (term_log t i x))))
 (invariant heartbeat_acknowledged ((n Node) (t Term) (i Index) (x Term)) (=> (heartbeat n t i x) (append_accepted n t i)))
 
-; --- invariants: what was acknowledged is kept --------------------------------------------------------------------
+; --- invariants: acknowledged entries are kept ----------------------------------------------------------------------
 
 (invariant accepted_is_term_log ((n Node) (t Term) (e Index) (i Index) (x Term))
   (=> (and (append_accepted n t e) (term n t) (ile i e)) (= (entry n i x) (term_log t i x))))
@@ -220,6 +229,8 @@
   (=> (and (surviving n w) (append_accepted n t i) (term_log t i t)) (or (dead t i) (disk_entry n w i t))))
 (invariant accepted_kept     ((n Node) (t Term) (i Index))
   (=> (and (append_accepted n t i) (term_log t i t)) (or (dead t i) (entry n i t))))
+; If n acknowledged the choosable entry (i, t) and votes in a later term, the candidate's last entry is at least as up
+; to date as (i, t). The next three invariants say the same of a vote on disk, a campaign and a sent vote.
 (invariant voted_covers_accepted ((n Node) (u Term) (c Node) (li Index) (lt Term) (t Term) (i Index))
   (=> (and (term n u) (voted n c) (request_vote c u li lt) (append_accepted n t i) (tlt t u) (term_log t i t))
       (or (dead t i) (tlt t lt) (and (= t lt) (ile i li)))))

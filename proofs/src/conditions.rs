@@ -20,23 +20,23 @@ use std::fmt;
 use crate::sexpr::Expr;
 use crate::spec::{Action, Binder, Named, Spec, Update, binders};
 
-/// What a condition is about.
+/// Identifies a verification condition. Where there are two names, the first is the action's.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Goal {
     /// An invariant holds initially.
     Init(String),
-    /// A lemma holds of every step of an action.
+    /// A lemma holds for every step of an action.
     Lemma(String, String),
-    /// A step property holds of every step of an action.
+    /// A step property holds for every step of an action.
     Step(String, String),
-    /// An action keeps an invariant.
+    /// An action preserves an invariant.
     Keeps(String, String),
-    /// A theorem follows.
+    /// A theorem follows from the invariants.
     Theorem(String),
 }
 
 impl Goal {
-    /// The action, `init` or `theorem`: the line of the report that it belongs to.
+    /// The name of the action, or `init` or `theorem`. The report's first table groups conditions by it.
     #[must_use]
     pub fn group(&self) -> &str {
         match self {
@@ -46,13 +46,13 @@ impl Goal {
         }
     }
 
-    /// The invariant, theorem or step property that it is a part of the proof of; lemmas count as one.
+    /// The invariant, theorem or step property that this goal helps to prove. All lemmas share one name.
     #[must_use]
     pub fn property(&self) -> &str {
         if let Goal::Lemma(..) = self { "(lemmas)" } else { self.name() }
     }
 
-    /// The formula.
+    /// The name of the formula to prove.
     #[must_use]
     pub fn name(&self) -> &str {
         match self {
@@ -85,17 +85,17 @@ impl fmt::Display for Goal {
     }
 }
 
-/// A goal with all that a solver needs to know.
+/// A verification condition: the declarations and assertions of one solver query.
 pub struct Condition {
     declarations: Vec<String>,
-    /// What the state is afterwards.
+    /// The definition of each post-state symbol.
     pub(crate) updates: HashMap<String, Update>,
-    /// Names and formulas; the negated goal is the last.
+    /// The named assertions. The negated goal comes last.
     pub(crate) assertions: Vec<(String, Expr)>,
 }
 
 impl Condition {
-    /// As SMT-LIB text, which asks for an unsatisfiable core if `core`.
+    /// Formats the query as SMT-LIB. If `core` is set, it also requests an unsatisfiable core.
     #[must_use]
     pub fn text(&self, core: bool) -> String {
         let mut text = String::new();
@@ -118,7 +118,7 @@ impl Condition {
     }
 }
 
-/// Goals to be proved, and those that hold by frame.
+/// Returns the goals that need the solver, and the goals that hold by frame.
 #[must_use]
 pub fn goals(spec: &Spec) -> (Vec<Goal>, Vec<Goal>) {
     let mut goals = Vec::new();
@@ -141,7 +141,8 @@ pub fn goals(spec: &Spec) -> (Vec<Goal>, Vec<Goal>) {
 
 type Values = HashMap<String, Expr>;
 
-/// Replaces variables, and names state symbols as they are afterwards where `post` says so.
+/// Substitutes `values` for variables. If `post` is set, and inside `(post …)`, state symbols become post-state
+/// symbols.
 fn instantiate(spec: &Spec, expr: &Expr, values: &Values, post: bool) -> Expr {
     match expr {
         Expr::Atom(name) => match values.get(name) {
@@ -184,9 +185,11 @@ struct Builder<'a> {
     condition: Condition,
 }
 
-/// The condition of a goal; with only these hypotheses among the optional ones, if any are given.
+/// Builds the condition of a goal. If `hypotheses` is given, only those invariants, theorems, lemmas and step
+/// properties are assumed.
 ///
-/// Panics if the spec has no such goal.
+/// # Panics
+/// If the specification has no such goal.
 #[must_use]
 pub fn condition(spec: &Spec, goal: &Goal, hypotheses: Option<&BTreeSet<String>>) -> Condition {
     let condition = Condition { declarations: Vec::new(), updates: HashMap::new(), assertions: Vec::new() };
@@ -269,7 +272,7 @@ impl Builder<'_> {
         }
     }
 
-    /// Declares an action's parameters and defines the state afterwards.
+    /// Declares the action's parameters and defines the post-state. Returns the constants for the parameters.
     fn step(&mut self, action: &Action) -> Values {
         let spec = self.spec;
         let mut parameters = Values::new();
@@ -306,7 +309,8 @@ impl Builder<'_> {
         parameters
     }
 
-    /// Invariants, and theorems before the one that is to be proved.
+    /// Assumes the invariants and theorems in the pre-state. The theorem `before` and all later ones are omitted, so
+    /// that no theorem depends on itself.
     fn state_before(&mut self, before: Option<&str>) {
         let spec = self.spec;
         let theorems = spec.theorems.iter().take_while(|theorem| Some(theorem.name.as_str()) != before);
@@ -317,7 +321,7 @@ impl Builder<'_> {
         }
     }
 
-    /// Guards, and the lemmas and step properties that come before the goal.
+    /// Assumes the guards, and the lemmas and step properties that precede the goal.
     fn known_of_step(&mut self, action: &Action, parameters: &Values, goal: &Goal) {
         let spec = self.spec;
         for (name, guard) in &action.guards {

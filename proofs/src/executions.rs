@@ -27,33 +27,33 @@ use crate::solver::Solver;
 use crate::spec::Spec;
 use crate::teeth::{Teeth, sizes, solve};
 
-/// Who does what, and what it comes to.
+/// A fixed sequence of actions in which a mutant should violate a property.
 #[derive(Clone, Debug)]
 pub struct Execution {
-    /// The weakened action.
+    /// The name of the mutant.
     pub mutant: String,
-    /// The same mistake in the code.
+    /// The name of the same bug in the models.
     pub bug: String,
-    /// What is false at the end.
+    /// The property that is violated at the end.
     pub breaks: String,
     steps: Vec<(usize, String)>,
     guards: Vec<(String, Expr)>,
     sizes: Sizes,
 }
 
-/// An execution, with everything that was open.
+/// An execution with the parameters that the solver chose.
 #[derive(Clone, Debug)]
 pub struct Found {
-    /// The steps, and for which elements the property is false, to be read.
+    /// The steps and the elements that violate the property, formatted for people.
     pub text: String,
-    /// The same for `dkv scenario`.
+    /// The same steps as input for `dkv scenario`.
     pub scenario: String,
 }
 
-/// Reads the list.
+/// Reads a list of executions.
 ///
 /// # Errors
-/// Says where it is none.
+/// If the file is unreadable or malformed.
 pub fn read(path: &Path) -> Result<Vec<Execution>, String> {
     let text = std::fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()))?;
     let mut list = List::default();
@@ -117,10 +117,10 @@ impl List {
 }
 
 impl Execution {
-    /// Takes the steps, with the mutant in place of the action that it changes.
+    /// Solves for the execution, with the mutant in place of the original action.
     ///
     /// # Errors
-    /// The list names something that is not there, no such execution breaks the property, or the solver did not answer.
+    /// If the list uses an unknown name, no such execution violates the property, or the solver gives no answer.
     pub fn find(
         &self,
         spec: &Spec,
@@ -133,10 +133,10 @@ impl Execution {
         self.find_with(&mutant.changed(spec)?, solver, stop)
     }
 
-    /// Takes the steps of this spec.
+    /// Solves for the execution in `spec` as given, without applying the mutant.
     ///
     /// # Errors
-    /// As [`Execution::find`].
+    /// As for [`Execution::find`].
     pub fn find_with(&self, spec: &Spec, solver: &Solver, stop: &AtomicBool) -> Result<Found, String> {
         let mut spec = spec.clone();
         for (name, formula) in &self.guards {
@@ -167,7 +167,7 @@ impl Execution {
         Ok(Found { text, scenario: scenario::tell(self, &taken)? })
     }
 
-    /// How many nodes take part.
+    /// The number of nodes.
     #[must_use]
     pub fn nodes(&self) -> usize {
         self.sizes.get("Node").copied().unwrap_or(0)

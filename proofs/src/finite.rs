@@ -21,16 +21,16 @@ pub use self::model::Model;
 use self::unrolled::History;
 pub use self::unrolled::Taken;
 
-/// How many elements each sort has. Quorums follow from the nodes.
+/// The number of elements of each sort. The number of quorums is derived from the nodes.
 pub type Sizes = BTreeMap<String, usize>;
 
-/// The values that a term may have, each with the condition, as text, under which it does.
+/// The possible values of a term, each with the SMT-LIB condition under which the term has that value.
 type Choices = Vec<(String, usize)>;
 
-/// Variables, the innermost last.
+/// The bound variables, with the innermost last.
 type Scope = Vec<(String, Choices)>;
 
-/// A question in the making.
+/// A propositional query under construction.
 #[derive(Clone)]
 pub struct Instance<'a> {
     spec: &'a Spec,
@@ -40,9 +40,9 @@ pub struct Instance<'a> {
     parameters: Scope,
     text: String,
     defined: HashSet<String>,
-    /// Variables whose values are worth asking for.
+    /// The variables whose values the query requests from the solver.
     asked: Vec<String>,
-    /// The steps before this one; there are none in a question about a single step.
+    /// The unrolled steps. Empty in a query about a single step.
     history: History<'a>,
 }
 
@@ -80,7 +80,7 @@ fn or(parts: impl IntoIterator<Item = String>) -> String {
     join("or", "false", parts)
 }
 
-/// Calls with every tuple below these sizes.
+/// Returns the Cartesian product of the ranges `0..size`.
 fn tuples(sizes: &[usize]) -> Vec<Vec<usize>> {
     sizes.iter().fold(vec![Vec::new()], |tuples, size| {
         tuples.iter().flat_map(|tuple| (0..*size).map(|last| [tuple.as_slice(), &[last]].concat())).collect()
@@ -92,10 +92,10 @@ fn variable(name: &str, tuple: &[usize]) -> String {
 }
 
 impl<'a> Instance<'a> {
-    /// An instance in which all invariants hold.
+    /// Creates an instance whose pre-state satisfies all invariants.
     ///
     /// # Errors
-    /// Says which axiom its reading breaks, or which sort has no size.
+    /// If the finite interpretation violates an axiom, or a sort has no size.
     pub fn new(spec: &'a Spec, sizes: &Sizes) -> Result<Instance<'a>, String> {
         let mut instance = Instance::in_any_state(spec, sizes)?;
         for invariant in &spec.invariants {
@@ -166,7 +166,7 @@ impl<'a> Instance<'a> {
         self.asked.push(name);
     }
 
-    /// Declares variables of which exactly one is true, and returns them as choices.
+    /// Declares one variable for each element of `sort`, and asserts that exactly one is true.
     fn declare_one_of(&mut self, name: &str, sort: &str) -> Choices {
         let all: Choices = (0..self.size(sort)).map(|value| (format!("{name}={value}"), value)).collect();
         all.iter().for_each(|(choice, _)| self.declare(choice.clone()));
@@ -186,7 +186,7 @@ impl<'a> Instance<'a> {
         self.defined.insert(name.to_string());
     }
 
-    /// Asserts a formula that is written out.
+    /// Asserts a ground formula.
     fn assert(&mut self, formula: &str) {
         if formula != "true" {
             let _ = writeln!(self.text, "(assert {formula})");
@@ -194,18 +194,18 @@ impl<'a> Instance<'a> {
         }
     }
 
-    /// Asserts a closed formula of the spec, of the state after the step if `post`.
+    /// Asserts a closed formula of the specification, in the post-state if `post` is set.
     pub fn assume(&mut self, formula: &Expr, post: bool) {
         let formula = self.formula(formula, &mut Scope::new(), post);
         self.assert(&formula);
     }
 
-    /// The action happens: its guards hold, and the state afterwards is what it makes of it.
+    /// Takes an action: asserts its guards and defines the post-state by its updates.
     pub fn take(&mut self, action: &'a Action) {
         self.take_at(action, None);
     }
 
-    /// The same, by this node if one is named.
+    /// As [`Instance::take`], but fixes the first `Node` parameter to `node` if that is given.
     fn take_at(&mut self, action: &'a Action, mut node: Option<usize>) {
         self.action = Some(action);
         for (name, sort) in &action.parameters {
@@ -237,7 +237,7 @@ impl<'a> Instance<'a> {
         }
     }
 
-    /// The step changes something.
+    /// Asserts that the step changes the state.
     pub fn assume_change(&mut self) {
         let after: Vec<String> = self.asked.iter().filter(|name| name.contains('+')).cloned().collect();
         let change = |name: &String| format!("(not (= {name} {}))", name.replace('+', ""));
@@ -245,7 +245,8 @@ impl<'a> Instance<'a> {
         self.assert(&changes);
     }
 
-    /// The formula does not hold, after the step unless it speaks of both states.
+    /// Asserts that `formula` is false for some values of its variables. Set `post` for a state property, to evaluate
+    /// it after the step, and clear it for a step property.
     pub fn break_formula(&mut self, formula: &Named, post: bool) {
         let sizes: Vec<usize> = formula.binders.iter().map(|(_, sort)| self.size(sort)).collect();
         let mut instances = Vec::new();
@@ -265,7 +266,7 @@ impl<'a> Instance<'a> {
         self.assert(&broken);
     }
 
-    /// The question, with the values of everything that was declared.
+    /// Formats the query as SMT-LIB. It asks for satisfiability and for the values in a model.
     #[must_use]
     pub fn question(&self) -> String {
         format!("{}(check-sat)\n(get-value ({}))\n", self.text, self.asked.join(" "))
@@ -385,7 +386,7 @@ impl<'a> Instance<'a> {
         }
     }
 
-    /// The tuples that arguments may be.
+    /// Returns the possible values of `arguments`, each tuple with its condition.
     fn cases(&mut self, arguments: &[Expr], scope: &mut Scope, post: bool) -> Vec<(String, Vec<usize>)> {
         let mut cases = vec![("true".to_string(), Vec::new())];
         for argument in arguments {
@@ -429,7 +430,7 @@ impl<'a> Instance<'a> {
             }
             _ => {
                 if self.spec.immutable.iter().any(|symbol| symbol.name == head) {
-                    // Sorts and axioms leave only the least elements.
+                    // The only immutable terms are the least elements of their sorts.
                     return fixed(0);
                 }
                 let result = self.spec.state_symbol(head).map(|symbol| symbol.result.clone());
@@ -446,7 +447,7 @@ impl<'a> Instance<'a> {
         }
     }
 
-    /// The update of a symbol with its arguments fixed, if the action has one.
+    /// Returns the action's update of `name`, if it has one, and a scope that binds its variables to `tuple`.
     fn updated(&self, name: &str, tuple: &[usize]) -> Option<(&'a Expr, Scope)> {
         let (formals, body) = self.action?.updates.get(name)?;
         let mut scope = self.parameters.clone();

@@ -10,10 +10,10 @@ use crate::conditions::Condition;
 use crate::sexpr::Expr;
 use crate::spec::{Spec, binders, substitute};
 
-/// Which sort leads to which.
+/// The edges of the sort graph.
 pub type Edges = BTreeSet<(String, String)>;
 
-/// The edges of a condition, negated goal and definitions included.
+/// Returns the edges that a condition contributes, including its definitions and negated goal.
 #[must_use]
 pub fn edges(spec: &Spec, condition: &Condition) -> Edges {
     let mut edges = Edges::new();
@@ -45,7 +45,7 @@ impl Polarity {
 
 struct Walk<'a> {
     condition: &'a Condition,
-    /// The sorts of the universal variables around.
+    /// The sorts of the enclosing universal variables.
     universal: Vec<String>,
     edges: &'a mut Edges,
 }
@@ -98,10 +98,10 @@ impl Walk<'_> {
     }
 }
 
-/// The sorts in an order in which each leads only to later ones.
+/// Sorts the graph topologically.
 ///
 /// # Errors
-/// The sorts among which there is a cycle.
+/// If the graph has a cycle. The error lists the sorts that could not be ordered.
 pub fn order(edges: &Edges) -> Result<Vec<String>, Vec<String>> {
     let mut left: BTreeSet<&str> = edges.iter().flat_map(|(from, to)| [from.as_str(), to.as_str()]).collect();
     let mut order = Vec::new();

@@ -6,15 +6,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-/// The hypotheses of each condition, by its name.
+/// The hypotheses of each condition, keyed by the condition's name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Hints(BTreeMap<String, BTreeSet<String>>);
 
 impl Hints {
-    /// Reads a file of lines `condition: hypothesis…`. One that does not exist holds no hints.
+    /// Reads a file of lines `condition: hypothesis…`. A missing file yields no hints.
     ///
     /// # Errors
-    /// Says why it cannot be read.
+    /// If the file is unreadable or malformed.
     pub fn read(path: &Path) -> Result<Hints, String> {
         match std::fs::read_to_string(path) {
             Ok(text) => Hints::parse(&text).map_err(|error| format!("{}: {error}", path.display())),
@@ -32,7 +32,7 @@ impl Hints {
         Ok(Hints(lines.collect::<Result<_, String>>()?))
     }
 
-    /// As the text of the file.
+    /// Formats the hints as the content of a hints file.
     #[must_use]
     pub fn text(&self) -> String {
         let line = |(goal, names): (&String, &BTreeSet<String>)| {
@@ -42,18 +42,18 @@ impl Hints {
         self.0.iter().map(line).collect()
     }
 
-    /// The hypotheses for the condition of this name.
+    /// Returns the hypotheses for the named condition.
     #[must_use]
     pub fn get(&self, goal: &str) -> Option<&BTreeSet<String>> {
         self.0.get(goal)
     }
 
-    /// Notes the hypotheses of a condition.
+    /// Sets the hypotheses for a condition.
     pub fn insert(&mut self, goal: String, names: BTreeSet<String>) {
         self.0.insert(goal, names);
     }
 
-    /// The conditions and their hypotheses.
+    /// Iterates over the conditions and their hypotheses.
     pub fn iter(&self) -> impl Iterator<Item = (&String, &BTreeSet<String>)> {
         self.0.iter()
     }

@@ -29,19 +29,19 @@ use std::path::PathBuf;
 
 pub use crate::theory::Theory;
 
-/// Where the spec is.
+/// The directory of the specification files.
 #[must_use]
 pub fn folder() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("smt")
 }
 
-/// The list of executions.
+/// The path of `executions.list`.
 #[must_use]
 pub fn executions_file() -> PathBuf {
     folder().join("executions.list")
 }
 
-/// Where the scenarios of the executions are kept, named after their bugs.
+/// The directory of the saved scenarios. Each file is named after its bug.
 #[must_use]
 pub fn scenarios_folder() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("executions")

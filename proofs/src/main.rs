@@ -131,17 +131,17 @@ impl Arguments {
         }
     }
 
-    /// The only theory that is asked about.
+    /// The theory that the command is restricted to, if any.
     fn theory(&self) -> Option<Theory> {
         match &self.command {
             None => self.proof.theory,
             Some(Command::Mutants { theory, .. } | Command::Witnesses { theory, .. }) => *theory,
-            // They are told to the cluster, which is one of the protocol.
+            // Executions become scenarios, which support only the actions of this theory.
             Some(Command::Executions { .. }) => Some(Theory::Protocol),
         }
     }
 
-    /// What is asked about, and what that is.
+    /// The names given on the command line, and a description of their kind for error messages.
     fn names(&self) -> (&[String], &'static str) {
         match &self.command {
             None => (&self.proof.only, "condition, action or property"),
@@ -185,7 +185,7 @@ fn run(arguments: &Arguments, stop: &AtomicBool) -> Result<u8, String> {
     Ok(worst.unwrap_or(0))
 }
 
-/// The theories that the arguments are about: all, or those that know a name that is given.
+/// Reads the theories to run. If names are given, only the theories that define one of them are returned.
 fn theories(arguments: &Arguments) -> Result<Vec<(Theory, Spec)>, String> {
     let (names, what) = arguments.names();
     let mut wanted = Vec::new();
@@ -214,7 +214,7 @@ fn theories(arguments: &Arguments) -> Result<Vec<(Theory, Spec)>, String> {
     }
 }
 
-/// The names of a theory's conditions, mutants or actions, whichever the command is about.
+/// The names that the command accepts for a theory: its conditions, mutants or actions.
 fn names_in(arguments: &Arguments, theory: Theory, spec: &Spec) -> Result<Vec<String>, String> {
     Ok(match &arguments.command {
         None => {
@@ -233,7 +233,7 @@ fn names_in(arguments: &Arguments, theory: Theory, spec: &Spec) -> Result<Vec<St
     })
 }
 
-/// More than any machine has cores for, and few enough to begin at once.
+/// Caps `--threads`, so that a huge value cannot exhaust the machine's threads.
 const THREADS_MAX: NonZeroUsize = NonZeroUsize::new(256).expect("it is not zero");
 
 fn run_theory(
@@ -281,7 +281,7 @@ fn run_theory(
     }
 }
 
-/// A solver that has answered none of so many conditions is none, or hangs.
+/// If the first this many conditions are all undecided, the solver is taken to be broken and the run stops.
 const UNANSWERED_MAX: usize = 4;
 
 fn run_proof(
@@ -299,7 +299,7 @@ fn run_proof(
     let progress = Progress::default();
     let unanswered = AtomicUsize::new(0);
     let seen = |outcome: &Outcome, done: usize, all: usize| {
-        // Who waits need not wait for the end to hear of it.
+        // Report a failure at once, because the whole run may take long.
         match &outcome.verdict {
             Verdict::Proved | Verdict::Interrupted => {}
             failed => progress.note(format_args!("{}: {}", outcome.goal, failed.words())),
@@ -333,7 +333,7 @@ fn is_named(goal: &Goal, name: &str) -> bool {
 }
 
 fn print_report(report: &Report, settings: &Settings, list: bool) {
-    // Sums of a part would look like those of the whole.
+    // After an interrupt, partial totals could be mistaken for complete ones.
     let is_whole = report.outcomes.iter().all(|outcome| outcome.verdict != Verdict::Interrupted);
     if list {
         for Outcome { goal, verdict, seconds, .. } in &report.outcomes {
@@ -367,8 +367,7 @@ fn print_report(report: &Report, settings: &Settings, list: bool) {
     ));
 }
 
-/// A line for all conditions that have the same `key`: who proved how many, how long that took in all, and which part of it
-/// longest.
+/// Prints one row for each value of `key`: the conditions proved, their total time, and `part` of the slowest one.
 fn print_sums(
     report: &Report,
     settings: &Settings,
@@ -398,7 +397,7 @@ fn print_sums(
     }
 }
 
-/// Looks for models, one by one on each thread, and prints each as soon as it is found.
+/// Runs the searches in parallel, and prints each result as soon as it is known. Returns the exit status.
 fn run_searches(
     what: &str,
     all: &[&str],
@@ -427,7 +426,7 @@ fn run_searches(
                 Err(error) => format!("NOT FOUND: {name}: {error}\n"),
             };
             if !as_json && !is_read(text) {
-                // The solvers that still run are to end too.
+                // The output is closed. Stop the running solvers instead of exiting without them.
                 stop.store(true, Ordering::Relaxed);
             }
             found.push((*name, result, seconds));
@@ -461,7 +460,7 @@ fn run_searches(
     })
 }
 
-/// What `--json` prints.
+/// The schema of `--json`.
 #[derive(Serialize)]
 #[serde(untagged)]
 enum Output<'a> {

@@ -6,10 +6,11 @@ use std::process;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// How often a file or a program that reads is told how far it is.
+/// The time between progress lines if standard error is not a terminal.
 const PACE: Duration = Duration::from_secs(10);
 
-/// How far a long run is, on standard error: in one line of a terminal, and elsewhere now and then in one of its own.
+/// Shows progress on standard error. A terminal gets one line that is updated in place; anything else gets periodic
+/// lines.
 pub struct Progress {
     is_terminal: bool,
     said: Mutex<Instant>,
@@ -22,7 +23,7 @@ impl Default for Progress {
 }
 
 impl Progress {
-    /// Says where it is.
+    /// Shows the current position.
     pub fn is_at(&self, place: impl Display) {
         let mut said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
         if self.is_terminal {
@@ -33,13 +34,13 @@ impl Progress {
         }
     }
 
-    /// Says something that is to stay.
+    /// Prints a message that the next update does not overwrite.
     pub fn note(&self, what: impl Display) {
         let clear = if self.is_terminal { "\r\x1b[K" } else { "" };
         let _ = writeln!(io::stderr(), "{clear}{what}");
     }
 
-    /// Nothing more is to be said.
+    /// Clears the progress line.
     pub fn end(&self) {
         if self.is_terminal {
             let _ = write!(io::stderr(), "\r\x1b[K");
@@ -47,16 +48,16 @@ impl Progress {
     }
 }
 
-/// Prints a line. If nobody reads any more, this is the end of the process, and a quiet one: whoever went has seen enough. Its status
-/// is that of an interrupt, since the rest was never done or told.
+/// Prints a line. If the reader has closed the pipe, exits silently with status 3, as for an interrupt, because the run
+/// is incomplete.
 pub fn print(line: impl Display) {
     if !is_read(line) {
         process::exit(3);
     }
 }
 
-/// Prints a line, and returns whether somebody reads: for who has something to put in order before the end. A failure
-/// of another kind ends the process with status 1.
+/// Prints a line, and returns `false` if the reader has closed the pipe, so that the caller can clean up. Any other
+/// write error exits with status 1.
 pub fn is_read(line: impl Display) -> bool {
     let mut out = io::stdout().lock();
     match writeln!(out, "{line}").and_then(|()| out.flush()) {

@@ -20,42 +20,42 @@ use crate::hints::Hints;
 use crate::solver::{Answer, Solver};
 use crate::spec::Spec;
 
-/// So many conditions are put to a process together.
+/// The number of conditions that one solver process gets in a batch.
 const TOGETHER: usize = 8;
 
-/// Whether the attempt is hinted, its time limit in seconds, and what it adds to the seed.
+/// The attempts at one condition: whether to use the hint, the time limit in seconds, and the offset of the seed.
 const ATTEMPTS: [(bool, u32, u32); 4] = [(true, 10, 0), (false, 10, 0), (false, 20, 1), (false, 90, 2)];
 
-/// How to prove.
+/// The settings of a proof run.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// By whom.
+    /// The solver to run.
     pub solver: Solver,
-    /// The solver's seed; later attempts use the ones after it.
+    /// The solver's random seed. Retries use the following seeds.
     pub seed: u32,
-    /// How many conditions side by side.
+    /// The number of solver processes that run in parallel.
     pub threads: NonZeroUsize,
-    /// What was needed the last time.
+    /// The hypotheses that each condition needed when the hints were recorded.
     pub hints: Hints,
-    /// Ask for what is needed this time, with all hypotheses first.
+    /// Whether to record new hints, by trying all hypotheses first and requesting unsatisfiable cores.
     pub record: bool,
 }
 
-/// What became of a condition.
+/// The solver's verdict on a condition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// It holds.
+    /// The condition holds.
     Proved,
-    /// There is a counterexample.
+    /// The condition has a counterexample.
     Refuted,
-    /// No attempt ended in an answer; what the last one said.
+    /// No attempt gave an answer. Holds the reason of the last one.
     Undecided(String),
-    /// Nobody waited.
+    /// The run was stopped before an answer.
     Interrupted,
 }
 
 impl Verdict {
-    /// In a word or two.
+    /// Describes the verdict for the text and JSON reports.
     #[must_use]
     pub fn words(&self) -> String {
         match self {
@@ -67,33 +67,33 @@ impl Verdict {
     }
 }
 
-/// A condition with what became of it.
+/// The result of proving one condition.
 #[derive(Clone, Debug)]
 pub struct Outcome {
     /// The condition.
     pub goal: Goal,
-    /// What became of it.
+    /// The verdict after all attempts.
     pub verdict: Verdict,
-    /// How long that took.
+    /// The time spent, in seconds.
     pub seconds: f64,
-    /// How many attempts were made.
+    /// The number of attempts.
     pub attempts: usize,
-    /// What was needed, if that was asked for.
+    /// The hypotheses in the unsatisfiable core, if hints are being recorded.
     pub core: Option<BTreeSet<String>>,
 }
 
-/// What came of a whole run.
+/// The result of a proof run.
 #[derive(Debug)]
 pub struct Report {
-    /// Every condition that was begun, in the order of the spec.
+    /// The outcomes of all attempted conditions, in specification order.
     pub outcomes: Vec<Outcome>,
-    /// How many conditions there are, those included that an interrupt left out.
+    /// The number of conditions, including those that an interrupt skipped.
     pub conditions: usize,
-    /// The conditions that hold because the action changes nothing that they speak of.
+    /// The conditions that hold because the action changes no symbol of the invariant.
     pub by_frame: Vec<Goal>,
-    /// The sorts in the order that shows decidability, or those among which there is a cycle.
+    /// The stratification of the sorts, or the sorts that a cycle left unordered.
     pub order: Result<Vec<String>, Vec<String>>,
-    /// How long it took.
+    /// The duration of the run, in seconds.
     pub seconds: f64,
 }
 
@@ -103,13 +103,13 @@ impl Report {
         self.outcomes.iter().filter(|outcome| outcome.verdict != Verdict::Proved)
     }
 
-    /// How many conditions are proved.
+    /// The number of proved conditions.
     #[must_use]
     pub fn proved(&self) -> usize {
         self.outcomes.len() - self.failures().count()
     }
 
-    /// The exit status: 0 all is proved, 1 something is not, 3 interrupted.
+    /// The exit status: 0 if everything is proved, 1 if something failed, and otherwise 3 for an interrupt.
     #[must_use]
     pub fn status(&self) -> u8 {
         let interrupted = self.outcomes.iter().any(|outcome| outcome.verdict == Verdict::Interrupted);
@@ -133,7 +133,7 @@ impl Report {
         hints
     }
 
-    /// For programs.
+    /// The report as JSON.
     #[must_use]
     pub fn json(&self, settings: &Settings) -> Value {
         let conditions = self.outcomes.iter().map(|outcome| ConditionJson {
@@ -183,8 +183,8 @@ struct ConditionJson<'a> {
     attempts: usize,
 }
 
-/// Proves the goals of a spec that `wanted` names. `seen` is told of every outcome, with how many there
-/// are and will be.
+/// Proves the goals that `wanted` selects. Calls `on_outcome` with each outcome, the number of finished conditions and
+/// their total.
 pub fn prove(
     spec: &Spec,
     settings: &Settings,
@@ -223,7 +223,7 @@ pub fn prove(
     let not_begun = (0..goals.len()).find(|at| outcomes.get(*at).is_none_or(|(begun, _)| begun != at));
     let mut outcomes: Vec<Outcome> = outcomes.into_iter().map(|(_, outcome)| outcome).collect();
     if let Some(at) = not_begun {
-        // Not begun is not proved.
+        // Record the first skipped condition, so that an interrupted run cannot report success.
         let goal = goals[at].clone();
         let verdict = Verdict::Interrupted;
         outcomes.push(Outcome { goal, verdict, seconds: 0.0, attempts: 0, core: None });
@@ -232,7 +232,7 @@ pub fn prove(
     Report { outcomes, conditions, by_frame, order: order(&edges), seconds: begun.elapsed().as_secs_f64() }
 }
 
-/// The next conditions, and the number of the first.
+/// Claims the next batch of goals, and returns it with the position of its first goal.
 fn take<'a>(goals: &'a [Goal], next: &AtomicUsize, stop: &AtomicBool) -> Option<(usize, &'a [Goal])> {
     if stop.load(Ordering::Relaxed) {
         return None;
@@ -242,7 +242,7 @@ fn take<'a>(goals: &'a [Goal], next: &AtomicUsize, stop: &AtomicBool) -> Option<
     (!some.is_empty()).then_some((first, some))
 }
 
-/// Puts the hinted ones among these to one process. Returns what became of those that are proved by that.
+/// Sends the goals that have hints to one solver process. Returns an outcome for each goal that this proves.
 fn attempt_together(
     spec: &Spec,
     goals: &[Goal],
@@ -277,7 +277,7 @@ fn attempt(spec: &Spec, goal: &Goal, settings: &Settings, stop: &AtomicBool) -> 
     let hint = settings.hints.get(&goal.to_string());
     let mut attempts = ATTEMPTS;
     if settings.record {
-        // What is needed is asked of all hypotheses. What nobody proves with all of them is proved as it was.
+        // A new hint should come from all hypotheses. The old hint becomes the last resort.
         attempts.rotate_left(1);
     }
     let mut outcome = Outcome {
@@ -316,7 +316,7 @@ fn attempt(spec: &Spec, goal: &Goal, settings: &Settings, stop: &AtomicBool) -> 
     outcome
 }
 
-/// The hypotheses that can be left out, among the names of an unsatisfiable core.
+/// Extracts the names of the optional hypotheses from an unsatisfiable core.
 fn core(printed: &str) -> BTreeSet<String> {
     let names = printed.split(|c: char| c.is_whitespace() || c == '(' || c == ')');
     names.filter_map(|name| name.strip_prefix("known.")).map(str::to_string).collect()

@@ -24,10 +24,10 @@ use std::fmt::Write as _;
 use crate::executions::Execution;
 use crate::finite::Taken;
 
-/// The scenario of an execution.
+/// Returns the scenario for the `steps` of an execution.
 ///
 /// # Errors
-/// It does something that is not told here, or it does not begin as a cluster does.
+/// If a step has no scenario command, or the execution does not start with the unanimous election of node 0.
 pub fn tell(execution: &Execution, steps: &[Taken]) -> Result<String, String> {
     let founded = steps
         .iter()
@@ -43,7 +43,7 @@ pub fn tell(execution: &Execution, steps: &[Taken]) -> Result<String, String> {
     for (at, step) in rest.iter().enumerate() {
         story.tell(step, &rest[at + 1..]).map_err(|error| format!("{}: {error}", step.action))?;
     }
-    // As many entries at once as in the execution's messages.
+    // The cluster must be able to send the execution's largest append in one message.
     let sent = steps.iter().filter(|step| step.action == "send_append");
     let sent =
         sent.map(|step| Ok(step.value("e")? - step.value("p")?)).collect::<Result<Vec<_>, String>>()?;
@@ -65,13 +65,13 @@ pub fn tell(execution: &Execution, steps: &[Taken]) -> Result<String, String> {
 #[derive(Default)]
 struct Story {
     lines: String,
-    /// The two between whom messages travel.
+    /// The only two nodes that are connected.
     linked: Option<[usize; 2]>,
-    /// Who leads which term.
+    /// The leader of each term.
     leaders: BTreeMap<usize, usize>,
-    /// Elected leaders whose no-op was not proposed yet.
+    /// The new leaders that have not yet proposed their no-op.
     begin: BTreeSet<usize>,
-    /// Writes that wait for the disk.
+    /// The unsynced writes of each node, with the oldest first.
     unsynced: BTreeMap<usize, Vec<usize>>,
 }
 
@@ -147,7 +147,7 @@ impl Story {
         self.leaders.get(&term).copied().ok_or_else(|| format!("term {term} has no leader"))
     }
 
-    /// Lets messages travel between these two only. What was on its way between others is lost.
+    /// Connects only these two nodes. Messages in flight on the previous link are lost.
     fn link(&mut self, one: usize, other: usize) {
         let linked = Some([one.min(other), one.max(other)]);
         if self.linked == linked {

@@ -33,17 +33,17 @@ impl fmt::Display for Expr {
 }
 
 impl Expr {
-    /// An atom of this name.
+    /// Creates an atom.
     pub fn atom(name: impl Into<String>) -> Expr {
         Expr::Atom(name.into())
     }
 
-    /// `(head rest...)`.
+    /// Creates the list `(head rest...)`.
     pub fn apply(head: &str, rest: impl IntoIterator<Item = Expr>) -> Expr {
         Expr::List(std::iter::once(Expr::atom(head)).chain(rest).collect())
     }
 
-    /// The name, if this is an atom.
+    /// Returns the name of an atom, or an error for a list.
     pub fn name(&self) -> Result<&str, String> {
         match self {
             Expr::Atom(name) => Ok(name),
@@ -51,7 +51,7 @@ impl Expr {
         }
     }
 
-    /// The items, if this is a list.
+    /// Returns the items of a list, or an error for an atom.
     pub fn items(&self) -> Result<&[Expr], String> {
         match self {
             Expr::List(items) => Ok(items),
@@ -59,7 +59,7 @@ impl Expr {
         }
     }
 
-    /// The list's head, if that is a name, and the rest.
+    /// Splits a list that starts with an atom into that name and the arguments.
     pub fn call(&self) -> Option<(&str, &[Expr])> {
         match self {
             Expr::List(items) => match items.split_first() {
@@ -71,10 +71,10 @@ impl Expr {
     }
 }
 
-/// The lists of a text, each with the line that it begins on.
+/// Parses the top-level lists of `text`, each with the number of its first line.
 ///
 /// # Errors
-/// Says on which line a parenthesis is unmatched, or an atom stands alone.
+/// If a parenthesis is unmatched, or an atom is outside any list.
 pub fn parse(text: &str) -> Result<Vec<(usize, Expr)>, String> {
     let mut forms = Vec::new();
     let mut open: Vec<(usize, Vec<Expr>)> = Vec::new();

@@ -13,13 +13,13 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// How long a solver may overrun the time that it was told.
+/// How long a solver may exceed its time limit before it is killed.
 const GRACE: Duration = Duration::from_secs(5);
 
-/// What a solver is to say after each of several questions, with a number.
+/// The solver echoes this marker and a number after each query of a batch.
 const END: &str = "end of question ";
 
-/// A program and how to speak to it.
+/// An SMT solver's executable and its command-line dialect.
 #[derive(Clone, Debug)]
 pub struct Solver {
     program: PathBuf,
@@ -27,30 +27,30 @@ pub struct Solver {
     is_cvc5: bool,
 }
 
-/// What a solver said.
+/// A solver's answer to a query.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// No model: what was to be proved is proved.
+    /// The query has no model, so the condition is proved.
     Unsat,
-    /// A model.
+    /// The query has a model.
     Sat,
-    /// Neither, and why.
+    /// The solver did not decide the query, for this reason.
     None(String),
-    /// Nobody waited for the answer any more.
+    /// The run was stopped before an answer.
     Interrupted,
 }
 
 impl Solver {
-    /// The solver to use if none is named: `DKV_SOLVER`, else `z3`.
+    /// The default solver: `DKV_SOLVER`, or else `z3`.
     #[must_use]
     pub fn named_by_environment() -> PathBuf {
         env::var_os("DKV_SOLVER").map_or_else(|| PathBuf::from("z3"), PathBuf::from)
     }
 
-    /// Asks a program who it is, and for two answers that are known.
+    /// Reads the program's version, and checks its answers to two trivial queries.
     ///
     /// # Errors
-    /// Says that it cannot be run, or is no solver.
+    /// If the program cannot be run or answers wrongly.
     pub fn open(program: &Path) -> Result<Solver, String> {
         let output = Command::new(program)
             .arg("--version")
@@ -78,13 +78,13 @@ impl Solver {
         Ok(solver)
     }
 
-    /// How it introduces itself.
+    /// The first line of the solver's `--version` output.
     #[must_use]
     pub fn version(&self) -> &str {
         &self.version
     }
 
-    /// Its name in a word.
+    /// The file name of the solver, without an extension.
     #[must_use]
     pub fn name(&self) -> String {
         self.program.file_stem().unwrap_or_default().to_string_lossy().into_owned()
@@ -102,7 +102,7 @@ impl Solver {
         command
     }
 
-    /// Asks, and returns the answer with everything that was printed after it.
+    /// Runs one query in a new process. Returns the answer and the output that follows it.
     pub fn ask(&self, text: &str, seconds: u32, seed: u32, stop: &AtomicBool) -> (Answer, String) {
         match self.run(text, seconds, seed, stop) {
             Ok(None) if stop.load(Ordering::Relaxed) => (Answer::Interrupted, String::new()),
@@ -110,7 +110,7 @@ impl Solver {
             Ok(Some(output)) => {
                 let (first, rest) = output.split_once('\n').unwrap_or((&output, ""));
                 let answer = match first.trim() {
-                    // A Ctrl-C of the terminal reaches the solver too.
+                    // Ctrl-C in a terminal also reaches the solver, so its output may be incomplete.
                     _ if stop.load(Ordering::Relaxed) => Answer::Interrupted,
                     "unsat" => Answer::Unsat,
                     "sat" => Answer::Sat,
@@ -124,8 +124,8 @@ impl Solver {
         }
     }
 
-    /// Asks several questions of one process, and returns how long each took that is answered with `unsat`; and nothing of the others.
-    /// cvc5, which has another way to say how long it may think, is not asked like that.
+    /// Runs a batch of queries in one process. Returns the solving time of each query that is `unsat`, and `None` for
+    /// the others. cvc5 sets per-query time limits differently, so it gets no batches.
     pub fn ask_all(
         &self,
         questions: &[String],
@@ -144,8 +144,8 @@ impl Solver {
         }
         let all = seconds.saturating_mul(questions.len() as u32);
         let Ok(Some(output)) = self.run(&text, all, seed, stop) else { return proved };
-        // Between the statistics of the question before and the end of its own there must be this one word: after an error, such as
-        // that nothing is forgotten, it would prove nothing.
+        // A query counts only if `unsat` is its entire output. After an error, such as a failed `reset`, the solver may
+        // hold other assertions, and `unsat` would prove nothing.
         let mut said = Vec::new();
         let mut ended = None;
         for line in output.lines().map(str::trim) {
@@ -179,7 +179,7 @@ impl Solver {
         let text = text.to_string();
         let (done, finished) = mpsc::channel();
         thread::spawn(move || {
-            // One that ends early, in the middle of the text, says what is wrong on its output.
+            // A solver that exits before it has read the query reports the reason in its output.
             if let Some(input) = &mut input {
                 let _ = input.write_all(text.as_bytes());
             }
@@ -208,7 +208,7 @@ impl Solver {
 }
 
 fn end(child: &mut Child) -> std::io::Result<()> {
-    // It may have ended in this very moment.
+    // Killing may fail if the solver has just exited.
     let _ = child.kill();
     child.wait().map(drop)
 }

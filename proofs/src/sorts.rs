@@ -12,16 +12,16 @@ const BOOL: &str = "Bool";
 struct Checker<'a> {
     signatures: HashMap<&'a str, (Vec<&'a str>, &'a str)>,
     sorts: &'a [String],
-    /// Whether `post` may be used: where a formula is about a step.
+    /// Whether `post` is allowed, which it is only in lemmas and step properties.
     two_state: bool,
 }
 
 type Scope = HashMap<String, String>;
 
-/// Whether every formula of a spec makes sense.
+/// Checks the sorts of every formula in `spec`.
 ///
 /// # Errors
-/// Names the first place that does not, and says why.
+/// Names the first ill-sorted formula and the reason.
 pub(crate) fn check(spec: &Spec) -> Result<(), String> {
     let mut signatures = HashMap::new();
     for symbol in spec.immutable.iter().chain(&spec.state) {

@@ -40,12 +40,12 @@ use crate::sorts;
 /// A variable and its sort.
 pub type Binder = (String, String);
 
-/// A formula with a name; its variables are universal.
+/// A named formula, or the definition of a derived relation.
 #[derive(Clone, Debug)]
 pub struct Named {
-    /// The name.
+    /// The name of the formula.
     pub name: String,
-    /// The variables.
+    /// The variables that are bound in the body.
     pub binders: Vec<Binder>,
     /// The formula.
     pub body: Expr,
@@ -60,42 +60,42 @@ pub struct Symbol {
     pub arguments: Vec<String>,
     /// The sort of its value; `Bool` for a relation.
     pub result: String,
-    /// How a finite instance reads it, if it is immutable.
+    /// The interpretation of an immutable symbol in finite instances: `order`, `least`, `majority`, `subset` or `free`.
     pub reading: Option<String>,
 }
 
-/// What a step does to one symbol.
+/// The new value of a symbol: its formal arguments, and a formula over the pre-state.
 pub type Update = (Vec<Binder>, Expr);
 
-/// A step.
+/// A guarded transition.
 #[derive(Clone, Debug, Default)]
 pub struct Action {
-    /// The name.
+    /// The name of the action.
     pub name: String,
-    /// For some values of these.
+    /// The parameters, which may take any values that satisfy the guards.
     pub parameters: Vec<Binder>,
-    /// Sections of the publications.
+    /// The sections of the Raft paper or dissertation that describe the action.
     pub paper: Vec<String>,
-    /// Functions of the core.
+    /// The functions of the core that implement the action.
     pub core: Vec<String>,
-    /// Must hold.
+    /// The named preconditions.
     pub guards: Vec<(String, Expr)>,
-    /// Hold of every such step.
+    /// The lemmas, which hold for every step of this action.
     pub lemmas: Vec<Named>,
-    /// What changes.
+    /// The updates, keyed by symbol. All other symbols are unchanged.
     pub updates: BTreeMap<String, Update>,
 }
 
-/// A property of steps.
+/// A step property, which relates the pre-state and the post-state.
 #[derive(Clone, Debug)]
 pub struct Step {
     /// The property.
     pub property: Named,
-    /// Actions that it does not speak of.
+    /// The actions that are exempt from the property.
     pub except: Vec<String>,
 }
 
-/// The whole. Macros are gone: every formula is written out.
+/// A parsed specification, with all macros expanded.
 #[derive(Clone, Debug, Default)]
 #[allow(missing_docs)]
 pub struct Spec {
@@ -114,10 +114,10 @@ pub struct Spec {
 
 type Macros = HashMap<String, (Vec<Binder>, Expr)>;
 
-/// Reads `((x S) …)`.
+/// Parses `((x S) …)`.
 ///
 /// # Errors
-/// Says what is no variable with its sort.
+/// If an item is not a pair of a variable and a sort.
 pub fn binders(expr: &Expr) -> Result<Vec<Binder>, String> {
     let pair = |item: &Expr| match item.items()? {
         [name, sort] => Ok((name.name()?.to_string(), sort.name()?.to_string())),
@@ -152,17 +152,17 @@ fn names(rest: &[Expr]) -> Result<Vec<String>, String> {
     rest.iter().map(|name| name.name().map(str::to_string)).collect()
 }
 
-/// Reads `(set RELATION (BINDER…) FORMULA)` without its head.
+/// Parses the arguments of `(set RELATION (BINDER…) FORMULA)`.
 pub(crate) fn update(rest: &[Expr]) -> Result<(String, Update), String> {
     let Named { name, binders, body } = named(rest)?;
     Ok((name, (binders, body)))
 }
 
 impl Spec {
-    /// Reads every `*.spec` of a folder.
+    /// Reads all `*.spec` files of a directory, in the order of their names.
     ///
     /// # Errors
-    /// Says where the text is not a spec.
+    /// If there are none, or one is unreadable or invalid.
     pub fn read(folder: &Path) -> Result<Spec, String> {
         let files = std::fs::read_dir(folder).map_err(|error| format!("{}: {error}", folder.display()))?;
         let mut paths: Vec<_> = files.flatten().map(|file| file.path()).collect();
@@ -180,10 +180,10 @@ impl Spec {
         Spec::parse(&sources)
     }
 
-    /// Reads texts, given with the names of their files.
+    /// Parses pairs of a file name and its text.
     ///
     /// # Errors
-    /// Says where a text is not a spec.
+    /// If a text is invalid. The error gives the location.
     pub fn parse(sources: &[(String, String)]) -> Result<Spec, String> {
         let mut spec = Spec::default();
         for (file, text) in sources {
@@ -196,16 +196,16 @@ impl Spec {
         Ok(spec)
     }
 
-    /// Whether names are clear and formulas well-sorted.
+    /// Checks that names are unique and that formulas are well-sorted.
     pub(crate) fn check(&self) -> Result<(), String> {
         self.check_names()?;
         sorts::check(self)
     }
 
-    /// A formula in the words of this spec.
+    /// Expands this specification's macros in a formula.
     ///
     /// # Errors
-    /// Says which macro is misused.
+    /// If a macro has the wrong number of arguments.
     pub(crate) fn formula(&self, text: &Expr) -> Result<Expr, String> {
         expand(text, &self.macros)
     }
@@ -253,7 +253,7 @@ impl Spec {
         Ok(())
     }
 
-    /// Replaces macros by what they stand for.
+    /// Expands the macros in every formula.
     fn write_out(&mut self) -> Result<(), String> {
         let macros = self.macros.clone();
         for (place, formula) in self.formulas_mut() {
@@ -293,7 +293,7 @@ impl Spec {
             .chain(steps)
             .chain(actions)
         {
-            // Solvers see primed symbols and Skolem constants with marks of their own.
+            // Queries use these characters to mark post-state symbols and Skolem constants, and SMT-LIB to quote.
             if name.contains(['+', '@', '|']) {
                 return Err(format!("the name {name} contains a reserved character"));
             }
@@ -309,32 +309,32 @@ impl Spec {
         Ok(())
     }
 
-    /// Takes an axiom away, to see what rests on it. Returns whether there was one of this name.
+    /// Removes an axiom, to find the conditions that depend on it. Returns whether the axiom existed.
     pub fn leave_out(&mut self, axiom: &str) -> bool {
         let before = self.axioms.len();
         self.axioms.retain(|known| known.name != axiom);
         self.axioms.len() < before
     }
 
-    /// The action of this name.
+    /// Looks up an action by name.
     pub fn action(&self, name: &str) -> Option<&Action> {
         self.actions.iter().find(|action| action.name == name)
     }
 
-    /// The state symbol of this name.
+    /// Looks up a state symbol by name.
     pub fn state_symbol(&self, name: &str) -> Option<&Symbol> {
         self.state.iter().find(|symbol| symbol.name == name)
     }
 
-    /// The derived relation of this name.
+    /// Looks up a derived relation by name.
     pub fn derived(&self, name: &str) -> Option<&Named> {
         self.derived.iter().find(|derived| derived.name == name)
     }
 
-    /// The invariant, theorem or step property of this name, and whether it is about one state.
+    /// Looks up an invariant, theorem or step property. The flag is `false` for a step property.
     ///
     /// # Errors
-    /// There is none.
+    /// If no property has this name.
     pub fn property(&self, name: &str) -> Result<(&Named, bool), String> {
         let states = self.invariants.iter().chain(&self.theorems).map(|property| (property, true));
         let mut all = states.chain(self.steps.iter().map(|step| (&step.property, false)));
@@ -362,7 +362,7 @@ impl Spec {
         }
     }
 
-    /// Whether an action changes nothing that the formula speaks of.
+    /// Whether `action` updates no symbol that `formula` depends on.
     pub fn is_frame(&self, action: &Action, formula: &Expr) -> bool {
         self.symbols(formula).iter().all(|symbol| !action.updates.contains_key(symbol))
     }
@@ -404,7 +404,8 @@ fn expand(expr: &Expr, macros: &Macros) -> Result<Expr, String> {
     Ok(substitute(&body, &arguments.collect()))
 }
 
-/// Replaces free variables. The values must not hold variables that are bound inside.
+/// Substitutes `values` for free variables. It does not avoid capture, so the values must not contain variables that
+/// `expr` binds.
 pub(crate) fn substitute(expr: &Expr, values: &HashMap<String, Expr>) -> Expr {
     match expr {
         Expr::Atom(name) => values.get(name).unwrap_or(expr).clone(),

@@ -31,10 +31,10 @@ use crate::sexpr::{Expr, parse};
 use crate::solver::{Answer, Solver};
 use crate::spec::{Action, Named, Spec, Update, update};
 
-/// In seconds, for one model.
+/// The solver's time limit for one search, in seconds.
 const LIMIT: u32 = 120;
 
-/// A change of an action.
+/// One modification of an action.
 #[derive(Clone, Debug)]
 enum Edit {
     Drop(String),
@@ -43,29 +43,29 @@ enum Edit {
     Set(String, Update),
 }
 
-/// An action, changed so that the proof fails.
+/// An action with a deliberate bug, which the proof must reject.
 #[derive(Clone, Debug)]
 pub struct Mutant {
-    /// What goes wrong.
+    /// The name of the mutant.
     pub name: String,
-    /// Which action.
+    /// The action that it modifies.
     pub action: String,
-    /// The property that breaks.
+    /// The property that it violates.
     pub breaks: String,
-    /// The rules of the core that it stands for.
+    /// The corresponding rules of the core.
     pub rules: Vec<String>,
     edits: Vec<Edit>,
     sizes: Sizes,
 }
 
-/// The list.
+/// The content of a `mutants.list` file.
 #[derive(Clone, Debug, Default)]
 pub struct Teeth {
-    /// The elements of an instance.
+    /// The default sizes of a finite instance.
     pub sizes: Sizes,
-    /// What is asked of the state after an action that is to happen.
+    /// The formula that must hold after the step of each witness.
     pub witness: Option<Expr>,
-    /// What is asked of the state before the step.
+    /// The formulas that must hold before the step, in every instance.
     pub assumed: Vec<Expr>,
     /// The mutants.
     pub mutants: Vec<Mutant>,
@@ -83,10 +83,10 @@ pub(crate) fn sizes(rest: &[Expr]) -> Result<Sizes, String> {
 }
 
 impl Teeth {
-    /// Reads the list for a spec.
+    /// Reads a list and checks its mutants against `spec`.
     ///
     /// # Errors
-    /// Says where it is none.
+    /// If the file is unreadable or invalid.
     pub fn read(path: &Path, spec: &Spec) -> Result<Teeth, String> {
         let text = std::fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()))?;
         let mut teeth = Teeth::default();
@@ -114,7 +114,7 @@ impl Teeth {
                 if self.mutants.iter().any(|other| other.name == mutant.name) {
                     return Err(format!("the mutant {} is defined twice", mutant.name));
                 }
-                // Read once here, so that a slip is found without a solver.
+                // Check the mutant here, so that a typo is reported without a solver.
                 mutant.changed(spec)?;
                 mutant.broken(spec)?;
                 self.mutants.push(mutant);
@@ -148,10 +148,10 @@ impl Mutant {
         Ok(())
     }
 
-    /// The spec with the changed action.
+    /// Returns a copy of `spec` with the mutated action.
     ///
     /// # Errors
-    /// It changes what is not there.
+    /// If the action, guard or update does not exist, or the result is ill-sorted.
     pub fn changed(&self, spec: &Spec) -> Result<Spec, String> {
         let mut spec = spec.clone();
         let action = spec.actions.iter_mut().find(|action| action.name == self.action);
@@ -161,20 +161,20 @@ impl Mutant {
         Ok(spec)
     }
 
-    /// The property that breaks, and whether it is about one state.
+    /// Looks up the property that the mutant violates, as [`Spec::property`] does.
     fn broken<'a>(&self, spec: &'a Spec) -> Result<(&'a Named, bool), String> {
         spec.property(&self.breaks).map_err(|error| format!("{} breaks {error}", self.name))
     }
 
-    /// Takes the changes back; a counterexample must then not be found.
+    /// Discards the modifications, for tests that the original action has no counterexample.
     pub fn undo(&mut self) {
         self.edits.clear();
     }
 
-    /// Looks for a counterexample to induction.
+    /// Finds a counterexample to induction, and formats it.
     ///
     /// # Errors
-    /// Says that there is none in this instance, or that the solver did not answer.
+    /// If this finite instance has none, or the solver gives no answer.
     pub fn refute(
         &self,
         spec: &Spec,
@@ -217,10 +217,10 @@ impl Edit {
     }
 }
 
-/// Looks for a state in which an action happens and changes something.
+/// Finds a state in which `action` is enabled and changes something, and formats it.
 ///
 /// # Errors
-/// Says that there is none in this instance, or that the solver did not answer.
+/// If this finite instance has none, or the solver gives no answer.
 pub fn witness(
     spec: &Spec,
     action: &Action,
@@ -238,7 +238,7 @@ pub fn witness(
     Ok(instance.describe(&solve(&instance, solver, stop)?, None))
 }
 
-/// A model of an instance.
+/// Asks the solver for a model of `instance`.
 pub(crate) fn solve(instance: &Instance<'_>, solver: &Solver, stop: &AtomicBool) -> Result<Model, String> {
     match solver.ask(&instance.question(), LIMIT, 0, stop) {
         (Answer::Sat, printed) => instance.model(&printed),

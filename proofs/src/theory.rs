@@ -7,22 +7,22 @@ use std::path::PathBuf;
 use crate::folder;
 use crate::spec::Spec;
 
-/// A set of specs with its hints and its mutants.
+/// A specification with its own hints and mutants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Theory {
-    /// Elections, disks, replication, commitment, snapshots and reads, with one set of quorums.
+    /// Elections, disks, replication, commitment, snapshots and reads, with fixed membership.
     Protocol,
-    /// Elections, disks, replication, commitment and reads while configurations change.
+    /// Elections, disks, replication, commitment and reads during membership changes.
     Membership,
-    /// What state machines make of requests that are in the log twice.
+    /// Deduplication of retried requests by the state machine.
     Sessions,
 }
 
 impl Theory {
-    /// All of them.
+    /// All theories.
     pub const ALL: [Theory; 3] = [Theory::Protocol, Theory::Membership, Theory::Sessions];
 
-    /// Its name, as the command line has it.
+    /// The theory's name on the command line.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -32,10 +32,11 @@ impl Theory {
         }
     }
 
-    /// Reads its spec.
+    /// Reads the theory's specification.
     ///
     /// # Errors
-    /// Says where the text is not a spec, or what is not there: a proof of the rest would not miss it.
+    /// If the specification is invalid or lacks a required theorem. Without that check, the proof would still pass
+    /// after a file was lost.
     pub fn read(self) -> Result<Spec, String> {
         let folder = self.folder();
         let spec = Spec::read(&folder)?;
@@ -46,7 +47,7 @@ impl Theory {
         }
     }
 
-    /// What it is there to prove, at least one of each file that has theorems.
+    /// The required theorems, with at least one from each file that has any.
     fn theorems(self) -> &'static [&'static str] {
         match self {
             Theory::Protocol => &[
@@ -68,7 +69,7 @@ impl Theory {
         }
     }
 
-    /// Where its spec is.
+    /// The directory of the specification files.
     #[must_use]
     pub fn folder(self) -> PathBuf {
         match self {
@@ -77,19 +78,19 @@ impl Theory {
         }
     }
 
-    /// The hints' file.
+    /// The path of `hints.txt`.
     #[must_use]
     pub fn hints_file(self) -> PathBuf {
         self.folder().join("hints.txt")
     }
 
-    /// The list of mutants and witnesses.
+    /// The path of `mutants.list`.
     #[must_use]
     pub fn teeth_file(self) -> PathBuf {
         self.folder().join("mutants.list")
     }
 
-    /// The folder of the code, below `src`, whose functions and rules its spec names.
+    /// The directory below `src` with the functions and rules that the specification cites.
     #[must_use]
     pub fn code(self) -> &'static str {
         match self {

@@ -14,31 +14,31 @@ struct State<T> {
     sleeper: Option<Waker>,
 }
 
-/// Whoever has it owes an answer. Dropping it is one: [`Closed`].
+/// The sending end. Dropping it without an answer resolves the [`Pending`] with [`Closed`].
 pub struct Responder<T, R: Rules = Strict> {
-    /// None once it has answered.
+    /// `None` once the answer is sent.
     shared: Option<Arc<Shared<State<T>, R>>>,
 }
 
-/// The answer, to be awaited.
+/// The receiving end: a future that resolves to the answer.
 #[must_use = "the answer is lost unless it is awaited"]
 pub struct Pending<T, R: Rules = Strict> {
     shared: Arc<Shared<State<T>, R>>,
 }
 
-/// Somebody who owes an answer, and the answer.
+/// Creates a one-shot channel.
 pub fn answer<T>() -> (Responder<T>, Pending<T>) {
     answer_under()
 }
 
-/// As [`answer`], under other rules.
+/// As [`answer`], with custom [`Rules`].
 pub fn answer_under<T, R: Rules>() -> (Responder<T, R>, Pending<T, R>) {
     let shared = Arc::new(Shared::new(State { outcome: None, sleeper: None }));
     (Responder { shared: Some(Arc::clone(&shared)) }, Pending { shared })
 }
 
 impl<T, R: Rules> Responder<T, R> {
-    /// Answers. If nobody waits any more, the answer is dropped.
+    /// Sends the answer. It is discarded if the [`Pending`] was dropped.
     pub fn answer(mut self, answer: T) {
         self.settle(Ok(answer));
     }
@@ -52,7 +52,7 @@ impl<T, R: Rules> Responder<T, R> {
         Wakeup(self.shared.take().and_then(|shared| shared.with(settle)))
     }
 
-    /// Whether the [`Pending`] is dropped, so that no answer is needed.
+    /// Whether the [`Pending`] was dropped, so that no answer is needed.
     pub(crate) fn is_abandoned(&self) -> bool {
         self.shared.as_ref().is_none_or(|shared| Arc::strong_count(shared) == 1)
     }

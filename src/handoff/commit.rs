@@ -6,11 +6,13 @@ use super::queue::Receiver;
 use super::rules::Rules;
 use super::thread::block_on;
 
-/// Takes everything that waits, has `sync` make it durable, then has `announce` say how many there were; and so on, until
-/// nobody can write any more and all is done. For a thread of its own, since it blocks.
+/// Runs the group commit loop: takes all queued writes, calls `sync` to make them durable, and then calls `announce`
+/// with their number. Returns once all senders are dropped and the queue is empty. It blocks, so it needs a dedicated
+/// thread.
 ///
 /// # Errors
-/// That of `sync`. Its batch is not announced and nothing more is taken: nobody knows what is durable now.
+/// Returns the first error of `sync`. That batch is not announced and no more writes are taken, because it is unknown
+/// what reached the disk.
 pub fn commit_in_groups<T, E, R: Rules>(
     writes: &mut Receiver<T, R>,
     mut sync: impl FnMut(&mut Vec<T>) -> Result<(), E>,

@@ -89,7 +89,7 @@ pub use thread::block_on;
 pub use wakeups::{Relay, Wakeup, Wakeups, relay};
 pub use watch::{Publisher, View, Watch, watch, watch_under};
 
-/// The other end is gone: what was waited for does not come.
+/// The other end of the channel was dropped, so the awaited value will never arrive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Closed;
 

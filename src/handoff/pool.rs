@@ -8,7 +8,7 @@ use super::queue::{Receiver, Sender, queue_under};
 use super::rules::{Rules, Strict};
 use super::sync::Shared;
 
-/// The producers' end. When it is dropped, each worker is told after it has taken its remaining jobs.
+/// The producers' end. After it is dropped, each worker gets its remaining jobs and then [`Closed`](super::Closed).
 pub struct Pool<T, R: Rules = Strict> {
     workers: Vec<Sender<(T, Assignment<R>), R>>,
     /// The number of unfinished jobs of each worker.

@@ -12,11 +12,11 @@ use super::sync::Shared;
 use super::wakeups::Wakeup;
 
 struct State<T> {
-    /// The oldest first.
+    /// The queued values, with the oldest first.
     waiting: Vec<T>,
     capacity: usize,
     senders: usize,
-    /// There is a consumer.
+    /// Whether the receiver still exists.
     open: bool,
     /// The consumer's waker, while it sleeps.
     sleeper: Option<Waker>,
@@ -35,33 +35,36 @@ impl<T> State<T> {
     }
 }
 
-/// The producers' end. When the last one is dropped, the consumer is told after it has taken the rest.
+/// The producers' end. After the last one is dropped, the consumer gets the remaining values and then [`Closed`].
 pub struct Sender<T, R: Rules = Strict> {
     shared: Arc<Shared<State<T>, R>>,
 }
 
-/// The consumer's end. When it is dropped, what still waits is dropped with it, and nothing more is taken.
+/// The consumer's end. Dropping it drops the queued values and makes every later push fail.
 pub struct Receiver<T, R: Rules = Strict> {
     shared: Arc<Shared<State<T>, R>>,
 }
 
-/// A value that was not taken, for the producer to have back.
+/// The reason why a push failed, with the rejected value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refused<T> {
-    /// As many wait as may: there are too many requests.
+    /// The queue is at its capacity.
     Full(T),
-    /// The consumer is gone.
+    /// The receiver was dropped.
     Closed(T),
 }
 
-/// A queue in which at most `capacity` values wait, which is at least 1. What must not be refused, because its number
-/// is bounded elsewhere, goes through one of `usize::MAX`; memory is taken as it is needed.
+/// Creates a queue that holds at most `capacity` values. Memory is allocated on demand, so use `usize::MAX` for values
+/// that must not be refused and whose number is bounded elsewhere.
+///
+/// # Panics
+/// If `capacity` is 0.
 #[must_use]
 pub fn queue<T>(capacity: usize) -> (Sender<T>, Receiver<T>) {
     queue_under(capacity)
 }
 
-/// As [`queue`], under other rules.
+/// As [`queue`], with custom [`Rules`].
 #[must_use]
 pub fn queue_under<T, R: Rules>(capacity: usize) -> (Sender<T, R>, Receiver<T, R>) {
     assert!(capacity > 0, "a queue needs a capacity of at least 1");
@@ -71,31 +74,30 @@ pub fn queue_under<T, R: Rules>(capacity: usize) -> (Sender<T, R>, Receiver<T, R
 }
 
 impl<T, R: Rules> Sender<T, R> {
-    /// Adds a value without waiting, and wakes the consumer if it sleeps: once for the whole batch.
+    /// Queues a value without blocking, and wakes the consumer if it is asleep. A batch thus costs one wake-up.
     ///
     /// # Errors
-    ///
-    /// The value, if it was not taken; it has no effect then.
+    /// Returns the value if the queue is full or closed.
     pub fn push(&self, value: T) -> Result<(), Refused<T>> {
         R::change(&self.shared, |state| state.add::<R>(value), |state| state.sleeper.take())
     }
 
-    /// As [`push`](Sender::push), but leaves the wake-up to the caller. A consumer that is awake may take the value earlier.
+    /// As [`push`](Sender::push), but leaves the wake-up to the caller. A consumer that is awake may take the value
+    /// earlier.
     ///
     /// # Errors
-    ///
-    /// The value, if it was not taken.
+    /// Returns the value if the queue is full or closed.
     pub fn push_quietly(&self, value: T) -> Result<Wakeup, Refused<T>> {
         self.shared.with(|state| state.add::<R>(value).map(|()| Wakeup(R::defer(&mut state.sleeper))))
     }
 
-    /// How many values wait. Other threads may change that at any time.
+    /// The number of queued values. Other threads may change it at any time.
     #[must_use]
     pub fn waiting(&self) -> usize {
         self.shared.with(|state| state.waiting.len())
     }
 
-    /// Whether the consumer is gone: for a producer who has nothing to push now.
+    /// Whether the receiver was dropped. A producer can check this without pushing.
     #[must_use]
     pub fn is_abandoned(&self) -> bool {
         self.shared.with(|state| !state.open)
@@ -117,18 +119,18 @@ impl<T, R: Rules> Drop for Sender<T, R> {
 }
 
 impl<T, R: Rules> Receiver<T, R> {
-    /// Waits until there is something and puts all of it into `batch`, the oldest first. `batch` must be empty; its
-    /// memory is used for what comes next, so that a consumer who hands the same one in again allocates nothing.
-    /// Nothing is lost if the future is dropped.
+    /// Waits for at least one value, and moves all queued values into `batch`, with the oldest first.
+    ///
+    /// `batch` must be empty. The queue takes over its buffer, so a consumer that reuses one vector avoids allocations.
+    /// This method is cancel safe: dropping the future loses no value.
     ///
     /// # Errors
-    ///
-    /// Everything was taken, and nothing more will come.
+    /// Returns [`Closed`] if the queue is empty and all senders were dropped.
     pub async fn take(&mut self, batch: &mut Vec<T>) -> Result<(), Closed> {
         poll_fn(|context| self.poll_take(context, batch)).await
     }
 
-    /// As [`Receiver::take`], for a consumer who waits for several things.
+    /// The polling form of [`Receiver::take`], for a consumer that waits on several sources.
     pub fn poll_take(&mut self, context: &mut Context<'_>, batch: &mut Vec<T>) -> Poll<Result<(), Closed>> {
         assert!(batch.is_empty(), "the previous batch must be drained first");
         let find = |state: &mut State<T>| {
@@ -136,14 +138,15 @@ impl<T, R: Rules> Receiver<T, R> {
                 return Some(Err(Closed));
             }
             mem::swap(&mut state.waiting, batch);
-            // A quiet push leaves the waker in place. It is dropped outside of the section.
+            // A quiet push leaves the waker registered. Return it, so that it is dropped outside the lock.
             (!batch.is_empty()).then(|| Ok(state.sleeper.take()))
         };
         R::find_or_sleep(&self.shared, find, |state| R::leave_waker(&mut state.sleeper, context.waker()))
             .map_ok(drop)
     }
 
-    /// Whether the last producer is gone, so that nothing comes but what may still wait: for a consumer who is busy.
+    /// Whether all senders were dropped. Values may still be queued. A busy consumer can check this without taking
+    /// them.
     #[must_use]
     pub fn is_abandoned(&self) -> bool {
         self.shared.with(|state| state.senders == 0)
@@ -152,7 +155,8 @@ impl<T, R: Rules> Receiver<T, R> {
 
 impl<T, R: Rules> Drop for Receiver<T, R> {
     fn drop(&mut self) {
-        // Dropped outside of the section: a value may hold an end of something else, or of this.
+        // Drop the values outside the lock. One may own an end of a channel, even of this queue, whose drop takes a
+        // lock.
         let _left = self.shared.with(|state| {
             state.open = false;
             R::give_up(&mut state.waiting)

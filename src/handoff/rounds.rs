@@ -1,4 +1,4 @@
-//! The host's batching of reads per ReadIndex, under [`Rules`] that the loom tests can replace.
+//! The host's batching of reads per ReadIndex, with [`Rules`] that the loom tests can replace.
 
 use alloc::vec::Vec;
 use core::marker::PhantomData;
@@ -6,7 +6,7 @@ use core::marker::PhantomData;
 use super::rules::{Rules, Strict};
 use crate::host::ReadBatches;
 
-/// Readers that wait for the confirmation under way, and those that came later (dissertation §6.4).
+/// The readers of the ReadIndex round in flight, and those that wait for the next round (dissertation §6.4).
 pub struct Rounds<T, R: Rules = Strict> {
     batches: ReadBatches<T>,
     rules: PhantomData<R>,

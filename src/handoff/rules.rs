@@ -9,10 +9,12 @@ use core::task::{Poll, Waker};
 
 use super::sync::Shared;
 
-/// The decisions of a hand-over. Implementations have zero size.
+/// The decisions that the channels make. Implementations are zero-sized.
 pub trait Rules: Send + Sync + Sized + 'static {
-    /// Changes what is shared and wakes those whom `sleepers` then gives. Whoever looked before the change is among
-    /// them, because both are one section. They are woken after it, or they would run into the lock.
+    /// Changes the shared state and wakes the wakers that `sleepers` returns.
+    ///
+    /// Both closures run in one critical section, so every waiter that saw the old state is woken. The wake-ups follow
+    /// the unlock, so that the woken threads do not block on the lock.
     fn change<S, T, W: IntoIterator<Item = Waker>>(
         shared: &Shared<S, Self>,
         change: impl FnOnce(&mut S) -> T,
@@ -26,8 +28,10 @@ pub trait Rules: Send + Sync + Sized + 'static {
         outcome
     }
 
-    /// Looks for something and, if it is not there, has `sleep` leave a waker. Both are one section: a change between
-    /// them would wake nobody. The waker that `sleep` replaces is dropped after it, since it may own a task.
+    /// Returns the result of `find`, or else calls `sleep` to register a waker.
+    ///
+    /// Both closures run in one critical section, because a change between them would be a lost wake-up. The waker that
+    /// `sleep` replaces is dropped after the unlock, because it may own a task.
     fn find_or_sleep<S, T>(
         shared: &Shared<S, Self>,
         find: impl FnOnce(&mut S) -> Option<T>,
@@ -40,8 +44,8 @@ pub trait Rules: Send + Sync + Sized + 'static {
         found
     }
 
-    /// Leaves `waker` where one sleeper is expected, and returns the one that was there. The latest counts: between
-    /// two polls a future may have moved to another task.
+    /// Registers `waker` in a slot for one waiter, and returns the previous waker. The latest one must win, because a
+    /// future may move to another task between polls.
     fn leave_waker(sleeper: &mut Option<Waker>, waker: &Waker) -> Option<Waker> {
         sleeper.replace(waker.clone())
     }
@@ -52,7 +56,8 @@ pub trait Rules: Send + Sync + Sized + 'static {
         sleeper.clone()
     }
 
-    /// Chooses a worker and counts its new job. Both are one section, or concurrent jobs would go to the same worker.
+    /// Chooses a worker and counts its new job in one critical section. Otherwise concurrent jobs could choose the same
+    /// worker.
     fn assign(loads: &Shared<Vec<usize>, Self>, choose: impl FnOnce(&[usize]) -> usize) -> usize {
         loads.with(|loads| {
             let worker = choose(loads);
@@ -61,41 +66,42 @@ pub trait Rules: Send + Sync + Sized + 'static {
         })
     }
 
-    /// Whether a queue in which `waiting` values wait takes one more.
+    /// Whether a queue that holds `waiting` values accepts another.
     fn has_room(waiting: usize, capacity: usize) -> bool {
         waiting < capacity
     }
 
-    /// Whether a consumer is told that nothing more will come: once he has everything that did.
+    /// Whether the consumer gets [`Closed`](super::Closed). It must first have taken every queued value.
     fn is_over(waiting: usize, closed: bool) -> bool {
         closed && waiting == 0
     }
 
-    /// Takes out what still waits when the consumer of a queue goes, to be dropped. Producers keep the queue alive, so
-    /// who waits for an answer to what stays in it waits for ever.
+    /// Removes the queued values when the receiver is dropped. Senders keep the queue alive, so a responder that stayed
+    /// in it would leave its caller waiting forever.
     fn give_up<T>(waiting: &mut Vec<T>) -> Vec<T> {
         mem::take(waiting)
     }
 
-    /// Makes a batch of writes durable and then says so. What was not made durable is not announced.
+    /// Syncs a batch of writes, and announces it only if the sync succeeded.
     fn persist<E>(sync: impl FnOnce() -> Result<(), E>, announce: impl FnOnce()) -> Result<(), E> {
         sync()?;
         announce();
         Ok(())
     }
 
-    /// Whether a read is served by a confirmation that was under way when it came.
+    /// Whether a read may join the round in flight. It may not: that round's index could miss a write that was
+    /// acknowledged before the read began.
     fn joins_round() -> bool {
         false
     }
 
-    /// Whether somebody who waits for the version `at_least` may go on at `version`.
+    /// Whether `version` satisfies a waiter for `at_least`.
     fn is_reached<V: Ord>(at_least: V, version: V) -> bool {
         at_least <= version
     }
 }
 
-/// The rules as they are.
+/// The production rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Strict;
 

@@ -12,7 +12,7 @@ use shuttle::sync::{Condvar, Mutex};
 #[cfg(not(any(loom, shuttle)))]
 use std::sync::{Condvar, Mutex};
 
-/// State that several threads use, one at a time, under the rules `R`.
+/// State behind a mutex, for a channel with the rules `R`.
 pub struct Shared<S, R> {
     state: Mutex<S>,
     rules: PhantomData<R>,
@@ -25,12 +25,12 @@ impl<S, R> Shared<S, R> {
 
     /// Runs one critical section.
     pub fn with<T>(&self, section: impl FnOnce(&mut S) -> T) -> T {
-        // No section here leaves anything half done if it panics, so the state is good after a panic too.
+        // No critical section leaves the state inconsistent if it panics, so poisoning is ignored.
         section(&mut self.state.lock().unwrap_or_else(|poisoned| poisoned.into_inner()))
     }
 }
 
-/// What a thread sleeps on until another one raises it. It stays raised until somebody has waited.
+/// An auto-reset event: `wait` blocks until the signal is raised, and then clears it.
 #[derive(Default)]
 pub(super) struct Signal {
     raised: Mutex<bool>,

@@ -13,8 +13,8 @@ impl Wake for Signal {
     }
 }
 
-/// Waits for `future` on this thread, which sleeps meanwhile. For threads of their own: a task that does this keeps
-/// others from running.
+/// Blocks the current thread until `future` completes. Do not call it from an async task, where it would stall the
+/// executor's other tasks.
 pub fn block_on<F: Future>(future: F) -> F::Output {
     let signal = Arc::new(Signal::default());
     let waker = Waker::from(Arc::clone(&signal));
@@ -24,7 +24,7 @@ pub fn block_on<F: Future>(future: F) -> F::Output {
         if let Poll::Ready(output) = future.as_mut().poll(&mut context) {
             return output;
         }
-        // Returns at once if the waker was used since the poll began.
+        // This returns at once if the waker was called during the poll.
         signal.wait();
     }
 }

@@ -12,41 +12,41 @@ use super::Closed;
 use super::rules::{Rules, Strict};
 use super::sync::Shared;
 
-/// A value and its version: always those that were published together.
+/// A value and the version that was published with it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct View<V, T> {
-    /// How far it is, for example the index of the last entry applied.
+    /// The version, for example the index of the last applied entry.
     pub version: V,
-    /// What was published with it.
+    /// The value at that version.
     pub value: T,
 }
 
 struct State<V, T> {
     latest: View<V, T>,
-    /// There is a publisher.
+    /// Whether the publisher still exists.
     open: bool,
-    /// Who sleeps until which version; the number tells those apart who wait for the same one.
+    /// The wakers, ordered by the awaited version. The number distinguishes waiters for the same version.
     sleepers: BTreeMap<(V, u64), Waker>,
     next_number: u64,
 }
 
-/// The end that publishes. When it is dropped, whoever waits is told.
+/// The publishing end. Dropping it wakes all waiters with [`Closed`].
 pub struct Publisher<V: Copy + Ord, T, R: Rules = Strict> {
     shared: Arc<Shared<State<V, T>, R>>,
 }
 
-/// An end that looks and waits.
+/// A reading end, which can get the latest value or wait for a version.
 pub struct Watch<V: Copy + Ord, T, R: Rules = Strict> {
     shared: Arc<Shared<State<V, T>, R>>,
 }
 
-/// Something to watch that begins with `value` at `version`. Of a watermark, the value is `()`.
+/// Creates a watch channel that starts with `value` at `version`. For a watermark, use the value `()`.
 #[must_use]
 pub fn watch<V: Copy + Ord, T>(version: V, value: T) -> (Publisher<V, T>, Watch<V, T>) {
     watch_under(version, value)
 }
 
-/// As [`watch`], under other rules.
+/// As [`watch`], with custom [`Rules`].
 #[must_use]
 pub fn watch_under<V: Copy + Ord, T, R: Rules>(version: V, value: T) -> (Publisher<V, T, R>, Watch<V, T, R>) {
     let latest = View { version, value };
@@ -56,7 +56,7 @@ pub fn watch_under<V: Copy + Ord, T, R: Rules>(version: V, value: T) -> (Publish
 }
 
 impl<V: Copy + Ord, T> State<V, T> {
-    /// Those who need not sleep any more.
+    /// Removes the wakers whose version is reached, or all of them if the publisher was dropped.
     fn take_woken<R: Rules>(&mut self) -> Vec<Waker> {
         let mut woken = Vec::new();
         while let Some(first) = self.sleepers.first_entry()
@@ -69,14 +69,16 @@ impl<V: Copy + Ord, T> State<V, T> {
 }
 
 impl<V: Copy + Ord, T, R: Rules> Publisher<V, T, R> {
-    /// Publishes `value` at `version`, which must not be below the latest one, and wakes those who waited for no more
-    /// than that.
+    /// Publishes `value` at `version`, and wakes the waiters for that version or a lower one.
+    ///
+    /// # Panics
+    /// If `version` is below the latest version.
     pub fn publish(&mut self, version: V, value: T) {
         let replace = |state: &mut State<V, T>| {
             assert!(state.latest.version <= version, "versions only advance");
             mem::replace(&mut state.latest, View { version, value })
         };
-        // What it replaces is dropped here, outside of the section: that may take long.
+        // Dropping the old value may be slow, so it happens here, outside the lock.
         let _replaced = R::change(&self.shared, replace, State::take_woken::<R>);
     }
 }
@@ -95,17 +97,16 @@ impl<V: Copy + Ord, T, R: Rules> Drop for Publisher<V, T, R> {
 }
 
 impl<V: Copy + Ord, T: Clone, R: Rules> Watch<V, T, R> {
-    /// What was published last. It is cloned under a lock, so the value should be cheap to clone.
+    /// Returns the latest value and version. The value is cloned under the lock, so cloning should be cheap.
     #[must_use]
     pub fn latest(&self) -> View<V, T> {
         self.shared.with(|state| state.latest.clone())
     }
 
-    /// Waits until the version is `at_least` that, and returns the latest. Costs O(log n) with n sleepers.
+    /// Waits until the version is at least `at_least`, and returns the latest view. Takes O(log n) time with n waiters.
     ///
     /// # Errors
-    ///
-    /// It was not reached and will not be, for the publisher is gone.
+    /// Returns [`Closed`] if the publisher was dropped before it reached that version.
     pub async fn reached(&self, at_least: V) -> Result<View<V, T>, Closed> {
         let mut place = Place { shared: &self.shared, at_least, number: None };
         poll_fn(|context| place.poll(context)).await
@@ -118,7 +119,7 @@ impl<V: Copy + Ord, T, R: Rules> Clone for Watch<V, T, R> {
     }
 }
 
-/// A place among the sleepers, which is left when whoever waits gives up.
+/// A waiter's registration. Dropping it removes the waker, so a cancelled wait leaks nothing.
 struct Place<'a, V: Copy + Ord, T, R: Rules> {
     shared: &'a Shared<State<V, T>, R>,
     at_least: V,

@@ -16,15 +16,15 @@ use dkv_models::inputs::requests::known_as;
 
 use crate::structure::Element;
 
-/// A number as an element.
+/// Converts a number to an element.
 ///
 /// # Panics
-/// No structure has so many.
+/// If the number exceeds the range of an element.
 pub(crate) fn small(number: u64) -> Element {
     Element::try_from(number).expect("worlds are small")
 }
 
-/// What commands and reads are called: by numbers, in the order in which they are met.
+/// Assigns elements to commands and reads, in the order of their first occurrence.
 #[derive(Clone, Debug)]
 pub(crate) struct Names<C> {
     commands: BTreeMap<C, Element>,
@@ -32,33 +32,33 @@ pub(crate) struct Names<C> {
     tells_copies: bool,
 }
 
-/// The request, the index that is to serve it, and the term of the leader that took it on; these two are 0 where the
-/// request says it all.
+/// Identifies a read: its request, its read index, and the term of the leader that accepted it. The last two are 0 if
+/// the request alone identifies the read.
 type ReadKey = (RequestId, Element, Element);
 
 impl<C: raft::Command> Names<C> {
-    /// For all runs of a configuration: what is one read in each of them has one name.
+    /// Names for all runs of a model configuration. A request is the same read in every run.
     pub(crate) fn of_many_runs() -> Names<C> {
         Names { commands: BTreeMap::new(), reads: BTreeMap::new(), tells_copies: false }
     }
 
-    /// For one run, in which a copy of a request may begin once more, later: that is another read.
+    /// Names for one simulated run, where a duplicated request may begin again later and counts as a new read.
     pub(crate) fn of_one_run() -> Names<C> {
         Names { tells_copies: true, ..Names::of_many_runs() }
     }
 
-    /// How many commands were met.
+    /// The number of distinct commands so far.
     pub(crate) fn commands(&self) -> usize {
         self.commands.len()
     }
 
-    /// How many reads were met.
+    /// The number of distinct reads so far.
     pub(crate) fn reads(&self) -> usize {
         self.reads.len()
     }
 
-    /// What an entry carries: its term, and its value. A change of members has one that no structure knows, so that the
-    /// spec with one set of quorums refuses it.
+    /// Returns the term and value of an entry. A membership entry gets a value outside every structure, so that the
+    /// `protocol` theory rejects it.
     fn carried(&mut self, entry: &Entry<C>) -> (Element, Element) {
         let value = match &entry.payload {
             Payload::Noop => 0,
@@ -82,8 +82,8 @@ impl<C: raft::Command> Names<C> {
         *self.reads.entry(key).or_insert_with(|| small(number))
     }
 
-    /// The read that a client is answered at this index. If nobody has shown it before, who leads `term` has answered at
-    /// once.
+    /// Returns the read that is answered at `index`. If it has not occurred before, the leader of `term` answered it
+    /// immediately.
     fn answered(&mut self, request: RequestId, index: Element, term: Element) -> Element {
         let [first, last] = [0, Element::MAX].map(|term| self.read_key(request, index, term));
         let mut known = self.reads.range(first..=last);
@@ -92,16 +92,16 @@ impl<C: raft::Command> Names<C> {
     }
 }
 
-/// The log of a node or of a disk.
+/// A log in memory or on disk.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Journal {
     /// The compaction point.
     pub base: Element,
-    /// The term of the entry there.
+    /// The term of the entry at the compaction point.
     pub base_term: Element,
-    /// Term and value of each entry after it.
+    /// The term and value of each entry after the compaction point.
     pub entries: Vec<(Element, Element)>,
-    /// The entries among them that change members, and who takes part from there on.
+    /// The index and configuration of each membership entry among them.
     pub changes: Vec<(Element, Configuration)>,
 }
 
@@ -129,25 +129,25 @@ impl Journal {
         self.base + small(self.entries.len() as u64)
     }
 
-    /// The last entry.
+    /// The position of the last entry.
     #[must_use]
     pub fn end(&self) -> Position {
         Position { index: self.last(), term: self.entries.last().map_or(self.base_term, |(term, _)| *term) }
     }
 
-    /// Term and value at an index after the compaction point.
+    /// Returns the term and value at `index`, or `None` if that entry is purged or absent.
     #[must_use]
     pub fn at(&self, index: Element) -> Option<(Element, Element)> {
         self.entries.get(usize::from(index.checked_sub(self.base + 1)?)).copied()
     }
 }
 
-/// Where an entry is, and its term.
+/// The index and term of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Position {
-    /// Its index.
+    /// The entry's index.
     pub index: Element,
-    /// Its term.
+    /// The entry's term.
     pub term: Element,
 }
 
@@ -157,55 +157,55 @@ impl Position {
     }
 }
 
-/// A message.
+/// A Raft message.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Message {
-    /// Who sent it.
+    /// The sender.
     pub from: Element,
-    /// Whom it is for.
+    /// The recipient.
     pub to: Element,
     /// The term of the sender.
     pub term: Element,
-    /// What it says.
+    /// The content.
     pub says: Says,
 }
 
-/// What a message says, as far as the spec cares.
+/// The content of a message, reduced to what the specification models.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Says {
-    /// Something about a term that may never begin.
+    /// A pre-vote request, whose term may never begin.
     PreVote,
-    /// A candidate, whose log ends here, asks for a vote.
+    /// A vote request, with the candidate's last entry.
     RequestVote(Position),
-    /// It gets one.
+    /// A granted vote.
     Vote,
-    /// Entries of a leader.
+    /// Entries from a leader.
     AppendEntries {
-        /// The entry before them.
+        /// The entry that precedes them.
         prev: Position,
-        /// Term and value of each.
+        /// The term and value of each entry.
         entries: Vec<(Element, Element)>,
         /// The leader's commit index.
         commit: Element,
     },
-    /// The sender has, durably, what the leader has up to this index.
+    /// The sender durably holds the leader's log up to this index.
     AppendAccepted(Element),
-    /// A leader is there, and has committed so much of what the receiver holds.
+    /// A heartbeat with a commit index.
     Heartbeat(Element),
-    /// The sender follows it.
+    /// The response to a heartbeat, which confirms the leader.
     HeartbeatResponse,
-    /// A part of the snapshot that ends here.
+    /// A chunk of the snapshot that ends at this entry.
     InstallSnapshot(Position),
-    /// The sender has all that is in it.
+    /// The sender holds everything in the snapshot that ends at this entry.
     SnapshotInstalled(Position),
-    /// A read may be served at an index.
+    /// The leader's answer to a ReadIndex request.
     ReadIndex {
-        /// Which.
+        /// The read that is answered.
         read: Element,
-        /// At which.
+        /// The index at which it may be served.
         index: Element,
     },
-    /// Nothing but the term of the sender.
+    /// Any other message. Only its term matters.
     Nothing,
 }
 
@@ -240,30 +240,30 @@ impl Message {
     }
 }
 
-/// What a node has in memory.
+/// A node's state in memory.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Memory {
-    /// Its term.
+    /// The current term.
     pub term: Element,
-    /// Whom it voted for in that term.
+    /// The vote in the current term.
     pub vote: Option<Element>,
-    /// Its log.
+    /// The log, including unsynced entries.
     pub log: Journal,
-    /// Who takes part, as far as it knows.
+    /// The configuration in force.
     pub configuration: Configuration,
-    /// Its commit index.
+    /// The commit index.
     pub commit: Element,
-    /// It leads its term.
+    /// Whether the node is the leader.
     pub leads: bool,
-    /// The votes that it has counted, if it campaigns.
+    /// The votes counted so far, if the node is a candidate.
     pub votes: Option<Vec<Element>>,
-    /// The term on its disk, as far as receipts tell.
+    /// The term that the node knows to be durable.
     pub durable_term: Element,
-    /// Its log is on disk up to here, as far as receipts tell.
+    /// The index up to which the node knows its log to be durable.
     pub durable_index: Element,
-    /// The reads that it is having confirmed.
+    /// The reads of the ReadIndex round in flight.
     pub reads: Vec<Element>,
-    /// The index that will serve them.
+    /// The read index of that round.
     pub read_index: Element,
 }
 
@@ -302,13 +302,13 @@ impl Memory {
 /// A state in which a crash may leave a disk.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Kept {
-    /// Its term.
+    /// The term on disk.
     pub term: Element,
-    /// Its vote.
+    /// The vote on disk.
     pub vote: Option<Element>,
-    /// Its log.
+    /// The log on disk.
     pub log: Journal,
-    /// How much the state machine has that is restored from it.
+    /// The applied index of the state machine after a restart.
     pub store: Element,
 }
 
@@ -323,7 +323,8 @@ impl Kept {
         }
     }
 
-    /// The states in which a crash may leave the disk of a member, by the number of writes that survive.
+    /// Returns every possible post-crash state of a member's disk, indexed by the number of unsynced writes that
+    /// survive.
     pub(crate) fn all<M: StateMachine, P: Policies>(
         member: &Member<M, P>,
         names: &mut Names<M::Command>,
@@ -337,16 +338,16 @@ impl Kept {
     }
 }
 
-/// What an input was, as far as the spec cares.
+/// A replica's input, reduced to what the specification models.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Cause {
     /// A message arrived.
     Message(Message),
-    /// So many writes are durable.
+    /// This many writes became durable.
     Persisted(u32),
-    /// A snapshot that arrived is durable.
+    /// A received snapshot became durable.
     Installed(Position),
-    /// Anything else.
+    /// Any other input.
     Other,
 }
 
@@ -361,29 +362,29 @@ impl Cause {
     }
 }
 
-/// One input of a replica, and what came of it.
+/// One input of a replica, with the resulting state and effects.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Moment {
     /// The input.
     pub cause: Cause,
-    /// The node afterwards.
+    /// The node's state after the input.
     pub memory: Memory,
-    /// A record was handed to the disk.
+    /// Whether the replica submitted a write.
     pub writes: bool,
-    /// What left.
+    /// The messages that it sent.
     pub sent: Vec<Message>,
-    /// Entries after the first up to the second index were handed to the state machine.
+    /// The entries passed to the state machine: those after the first index, up to and including the second.
     pub applied: (Element, Element),
-    /// A quorum confirmed a round of reads.
+    /// Whether a quorum confirmed a round of reads.
     pub confirms: bool,
-    /// Reads that clients may make when this index is applied.
+    /// The confirmed reads that wait for their index to be applied, each with that index.
     pub promises: Vec<(Element, Element)>,
-    /// Reads that clients may make now, and at which index.
+    /// The reads that were released to clients, each with its index.
     pub answers: Vec<(Element, Element)>,
 }
 
 impl Moment {
-    /// What a replica has become by an input, and what it asks for.
+    /// Abstracts a replica's state and effects after an input.
     pub(crate) fn of<C: raft::Command, A: Clone + Eq + Ord, R: replica::Rules>(
         cause: Cause,
         replica: &Replica<C, A, R>,
@@ -417,7 +418,8 @@ impl Moment {
         }
     }
 
-    /// Whether the node has counted its own vote, as it must before it leads; `is_elected` if it led before.
+    /// Whether the node has counted its own vote, which it must do before it leads. `is_elected` says that it was
+    /// already the leader.
     pub(crate) fn counts_own_vote(&self, was: &Memory, node: Element, is_elected: bool) -> bool {
         match &self.memory.votes {
             Some(votes) => votes.contains(&node),
@@ -430,25 +432,26 @@ impl Moment {
     }
 }
 
-/// What a member did with one event.
+/// Everything that a member did in response to one event.
 #[derive(Clone, Debug, Hash)]
 pub struct Record {
-    /// Which member.
+    /// The member's id.
     pub id: Element,
-    /// It crashed, and so many unsynced writes survived if there were as many.
+    /// If the member crashed, the number of unsynced writes that survived.
     pub crashed: Option<Element>,
-    /// The node before, unless it was down.
+    /// The node's state before the event, or `None` if it was down.
     pub before: Option<Memory>,
-    /// Input by input.
+    /// The replica's transitions, one for each input.
     pub moments: Vec<Moment>,
-    /// The states in which a crash may leave its disk afterwards, by the number of writes that survive.
+    /// The possible post-crash states of the disk after the event, indexed by the number of unsynced writes that
+    /// survive.
     pub disks: Vec<Kept>,
-    /// What is wrong with it by other measures than the spec's.
+    /// A panic, or a violation of a property that is checked outside the specification.
     pub broken: Option<String>,
 }
 
 impl Record {
-    /// Each input with the node before it, unless that was down.
+    /// Pairs each transition with the node's state before it, which is `None` if the node was down.
     pub fn inputs(&self) -> impl Iterator<Item = (Option<&Memory>, &Moment)> {
         let later = self.moments.iter().map(|moment| Some(&moment.memory));
         iter::once(self.before.as_ref()).chain(later).zip(&self.moments)

@@ -9,43 +9,44 @@ use crate::members::Change;
 use crate::protocol::{Protocol, Refusal};
 use crate::structure::{Element, Structure, Table};
 
-/// Why a step of the code is none of the protocol.
+/// The reason why a step of the code could not be explained.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Finding {
-    /// The action that it is does not allow it.
+    /// The step maps to an action that is not enabled.
     Refused {
-        /// Who did it.
+        /// The member that took the step.
         node: Element,
-        /// The action, and the guard that does not hold.
+        /// The action and its failing guard.
         refusal: Refusal,
     },
-    /// The actions are allowed, and the member has become something else than the spec says.
+    /// The actions are enabled, but afterwards the member differs from the specification state.
     Differs {
-        /// Who.
+        /// The member that differs.
         node: Element,
-        /// How.
+        /// A description of the difference.
         how: String,
     },
-    /// The actions are allowed, and break what is proved of them: then the proof or this program is wrong.
+    /// The actions are enabled but violate a proved property, so the proof or this checker is wrong.
     Unproved {
         /// The invariant, theorem or step property.
         property: String,
         /// The last action.
         action: String,
     },
-    /// It breaks a property of the models or of the simulation, and until then the spec had no objection.
+    /// The step violates a property of the models or the simulator, although the specification allowed it.
     Broken(String),
-    /// Nothing is wrong: members change in a way for which the structure has no element yet.
+    /// The step makes a membership change that has no element in the structure yet. This is not a bug: the caller adds
+    /// the element and retries.
     Unnamed {
-        /// Who changes them.
+        /// The leader that appended the change.
         node: Element,
-        /// How.
+        /// The change.
         change: Change,
     },
 }
 
 impl Finding {
-    /// Whether it is the spec that objects, and not the models or the simulation alone.
+    /// Whether the specification rejects the step, as opposed to only the models or the simulator.
     #[must_use]
     pub fn is_objection(&self) -> bool {
         !matches!(self, Finding::Broken(_) | Finding::Unnamed { .. })
@@ -70,7 +71,7 @@ impl fmt::Display for Finding {
 
 macro_rules! relations {
     ($relations:ident: $($name:ident)*; of writes: $($of_write:ident)*) => {
-        /// The tables that explanations look at, by name.
+        /// The tables of a theory that the checker reads.
         pub(crate) struct $relations {
             $(pub(crate) $name: $crate::structure::Table,)*
             $(pub(crate) $of_write: $crate::structure::Table),*
@@ -117,7 +118,7 @@ relations! { Relations:
     of writes: surviving disk_term disk_vote disk_entry disk_payload disk_last disk_base
 }
 
-/// What both theories say of disks in the same words.
+/// The tables about terms and disks that the `protocol` and `membership` theories share.
 pub(crate) trait HasDisks {
     fn term(&self) -> &Table;
     fn surviving(&self) -> &Table;
@@ -126,24 +127,24 @@ pub(crate) trait HasDisks {
     fn of_writes(&self) -> impl Iterator<Item = &Table>;
 }
 
-/// Names one of the [`Relations`], or of those of another theory.
+/// Selects one table from a theory's relations `F`.
 pub(crate) type Named<F = Relations> = fn(&F) -> &Table;
 
-/// Explains steps of the code by actions of a theory.
+/// Maps steps of the code to the actions of a theory.
 pub trait Explains {
-    /// The theory.
+    /// The compiled theory.
     fn protocol(&self) -> &Protocol;
 
-    /// Explains what a member did. With `is_judged` every property of the theory is evaluated after every action.
+    /// Explains a member's step. If `check_properties` is set, evaluates every proved property after each action.
     ///
     /// # Errors
-    /// It is no step of the protocol.
+    /// If the specification does not allow the step.
     fn explain(&self, state: &Structure, record: &Record, is_judged: bool) -> Result<Explanation, Finding>;
 
-    /// Whether a member is what the theory says.
+    /// Compares a member's memory and disk with the specification state.
     ///
     /// # Errors
-    /// Says where it is not.
+    /// Describes the first difference.
     fn agree(
         &self,
         state: &Structure,
@@ -152,32 +153,34 @@ pub trait Explains {
         disks: &[Kept],
     ) -> Result<(), Finding>;
 
-    /// The state of the theory when the code begins. It elects the founding leader, node 0, for whom the disks of all
-    /// founders hold a vote in term 1.
+    /// Returns the specification state that matches a bootstrapped cluster, in which all initial members have durably
+    /// voted for node 0 and it leads term 1.
     ///
     /// # Errors
-    /// The theory does not allow that.
+    /// If the theory does not allow that election.
     fn founded(&self) -> Result<Structure, Finding>;
 }
 
-/// Explains steps while members stay the same.
+/// Explains steps by the `protocol` theory, which has fixed membership.
 pub struct Explainer {
     protocol: Protocol,
     facts: Relations,
 }
 
-/// What a step comes to, in the words of the spec.
+/// A step of the code in terms of the specification.
 #[derive(Clone, Debug)]
 pub struct Explanation {
-    /// The state afterwards.
+    /// The specification state after the step.
     pub state: Structure,
     /// The actions, with their parameters.
     pub actions: Vec<(&'static str, Vec<Element>)>,
 }
 
 impl Explainer {
+    /// Creates an explainer for a compiled `protocol` theory.
+    ///
     /// # Errors
-    /// The spec lacks something that explanations need.
+    /// If the specification lacks a symbol that the checker reads.
     pub fn new(protocol: Protocol) -> Result<Explainer, String> {
         Ok(Explainer { facts: Relations::new(&protocol)?, protocol })
     }
@@ -224,10 +227,10 @@ impl Explains for Explainer {
     }
 }
 
-/// Who founds a cluster.
+/// The leader of term 1 in a bootstrapped cluster.
 pub(crate) const LEADER: Element = 0;
 
-/// A step that is being explained by a theory with the relations `F`.
+/// The specification's side of one member's step: the state and the actions so far, in a theory with the relations `F`.
 pub(crate) struct Course<'a, F = Relations> {
     protocol: &'a Protocol,
     facts: &'a F,
@@ -248,7 +251,7 @@ impl<'a, F> Course<'a, F> {
         Course { protocol, facts, node, state: state.clone(), actions: Vec::new(), is_judged }
     }
 
-    /// What it came to.
+    /// Finishes the step.
     pub(crate) fn explanation(self) -> Explanation {
         Explanation { state: self.state, actions: self.actions }
     }
@@ -261,7 +264,7 @@ impl<'a, F> Course<'a, F> {
         &self.state
     }
 
-    /// Carries out an action.
+    /// Takes an action, or fails if one of its guards is false.
     pub(crate) fn take(&mut self, action: &'static str, parameters: &[Element]) -> Result<(), Finding> {
         let protocol = self.protocol;
         let next = protocol.take(action, parameters, &self.state);
@@ -279,7 +282,7 @@ impl<'a, F> Course<'a, F> {
         Ok(())
     }
 
-    /// Says something, unless it was said before.
+    /// Takes an action that establishes `fact` for `tuple`, unless it already holds, as for a repeated message.
     pub(crate) fn say(
         &mut self,
         action: &'static str,
@@ -294,12 +297,12 @@ impl<'a, F> Course<'a, F> {
         fact(self.facts()).holds(&self.state, tuple)
     }
 
-    /// The least element that makes a fact of this, or 0.
+    /// Returns the least element that completes `tuple` to a true fact, or 0 if there is none.
     pub(crate) fn least(&self, fact: Named<F>, tuple: &[Element]) -> Element {
         fact(self.facts()).least(&self.state, tuple).unwrap_or(0)
     }
 
-    /// The least two elements that make a fact of this.
+    /// Returns the least pair of elements that completes `tuple` to a true fact.
     pub(crate) fn least_pair(&self, fact: Named<F>, tuple: &[Element]) -> Option<(Element, Element)> {
         let table = fact(self.facts());
         let (size, _) = table.arguments[table.arguments.len() - 2];
@@ -315,7 +318,8 @@ impl<'a, F> Course<'a, F> {
         (0..8).filter(move |node| set >> node & 1 == 1)
     }
 
-    /// Of some quorums the one of whose members the most have said something.
+    /// Among the quorums that `counts` accepts, returns the one with the fewest members for which `fact` is false. `of`
+    /// gives a member's tuple. The action's guard then decides whether that quorum suffices.
     pub(crate) fn best_quorum(
         &self,
         counts: impl Fn(Element) -> bool,
@@ -323,7 +327,7 @@ impl<'a, F> Course<'a, F> {
         of: impl Fn(Element) -> Vec<Element>,
     ) -> Element {
         let count = self.protocol.layout.quorums.len() as Element;
-        // What lacks counts, since quorums have different sizes where members change.
+        // Count the missing members and not the present ones, because quorums differ in size during membership changes.
         let lacks =
             |quorum: &Element| self.members(*quorum).filter(|node| !self.holds(fact, &of(*node))).count();
         (0..count).filter(|quorum| counts(*quorum)).min_by_key(lacks).unwrap_or(0)
@@ -333,7 +337,8 @@ impl<'a, F> Course<'a, F> {
         Finding::Differs { node: self.node, how }
     }
 
-    /// Whether an element, and no other, makes a fact of a tuple.
+    /// Checks that `expected` is the only element that completes `tuple` to a true fact, or that none does if it is
+    /// `None`.
     pub(crate) fn is_only(
         &self,
         fact: Named<F>,
@@ -373,7 +378,7 @@ impl<'a, F> Course<'a, F> {
 }
 
 impl<F: HasDisks> Course<'_, F> {
-    /// A founder begins with a vote for the leader on its disk.
+    /// Takes the actions by which an initial member durably votes for the first leader.
     pub(crate) fn vote_for_founder(&mut self) -> Result<(), Finding> {
         if self.node == LEADER {
             self.take("campaign", &[LEADER, 0, 1, 0, 0])?;
@@ -398,7 +403,7 @@ impl<F: HasDisks> Course<'_, F> {
         all.take_while(|write| self.holds(F::surviving, &[self.node, *write])).count() as Element
     }
 
-    /// Names the surviving writes anew, of which there are `count` from `oldest` on.
+    /// Renumbers the `count` surviving writes that start at `oldest`, so that they start at 0.
     pub(crate) fn rename_writes(&mut self, oldest: Element, count: Element) {
         self.facts.of_writes().for_each(|table| table.move_up(&mut self.state, self.node, oldest, count));
     }
@@ -407,7 +412,7 @@ impl<F: HasDisks> Course<'_, F> {
         self.take("write", &[self.node, self.survivors()])
     }
 
-    /// The oldest write that may survive is overwritten for good.
+    /// Syncs one write, which rules out the oldest post-crash state.
     pub(crate) fn sync(&mut self) -> Result<(), Finding> {
         let survivors = self.survivors();
         let term = self.least(F::disk_term, &[self.node, 1]);
@@ -420,37 +425,37 @@ impl<F: HasDisks> Course<'_, F> {
 impl Course<'_> {
     // --- disks -------------------------------------------------------------------------------
 
-    /// The node crashes, its disk is as after the write `kept`, and its state machine will have what is applied up to
-    /// `store`.
+    /// Crashes the node. Its disk keeps the state of write `kept`, and its state machine the entries up to `store`.
     pub(crate) fn crash(&mut self, kept: Element, store: Element) -> Result<(), Finding> {
         let disk = [self.node, kept];
         let term = self.least(|facts| &facts.disk_term, &disk);
         let last = self.least(|facts| &facts.disk_last, &disk);
         let (base, tag) = self.least_pair(|facts| &facts.disk_base, &disk).unwrap_or((0, 0));
-        // What is purged comes back with the snapshot anyhow.
+        // The action restores the commit index up to the compaction point anyway.
         let store = if store > base { store } else { 0 };
         self.take("crash", &[self.node, kept, term, last, store, base, tag])?;
         self.rename_writes(kept, 1);
         Ok(())
     }
 
-    // --- what the spec says ------------------------------------------------------------------
+    // --- reading the specification state -----------------------------------------------------
 
     pub(crate) fn last(&self) -> Element {
         self.least(|facts| &facts.last, &[self.node])
     }
 
-    /// The term of an entry.
+    /// The term of the entry at `index`.
     pub(crate) fn term_at(&self, index: Element) -> Element {
         self.least(|facts| &facts.entry, &[self.node, index])
     }
 
-    /// The compaction point, with its tag.
+    /// The compaction point and its commit tag.
     pub(crate) fn base(&self) -> (Element, Element) {
         self.least_pair(|facts| &facts.base, &[self.node]).unwrap_or((0, 0))
     }
 
-    /// The last entry with which the node campaigns, if it does, and the tag of the snapshot that has replaced its log since.
+    /// If the node is a candidate, returns the index and term of the last entry that it campaigned with, and the commit
+    /// tag of any snapshot that has replaced its log since.
     pub(crate) fn campaign(&self) -> Option<[Element; 3]> {
         let node = self.node;
         let term = self.term();
@@ -466,14 +471,14 @@ impl Course<'_> {
         facts.last.last_argument().rev().find(is_committed).unwrap_or(0)
     }
 
-    /// The term in which it was known first that this index is committed.
+    /// The commit tag of `index`: the lowest term whose leader the node knows to have committed it.
     pub(crate) fn commit_tag(&self, index: Element) -> Element {
         self.least(|facts| &facts.commit, &[self.node, index])
     }
 
-    // --- whether the member agrees -----------------------------------------------------------
+    // --- comparing it with the member --------------------------------------------------------
 
-    /// Whether the node has in memory what the spec says.
+    /// Compares the node's memory with the specification state.
     pub(crate) fn agree(&self, memory: &Memory) -> Result<(), Finding> {
         let node = self.node;
         self.is_only(|facts| &facts.term, &[node], Some(memory.term))?;
@@ -487,7 +492,7 @@ impl Course<'_> {
         self.agree_on_log(tables, &[node], &memory.log)
     }
 
-    /// Whether a crash may leave on the disk what the spec says, and nothing else.
+    /// Compares the disk's possible post-crash states with those in the specification state.
     pub(crate) fn agree_on_disks(&self, disks: &[Kept]) -> Result<(), Finding> {
         self.is_equal(
             "the number of possible post-crash states",
@@ -507,7 +512,7 @@ impl Course<'_> {
         Ok(())
     }
 
-    /// Whether a log has the entries of the spec, from its compaction point on.
+    /// Compares a log with the specification's, from the compaction point on.
     fn agree_on_log(&self, tables: [Named; 3], owner: &[Element], log: &Journal) -> Result<(), Finding> {
         let [last, entry, payload] = tables;
         self.is_only(last, owner, Some(log.last()))?;

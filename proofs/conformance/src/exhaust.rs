@@ -26,15 +26,17 @@ use crate::members::Change;
 use crate::report::{Report, Verdict};
 use crate::structure::Element;
 
-/// How a pair was reached: from which one, and by which of the actions that were possible there.
+/// How a pair was first reached: the number of its predecessor, and the position of the action among those enabled
+/// there.
 type Origin = (u32, u32);
 
-/// Explains every step of a configuration, whose members have the [bug](dkv_models::bugs::with_bug) that is active, if one is. A run that
-/// meets `states_max` pairs is truncated. One that ends must have met as many states of the cluster as the models did when
-/// the configuration was last reviewed.
+/// Explains every step of a configuration, with the active [bug](dkv_models::bugs::with_bug) if there is one.
+///
+/// The search is truncated at `states_max` pairs. A complete search without a bug must reach exactly the number of
+/// cluster states that the configuration pins.
 ///
 /// # Errors
-/// The configuration cannot be followed, or the spec cannot be read.
+/// If the configuration is not supported, or the specification cannot be read.
 pub fn exhaust(
     configuration: &Configuration,
     states_max: Option<NonZeroUsize>,
@@ -105,7 +107,7 @@ struct Search {
     clusters: HashSet<u64>,
     origins: Vec<Origin>,
     steps: usize,
-    /// Changes of members without a name, who made each, and where.
+    /// The membership changes that have no element yet, each with its leader and the step that made it.
     unnamed: BTreeMap<Change, (Element, Origin)>,
 }
 
@@ -162,7 +164,7 @@ impl Search {
         }
     }
 
-    /// What happened up to a step, and what it was in the words of the spec.
+    /// Replays the path that ends with the step `last`, and formats it with the specification's actions.
     fn path<P: Subject>(&self, follower: &mut Follower<P>, last: Origin) -> Vec<String> {
         let mut choices = vec![last.1];
         let mut at = last.0;

@@ -22,13 +22,13 @@ use crate::course::{Course, Finding};
 use crate::structure::Element;
 
 impl Course<'_> {
-    /// Explains everything that a member did with one event.
+    /// Explains everything that a member did in response to one event.
     pub(crate) fn explain(&mut self, record: &Record) -> Result<(), Finding> {
         if let Some(kept) = record.crashed {
             self.crash(kept, record.disks.first().map_or(0, |disk| disk.store))?;
         }
         for (was, moment) in record.inputs() {
-            // A member that starts has only what its disk had, which is what the crash has left.
+            // A restart needs no action of its own, because `crash` has already restored the node from its disk.
             if let Some(was) = was {
                 self.explain_input(was, moment)?;
             }
@@ -66,13 +66,13 @@ impl Course<'_> {
         moment.answers.iter().try_for_each(|(read, index)| self.answered_at(*read, *index))
     }
 
-    // --- what arrives ------------------------------------------------------------------------
+    // --- incoming messages -------------------------------------------------------------------
 
     fn receive(&mut self, message: &Message, was: &Memory, now: &Memory) -> Result<(), Finding> {
         let node = self.node;
         let own = self.term();
         let Message { from, term, ref says, .. } = *message;
-        // A pre-vote is about a term that may never begin.
+        // A pre-vote carries a term that may never begin, so the receiver does not adopt it.
         if term > own && now.term >= term && *says != Says::PreVote {
             self.take("adopt_term", &[node, own, term])?;
         }
@@ -122,7 +122,7 @@ impl Course<'_> {
         let theirs = |course: &Self, index| course.least(|facts| &facts.term_log, &[term, index]);
         let mut compared = prev.max(base) + 1..=end.min(last);
         let conflict = compared.find(|index| self.term_at(*index) != theirs(self, *index));
-        // What the code did, whether it should have or not.
+        // Choose the action by what the code did, so that a guard fails if the code was wrong.
         let cut = match conflict {
             Some(at) if now.log.at(at).map(|(term, _)| term) != Some(self.term_at(at)) => Some(at),
             None if now.log.last() < last => Some(end.min(last)),
@@ -153,14 +153,14 @@ impl Course<'_> {
         };
         let sent_in = (0..=own).find(sent_in).unwrap_or(own);
         let tag = self.least(|facts| &facts.install_snapshot, &[sent_in, index, term]);
-        // What the code did, whether it should have or not.
+        // Choose the action by what the code did, so that a guard fails if the code was wrong.
         let holds = self.holds(|facts| &facts.entry, &[node, index, term]);
         let replaces = now.log.last() == index && (was.log.last() > index || !holds);
         let action = if replaces { "install_replacing_log" } else { "install_keeping_log" };
         self.take(action, &[node, own, sent_in, index, term, tag])
     }
 
-    // --- what a node does --------------------------------------------------------------------
+    // --- local state changes -----------------------------------------------------------------
 
     fn change_role(&mut self, was: &Memory, moment: &Moment) -> Result<(), Finding> {
         let node = self.node;
@@ -198,7 +198,7 @@ impl Course<'_> {
         })
     }
 
-    /// A leader counts itself as far as its disk has told it, and commits what a quorum has acknowledged.
+    /// The leader acknowledges its own durable entries, and commits what a quorum has acknowledged.
     fn advance_commit(&mut self, now: &Memory) -> Result<(), Finding> {
         if !now.leads {
             return Ok(());
@@ -217,17 +217,17 @@ impl Course<'_> {
             .filter(|member| !self.holds(|facts| &facts.append_accepted, &accepted(*member)))
             .collect();
         if lacks == [node] {
-            // It has counted itself further than that.
+            // The leader counted itself beyond its durable index. The guards decide whether it may.
             self.accept_append(commit)?;
         }
         self.take("advance_commit", &[node, term, commit, quorum])
     }
 
-    /// Says how far the node holds, durably, what the leader of its term has.
+    /// Acknowledges that the node durably holds the current leader's log up to `index`.
     fn accept_append(&mut self, index: Element) -> Result<(), Finding> {
         let node = self.node;
         let term = self.term();
-        // That all logs begin alike needs no saying.
+        // All logs agree at index 0, so that needs no acknowledgement.
         if index == 0 || self.holds(|facts| &facts.append_accepted, &[node, term, index]) {
             return Ok(());
         }
@@ -249,7 +249,7 @@ impl Course<'_> {
         if !now.leads {
             return Ok(());
         }
-        // The reads whose round is confirmed are those that have begun and are not in the present one.
+        // The confirmed round consists of the reads that have begun and are not in the round now in flight.
         for read in self.facts().begun.last_argument().filter(|_| moment.confirms) {
             let has_begun = self.facts().read_index.least(self.state(), &[read, now.term]).is_some();
             if has_begun && !now.reads.contains(&read) {
@@ -276,10 +276,10 @@ impl Course<'_> {
         self.say("answer_read", |facts| &facts.answered, &[read], &[read, term, index, quorum])
     }
 
-    /// Whoever is told an index must have been promised it.
+    /// Checks that `index`, at which the code answers `read`, is the read index that a quorum confirmed.
     fn answered_at(&mut self, read: Element, index: Element) -> Result<(), Finding> {
         if !self.holds(|facts| &facts.answered, &[read]) {
-            // A leader that answers at once has not shown the read among those that wait.
+            // A read that the leader answered immediately never appeared in a round in flight.
             self.begin_read(read, index)?;
             self.answer_read(read)?;
         }
@@ -291,7 +291,7 @@ impl Course<'_> {
         Err(self.differs(format!("read {read} is answered at index {index}, which was not confirmed")))
     }
 
-    // --- what leaves -------------------------------------------------------------------------
+    // --- outgoing messages -------------------------------------------------------------------
 
     fn send(&mut self, message: &Message) -> Result<(), Finding> {
         let Message { to, term, ref says, .. } = *message;
@@ -344,7 +344,7 @@ impl Course<'_> {
         }
     }
 
-    /// An answer to a heartbeat confirms every read that has begun by now.
+    /// A heartbeat response confirms the leader for every unanswered read that has begun in `term`.
     fn confirm_leadership(&mut self, term: Element) -> Result<(), Finding> {
         for read in self.facts().begun.last_argument() {
             let Some(index) = self.facts().read_index.least(self.state(), &[read, term]) else { continue };
@@ -356,7 +356,7 @@ impl Course<'_> {
         Ok(())
     }
 
-    /// A snapshot is acknowledged to the present leader, whoever sent it.
+    /// A node acknowledges a snapshot to the current leader, even if an earlier leader sent it.
     fn accept_snapshot(&mut self, last: Position) -> Result<(), Finding> {
         let node = self.node;
         let own = self.term();

@@ -32,15 +32,15 @@ use crate::members::{Change, Members};
 use crate::protocol::Protocol;
 use crate::structure::{Element, Meanings, Structure};
 
-/// A moment of the cluster, and of the spec beside it.
+/// A cluster state and the corresponding specification state.
 pub struct Pair<P: Subject> {
-    /// The cluster of the shipped code.
+    /// The state of the production replicas and their network.
     pub code: State<P>,
-    /// What the spec says of it, with its history.
+    /// The specification state, which also holds the history.
     pub spec: Facts,
 }
 
-/// A structure that all who have it share, with the hash of its content.
+/// An interned structure with the hash of its content.
 #[derive(Clone)]
 pub struct Facts {
     structure: Arc<Structure>,
@@ -48,7 +48,7 @@ pub struct Facts {
 }
 
 impl Facts {
-    /// The hash of its content.
+    /// The hash of the structure.
     #[must_use]
     pub fn content_hash(&self) -> u64 {
         self.hash
@@ -62,29 +62,29 @@ impl Deref for Facts {
     }
 }
 
-/// Which member did what.
+/// Identifies a member's step: the member, the hash of its state, the event, and the disk's sync mode.
 type RecordKey = (usize, u64, (u8, u64, u64), DiskSync);
 
-/// Takes steps of a configuration, and explains them.
+/// Runs the steps of a model configuration, and tracks the specification state alongside.
 pub struct Follower<P: Subject> {
     configuration: &'static Configuration,
-    /// What explains them.
+    /// The theory that explains the steps.
     pub explainer: Box<dyn Explains>,
     steps: Steps<P>,
     names: Names<Command>,
     numbers: Map<RecordKey, usize>,
-    /// Each with a hash of its content.
+    /// The distinct member steps, each with the hash of its content.
     records: Vec<(Record, u64)>,
     structures: Map<u64, Arc<Structure>>,
     explained: Map<(usize, u64), Facts>,
     meanings: Meanings,
-    /// What was explained, by hashes that are the same in all configurations.
+    /// The hashes of the explained steps, which are comparable across configurations.
     identities: HashSet<u64>,
-    /// How often each action of the spec was taken, in distinct steps.
+    /// How often each action of the specification occurred in distinct steps.
     pub actions: BTreeMap<&'static str, u64>,
 }
 
-/// How often something happens at most, before a run begins too.
+/// An upper bound on the events that `budget` counts. The scripted start of a run may exceed the budget.
 fn happens(configuration: &Configuration, budget: Budget) -> Element {
     let is_it = |action: &&Action| match action {
         Action::Propose { .. } => budget == Budget::Proposals,
@@ -95,29 +95,29 @@ fn happens(configuration: &Configuration, budget: Budget) -> Element {
     configuration.budgets.get(budget).max(small(before as u64))
 }
 
-/// Whether it is the theory of membership that explains a configuration.
+/// Whether a configuration needs the `membership` theory.
 #[must_use]
 pub fn changes_members(configuration: &Configuration) -> bool {
     configuration.founders != configuration.replicas || !configuration.changes.is_empty()
 }
 
-/// How many elements each sort needs for all that a configuration lets happen.
+/// The size that each sort needs to cover every run of a configuration.
 #[must_use]
 pub fn sizes(configuration: &Configuration) -> Sizes {
     let count = |budget| usize::from(happens(configuration, budget));
     let proposals = count(Budget::Proposals);
     let changes = count(Budget::Changes);
-    // One campaign for each timeout, and for each leader that hands over.
+    // Each election timeout and each leadership transfer starts at most one campaign.
     let campaigns = count(Budget::Elections) + count(Budget::Transfers);
     let reads = count(Budget::Reads);
     let writes = match configuration.sync {
-        // A record may follow another before the replica has heard of the first.
+        // A replica may submit another write before it has handled the receipt for the previous one.
         DiskSync::Instant => 4,
         DiskSync::Explicit => 2 + proposals + 2 * (campaigns + changes) + count(Budget::Compactions),
     };
-    // Every leader begins with a no-op. The founding leader has one only if a read comes first.
+    // Every elected leader appends a no-op. The first leader does so only if a read arrives before any proposal.
     let entries = proposals + count(Budget::Retries) + campaigns + reads.min(1)
-        // A change may have a joint phase, and the founding leader's first one waits for a no-op.
+        // A change takes two entries if it has a joint phase. The first leader also needs a no-op before a change.
         + 2 * changes + changes.min(1);
     let sizes = [
         ("Node", usize::from(configuration.replicas)),
@@ -131,10 +131,11 @@ pub fn sizes(configuration: &Configuration) -> Sizes {
 }
 
 impl<P: Subject> Follower<P> {
-    /// Members have the bug that is active now. Where members change, `changes` have names.
+    /// Creates a tracker whose members have the active bug, if any. `changes` are the membership changes that get
+    /// elements.
     ///
     /// # Errors
-    /// The spec cannot be read, or a change breaks an axiom of it.
+    /// If the specification cannot be read, or a change violates one of its axioms.
     #[inline(never)]
     pub fn new(configuration: &Configuration, changes: &[Change]) -> Result<Follower<P>, String> {
         let sizes = sizes(configuration);
@@ -145,9 +146,9 @@ impl<P: Subject> Follower<P> {
             let spec = Theory::Protocol.read()?;
             Box::new(Explainer::new(Protocol::new(&spec, &sizes)?)?)
         };
-        // Every state names it, and states outlive whoever made them. There are as many as runs.
+        // Every state refers to the configuration and may outlive the tracker. This leaks one copy per tracker.
         let configuration: &'static Configuration = Box::leak(Box::new(configuration.clone()));
-        // Random walks of five members meet ever new ones.
+        // Random walks of five members rarely repeat a member state, so memoising would only use memory.
         let stepping = match configuration.set {
             Set::Simulation => Stepping::Once,
             Set::Quick | Set::Ci | Set::Deep => Stepping::Memoised,
@@ -167,10 +168,10 @@ impl<P: Subject> Follower<P> {
         })
     }
 
-    /// The cluster and the spec as a run begins.
+    /// Returns the pair in which every run starts.
     ///
     /// # Errors
-    /// What happened before that is none of the protocol's steps, or the founded members are not what it says.
+    /// If a step of the scripted start is not allowed, or the members differ from the specification state afterwards.
     #[inline(never)]
     pub fn found(&mut self) -> Result<Pair<P>, Finding> {
         let founded = self.explainer.founded()?;
@@ -187,15 +188,15 @@ impl<P: Subject> Follower<P> {
         Ok(Pair { code, spec })
     }
 
-    /// Everything that may happen next, in a fixed order.
+    /// Appends the enabled actions of the model to `actions`, in a fixed order.
     pub fn enabled(&self, pair: &Pair<P>, actions: &mut Vec<Action>) {
         self.steps.enabled(&pair.code, actions);
     }
 
-    /// The same with names for more changes of members, and nothing remembered.
+    /// Adds the `unknown` membership changes to `changes`, and returns a new tracker that has elements for them.
     ///
     /// # Errors
-    /// One of them is none of the protocol's: it breaks an axiom.
+    /// If a change violates an axiom.
     pub fn with(
         configuration: &Configuration,
         changes: &mut Vec<Change>,
@@ -211,10 +212,10 @@ impl<P: Subject> Follower<P> {
         Ok(follower.expect("there was something to name"))
     }
 
-    /// Takes a step, and explains it.
+    /// Takes a step of the model and explains it.
     ///
     /// # Errors
-    /// It is no step of the protocol.
+    /// If the specification does not allow the step, or the step violates a property of the models.
     #[inline(never)]
     pub fn step(&mut self, pair: &Pair<P>, action: Action) -> Result<Pair<P>, Finding> {
         let (code, given) = self.steps.step(&pair.code, action);
@@ -228,10 +229,11 @@ impl<P: Subject> Follower<P> {
         }
     }
 
-    /// The actions of the spec that a step is, with every property evaluated after each of them.
+    /// Explains a step without the cache, and evaluates every proved property after each action. Returns the formatted
+    /// actions.
     ///
     /// # Errors
-    /// It is no step of the protocol, or breaks what is proved of it.
+    /// If the specification does not allow the step, or a proved property is violated.
     #[inline(never)]
     pub fn judge(&mut self, pair: &Pair<P>, action: Action) -> Result<Vec<String>, Finding> {
         let (_, given) = self.steps.step(&pair.code, action);
@@ -243,8 +245,8 @@ impl<P: Subject> Follower<P> {
         Ok(actions.iter().map(|(action, parameters)| protocol.describe(action, parameters)).collect())
     }
 
-    /// Takes steps as `choose` picks them from what is possible, until it picks none. Returns what happened, with the
-    /// actions of the spec below each line, and why the last step is none of the protocol, if it is not.
+    /// Takes the steps that `choose` picks from the enabled ones, until it picks none or a step fails. Returns the
+    /// formatted steps, each followed by its specification actions, and the finding if a step failed.
     pub fn tell(
         &mut self,
         mut choose: impl FnMut(&[Action]) -> Option<Action>,
@@ -299,7 +301,7 @@ impl<P: Subject> Follower<P> {
         Ok(state)
     }
 
-    /// The one structure of this content.
+    /// Interns a structure, so that equal states share one allocation.
     fn keep(&mut self, structure: Structure) -> Facts {
         let hash = content_hash(&structure);
         let structure = match self.structures.entry(hash) {
@@ -313,26 +315,26 @@ impl<P: Subject> Follower<P> {
         Facts { structure, hash }
     }
 
-    /// How many distinct steps of members there were, by all that is in them.
+    /// The number of distinct member steps, by the member's full state and its input.
     #[must_use]
     pub fn member_steps(&self) -> usize {
         self.records.len()
     }
 
-    /// How many explanations it remembers.
+    /// The number of cached explanations.
     #[must_use]
     pub fn remembered(&self) -> usize {
         self.explained.len()
     }
 
-    /// What was explained: pairs of what a member shows of its step and a state of the spec, by hashes that are the same in all
-    /// configurations.
+    /// Takes the hashes of the explained pairs of an abstract member step and a specification state. They are
+    /// comparable across configurations.
     pub fn take_explained(&mut self) -> HashSet<u64> {
         take(&mut self.identities)
     }
 }
 
-/// Runs the shipped code once more, and writes down what it does.
+/// Runs a member's step again, and records its abstraction.
 fn record<P: Subject>(
     given: &MemberInput<P>,
     configuration: &Configuration,
@@ -349,7 +351,7 @@ fn record<P: Subject>(
         Event::Crash(keep) => Some(small(keep.min(given.before.pending()) as u64)),
         _ => None,
     };
-    // A bug may leave on a disk what no disk can restore.
+    // An injected bug may leave a disk that panics when it is restored.
     let disks = after.map_err(|broken| broken.to_string()).and_then(|member| {
         guarded(|| Kept::all(&member.executor, names)).map_err(|detail| format!("{NO_PANIC}: {detail}"))
     });

@@ -9,13 +9,13 @@ use dkv_proofs::spec::{Binder, Spec, binders};
 
 use crate::structure::{Element, Layout, Structure};
 
-/// The most variables of a formula, with those of its action.
+/// The maximum number of variables in a formula, including the parameters of its action.
 pub(crate) const VARIABLES_MAX: usize = 40;
 
-/// The elements that variables stand for.
+/// The current value of each variable.
 pub(crate) type Values = [Element; VARIABLES_MAX];
 
-/// A formula or a term. Truths are 0 and 1.
+/// A compiled formula or term. False is 0 and true is 1.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Formula {
     Constant(Element),
@@ -31,18 +31,18 @@ pub(crate) enum Formula {
     Quantified { universal: bool, variable: u8, size: Element, body: Box<Formula> },
 }
 
-/// The value of a symbol.
+/// The application of a relation or function, which reads its table.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Lookup {
     first: u32,
     mask: u8,
-    /// In the state after the step.
+    /// Whether to read the post-state.
     post: bool,
-    /// With the bits from one element to the next.
+    /// Each argument with its stride in bits.
     arguments: Vec<(Formula, u32)>,
 }
 
-/// Where formulas are evaluated.
+/// The quorums and the two states in which a formula is evaluated.
 #[derive(Clone, Copy)]
 pub(crate) struct Scene<'a> {
     pub(crate) quorums: &'a [u8],
@@ -51,7 +51,7 @@ pub(crate) struct Scene<'a> {
 }
 
 impl Formula {
-    /// The value. Quantifiers leave their traces in `values`, where nobody else looks.
+    /// Evaluates the formula. Quantifiers overwrite the slots of their own variables in `values`.
     pub(crate) fn value(&self, scene: Scene<'_>, values: &mut Values) -> Element {
         match self {
             Formula::Constant(element) => *element,
@@ -91,7 +91,7 @@ impl Formula {
         }
     }
 
-    /// The same, for what most often is a variable.
+    /// As [`Formula::value`], with a fast path for a variable, which most operands are.
     #[inline(always)]
     fn operand(&self, scene: Scene<'_>, values: &mut Values) -> Element {
         if let Formula::Variable(at) = self { values[usize::from(*at)] } else { self.value(scene, values) }
@@ -111,7 +111,7 @@ impl Formula {
         }
     }
 
-    /// What is left of the formula where two variables differ.
+    /// Simplifies the formula under the assumption that two variables differ.
     pub(crate) fn where_distinct(&self, one: u8, other: u8) -> Formula {
         let again = |part: &Formula| part.where_distinct(one, other);
         match self {
@@ -145,7 +145,8 @@ fn not(formula: Formula) -> Formula {
     }
 }
 
-/// Parts without those that say nothing, or none if one decides.
+/// Flattens the parts of a conjunction or disjunction and drops neutral constants. Returns `None` if a part is the
+/// absorbing constant `decides`.
 fn joined(parts: impl IntoIterator<Item = Formula>, decides: Element) -> Option<Vec<Formula>> {
     let mut kept = Vec::new();
     for part in parts {
@@ -191,8 +192,8 @@ fn either(condition: Formula, then: Formula, otherwise: Formula) -> Formula {
     }
 }
 
-/// Quantifies the parts of a disjunction universally, or those of a conjunction existentially. Every variable is
-/// bound as late as possible, and the one that settles most parts is bound first.
+/// Quantifies a disjunction universally, or a conjunction existentially, with each variable in the narrowest scope. The
+/// variable that leaves the most parts without another bound variable is bound first.
 fn quantified(universal: bool, variables: &[(u8, Element)], parts: Vec<Formula>) -> Formula {
     let join = |parts: Vec<Formula>| if universal { any(parts) } else { all(parts) };
     let is_bound = |part: &Formula| variables.iter().any(|(variable, _)| part.mentions(*variable));
@@ -206,7 +207,7 @@ fn quantified(universal: bool, variables: &[(u8, Element)], parts: Vec<Formula>)
         };
         inside.iter().filter(is_settled).count()
     };
-    // Of equals the first.
+    // `max_by_key` returns the last maximum, so reversing prefers the first variable in a tie.
     let (at, (variable, size)) = (variables.iter().enumerate().rev())
         .max_by_key(|(_, (variable, _))| settles(*variable))
         .expect("something is bound");
@@ -216,11 +217,11 @@ fn quantified(universal: bool, variables: &[(u8, Element)], parts: Vec<Formula>)
     join(outside)
 }
 
-/// Translates formulas.
+/// Compiles expressions of the specification to [`Formula`]s.
 pub(crate) struct Translator<'a> {
     pub(crate) spec: &'a Spec,
     pub(crate) layout: &'a Layout,
-    /// Names, the innermost last, and what they stand for.
+    /// The bound names and their values, with the innermost last.
     scope: Vec<(String, Formula)>,
     next_variable: u8,
 }
@@ -230,7 +231,7 @@ impl<'a> Translator<'a> {
         Translator { spec, layout, scope: Vec::new(), next_variable: 0 }
     }
 
-    /// Binds variables for good. Returns their places and how many elements they have.
+    /// Brings variables into scope. Returns the slot of each and the size of its sort.
     pub(crate) fn bind(&mut self, binders: &[Binder]) -> Result<Vec<(u8, Element)>, String> {
         let mut variables = Vec::new();
         for (name, sort) in binders {
@@ -245,7 +246,7 @@ impl<'a> Translator<'a> {
         Ok(variables)
     }
 
-    /// The formula for all values of these variables.
+    /// Compiles `body`, universally quantified over `variables`.
     pub(crate) fn universal(&mut self, variables: &[Binder], body: &Expr) -> Result<Formula, String> {
         self.quantifier(true, variables, body, false)
     }
@@ -269,7 +270,7 @@ impl<'a> Translator<'a> {
         Ok(quantified(universal, &variables, parts))
     }
 
-    /// A formula or a term, of the state after the step if `post`.
+    /// Compiles a formula or term, which reads the post-state if `post` is set.
     pub(crate) fn formula(&mut self, expr: &Expr, post: bool) -> Result<Formula, String> {
         let (head, rest): (&str, &[Expr]) = match expr.call() {
             Some(call) => call,
@@ -297,7 +298,7 @@ impl<'a> Translator<'a> {
         })
     }
 
-    /// Whatever else has a name.
+    /// Compiles the application of a connective, a derived relation or a symbol to compiled arguments.
     fn symbol(&mut self, name: &str, mut parts: Vec<Formula>, post: bool) -> Result<Formula, String> {
         match name {
             "true" | "false" => return Ok(Formula::Constant(u8::from(name == "true"))),

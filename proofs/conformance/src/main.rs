@@ -25,7 +25,7 @@ use dkv_proofs::output::print;
 use serde::Serialize;
 use serde_json::Value;
 
-/// Steps make and drop members all the time.
+/// Each step allocates and frees members, so the allocator's speed matters.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -202,7 +202,8 @@ fn run(arguments: &Arguments, watch: &Watch) -> Result<u8, String> {
     }
 }
 
-/// Follows the worlds of these seeds. Of what is found the first seed counts, and none after it.
+/// Checks the simulated runs of `seeds`. After a finding, higher seeds are skipped, so the report names the lowest
+/// failing seed.
 fn run_worlds(
     simulation: &Simulation,
     seeds: RangeInclusive<u64>,
@@ -229,7 +230,8 @@ fn run_worlds(
     Ok(Worlds::sum(simulation, worlds, watch.is_stopped()))
 }
 
-/// 0 if the spec objects to all that were asked for.
+/// Replays saved counterexamples. Returns 0 if the specification rejects the path of every bug in `bugs`, and otherwise
+/// 1.
 fn run_bugs(bugs: &[Bug], as_json: bool) -> u8 {
     let wanted = if bugs.is_empty() { Bug::ALL } else { bugs };
     let told: Vec<_> = wanted.iter().filter_map(|bug| Some((bug, saved::play(*bug)?))).collect();
@@ -283,7 +285,7 @@ fn run_exhaustive(arguments: &Exhaustive, watch: &Watch) -> Result<u8, String> {
         };
         arguments.configurations.iter().map(named).collect::<Result<_, _>>()?
     };
-    // The last are begun first, and are the largest. A bug shows in small ones too.
+    // The list is processed from its end, where the largest configurations are. A bug shows sooner in small ones.
     if how.bug.is_some() {
         worlds.reverse();
     }
@@ -292,7 +294,7 @@ fn run_exhaustive(arguments: &Exhaustive, watch: &Watch) -> Result<u8, String> {
     }
     let is_found = AtomicBool::new(false);
     let check = |configuration: &Configuration| {
-        // One objection says enough of a bug.
+        // One finding is enough to detect a bug.
         if how.bug.is_some() && is_found.load(Ordering::Relaxed) {
             return Ok(None);
         }
@@ -322,14 +324,14 @@ fn run_exhaustive(arguments: &Exhaustive, watch: &Watch) -> Result<u8, String> {
     Ok(status(reports.iter().map(|report| &report.verdict)))
 }
 
-/// What a run of several ends with. What was found says more than what was not looked at.
+/// The exit status for several verdicts. A failure takes precedence over truncation.
 fn status<'a>(verdicts: impl Iterator<Item = &'a Verdict>) -> u8 {
     let all: Vec<u8> = verdicts.map(Verdict::status).collect();
     [1, 3].into_iter().find(|status| all.contains(status)).unwrap_or(0)
 }
 
-/// Works on several at a time, the last first, shows each result as soon as it is there unless all are printed as one, and
-/// returns them in order.
+/// Runs `work` on the items in parallel, starting with the last, and returns the results in the items' order. Unless
+/// the output is JSON, calls `show` on each result as soon as it is ready.
 fn side_by_side<T: Sync, U: Send>(
     how: &How,
     items: &[T],
@@ -343,7 +345,7 @@ fn side_by_side<T: Sync, U: Send>(
         for _ in 0..threads.map_or(1, NonZeroUsize::get).min(items.len()) {
             scope.spawn(|| {
                 loop {
-                    // The last are the largest.
+                    // The largest items come last, and starting them first balances the threads.
                     let taken = next.fetch_add(1, Ordering::Relaxed);
                     let Some(at) = items.len().checked_sub(taken + 1) else { return };
                     let result = with_bug(how.bug, || work(&items[at]));
@@ -360,7 +362,7 @@ fn side_by_side<T: Sync, U: Send>(
     done.into_iter().map(|(_, result)| result).collect()
 }
 
-/// What `--json` prints, for the commands that combine several reports.
+/// The schema of `--json` for the commands that combine several reports.
 #[derive(Serialize)]
 #[serde(untagged)]
 enum Output<'a> {

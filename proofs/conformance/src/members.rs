@@ -35,16 +35,16 @@ use crate::course::{Course, Explains, Explanation, Finding, LEADER, Named, relat
 use crate::protocol::Protocol;
 use crate::structure::{Element, Structure, sets_of};
 
-/// An entry that changes members, with all such entries before it.
+/// A membership entry. Through `follows`, it also identifies all earlier ones in its log.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Change {
-    /// What was in force before it: 0 for the founders, n for the n-th change that has a name.
+    /// The preceding configuration: 0 for the initial one, and n for the n-th known change.
     pub follows: Element,
     /// The term of the leader that appended it.
     pub term: Element,
-    /// Where it is in the log.
+    /// The index of the entry.
     pub index: Element,
-    /// Who takes part from there on.
+    /// The configuration that it puts in force.
     pub members: Configuration,
 }
 
@@ -62,7 +62,7 @@ relations! { Facts:
     of writes: surviving disk_term disk_vote disk_last
 }
 
-/// Explains steps while members change.
+/// Explains steps by the `membership` theory.
 pub struct Members {
     protocol: Protocol,
     facts: Facts,
@@ -71,11 +71,11 @@ pub struct Members {
 }
 
 impl Members {
-    /// The theory for these founders and changes, in which one may only follow an earlier one. `sizes` are those of the other
-    /// sorts.
+    /// Compiles the theory for an initial configuration and `changes`, each of which must follow an earlier one.
+    /// `sizes` gives the sizes of the other sorts.
     ///
     /// # Errors
-    /// The changes break an axiom, such as that quorums of neighbours meet.
+    /// If the changes violate an axiom, for example that quorums of consecutive configurations intersect.
     pub fn new(sizes: &Sizes, founders: &Configuration, changes: &[Change]) -> Result<Members, String> {
         let spec = Theory::Membership.read()?;
         let mut sizes = sizes.clone();
@@ -162,7 +162,7 @@ impl Explains for Members {
     }
 }
 
-/// What one member does.
+/// One member's step while it is being explained by the `membership` theory.
 struct Deed<'a> {
     theory: &'a Members,
     course: Course<'a, Facts>,
@@ -194,7 +194,7 @@ impl Deed<'_> {
             Cause::Installed(_) | Cause::Other => {}
         }
         self.change_role(was, moment)?;
-        // Who has committed that he is no member leads no longer.
+        // A leader that commits its own removal steps down within this input, but its commit must still be explained.
         if now.leads || (was.leads && was.term == now.term) {
             self.lead(was, moment)?;
         }
@@ -202,12 +202,13 @@ impl Deed<'_> {
             self.course.write()?;
         }
         moment.sent.iter().try_for_each(|message| self.send(message))?;
-        // A leader that is the only voter promises at once, and answers when it has committed more.
+        // A sole voter confirms a read at once and may answer it after further commits, so check it from the
+        // confirmation on.
         let promised = moment.promises.iter().chain(&moment.answers);
         promised.into_iter().try_for_each(|(read, index)| self.answered_at(*read, *index, now.term))
     }
 
-    /// The node crashes, and its disk is as after the write `kept`.
+    /// Crashes the node. Its disk keeps the state of write `kept`.
     fn crash(&mut self, kept: Element) -> Result<(), Finding> {
         let disk = [self.course.node, kept];
         let term = self.course.least(|facts| &facts.disk_term, &disk);
@@ -217,13 +218,13 @@ impl Deed<'_> {
         Ok(())
     }
 
-    // --- what arrives ------------------------------------------------------------------------
+    // --- incoming messages -------------------------------------------------------------------
 
     fn receive(&mut self, message: &Message, now: &Memory) -> Result<(), Finding> {
         let node = self.course.node;
         let own = self.course.term();
         let Message { from, term, ref says, .. } = *message;
-        // A pre-vote is about a term that may never begin.
+        // A pre-vote carries a term that may never begin, so the receiver does not adopt it.
         if term > own && now.term >= term && *says != Says::PreVote {
             self.course.take("adopt_term", &[node, own, term])?;
         }
@@ -241,7 +242,7 @@ impl Deed<'_> {
         }
     }
 
-    /// The log becomes that of the leader of a term up to `end`.
+    /// Makes the node's log equal to the log of the leader of `term`, up to `end`.
     fn receive_append(&mut self, term: Element, end: Position) -> Result<(), Finding> {
         let own = self.course.term();
         let last = self.last();
@@ -291,7 +292,7 @@ impl Deed<'_> {
         }
     }
 
-    // --- what a leader does ------------------------------------------------------------------
+    // --- the leader --------------------------------------------------------------------------
 
     fn lead(&mut self, was: &Memory, moment: &Moment) -> Result<(), Finding> {
         let now = &moment.memory;
@@ -299,7 +300,8 @@ impl Deed<'_> {
         if self.course.holds(|facts| &facts.term_log, &[term, now.durable_index, term]) {
             self.accept_append(term, now.durable_index)?;
         }
-        // In this order, since a commit may end a joint phase, and what follows is counted without that.
+        // Commit before appending. The commit was counted under the old configuration, and may cause the entry that
+        // ends a joint phase.
         if now.commit > was.commit {
             self.advance_commit(term, now.commit)?;
         }
@@ -317,7 +319,7 @@ impl Deed<'_> {
         let node = self.course.node;
         let course = &mut self.course;
         let (last, last_term) = course.least_pair(|facts| &facts.campaigned, &[node]).unwrap_or((0, 0));
-        // Who is the only voter has asked nobody, and might have.
+        // A sole voter sends no vote request, but the theory needs one and allows it here.
         let asked = [node, term, last, last_term];
         course.say("request_votes", |facts| &facts.request_vote, &asked, &asked)?;
         let configuration = course.least(|facts| &facts.in_force, &[last_term, last]);
@@ -332,7 +334,7 @@ impl Deed<'_> {
         course.take("become_leader", &parameters)
     }
 
-    /// The latest two configurations in a leader's log.
+    /// The last two configurations in the log of the leader of `term`.
     fn current(&self, term: Element) -> (Element, Element) {
         self.course.least_pair(|facts| &facts.current, &[term]).unwrap_or((0, 0))
     }
@@ -367,7 +369,7 @@ impl Deed<'_> {
         course.take("advance_commit", &[term, commit, before, configuration, quorum])
     }
 
-    /// Says how far the node holds, durably, what the leader of a term has.
+    /// Acknowledges that the node durably holds the log of the leader of `term` up to `index`.
     fn accept_append(&mut self, term: Element, index: Element) -> Result<(), Finding> {
         if index == 0 || self.course.holds(|facts| &facts.append_accepted, &[self.course.node, term, index]) {
             return Ok(());
@@ -402,11 +404,11 @@ impl Deed<'_> {
         course.say("answer_read", |facts| &facts.answered, &[read], &parameters)
     }
 
-    /// Whoever is told an index must have been promised it.
+    /// Checks that `index`, at which the code answers `read`, is the read index that a quorum confirmed.
     fn answered_at(&mut self, read: Element, index: Element, term: Element) -> Result<(), Finding> {
         let is_answered = self.course.holds(|facts| &facts.answered, &[read]);
         if !is_answered && self.course.holds(|facts| &facts.elected, &[self.course.node, term]) {
-            // A leader that answers at once has not shown the read among those that wait.
+            // A read that the leader answered immediately never appeared in a round in flight.
             self.begin_read(read, index, term)?;
             self.answer_read(read, term)?;
         }
@@ -415,7 +417,7 @@ impl Deed<'_> {
         self.course.is_equal("the index at which a read is answered", promised, Some(index))
     }
 
-    // --- what leaves -------------------------------------------------------------------------
+    // --- outgoing messages -------------------------------------------------------------------
 
     fn send(&mut self, message: &Message) -> Result<(), Finding> {
         let Message { to, term, ref says, .. } = *message;
@@ -448,7 +450,7 @@ impl Deed<'_> {
         }
     }
 
-    /// An answer to a heartbeat confirms every read that has begun by now.
+    /// A heartbeat response confirms the leader for every unanswered read that has begun in `term`.
     fn confirm_leadership(&mut self, term: Element) -> Result<(), Finding> {
         let node = self.course.node;
         for read in self.course.facts().begun.last_argument() {
@@ -462,7 +464,7 @@ impl Deed<'_> {
         Ok(())
     }
 
-    // --- whether the member agrees -----------------------------------------------------------
+    // --- comparing the state with the member -------------------------------------------------
 
     /// The last entry of the node's log.
     fn last(&self) -> Position {
@@ -478,7 +480,7 @@ impl Deed<'_> {
         self.course.holds(|facts| &facts.term_log, &[leader_of, index, term])
     }
 
-    /// Whether a log is the start of the log of the leader that made its last entry.
+    /// Checks that `log` is a prefix of the log of the leader that appended its last entry.
     fn agree_on_log(&self, log: &Journal) -> Result<(), Finding> {
         let leader_of = log.end().term;
         let terms = iter::once(log.base_term).chain(log.entries.iter().map(|(term, _)| *term));
@@ -504,7 +506,7 @@ impl Deed<'_> {
             return Err(self.course.differs(format!("it leads term {} and was not elected", memory.term)));
         }
         let end = memory.log.end();
-        // Who has joined and heard of nobody yet counts nobody.
+        // A new member has no configuration until it receives one from a leader.
         if memory.configuration != Configuration::default() {
             let in_force = self.course.least(|facts| &facts.in_force, &[end.term, end.index]);
             self.course.is_equal(
@@ -526,7 +528,7 @@ impl Deed<'_> {
         Err(self.course.differs(format!("its commit index is {commit}, but no leader committed that entry")))
     }
 
-    /// Whether a crash may leave on the disk what the theory says, and nothing else.
+    /// Compares the disk's possible post-crash states with those in the specification state.
     fn agree_on_disks(&self, disks: &[Kept]) -> Result<(), Finding> {
         let survivors = usize::from(self.course.survivors());
         self.course.is_equal("the number of possible post-crash states", survivors, disks.len())?;

@@ -12,15 +12,15 @@ use dkv_proofs::spec::{Action, Named, Spec, Symbol, Update};
 use crate::formula::{Formula, Scene, Translator, VARIABLES_MAX, Values};
 use crate::structure::{Element, Layout, Structure, Table, majorities};
 
-/// The spec, ready to run.
+/// A specification, compiled for structures of fixed sizes.
 pub struct Protocol {
-    /// Where facts are.
+    /// The position of each symbol in a structure.
     pub layout: Layout,
     initial: Structure,
     actions: HashMap<String, Ready>,
-    /// Invariants and theorems, in the order of the spec.
+    /// The invariants and theorems, in specification order.
     properties: Vec<(String, Formula)>,
-    /// What holds of steps, with the actions that it does not speak of.
+    /// The step properties, each with the actions that are exempt from it.
     steps: Vec<(String, Formula, Vec<String>)>,
 }
 
@@ -32,20 +32,20 @@ struct Ready {
 
 struct ReadyUpdate {
     table: Table,
-    /// For each argument its variable, and the elements at which something may change.
+    /// For each argument, its variable and the elements at which the update may change a value.
     arguments: Vec<(u8, Where)>,
     body: Formula,
 }
 
 #[derive(Clone, Copy)]
 enum Where {
-    /// Below this.
+    /// Every element of a sort of this size.
     Anywhere(Element),
-    /// Where this parameter is.
+    /// Only the value of this parameter.
     At(u8),
 }
 
-/// Why an action did not happen.
+/// An action that was not enabled.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
     /// The action with its parameters.
@@ -55,20 +55,20 @@ pub struct Refusal {
 }
 
 impl Protocol {
-    /// The spec in structures of these sizes. Quorums are the smallest majorities.
+    /// Compiles `spec` for sorts of these sizes. The quorums are the smallest majorities.
     ///
     /// # Errors
-    /// Says which sort has no size, or which formula has no reading.
+    /// If a sort has no size, or a symbol has no finite interpretation.
     pub fn new(spec: &Spec, sizes: &Sizes) -> Result<Protocol, String> {
         let nodes = sizes.get("Node").copied().unwrap_or(0);
         Protocol::read(spec, sizes, majorities(nodes), |name, _| panic!("{name} is not free"))
     }
 
-    /// The spec in structures of these sizes, with these sets of nodes as quorums. `is_so` says of everything that the spec
-    /// leaves free which facts hold, always.
+    /// Compiles `spec` for sorts of these sizes and the given quorums. `interpret` gives the truth value of each fact
+    /// of a `free` symbol.
     ///
     /// # Errors
-    /// Says which sort has no size, which formula has no reading, or which axiom does not hold.
+    /// If a sort has no size, a symbol has no finite interpretation, or an axiom is violated.
     pub(crate) fn read(
         spec: &Spec,
         sizes: &Sizes,
@@ -80,7 +80,7 @@ impl Protocol {
             let translated = Translator::new(spec, &layout).universal(&formula.binders, &formula.body);
             Ok((formula.name.clone(), translated.map_err(|error| format!("{}: {error}", formula.name))?))
         };
-        // Those about orders alone are true of numbers, which takes long to see in the largest structures.
+        // Skip the axioms that mention only orders. They are true of numbers, and slow to evaluate in large structures.
         let is_order = |symbol: &&Symbol| matches!(symbol.reading.as_deref(), Some("order" | "least"));
         let others: Vec<String> = (spec.immutable.iter().filter(|symbol| !is_order(symbol)))
             .map(|symbol| format!("({} ", symbol.name))
@@ -110,19 +110,19 @@ impl Protocol {
         }
     }
 
-    /// The state in which everything begins.
+    /// The initial state.
     #[must_use]
     pub fn initial(&self) -> &Structure {
         &self.initial
     }
 
-    /// Carries out an action.
+    /// Takes an action in `state`, and returns the next state.
     ///
     /// # Errors
-    /// Names the guard that does not hold.
+    /// Names the first guard that is false.
     ///
     /// # Panics
-    /// There is no such action, or it has other parameters.
+    /// If the action is unknown, or the number of parameters is wrong.
     pub fn take(&self, name: &str, parameters: &[Element], state: &Structure) -> Result<Structure, Refusal> {
         let action = self.actions.get(name).unwrap_or_else(|| panic!("the spec has no action {name}"));
         assert_eq!(parameters.len(), action.parameters.len(), "wrong number of parameters for {name}");
@@ -147,7 +147,7 @@ impl Protocol {
         Ok(next)
     }
 
-    /// An action with its parameters, as the proof's counterexamples print them.
+    /// Formats an action with its parameters, in the notation of the proof's counterexamples.
     #[must_use]
     pub fn describe(&self, name: &str, parameters: &[Element]) -> String {
         let known = self.actions.get(name).map_or(&[][..], |action| &action.parameters);
@@ -163,20 +163,20 @@ impl Protocol {
         formula.value(scene, &mut [0; VARIABLES_MAX]) == 1
     }
 
-    /// How many invariants and theorems there are.
+    /// The number of invariants and theorems.
     #[must_use]
     pub fn properties(&self) -> usize {
         self.properties.len()
     }
 
-    /// The invariants and theorems that do not hold in a state.
+    /// Returns the invariants and theorems that are false in `state`.
     #[must_use]
     pub fn broken(&self, state: &Structure) -> Vec<&str> {
         let broken = self.properties.iter().filter(|(_, formula)| !self.holds(formula, state, state));
         broken.map(|(name, _)| name.as_str()).collect()
     }
 
-    /// The properties of steps that do not hold of this one.
+    /// Returns the step properties that a step of `action` violates.
     #[must_use]
     pub fn broken_by_step(&self, action: &str, before: &Structure, after: &Structure) -> Vec<&str> {
         let speaks = |except: &[String]| except.iter().all(|other| other != action);
@@ -188,8 +188,8 @@ impl Protocol {
     }
 }
 
-/// The one state that the spec's initial conditions describe: where they say `for all x, R(x) = F`, R is F, and nothing
-/// else holds. That it fulfils them all is asked afterwards.
+/// Builds the initial state. An initial condition of the form `for all x, R(x) = F` defines R, and all other state
+/// symbols are false or 0. The result is then checked against every initial condition.
 fn initial(
     spec: &Spec,
     layout: &Layout,
@@ -283,7 +283,8 @@ impl ReadyUpdate {
         Ok(ReadyUpdate { table: table.clone(), arguments, body })
     }
 
-    /// Changes everything from the argument `at` on; those before it have led to this `bit`.
+    /// Writes the new values to `next`, enumerating the arguments from `at` on. `bit` is the position that the earlier
+    /// arguments select.
     fn carry_out(&self, at: usize, bit: u32, scene: Scene<'_>, values: &mut Values, next: &mut Structure) {
         let Some((variable, place)) = self.arguments.get(at) else {
             return next.write(bit, self.table.mask, self.body.value(scene, values));

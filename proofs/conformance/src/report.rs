@@ -8,48 +8,48 @@ use serde_json::Value;
 
 use crate::course::Finding;
 
-/// What became of a run.
+/// The verdict of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Every step is one of the protocol.
+    /// The specification allows every step.
     Explained,
-    /// So is every step until the run was ended. Of the rest it says nothing.
+    /// The run was stopped early. The specification allows every step that was checked.
     Truncated,
-    /// A step is not, or breaks a property of the models.
+    /// A step is not allowed, or violates a property of the models.
     Found {
-        /// Why.
+        /// The reason.
         finding: Finding,
-        /// What happened, with the actions of the spec that explain it.
+        /// The steps up to the finding, with the specification actions that explain them.
         path: Vec<String>,
     },
-    /// Every step is explained, but the models know another number of states of the cluster.
+    /// Every step is allowed, but the number of cluster states differs from the one that the models pin.
     Incomplete {
-        /// How many.
+        /// The pinned number.
         states: usize,
     },
 }
 
-/// The report of an exhausted configuration.
+/// The report of an exhaustive search of one configuration.
 #[derive(Clone, Debug)]
 pub struct Report {
     /// The configuration's name.
     pub name: &'static str,
-    /// Distinct pairs of a state of the cluster and a state of the spec.
+    /// The number of distinct pairs of a cluster state and a specification state.
     pub pairs: usize,
-    /// Distinct states of the cluster among them.
+    /// The number of distinct cluster states among them.
     pub clusters: usize,
-    /// Steps from distinct pairs, each explained.
+    /// The number of transitions from those pairs.
     pub steps: usize,
-    /// Distinct steps of one member, by the member and what it was given.
+    /// The number of member steps that differ in the member's state or input.
     pub member_steps: usize,
-    /// Distinct pairs of what a member shows of its step and a state of the spec, by their hashes. Another configuration may have some
-    /// of them too.
+    /// The hashes of the distinct pairs of an abstract member step and a specification state. Configurations may share
+    /// some.
     pub explained: HashSet<u64>,
-    /// How often each action of the spec is part of one.
+    /// How often each action of the specification occurred in distinct steps.
     pub actions: BTreeMap<&'static str, u64>,
     /// Wall-clock time on one thread.
     pub seconds: f64,
-    /// What became of it.
+    /// The verdict of the search.
     pub verdict: Verdict,
 }
 
@@ -64,7 +64,7 @@ impl Verdict {
         }
     }
 
-    /// In words, with the path below.
+    /// Formats the verdict, followed by the path to any finding.
     #[must_use]
     pub fn text(&self) -> String {
         match self {
@@ -84,7 +84,7 @@ impl Verdict {
         }
     }
 
-    /// As a part of a report.
+    /// The verdict as JSON.
     #[must_use]
     pub fn json(&self) -> Value {
         to_json(match self {
@@ -97,7 +97,7 @@ impl Verdict {
 }
 
 impl Report {
-    /// The head of the table of [`Report::line`]s.
+    /// The header for a table of [`Report::line`]s.
     #[must_use]
     pub fn head() -> String {
         format!(
@@ -106,7 +106,7 @@ impl Report {
         )
     }
 
-    /// One line, and below it the path to what was found.
+    /// Formats one table row, followed by the path to any finding.
     #[must_use]
     pub fn line(&self) -> String {
         format!(
@@ -122,7 +122,7 @@ impl Report {
         )
     }
 
-    /// One JSON object.
+    /// The report as JSON.
     #[must_use]
     pub fn json(&self) -> Value {
         to_json(ReportJson {

@@ -8,16 +8,16 @@ use dkv_models::explorer::saved_path_of;
 use crate::course::Finding;
 use crate::follow::Follower;
 
-/// What the spec says of a bug's path.
+/// The result of replaying a bug's saved counterexample.
 #[derive(Clone, Debug)]
 pub struct Objection {
-    /// What happened up to there, with the actions of the spec.
+    /// The replayed steps, with their specification actions.
     pub path: Vec<String>,
-    /// Why the last step is none of the protocol; nothing if the spec allows all of them.
+    /// Why the last step failed, or `None` if the specification allows the whole path.
     pub finding: Option<Finding>,
 }
 
-/// Plays the saved path of a bug, if it has one that the spec can follow.
+/// Replays a bug's saved counterexample. Returns `None` if there is none that the specification can check.
 #[must_use]
 pub fn play(bug: Bug) -> Option<Objection> {
     let trace = saved_path_of(bug)?;

@@ -36,7 +36,7 @@ use crate::structure::{Element, NODES_MAX, Structure};
 
 const MEMBERS_MIN: u64 = 2;
 
-/// How many elements a structure has of each sort but the nodes.
+/// The size of each sort other than the nodes.
 #[derive(Clone, Copy, Debug)]
 struct Room {
     terms: usize,
@@ -46,10 +46,10 @@ struct Room {
     writes: usize,
 }
 
-/// Enough for the first hundreds of steps of most worlds.
+/// Enough for the first few hundred steps of most runs.
 const WHILE_MEMBERS_STAY: Room = Room { terms: 8, indexes: 32, values: 48, reads: 32, writes: 12 };
 
-/// The theory of membership remembers less of each, so there is room for more. A sort has at most 255 elements.
+/// The `membership` theory has smaller tables, so its sorts can be larger. A sort has at most 255 elements.
 const WHILE_MEMBERS_CHANGE: Room = Room { terms: 20, indexes: 250, values: 250, reads: 120, writes: 24 };
 
 impl Room {
@@ -67,25 +67,25 @@ impl Room {
     }
 }
 
-/// Why a world is not followed any further.
+/// The limit at which the checker stopped following a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Bound {
-    /// There is one member. It elects itself and confirms its reads at once, and asks nobody, which the spec has every
-    /// leader do.
+    /// The cluster has one member. It elects itself and confirms reads without the requests that the specification
+    /// requires.
     Alone,
-    /// Members change, and the spec has one set of quorums.
+    /// The membership changed, which the `protocol` theory does not cover.
     Members,
-    /// There are more members than a set of nodes has bits.
+    /// A node id does not fit the bit set of a quorum.
     Nodes,
-    /// There are more terms than this.
+    /// A term exceeded this number.
     Terms(usize),
-    /// Logs are longer.
+    /// A log index exceeded this number.
     Entries(usize),
-    /// More commands were in logs.
+    /// The logs held more than this many distinct commands.
     Commands(usize),
-    /// There were more reads.
+    /// There were more than this many reads.
     Reads(usize),
-    /// A disk has more writes that are not synced.
+    /// A disk had more than this many unsynced writes.
     Writes(usize),
 }
 
@@ -119,56 +119,56 @@ impl fmt::Display for Bound {
     }
 }
 
-/// How it ended with a world.
+/// How the check of a run ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum End {
-    /// It is over.
+    /// The run was checked to its end.
     Over,
-    /// It went beyond what can be followed.
+    /// The run exceeded a bound of the checker.
     Left(Bound),
-    /// A step is none of the protocol, or breaks a promise.
+    /// A step is not allowed, or violates a property of the simulator.
     Found {
-        /// Why.
+        /// The reason.
         finding: Finding,
-        /// What happened, with the actions of the spec that explain it.
+        /// The steps up to the finding, with the specification actions that explain them.
         path: Vec<String>,
     },
 }
 
-/// One world, as far as it was followed.
+/// The result of checking one simulated run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct World {
-    /// Its seed.
+    /// The run's seed.
     pub seed: u64,
-    /// What members were given, each time explained.
+    /// The number of explained member steps.
     pub steps: u64,
-    /// After how many of these every property was evaluated.
+    /// The number of steps after which all properties were evaluated.
     pub judged: u64,
-    /// How it ended.
+    /// How the check ended.
     pub end: End,
 }
 
-/// The report of simulated worlds.
+/// The combined report of several simulated runs.
 #[derive(Clone, Debug)]
 pub struct Worlds {
-    /// How many were followed.
+    /// The number of runs.
     pub worlds: usize,
-    /// What their members were given, each time explained.
+    /// The number of explained member steps.
     pub steps: u64,
-    /// After how many of these every property was evaluated.
+    /// The number of steps after which all properties were evaluated.
     pub judged: u64,
-    /// How many invariants and theorems there are.
+    /// The number of invariants and theorems.
     pub properties: usize,
-    /// How many worlds were followed to their end.
+    /// The number of runs that were checked to their end.
     pub complete: usize,
-    /// How many were left, and why.
+    /// The number of runs that stopped at each bound.
     pub left: BTreeMap<Bound, usize>,
-    /// What became of it.
+    /// The overall verdict.
     pub verdict: Verdict,
 }
 
 impl Worlds {
-    /// What the worlds of one run come to. `is_truncated` says that some of them were not run.
+    /// Combines the results of several runs. `is_truncated` says that some seeds were skipped by an interrupt.
     #[must_use]
     pub fn sum(simulation: &Simulation, all: Vec<World>, is_truncated: bool) -> Worlds {
         let mut worlds = Worlds {
@@ -195,7 +195,7 @@ impl Worlds {
         worlds
     }
 
-    /// A few lines, and below them the path to what was found.
+    /// Formats the summary, followed by the path to any finding.
     #[must_use]
     pub fn text(&self) -> String {
         let Worlds { worlds, steps, judged, properties, complete, left, verdict } = self;
@@ -209,7 +209,7 @@ impl Worlds {
         text + &verdict.text()
     }
 
-    /// One JSON object.
+    /// The summary as JSON.
     #[must_use]
     pub fn json(&self) -> Value {
         #[derive(Serialize)]
@@ -228,9 +228,10 @@ impl Worlds {
     }
 }
 
-/// Follows simulated worlds.
+/// Checks simulated runs against the specification.
 pub struct Simulation {
-    /// With the state in which a cluster is founded; for two members, three members and so on. None where members change.
+    /// The explainer and bootstrapped state for each cluster size, from two members up. Empty if the `membership`
+    /// theory is used.
     explainers: Vec<(Explainer, Structure)>,
     properties: usize,
     steps: u64,
@@ -238,7 +239,7 @@ pub struct Simulation {
     pace: Arc<Progress>,
 }
 
-/// What explains the world of so many founders while its members change, and the state in which it is founded.
+/// Returns the explainer and bootstrapped state for a cluster that starts with `voters` members and makes `changes`.
 fn changing(founders: u64, changes: &[Change]) -> Result<(Members, Structure), String> {
     let founders = Configuration::of_voters((0..founders).map(NodeId));
     let explainer = Members::new(&WHILE_MEMBERS_CHANGE.sizes(NODES_MAX), &founders, changes)?;
@@ -247,10 +248,11 @@ fn changing(founders: u64, changes: &[Change]) -> Result<(Members, Structure), S
 }
 
 impl Simulation {
-    /// Worlds whose storms have so many steps together. Every property is evaluated after one step of `judge_every`.
+    /// Creates a checker that uses the `protocol` theory, for runs with `steps` steps of faults. It evaluates all
+    /// properties after one in `sample_every` steps, on average.
     ///
     /// # Errors
-    /// The spec cannot be read.
+    /// If the specification cannot be read.
     pub fn new(steps: u64, judge_every: u64) -> Result<Simulation, String> {
         let spec = Theory::Protocol.read()?;
         let explainer = |members: u64| {
@@ -264,28 +266,29 @@ impl Simulation {
         Ok(Simulation { properties, explainers, steps, judge_every, pace: Arc::default() })
     }
 
-    /// As [`new`](Simulation::new), for worlds in which members change: explained by the theory of membership.
+    /// As [`new`](Simulation::new), but uses the `membership` theory.
     ///
     /// # Errors
-    /// The spec cannot be read.
+    /// If the specification cannot be read.
     pub fn of_members(steps: u64, judge_every: u64) -> Result<Simulation, String> {
         let properties = changing(1, &[])?.0.protocol().properties();
         Ok(Simulation { explainers: Vec::new(), properties, steps, judge_every, pace: Arc::default() })
     }
 
-    /// How many steps of members were explained in all worlds so far.
+    /// The progress of all runs, counted in explained member steps.
     #[must_use]
     pub fn pace(&self) -> &Arc<Progress> {
         &self.pace
     }
 
-    /// How many invariants and theorems there are.
+    /// The number of invariants and theorems.
     #[must_use]
     pub fn properties(&self) -> usize {
         self.properties
     }
 
-    /// Runs the world of a seed, and explains it. Members have the [bug](dkv_models::bugs::with_bug) that is active, if one is.
+    /// Simulates the run of `seed` and explains its steps, with the active [bug](dkv_models::bugs::with_bug) if there
+    /// is one.
     #[must_use]
     pub fn follow(&self, seed: u64) -> World {
         match active() {
@@ -309,7 +312,8 @@ impl Simulation {
         }
     }
 
-    /// Follows a world from its beginning once more whenever its members change in a way that has no name yet.
+    /// Checks a run by the `membership` theory. Restarts it with a larger structure at each membership change that has
+    /// no element yet.
     fn follow_changing<P: Policies, K: kv::Rules>(&self, mut run: Run<P, K>, seed: u64) -> World
     where
         StoreOf<K>: Default,
@@ -392,7 +396,7 @@ impl Simulation {
     }
 }
 
-/// What stands beside a world: copies of its members, and the state of the spec.
+/// The shadow of a simulated cluster: copies of its members, and the specification state.
 struct Beside<'a, M: StateMachine, P: Policies> {
     explainer: &'a dyn Explains,
     spec: Structure,
@@ -403,11 +407,11 @@ struct Beside<'a, M: StateMachine, P: Policies> {
     told: Vec<Told<M>>,
 }
 
-/// What a member was given, and the actions that it made of it.
+/// A member, its input, and the specification actions that explain its step.
 type Told<M> = (NodeId, Given<M>, Vec<(&'static str, Vec<Element>)>);
 
 impl<M: StateMachine, P: Policies> Beside<'_, M, P> {
-    /// Whether all members are what the spec says.
+    /// Compares every member with the specification state.
     fn agree(&mut self) -> Result<(), Finding> {
         for (id, member) in &self.copies {
             let memory = member.replica().map(|replica| Memory::of(replica.node(), &mut self.names));
@@ -425,7 +429,7 @@ impl<M: StateMachine, P: Policies> Beside<'_, M, P> {
         })
     }
 
-    /// Gives a copy what its original was given, and explains what it does.
+    /// Feeds a member's input to its copy, and explains the copy's step.
     fn step(&mut self, id: NodeId, given: Given<M>, is_judged: bool) -> Result<(), End> {
         let record = self.record(id, &given).map_err(End::Left)?;
         let explained = self.explainer.explain(&self.spec, &record, is_judged);
@@ -445,7 +449,7 @@ impl<M: StateMachine, P: Policies> Beside<'_, M, P> {
             return Err(Bound::Nodes);
         }
         let Options { limits, snapshots, late_work, keeps_commit, .. } = self.options;
-        // Who joins begins with nothing.
+        // A new member starts with an empty disk.
         let joined = || Member::new(Disk::new(Durable::empty()), late_work).remembering(keeps_commit);
         let may_change = self.may_change;
         let member = if may_change {
@@ -462,7 +466,7 @@ impl<M: StateMachine, P: Policies> Beside<'_, M, P> {
         };
         let mut copy =
             Copy { id, member, names, may_change, room, moments: Vec::new(), inputs: VecDeque::new() };
-        // A panic of the original is one of the copy.
+        // If the original panicked, so does the copy.
         let done = guarded(|| copy.take(given, limits, snapshots));
         let moments = copy.moments;
         let (disks, broken) = match done {
@@ -493,7 +497,7 @@ impl<M: StateMachine, P: Policies> Beside<'_, M, P> {
     }
 }
 
-/// The copy of a member while it takes what its original took.
+/// The copy of a member while it processes one input of the original.
 struct Copy<'a, M: StateMachine, P: Policies> {
     id: NodeId,
     member: &'a mut Member<M, P>,
@@ -505,7 +509,7 @@ struct Copy<'a, M: StateMachine, P: Policies> {
 }
 
 impl<M: StateMachine, P: Policies> Copy<'_, M, P> {
-    /// Returns the states in which a crash may leave the disk afterwards.
+    /// Processes `given`, and returns the disk's possible post-crash states afterwards.
     fn take(
         &mut self,
         given: &Given<M>,

@@ -27,10 +27,10 @@ use crate::protocol::Protocol;
 use crate::report::{Verdict, to_json};
 use crate::structure::{Element, Structure, Table};
 
-/// A session that this many entries do not name is over with the next.
+/// A session expires at the next entry after this many entries in a row have not used it.
 const TTL_ENTRIES: u64 = 2;
 const STORES: Element = 2;
-/// Sessions are named after the entry that opens them. Requests name these.
+/// The sessions that requests use. A session's id is the index of the entry that opens it.
 const CLIENTS: [Element; 2] = [1, 2];
 const NUMBERS: [Element; 2] = [1, 2];
 
@@ -83,25 +83,25 @@ fn apply<R: Rules>(store: &mut Store<BTreeEngine, R>, index: Element, letter: Le
     store.apply(id, &command).expect("memory does not fail");
 }
 
-/// The report of all logs.
+/// The report of the check of all logs.
 #[derive(Clone, Debug)]
 pub struct Logs {
-    /// How many there were.
+    /// The number of logs that were checked.
     pub logs: u64,
-    /// What stores did, each time explained.
+    /// The number of explained store steps.
     pub steps: u64,
-    /// What became of it.
+    /// The overall verdict.
     pub verdict: Verdict,
 }
 
 impl Logs {
-    /// A line, and below it the path to what was found.
+    /// Formats one line, followed by the path to any finding.
     #[must_use]
     pub fn text(&self) -> String {
         format!("{} store steps over {} logs; {}", self.steps, self.logs, self.verdict.text())
     }
 
-    /// One JSON object.
+    /// The report as JSON.
     #[must_use]
     pub fn json(&self) -> Value {
         #[derive(Serialize)]
@@ -114,11 +114,11 @@ impl Logs {
     }
 }
 
-/// Explains what stores do with every log of `length` entries. They have the [bug](dkv_models::bugs::with_bug) that is active,
-/// if one is.
+/// Explains the stores' steps on every log of `length` entries, with the active [bug](dkv_models::bugs::with_bug) if
+/// there is one.
 ///
 /// # Errors
-/// The spec cannot be read.
+/// If the specification cannot be read.
 pub fn exhaust_logs(length: u8, watch: &Watch) -> Result<Logs, String> {
     let theory = Sessions::new(length)?;
     let letters = letters();
@@ -159,7 +159,7 @@ pub fn exhaust_logs(length: u8, watch: &Watch) -> Result<Logs, String> {
     Ok(logs)
 }
 
-/// The theory, and where its facts are.
+/// The compiled `sessions` theory and its tables.
 struct Sessions {
     protocol: Protocol,
     request: Table,
@@ -172,7 +172,7 @@ struct Sessions {
     answered: Table,
 }
 
-/// Two stores, what the theory says of them, and how they came there.
+/// A state of the search: two stores, the specification state, and the last step that led there.
 struct Place<'a, R: Rules> {
     log: &'a [Letter],
     stores: Vec<Store<BTreeEngine, R>>,
@@ -180,7 +180,7 @@ struct Place<'a, R: Rules> {
     last: Option<Rc<Step>>,
 }
 
-/// An action of the theory, with those before it.
+/// An action of the theory, linked to the previous one.
 struct Step {
     action: &'static str,
     parameters: Vec<Element>,
@@ -219,7 +219,7 @@ impl Sessions {
         })
     }
 
-    /// The state before anything is applied of this log.
+    /// Returns the initial specification state, with the immutable relations that describe `log`.
     fn begin(&self, log: &[Letter]) -> Structure {
         let mut spec = self.protocol.initial().clone();
         let mut alone = Store::<_, Shipped>::open(BTreeEngine::new(TTL_ENTRIES));
@@ -244,7 +244,7 @@ impl Sessions {
         spec
     }
 
-    /// Takes every order of steps, and returns how many there were.
+    /// Explores every interleaving of the stores' steps, and returns the number of steps.
     fn follow<R: Rules>(&self, log: &[Letter]) -> Result<u64, (Finding, Vec<String>)> {
         let spec = self.begin(log);
         let stores = (0..STORES).map(|_| Store::open(BTreeEngine::new(TTL_ENTRIES))).collect();
@@ -260,7 +260,7 @@ impl Sessions {
                 if let Some(letter) = log.get(usize::from(applied)) {
                     reached.push(self.apply(&place, store, applied + 1, *letter)?);
                 }
-                // What was applied is never taken back.
+                // A store installs only a snapshot that is ahead of it.
                 if has_applied(other) > applied {
                     reached.push(self.copy(&place, store, other)?);
                 }
@@ -297,7 +297,7 @@ impl Sessions {
         }
     }
 
-    /// A snapshot of `from` takes the place of what `store` was.
+    /// Restores `store` from a snapshot of `from`.
     fn copy<'a, R: Rules>(
         &self,
         place: &Place<'a, R>,
@@ -310,7 +310,8 @@ impl Sessions {
         self.take(place, stores, store, "copy", &[store, from])
     }
 
-    /// What a store has done is this action of the theory.
+    /// Takes the action that explains a step of `store`, and compares the results. `stores` is the state after that
+    /// step.
     fn take<'a, R: Rules>(
         &self,
         place: &Place<'a, R>,
@@ -339,7 +340,7 @@ impl Sessions {
         path
     }
 
-    /// Where a store is not what the theory says.
+    /// Describes the first difference between `store` and the specification state, if any.
     fn differs<R: Rules>(
         &self,
         log: &[Letter],
@@ -352,7 +353,7 @@ impl Sessions {
         if self.applied.least(spec, &[store]).map(u64::from) != Some(applied) {
             return Some(format!("it has applied entry {applied}"));
         }
-        // What writes nothing has its effect on sessions, below.
+        // Entries that write no key affect only the sessions, which are compared below.
         let writes = |(_, letter): &(Element, &Letter)| matches!(letter, Letter::Put | Letter::Request(..));
         for (index, _) in (1..).zip(log).filter(writes) {
             let is_written = code.get(key(index).as_bytes()).expect("memory does not fail").is_some();

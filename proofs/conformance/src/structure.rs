@@ -7,15 +7,15 @@ use dkv_models::support::interned::content_hash;
 use dkv_proofs::finite::Sizes;
 use dkv_proofs::spec::{Spec, Symbol};
 
-/// An element of a sort, or a truth: 0 or 1.
+/// An element of a sort, or a truth value (0 or 1).
 pub type Element = u8;
 
-/// All facts of one moment.
+/// One specification state: the values of all relations and functions.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Structure(Box<[u64]>);
 
 impl Structure {
-    /// The value at a bit, of the width that `mask` has.
+    /// Reads the value that starts at `bit` and is as wide as `mask`.
     #[inline]
     pub(crate) fn read(&self, bit: u32, mask: u8) -> Element {
         #[allow(clippy::cast_possible_truncation)] // what is left is as wide as the mask
@@ -30,22 +30,24 @@ impl Structure {
     }
 }
 
-/// Where the facts of a relation are, or the values of a function.
+/// The position of one relation or function within a structure.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Table {
-    /// The relation or function.
+    /// The name of the relation or function.
     pub name: String,
-    /// The bit of its first value.
+    /// The position of its first value, in bits.
     pub(crate) first: u32,
-    /// As wide as its values.
+    /// The bit mask of one value.
     pub(crate) mask: u8,
-    /// For each argument how many elements its sort has, and how many bits it is from one to the next.
+    /// For each argument, the size of its sort and its stride in bits.
     pub(crate) arguments: Vec<(Element, u32)>,
 }
 
 impl Table {
+    /// Returns the position of the value for `tuple`, in bits.
+    ///
     /// # Panics
-    /// An argument is no element of its sort: the sizes are those of another world.
+    /// If the tuple has the wrong length, or an element is outside its sort.
     fn bit(&self, tuple: &[Element]) -> u32 {
         assert_eq!(tuple.len(), self.arguments.len(), "wrong number of arguments for {}", self.name);
         tuple.iter().zip(&self.arguments).fold(self.first, |bit, (element, (size, stride))| {
@@ -54,24 +56,24 @@ impl Table {
         })
     }
 
-    /// The value of a function, or whether a fact holds.
+    /// Returns the value of a function, or the truth value of a relation.
     #[must_use]
     pub fn get(&self, structure: &Structure, tuple: &[Element]) -> Element {
         structure.read(self.bit(tuple), self.mask)
     }
 
-    /// Whether a fact holds.
+    /// Whether the relation holds for `tuple`.
     #[must_use]
     pub fn holds(&self, structure: &Structure, tuple: &[Element]) -> bool {
         self.get(structure, tuple) != 0
     }
 
-    /// Sets a value or a fact.
+    /// Sets the value for `tuple`.
     pub fn set(&self, structure: &mut Structure, tuple: &[Element], value: Element) {
         structure.write(self.bit(tuple), self.mask, value);
     }
 
-    /// The least element that makes a fact of a tuple when put at its end.
+    /// Returns the least last argument that completes `tuple` to a true fact.
     #[must_use]
     pub fn least(&self, structure: &Structure, tuple: &[Element]) -> Option<Element> {
         let mut longer = tuple.to_vec();
@@ -82,8 +84,8 @@ impl Table {
         })
     }
 
-    /// Of an element and a row of others, such as a node and the states of its disk: the one at `from` takes the first
-    /// place, those behind it follow, and the last places become empty.
+    /// Shifts the second argument down by `from`, where the first argument is `owner`. Keeps `count` rows and clears
+    /// the rest. This renumbers the writes of a node's disk.
     pub(crate) fn move_up(&self, structure: &mut Structure, owner: Element, from: Element, count: Element) {
         let (_, owner_stride) = self.arguments[0];
         let (size, stride) = self.arguments[1];
@@ -102,7 +104,7 @@ impl Table {
         0..self.arguments.last().map_or(0, |(size, _)| *size)
     }
 
-    /// Every tuple, in order.
+    /// Iterates over all argument tuples in lexicographic order.
     pub fn tuples(&self) -> impl Iterator<Item = Vec<Element>> + use<> {
         let sizes: Vec<Element> = self.arguments.iter().map(|(size, _)| *size).collect();
         let count = sizes.iter().map(|size| usize::from(*size)).product();
@@ -123,10 +125,10 @@ impl Table {
     }
 }
 
-/// The most nodes of which a set has a bit each.
+/// The maximum number of nodes, because a set of nodes is one byte.
 pub(crate) const NODES_MAX: usize = 8;
 
-/// All sets of nodes, one bit each.
+/// All non-empty sets of nodes, as bit sets.
 pub(crate) fn sets_of(nodes: usize) -> impl Iterator<Item = u8> {
     (1..1_u16 << nodes.min(NODES_MAX)).map(|set| u8::try_from(set).expect("it has a bit for each node"))
 }
@@ -136,22 +138,21 @@ pub(crate) fn majorities(nodes: usize) -> Vec<u8> {
     sets_of(nodes).filter(|set| set.count_ones() as usize == nodes / 2 + 1).collect()
 }
 
-/// Where everything is.
+/// The sizes of the sorts, and the position of each table within a structure.
 #[derive(Clone, Debug)]
 pub struct Layout {
     sizes: Sizes,
-    /// Each quorum as the set of its nodes, one bit each.
+    /// The nodes of each quorum, as a bit set.
     pub(crate) quorums: Vec<u8>,
     tables: Vec<Table>,
     words: usize,
 }
 
 impl Layout {
-    /// The tables of everything that changes, and of what the spec leaves free, for sorts of these sizes and these sets of
-    /// nodes.
+    /// Lays out a table for each state symbol and each `free` immutable symbol.
     ///
     /// # Errors
-    /// Says which sort has no size, or too many elements.
+    /// If a sort has no size or too many elements.
     pub fn new(spec: &Spec, sizes: &Sizes, quorums: Vec<u8>) -> Result<Layout, String> {
         if sizes.get("Node").is_some_and(|nodes| *nodes > NODES_MAX) {
             return Err(format!("at most {NODES_MAX} nodes are supported"));
@@ -179,7 +180,7 @@ impl Layout {
                 _ => u8::MAX,
             },
         };
-        // Widths are powers of two, so that no value lies across two words.
+        // Widths are powers of two, so an aligned value never spans two words.
         let width = mask.count_ones();
         let first = free.next_multiple_of(width);
         let mut arguments = Vec::new();
@@ -194,17 +195,17 @@ impl Layout {
         Ok(Table { name: symbol.name.clone(), first, mask, arguments })
     }
 
-    /// How many elements a sort has.
+    /// Returns the number of elements of a sort.
     ///
     /// # Errors
-    /// Nobody said so, or there are too many.
+    /// If the sort has no size, or one outside the range of an element.
     pub fn size(&self, sort: &str) -> Result<Element, String> {
         let size = self.sizes.get(sort).ok_or_else(|| format!("the sort {sort} has no size"))?;
         let size = Element::try_from(*size).ok().filter(|size| *size > 0);
         size.ok_or_else(|| format!("the sort {sort} must have 1 to {} elements", Element::MAX))
     }
 
-    /// The table of a relation or function that changes.
+    /// Looks up the table of a state symbol or a `free` immutable symbol.
     #[must_use]
     pub fn find(&self, name: &str) -> Option<&Table> {
         self.tables.iter().find(|table| table.name == name)
@@ -216,7 +217,7 @@ impl Layout {
         &self.tables
     }
 
-    /// What makes a structure of this layout known by its facts.
+    /// Computes a hash for each bit of a structure, from the fact that the bit stands for.
     pub(crate) fn meanings(&self) -> Meanings {
         let mut bits = vec![0; self.words * 64];
         for table in &self.tables {
@@ -230,15 +231,14 @@ impl Layout {
         Meanings { theory: content_hash(&(names, &self.quorums)), bits }
     }
 
-    /// A structure without any fact; all functions are 0.
+    /// Returns a structure in which all relations are false and all functions are 0.
     #[must_use]
     pub fn empty(&self) -> Structure {
         Structure(vec![0; self.words].into())
     }
 }
 
-/// A hash for each fact that there may be, or bit of a function's value, which is the same in every layout of a theory for the
-/// same nodes.
+/// A hash for each bit of a structure. A fact has the same hash in all layouts with the same theory and quorums.
 #[derive(Clone, Debug)]
 pub(crate) struct Meanings {
     theory: u64,
@@ -246,7 +246,7 @@ pub(crate) struct Meanings {
 }
 
 impl Meanings {
-    /// The hash of all facts of a structure. Equal ones have the same, however many other elements there are room for.
+    /// Hashes the true facts of a structure. The result does not depend on how many unused elements the sorts have.
     pub(crate) fn hash(&self, structure: &Structure) -> u64 {
         let mut hash = self.theory;
         for (word, bits) in structure.0.iter().zip(self.bits.chunks_exact(64)) {

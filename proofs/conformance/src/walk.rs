@@ -25,10 +25,10 @@ use crate::course::Finding;
 use crate::follow::{Follower, Pair};
 use crate::report::{Verdict, to_json};
 
-/// Explanations that are remembered, beyond which a walker starts over with empty tables.
+/// Beyond this many cached explanations, the next walk starts with empty caches.
 const REMEMBERED_MAX: usize = 200_000;
 
-/// Changes of members with names, likewise: a walk needs a few of those that all walks together make.
+/// Beyond this many known membership changes, the next walk starts with none. One walk needs only a few.
 const CHANGES_MAX: usize = 24;
 
 /// The report of random walks.
@@ -36,24 +36,24 @@ const CHANGES_MAX: usize = 24;
 pub struct Walks {
     /// The configuration's name.
     pub name: &'static str,
-    /// How many walks.
+    /// The number of walks.
     pub walks: u64,
-    /// How many steps, each explained.
+    /// The number of explained steps.
     pub steps: u64,
-    /// After how many steps every property was evaluated.
+    /// The number of steps after which all properties were evaluated.
     pub judged: u64,
-    /// How many invariants and theorems there are.
+    /// The number of invariants and theorems.
     pub properties: usize,
-    /// How often each action of the spec was taken, in steps that were not met before.
+    /// How often each action of the specification occurred in steps that were not cached.
     pub actions: BTreeMap<&'static str, u64>,
     /// Wall-clock time on one thread.
     pub seconds: f64,
-    /// What became of it.
+    /// The overall verdict.
     pub verdict: Verdict,
 }
 
 impl Walks {
-    /// One line, and below it the path to what was found.
+    /// Formats one line, followed by the path to any finding.
     #[must_use]
     pub fn line(&self) -> String {
         let Walks { name, walks, steps, judged, properties, seconds, verdict, .. } = self;
@@ -64,7 +64,7 @@ impl Walks {
         )
     }
 
-    /// One JSON object.
+    /// The report as JSON.
     #[must_use]
     pub fn json(&self) -> Value {
         #[derive(Serialize)]
@@ -92,11 +92,11 @@ impl Walks {
     }
 }
 
-/// Walks until so many steps are taken, and judges one of `judge_every`. Members have the
-/// [bug](dkv_models::bugs::with_bug) that is active, if one is.
+/// Takes random walks until they total at least `steps_max` steps, with the active [bug](dkv_models::bugs::with_bug) if
+/// there is one. Evaluates all properties after one in `sample_every` steps, on average.
 ///
 /// # Errors
-/// The configuration cannot be followed, or the spec cannot be read.
+/// If the specification cannot be read or compiled for the configuration.
 pub fn walk(
     configuration: &Configuration,
     seed: u64,
@@ -151,7 +151,7 @@ fn walk_under<P: Subject>(
         for (action, count) in take(&mut follower.actions) {
             *walks.actions.entry(action).or_default() += count;
         }
-        // A walk that changes members as no walk did before is begun again.
+        // Repeat a walk that made an unknown membership change, with an element for that change.
         let walked = match walked {
             Err(Finding::Unnamed { node, change }) => {
                 match Follower::with(configuration, &mut changes, [(node, change)]) {
@@ -197,7 +197,7 @@ impl Walks {
         }
     }
 
-    /// Takes one of the possible actions that changes something.
+    /// Takes a random enabled action that changes the cluster state. Returns `None` if there is none.
     fn step<P: Subject>(
         &mut self,
         follower: &mut Follower<P>,
@@ -221,7 +221,7 @@ impl Walks {
             if next.code != pair.code {
                 return Ok(Some(next));
             }
-            // What changes nothing could be chosen for ever.
+            // An action without effect stays out of `possible`, so that the walk ends.
             path.pop();
         }
         Ok(None)

@@ -2,16 +2,16 @@
 
 use dkv_models::configurations::{self, Configuration};
 
-/// How much time a world takes.
+/// How long the search of a configuration takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Size {
-    /// Seconds, in every test run.
+    /// Takes seconds. Every test run includes these.
     Quick,
-    /// A minute, for every merge.
+    /// Takes up to a minute. CI includes these.
     Full,
 }
 
-/// Worlds that are exhausted, by their names among the models' configurations: the largest last.
+/// The model configurations that are searched exhaustively, with the largest last.
 pub const WORLDS: &[(&str, Size)] = &[
     ("quick-transfer", Size::Quick),
     ("two", Size::Quick),
@@ -38,7 +38,7 @@ pub const WORLDS: &[(&str, Size)] = &[
     ("reads", Size::Full),
 ];
 
-/// Where random walks go: more of everything than can be exhausted.
+/// The model configurations for random walks, which are too large for an exhaustive search.
 pub const WALKS: &[&str] = &[
     "five-members",
     "five-elections",
@@ -49,10 +49,10 @@ pub const WALKS: &[&str] = &[
     "five-disorder",
 ];
 
-/// The configurations of a set; a larger one holds the smaller.
+/// Returns the configurations up to the size `most`.
 ///
 /// # Panics
-/// The models do not have one.
+/// If the models lack one of them.
 #[must_use]
 pub fn of_size(most: Size) -> Vec<Configuration> {
     let named = |name| configurations::named(name).expect("a test looks every name up");

@@ -1,19 +1,19 @@
 //! Selects the scheduler: loom, shuttle or the operating system. No other file here depends on the choice.
 
-/// What an engine can show.
+/// What an engine explores and can detect.
 pub(crate) struct Bounds {
-    /// Who decides, and how far it goes.
+    /// The engine and its bounds, for the first line of the report.
     pub(crate) words: &'static str,
-    /// Whether it notices when everybody sleeps. On real threads that hangs.
+    /// Whether the engine detects deadlocks. On real threads, a deadlock would hang the run.
     pub(crate) finds_deadlocks: bool,
 }
 
-/// How much there is to do.
+/// The size of a case's workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Load {
-    /// How many clients there are.
+    /// The number of clients.
     pub(crate) clients: usize,
-    /// How many things each of them does.
+    /// The number of operations per client.
     pub(crate) each: usize,
 }
 
@@ -29,7 +29,7 @@ mod chosen {
         finds_deadlocks: true,
     };
 
-    /// As small as the case says: every client more multiplies the interleavings.
+    /// Uses the case's own small load, because each additional client multiplies the interleavings.
     pub(crate) fn load(small: Load) -> Load {
         small
     }

@@ -34,29 +34,29 @@ use parts::*;
 use server::*;
 use workers::*;
 
-/// How much there is to do where every interleaving is tried, which grows fast with each of them.
+/// The bounds of a case under loom. The number of interleavings grows steeply with each.
 struct Small {
     load: Load,
-    /// How often a thread may be stopped that could go on. One that has to wait costs none.
+    /// The maximum number of preemptions. Switching away from a blocked thread does not count.
     preemptions: usize,
 }
 
-/// One part at a time.
+/// The bounds for a case that checks one channel.
 const fn part(clients: usize, each: usize) -> Small {
     Small { load: Load { clients, each }, preemptions: 4 }
 }
 
-/// All parts together, so that there are more threads and steps.
+/// The bounds for a case that combines channels, and so has more threads and steps.
 const fn server(clients: usize) -> Small {
     Small { load: Load { clients, each: 1 }, preemptions: 2 }
 }
 
-/// A body and what is expected of it.
+/// A test case and its expected result.
 struct Case {
     name: &'static str,
     small: Small,
     body: fn(Load),
-    /// For a planted mistake, words that are in what the case says when it fails.
+    /// For an injected bug, text that the failure message must contain.
     convicted: Option<&'static str>,
 }
 
@@ -71,7 +71,7 @@ const fn fails(name: &'static str, words: &'static str, small: Small, body: fn(L
 const DEADLOCK: &str = "deadlock";
 
 const CASES: &[Case] = &[
-    // Another member takes part, in three more steps for each read.
+    // The second member adds three steps to each read, so this case allows fewer preemptions.
     holds("reads-share-rounds", Small { preemptions: 1, ..server(2) }, reads_share_rounds::<Strict>),
     holds("group-commit", server(2), group_commit::<Strict>),
     holds("sync-fails", server(2), sync_fails::<Strict>),
@@ -116,7 +116,7 @@ const CASES: &[Case] = &[
     fails("joins-the-round", "misses the write", server(2), reads_share_rounds::<JoinsTheRound>),
 ];
 
-/// What a case says when every run of it went well.
+/// The last word of the line that a passing case prints.
 const DONE: &str = "runs";
 
 fn main() -> ExitCode {
@@ -143,12 +143,12 @@ fn main() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Prints a line, and returns whether somebody reads: whoever has seen enough need not wait for the rest.
+/// Prints a line. Returns `false` if that failed, as when the reader has closed the pipe.
 fn print(line: Arguments<'_>) -> bool {
     writeln!(stdout().lock(), "{line}").is_ok()
 }
 
-/// Whether a case did what it should, and in a few words what it did.
+/// Compares a case's output with its expected result, and summarises it.
 fn judge(case: &Case, output: &Output) -> Result<String, String> {
     let said = String::from_utf8_lossy(&output.stdout);
     let complained = String::from_utf8_lossy(&output.stderr);
@@ -163,7 +163,7 @@ fn judge(case: &Case, output: &Output) -> Result<String, String> {
     }
 }
 
-/// Runs every case in a process of its own, as many at a time as there are cores.
+/// Runs every case in its own process, with one process per core at a time.
 fn run_all() -> ExitCode {
     print(format_args!("{}", BOUNDS.words));
     let cases: Vec<&Case> =

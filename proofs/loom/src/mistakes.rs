@@ -4,7 +4,7 @@ use std::task::{Poll, Waker};
 
 use crate::handoff::{Rules, Shared};
 
-/// Looks and then leaves its waker, in two sections.
+/// Checks the state and registers the waker in separate critical sections.
 pub(crate) struct SleepsLater;
 
 impl Rules for SleepsLater {
@@ -23,7 +23,7 @@ impl Rules for SleepsLater {
     }
 }
 
-/// Wakes first and then makes the change.
+/// Wakes the waiters before it makes the change.
 pub(crate) struct WakesBefore;
 
 impl Rules for WakesBefore {
@@ -37,7 +37,7 @@ impl Rules for WakesBefore {
     }
 }
 
-/// Looks for sleepers before the change and wakes them after it: who goes to sleep in between is missed.
+/// Collects the wakers before the change, and so misses a waiter that registers in between.
 pub(crate) struct LooksForSleepersBefore;
 
 impl Rules for LooksForSleepersBefore {
@@ -53,7 +53,7 @@ impl Rules for LooksForSleepersBefore {
     }
 }
 
-/// Wakes nobody.
+/// Never wakes a waiter.
 pub(crate) struct WakesNobody;
 
 impl Rules for WakesNobody {
@@ -66,7 +66,7 @@ impl Rules for WakesNobody {
     }
 }
 
-/// Wakes one of those who wait for the same.
+/// Wakes only one of several waiters.
 pub(crate) struct WakesOne;
 
 impl Rules for WakesOne {
@@ -81,7 +81,7 @@ impl Rules for WakesOne {
     }
 }
 
-/// Wakes the task that waited first, though another waits now.
+/// Keeps the first waker, even after the future has moved to another task.
 pub(crate) struct KeepsTheFirstWaker;
 
 impl Rules for KeepsTheFirstWaker {
@@ -91,7 +91,7 @@ impl Rules for KeepsTheFirstWaker {
     }
 }
 
-/// Takes whatever comes.
+/// Ignores the queue's capacity.
 pub(crate) struct NeverFull;
 
 impl Rules for NeverFull {
@@ -100,7 +100,7 @@ impl Rules for NeverFull {
     }
 }
 
-/// Tells the consumer of the end while something waits for him.
+/// Reports a queue as closed while it still holds values.
 pub(crate) struct EndsAtOnce;
 
 impl Rules for EndsAtOnce {
@@ -109,7 +109,7 @@ impl Rules for EndsAtOnce {
     }
 }
 
-/// Lets those go on who wait for a later version.
+/// Releases waiters before their version is reached.
 pub(crate) struct GoesOnEarly;
 
 impl Rules for GoesOnEarly {
@@ -118,7 +118,7 @@ impl Rules for GoesOnEarly {
     }
 }
 
-/// Announces a batch as durable while it is being written.
+/// Announces a batch as durable before the sync.
 pub(crate) struct AnnouncesBeforeSync;
 
 impl Rules for AnnouncesBeforeSync {
@@ -139,7 +139,7 @@ impl Rules for AnnouncesAFailedSync {
     }
 }
 
-/// Leaves what waits in a queue whose consumer goes.
+/// Leaves the values in a queue whose receiver is dropped.
 pub(crate) struct KeepsWhatWaits;
 
 impl Rules for KeepsWhatWaits {
@@ -148,7 +148,7 @@ impl Rules for KeepsWhatWaits {
     }
 }
 
-/// Answers a read by a confirmation that began before it.
+/// Answers a read with a confirmation that began before the read.
 pub(crate) struct JoinsTheRound;
 
 impl Rules for JoinsTheRound {
@@ -175,7 +175,7 @@ impl Rules for DefersForever {
     }
 }
 
-/// Chooses a worker and counts its job in two sections.
+/// Chooses a worker and counts its job in separate critical sections.
 pub(crate) struct CountsLater;
 
 impl Rules for CountsLater {

@@ -7,8 +7,8 @@ use std::task::{Context, Poll, Waker};
 use crate::engine::{Load, thread};
 use crate::handoff::{Closed, Refused, Rules, answer_under, block_on, queue_under, watch_under};
 
-/// Everything that was taken arrives, once and in its producer's order; what was refused came back; never more wait
-/// than may; the consumer learns of the end and not before he has everything.
+/// Each accepted value arrives once, in its producer's order, and each refused value is returned. The queue never
+/// exceeds its capacity. The consumer gets `Closed` only after it has taken every value.
 pub(crate) fn queue_delivers<R: Rules>(load: Load) {
     let capacity = load.clients.max(2) - 1;
     let (sender, mut receiver) = queue_under::<_, R>(capacity);
@@ -53,7 +53,7 @@ pub(crate) fn queue_delivers<R: Rules>(load: Load) {
     );
 }
 
-/// A consumer that was polled by one task and then waits in another is woken there.
+/// A receiver that moves to another task between polls is woken in the new task.
 pub(crate) fn queue_wakes_the_latest<R: Rules>(load: Load) {
     let (sender, mut receiver) = queue_under::<_, R>(load.clients);
     let mut batch = Vec::new();
@@ -70,7 +70,7 @@ pub(crate) fn queue_wakes_the_latest<R: Rules>(load: Load) {
     }
 }
 
-/// Whoever waits for a version, was polled by one task and then waits in another, is woken there.
+/// A wait for a version that moves to another task between polls is woken in the new task.
 pub(crate) fn watch_wakes_the_latest<R: Rules>(load: Load) {
     let last = load.each;
     let (mut publisher, watch) = watch_under::<_, _, R>(0, 0);
@@ -81,7 +81,7 @@ pub(crate) fn watch_wakes_the_latest<R: Rules>(load: Load) {
     publishes.join().expect("it does not panic");
 }
 
-/// Whoever waits for a version and gives up takes his own place along, whenever that is, and nobody else's.
+/// Cancelling a wait, at any time, does not remove the registration of another waiter.
 pub(crate) fn watch_lets_go<R: Rules>(load: Load) {
     let last = load.each;
     let (mut publisher, watch) = watch_under::<_, _, R>(0, 0);
@@ -103,8 +103,8 @@ pub(crate) fn watch_lets_go<R: Rules>(load: Load) {
     others.into_iter().for_each(|other| assert_eq!(other.join().expect("it does not panic"), last));
 }
 
-/// Versions only advance and have the value that they were published with; who waits for one goes on when it is
-/// there, not before, and is told if it never will be.
+/// Versions only increase, and each keeps the value that was published with it. A waiter resumes once its version is
+/// reached and no earlier, or gets `Closed` if the publisher is dropped first.
 pub(crate) fn watch_advances<R: Rules>(load: Load) {
     let last = load.each;
     let (mut publisher, watch) = watch_under::<_, _, R>(0, 0);
@@ -131,7 +131,7 @@ pub(crate) fn watch_advances<R: Rules>(load: Load) {
     others.into_iter().chain([publishes]).for_each(|thread| thread.join().expect("it does not panic"));
 }
 
-/// Whoever asks gets one definite answer, also if the one who answers goes away before, during or after that.
+/// Every request gets its own answer or `Closed`, whenever the receiver is dropped.
 pub(crate) fn shutdown_answers_everybody<R: Rules>(load: Load) {
     let (sender, mut receiver) = queue_under::<_, R>(1);
     let clients: Vec<_> = (0..load.clients)

@@ -12,7 +12,7 @@ use crate::handoff::{
     watch_under,
 };
 
-/// What happens to a consensus task.
+/// An event of the consensus task.
 enum Event {
     Writes,
     Reads,
@@ -22,10 +22,10 @@ enum Event {
     Over,
 }
 
-/// A write: who it is from, and which one.
+/// A write, identified by its client and sequence number.
 type Write = (usize, usize);
 
-/// What is on the disk, for the checks alone: a lock that the engine does not see orders nothing.
+/// The durable writes, used only for assertions. The engine does not see this lock, so it does not affect the schedule.
 #[derive(Clone, Default)]
 struct Disk(Arc<Mutex<Vec<Write>>>);
 
@@ -38,7 +38,7 @@ impl Disk {
         self.0.lock().expect("nobody panics with it").clone()
     }
 
-    /// Makes a batch durable, unless `bad` is in it.
+    /// Makes a batch durable, or fails if it contains `bad`.
     fn sync(&self, batch: &mut Vec<Write>, bad: Option<Write>) -> Result<(), Broken> {
         if bad.is_some_and(|bad| batch.contains(&bad)) {
             return Err(Broken);
@@ -48,7 +48,7 @@ impl Disk {
     }
 }
 
-/// Every write is acknowledged, and none before it is on disk; none is there twice.
+/// Every write is acknowledged, none before it is durable, and none is written twice.
 pub(crate) fn group_commit<R: Rules>(load: Load) {
     let (disk, answered) = write_in_groups::<R>(load, None);
     let mut all = disk.content();
@@ -57,8 +57,8 @@ pub(crate) fn group_commit<R: Rules>(load: Load) {
     assert_eq!((all.len(), answered), (load.clients * load.each, all.len()), "each write is there once");
 }
 
-/// The sync fails of the batch with the first client's first write, whichever that is. Whose write was in it or came
-/// later is not told that it is durable, and everybody is told something.
+/// The sync fails for the batch that contains the first client's first write. No write in that batch or a later one is
+/// acknowledged, and no client waits forever.
 pub(crate) fn sync_fails<R: Rules>(load: Load) {
     let bad = (0, 0);
     let (disk, answered) = write_in_groups::<R>(load, Some(bad));
@@ -67,8 +67,8 @@ pub(crate) fn sync_fails<R: Rules>(load: Load) {
     assert!(answered <= content.len(), "{answered} are acknowledged, and {} durable", content.len());
 }
 
-/// Clients write, the consensus task hands on to the log's thread, which syncs whole batches. Returns what is on disk then,
-/// and how many writes were acknowledged. The batch with `bad` fails.
+/// Clients submit writes to the consensus task, which passes them to a log thread that syncs them in batches. The batch
+/// that contains `bad` fails. Returns the disk and the number of acknowledged writes.
 fn write_in_groups<R: Rules>(load: Load, bad: Option<Write>) -> (Disk, usize) {
     let disk = Disk::default();
     let (sender, mut proposals) = queue_under::<_, R>(load.clients);
@@ -100,7 +100,8 @@ fn write_in_groups<R: Rules>(load: Load, bad: Option<Write>) -> (Disk, usize) {
     let log = thread::spawn(move || {
         let sync = |batch: &mut Vec<_>| log_disk.sync(batch, bad);
         let announce = |count| assert!(reports.push(count).is_ok(), "somebody waits for it");
-        // What it ends with is for an operator; everybody else learns of it as this thread's ends are dropped.
+        // The result matters only to an operator. The consensus task notices a failure when this thread drops its
+        // channels.
         let _ended = commit_in_groups(&mut to_log, sync, announce);
     });
 
@@ -125,7 +126,7 @@ fn write_in_groups<R: Rules>(load: Load, bad: Option<Write>) -> (Disk, usize) {
         match block_on(poll_fn(next)) {
             Event::Writes => {
                 for (write, responder) in batch.drain(..) {
-                    // One that has ended has dropped its end of the reports.
+                    // A log thread that has failed refuses the write. It also closes the reports, which ends this loop.
                     assert!(writes.push(write).is_ok() || bad.is_some(), "what is taken is not refused");
                     waiting.push_back(responder);
                 }
@@ -139,15 +140,15 @@ fn write_in_groups<R: Rules>(load: Load, bad: Option<Write>) -> (Disk, usize) {
             Event::LogEnded | Event::Reads | Event::Confirmed | Event::Over => break,
         }
     }
-    // Whoever still waits learns that nobody knows.
+    // Dropping the responders gives `Closed` to the clients that still wait.
     drop((writes, proposals, waiting));
     clients.into_iter().chain([log]).for_each(|thread| thread.join().expect("it does not panic"));
     (disk, answered)
 }
 
-/// Each client writes and then reads. Another member confirms the leader, in its own time: meanwhile writes go on and
-/// readers come, who wait for the next confirmation. A read sees what was acknowledged before it began, in a view that may
-/// be published later than that.
+/// Each client writes and then reads. A second member confirms the leader asynchronously. Meanwhile writes continue,
+/// and new readers wait for the next round. A read must see every write that was acknowledged before it began, even if
+/// the view is published after the acknowledgement.
 pub(crate) fn reads_share_rounds<R: Rules>(load: Load) {
     let (to_write, mut writes) = queue_under::<Responder<usize, R>, R>(load.clients);
     let (to_read, mut reads) = queue_under::<Responder<usize, R>, R>(load.clients);
@@ -184,7 +185,7 @@ pub(crate) fn reads_share_rounds<R: Rules>(load: Load) {
     let mut readers = Vec::new();
     let mut committed = 0;
     let mut rounds = Rounds::<_, R>::default();
-    // The confirmation that is under way, and the index that was committed when it began.
+    // The round in flight: the commit index at its start, and the pending confirmation.
     let mut round: Option<(usize, Pending<(), R>)> = None;
     loop {
         let next = |context: &mut Context<'_>| {

@@ -1,4 +1,4 @@
-//! Cases for the hand-over to and from the worker threads: the pool, deferred wake-ups and the relay.
+//! Cases for the channels to and from the worker threads: the pool, deferred wake-ups and the relay.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -8,7 +8,7 @@ use std::task::{Context, Poll, Waker};
 use crate::engine::{Load, thread};
 use crate::handoff::{Responder, Rules, Wakeups, answer_under, block_on, pool, queue_under, relay};
 
-/// Concurrent jobs are spread evenly, each arrives once, and a finished job frees its place.
+/// Concurrent jobs are spread evenly, each arrives once, and a finished job no longer counts against its worker.
 pub(crate) fn pool_balances<R: Rules>(load: Load) {
     let (pool, mut inboxes) = pool::<usize, R>(load.clients);
     let pool = Arc::new(pool);
@@ -35,7 +35,7 @@ pub(crate) fn pool_balances<R: Rules>(load: Load) {
     acceptor.join().expect("it does not panic");
 }
 
-/// A producer that keeps its wake-up does not delay the value of another producer.
+/// A producer that defers its wake-up does not delay another producer's value.
 pub(crate) fn quiet_push_delays_nobody<R: Rules>(_load: Load) {
     let (sender, mut receiver) = queue_under::<_, R>(2);
     let consumer = thread::spawn(move || {
@@ -85,7 +85,7 @@ pub(crate) fn relays_carry_requests<R: Rules>(load: Load) {
     workers.into_iter().for_each(|worker| worker.join().expect("it does not panic"));
 }
 
-/// A wake-up arrives whether its relay delivers it, ends with it, or has ended before.
+/// A wake-up arrives whether the relay's task delivers it, is dropped while holding it, or was dropped before.
 pub(crate) fn relay_loses_nothing<R: Rules>(_load: Load) {
     let (relay, task) = relay::<R>();
     let (responder, reply) = answer_under::<_, R>();
@@ -96,8 +96,8 @@ pub(crate) fn relay_loses_nothing<R: Rules>(_load: Load) {
     assert_eq!(worker.join().expect("it does not panic"), Poll::Pending);
 }
 
-/// An event loop ignores new reads while its ReadIndex is under way. It takes them when the answer wakes it, and listens
-/// for them again once it is idle.
+/// An event loop ignores new reads while its ReadIndex is in flight. It takes them when the confirmation wakes it, and
+/// waits for reads again once it is idle.
 pub(crate) fn reads_wait_for_a_turn<R: Rules>(load: Load) {
     let (read, mut reads) = queue_under::<_, R>(load.clients);
     let (ask, mut questions) = queue_under::<_, R>(1);

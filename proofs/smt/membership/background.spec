@@ -1,15 +1,17 @@
-; What the theory of membership is said in. Its own folder, since here there is not one set of quorums but one for each
-; configuration.
+; The vocabulary of the `membership` theory, in which each configuration has its own quorums. Read the `protocol` theory
+; in the parent directory first, and then election, disk, replication, commitment and reads here.
 ;
-; A `Configuration` is one with its history: the name of an entry that changes members, with all that came before it.
-; Two entries never share one, even if they name the same voters. `follows p c` says that c may be appended where p is in
-; force, by `changed_configuration` (p final: other learners, or the joint phase towards other voters) or to
-; leave a joint phase. So what is assumed of majorities is this, and a test compares it with the core's
-; `is_quorum`:
+; A `Configuration` stands for one membership entry together with all membership entries before it. Two entries are
+; different configurations even if they name the same voters. `follows p c` says that c may be appended while p is in
+; force. If p is not joint, `changed_configuration` yields c, which changes learners or enters a joint phase. If p is
+; joint, c leaves the joint phase.
 ;
-; - a joint configuration needs both majorities, so its quorums meet those of the one before it and of the one after;
-; - all that may follow a final configuration need its majority, and only one thing may follow a joint one. So
-;   quorums of two configurations that follow the same one meet.
+; The theory assumes two properties of quorums, and a test checks them against the core's `is_quorum`:
+;
+; - Quorums of consecutive configurations intersect, because a joint configuration needs both the old and the new
+;   majority.
+; - Quorums of two successors of one configuration intersect. All successors of a non-joint configuration need its
+;   majority, and all successors of a joint one have the same voters.
 
 (sort Node)
 (sort Quorum)
@@ -18,7 +20,7 @@
 (sort Configuration)
 
 (immutable tle (Term Term) Bool order)
-(immutable t0 () Term least)  ; before the first leader
+(immutable t0 () Term least)  ; the initial term, which has no leader
 (axiom term_reflexive     ((a Term)) (tle a a))
 (axiom term_transitive    ((a Term) (b Term) (c Term)) (=> (and (tle a b) (tle b c)) (tle a c)))
 (axiom term_antisymmetric ((a Term) (b Term)) (=> (and (tle a b) (tle b a)) (= a b)))
@@ -26,7 +28,7 @@
 (axiom term_zero_is_least ((a Term)) (tle t0 a))
 
 (immutable ile (Index Index) Bool order)
-(immutable i0 () Index least) ; before the first entry
+(immutable i0 () Index least) ; the index before the first entry
 (axiom index_reflexive     ((a Index)) (ile a a))
 (axiom index_transitive    ((a Index) (b Index) (c Index)) (=> (and (ile a b) (ile b c)) (ile a c)))
 (axiom index_antisymmetric ((a Index) (b Index)) (=> (and (ile a b) (ile b a)) (= a b)))
@@ -38,9 +40,9 @@
 
 ; --- configurations and their histories ---------------------------------------------------------------------------
 
-(immutable within (Configuration Configuration) Bool free)  ; the first is the second, or in its history
-(immutable follows (Configuration Configuration) Bool free) ; the second may come next after the first
-(immutable c0 () Configuration least)                       ; of the founders; counts as following itself
+(immutable within (Configuration Configuration) Bool free)  ; the first is the second or one of its ancestors
+(immutable follows (Configuration Configuration) Bool free) ; the second is a direct successor of the first
+(immutable c0 () Configuration least)                       ; the initial configuration, its own predecessor
 
 (axiom within_reflexive     ((a Configuration)) (within a a))
 (axiom within_transitive    ((a Configuration) (b Configuration) (c Configuration))

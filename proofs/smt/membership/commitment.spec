@@ -1,19 +1,21 @@
-; What is committed, and which configurations that leaves behind.
+; Committing entries, and the configurations that a commit outdates.
 ;
-; A leader commits by the latest configuration in its log. Committing one outdates the one before it, and those that might
-; have come in its place: for each of them `outdated_in` and `outdated_at` name an entry that was committed, that no log
-; in which it is in force holds, and that each of its quorums has a witness of. So nobody is elected by
-; it after that term. This is what excludes leaders of configurations that do not intersect; compare how newer
-; configurations deactivate older ones in the invariant of Schultz, Dardik and Tripakis, "Formal Verification of a
-; Distributed Dynamic Reconfiguration Protocol" (CPP 2022).
+; A leader commits with a quorum of the latest configuration in its log. Committing a configuration *outdates* its
+; predecessor and the predecessor's other successors. For each outdated configuration c, `outdated_in` and `outdated_at`
+; name a committed entry with two properties. No log in which c is in force holds the entry, and every quorum of c
+; contains a node that acknowledged it. That node refuses to vote for such a log, so c elects no leader in a later term.
+;
+; This rules out two leaders whose configurations have disjoint quorums. Compare how newer configurations deactivate
+; older ones in Schultz, Dardik and Tripakis, "Formal Verification of a Distributed Dynamic Reconfiguration Protocol"
+; (CPP 2022).
 
-(state committed_to (Term) Index)             ; how far the leader of t committed by counting (i0: nothing)
-(state committed_by (Term) Quorum)            ; whom it counted,
-(state committed_as (Term Configuration) Bool) ; and by which configuration
-(state agreed (Configuration Term) Bool)      ; the leader of t or of an earlier term committed it
-(state outdated (Configuration) Bool)
-(state outdated_in (Configuration) Term)
-(state outdated_at (Configuration) Index)
+(state committed_to (Term) Index)             ; the highest index that t's leader committed, or i0
+(state committed_by (Term) Quorum)            ; the quorum that acknowledged that index
+(state committed_as (Term Configuration) Bool) ; the configuration of that quorum
+(state agreed (Configuration Term) Bool)      ; the leader of t or of an earlier term committed the configuration
+(state outdated (Configuration) Bool)         ; a commit has outdated the configuration
+(state outdated_in (Configuration) Term)      ; the lowest term with such a commit
+(state outdated_at (Configuration) Index)     ; the index of that commit
 
 (init (forall ((t Term)) (= (committed_to t) i0)))
 (init (forall ((t Term) (c Configuration)) (not (committed_as t c))))
@@ -22,7 +24,8 @@
 
 ; --- actions ------------------------------------------------------------------------------------------------------
 
-; Only entries of their own term are acknowledged here, so the mistake of Figure 8 cannot be made: ../mutants.list refuses it.
+; The leader of t, whose last two configurations are p and c, commits index i. This theory records acknowledgements only
+; for entries of the leader's own term, so it cannot express the bug of Figure 8. ../mutants.list covers that bug.
 (action advance_commit ((t Term) (i Index) (p Configuration) (c Configuration) (q Quorum))
   (paper §5.3 §5.4.2 §6) (core node/replication::advance_commit quorum::quorum_index)
   (guard leads (started t))
@@ -40,7 +43,7 @@
   (set outdated_in  ((a Configuration)) (ite (and (outdates p c a i) (sooner a t)) t (outdated_in a)))
   (set outdated_at  ((a Configuration)) (ite (and (outdates p c a i) (sooner a t)) i (outdated_at a))))
 
-; To commit c up to i, where p was before it, outdates a.
+; Committing up to i outdates a if that commits c, and a is c's predecessor p or another successor of p.
 (macro outdates ((p Configuration) (c Configuration) (a Configuration) (i Index))
   (and (ile (place c) i) (not (within c a)) (or (= a p) (follows p a))))
 (macro sooner ((a Configuration) (t Term)) (or (not (outdated a)) (tlt t (outdated_in a))))
@@ -53,11 +56,12 @@
 (invariant agreed_with_history ((a Configuration) (c Configuration) (t Term)) (=> (and (agreed c t) (within a c)) (agreed a t)))
 (invariant committed_are_agreed ((t Term) (a Configuration))
   (=> (and (not (= (committed_to t) i0)) (holds t a) (ile (place a) (committed_to t))) (agreed a t)))
-; Only the latest configuration of a log may be uncommitted.
+; Only the latest configuration in a log may be uncommitted.
 (invariant in_force_after_agreed ((t Term) (i Index) (p Configuration) (c Configuration))
   (=> (and (in_force t i c) (follows p c)) (agreed p t)))
 (invariant current_after_agreed ((t Term) (p Configuration) (c Configuration))
   (=> (current t p c) (agreed p t)))
+; The committed configurations form a chain.
 (invariant agreed_in_one_line ((a Configuration) (s Term) (b Configuration) (t Term))
   (=> (and (agreed a s) (agreed b t)) (or (within a b) (within b a))))
 (invariant agreed_in_later_leaders ((a Configuration) (s Term) (t Term))
@@ -78,7 +82,7 @@
 (invariant outdated_by_no_leader_with_it ((t Term) (p Configuration) (d Configuration) (c Configuration))
   (=> (and (current t p d) (outdated c) (term_log t (outdated_at c) (outdated_in c))) (not (within d c))))
 
-; --- invariants: what is committed --------------------------------------------------------------------------------
+; --- invariants: committed entries ----------------------------------------------------------------------------------
 
 (invariant committed_of_own_term ((t Term)) (or (= (committed_to t) i0) (and (started t) (term_log t (committed_to t) t))))
 (invariant committed_by_its_quorum ((t Term) (c Configuration))
@@ -101,9 +105,9 @@
            (=> (and (member m (committed_by t)) (surviving m w) (disk_last m w a b))
                (and (ile (committed_to t) a) (term_log b (committed_to t) t))))))
 
-; --- what every step keeps ----------------------------------------------------------------------------------------
+; --- step properties ------------------------------------------------------------------------------------------------
 
-; Whatever crashes leave of the disks, whoever was counted for the last committed entry still has it there.
+; The quorum that acknowledged a leader's last committed entry keeps it on disk, whatever a crash leaves.
 (step committed_never_lost ((t Term) (c Configuration) (i Index) (n Node) (w Write) (a Index) (b Term))
   (=> (and (committed_as t c) (= i (committed_to t)) (member n (committed_by t))
            (post (surviving n w)) (post (disk_last n w a b)))

@@ -1,17 +1,16 @@
-; What a crash leaves, while members change.
+; Disks and crashes during membership changes.
 ;
-; Term, vote and log go to disk in records. `surviving n w` says that a crash may leave n's disk as it was after the write w. A
-; write adds a state to choose from, a sync takes one away, a crash picks one of those that are left: see
-; ../disk.spec. Of a log its last entry is kept, which names the rest (replication.spec).
+; As in ../disk.spec, a disk is the set of states that a crash may leave. A write adds a state, a sync removes one, and
+; a crash picks one. A state holds only the last entry of the log, which determines all others (replication.spec).
 
-(sort Write)                                  ; names of the states in which a crash may leave a disk
+(sort Write)                                  ; write ids; each names a state in which a crash may leave a disk
 
-(immutable w0 () Write least)                 ; the disk of a node that never ran
+(immutable w0 () Write least)                 ; the initial, empty state of a disk
 
-(state surviving (Node Write) Bool)           ; a crash may leave n's disk as it was after this write
-(state disk_term (Node Write Term) Bool)      ; what that write leaves there: term,
-(state disk_vote (Node Write Node) Bool)      ;   vote,
-(state disk_last (Node Write Index Term) Bool) ;  last entry of the log
+(state surviving (Node Write) Bool)           ; a crash may leave n's disk in the state of this write
+(state disk_term (Node Write Term) Bool)      ; the term in that state
+(state disk_vote (Node Write Node) Bool)      ; the vote in that state
+(state disk_last (Node Write Index Term) Bool) ; the last log entry in that state
 
 (init (forall ((n Node) (w Write)) (= (surviving n w) (= w w0))))
 (init (forall ((n Node) (w Write) (t Term)) (= (disk_term n w t) (= t t0))))
@@ -20,7 +19,7 @@
 
 ; --- actions ------------------------------------------------------------------------------------------------------
 
-; A record is handed to the disk.
+; The node submits a write of its current term, vote and log. The write is not yet durable.
 (action write ((n Node) (w Write))
   (paper Figure2) (core node/mod::finish durable::apply)
   (guard unused (not (surviving n w)))
@@ -29,7 +28,7 @@
   (set disk_vote ((m Node) (v Write) (c Node)) (ite (and (= m n) (= v w)) (voted m c) (disk_vote m v c)))
   (set disk_last ((m Node) (v Write) (i Index) (x Term)) (ite (and (= m n) (= v w)) (last m i x) (disk_last m v i x))))
 
-; The state after `gone` is overwritten for good, and the node learns that its disk is at `t` at least.
+; A sync rules out the post-crash state `gone`. The node learns that its durable term is at least t.
 (action sync ((n Node) (gone Write) (kept Write) (t Term))
   (paper Figure2 D§10.2.1) (core node/mod::handle_persisted durable::retire)
   (guard one_less (surviving n gone))
@@ -40,7 +39,8 @@
   (set durable_term ((m Node) (x Term)) (ite (= m n) (= x t) (durable_term m x)))
   (set past         ((m Node) (x Term)) (ite (= m n) (tlt x t) (past m x))))
 
-; A crash and the restart. Who led leads no longer, and its log goes on all the same: see `propose`.
+; The node crashes and restarts from the state of write w. If it was a leader, its term log may still grow: see
+; `propose`.
 (action crash ((n Node) (w Write) (t Term) (i Index) (x Term))
   (paper Figure2 D§3.8) (core node/mod::restore)
   (guard left_by_crash (surviving n w))
@@ -55,7 +55,7 @@
   (set campaigned   ((m Node) (j Index) (y Term)) (and (not (= m n)) (campaigned m j y)))
   (set candidate    ((m Node)) (and (not (= m n)) (candidate m))))
 
-; --- what every step keeps ----------------------------------------------------------------------------------------
+; --- step properties ------------------------------------------------------------------------------------------------
 
 (step vote_stability ((n Node) (w Write) (v Write) (t Term) (c Node) (d Node))
   (=> (and (surviving n w) (disk_term n w t) (disk_vote n w c)

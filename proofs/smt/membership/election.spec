@@ -1,25 +1,26 @@
-; Terms, votes and leaders, when it depends on the candidate's log who counts.
+; Terms, votes and leaders, where the candidate's log determines which votes count.
 ;
-; A node has a term and a vote in memory, and both on disk (disk.spec). Votes, requests and acknowledgements are facts
-; that stay true: they leave when no crash can take them back. `past` are the terms below the one that receipts have told.
+; As in ../election.spec, a node holds its term and vote in memory and on disk (disk.spec). Vote requests, votes and
+; acknowledgements are sent only once a crash cannot revoke them, and are facts that stay true.
 ;
-; A candidate counts by the latest configuration in its log, committed or not.
+; A candidate needs a quorum of the latest configuration in its log, whether or not that configuration is committed.
 
 (state term (Node Term) Bool)                 ; the current term of n
 (state voted (Node Node) Bool)                ; the vote of n in its current term
-(state campaigned (Node Index Term) Bool)     ; n has campaigned in its current term, with this last entry
-(state candidate (Node) Bool)                 ; and has not given up since
-(state intact (Node) Bool)                    ; nor has a snapshot replaced its log;
-(state replaced (Node Term) Bool)             ; or one has, committed by the leader of this term
-(state durable_term (Node Term) Bool)         ; the term on n's disk as far as receipts tell
-(state past (Node Term) Bool)                 ; a term below that
-(state request_vote (Node Term Index Term) Bool) ; message: n asks for votes in t, its last entry is (index, term)
-(state asked (Node Term) Bool)                ; n has sent it
-(state vote (Node Term Node) Bool)            ; message: n's vote in t is for the other; or the own vote, counted
+(state campaigned (Node Index Term) Bool)     ; n campaigned in its current term, with this last entry
+(state candidate (Node) Bool)                 ; n is still a candidate
+(state intact (Node) Bool)                    ; no snapshot has replaced n's log since it campaigned
+(state replaced (Node Term) Bool)             ; such a snapshot exists, and this term's leader committed it
+(state durable_term (Node Term) Bool)         ; the highest term that n knows to be on its disk
+(state past (Node Term) Bool)                 ; the term is below n's durable term
+(state request_vote (Node Term Index Term) Bool) ; message: n requests votes in t, with its last entry (index, term)
+(state asked (Node Term) Bool)                ; n has sent a vote request in t
+(state vote (Node Term Node) Bool)            ; message: n votes for this candidate in t, possibly for itself
 (state elected (Node Term) Bool)              ; n was elected in t
-(state started (Term) Bool)                   ; somebody was
-(state boss (Term) Node)                      ; who
+(state started (Term) Bool)                   ; t has an elected leader
+(state boss (Term) Node)                      ; the elected leader of t
 
+; The durable term of n is at least t.
 (macro reached ((n Node) (t Term)) (or (durable_term n t) (past n t)))
 
 (init (forall ((n Node) (t Term)) (= (term n t) (= t t0))))
@@ -38,7 +39,8 @@
 
 ; --- actions ------------------------------------------------------------------------------------------------------
 
-; Whoever likes may campaign. Who is no voter, pre-votes and transfers only decide when.
+; Any node may campaign at any time. The code's check that it is a voter, pre-votes and leadership transfers only
+; restrict when it does.
 (action campaign ((n Node) (t Term) (u Term) (li Index) (lt Term))
   (paper §5.2 D§3.10 D§4.2.2) (core node/election::campaign)
   (guard in_term (term n t))
@@ -51,7 +53,7 @@
   (set intact     ((m Node)) (or (= m n) (intact m)))
   (set replaced   ((m Node) (r Term)) (and (not (= m n)) (replaced m r))))
 
-; The request leaves once the term is durable, even if the node has given up meanwhile.
+; The vote request is sent once the term is durable, even if the node is no longer a candidate.
 (action request_votes ((n Node) (t Term) (li Index) (lt Term))
   (paper §5.2) (core node/election::ask_voters node/mod::hold_back)
   (guard campaigns (and (term n t) (campaigned n li lt)))
@@ -60,7 +62,7 @@
     (or (request_vote m w i x) (and (= m n) (= w t) (= i li) (= x lt))))
   (set asked        ((m Node) (w Term)) (or (asked m w) (and (= m n) (= w t)))))
 
-; Any message of a newer term; also a leader that steps down.
+; A node adopts a newer term, as on any message that carries one.
 (action adopt_term ((n Node) (t Term) (u Term))
   (paper §5.1) (core node/election::become_follower)
   (guard in_term (term n t))
@@ -70,12 +72,12 @@
   (set campaigned ((m Node) (i Index) (x Term)) (and (not (= m n)) (campaigned m i x)))
   (set candidate  ((m Node)) (and (not (= m n)) (candidate m))))
 
-; A candidate that gives up follows in the same term.
+; A candidate that gives up becomes a follower in the same term.
 (action step_down ((n Node))
   (paper D§6.2) (core node/election::become_follower)
   (set candidate ((m Node)) (and (not (= m n)) (candidate m))))
 
-; Whoever asks, and whether or not the own log says that this node is a voter: only the candidate counts.
+; A node votes without consulting its own configuration. Only the candidate decides which votes count.
 (action grant_vote ((n Node) (t Term) (c Node) (u Term) (li Index) (lt Term) (mi Index) (mt Term))
   (paper §5.2 §5.4.1 §6) (core node/election::handle_request_vote)
   (guard in_term (term n t))
@@ -89,7 +91,7 @@
   (set campaigned ((m Node) (i Index) (x Term)) (and (campaigned m i x) (or (not (= m n)) (= t u))))
   (set candidate  ((m Node)) (and (not (= m n)) (candidate m))))
 
-; A vote counts for others once no crash can take it back; so does a candidate's vote for itself.
+; A vote counts only once it is durable. This includes a candidate's vote for itself.
 (action send_vote ((n Node) (t Term) (c Node))
   (paper §5.2) (core node/election::count_own_vote node/mod::handle_persisted)
   (guard in_term (term n t))
@@ -98,8 +100,11 @@
   (guard vote_durable (forall ((w Write)) (=> (surviving n w) (and (disk_term n w t) (disk_vote n w c)))))
   (set vote ((m Node) (w Term) (d Node)) (or (vote m w d) (and (= m n) (= w t) (= d c)))))
 
-; c is the latest configuration in the candidate's log, and p the one before it. The parameter w only gives a name to the
-; leader of a later term, if there is one, and r to the snapshot that replaced the candidate's log; some w and r always will do.
+; A candidate wins term u with a quorum of c, the latest configuration in its log. p is the predecessor of c.
+;
+; The parameters w and r only give names to values that the lemmas need. w is a later term with a leader, if there is
+; one. r is the term that committed the snapshot that replaced the candidate's log, if one did. Suitable values always
+; exist, so the guards `names_later` and `names_snapshot` do not restrict the action.
 (action become_leader
     ((n Node) (u Term) (li Index) (lt Term) (p Configuration) (c Configuration) (q Quorum) (w Term) (r Term))
   (paper §5.2 §6) (core node/election::lead_if_elected node/election::become_leader quorum::is_quorum)
@@ -162,7 +167,7 @@
   (set lost       ((t Term) (i Index))
     (ite (= t u) (and (started w) (tlt u w)) (or (lost t i) (and (tlt t u) (not (and (ile i li) (term_log lt i t))))))))
 
-; --- what every step keeps ----------------------------------------------------------------------------------------
+; --- step properties ------------------------------------------------------------------------------------------------
 
 (step term_monotonic ((n Node) (t Term)) (=> (past n t) (post (past n t))))
 
@@ -205,8 +210,8 @@
 (invariant elected_not_candidate ((n Node) (t Term)) (not (and (elected n t) (term n t) (candidate n))))
 (invariant term_zero_not_started () (not (started t0)))
 
-; Whatever configuration could have elected somebody else in a term that has a leader: each of its quorums has a
-; member that voted for this leader, or it was outdated before.
+; Let c be a successor of a configuration that the leader of u held when it was elected. Then c cannot elect a second
+; leader in u: it was outdated in an earlier term, or each of its quorums contains a node that voted for this leader.
 (invariant no_second_leader ((u Term) (p Configuration) (c Configuration) (q Quorum))
   (=> (and (started u) (holds u p) (ile (place p) (inherited u)) (follows p c) (quorum_of c q))
       (or (and (outdated c) (tlt (outdated_in c) u)) (exists ((m Node)) (and (member m q) (vote m u (boss u)))))))

@@ -1,17 +1,17 @@
-; Linearizable reads (ReadIndex) while configurations change.
+; Linearizable reads (ReadIndex) during membership changes.
 ;
-; Whoever confirms a leader counts by the latest configuration in the leader's log at the time of the answer, which may be
-; another one than when the read began. `seen` remembers how far each leader had committed when a read began.
+; The confirming quorum belongs to the latest configuration in the leader's log when it answers. That configuration may
+; have changed since the read began. `seen` records what each leader had committed when the read began.
 
-(sort Read)                                   ; names of reads, never used again
+(sort Read)                                   ; read ids, which are never reused
 
 (state begun (Read) Bool)
-(state taken_by (Read Term) Bool)             ; the leader of t took it on
-(state read_index (Read) Index)               ; it is to be served here
-(state overtaken (Read) Bool)                 ; when it began, a leader of a later term had committed something
-(state confirmed (Node Term Read) Bool)       ; message: n followed the leader of t after the read began
-(state answered (Read) Bool)                  ; the index was handed out
-(state seen (Read Term Index) Bool)           ; when it began, t's leader had committed up to i or further
+(state taken_by (Read Term) Bool)             ; the leader of t accepted the read
+(state read_index (Read) Index)               ; the index at which the read is served
+(state overtaken (Read) Bool)                 ; a leader of a later term had already committed when the read began
+(state confirmed (Node Term Read) Bool)       ; message: n was still in term t after the read began
+(state answered (Read) Bool)                  ; the read index was released
+(state seen (Read Term Index) Bool)           ; t's leader had committed i when the read began
 
 (init (forall ((r Read)) (not (begun r))))
 (init (forall ((r Read) (t Term)) (not (taken_by r t))))
@@ -22,7 +22,7 @@
 
 ; --- actions ------------------------------------------------------------------------------------------------------
 
-; The parameter u gives a name to a later leader that has committed something, if there is one.
+; The parameter u only names a later term whose leader has committed an entry, if there is one.
 (action begin_read ((r Read) (t Term) (u Term))
   (paper D§6.4) (core node/read::handle_read node/read::start_round)
   (guard leads (started t))
@@ -58,10 +58,12 @@
   (=> (taken_by r t) (and (started t) (=> (taken_by r u) (= t u)))))
 (invariant read_index_covers_older_terms ((r Read) (t Term) (u Term) (j Index))
   (=> (and (taken_by r t) (seen r u j)) (or (ile j (read_index r)) (and (tlt t u) (overtaken r)))))
+; No quorum of the leader's current configuration can confirm an overtaken read.
 (invariant overtaken_is_unconfirmable ((r Read) (t Term) (p Configuration) (c Configuration) (q Quorum))
   (=> (and (overtaken r) (taken_by r t) (current t p c) (quorum_of c q))
       (exists ((m Node)) (and (member m q) (past m t) (not (confirmed m t r))))))
-; Nor by a next configuration: see `lost_is_dead_next`.
+; The same holds for the next configuration. These two invariants mirror `lost_is_dead_next` and
+; `lost_is_dead_if_agreed`.
 (invariant overtaken_is_unconfirmable_next
     ((r Read) (t Term) (p Configuration) (c Configuration) (d Configuration) (q Quorum))
   (=> (and (overtaken r) (taken_by r t) (current t p c) (agreed c t) (follows c d) (quorum_of d q))

@@ -1,23 +1,25 @@
 ; Logs, and the configurations in them.
 ;
-; A log is the start of some leader's log, so its last entry names it (`log_follows_term_log` of the other theory):
-; the log of n holds (i, x) if its last entry is (l, y), i is not after l, and the log of y's leader has (i, x).
+; Every log is a prefix of some leader's log (`log_follows_term_log` in the `protocol` theory), so its last entry
+; determines it. If n's last entry is (l, y), its log holds (i, x) exactly if i <= l and the log of y's leader holds (i,
+; x).
 ;
-; `dead t c i` says that by configuration c entry i of t can no longer be chosen: in every quorum somebody is beyond t and has
-; not acknowledged it. That is of no help when c is not in force any more; so `lost t i` remembers that a leader after t
-; lacks the entry, or would lack it if there was one, and it is proved that this makes it dead whatever comes.
+; `dead t c i` says that entry (i, t) can no longer reach a quorum of c: every such quorum contains a node that left t
+; without acknowledging it. This alone is too weak, because the leader may move on to another configuration. So
+; `lost t i` records that a leader of a later term lacks entry (i, t), whether or not that entry exists yet. The
+; invariants show that a lost entry is dead in every configuration that t's leader can still reach.
 
 (state last (Node Index Term) Bool)           ; the last entry of n's log
-(state append_accepted (Node Term Index) Bool) ; message: n holds entry i of t, proposed in t
+(state append_accepted (Node Term Index) Bool) ; message: n durably holds entry (i, t), acknowledged in term t
 (state term_log (Term Index Term) Bool)       ; the log of the leader of t
-(state term_last (Term Index) Bool)           ; its last index
-(state inherited (Term) Index)                ; its last index at the election
-(state lost (Term Index) Bool)
-(state in_force (Term Index Configuration) Bool) ; the latest configuration up to the entry (i, t)
-(state current (Term Configuration Configuration) Bool) ; the latest two in the log of the leader of t
-(state holds (Term Configuration) Bool)       ; it is in the log of the leader of t
-(state place (Configuration) Index)           ; where its entry is
-(state used (Configuration) Bool)             ; somebody appended it
+(state term_last (Term Index) Bool)           ; the last index of that log
+(state inherited (Term) Index)                ; the last index of that log when the leader was elected
+(state lost (Term Index) Bool)                ; a leader of a later term lacks entry (i, t)
+(state in_force (Term Index Configuration) Bool) ; the latest configuration at entry (i, t)
+(state current (Term Configuration Configuration) Bool) ; the last two configurations in the log of t's leader
+(state holds (Term Configuration) Bool)       ; the log of t's leader contains the configuration
+(state place (Configuration) Index)           ; the index of the configuration's entry
+(state used (Configuration) Bool)             ; some leader has appended the configuration
 
 (derived dead ((t Term) (c Configuration) (i Index))
   (forall ((q Quorum)) (=> (quorum_of c q)
@@ -36,7 +38,8 @@
 
 ; --- actions ------------------------------------------------------------------------------------------------------
 
-; A command or a no-op. A deposed leader may go on: who acts for a term is its log, and nobody else can.
+; The leader of t appends a command or a no-op. The action belongs to the term log and not to a node, so it stays
+; enabled after the leader is deposed.
 (action propose ((t Term) (l Index) (i Index) (p Configuration) (c Configuration))
   (paper §5.3 §8) (core node/mod::append_own)
   (guard leads (started t))
@@ -47,8 +50,9 @@
   (set term_last ((w Term) (j Index)) (ite (= w t) (= j i) (term_last w j)))
   (set in_force  ((w Term) (j Index) (a Configuration)) (or (in_force w j a) (and (= w t) (= j i) (= a c)))))
 
-; Enters a joint phase, leaves one, or changes learners: d takes the place of c, which is known to be committed. The code waits
-; until this leader has committed something, as single-step changes need it (the correction of 2015); these do not.
+; The leader appends configuration d, which enters a joint phase, leaves one, or changes learners. Its predecessor c
+; must be committed. The code also waits until the leader has committed an entry of its own term. Single-server changes
+; need that rule (the 2015 correction to the dissertation), but joint changes do not.
 (action change_members ((t Term) (l Index) (i Index) (p Configuration) (c Configuration) (d Configuration))
   (paper §6 D§4.3)
   (core node/membership::handle_change_members node/membership::advance_configuration node/membership::append_configuration)
@@ -70,8 +74,9 @@
   (set place     ((a Configuration)) (ite (= a d) i (place a)))
   (set used      ((a Configuration)) (or (used a) (= a d))))
 
-; The leader's log up to (e, y), by appends or by a snapshot, to a voter, a learner, itself or anybody. What the node had and
-; the leader has not is gone; a log that holds (e, y) already is left as it is.
+; A node takes the log of t's leader up to entry (e, y), from appends or from a snapshot. It may be any node, including
+; a learner or the leader itself. It loses the entries that the leader lacks. A log that already holds (e, y) does not
+; change.
 (action receive_append ((n Node) (s Term) (t Term) (e Index) (y Term) (a Index) (b Term))
   (paper §5.3 §7 Figure2 D§4.2.1) (core node/follower::handle_append)
   (guard in_term (term n s))
@@ -87,8 +92,8 @@
   (set candidate  ((m Node)) (and (not (= m n)) (candidate m)))
   (set last       ((m Node) (i Index) (x Term)) (ite (= m n) (and (= i e) (= x y)) (last m i x))))
 
-; A snapshot takes its time: it may be there in a later term than the one in which it was sent, and replace the log of a
-; candidate. It holds what the leader of r has committed.
+; A node installs a snapshot of entries that the leader of r committed. Installing takes time, so the node may be in a
+; later term by then, and may be a candidate.
 (action install_snapshot ((n Node) (s Term) (r Term) (e Index) (y Term) (a Index) (b Term))
   (paper §7 Figure13) (core node/snapshot::handle_snapshot_installed log::compact)
   (guard in_term (term n s))
@@ -101,8 +106,8 @@
   (set replaced ((m Node) (w Term)) (or (replaced m w) (and (= m n) (intact n) (= w r))))
   (set last     ((m Node) (i Index) (x Term)) (ite (= m n) (and (= i e) (= x y)) (last m i x))))
 
-; An acknowledgement leaves when no crash can take it back. A learner acknowledges too, and is a member of no quorum. So does
-; the leader, which counts as its configuration says.
+; A node acknowledges entries once they are durable. Learners acknowledge too, but belong to no quorum. The leader
+; acknowledges to itself, and counts only if its configuration includes it.
 (action accept_append ((n Node) (t Term) (e Index) (y Term) (a Index) (b Term))
   (paper §5.3 Figure2 D§4.2.1 D§10.2.1) (core node/follower::handle_append node/mod::handle_persisted)
   (guard same_term (term n t))
@@ -115,7 +120,7 @@
   (set append_accepted ((m Node) (w Term) (j Index))
     (or (append_accepted m w j) (and (= m n) (= w t) (ile j e) (term_log t j t)))))
 
-; --- what every step keeps ----------------------------------------------------------------------------------------
+; --- step properties ------------------------------------------------------------------------------------------------
 
 (step dead_is_stable ((t Term) (c Configuration) (i Index)) (=> (dead t c i) (post (dead t c i))))
 
@@ -164,7 +169,7 @@
 (invariant shared_are_inherited ((s Term) (t Term) (a Configuration))
   (=> (and (tlt s t) (started t) (holds s a) (holds t a)) (ile (place a) (inherited t))))
 
-; --- invariants: what was acknowledged is kept --------------------------------------------------------------------
+; --- invariants: acknowledged entries are kept ----------------------------------------------------------------------
 
 (invariant accepted_proposed ((n Node) (t Term) (i Index)) (=> (append_accepted n t i) (and (started t) (term_log t i t))))
 (invariant accepted_downward ((n Node) (t Term) (i Index) (j Index))
@@ -188,7 +193,7 @@
   (=> (and (vote n u c) (request_vote c u li lt) (append_accepted n t i) (tlt t u))
       (or (lost t i) (tlt t lt) (and (= t lt) (ile i li)))))
 
-; --- invariants: what a later leader lacks cannot be chosen any more ----------------------------------------------
+; --- invariants: an entry that a later leader lacks cannot be committed ---------------------------------------------
 
 (invariant lacking_is_losing ((t Term) (u Term) (i Index))
   (=> (and (tlt t u) (started t) (started u)) (or (lost t i) (term_log u i t))))
@@ -197,12 +202,13 @@
 (invariant lost_is_dead ((t Term) (i Index) (p Configuration) (c Configuration) (q Quorum))
   (=> (and (lost t i) (current t p c) (quorum_of c q))
       (exists ((m Node)) (and (member m q) (past m t) (not (append_accepted m t i))))))
-; Nor can a next configuration d choose it, when c is committed and may be left;
+; A lost entry is also dead in any successor d of c, once c is committed and the leader may append d.
 (invariant lost_is_dead_next
     ((t Term) (i Index) (p Configuration) (c Configuration) (d Configuration) (q Quorum))
   (=> (and (lost t i) (current t p c) (agreed c t) (follows c d) (quorum_of d q))
       (exists ((m Node)) (and (member m q) (past m t) (not (append_accepted m t i))))))
-; which the leader of t can still do, or that of an s before (up to j or further).
+; The same holds before c is committed, as long as it still can be. Unless entry (j, s) is dead, the leader of s <= t
+; may yet commit c by committing j.
 (invariant lost_is_dead_if_agreed
     ((t Term) (i Index) (p Configuration) (c Configuration) (d Configuration) (q Quorum) (s Term) (j Index))
   (=> (and (lost t i) (current t p c) (follows c d) (quorum_of d q) (tle s t) (current s p c) (ile (place c) j))

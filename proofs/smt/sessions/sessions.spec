@@ -1,19 +1,19 @@
-; Sessions: a request that is in the log twice takes effect once, and the same one everywhere.
+; Client sessions: a request that is in the log twice takes effect once, and at the same index in every store.
 ;
-; The committed entries are one sequence (`state_machine_safety`), so here they do not change: `request` says
-; which of them are requests under a session. What happens to a store is that it applies the next entry, or that it
-; becomes a copy of another one. A snapshot is a store too: one that was copied and applies nothing.
+; By `state_machine_safety` there is one sequence of committed entries, so the log is immutable here. `request` says
+; which entries are session requests. A store either applies the next entry or becomes a copy of another store. A
+; snapshot is modelled as a store that was copied and applies nothing.
 ;
-; A session ends when it is closed or was not used for long. Both are decided by the entries before, so `ended` does not
-; change either, and nothing needs to be known of it.
+; A session ends when it is closed or expires. Both depend only on earlier entries, so `ended` is immutable too. The
+; proof assumes nothing else about it.
 
 (sort Store)            ; a node's state machine, or a snapshot of one
 (sort Index)
-(sort Client)           ; a session, as its requests name it
-(sort Number)           ; what a client numbers its requests with
+(sort Client)           ; a session id
+(sort Number)           ; the sequence number of a request within its session
 
 (immutable ile (Index Index) Bool order)
-(immutable i0 () Index least) ; before the first entry
+(immutable i0 () Index least) ; the index before the first entry
 (axiom index_reflexive     ((a Index)) (ile a a))
 (axiom index_transitive    ((a Index) (b Index) (c Index)) (=> (and (ile a b) (ile b c)) (ile a c)))
 (axiom index_antisymmetric ((a Index) (b Index)) (=> (and (ile a b) (ile b a)) (= a b)))
@@ -23,30 +23,30 @@
 (axiom next_is_next ((p Index) (i Index) (j Index)) (=> (next p i) (and (not (ile i p)) (or (ile j p) (ile i j)))))
 
 (immutable nle (Number Number) Bool order)
-(immutable n0 () Number least) ; nothing was answered yet
+(immutable n0 () Number least) ; below the number of any request that takes effect
 (axiom number_reflexive     ((a Number)) (nle a a))
 (axiom number_transitive    ((a Number) (b Number) (c Number)) (=> (and (nle a b) (nle b c)) (nle a c)))
 (axiom number_antisymmetric ((a Number) (b Number)) (=> (and (nle a b) (nle b a)) (= a b)))
 (axiom number_total         ((a Number) (b Number)) (or (nle a b) (nle b a)))
 (axiom number_zero_is_least ((a Number)) (nle n0 a))
 
-(immutable request (Index Client Number) Bool free) ; the entry is this request
-(immutable tagged (Index) Bool free)                 ; it is some request under a session
-(immutable opens (Index Client) Bool free)          ; it opens the session, which is named after it
-(immutable ended (Client Index) Bool free)          ; the session has ended before this entry
+(immutable request (Index Client Number) Bool free) ; the entry is this request of this session
+(immutable tagged (Index) Bool free)                 ; the entry is a request of some session
+(immutable opens (Index Client) Bool free)          ; the entry opens this session
+(immutable ended (Client Index) Bool free)          ; the session ended before this entry
 (axiom request_is_tagged ((i Index) (c Client) (k Number)) (=> (request i c k) (tagged i)))
 (axiom one_request ((i Index) (c Client) (k Number) (d Client) (l Number))
   (=> (and (request i c k) (request i d l)) (and (= c d) (= k l))))
 (axiom opened_once ((i Index) (j Index) (c Client)) (=> (and (opens i c) (opens j c)) (= i j)))
 
-(state applied (Store Index) Bool)            ; the last entry that went into the store
-(state effect (Store Index) Bool)             ; the entry was carried out
-(state open (Store Client) Bool)             ; the store has heard of the session
-(state answered (Store Client) Number)       ; the last request that was carried out under it
-(state reached (Index) Bool)                  ; history: some store has applied this entry;
-(state effect_after (Index Index) Bool)       ;   what the first one that did was then
-(state open_after (Index Client) Bool)
-(state answered_after (Index Client) Number)
+(state applied (Store Index) Bool)            ; the last entry that the store applied
+(state effect (Store Index) Bool)             ; the entry took effect in the store
+(state open (Store Client) Bool)             ; the store has applied the opening of the session
+(state answered (Store Client) Number)       ; the number of the session's last request that took effect
+(state reached (Index) Bool)                  ; history: some store has applied this entry
+(state effect_after (Index Index) Bool)       ; history: `effect` in the first store that applied it, just after
+(state open_after (Index Client) Bool)        ; history: `open`, likewise
+(state answered_after (Index Client) Number)  ; history: `answered`, likewise
 
 (init (forall ((s Store) (i Index)) (= (applied s i) (= i i0))))
 (init (forall ((s Store) (i Index)) (not (effect s i))))
@@ -59,7 +59,8 @@
 
 ; --- actions ------------------------------------------------------------------------------------------------------
 
-; A larger number than the last one is carried out; the same one is answered from memory, a smaller one refused.
+; A request takes effect only if its number exceeds the last one of its session. The code answers a repeated number with
+; the stored reply, and rejects a lower one.
 (macro is_new ((s Store) (i Index) (c Client) (k Number))
   (and (open s c) (not (ended c i)) (not (nle k (answered s c)))))
 
@@ -77,7 +78,7 @@
   (set answered_after ((a Index) (d Client))
     (ite (and (= a i) (not (reached i))) (ite (and (= d c) (is_new s i c k)) k (answered s d)) (answered_after a d))))
 
-; A command outside of a session takes effect as often as it is in the log. It may open a session.
+; A command outside a session takes effect each time that it occurs in the log. It may open a session.
 (action apply_other ((s Store) (p Index) (i Index))
   (paper §5.3 D§6.3) (core store::apply store::advance)
   (guard next_entry (and (applied s p) (next p i)))
@@ -94,7 +95,7 @@
   (set answered_after ((a Index) (d Client))
     (ite (and (= a i) (not (reached i))) (ite (opens i d) n0 (answered s d)) (answered_after a d))))
 
-; A snapshot is taken of r, or r is a snapshot that replaces what s was. Sessions and their answers are in it.
+; Store s becomes a copy of r, which models both taking and restoring a snapshot. The copy includes the sessions.
 (action copy ((s Store) (r Store))
   (paper §7 D§6.3) (core store::snapshot store::restore)
   (set applied  ((a Store) (i Index)) (ite (= a s) (applied r i) (applied a i)))
@@ -113,7 +114,7 @@
 (invariant once_in_each_store ((s Store) (i Index) (j Index) (c Client) (k Number))
   (=> (and (effect s i) (effect s j) (request i c k) (request j c k)) (= i j)))
 
-; Every store went the way of the first one.
+; At each index, every store equals the first store that applied that index.
 (macro is_new_after ((p Index) (i Index) (c Client) (k Number))
   (and (open_after p c) (not (ended c i)) (not (nle k (answered_after p c)))))
 (invariant applied_reached ((s Store) (i Index)) (=> (applied s i) (reached i)))
@@ -140,10 +141,10 @@
 
 (theorem same_everywhere ((s Store) (r Store) (a Index) (i Index))
   (=> (and (applied s a) (applied r a)) (= (effect s i) (effect r i))))
-; The first copy of a request takes effect wherever it is applied, if its session is open and has answered none with its number or a
-; larger one.
+; A request takes effect in every store that applies it, if its session is open and its number exceeds all that took
+; effect before.
 (theorem takes_effect ((s Store) (a Index) (p Index) (i Index) (c Client) (k Number))
   (=> (and (applied s a) (ile i a) (next p i) (request i c k) (is_new_after p i c k)) (effect s i)))
-; Whatever two stores have applied: of a request that is in the log twice, they have not each carried out another copy.
+; If a request is in the log twice, no two stores give effect to different copies.
 (theorem exactly_once ((s Store) (r Store) (i Index) (j Index) (c Client) (k Number))
   (=> (and (effect s i) (effect r j) (request i c k) (request j c k)) (= i j)))

@@ -14,10 +14,10 @@ pub struct Model {
 }
 
 impl Instance<'_> {
-    /// Reads what a solver printed after `sat`.
+    /// Parses the values that a solver printed after `sat`.
     ///
     /// # Errors
-    /// Says what is no value.
+    /// If the output is not a list of names and values.
     pub fn model(&self, printed: &str) -> Result<Model, String> {
         let mut values = HashMap::new();
         for (_, list) in crate::sexpr::parse(printed)? {
@@ -34,7 +34,7 @@ impl Instance<'_> {
         Ok(Model { values, quorums: self.quorums.clone() })
     }
 
-    /// For which elements the formula breaks, as a line.
+    /// Formats one line with the elements for which `formula` is false.
     #[must_use]
     pub fn describe_broken(&self, model: &Model, formula: &Named) -> String {
         let sizes: Vec<usize> = formula.binders.iter().map(|(_, sort)| self.size(sort)).collect();
@@ -44,7 +44,7 @@ impl Instance<'_> {
         format!("  breaks {}: {}\n", formula.name, values.collect::<Vec<_>>().join(", "))
     }
 
-    /// The step, the state before it and what it changes, and for which elements the formula breaks.
+    /// Formats the action, the elements that violate `broken`, and the pre-state with the step's changes.
     #[must_use]
     pub fn describe(&self, model: &Model, broken: Option<&Named>) -> String {
         let mut text = String::new();
@@ -112,7 +112,7 @@ impl Model {
         self.values.get(after).copied().unwrap_or_else(|| self.holds(before))
     }
 
-    /// What an element is called.
+    /// The display name of an element, such as `n0` or `t2`. A quorum is shown as its set of nodes.
     #[must_use]
     pub fn element(&self, sort: &str, value: usize) -> String {
         if sort == "Quorum" {

@@ -10,31 +10,32 @@ use super::{Instance, Model, Scope, Sizes};
 use crate::sexpr::{Expr, parse};
 use crate::spec::{Action, Spec};
 
-/// The steps that were taken, and what is known since.
+/// The steps unrolled so far, and the constants that follow from them.
 #[derive(Clone, Debug, Default)]
 pub(super) struct History<'a> {
-    /// The latest one too.
+    /// The action and parameters of each step, including the current one.
     steps: Vec<(&'a Action, Scope)>,
-    /// After which step a symbol got its value.
+    /// For each symbol, the last earlier step that updated it.
     set_after: HashMap<String, usize>,
-    /// What a variable is, where that is `true`, `false` or another variable. A single step needs none of this.
+    /// The variables that are known to equal `true`, `false` or another variable. `None` in a query about a single
+    /// step.
     known: Option<HashMap<String, String>>,
 }
 
-/// A step that was taken.
+/// One step of an execution, with its parameter values.
 #[derive(Clone, Debug)]
 pub struct Taken {
-    /// The action.
+    /// The name of the action.
     pub action: String,
-    /// Its parameters, each with its sort and the number of the element.
+    /// The name, sort and value of each parameter.
     pub parameters: Vec<(String, String, usize)>,
 }
 
 impl Taken {
-    /// The number of the element that a parameter stands for.
+    /// Returns the value of a parameter.
     ///
     /// # Errors
-    /// The action has no such parameter.
+    /// If the action has no such parameter.
     pub fn value(&self, parameter: &str) -> Result<usize, String> {
         let found = self.parameters.iter().find(|(name, ..)| name == parameter);
         found.map(|(.., value)| *value).ok_or_else(|| format!("{} has no parameter {parameter}", self.action))
@@ -42,12 +43,12 @@ impl Taken {
 }
 
 impl History<'_> {
-    /// The mark of the present step's parameters.
+    /// The suffix of the current step's parameters.
     pub(super) fn step(&self) -> String {
         if self.steps.is_empty() { String::new() } else { self.steps.len().to_string() }
     }
 
-    /// The mark of the state before the present step or after it.
+    /// The suffix of symbols in the current step's pre-state or post-state.
     pub(super) fn state(&self, post: bool) -> String {
         match (self.steps.len(), post) {
             (0, false) => String::new(),
@@ -56,17 +57,18 @@ impl History<'_> {
         }
     }
 
-    /// What a symbol is called before the present step.
+    /// The name of `symbol` in the current step's pre-state.
     pub(super) fn latest(&self, symbol: &str) -> String {
         self.set_after.get(symbol).map_or_else(|| symbol.to_string(), |step| format!("{symbol}+{step}"))
     }
 
-    /// A variable, or what it is known to be.
+    /// Returns the known value of a variable, or else its name.
     pub(super) fn known(&self, name: String) -> String {
         self.known.as_ref().and_then(|known| known.get(&name)).cloned().unwrap_or(name)
     }
 
-    /// Returns whether a definition need not be written, since it says no more than a name.
+    /// Records a definition whose body is a constant or a variable. Returns whether it did, in which case the query can
+    /// omit the definition.
     pub(super) fn note_definition(&mut self, name: &str, formula: &str) -> bool {
         match &mut self.known {
             Some(known) if !formula.starts_with('(') => {
@@ -77,7 +79,7 @@ impl History<'_> {
         }
     }
 
-    /// Adds what no solver was asked for to what one answered.
+    /// Completes a solver's model with the variables that were folded away.
     pub(super) fn add_known(&self, values: &mut HashMap<String, bool>) {
         for (name, is) in self.known.iter().flatten() {
             let value = is == "true" || values.get(is).copied().unwrap_or(false);
@@ -87,10 +89,10 @@ impl History<'_> {
 }
 
 impl<'a> Instance<'a> {
-    /// An instance in an initial state.
+    /// Creates an instance in an initial state.
     ///
     /// # Errors
-    /// Says which axiom its reading breaks, or which sort has no size.
+    /// If the finite interpretation violates an axiom, or a sort has no size.
     pub fn initial(spec: &'a Spec, sizes: &Sizes) -> Result<Instance<'a>, String> {
         let mut instance = Instance::in_any_state(spec, sizes)?;
         instance.history.known = Some(HashMap::new());
@@ -99,7 +101,7 @@ impl<'a> Instance<'a> {
         Ok(instance)
     }
 
-    /// One more action happens; by this node, if the action has one.
+    /// Appends a step. `node` becomes the action's first `Node` parameter, if it has one.
     pub fn then(&mut self, action: &'a Action, node: usize) {
         let before = self.history.steps.len();
         if let Some((last, _)) = self.history.steps.last() {
@@ -112,7 +114,7 @@ impl<'a> Instance<'a> {
         self.history.steps[before].1 = self.parameters.clone();
     }
 
-    /// The steps, with the parameters that the solver found.
+    /// Returns the steps with the parameter values of `model`.
     #[must_use]
     pub fn taken(&self, model: &Model) -> Vec<Taken> {
         let value = |choices: &[(String, usize)]| {
@@ -131,7 +133,7 @@ impl<'a> Instance<'a> {
         taken.collect()
     }
 
-    /// Notes what a formula that was asserted says of single variables.
+    /// Records the variables whose values an asserted formula fixes.
     pub(super) fn learn(&mut self, formula: &str) {
         let Some(known) = &mut self.history.known else { return };
         let most = self.sizes.values().copied().max().unwrap_or(0);
@@ -141,7 +143,8 @@ impl<'a> Instance<'a> {
     }
 }
 
-/// A function has one value, so what is `f=1` is not `f=0`; `most` is the size of the largest sort.
+/// Records the literals of a conjunction. A function has one value, so `f=1` also makes `f=0` false. `most` is the size
+/// of the largest sort.
 fn learn(formula: &Expr, most: usize, known: &mut HashMap<String, String>) {
     match (formula, formula.call()) {
         (_, Some(("and", parts))) => parts.iter().for_each(|part| learn(part, most, known)),

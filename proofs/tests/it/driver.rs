@@ -15,7 +15,7 @@ use dkv_proofs::spec::Spec;
 use crate::programs::kill;
 use crate::{solver, threads};
 
-/// A counter that never falls, with an invariant that can be wrong.
+/// The specification of a counter that never decreases, with `invariant` appended.
 fn toy(invariant: &str) -> Result<Spec, String> {
     let text = format!(
         "(sort N) (immutable le (N N) Bool order) (immutable zero () N least)
@@ -57,7 +57,7 @@ fn hints_cannot_hide_a_failure_or_make_one() {
     for goal in ["raise low", "raise one", "init low"] {
         hints.insert(goal.to_string(), ["nonsense".to_string()].into());
     }
-    // Without `low` before, `low` afterwards cannot be proved: the hint is worse than none.
+    // These hints omit every real hypothesis. A true invariant must still be proved, and a false one refuted.
     let text = "(invariant low ((a N)) (=> (at a) (le zero a))) (axiom least ((a N)) (le zero a))";
     let found = verdicts(&toy(text).expect("well formed"), &settings(solver.clone(), hints.clone()));
     assert!(found.iter().all(|(_, verdict)| *verdict == Verdict::Proved), "{found:?}");
@@ -98,7 +98,7 @@ fn slips_of_the_pen_are_errors_with_a_place() {
 const KNOWN: &str =
     r#"case "$(cat)" in *"(assert true)"*) echo sat; exit ;; *"(assert false)"*) echo unsat; exit ;; esac"#;
 
-/// A solver that knows what every solver is asked first, and does `text` for the rest.
+/// Writes a mock solver that passes the driver's two start-up queries and otherwise runs the shell code `text`.
 fn script(name: &str, text: &str) -> PathBuf {
     use std::os::unix::fs::PermissionsExt as _;
     let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
@@ -112,7 +112,7 @@ fn run(arguments: &[&str], solver: &Path) -> Output {
     command.args(arguments).env("DKV_SOLVER", solver).output().expect("the driver runs")
 }
 
-/// Whatever a solver says, only `unsat` proves.
+/// Only `unsat` proves a condition.
 #[test]
 fn no_answer_is_a_failure_with_its_name() {
     for (name, says) in [
@@ -129,7 +129,7 @@ fn no_answer_is_a_failure_with_its_name() {
     }
 }
 
-/// Nor does it after an error, where several questions are put to one process.
+/// In a batch, an `unsat` that follows an error proves nothing.
 #[test]
 fn an_answer_after_an_error_proves_nothing() {
     let says = "for i in 0 1 2 3 4 5 6 7; do echo '(error \"x\")'; echo unsat; echo \"end of question $i\"; echo '(:time 0.1)'; done";
@@ -139,7 +139,7 @@ fn an_answer_after_an_error_proves_nothing() {
     assert!(text.contains("\n0 of "), "{text}");
 }
 
-/// It would take the rest of the day to ask a solver for everything that hangs each time.
+/// A solver that always times out would otherwise take hours to get through all conditions.
 #[test]
 fn who_answers_nothing_is_not_asked_for_long() {
     let path = script("hangs", "echo timeout");
@@ -151,7 +151,7 @@ fn who_answers_nothing_is_not_asked_for_long() {
     assert!((4..20).contains(&text.matches("NOT PROVED").count()), "{text}");
 }
 
-/// Neither is anything asked that the action leaves as it is.
+/// The mock solver refutes every query, so success shows that none was sent.
 #[test]
 fn what_holds_by_frame_is_told_and_not_asked() {
     let path = script("never", "[ \"$1\" = --version ] && echo Solver 9 || echo sat");
@@ -163,7 +163,7 @@ fn what_holds_by_frame_is_told_and_not_asked() {
 
 #[test]
 fn the_last_of_all_seeds_is_one() {
-    // What nobody could tell is asked again with the seeds after it.
+    // Retries use the following seeds, which must wrap around.
     let path = script("seeded", "echo unknown");
     let output = run(&["--seed", &u32::MAX.to_string(), "--only", "campaign one_term"], &path);
     assert_eq!(output.status.code(), Some(1), "{}", String::from_utf8_lossy(&output.stderr));
@@ -201,7 +201,7 @@ fn what_is_printed_for_programs_says_what_was_proved_and_by_whom() {
 fn an_interrupt_ends_it_with_a_status_of_its_own() {
     let marker = Path::new(env!("CARGO_TARGET_TMPDIR")).join("asked");
     let _ = std::fs::remove_file(&marker);
-    // It sleeps beyond what the driver would wait for, and would hold its output open.
+    // The mock solver outlasts the driver's time limit and keeps its output open, so the driver must kill it.
     let says =
         format!("[ \"$1\" = --version ] && exec echo slow; touch {}; exec sleep 600", marker.display());
     let path = script("slow", &says);

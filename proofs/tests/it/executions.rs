@@ -39,7 +39,7 @@ fn executions_lead_from_the_beginning_to_a_broken_promise() {
     }
 }
 
-/// The same steps break nothing where the action is not weakened.
+/// Without the mutant, the same steps violate nothing.
 #[test]
 fn no_execution_breaks_the_protocol_as_it_is() {
     let Some(solver) = solver() else { return };

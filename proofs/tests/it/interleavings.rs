@@ -6,8 +6,8 @@
 use std::path::Path;
 use std::process::Command;
 
-/// Builds `explore` with `--cfg ENGINE`, and runs these cases or else all. Any name but `loom` and `shuttle` leaves it on
-/// real threads.
+/// Builds `explore` with `--cfg ENGINE` and runs `cases`, or all cases if that is empty. Any engine other than `loom`
+/// and `shuttle` means real threads.
 fn explored_by(engine: &str, cases: &[&str]) {
     let mut command = Command::new(env!("CARGO"));
     command
@@ -16,7 +16,7 @@ fn explored_by(engine: &str, cases: &[&str]) {
         .arg("--")
         .args(cases)
         .current_dir(env!("CARGO_MANIFEST_DIR"))
-        // The first of the two has precedence over the second.
+        // `CARGO_ENCODED_RUSTFLAGS` would override `RUSTFLAGS`.
         .env_remove("CARGO_ENCODED_RUSTFLAGS")
         .env("RUSTFLAGS", format!("--cfg {engine}"));
     let status = command.status().unwrap_or_else(|error| panic!("{command:?}: {error}"));

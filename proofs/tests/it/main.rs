@@ -25,7 +25,7 @@ fn spec_of(theory: Theory) -> Spec {
     theory.read().expect("the spec is well formed")
 }
 
-/// The solver. Skips the test if there is none.
+/// Opens the solver, or reports the test as skipped if there is none.
 fn solver() -> Option<Solver> {
     let solver = Solver::open(Path::new(&Solver::named_by_environment()));
     solver
@@ -37,7 +37,7 @@ fn threads() -> NonZeroUsize {
     thread::available_parallelism().unwrap_or(NonZeroUsize::MIN)
 }
 
-/// What `work` says of every item, on as many threads as there are cores.
+/// Maps `work` over `items` with one thread per core. The results are in no particular order.
 fn on_all<'a, T: Sync, U: Send>(items: &'a [T], work: impl Fn(&'a T) -> U + Sync) -> Vec<U> {
     let next = AtomicUsize::new(0);
     let worker = || {

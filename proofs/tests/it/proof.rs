@@ -19,14 +19,14 @@ fn seed() -> u32 {
     u32::try_from(seed.unwrap_or(0) % 1_000_000).expect("below a million")
 }
 
-/// What rests on any two quorums having a node in common. In the theory of membership not all have.
+/// The conditions that need any two quorums to intersect, which membership changes do not guarantee.
 const NEEDS_INTERSECTION: [&str; 3] = [
     "become_leader lemma log_not_replaced",
     "become_leader lemma winner_covers_choosable",
     "become_leader elected_by_quorum",
 ];
 
-/// What holds without an axiom holds with it, so it is asked once.
+/// A condition that holds without the axiom also holds with it, so each is proved only once.
 #[test]
 fn the_protocol_is_proved_and_only_who_becomes_leader_needs_quorums_that_intersect() {
     let Some(solver) = solver() else { return };
@@ -58,7 +58,7 @@ fn settings(solver: Solver, theory: Theory) -> Settings {
     Settings { solver, seed: seed(), threads: threads(), hints, record: false }
 }
 
-/// Proves what is wanted, and returns what that was.
+/// Asserts that all `wanted` goals are proved, and returns them.
 fn all_proved(spec: &Spec, settings: &Settings, wanted: impl Fn(&Goal) -> bool) -> BTreeSet<Goal> {
     let report = prove(spec, settings, wanted, |_, _, _| {}, &AtomicBool::new(false));
     let failures: Vec<String> =
@@ -76,7 +76,7 @@ fn assert_proved(theory: Theory, sorts: &[&str]) {
     assert_eq!(sorts_of(&spec, &all), sorts);
 }
 
-/// The sorts in the order that shows that the conditions are decidable.
+/// The stratification of the sorts, which shows that the conditions are decidable.
 fn sorts_of(spec: &Spec, all: &[Goal]) -> Vec<String> {
     let edges = all.iter().flat_map(|goal| edges(spec, &condition(spec, goal, None))).collect();
     order(&edges).expect("the conditions are in the decidable fragment")

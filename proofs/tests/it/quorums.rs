@@ -18,13 +18,13 @@ fn every_set() -> impl Iterator<Item = BTreeSet<NodeId>> + Clone {
     (1..1 << IDS).map(set)
 }
 
-/// What may follow a configuration, as the core has it.
+/// The configurations that the core allows to follow `configuration`.
 fn following(configuration: &Configuration) -> Vec<Configuration> {
     if configuration.is_joint() {
         return vec![configuration.after_joint()];
     }
     let after = |voters: BTreeSet<NodeId>| {
-        // A learner besides, so that something changes where the voters stay.
+        // Always add a learner, so that the configuration changes even if the voters do not.
         let mut changes = vec![MemberChange::AddLearner(NodeId(IDS))];
         let added = voters.difference(&configuration.voters);
         changes.extend(added.flat_map(|id| [MemberChange::AddLearner(*id), MemberChange::Promote(*id)]));

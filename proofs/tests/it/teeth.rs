@@ -37,7 +37,7 @@ fn assert_refused(theory: Theory, solver: &Solver) {
 fn there_are_mutants_of_every_action_that_decides_something() {
     let counts = Theory::ALL.map(|theory| teeth(theory).mutants.len());
     assert!(counts.iter().sum::<usize>() >= 40, "{counts:?} mutants");
-    // These have no guard, and all that they do is to give up what a node leads.
+    // `step_down` has no guard, and only makes a leader or candidate a follower.
     assert_eq!(untouched(Theory::Protocol), ["step_down"]);
     assert_eq!(untouched(Theory::Membership), ["step_down"]);
     assert_eq!(untouched(Theory::Sessions), [""; 0]);
@@ -51,7 +51,7 @@ fn untouched(theory: Theory) -> Vec<String> {
     names.filter(|name| !changed.contains(name.as_str())).collect()
 }
 
-/// A search that finds a counterexample to anything would refuse every mutant.
+/// A broken search that always finds a counterexample would pass the test of the mutants.
 #[test]
 #[ignore = "slow"]
 fn what_is_not_changed_is_not_refused() {

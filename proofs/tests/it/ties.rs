@@ -11,10 +11,10 @@ use dkv_proofs::teeth::Teeth;
 
 use crate::spec_of;
 
-/// Invariants of the core that the spec does not speak of.
+/// The invariants of the core that the specification does not cover.
 const NOT_PROVED: [&str; 3] = ["leader_stability", "healed_replicas_converge", "limits_hold"];
 
-/// Handlers of the core that no action stands for, and why.
+/// The handlers of the core that have no action, each with the reason or with the cited function that it calls.
 const WITHOUT_ACTION: [(&str, &str); 16] = [
     ("handle_message", "hands on"),
     ("handle_timeout", "hands on"),
@@ -77,7 +77,7 @@ fn every_action_cites_the_publications_and_functions_of_the_core() {
     }
 }
 
-/// The other way round: nothing that a node handles is forgotten.
+/// The converse of the previous test: the specification overlooks no handler.
 #[test]
 fn every_handler_of_the_core_is_an_action_or_excused() {
     let actions = [Theory::Protocol, Theory::Membership].map(spec_of).map(|spec| spec.actions).concat();

@@ -13,7 +13,7 @@ use crate::spec;
 
 type Scope = HashMap<String, Element>;
 
-/// Reads formulas word by word.
+/// Evaluates formulas directly from their syntax, without optimisations.
 struct Literal<'a> {
     spec: &'a Spec,
     protocol: &'a Protocol,
@@ -78,7 +78,7 @@ impl Literal<'_> {
         }
     }
 
-    /// The first guard that does not hold, or the state afterwards.
+    /// Returns the next state, or the first guard that is false.
     fn take(&self, action: &Action, parameters: &[Element]) -> Result<Structure, String> {
         let names = action.parameters.iter().map(|(name, _)| name.clone());
         let scope: Scope = names.zip(parameters.iter().copied()).collect();
@@ -103,7 +103,7 @@ fn sizes() -> Sizes {
     sizes.into_iter().map(|(sort, size)| (sort.to_string(), size)).collect()
 }
 
-/// Random actions of the spec by itself, from its initial state on.
+/// Takes random actions of the specification alone, starting in its initial state.
 #[test]
 fn actions_do_what_their_text_says() {
     let spec = spec();
@@ -120,7 +120,7 @@ fn actions_do_what_their_text_says() {
         let parameters: Vec<Element> = action.parameters.iter().map(draw).collect();
         let literal = Literal { spec: &spec, protocol: &protocol, state: &state };
         let fast = protocol.take(&action.name, &parameters, &state);
-        // Updates are slow to read word by word, so those that change nothing are left out.
+        // The naive evaluator is slow, so skip the actions that change nothing.
         if fast.as_ref().is_ok_and(|next| *next == state) {
             continue;
         }
@@ -135,7 +135,7 @@ fn actions_do_what_their_text_says() {
     assert_eq!(protocol.broken(&state), [""; 0], "what is proved holds where the spec has come to");
 }
 
-/// Facts at random, which break some invariants and keep others.
+/// Flips random facts, so that some invariants hold and others do not.
 #[test]
 fn invariants_say_what_their_text_says() {
     let spec = spec();

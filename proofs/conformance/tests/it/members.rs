@@ -25,7 +25,7 @@ fn every_action_of_the_theory_explains_a_step() {
         assert_eq!(report.verdict, Verdict::Explained, "{}", report.line());
         taken.extend(report.actions.into_keys());
     }
-    // Elections and reads, crashes and snapshots, in the beginning of worlds that take longer.
+    // The first states of these larger configurations add elections, reads, crashes and snapshots.
     for name in ["change-reads", "snapshot-joint"] {
         let configuration = configurations::named(name).expect("the models have it");
         let report = exhaust(&configuration, NonZeroUsize::new(60_000), &Watch::default());
@@ -33,7 +33,7 @@ fn every_action_of_the_theory_explains_a_step() {
         assert_eq!(report.verdict, Verdict::Truncated, "{}", report.line());
         taken.extend(report.actions.into_keys());
     }
-    // Candidates that give up, where two of them meet.
+    // Random walks add competing candidates that step down.
     taken.extend(walk_of_five(1, 20_000).actions.into_keys());
     let spec = Theory::Membership.read().expect("the spec is well formed");
     let missing: Vec<&str> = (spec.actions.iter().map(|action| action.name.as_str()))
@@ -68,7 +68,7 @@ fn the_guard_that_forbids_a_mistake_is_named() {
     }
 }
 
-/// Without a joint phase there is no such history at all.
+/// Without a joint phase, the quorums of consecutive configurations need not intersect.
 #[test]
 fn voters_that_change_at_once_break_an_axiom() {
     let found = finding(Bug::VotersChangeAtOnce, "replacement");

@@ -8,7 +8,7 @@ use dkv_models::bugs::{Bug, with_bug};
 use dkv_models::configurations;
 use dkv_models::search::progress::Watch;
 
-/// The first step that is none of the protocol.
+/// Searches a configuration with `bug` injected, and returns the first finding.
 pub(crate) fn finding(bug: Bug, configuration: &str) -> Finding {
     let configuration = configurations::named(configuration).expect("the models have it");
     let report = with_bug(Some(bug), || exhaust(&configuration, None, &Watch::default()));
@@ -48,7 +48,7 @@ fn the_guard_that_forbids_a_mistake_is_named() {
     }
 }
 
-/// Paths that the models found by what they break in the end.
+/// The models saved these paths for the property that each violates at its end.
 #[test]
 fn the_guard_is_named_on_saved_paths() {
     let mistakes = [

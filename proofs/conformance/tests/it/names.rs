@@ -9,9 +9,9 @@ use dkv_models::properties::{ANSWERS_ARE_TRUE, CONVERGENCE, NO_PANIC, STEPWISE};
 
 use crate::spec;
 
-/// Invariants that the spec does not speak of.
+/// The invariants that the `protocol` theory does not cover.
 const NOT_PROVED: [&str; 4] = ["leader_stability", "healed_replicas_converge", "exactly_once", "limits_hold"];
-/// Properties of the models that are about the code or its clients, and no invariant of the protocol.
+/// The properties of the models that concern the code or its clients, and are not protocol invariants.
 const NO_INVARIANTS: [&str; 2] = [NO_PANIC, ANSWERS_ARE_TRUE];
 
 #[test]

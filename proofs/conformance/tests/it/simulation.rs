@@ -6,7 +6,7 @@ use dkv_conformance::Finding;
 use dkv_conformance::simulation::{End, Simulation};
 use dkv_models::bugs::{Bug, with_bug};
 
-/// Steps of each storm, as `dkv sim` has them.
+/// The number of steps with faults in each run, as in `dkv sim`.
 const STEPS: u64 = 2000;
 
 #[test]
@@ -59,7 +59,7 @@ fn the_guard_that_forbids_a_mistake_is_named_in_simulated_worlds() {
     }
 }
 
-/// By the theory of membership, which has room for the whole of most worlds.
+/// The `membership` theory's structure is large enough for most whole runs.
 #[test]
 fn simulated_worlds_are_followed_to_their_end_while_members_change() {
     let simulation = Simulation::of_members(STEPS, 1000).expect("the spec can be read");

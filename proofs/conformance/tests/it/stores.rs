@@ -6,7 +6,7 @@ use dkv_conformance::stores::exhaust_logs;
 use dkv_models::bugs::{Bug, with_bug};
 use dkv_models::search::progress::Watch;
 
-/// A session begins, a request, the same once more, and one that is older.
+/// Long enough to open a session and send a request, its retry and an older request.
 const LENGTH: u8 = 4;
 
 #[test]

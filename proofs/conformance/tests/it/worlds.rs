@@ -13,7 +13,7 @@ use dkv_models::search::progress::Watch;
 
 use crate::spec;
 
-/// What the quick worlds are too small for.
+/// The actions that the quick configurations are too small to reach.
 const NOT_IN_QUICK_WORLDS: [&str; 0] = [];
 
 #[test]
@@ -43,7 +43,7 @@ fn steps_of_five_members_are_steps_of_the_protocol_and_keep_what_is_proved() {
     }
 }
 
-/// A candidate gives up before its vote is on disk: its request leaves all the same, with the receipt.
+/// A candidate steps down before its vote is durable. Its vote request is still sent when the sync completes.
 #[test]
 fn a_request_for_votes_may_leave_after_its_candidate_has_given_up() {
     let path = "fire Election of n0, deliver PreVote n0→n1, deliver PreVoteResponse n1→n0, fire Election of n0, \
