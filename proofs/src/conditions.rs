@@ -18,7 +18,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 
 use crate::sexpr::Expr;
-use crate::spec::{Action, Binder, Named, Spec, Update, binders};
+use crate::spec::{Action, Binder, NamedFormula, Spec, Update, binders};
 
 /// Identifies a verification condition. Where there are two names, the first is the action's.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -30,7 +30,7 @@ pub enum Goal {
     /// A step property holds for every step of an action.
     Step(String, String),
     /// An action preserves an invariant.
-    Keeps(String, String),
+    Preserves(String, String),
     /// A theorem follows from the invariants.
     Theorem(String),
 }
@@ -41,7 +41,7 @@ impl Goal {
     pub fn group(&self) -> &str {
         match self {
             Goal::Init(_) => "init",
-            Goal::Lemma(action, _) | Goal::Step(action, _) | Goal::Keeps(action, _) => action,
+            Goal::Lemma(action, _) | Goal::Step(action, _) | Goal::Preserves(action, _) => action,
             Goal::Theorem(_) => "theorem",
         }
     }
@@ -60,7 +60,7 @@ impl Goal {
             | Goal::Theorem(name)
             | Goal::Lemma(_, name)
             | Goal::Step(_, name)
-            | Goal::Keeps(_, name) => name,
+            | Goal::Preserves(_, name) => name,
         }
     }
 
@@ -68,7 +68,7 @@ impl Goal {
     #[must_use]
     pub fn kind(&self) -> &'static str {
         match self {
-            Goal::Init(_) | Goal::Keeps(..) => "invariant",
+            Goal::Init(_) | Goal::Preserves(..) => "invariant",
             Goal::Lemma(..) => "lemma",
             Goal::Step(..) => "step",
             Goal::Theorem(_) => "theorem",
@@ -131,8 +131,8 @@ pub fn goals(spec: &Spec) -> (Vec<Goal>, Vec<Goal>) {
         goals.extend(steps.map(|step| Goal::Step(name(), step.property.name.clone())));
         for invariant in &spec.invariants {
             let is_frame = spec.is_frame(action, &invariant.body);
-            let place = if is_frame { &mut frames } else { &mut goals };
-            place.push(Goal::Keeps(name(), invariant.name.clone()));
+            let list = if is_frame { &mut frames } else { &mut goals };
+            list.push(Goal::Preserves(name(), invariant.name.clone()));
         }
     }
     goals.extend(spec.theorems.iter().map(|theorem| Goal::Theorem(theorem.name.clone())));
@@ -171,7 +171,7 @@ fn binder_list(binders: &[Binder]) -> Expr {
     Expr::List(binders.iter().map(|(name, sort)| Expr::apply(name, [Expr::atom(sort)])).collect())
 }
 
-fn closed(binders: &[Binder], body: Expr) -> Expr {
+fn universal_closure(binders: &[Binder], body: Expr) -> Expr {
     if binders.is_empty() { body } else { Expr::apply("forall", [binder_list(binders), body]) }
 }
 
@@ -194,36 +194,38 @@ struct Builder<'a> {
 pub fn condition(spec: &Spec, goal: &Goal, hypotheses: Option<&BTreeSet<String>>) -> Condition {
     let condition = Condition { declarations: Vec::new(), updates: HashMap::new(), assertions: Vec::new() };
     let mut builder = Builder { spec, hypotheses, condition };
-    builder.vocabulary();
-    let one_state = Values::new();
+    builder.declare_vocabulary();
+
     let no_values = Values::new();
-    let find = |formulas: &[Named], name: &str| {
+    let find = |formulas: &[NamedFormula], name: &str| {
         formulas.iter().find(|formula| formula.name == name).cloned().expect("the goal is of this spec")
     };
     match goal {
         Goal::Init(name) => {
             for (at, init) in spec.inits.iter().enumerate() {
-                builder.assume(format!("init{at}"), instantiate(spec, init, &one_state, false));
+                builder.assume(format!("init{at}"), instantiate(spec, init, &no_values, false));
             }
-            builder.refute(&find(&spec.invariants, name), no_values, false);
+            builder.assert_negation(&find(&spec.invariants, name), no_values, false);
         }
         Goal::Theorem(name) => {
-            builder.state_before(Some(name));
-            builder.refute(&find(&spec.theorems, name), no_values, false);
+            builder.assume_pre_state(Some(name));
+            builder.assert_negation(&find(&spec.theorems, name), no_values, false);
         }
-        Goal::Lemma(action, _) | Goal::Step(action, _) | Goal::Keeps(action, _) => {
+        Goal::Lemma(action, _) | Goal::Step(action, _) | Goal::Preserves(action, _) => {
             let action = spec.action(action).expect("the goal is of this spec");
             let parameters = builder.step(action);
-            builder.state_before(None);
-            builder.known_of_step(action, &parameters, goal);
+            builder.assume_pre_state(None);
+            builder.assume_step_facts(action, &parameters, goal);
             match goal {
-                Goal::Lemma(_, name) => builder.refute(&find(&action.lemmas, name), parameters, false),
+                Goal::Lemma(_, name) => {
+                    builder.assert_negation(&find(&action.lemmas, name), parameters, false)
+                }
                 Goal::Step(_, name) => {
                     let step = spec.steps.iter().find(|step| step.property.name == *name);
                     let property = &step.expect("the goal is of this spec").property;
-                    builder.refute(property, no_values, false);
+                    builder.assert_negation(property, no_values, false);
                 }
-                _ => builder.refute(&find(&spec.invariants, goal.name()), no_values, true),
+                _ => builder.assert_negation(&find(&spec.invariants, goal.name()), no_values, true),
             }
         }
     }
@@ -243,7 +245,7 @@ impl Builder<'_> {
         self.hypotheses.is_none_or(|wanted| wanted.contains(name))
     }
 
-    fn vocabulary(&mut self) {
+    fn declare_vocabulary(&mut self) {
         let spec = self.spec;
         for sort in &spec.sorts {
             self.declare(format!("(declare-sort {sort} 0)"));
@@ -253,7 +255,7 @@ impl Builder<'_> {
             self.declare(format!("(declare-fun {} ({arguments}) {})", symbol.name, symbol.result));
         }
         for axiom in &spec.axioms {
-            let formula = closed(&axiom.binders, axiom.body.clone());
+            let formula = universal_closure(&axiom.binders, axiom.body.clone());
             self.assume(format!("axiom.{}", axiom.name), formula);
         }
         self.define_derived(false);
@@ -268,7 +270,7 @@ impl Builder<'_> {
             let variables = derived.binders.iter().map(|(name, _)| Expr::atom(name));
             let body = instantiate(spec, &derived.body, &Values::new(), post);
             let equation = Expr::apply("=", [Expr::apply(&name, variables), body]);
-            self.assume(format!("definition.{name}"), closed(&derived.binders, equation));
+            self.assume(format!("definition.{name}"), universal_closure(&derived.binders, equation));
         }
     }
 
@@ -311,18 +313,21 @@ impl Builder<'_> {
 
     /// Assumes the invariants and theorems in the pre-state. The theorem `before` and all later ones are omitted, so
     /// that no theorem depends on itself.
-    fn state_before(&mut self, before: Option<&str>) {
+    fn assume_pre_state(&mut self, before: Option<&str>) {
         let spec = self.spec;
         let theorems = spec.theorems.iter().take_while(|theorem| Some(theorem.name.as_str()) != before);
         for known in spec.invariants.iter().chain(theorems) {
             if self.wanted(&known.name) {
-                self.assume(format!("known.{}", known.name), closed(&known.binders, known.body.clone()));
+                self.assume(
+                    format!("known.{}", known.name),
+                    universal_closure(&known.binders, known.body.clone()),
+                );
             }
         }
     }
 
     /// Assumes the guards, and the lemmas and step properties that precede the goal.
-    fn known_of_step(&mut self, action: &Action, parameters: &Values, goal: &Goal) {
+    fn assume_step_facts(&mut self, action: &Action, parameters: &Values, goal: &Goal) {
         let spec = self.spec;
         for (name, guard) in &action.guards {
             self.assume(format!("guard.{name}"), instantiate(spec, guard, parameters, false));
@@ -333,9 +338,11 @@ impl Builder<'_> {
             }
             if self.wanted(&lemma.name) {
                 let mut values = parameters.clone();
-                lemma.binders.iter().for_each(|(name, _)| drop(values.remove(name)));
+                for (name, _) in &lemma.binders {
+                    values.remove(name);
+                }
                 let body = instantiate(spec, &lemma.body, &values, false);
-                self.assume(format!("known.{}", lemma.name), closed(&lemma.binders, body));
+                self.assume(format!("known.{}", lemma.name), universal_closure(&lemma.binders, body));
             }
         }
         for step in spec.steps.iter().filter(|step| !step.except.contains(&action.name)) {
@@ -345,12 +352,12 @@ impl Builder<'_> {
             }
             if self.wanted(&property.name) {
                 let body = instantiate(spec, &property.body, &Values::new(), false);
-                self.assume(format!("known.{}", property.name), closed(&property.binders, body));
+                self.assume(format!("known.{}", property.name), universal_closure(&property.binders, body));
             }
         }
     }
 
-    fn refute(&mut self, goal: &Named, mut values: Values, post: bool) {
+    fn assert_negation(&mut self, goal: &NamedFormula, mut values: Values, post: bool) {
         for (name, sort) in &goal.binders {
             self.declare(format!("(declare-const {name}@goal {sort})"));
             values.insert(name.clone(), Expr::atom(format!("{name}@goal")));

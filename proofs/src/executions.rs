@@ -1,6 +1,6 @@
 //! Finds executions in which a mutant leads from the initial state to a violation.
 //!
-//! Unlike a [counterexample to induction](crate::teeth), an execution shows that the violation is reachable.
+//! Unlike a [counterexample to induction](crate::mutants), an execution shows that the violation is reachable.
 //! `smt/executions.list` fixes the sequence of actions, and the solver finds the terms, entries, quorums and crash
 //! outcomes. This module does not search for sequences; the models do.
 //!
@@ -21,11 +21,11 @@ use std::path::Path;
 use std::sync::atomic::AtomicBool;
 
 use crate::finite::{Instance, Sizes};
+use crate::mutants::{MutantList, sizes, solve};
 use crate::scenario;
 use crate::sexpr::{Expr, parse};
 use crate::solver::Solver;
 use crate::spec::Spec;
-use crate::teeth::{Teeth, sizes, solve};
 
 /// A fixed sequence of actions in which a mutant should violate a property.
 #[derive(Clone, Debug)]
@@ -43,7 +43,7 @@ pub struct Execution {
 
 /// An execution with the parameters that the solver chose.
 #[derive(Clone, Debug)]
-pub struct Found {
+pub struct FoundExecution {
     /// The steps and the elements that violate the property, formatted for people.
     pub text: String,
     /// The same steps as input for `dkv scenario`.
@@ -124,20 +124,25 @@ impl Execution {
     pub fn find(
         &self,
         spec: &Spec,
-        teeth: &Teeth,
+        mutant_list: &MutantList,
         solver: &Solver,
         stop: &AtomicBool,
-    ) -> Result<Found, String> {
-        let mutant = teeth.mutants.iter().find(|mutant| mutant.name == self.mutant);
+    ) -> Result<FoundExecution, String> {
+        let mutant = mutant_list.mutants.iter().find(|mutant| mutant.name == self.mutant);
         let mutant = mutant.ok_or_else(|| format!("unknown mutant {}", self.mutant))?;
-        self.find_with(&mutant.changed(spec)?, solver, stop)
+        self.find_with(&mutant.apply_to(spec)?, solver, stop)
     }
 
     /// Solves for the execution in `spec` as given, without applying the mutant.
     ///
     /// # Errors
     /// As for [`Execution::find`].
-    pub fn find_with(&self, spec: &Spec, solver: &Solver, stop: &AtomicBool) -> Result<Found, String> {
+    pub fn find_with(
+        &self,
+        spec: &Spec,
+        solver: &Solver,
+        stop: &AtomicBool,
+    ) -> Result<FoundExecution, String> {
         let mut spec = spec.clone();
         for (name, formula) in &self.guards {
             let formula = spec.formula(formula)?;
@@ -146,14 +151,16 @@ impl Execution {
             action.guards.push(("as_in_a_cluster".to_string(), formula));
         }
         spec.check()?;
+
         let mut instance = Instance::initial(&spec, &self.sizes)?;
         for (node, action) in &self.steps {
             instance
                 .then(spec.action(action).ok_or_else(|| format!("unknown action or phase {action}"))?, *node);
         }
         let (property, is_state) = spec.property(&self.breaks)?;
-        instance.break_formula(property, is_state);
+        instance.assert_violated(property, is_state);
         let model = solve(&instance, solver, stop)?;
+
         let taken = instance.taken(&model);
         let mut text = String::new();
         for (number, step) in taken.iter().enumerate() {
@@ -163,8 +170,8 @@ impl Execution {
             let values: Vec<String> = step.parameters.iter().map(value).collect();
             let _ = writeln!(text, "  {:3}  {}: {}", number + 1, step.action, values.join(", "));
         }
-        text.push_str(&instance.describe_broken(&model, property));
-        Ok(Found { text, scenario: scenario::tell(self, &taken)? })
+        text.push_str(&instance.describe_violation(&model, property));
+        Ok(FoundExecution { text, scenario: scenario::translate(self, &taken)? })
     }
 
     /// The number of nodes.

@@ -15,11 +15,11 @@ use std::collections::{BTreeMap, HashSet};
 use std::fmt::Write as _;
 
 use crate::sexpr::Expr;
-use crate::spec::{Action, Binder, Named, Spec, binders};
+use crate::spec::{Action, Binder, NamedFormula, Spec, binders};
 
 pub use self::model::Model;
 use self::unrolled::History;
-pub use self::unrolled::Taken;
+pub use self::unrolled::TakenStep;
 
 /// The number of elements of each sort. The number of quorums is derived from the nodes.
 pub type Sizes = BTreeMap<String, usize>;
@@ -41,7 +41,7 @@ pub struct Instance<'a> {
     text: String,
     defined: HashSet<String>,
     /// The variables whose values the query requests from the solver.
-    asked: Vec<String>,
+    requested: Vec<String>,
     /// The unrolled steps. Empty in a query about a single step.
     history: History<'a>,
 }
@@ -109,7 +109,7 @@ impl<'a> Instance<'a> {
         let nodes = sizes.get("Node").copied().unwrap_or(0);
         let subsets =
             (1_usize..1 << nodes).map(|set| (0..nodes).filter(|node| set >> node & 1 == 1).collect());
-        let is_any = spec.immutable.iter().any(|symbol| symbol.reading.as_deref() == Some("subset"));
+        let is_any = spec.immutable.iter().any(|symbol| symbol.interpretation.as_deref() == Some("subset"));
         let quorums: Vec<Vec<usize>> =
             subsets.filter(|set: &Vec<usize>| is_any || set.len() == nodes / 2 + 1).collect();
         let mut sizes = sizes.clone();
@@ -125,10 +125,11 @@ impl<'a> Instance<'a> {
             parameters: Scope::new(),
             text: "(set-option :produce-models true)\n(set-logic QF_UF)\n".to_string(),
             defined: HashSet::new(),
-            asked: Vec::new(),
+            requested: Vec::new(),
             history: History::default(),
         };
-        for symbol in spec.immutable.iter().filter(|symbol| symbol.reading.as_deref() == Some("free")) {
+        for symbol in spec.immutable.iter().filter(|symbol| symbol.interpretation.as_deref() == Some("free"))
+        {
             for tuple in tuples(&instance.sizes_of(&symbol.arguments)) {
                 instance.declare(variable(&symbol.name, &tuple));
             }
@@ -163,13 +164,15 @@ impl<'a> Instance<'a> {
 
     fn declare(&mut self, name: String) {
         let _ = writeln!(self.text, "(declare-const {name} Bool)");
-        self.asked.push(name);
+        self.requested.push(name);
     }
 
     /// Declares one variable for each element of `sort`, and asserts that exactly one is true.
     fn declare_one_of(&mut self, name: &str, sort: &str) -> Choices {
         let all: Choices = (0..self.size(sort)).map(|value| (format!("{name}={value}"), value)).collect();
-        all.iter().for_each(|(choice, _)| self.declare(choice.clone()));
+        for (choice, _) in &all {
+            self.declare(choice.clone());
+        }
         self.assert(&or(all.iter().map(|(choice, _)| choice.clone())));
         for (left, value) in &all {
             for (right, _) in all.iter().take(*value) {
@@ -225,11 +228,11 @@ impl<'a> Instance<'a> {
                 for tuple in tuples(&self.sizes_of(&symbol.arguments)) {
                     if symbol.result == "Bool" {
                         let after = self.fact(&symbol.name, &tuple, true);
-                        self.asked.push(after);
+                        self.requested.push(after);
                     } else {
                         for value in 0..self.size(&symbol.result) {
                             let after = self.value(&symbol.name, &tuple, value, true);
-                            self.asked.push(after);
+                            self.requested.push(after);
                         }
                     }
                 }
@@ -239,7 +242,7 @@ impl<'a> Instance<'a> {
 
     /// Asserts that the step changes the state.
     pub fn assume_change(&mut self) {
-        let after: Vec<String> = self.asked.iter().filter(|name| name.contains('+')).cloned().collect();
+        let after: Vec<String> = self.requested.iter().filter(|name| name.contains('+')).cloned().collect();
         let change = |name: &String| format!("(not (= {name} {}))", name.replace('+', ""));
         let changes = or(after.iter().map(change).collect::<Vec<_>>());
         self.assert(&changes);
@@ -247,7 +250,7 @@ impl<'a> Instance<'a> {
 
     /// Asserts that `formula` is false for some values of its variables. Set `post` for a state property, to evaluate
     /// it after the step, and clear it for a step property.
-    pub fn break_formula(&mut self, formula: &Named, post: bool) {
+    pub fn assert_violated(&mut self, formula: &NamedFormula, post: bool) {
         let sizes: Vec<usize> = formula.binders.iter().map(|(_, sort)| self.size(sort)).collect();
         let mut instances = Vec::new();
         for tuple in tuples(&sizes) {
@@ -258,7 +261,7 @@ impl<'a> Instance<'a> {
                 let name = variable("broken", &tuple);
                 self.define(&name, &not(&holds));
                 let name = self.history.known(name);
-                self.asked.push(name.clone());
+                self.requested.push(name.clone());
                 instances.push(name);
             }
         }
@@ -268,11 +271,11 @@ impl<'a> Instance<'a> {
 
     /// Formats the query as SMT-LIB. It asks for satisfiability and for the values in a model.
     #[must_use]
-    pub fn question(&self) -> String {
-        format!("{}(check-sat)\n(get-value ({}))\n", self.text, self.asked.join(" "))
+    pub fn query(&self) -> String {
+        format!("{}(check-sat)\n(get-value ({}))\n", self.text, self.requested.join(" "))
     }
 
-    fn universal(&mut self, formula: &Named) -> String {
+    fn universal(&mut self, formula: &NamedFormula) -> String {
         self.quantified(&formula.binders, &formula.body, &mut Scope::new(), false, true)
     }
 
@@ -311,6 +314,7 @@ impl<'a> Instance<'a> {
         !is_variable && (is_logic || is_relation(head) || self.spec.derived(head).is_some())
     }
 
+    /// Grounds a formula: expands its quantifiers and folds constants.
     fn formula(&mut self, expr: &Expr, scope: &mut Scope, post: bool) -> String {
         let (head, rest): (&str, &[Expr]) = match expr.call() {
             Some(call) => call,
@@ -343,26 +347,8 @@ impl<'a> Instance<'a> {
                 parts.push(self.formula(conclusion, scope, post));
                 or(parts)
             }
-            ("=", [left, right]) if self.is_formula(left, scope) => {
-                let left = self.formula(left, scope, post);
-                let right = self.formula(right, scope, post);
-                match (left.as_str(), right.as_str()) {
-                    ("true", _) => right,
-                    (_, "true") => left,
-                    ("false", _) => not(&right),
-                    (_, "false") => not(&left),
-                    _ => format!("(= {left} {right})"),
-                }
-            }
-            ("=", [left, right]) => {
-                let left = self.choices(left, scope, post);
-                let right = self.choices(right, scope, post);
-                let pairs = left.iter().flat_map(|left| right.iter().map(move |right| (left, right)));
-                let equal = pairs.filter(|((_, left), (_, right))| left == right);
-                or(equal
-                    .map(|((left, _), (right, _))| and([left.clone(), right.clone()]))
-                    .collect::<Vec<_>>())
-            }
+            ("=", [left, right]) if self.is_formula(left, scope) => self.equivalent(left, right, scope, post),
+            ("=", [left, right]) => self.equal(left, right, scope, post),
             ("ite", [condition, then, otherwise]) => {
                 let condition = self.formula(condition, scope, post);
                 let then = and([condition.clone(), self.formula(then, scope, post)]);
@@ -386,6 +372,28 @@ impl<'a> Instance<'a> {
         }
     }
 
+    /// Grounds `(= left right)` for two formulas.
+    fn equivalent(&mut self, left: &Expr, right: &Expr, scope: &mut Scope, post: bool) -> String {
+        let left = self.formula(left, scope, post);
+        let right = self.formula(right, scope, post);
+        match (left.as_str(), right.as_str()) {
+            ("true", _) => right,
+            (_, "true") => left,
+            ("false", _) => not(&right),
+            (_, "false") => not(&left),
+            _ => format!("(= {left} {right})"),
+        }
+    }
+
+    /// Grounds `(= left right)` for two terms: for some value, both have it.
+    fn equal(&mut self, left: &Expr, right: &Expr, scope: &mut Scope, post: bool) -> String {
+        let left = self.choices(left, scope, post);
+        let right = self.choices(right, scope, post);
+        let pairs = left.iter().flat_map(|left| right.iter().map(move |right| (left, right)));
+        let equal = pairs.filter(|((_, left), (_, right))| left == right);
+        or(equal.map(|((left, _), (right, _))| and([left.clone(), right.clone()])))
+    }
+
     /// Returns the possible values of `arguments`, each tuple with its condition.
     fn cases(&mut self, arguments: &[Expr], scope: &mut Scope, post: bool) -> Vec<(String, Vec<usize>)> {
         let mut cases = vec![("true".to_string(), Vec::new())];
@@ -402,6 +410,7 @@ impl<'a> Instance<'a> {
         cases
     }
 
+    /// Grounds a term as its possible values.
     fn choices(&mut self, term: &Expr, scope: &mut Scope, post: bool) -> Choices {
         let (head, rest): (&str, &[Expr]) = match term.call() {
             Some(call) => call,
@@ -455,9 +464,10 @@ impl<'a> Instance<'a> {
         Some((body, scope))
     }
 
+    /// Grounds the relation `name` at `tuple`, and defines its variable on first use.
     fn fact(&mut self, name: &str, tuple: &[usize], post: bool) -> String {
-        let reading = self.spec.immutable.iter().find(|symbol| symbol.name == name);
-        match reading.and_then(|symbol| symbol.reading.as_deref()) {
+        let interpretation = self.spec.immutable.iter().find(|symbol| symbol.name == name);
+        match interpretation.and_then(|symbol| symbol.interpretation.as_deref()) {
             Some("order") => return (tuple[0] <= tuple[1]).to_string(),
             Some("majority" | "subset") => return self.quorums[tuple[1]].contains(&tuple[0]).to_string(),
             _ => {}
@@ -483,6 +493,7 @@ impl<'a> Instance<'a> {
         }
     }
 
+    /// Grounds the statement that the function `name` has `value` at `tuple`.
     fn value(&mut self, name: &str, tuple: &[usize], value: usize, post: bool) -> String {
         let Some((body, mut scope)) = self.updated(name, tuple).filter(|_| post) else {
             return self.history.known(format!("{}={value}", variable(&self.history.latest(name), tuple)));

@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_reads_back() {
+    fn hints_round_trip() {
         let hints = Hints::parse("a b: c d\ne:\n").expect("well formed");
         assert_eq!(hints.text(), "a b: c d\ne:\n");
         assert_eq!(hints.get("e"), Some(&BTreeSet::new()));

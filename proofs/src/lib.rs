@@ -3,7 +3,7 @@
 //! `smt/*.spec` describes the protocol as a transition system in first-order logic, in three [theories](Theory).
 //! This crate generates the [verification conditions](conditions), checks that they lie in a
 //! [decidable fragment](fragment), and has a [solver] refute the negation of each ([`mod@prove`]).
-//! [Witnesses and mutants](teeth) in [`finite`] instances show that the proof is not vacuous. Some mutants also have
+//! [Witnesses and mutants](mutants) in [`finite`] instances show that the proof is not vacuous. Some mutants also have
 //! a whole [execution](executions), which becomes a [`scenario`] for the simulated cluster.
 //!
 //! The encoding follows "Paxos Made EPR" (OOPSLA 2017) and "Modularity for Decidability of Deductive Verification"
@@ -15,6 +15,7 @@ pub mod executions;
 pub mod finite;
 pub mod fragment;
 pub mod hints;
+pub mod mutants;
 pub mod output;
 pub mod prove;
 pub mod scenario;
@@ -22,7 +23,6 @@ pub mod sexpr;
 pub mod solver;
 mod sorts;
 pub mod spec;
-pub mod teeth;
 mod theory;
 
 use std::path::PathBuf;

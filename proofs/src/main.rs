@@ -12,11 +12,11 @@ use std::time::Instant;
 use clap::{Args, Parser, Subcommand};
 use dkv_proofs::conditions::{Goal, goals};
 use dkv_proofs::hints::Hints;
-use dkv_proofs::output::{Progress, is_read, print};
+use dkv_proofs::mutants::{MutantList, witness};
+use dkv_proofs::output::{Progress, print, try_print};
 use dkv_proofs::prove::{Outcome, Report, Settings, Verdict, prove};
 use dkv_proofs::solver::Solver;
 use dkv_proofs::spec::Spec;
-use dkv_proofs::teeth::{Teeth, witness};
 use dkv_proofs::{Theory, executions, executions_file};
 use serde::Serialize;
 use serde_json::Value;
@@ -59,12 +59,12 @@ struct Proof {
     #[arg(long, conflicts_with = "only")]
     record: bool,
     #[command(flatten)]
-    how: How,
+    shared: SharedOptions,
 }
 
 /// Options that all subcommands share.
 #[derive(Args)]
-struct How {
+struct SharedOptions {
     /// Name or path of the solver, z3 or cvc5 (default: DKV_SOLVER, or z3).
     #[arg(long, value_name = "PROGRAM")]
     solver: Option<PathBuf>,
@@ -87,7 +87,7 @@ enum Command {
         #[arg(long, value_name = "NAME", value_parser = theory)]
         theory: Option<Theory>,
         #[command(flatten)]
-        how: How,
+        shared: SharedOptions,
     },
     /// Find executions that lead from the initial state to a mutant's violation.
     ///
@@ -98,7 +98,7 @@ enum Command {
         #[arg(value_name = "MUTANT")]
         names: Vec<String>,
         #[command(flatten)]
-        how: How,
+        shared: SharedOptions,
     },
     /// Find a non-trivial state in which each action is enabled.
     Witnesses {
@@ -109,7 +109,7 @@ enum Command {
         #[arg(long, value_name = "NAME", value_parser = theory)]
         theory: Option<Theory>,
         #[command(flatten)]
-        how: How,
+        shared: SharedOptions,
     },
 }
 
@@ -120,14 +120,14 @@ fn theory(name: &str) -> Result<Theory, String> {
 }
 
 impl Arguments {
-    fn how(&self) -> &How {
+    fn shared(&self) -> &SharedOptions {
         match &self.command {
-            None => &self.proof.how,
+            None => &self.proof.shared,
             Some(
-                Command::Mutants { how, .. }
-                | Command::Executions { how, .. }
-                | Command::Witnesses { how, .. },
-            ) => how,
+                Command::Mutants { shared, .. }
+                | Command::Executions { shared, .. }
+                | Command::Witnesses { shared, .. },
+            ) => shared,
         }
     }
 
@@ -169,7 +169,7 @@ fn main() -> ExitCode {
 }
 
 fn run(arguments: &Arguments, stop: &AtomicBool) -> Result<u8, String> {
-    let solver = arguments.how().solver.clone().unwrap_or_else(Solver::named_by_environment);
+    let solver = arguments.shared().solver.clone().unwrap_or_else(Solver::default_program);
     let theories = theories(arguments)?;
     let solver = Solver::open(&solver)?;
     let mut statuses = Vec::new();
@@ -190,10 +190,10 @@ fn theories(arguments: &Arguments) -> Result<Vec<(Theory, Spec)>, String> {
     let (names, what) = arguments.names();
     let mut wanted = Vec::new();
     let mut unknown = names.to_vec();
-    let asked = Theory::ALL.into_iter().filter(|one| arguments.theory().is_none_or(|only| only == *one));
-    for theory in asked {
+    let selected = Theory::ALL.into_iter().filter(|one| arguments.theory().is_none_or(|only| only == *one));
+    for theory in selected {
         let mut spec = theory.read()?;
-        if !arguments.proof.without.iter().all(|axiom| spec.leave_out(axiom)) {
+        if !arguments.proof.without.iter().all(|axiom| spec.remove_axiom(axiom)) {
             continue;
         }
         let known = names_in(arguments, theory, &spec)?;
@@ -223,7 +223,7 @@ fn names_in(arguments: &Arguments, theory: Theory, spec: &Spec) -> Result<Vec<St
             goals.iter().chain(&by_frame).flat_map(names).collect()
         }
         Some(Command::Mutants { .. }) => {
-            let mutants = Teeth::read(&theory.teeth_file(), spec)?.mutants;
+            let mutants = MutantList::read(&theory.mutants_file(), spec)?.mutants;
             mutants.into_iter().map(|mutant| mutant.name).collect()
         }
         Some(Command::Executions { .. }) => {
@@ -243,40 +243,40 @@ fn run_theory(
     solver: Solver,
     stop: &AtomicBool,
 ) -> Result<u8, String> {
-    let how = arguments.how();
-    let threads = how.threads.or_else(|| thread::available_parallelism().ok());
+    let shared = arguments.shared();
+    let threads = shared.threads.or_else(|| thread::available_parallelism().ok());
     let threads = threads.unwrap_or(NonZeroUsize::MIN).min(THREADS_MAX);
-    if !how.json {
+    if !shared.json {
         print(format_args!("--- {} ---", theory.name()));
     }
     match &arguments.command {
         None => run_proof(&arguments.proof, theory, spec, solver, threads, stop),
         Some(Command::Mutants { names, .. }) => {
-            let teeth = Teeth::read(&theory.teeth_file(), spec)?;
-            let all: Vec<&str> = teeth.mutants.iter().map(|mutant| mutant.name.as_str()).collect();
+            let mutant_list = MutantList::read(&theory.mutants_file(), spec)?;
+            let all: Vec<&str> = mutant_list.mutants.iter().map(|mutant| mutant.name.as_str()).collect();
             let search = |name: &str| {
-                let mutant = teeth.mutants.iter().find(|mutant| mutant.name == name);
-                mutant.ok_or("unknown".to_string())?.refute(spec, &teeth, &solver, stop)
+                let mutant = mutant_list.mutants.iter().find(|mutant| mutant.name == name);
+                mutant.ok_or("unknown".to_string())?.find_counterexample(spec, &mutant_list, &solver, stop)
             };
-            run_searches("mutants refused", &all, names, search, how.json, threads, stop)
+            run_searches("mutants refused", &all, names, search, shared.json, threads, stop)
         }
         Some(Command::Executions { names, .. }) => {
-            let teeth = Teeth::read(&theory.teeth_file(), spec)?;
+            let mutant_list = MutantList::read(&theory.mutants_file(), spec)?;
             let list = executions::read(&executions_file())?;
             let all: Vec<&str> = list.iter().map(|execution| execution.mutant.as_str()).collect();
             let search = |name: &str| -> Result<String, String> {
                 let execution = list.iter().find(|execution| execution.mutant == name).ok_or("unknown")?;
-                let found = execution.find(spec, &teeth, &solver, stop)?;
+                let found = execution.find(spec, &mutant_list, &solver, stop)?;
                 Ok(format!("{}\n{}", found.text, found.scenario))
             };
-            run_searches("executions found", &all, names, search, how.json, threads, stop)
+            run_searches("executions found", &all, names, search, shared.json, threads, stop)
         }
         Some(Command::Witnesses { names, .. }) => {
-            let teeth = Teeth::read(&theory.teeth_file(), spec)?;
+            let mutant_list = MutantList::read(&theory.mutants_file(), spec)?;
             let all: Vec<&str> = spec.actions.iter().map(|action| action.name.as_str()).collect();
             let search =
-                |name: &str| witness(spec, spec.action(name).ok_or("unknown")?, &teeth, &solver, stop);
-            run_searches("actions can happen", &all, names, search, how.json, threads, stop)
+                |name: &str| witness(spec, spec.action(name).ok_or("unknown")?, &mutant_list, &solver, stop);
+            run_searches("actions can happen", &all, names, search, shared.json, threads, stop)
         }
     }
 }
@@ -298,11 +298,11 @@ fn run_proof(
         |goal: &Goal| arguments.only.is_empty() || arguments.only.iter().any(|name| is_named(goal, name));
     let progress = Progress::default();
     let unanswered = AtomicUsize::new(0);
-    let seen = |outcome: &Outcome, done: usize, all: usize| {
+    let on_outcome = |outcome: &Outcome, done: usize, all: usize| {
         // Report a failure at once, because the whole run may take long.
         match &outcome.verdict {
             Verdict::Proved | Verdict::Interrupted => {}
-            failed => progress.note(format_args!("{}: {}", outcome.goal, failed.words())),
+            failed => progress.note(format_args!("{}: {}", outcome.goal, failed.describe())),
         }
         if matches!(outcome.verdict, Verdict::Undecided(_)) {
             let unanswered = unanswered.fetch_add(1, Ordering::Relaxed) + 1;
@@ -311,16 +311,16 @@ fn run_proof(
                 stop.store(true, Ordering::Relaxed);
             }
         }
-        progress.is_at(format_args!("{done} of {all}  {}", outcome.goal));
+        progress.update(format_args!("{done} of {all}  {}", outcome.goal));
     };
-    let report = prove(spec, &settings, wanted, seen, stop);
+    let report = prove(spec, &settings, wanted, on_outcome, stop);
     progress.end();
     if arguments.record && report.status() == 0 {
         let text = report.hints().text();
         std::fs::write(theory.hints_file(), text)
             .map_err(|error| format!("cannot write the hints: {error}"))?;
     }
-    if arguments.how.json {
+    if arguments.shared.json {
         print_json(&Output::Proof { theory: theory.name(), report: report.json(&settings) });
     } else {
         print_report(&report, &settings, arguments.list);
@@ -334,27 +334,27 @@ fn is_named(goal: &Goal, name: &str) -> bool {
 
 fn print_report(report: &Report, settings: &Settings, list: bool) {
     // After an interrupt, partial totals could be mistaken for complete ones.
-    let is_whole = report.outcomes.iter().all(|outcome| outcome.verdict != Verdict::Interrupted);
+    let is_complete = report.outcomes.iter().all(|outcome| outcome.verdict != Verdict::Interrupted);
     if list {
         for Outcome { goal, verdict, seconds, .. } in &report.outcomes {
-            print(format_args!("{seconds:8.3} s  {:60} {}", goal.to_string(), verdict.words()));
+            print(format_args!("{seconds:8.3} s  {:60} {}", goal.to_string(), verdict.describe()));
         }
         for goal in &report.by_frame {
             print(format_args!("{:10}  {:60} holds by frame", "", goal.to_string()));
         }
-    } else if is_whole {
-        print_sums(report, settings, "action", Goal::group, Goal::name);
-        print_sums(report, settings, "property", Goal::property, Goal::group);
+    } else if is_complete {
+        print_totals(report, settings, "action", Goal::group, Goal::name);
+        print_totals(report, settings, "property", Goal::property, Goal::group);
     }
     match &report.order {
-        Ok(_) if !is_whole => {}
+        Ok(_) if !is_complete => {}
         Ok(order) => print(format_args!("decidable: the sorts are stratified as {}", order.join(" > "))),
         Err(cycle) => {
             print(format_args!("NOT DECIDABLE: the sort graph has a cycle among {}", cycle.join(", ")));
         }
     }
     for outcome in report.failures() {
-        print(format_args!("NOT PROVED: {}: {}", outcome.goal, outcome.verdict.words()));
+        print(format_args!("NOT PROVED: {}: {}", outcome.goal, outcome.verdict.describe()));
     }
     print(format_args!(
         "{} of {} conditions proved in {:.1} s by {} with seed {}, {} more hold by frame",
@@ -368,7 +368,7 @@ fn print_report(report: &Report, settings: &Settings, list: bool) {
 }
 
 /// Prints one row for each value of `key`: the conditions proved, their total time, and `part` of the slowest one.
-fn print_sums(
+fn print_totals(
     report: &Report,
     settings: &Settings,
     title: &str,
@@ -409,7 +409,7 @@ fn run_searches(
 ) -> Result<u8, String> {
     let wanted = |name: &&&str| names.is_empty() || names.iter().any(|wanted| wanted == **name);
     let wanted: Vec<&str> = all.iter().filter(wanted).copied().collect();
-    let begun = Instant::now();
+    let start = Instant::now();
     let next = AtomicUsize::new(0);
     let progress = Progress::default();
     let work = || {
@@ -417,15 +417,15 @@ fn run_searches(
         loop {
             let at = next.fetch_add(1, Ordering::Relaxed);
             let Some(name) = wanted.get(at).filter(|_| !stop.load(Ordering::Relaxed)) else { break };
-            progress.is_at(format_args!("{} of {}  {name}", at + 1, wanted.len()));
-            let begun = Instant::now();
+            progress.update(format_args!("{} of {}  {name}", at + 1, wanted.len()));
+            let start = Instant::now();
             let result = search(name);
-            let seconds = begun.elapsed().as_secs_f64();
+            let seconds = start.elapsed().as_secs_f64();
             let text = match &result {
                 Ok(model) => format!("{name} ({seconds:.1} s)\n{model}"),
                 Err(error) => format!("NOT FOUND: {name}: {error}\n"),
             };
-            if !as_json && !is_read(text) {
+            if !as_json && !try_print(text) {
                 // The output is closed. Stop the running solvers instead of exiting without them.
                 stop.store(true, Ordering::Relaxed);
             }
@@ -450,7 +450,7 @@ fn run_searches(
         let count = BTreeMap::from([(what.replace(' ', "_"), good)]);
         print_json(&Output::Searches { count, results: results.collect() });
     } else {
-        print(format_args!("{good} of {} {what}, in {:.1} s", wanted.len(), begun.elapsed().as_secs_f64()));
+        print(format_args!("{good} of {} {what}, in {:.1} s", wanted.len(), start.elapsed().as_secs_f64()));
     }
     let failed = found.iter().any(|(_, result, _)| result.is_err());
     Ok(match (stop.load(Ordering::Relaxed), failed) {

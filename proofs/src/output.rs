@@ -7,30 +7,30 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// The time between progress lines if standard error is not a terminal.
-const PACE: Duration = Duration::from_secs(10);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Shows progress on standard error. A terminal gets one line that is updated in place; anything else gets periodic
 /// lines.
 pub struct Progress {
     is_terminal: bool,
-    said: Mutex<Instant>,
+    last_printed: Mutex<Instant>,
 }
 
 impl Default for Progress {
     fn default() -> Progress {
-        Progress { is_terminal: io::stderr().is_terminal(), said: Mutex::new(Instant::now()) }
+        Progress { is_terminal: io::stderr().is_terminal(), last_printed: Mutex::new(Instant::now()) }
     }
 }
 
 impl Progress {
     /// Shows the current position.
-    pub fn is_at(&self, place: impl Display) {
-        let mut said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
+    pub fn update(&self, position: impl Display) {
+        let mut last_printed = self.last_printed.lock().unwrap_or_else(PoisonError::into_inner);
         if self.is_terminal {
-            let _ = write!(io::stderr(), "\r\x1b[K{place}");
-        } else if said.elapsed() >= PACE {
-            *said = Instant::now();
-            let _ = writeln!(io::stderr(), "{place}");
+            let _ = write!(io::stderr(), "\r\x1b[K{position}");
+        } else if last_printed.elapsed() >= PROGRESS_INTERVAL {
+            *last_printed = Instant::now();
+            let _ = writeln!(io::stderr(), "{position}");
         }
     }
 
@@ -51,14 +51,14 @@ impl Progress {
 /// Prints a line. If the reader has closed the pipe, exits silently with status 3, as for an interrupt, because the run
 /// is incomplete.
 pub fn print(line: impl Display) {
-    if !is_read(line) {
+    if !try_print(line) {
         process::exit(3);
     }
 }
 
 /// Prints a line, and returns `false` if the reader has closed the pipe, so that the caller can clean up. Any other
 /// write error exits with status 1.
-pub fn is_read(line: impl Display) -> bool {
+pub fn try_print(line: impl Display) -> bool {
     let mut out = io::stdout().lock();
     match writeln!(out, "{line}").and_then(|()| out.flush()) {
         Ok(()) => true,

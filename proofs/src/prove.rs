@@ -21,7 +21,7 @@ use crate::solver::{Answer, Solver};
 use crate::spec::Spec;
 
 /// The number of conditions that one solver process gets in a batch.
-const TOGETHER: usize = 8;
+const BATCH_SIZE: usize = 8;
 
 /// The attempts at one condition: whether to use the hint, the time limit in seconds, and the offset of the seed.
 const ATTEMPTS: [(bool, u32, u32); 4] = [(true, 10, 0), (false, 10, 0), (false, 20, 1), (false, 90, 2)];
@@ -57,7 +57,7 @@ pub enum Verdict {
 impl Verdict {
     /// Describes the verdict for the text and JSON reports.
     #[must_use]
-    pub fn words(&self) -> String {
+    pub fn describe(&self) -> String {
         match self {
             Verdict::Proved => "proved".to_string(),
             Verdict::Refuted => "refuted".to_string(),
@@ -140,7 +140,7 @@ impl Report {
             group: outcome.goal.group(),
             kind: outcome.goal.kind(),
             name: outcome.goal.name(),
-            verdict: outcome.verdict.words(),
+            verdict: outcome.verdict.describe(),
             seconds: outcome.seconds,
             attempts: outcome.attempts,
         });
@@ -189,61 +189,65 @@ pub fn prove(
     spec: &Spec,
     settings: &Settings,
     wanted: impl Fn(&Goal) -> bool,
-    seen: impl Fn(&Outcome, usize, usize) + Sync,
+    on_outcome: impl Fn(&Outcome, usize, usize) + Sync,
     stop: &AtomicBool,
 ) -> Report {
-    let begun = Instant::now();
+    let start = Instant::now();
     let (mut goals, mut by_frame) = goals(spec);
     goals.retain(&wanted);
     by_frame.retain(&wanted);
+
     let next = AtomicUsize::new(0);
     let done = Mutex::new((Vec::new(), Edges::new()));
     thread::scope(|scope| {
         for _ in 0..settings.threads.get() {
             scope.spawn(|| {
-                while let Some((first, some)) = take(&goals, &next, stop) {
-                    let together = attempt_together(spec, some, settings, stop);
-                    for ((at, goal), proved) in (first..).zip(some).zip(together) {
+                while let Some((first, batch)) = claim_batch(&goals, &next, stop) {
+                    let batch_outcomes = attempt_batch(spec, batch, settings, stop);
+                    for ((at, goal), proved) in (first..).zip(batch).zip(batch_outcomes) {
                         if stop.load(Ordering::Relaxed) && proved.is_none() {
                             return;
                         }
                         let found = edges(spec, &condition(spec, goal, None));
                         let outcome = proved.unwrap_or_else(|| attempt(spec, goal, settings, stop));
                         let mut done = done.lock().unwrap_or_else(PoisonError::into_inner);
-                        seen(&outcome, done.0.len() + 1, goals.len());
-                        done.0.push((at, outcome));
-                        done.1.extend(found);
+                        let (outcomes, all_edges) = &mut *done;
+                        on_outcome(&outcome, outcomes.len() + 1, goals.len());
+                        outcomes.push((at, outcome));
+                        all_edges.extend(found);
                     }
                 }
             });
         }
     });
+
     let (mut outcomes, edges) = done.into_inner().unwrap_or_else(PoisonError::into_inner);
     outcomes.sort_by_key(|(at, _)| *at);
-    let not_begun = (0..goals.len()).find(|at| outcomes.get(*at).is_none_or(|(begun, _)| begun != at));
+    let first_skipped =
+        (0..goals.len()).find(|at| outcomes.get(*at).is_none_or(|(position, _)| position != at));
     let mut outcomes: Vec<Outcome> = outcomes.into_iter().map(|(_, outcome)| outcome).collect();
-    if let Some(at) = not_begun {
+    if let Some(at) = first_skipped {
         // Record the first skipped condition, so that an interrupted run cannot report success.
         let goal = goals[at].clone();
         let verdict = Verdict::Interrupted;
         outcomes.push(Outcome { goal, verdict, seconds: 0.0, attempts: 0, core: None });
     }
     let conditions = goals.len();
-    Report { outcomes, conditions, by_frame, order: order(&edges), seconds: begun.elapsed().as_secs_f64() }
+    Report { outcomes, conditions, by_frame, order: order(&edges), seconds: start.elapsed().as_secs_f64() }
 }
 
 /// Claims the next batch of goals, and returns it with the position of its first goal.
-fn take<'a>(goals: &'a [Goal], next: &AtomicUsize, stop: &AtomicBool) -> Option<(usize, &'a [Goal])> {
+fn claim_batch<'a>(goals: &'a [Goal], next: &AtomicUsize, stop: &AtomicBool) -> Option<(usize, &'a [Goal])> {
     if stop.load(Ordering::Relaxed) {
         return None;
     }
-    let first = next.fetch_add(TOGETHER, Ordering::Relaxed);
-    let some = goals.get(first..goals.len().min(first.saturating_add(TOGETHER)))?;
-    (!some.is_empty()).then_some((first, some))
+    let first = next.fetch_add(BATCH_SIZE, Ordering::Relaxed);
+    let batch = goals.get(first..goals.len().min(first.saturating_add(BATCH_SIZE)))?;
+    (!batch.is_empty()).then_some((first, batch))
 }
 
 /// Sends the goals that have hints to one solver process. Returns an outcome for each goal that this proves.
-fn attempt_together(
+fn attempt_batch(
     spec: &Spec,
     goals: &[Goal],
     settings: &Settings,
@@ -255,10 +259,10 @@ fn attempt_together(
     }
     let hinted = |(at, goal): (usize, &Goal)| Some((at, settings.hints.get(&goal.to_string())?));
     let hinted: Vec<_> = goals.iter().enumerate().filter_map(hinted).collect();
-    let question = |(at, hint): &(usize, &_)| condition(spec, &goals[*at], Some(*hint)).text(false);
-    let questions: Vec<String> = hinted.iter().map(question).collect();
+    let query = |(at, hint): &(usize, &_)| condition(spec, &goals[*at], Some(*hint)).text(false);
+    let queries: Vec<String> = hinted.iter().map(query).collect();
     let (_, seconds, _) = ATTEMPTS[0];
-    let proved = settings.solver.ask_all(&questions, seconds, settings.seed, stop);
+    let proved = settings.solver.ask_batch(&queries, seconds, settings.seed, stop);
     for ((at, _), seconds) in hinted.iter().zip(proved) {
         let outcome = |seconds| Outcome {
             goal: goals[*at].clone(),
@@ -273,7 +277,7 @@ fn attempt_together(
 }
 
 fn attempt(spec: &Spec, goal: &Goal, settings: &Settings, stop: &AtomicBool) -> Outcome {
-    let begun = Instant::now();
+    let start = Instant::now();
     let hint = settings.hints.get(&goal.to_string());
     let mut attempts = ATTEMPTS;
     if settings.record {
@@ -287,12 +291,13 @@ fn attempt(spec: &Spec, goal: &Goal, settings: &Settings, stop: &AtomicBool) -> 
         attempts: 0,
         core: None,
     };
+
     for (hinted, seconds, seed) in attempts {
         if hinted && hint.is_none() {
             continue;
         }
-        let question = condition(spec, goal, hint.filter(|_| hinted)).text(settings.record);
-        let (answer, rest) = settings.solver.ask(&question, seconds, settings.seed.wrapping_add(seed), stop);
+        let query = condition(spec, goal, hint.filter(|_| hinted)).text(settings.record);
+        let (answer, rest) = settings.solver.ask(&query, seconds, settings.seed.wrapping_add(seed), stop);
         outcome.attempts += 1;
         match answer {
             Answer::Unsat => {
@@ -300,6 +305,7 @@ fn attempt(spec: &Spec, goal: &Goal, settings: &Settings, stop: &AtomicBool) -> 
                 outcome.core = settings.record.then(|| core(&rest));
                 break;
             }
+            // The hint may have omitted a hypothesis that the condition needs, so this model refutes nothing.
             Answer::Sat if hinted => {}
             Answer::Sat => {
                 outcome.verdict = Verdict::Refuted;
@@ -312,7 +318,7 @@ fn attempt(spec: &Spec, goal: &Goal, settings: &Settings, stop: &AtomicBool) -> 
             }
         }
     }
-    outcome.seconds = begun.elapsed().as_secs_f64();
+    outcome.seconds = start.elapsed().as_secs_f64();
     outcome
 }
 

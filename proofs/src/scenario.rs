@@ -22,26 +22,26 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
 use crate::executions::Execution;
-use crate::finite::Taken;
+use crate::finite::TakenStep;
 
 /// Returns the scenario for the `steps` of an execution.
 ///
 /// # Errors
 /// If a step has no scenario command, or the execution does not start with the unanimous election of node 0.
-pub fn tell(execution: &Execution, steps: &[Taken]) -> Result<String, String> {
-    let founded = steps
+pub fn translate(execution: &Execution, steps: &[TakenStep]) -> Result<String, String> {
+    let elected = steps
         .iter()
         .position(|step| step.action == "become_leader")
         .ok_or("the execution elects no leader")?;
-    let (founding, rest) = steps.split_at(founded + 1);
-    let voters = founding.iter().filter(|step| step.action == "send_vote" && step.value("c") == Ok(0));
-    if founding[founded].value("n")? != 0 || voters.count() != execution.nodes() {
+    let (bootstrap, rest) = steps.split_at(elected + 1);
+    let voters = bootstrap.iter().filter(|step| step.action == "send_vote" && step.value("c") == Ok(0));
+    if bootstrap[elected].value("n")? != 0 || voters.count() != execution.nodes() {
         return Err("an execution must start by electing node 0 unanimously".to_string());
     }
-    let mut story = Story::default();
-    story.leaders.insert(founding[founded].value("t")?, 0);
+    let mut script = Script::default();
+    script.leaders.insert(bootstrap[elected].value("t")?, 0);
     for (at, step) in rest.iter().enumerate() {
-        story.tell(step, &rest[at + 1..]).map_err(|error| format!("{}: {error}", step.action))?;
+        script.add(step, &rest[at + 1..]).map_err(|error| format!("{}: {error}", step.action))?;
     }
     // The cluster must be able to send the execution's largest append in one message.
     let sent = steps.iter().filter(|step| step.action == "send_append");
@@ -58,30 +58,30 @@ pub fn tell(execution: &Execution, steps: &[Taken]) -> Result<String, String> {
     for node in 0..execution.nodes() {
         let _ = writeln!(text, "hold-disk {node}\npartition {node}");
     }
-    text.push_str(&story.lines);
+    text.push_str(&script.lines);
     Ok(text)
 }
 
 #[derive(Default)]
-struct Story {
+struct Script {
     lines: String,
     /// The only two nodes that are connected.
     linked: Option<[usize; 2]>,
     /// The leader of each term.
     leaders: BTreeMap<usize, usize>,
     /// The new leaders that have not yet proposed their no-op.
-    begin: BTreeSet<usize>,
+    awaiting_noop: BTreeSet<usize>,
     /// The unsynced writes of each node, with the oldest first.
     unsynced: BTreeMap<usize, Vec<usize>>,
 }
 
-impl Story {
-    fn tell(&mut self, step: &Taken, later: &[Taken]) -> Result<(), String> {
+impl Script {
+    fn add(&mut self, step: &TakenStep, later: &[TakenStep]) -> Result<(), String> {
         let node = || step.value("n");
         match step.action.as_str() {
             "campaign" => {
                 let node = node()?;
-                let is_vote = |step: &&Taken| step.action == "grant_vote" && step.value("c") == Ok(node);
+                let is_vote = |step: &&TakenStep| step.action == "grant_vote" && step.value("c") == Ok(node);
                 if let Some(vote) = later.iter().find(is_vote) {
                     self.link(node, vote.value("n")?);
                 }
@@ -91,7 +91,7 @@ impl Story {
             "become_leader" => {
                 let node = node()?;
                 self.leaders.insert(step.value("t")?, node);
-                self.begin.insert(node);
+                self.awaiting_noop.insert(node);
                 if let Some([a, b]) = self.linked.filter(|linked| linked.contains(&node)) {
                     self.line(&format!("deliver {} {node}", a + b - node));
                 }
@@ -105,7 +105,7 @@ impl Story {
             "step_down" => self.line(&format!("timeout {} check-quorum", node()?)),
             "propose" => {
                 let node = node()?;
-                if !self.begin.remove(&node) {
+                if !self.awaiting_noop.remove(&node) {
                     self.line(&format!("submit put a=1 at={node}"));
                 }
             }

@@ -85,10 +85,10 @@ pub fn parse(text: &str) -> Result<Vec<(usize, Expr)>, String> {
             match token {
                 "(" => open.push((number, Vec::new())),
                 ")" => {
-                    let (begun, items) = open.pop().ok_or_else(|| format!("line {number}: ) without ("))?;
+                    let (start, items) = open.pop().ok_or_else(|| format!("line {number}: ) without ("))?;
                     match open.last_mut() {
                         Some((_, around)) => around.push(Expr::List(items)),
-                        None => forms.push((begun, Expr::List(items))),
+                        None => forms.push((start, Expr::List(items))),
                     }
                 }
                 name => match open.last_mut() {
@@ -99,7 +99,7 @@ pub fn parse(text: &str) -> Result<Vec<(usize, Expr)>, String> {
         }
     }
     match open.first() {
-        Some((begun, _)) => Err(format!("line {begun}: ( without )")),
+        Some((start, _)) => Err(format!("line {start}: ( without )")),
         None => Ok(forms),
     }
 }
@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_printed_reads_back() {
+    fn expressions_round_trip() {
         let text = "(a (b c) ()) ; and a comment (\n(d)";
         let forms = parse(text).expect("well formed");
         assert_eq!(forms.len(), 2);
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_named_by_their_line() {
+    fn syntax_errors_name_their_line() {
         assert_eq!(parse("(a)\n)").expect_err("unmatched"), "line 2: ) without (");
         assert_eq!(parse("\n(a").expect_err("unmatched"), "line 2: ( without )");
         assert_eq!(parse("a").expect_err("alone"), "line 1: a is outside any list");

@@ -43,7 +43,7 @@ pub enum Answer {
 impl Solver {
     /// The default solver: `DKV_SOLVER`, or else `z3`.
     #[must_use]
-    pub fn named_by_environment() -> PathBuf {
+    pub fn default_program() -> PathBuf {
         env::var_os("DKV_SOLVER").map_or_else(|| PathBuf::from("z3"), PathBuf::from)
     }
 
@@ -66,8 +66,8 @@ impl Solver {
         let is_cvc5 = version.contains("cvc5");
         let solver = Solver { program: program.to_path_buf(), version, is_cvc5 };
         for (formula, expected) in [("false", Answer::Unsat), ("true", Answer::Sat)] {
-            let question = format!("(set-logic UF)\n(assert {formula})\n(check-sat)\n");
-            let (answer, _) = solver.ask(&question, 10, 0, &AtomicBool::new(false));
+            let query = format!("(set-logic UF)\n(assert {formula})\n(check-sat)\n");
+            let (answer, _) = solver.ask(&query, 10, 0, &AtomicBool::new(false));
             if answer != expected {
                 let program = program.display();
                 return Err(format!(
@@ -126,32 +126,34 @@ impl Solver {
 
     /// Runs a batch of queries in one process. Returns the solving time of each query that is `unsat`, and `None` for
     /// the others. cvc5 sets per-query time limits differently, so it gets no batches.
-    pub fn ask_all(
+    pub fn ask_batch(
         &self,
-        questions: &[String],
+        queries: &[String],
         seconds: u32,
         seed: u32,
         stop: &AtomicBool,
     ) -> Vec<Option<f64>> {
-        let mut proved = vec![None; questions.len()];
-        if self.is_cvc5 || questions.len() < 2 {
+        let mut proved = vec![None; queries.len()];
+        if self.is_cvc5 || queries.len() < 2 {
             return proved;
         }
+
         let mut text = String::new();
-        for (number, question) in questions.iter().enumerate() {
-            text.push_str(&format!("(set-option :timeout {seconds}000)\n{question}"));
+        for (number, query) in queries.iter().enumerate() {
+            text.push_str(&format!("(set-option :timeout {seconds}000)\n{query}"));
             text.push_str(&format!("(echo \"{END}{number}\")\n(get-info :all-statistics)\n(reset)\n"));
         }
-        let all = seconds.saturating_mul(questions.len() as u32);
+        let all = seconds.saturating_mul(queries.len() as u32);
         let Ok(Some(output)) = self.run(&text, all, seed, stop) else { return proved };
+
         // A query counts only if `unsat` is its entire output. After an error, such as a failed `reset`, the solver may
         // hold other assertions, and `unsat` would prove nothing.
-        let mut said = Vec::new();
+        let mut lines = Vec::new();
         let mut ended = None;
         for line in output.lines().map(str::trim) {
             if let Some(number) = line.strip_prefix(END).and_then(|number| number.parse::<usize>().ok()) {
                 ended = Some(number);
-                if let (["unsat"], Some(proved)) = (&said[..], proved.get_mut(number)) {
+                if let (["unsat"], Some(proved)) = (&lines[..], proved.get_mut(number)) {
                     *proved = Some(0.0);
                 }
             } else if let Some(number) = ended {
@@ -160,11 +162,11 @@ impl Solver {
                     *seconds = taken;
                 }
                 if line.ends_with(')') {
-                    said = Vec::new();
+                    lines = Vec::new();
                     ended = None;
                 }
             } else {
-                said.push(line);
+                lines.push(line);
             }
         }
         proved
@@ -190,6 +192,7 @@ impl Solver {
             }
             let _ = done.send(String::from_utf8_lossy(&bytes).into_owned());
         });
+
         let deadline = Instant::now() + Duration::from_secs(u64::from(seconds)) + GRACE;
         loop {
             match finished.recv_timeout(Duration::from_millis(50)) {
@@ -198,7 +201,7 @@ impl Solver {
                     return Ok(Some(output));
                 }
                 Err(_) if stop.load(Ordering::Relaxed) || Instant::now() > deadline => {
-                    end(&mut child)?;
+                    kill(&mut child)?;
                     return Ok(None);
                 }
                 Err(_) => {}
@@ -207,7 +210,7 @@ impl Solver {
     }
 }
 
-fn end(child: &mut Child) -> std::io::Result<()> {
+fn kill(child: &mut Child) -> std::io::Result<()> {
     // Killing may fail if the solver has just exited.
     let _ = child.kill();
     child.wait().map(drop)

@@ -5,7 +5,7 @@
 use std::collections::HashMap;
 
 use crate::sexpr::Expr;
-use crate::spec::{Binder, Named, Spec, binders};
+use crate::spec::{Binder, NamedFormula, Spec, binders};
 
 const BOOL: &str = "Bool";
 
@@ -42,7 +42,10 @@ pub(crate) fn check(spec: &Spec) -> Result<(), String> {
         checker.formula(init, &Scope::new()).map_err(|error| format!("(init {init}): {error}"))?;
     }
     let one_state = spec.axioms.iter().chain(&spec.derived).chain(&spec.invariants).chain(&spec.theorems);
-    one_state.map(|formula| checker.named(formula, &[])).collect::<Result<Vec<_>, _>>()?;
+    for formula in one_state {
+        checker.named(formula, &[])?;
+    }
+
     for action in &spec.actions {
         let place = |error| format!("{}: {error}", action.name);
         checker.two_state = false;
@@ -88,7 +91,7 @@ impl Checker<'_> {
         Ok(binders.iter().cloned().collect())
     }
 
-    fn named(&self, formula: &Named, parameters: &[Binder]) -> Result<(), String> {
+    fn named(&self, formula: &NamedFormula, parameters: &[Binder]) -> Result<(), String> {
         let place = |error| format!("{}: {error}", formula.name);
         let mut scope = self.scope(parameters).map_err(place)?;
         scope.extend(self.scope(&formula.binders).map_err(place)?);

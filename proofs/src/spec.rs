@@ -42,7 +42,7 @@ pub type Binder = (String, String);
 
 /// A named formula, or the definition of a derived relation.
 #[derive(Clone, Debug)]
-pub struct Named {
+pub struct NamedFormula {
     /// The name of the formula.
     pub name: String,
     /// The variables that are bound in the body.
@@ -61,7 +61,7 @@ pub struct Symbol {
     /// The sort of its value; `Bool` for a relation.
     pub result: String,
     /// The interpretation of an immutable symbol in finite instances: `order`, `least`, `majority`, `subset` or `free`.
-    pub reading: Option<String>,
+    pub interpretation: Option<String>,
 }
 
 /// The new value of a symbol: its formal arguments, and a formula over the pre-state.
@@ -81,7 +81,7 @@ pub struct Action {
     /// The named preconditions.
     pub guards: Vec<(String, Expr)>,
     /// The lemmas, which hold for every step of this action.
-    pub lemmas: Vec<Named>,
+    pub lemmas: Vec<NamedFormula>,
     /// The updates, keyed by symbol. All other symbols are unchanged.
     pub updates: BTreeMap<String, Update>,
 }
@@ -90,7 +90,7 @@ pub struct Action {
 #[derive(Clone, Debug)]
 pub struct Step {
     /// The property.
-    pub property: Named,
+    pub property: NamedFormula,
     /// The actions that are exempt from the property.
     pub except: Vec<String>,
 }
@@ -101,13 +101,13 @@ pub struct Step {
 pub struct Spec {
     pub sorts: Vec<String>,
     pub immutable: Vec<Symbol>,
-    pub axioms: Vec<Named>,
+    pub axioms: Vec<NamedFormula>,
     pub state: Vec<Symbol>,
-    pub derived: Vec<Named>,
+    pub derived: Vec<NamedFormula>,
     pub inits: Vec<Expr>,
     pub actions: Vec<Action>,
-    pub invariants: Vec<Named>,
-    pub theorems: Vec<Named>,
+    pub invariants: Vec<NamedFormula>,
+    pub theorems: Vec<NamedFormula>,
     pub steps: Vec<Step>,
     macros: Macros,
 }
@@ -126,16 +126,18 @@ pub fn binders(expr: &Expr) -> Result<Vec<Binder>, String> {
     expr.items()?.iter().map(pair).collect()
 }
 
-fn named(rest: &[Expr]) -> Result<Named, String> {
+fn named(rest: &[Expr]) -> Result<NamedFormula, String> {
     match rest {
-        [name, variables, body] => {
-            Ok(Named { name: name.name()?.to_string(), binders: binders(variables)?, body: body.clone() })
-        }
+        [name, variables, body] => Ok(NamedFormula {
+            name: name.name()?.to_string(),
+            binders: binders(variables)?,
+            body: body.clone(),
+        }),
         _ => Err("expected a name, variables and a formula".to_string()),
     }
 }
 
-fn symbol(rest: &[Expr], reading: Option<&Expr>) -> Result<Symbol, String> {
+fn symbol(rest: &[Expr], interpretation: Option<&Expr>) -> Result<Symbol, String> {
     let [name, arguments, result] = rest else {
         return Err("expected a name, the argument sorts and the result sort".to_string());
     };
@@ -144,7 +146,9 @@ fn symbol(rest: &[Expr], reading: Option<&Expr>) -> Result<Symbol, String> {
         name: name.name()?.to_string(),
         arguments: arguments.collect::<Result<_, _>>()?,
         result: result.name()?.to_string(),
-        reading: reading.map(|reading| reading.name().map(str::to_string)).transpose()?,
+        interpretation: interpretation
+            .map(|interpretation| interpretation.name().map(str::to_string))
+            .transpose()?,
     })
 }
 
@@ -154,7 +158,7 @@ fn names(rest: &[Expr]) -> Result<Vec<String>, String> {
 
 /// Parses the arguments of `(set RELATION (BINDER…) FORMULA)`.
 pub(crate) fn update(rest: &[Expr]) -> Result<(String, Update), String> {
-    let Named { name, binders, body } = named(rest)?;
+    let NamedFormula { name, binders, body } = named(rest)?;
     Ok((name, (binders, body)))
 }
 
@@ -191,7 +195,7 @@ impl Spec {
                 spec.add(&form).map_err(|error| format!("{file}:{line}: {error}"))?;
             }
         }
-        spec.write_out()?;
+        spec.expand_macros()?;
         spec.check()?;
         Ok(spec)
     }
@@ -216,14 +220,14 @@ impl Spec {
         };
         match (head, rest) {
             ("sort", [name]) => self.sorts.push(name.name()?.to_string()),
-            ("immutable", [symbolic @ .., reading]) => {
-                self.immutable.push(symbol(symbolic, Some(reading))?);
+            ("immutable", [symbolic @ .., interpretation]) => {
+                self.immutable.push(symbol(symbolic, Some(interpretation))?);
             }
             ("state", _) => self.state.push(symbol(rest, None)?),
             ("axiom", _) => self.axioms.push(named(rest)?),
             ("derived", _) => self.derived.push(named(rest)?),
             ("macro", _) => {
-                let Named { name, binders, body } = named(rest)?;
+                let NamedFormula { name, binders, body } = named(rest)?;
                 let text = body.to_string();
                 if text.contains("(forall ") || text.contains("(exists ") {
                     return Err(format!("the macro {name} binds variables"));
@@ -254,7 +258,7 @@ impl Spec {
     }
 
     /// Expands the macros in every formula.
-    fn write_out(&mut self) -> Result<(), String> {
+    fn expand_macros(&mut self) -> Result<(), String> {
         let macros = self.macros.clone();
         for (place, formula) in self.formulas_mut() {
             *formula = expand(formula, &macros).map_err(|error| format!("{place}: {error}"))?;
@@ -310,7 +314,7 @@ impl Spec {
     }
 
     /// Removes an axiom, to find the conditions that depend on it. Returns whether the axiom existed.
-    pub fn leave_out(&mut self, axiom: &str) -> bool {
+    pub fn remove_axiom(&mut self, axiom: &str) -> bool {
         let before = self.axioms.len();
         self.axioms.retain(|known| known.name != axiom);
         self.axioms.len() < before
@@ -327,7 +331,7 @@ impl Spec {
     }
 
     /// Looks up a derived relation by name.
-    pub fn derived(&self, name: &str) -> Option<&Named> {
+    pub fn derived(&self, name: &str) -> Option<&NamedFormula> {
         self.derived.iter().find(|derived| derived.name == name)
     }
 
@@ -335,7 +339,7 @@ impl Spec {
     ///
     /// # Errors
     /// If no property has this name.
-    pub fn property(&self, name: &str) -> Result<(&Named, bool), String> {
+    pub fn property(&self, name: &str) -> Result<(&NamedFormula, bool), String> {
         let states = self.invariants.iter().chain(&self.theorems).map(|property| (property, true));
         let mut all = states.chain(self.steps.iter().map(|step| (&step.property, false)));
         let found = all.find(|(property, _)| property.name == name);

@@ -86,7 +86,7 @@ impl Theory {
 
     /// The path of `mutants.list`.
     #[must_use]
-    pub fn teeth_file(self) -> PathBuf {
+    pub fn mutants_file(self) -> PathBuf {
         self.folder().join("mutants.list")
     }
 

@@ -30,7 +30,8 @@
 //! let (writes, mut to_log) = queue(1024);
 //! let (mut synced, durable) = watch(0, ());
 //! let log = thread::spawn(move || {
-//!     let (mut batch, mut count) = (Vec::new(), 0);
+//!     let mut batch = Vec::new();
+//!     let mut count = 0;
 //!     while block_on(to_log.take(&mut batch)).is_ok() {
 //!         count += batch.drain(..).count(); // append them all, then sync once
 //!         synced.advance(count);
@@ -65,7 +66,8 @@
 //! - Counters and thread heartbeats are relaxed atomics, so two of them need not agree. An atomic flag marks
 //!   a withdrawn start.
 //!
-//! Left out: timeouts, which the caller adds; waiting for queue capacity; several consumers of one queue.
+//! The channels have no timeouts, which the caller adds. A producer cannot wait for capacity, and a queue has only
+//! one consumer.
 
 mod answer;
 mod commit;

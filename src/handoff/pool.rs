@@ -39,7 +39,8 @@ impl<T, R: Rules> Pool<T, R> {
         let least_loaded =
             |loads: &[usize]| (0..loads.len()).min_by_key(|worker| loads[*worker]).unwrap_or(0);
         let worker = R::assign(&self.loads, least_loaded);
-        drop(self.workers[worker].push((job, Assignment { loads: Arc::clone(&self.loads), worker })));
+        let assignment = Assignment { loads: Arc::clone(&self.loads), worker };
+        drop(self.workers[worker].push((job, assignment)));
     }
 }
 

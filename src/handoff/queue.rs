@@ -157,7 +157,7 @@ impl<T, R: Rules> Drop for Receiver<T, R> {
     fn drop(&mut self) {
         // Drop the values outside the lock. One may own an end of a channel, even of this queue, whose drop takes a
         // lock.
-        let _left = self.shared.with(|state| {
+        let _abandoned = self.shared.with(|state| {
             state.open = false;
             R::give_up(&mut state.waiting)
         });

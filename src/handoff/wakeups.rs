@@ -16,7 +16,9 @@ pub struct Wakeup(pub(super) Option<Waker>);
 
 impl Drop for Wakeup {
     fn drop(&mut self) {
-        self.0.take().into_iter().for_each(Waker::wake);
+        if let Some(waker) = self.0.take() {
+            waker.wake();
+        }
     }
 }
 
@@ -62,9 +64,11 @@ impl Wakeups {
 
     /// Adds a wake-up.
     pub fn add(&mut self, mut wakeup: Wakeup) {
+        let Some(waker) = wakeup.0.take() else { return };
         let mut latest = self.0.iter().rev().take(Wakeups::SEARCHED);
-        let waker = wakeup.0.take().filter(|waker| !latest.any(|known| known.will_wake(waker)));
-        self.0.extend(waker);
+        if !latest.any(|known| known.will_wake(&waker)) {
+            self.0.push(waker);
+        }
     }
 }
 

@@ -108,8 +108,8 @@ impl<V: Copy + Ord, T: Clone, R: Rules> Watch<V, T, R> {
     /// # Errors
     /// Returns [`Closed`] if the publisher was dropped before it reached that version.
     pub async fn reached(&self, at_least: V) -> Result<View<V, T>, Closed> {
-        let mut place = Place { shared: &self.shared, at_least, number: None };
-        poll_fn(|context| place.poll(context)).await
+        let mut registration = Registration { shared: &self.shared, at_least, number: None };
+        poll_fn(|context| registration.poll(context)).await
     }
 }
 
@@ -120,13 +120,13 @@ impl<V: Copy + Ord, T, R: Rules> Clone for Watch<V, T, R> {
 }
 
 /// A waiter's registration. Dropping it removes the waker, so a cancelled wait leaks nothing.
-struct Place<'a, V: Copy + Ord, T, R: Rules> {
+struct Registration<'a, V: Copy + Ord, T, R: Rules> {
     shared: &'a Shared<State<V, T>, R>,
     at_least: V,
     number: Option<u64>,
 }
 
-impl<V: Copy + Ord, T: Clone, R: Rules> Place<'_, V, T, R> {
+impl<V: Copy + Ord, T: Clone, R: Rules> Registration<'_, V, T, R> {
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<View<V, T>, Closed>> {
         let find = |state: &mut State<V, T>| {
             if R::is_reached(self.at_least, state.latest.version) {
@@ -145,10 +145,10 @@ impl<V: Copy + Ord, T: Clone, R: Rules> Place<'_, V, T, R> {
     }
 }
 
-impl<V: Copy + Ord, T, R: Rules> Drop for Place<'_, V, T, R> {
+impl<V: Copy + Ord, T, R: Rules> Drop for Registration<'_, V, T, R> {
     fn drop(&mut self) {
         if let Some(number) = self.number {
-            let _left = self.shared.with(|state| state.sleepers.remove(&(self.at_least, number)));
+            let _removed = self.shared.with(|state| state.sleepers.remove(&(self.at_least, number)));
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The abstraction function, which maps a member's state to elements of the specification.
 //!
 //! Terms, indexes and node ids map to their numbers. Value 0 is an empty entry, and value n is the n-th distinct
-//! command ([`Names`]). Membership entries are recorded separately ([`Journal::changes`]). A disk maps to the set of
+//! command ([`Names`]). Membership entries are recorded separately ([`LogState::changes`]). A disk maps to the set of
 //! states that a crash may leave, found by crashing copies of the simulated disk. History, such as sent messages and
 //! past leaders, exists only in the specification state ([`explain`](crate::explain)).
 
@@ -20,8 +20,8 @@ use crate::structure::Element;
 ///
 /// # Panics
 /// If the number exceeds the range of an element.
-pub(crate) fn small(number: u64) -> Element {
-    Element::try_from(number).expect("worlds are small")
+pub(crate) fn element_of(number: u64) -> Element {
+    Element::try_from(number).expect("the number fits in an element")
 }
 
 /// Assigns elements to commands and reads, in the order of their first occurrence.
@@ -29,7 +29,7 @@ pub(crate) fn small(number: u64) -> Element {
 pub(crate) struct Names<C> {
     commands: BTreeMap<C, Element>,
     reads: BTreeMap<ReadKey, Element>,
-    tells_copies: bool,
+    distinguishes_duplicates: bool,
 }
 
 /// Identifies a read: its request, its read index, and the term of the leader that accepted it. The last two are 0 if
@@ -39,12 +39,12 @@ type ReadKey = (RequestId, Element, Element);
 impl<C: raft::Command> Names<C> {
     /// Names for all runs of a model configuration. A request is the same read in every run.
     pub(crate) fn of_many_runs() -> Names<C> {
-        Names { commands: BTreeMap::new(), reads: BTreeMap::new(), tells_copies: false }
+        Names { commands: BTreeMap::new(), reads: BTreeMap::new(), distinguishes_duplicates: false }
     }
 
     /// Names for one simulated run, where a duplicated request may begin again later and counts as a new read.
     pub(crate) fn of_one_run() -> Names<C> {
-        Names { tells_copies: true, ..Names::of_many_runs() }
+        Names { distinguishes_duplicates: true, ..Names::of_many_runs() }
     }
 
     /// The number of distinct commands so far.
@@ -63,23 +63,23 @@ impl<C: raft::Command> Names<C> {
         let value = match &entry.payload {
             Payload::Noop => 0,
             Payload::Command(command) => self.commands.get(command).copied().unwrap_or_else(|| {
-                let number = small(self.commands.len() as u64 + 1);
+                let number = element_of(self.commands.len() as u64 + 1);
                 self.commands.insert(command.clone(), number);
                 number
             }),
             Payload::Configuration(_) => Element::MAX,
         };
-        (small(entry.id.term.0), value)
+        (element_of(entry.id.term.0), value)
     }
 
     fn read_key(&self, request: RequestId, index: Element, term: Element) -> ReadKey {
-        if self.tells_copies { (request, index, term) } else { (request, 0, 0) }
+        if self.distinguishes_duplicates { (request, index, term) } else { (request, 0, 0) }
     }
 
     fn read(&mut self, request: RequestId, index: Element, term: Element) -> Element {
         let number = self.reads.len() as u64;
         let key = self.read_key(request, index, term);
-        *self.reads.entry(key).or_insert_with(|| small(number))
+        *self.reads.entry(key).or_insert_with(|| element_of(number))
     }
 
     /// Returns the read that is answered at `index`. If it has not occurred before, the leader of `term` answered it
@@ -94,7 +94,7 @@ impl<C: raft::Command> Names<C> {
 
 /// A log in memory or on disk.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Journal {
+pub struct LogState {
     /// The compaction point.
     pub base: Element,
     /// The term of the entry at the compaction point.
@@ -105,28 +105,28 @@ pub struct Journal {
     pub changes: Vec<(Element, Configuration)>,
 }
 
-impl Journal {
+impl LogState {
     fn new<'a, C: raft::Command + 'a>(
         purged: EntryId,
         entries: impl Iterator<Item = &'a Entry<C>>,
         names: &mut Names<C>,
-    ) -> Journal {
+    ) -> LogState {
         let Position { index: base, term: base_term } = Position::of(purged);
         let mut changes = Vec::new();
         let mut carried = |entry: &Entry<C>| {
             if let Payload::Configuration(configuration) = &entry.payload {
-                changes.push((small(entry.id.index.0), Configuration::clone(configuration)));
+                changes.push((element_of(entry.id.index.0), Configuration::clone(configuration)));
             }
             names.carried(entry)
         };
         let entries = entries.map(&mut carried).collect();
-        Journal { base, base_term, entries, changes }
+        LogState { base, base_term, entries, changes }
     }
 
     /// The last index.
     #[must_use]
     pub fn last(&self) -> Element {
-        self.base + small(self.entries.len() as u64)
+        self.base + element_of(self.entries.len() as u64)
     }
 
     /// The position of the last entry.
@@ -153,7 +153,7 @@ pub struct Position {
 
 impl Position {
     fn of(id: EntryId) -> Position {
-        Position { index: small(id.index.0), term: small(id.term.0) }
+        Position { index: element_of(id.index.0), term: element_of(id.term.0) }
     }
 }
 
@@ -167,12 +167,12 @@ pub struct Message {
     /// The term of the sender.
     pub term: Element,
     /// The content.
-    pub says: Says,
+    pub body: Body,
 }
 
 /// The content of a message, reduced to what the specification models.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Says {
+pub enum Body {
     /// A pre-vote request, whose term may never begin.
     PreVote,
     /// A vote request, with the candidate's last entry.
@@ -211,44 +211,44 @@ pub enum Says {
 
 impl Message {
     fn of<C: raft::Command>(envelope: &Envelope<C>, names: &mut Names<C>) -> Message {
-        let term = small(envelope.term.0);
-        let says = match &envelope.message {
-            raft::Message::PreVote { .. } => Says::PreVote,
-            raft::Message::RequestVote { last_log, .. } => Says::RequestVote(Position::of(*last_log)),
-            raft::Message::RequestVoteResponse { granted: true } => Says::Vote,
-            raft::Message::AppendEntries { prev, entries, leader_commit } => Says::AppendEntries {
+        let term = element_of(envelope.term.0);
+        let body = match &envelope.message {
+            raft::Message::PreVote { .. } => Body::PreVote,
+            raft::Message::RequestVote { last_log, .. } => Body::RequestVote(Position::of(*last_log)),
+            raft::Message::RequestVoteResponse { granted: true } => Body::Vote,
+            raft::Message::AppendEntries { prev, entries, leader_commit } => Body::AppendEntries {
                 prev: Position::of(*prev),
                 entries: entries.iter().map(|entry| names.carried(entry)).collect(),
-                commit: small(leader_commit.0),
+                commit: element_of(leader_commit.0),
             },
-            raft::Message::AppendAccepted { matched } => Says::AppendAccepted(small(matched.0)),
-            raft::Message::Heartbeat { commit, .. } => Says::Heartbeat(small(commit.0)),
-            raft::Message::HeartbeatResponse { .. } => Says::HeartbeatResponse,
+            raft::Message::AppendAccepted { matched } => Body::AppendAccepted(element_of(matched.0)),
+            raft::Message::Heartbeat { commit, .. } => Body::Heartbeat(element_of(commit.0)),
+            raft::Message::HeartbeatResponse { .. } => Body::HeartbeatResponse,
             raft::Message::InstallSnapshot { snapshot, .. } => {
-                Says::InstallSnapshot(Position::of(snapshot.last))
+                Body::InstallSnapshot(Position::of(snapshot.last))
             }
             raft::Message::InstallSnapshotResponse { last, installed: true, .. } => {
-                Says::SnapshotInstalled(Position::of(*last))
+                Body::SnapshotInstalled(Position::of(*last))
             }
             raft::Message::ReadIndexResponse { request, index: Some(index) } => {
-                let index = small(index.0);
-                Says::ReadIndex { read: names.read(known_as(envelope.to, *request), index, term), index }
+                let index = element_of(index.0);
+                Body::ReadIndex { read: names.read(known_as(envelope.to, *request), index, term), index }
             }
-            _ => Says::Nothing,
+            _ => Body::Nothing,
         };
-        Message { from: small(envelope.from.0), to: small(envelope.to.0), term, says }
+        Message { from: element_of(envelope.from.0), to: element_of(envelope.to.0), term, body }
     }
 }
 
 /// A node's state in memory.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Memory {
+pub struct NodeState {
     /// The current term.
     pub term: Element,
     /// The vote in the current term.
     pub vote: Option<Element>,
     /// The log, including unsynced entries.
-    pub log: Journal,
+    pub log: LogState,
     /// The configuration in force.
     pub configuration: Configuration,
     /// The commit index.
@@ -267,29 +267,29 @@ pub struct Memory {
     pub read_index: Element,
 }
 
-impl Memory {
+impl NodeState {
     pub(crate) fn of<C: raft::Command, R: raft::Rules>(
         node: &raft::Node<C, R>,
         names: &mut Names<C>,
-    ) -> Memory {
+    ) -> NodeState {
         let HardState { term, voted_for } = node.hard_state();
         let log: &Log<C> = node.log();
         let (read_index, reads) = node.open_reads();
-        let term = small(term.0);
-        let read_index = small(read_index.0);
-        Memory {
+        let term = element_of(term.0);
+        let read_index = element_of(read_index.0);
+        NodeState {
             term,
-            vote: voted_for.map(|id| small(id.0)),
-            log: Journal::new(log.purged(), log.entries(), names),
+            vote: voted_for.map(|id| element_of(id.0)),
+            log: LogState::new(log.purged(), log.entries(), names),
             configuration: node.configuration().clone(),
-            commit: small(node.commit_index().0),
+            commit: element_of(node.commit_index().0),
             leads: node.is_leader(),
             votes: match node.role() {
-                Role::Candidate { votes } => Some(votes.iter().map(|id| small(id.0)).collect()),
+                Role::Candidate { votes } => Some(votes.iter().map(|id| element_of(id.0)).collect()),
                 Role::Follower | Role::PreCandidate { .. } | Role::Leader(_) => None,
             },
-            durable_term: small(node.durable_hard_state().term.0),
-            durable_index: small(node.durable_index().0),
+            durable_term: element_of(node.durable_hard_state().term.0),
+            durable_index: element_of(node.durable_index().0),
             reads: reads
                 .iter()
                 .map(|(asked, request)| names.read(known_as(*asked, *request), read_index, term))
@@ -301,25 +301,25 @@ impl Memory {
 
 /// A state in which a crash may leave a disk.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Kept {
+pub struct DiskState {
     /// The term on disk.
     pub term: Element,
     /// The vote on disk.
     pub vote: Option<Element>,
     /// The log on disk.
-    pub log: Journal,
+    pub log: LogState,
     /// The applied index of the state machine after a restart.
     pub store: Element,
 }
 
-impl Kept {
-    fn of<M: StateMachine, P: Policies>(member: &Member<M, P>, names: &mut Names<M::Command>) -> Kept {
+impl DiskState {
+    fn of<M: StateMachine, P: Policies>(member: &Member<M, P>, names: &mut Names<M::Command>) -> DiskState {
         let disk = member.disk().synced();
-        Kept {
-            term: small(disk.hard_state.term.0),
-            vote: disk.hard_state.voted_for.map(|id| small(id.0)),
-            log: Journal::new(disk.purged, disk.entries.iter(), names),
-            store: small(member.restored_index().0),
+        DiskState {
+            term: element_of(disk.hard_state.term.0),
+            vote: disk.hard_state.voted_for.map(|id| element_of(id.0)),
+            log: LogState::new(disk.purged, disk.entries.iter(), names),
+            store: element_of(member.restored_index().0),
         }
     }
 
@@ -328,11 +328,11 @@ impl Kept {
     pub(crate) fn all<M: StateMachine, P: Policies>(
         member: &Member<M, P>,
         names: &mut Names<M::Command>,
-    ) -> Vec<Kept> {
+    ) -> Vec<DiskState> {
         let mut left_by = |keep| {
             let mut copy = member.clone();
             copy.crash(keep);
-            Kept::of(&copy, names)
+            DiskState::of(&copy, names)
         };
         (0..=member.disk().pending()).map(&mut left_by).collect()
     }
@@ -364,11 +364,11 @@ impl Cause {
 
 /// One input of a replica, with the resulting state and effects.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Moment {
+pub struct Transition {
     /// The input.
     pub cause: Cause,
     /// The node's state after the input.
-    pub memory: Memory,
+    pub memory: NodeState,
     /// Whether the replica submitted a write.
     pub writes: bool,
     /// The messages that it sent.
@@ -383,34 +383,34 @@ pub struct Moment {
     pub answers: Vec<(Element, Element)>,
 }
 
-impl Moment {
+impl Transition {
     /// Abstracts a replica's state and effects after an input.
     pub(crate) fn of<C: raft::Command, A: Clone + Eq + Ord, R: replica::Rules>(
         cause: Cause,
         replica: &Replica<C, A, R>,
         effects: &Effects<C, A>,
         names: &mut Names<C>,
-    ) -> Moment {
-        let memory = Memory::of(replica.node(), names);
+    ) -> Transition {
+        let memory = NodeState::of(replica.node(), names);
         let sent = effects.messages.iter().map(|envelope| Message::of(envelope, names)).collect();
         let own = replica.node().id();
         let promises = replica.promised_reads().map(|(index, request)| {
-            let index = small(index.0);
+            let index = element_of(index.0);
             (names.answered(known_as(own, request), index, memory.term), index)
         });
         let promises = promises.collect();
         let answers = effects.answers.iter().filter_map(|answer| match answer.outcome {
             Ok(Reply::Read { index }) => {
-                let index = small(index.0);
+                let index = element_of(index.0);
                 Some((names.answered(known_as(own, answer.request), index, memory.term), index))
             }
             _ => None,
         });
-        Moment {
+        Transition {
             cause,
             writes: effects.write.is_some(),
             sent,
-            applied: (small(effects.apply.after.0), small(effects.apply.to.0)),
+            applied: (element_of(effects.apply.after.0), element_of(effects.apply.to.0)),
             confirms: effects.confirmed_round.is_some(),
             promises,
             answers: answers.collect(),
@@ -420,7 +420,7 @@ impl Moment {
 
     /// Whether the node has counted its own vote, which it must do before it leads. `is_elected` says that it was
     /// already the leader.
-    pub(crate) fn counts_own_vote(&self, was: &Memory, node: Element, is_elected: bool) -> bool {
+    pub(crate) fn counts_own_vote(&self, was: &NodeState, node: Element, is_elected: bool) -> bool {
         match &self.memory.votes {
             Some(votes) => votes.contains(&node),
             None if self.memory.leads && !is_elected => {
@@ -434,26 +434,26 @@ impl Moment {
 
 /// Everything that a member did in response to one event.
 #[derive(Clone, Debug, Hash)]
-pub struct Record {
+pub struct StepRecord {
     /// The member's id.
     pub id: Element,
     /// If the member crashed, the number of unsynced writes that survived.
     pub crashed: Option<Element>,
     /// The node's state before the event, or `None` if it was down.
-    pub before: Option<Memory>,
+    pub before: Option<NodeState>,
     /// The replica's transitions, one for each input.
-    pub moments: Vec<Moment>,
+    pub transitions: Vec<Transition>,
     /// The possible post-crash states of the disk after the event, indexed by the number of unsynced writes that
     /// survive.
-    pub disks: Vec<Kept>,
+    pub disks: Vec<DiskState>,
     /// A panic, or a violation of a property that is checked outside the specification.
     pub broken: Option<String>,
 }
 
-impl Record {
+impl StepRecord {
     /// Pairs each transition with the node's state before it, which is `None` if the node was down.
-    pub fn inputs(&self) -> impl Iterator<Item = (Option<&Memory>, &Moment)> {
-        let later = self.moments.iter().map(|moment| Some(&moment.memory));
-        iter::once(self.before.as_ref()).chain(later).zip(&self.moments)
+    pub fn inputs(&self) -> impl Iterator<Item = (Option<&NodeState>, &Transition)> {
+        let later = self.transitions.iter().map(|transition| Some(&transition.memory));
+        iter::once(self.before.as_ref()).chain(later).zip(&self.transitions)
     }
 }

@@ -20,11 +20,11 @@ use dkv_models::inputs::budgets::Budget;
 use dkv_models::search::progress::{Progress, Watch};
 use dkv_models::support::interned::content_hash;
 
-use crate::course::Finding;
-use crate::follow::{Follower, Pair};
 use crate::members::Change;
 use crate::report::{Report, Verdict};
+use crate::spec_step::Finding;
 use crate::structure::Element;
+use crate::tracker::{Pair, Tracker};
 
 /// How a pair was first reached: the number of its predecessor, and the position of the action among those enabled
 /// there.
@@ -61,27 +61,29 @@ fn explain_all<P: Subject>(
     }
     let start = Instant::now();
     let mut changes = Vec::new();
-    let mut follower = Follower::<P>::new(configuration, &changes)?;
-    let pace = Arc::new(Progress::default());
-    let _watched = watch.begin(configuration.name, None, &pace);
+    let mut tracker = Tracker::<P>::new(configuration, &changes)?;
+    let progress = Arc::new(Progress::default());
+    let _watched = watch.begin(configuration.name, None, &progress);
+
     let mut search = Search::default();
-    let mut verdict = search.run(&mut follower, states_max, &pace);
-    while verdict == Verdict::Explained && !search.unnamed.is_empty() {
-        let unnamed = std::mem::take(&mut search.unnamed);
-        let named = unnamed.iter().map(|(change, (node, _))| (*node, change.clone()));
-        match Follower::with(configuration, &mut changes, named) {
-            Ok(with_them) => {
-                follower = with_them;
+    let mut verdict = search.run(&mut tracker, states_max, &progress);
+    while verdict == Verdict::Explained && !search.unknown.is_empty() {
+        let unknown = std::mem::take(&mut search.unknown);
+        let named = unknown.iter().map(|(change, (node, _))| (*node, change.clone()));
+        match Tracker::with_changes(configuration, &mut changes, named) {
+            Ok(extended) => {
+                tracker = extended;
                 search = Search::default();
-                verdict = search.run(&mut follower, states_max, &pace);
+                verdict = search.run(&mut tracker, states_max, &progress);
             }
             Err(finding) => {
-                let last = changes.last().and_then(|change| unnamed.get(change));
-                let path = last.map_or(Vec::new(), |(_, origin)| search.path(&mut follower, *origin));
+                let last = changes.last().and_then(|change| unknown.get(change));
+                let path = last.map_or(Vec::new(), |(_, origin)| search.path(&mut tracker, *origin));
                 verdict = Verdict::Found { finding, path };
             }
         }
     }
+
     let known = configuration.pinned.map(|(states, _)| states).filter(|_| active().is_none());
     if let Some(states) = known.filter(|states| *states != search.clusters.len())
         && verdict == Verdict::Explained
@@ -93,9 +95,9 @@ fn explain_all<P: Subject>(
         pairs: search.known.len(),
         clusters: search.clusters.len(),
         steps: search.steps,
-        member_steps: follower.member_steps(),
-        explained: follower.take_explained(),
-        actions: follower.actions,
+        member_steps: tracker.member_steps(),
+        explained: tracker.take_explained(),
+        actions: tracker.actions,
         seconds: start.elapsed().as_secs_f64(),
         verdict,
     })
@@ -108,45 +110,45 @@ struct Search {
     origins: Vec<Origin>,
     steps: usize,
     /// The membership changes that have no element yet, each with its leader and the step that made it.
-    unnamed: BTreeMap<Change, (Element, Origin)>,
+    unknown: BTreeMap<Change, (Element, Origin)>,
 }
 
 impl Search {
     fn run<P: Subject>(
         &mut self,
-        follower: &mut Follower<P>,
+        tracker: &mut Tracker<P>,
         states_max: Option<NonZeroUsize>,
-        pace: &Progress,
+        progress: &Progress,
     ) -> Verdict {
-        let first = match follower.found() {
+        let first = match tracker.initial_pair() {
             Ok(pair) => pair,
-            Err(Finding::Unnamed { node, change }) => {
-                self.unnamed.insert(change, (node, (0, 0)));
+            Err(Finding::UnknownChange { node, change }) => {
+                self.unknown.insert(change, (node, (0, 0)));
                 return Verdict::Explained;
             }
             Err(finding) => return Verdict::Found { finding, path: Vec::new() },
         };
         let mut queue = VecDeque::new();
-        self.meet(first, (0, 0), &mut queue);
+        self.visit(first, (0, 0), &mut queue);
         let mut actions = Vec::new();
         while let Some((number, pair)) = queue.pop_front() {
             let is_full = states_max.is_some_and(|most| self.known.len() >= most.get());
-            if is_full || pace.stopped.load(Ordering::Relaxed) {
+            if is_full || progress.stopped.load(Ordering::Relaxed) {
                 return Verdict::Truncated;
             }
-            pace.expanded.fetch_add(1, Ordering::Relaxed);
-            pace.queue.store(queue.len() as u64, Ordering::Relaxed);
+            progress.expanded.fetch_add(1, Ordering::Relaxed);
+            progress.queue.store(queue.len() as u64, Ordering::Relaxed);
             actions.clear();
-            follower.enabled(&pair, &mut actions);
+            tracker.enabled(&pair, &mut actions);
             for (choice, action) in (0..).zip(&actions) {
                 self.steps += 1;
-                match follower.step(&pair, *action) {
-                    Ok(next) => self.meet(next, (number, choice), &mut queue),
-                    Err(Finding::Unnamed { node, change }) => {
-                        self.unnamed.entry(change).or_insert((node, (number, choice)));
+                match tracker.step(&pair, *action) {
+                    Ok(next) => self.visit(next, (number, choice), &mut queue),
+                    Err(Finding::UnknownChange { node, change }) => {
+                        self.unknown.entry(change).or_insert((node, (number, choice)));
                     }
                     Err(finding) => {
-                        let path = self.path(follower, (number, choice));
+                        let path = self.path(tracker, (number, choice));
                         return Verdict::Found { finding, path };
                     }
                 }
@@ -155,17 +157,20 @@ impl Search {
         Verdict::Explained
     }
 
-    fn meet<P: Subject>(&mut self, pair: Pair<P>, origin: Origin, queue: &mut VecDeque<(u32, Pair<P>)>) {
+    fn visit<P: Subject>(&mut self, pair: Pair<P>, origin: Origin, queue: &mut VecDeque<(u32, Pair<P>)>) {
         let cluster = content_hash(&pair.code);
         if self.known.insert(content_hash(&(cluster, pair.spec.content_hash()))) {
             self.clusters.insert(cluster);
-            queue.push_back((u32::try_from(self.origins.len()).expect("they fit in memory"), pair));
+            queue.push_back((
+                u32::try_from(self.origins.len()).expect("the number of pairs fits in u32"),
+                pair,
+            ));
             self.origins.push(origin);
         }
     }
 
     /// Replays the path that ends with the step `last`, and formats it with the specification's actions.
-    fn path<P: Subject>(&self, follower: &mut Follower<P>, last: Origin) -> Vec<String> {
+    fn path<P: Subject>(&self, tracker: &mut Tracker<P>, last: Origin) -> Vec<String> {
         let mut choices = vec![last.1];
         let mut at = last.0;
         while at != 0 {
@@ -173,7 +178,7 @@ impl Search {
             choices.push(choice);
             at = before;
         }
-        let (lines, _) = follower.tell(|possible| choices.pop().map(|choice| possible[choice as usize]));
+        let (lines, _) = tracker.replay(|possible| choices.pop().map(|choice| possible[choice as usize]));
         lines
     }
 }

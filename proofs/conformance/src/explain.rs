@@ -17,68 +17,70 @@
 //! oldest write that may survive, and facts about other writes are erased because no action reads them. Repeated
 //! messages are skipped, as are empty ones: agreement up to index 0, or a heartbeat without a commit index.
 
-use crate::abstraction::{Cause, Memory, Message, Moment, Position, Record, Says, small};
-use crate::course::{Course, Finding};
+use crate::abstraction::{Body, Cause, Message, NodeState, Position, StepRecord, Transition, element_of};
+use crate::spec_step::{Finding, SpecStep};
 use crate::structure::Element;
 
-impl Course<'_> {
+impl SpecStep<'_> {
     /// Explains everything that a member did in response to one event.
-    pub(crate) fn explain(&mut self, record: &Record) -> Result<(), Finding> {
+    pub(crate) fn explain(&mut self, record: &StepRecord) -> Result<(), Finding> {
         if let Some(kept) = record.crashed {
             self.crash(kept, record.disks.first().map_or(0, |disk| disk.store))?;
         }
-        for (was, moment) in record.inputs() {
+        for (was, transition) in record.inputs() {
             // A restart needs no action of its own, because `crash` has already restored the node from its disk.
             if let Some(was) = was {
-                self.explain_input(was, moment)?;
+                self.explain_input(was, transition)?;
             }
-            self.agree(&moment.memory)?;
+            self.compare(&transition.memory)?;
         }
         match &record.broken {
             Some(broken) => Err(Finding::Broken(broken.clone())),
-            None => self.agree_on_disks(&record.disks),
+            None => self.compare_disks(&record.disks),
         }
     }
 
-    fn explain_input(&mut self, was: &Memory, moment: &Moment) -> Result<(), Finding> {
-        let now = &moment.memory;
-        match &moment.cause {
+    fn explain_input(&mut self, was: &NodeState, transition: &Transition) -> Result<(), Finding> {
+        let now = &transition.memory;
+        match &transition.cause {
             Cause::Persisted(count) => (0..*count).try_for_each(|_| self.sync())?,
             Cause::Message(message) => self.receive(message, was, now)?,
             Cause::Installed(last) if now.log.base > was.log.base => self.install(*last, was, now)?,
             Cause::Installed(_) | Cause::Other => {}
         }
-        self.change_role(was, moment)?;
+
+        self.change_role(was, transition)?;
         self.append_own(now)?;
         self.advance_commit(now)?;
         self.compact(now)?;
-        if moment.writes {
+        if transition.writes {
             self.write()?;
         }
-        self.read(moment)?;
-        moment.sent.iter().try_for_each(|message| self.send(message))?;
-        let (after, to) = moment.applied;
+
+        self.read(transition)?;
+        transition.sent.iter().try_for_each(|message| self.send(message))?;
+        let (after, to) = transition.applied;
         (after + 1..=to).try_for_each(|index| {
             let term = self.term_at(index);
             let tag = self.commit_tag(index);
             self.take("apply", &[self.node, index, term, tag])
         })?;
-        moment.answers.iter().try_for_each(|(read, index)| self.answered_at(*read, *index))
+        transition.answers.iter().try_for_each(|(read, index)| self.answered_at(*read, *index))
     }
 
     // --- incoming messages -------------------------------------------------------------------
 
-    fn receive(&mut self, message: &Message, was: &Memory, now: &Memory) -> Result<(), Finding> {
+    fn receive(&mut self, message: &Message, was: &NodeState, now: &NodeState) -> Result<(), Finding> {
         let node = self.node;
         let own = self.term();
-        let Message { from, term, ref says, .. } = *message;
+        let Message { from, term, ref body, .. } = *message;
         // A pre-vote carries a term that may never begin, so the receiver does not adopt it.
-        if term > own && now.term >= term && *says != Says::PreVote {
+        if term > own && now.term >= term && *body != Body::PreVote {
             self.take("adopt_term", &[node, own, term])?;
         }
         let own = self.term();
-        match says {
-            Says::RequestVote(theirs)
+        match body {
+            Body::RequestVote(theirs)
                 if now.vote == Some(from) && !self.holds(|facts| &facts.voted, &[node, from]) =>
             {
                 let last = self.last();
@@ -86,11 +88,11 @@ impl Course<'_> {
                 let parameters = [node, own, from, term, theirs.index, theirs.term, last, last_term];
                 self.take("grant_vote", &parameters)
             }
-            Says::AppendEntries { prev, entries, commit } => {
-                let end = prev.index + small(entries.len() as u64);
+            Body::AppendEntries { prev, entries, commit } => {
+                let end = prev.index + element_of(entries.len() as u64);
                 self.receive_append(term, *prev, end, *commit, was, now)
             }
-            Says::Heartbeat(commit) if now.commit > was.commit => {
+            Body::Heartbeat(commit) if now.commit > was.commit => {
                 let tag = self.least(|facts| &facts.heartbeat, &[node, term, *commit]);
                 self.take("receive_heartbeat", &[node, own, term, self.last(), *commit, tag])
             }
@@ -104,8 +106,8 @@ impl Course<'_> {
         prev: Position,
         end: Element,
         commit: Element,
-        was: &Memory,
-        now: &Memory,
+        was: &NodeState,
+        now: &NodeState,
     ) -> Result<(), Finding> {
         let node = self.node;
         let own = self.term();
@@ -115,11 +117,14 @@ impl Course<'_> {
         let agrees =
             term >= own && (prev < base || self.holds(|facts| &facts.entry, &[node, prev, prev_term]));
         let is_known = self.holds(|facts| &facts.matched, &[node, term, end]);
-        if (was.log == now.log && was.commit == now.commit) && (is_known || !agrees) {
+        let is_unchanged = was.log == now.log && was.commit == now.commit;
+        // The node refused the append, or learned nothing from it.
+        if is_unchanged && (is_known || !agrees) {
             return Ok(());
         }
+
         let tag = self.least(|facts| &facts.leader_commit, &[term, commit]);
-        let theirs = |course: &Self, index| course.least(|facts| &facts.term_log, &[term, index]);
+        let theirs = |step: &Self, index| step.least(|facts| &facts.term_log, &[term, index]);
         let mut compared = prev.max(base) + 1..=end.min(last);
         let conflict = compared.find(|index| self.term_at(*index) != theirs(self, *index));
         // Choose the action by what the code did, so that a guard fails if the code was wrong.
@@ -143,7 +148,7 @@ impl Course<'_> {
         }
     }
 
-    fn install(&mut self, last: Position, was: &Memory, now: &Memory) -> Result<(), Finding> {
+    fn install(&mut self, last: Position, was: &NodeState, now: &NodeState) -> Result<(), Finding> {
         let node = self.node;
         let own = self.term();
         let Position { index, term } = last;
@@ -162,9 +167,9 @@ impl Course<'_> {
 
     // --- local state changes -----------------------------------------------------------------
 
-    fn change_role(&mut self, was: &Memory, moment: &Moment) -> Result<(), Finding> {
+    fn change_role(&mut self, was: &NodeState, transition: &Transition) -> Result<(), Finding> {
         let node = self.node;
-        let now = &moment.memory;
+        let now = &transition.memory;
         let own = self.term();
         let campaigns = now.votes.is_some() && self.campaign().is_none();
         if now.vote == Some(node) && (now.term > own || campaigns) {
@@ -173,8 +178,9 @@ impl Course<'_> {
         } else if now.term > own {
             self.take("adopt_term", &[node, own, now.term])?;
         }
+
         let leads = self.holds(|facts| &facts.leads, &[node, now.term]);
-        if moment.counts_own_vote(was, node, leads)
+        if transition.counts_own_vote(was, node, leads)
             && !self.holds(|facts| &facts.vote, &[node, now.term, node])
         {
             self.take("send_vote", &[node, now.term, node])?;
@@ -185,10 +191,11 @@ impl Course<'_> {
             return self.take("become_leader", &[node, now.term, last, last_term, replaced, quorum]);
         }
         let is_over = self.campaign().is_some() && now.votes.is_none();
-        if is_over || (leads && !now.leads) { self.take("step_down", &[node]) } else { Ok(()) }
+        let stopped_leading = leads && !now.leads;
+        if is_over || stopped_leading { self.take("step_down", &[node]) } else { Ok(()) }
     }
 
-    fn append_own(&mut self, now: &Memory) -> Result<(), Finding> {
+    fn append_own(&mut self, now: &NodeState) -> Result<(), Finding> {
         if !now.leads {
             return Ok(());
         }
@@ -199,7 +206,7 @@ impl Course<'_> {
     }
 
     /// The leader acknowledges its own durable entries, and commits what a quorum has acknowledged.
-    fn advance_commit(&mut self, now: &Memory) -> Result<(), Finding> {
+    fn advance_commit(&mut self, now: &NodeState) -> Result<(), Finding> {
         if !now.leads {
             return Ok(());
         }
@@ -234,7 +241,7 @@ impl Course<'_> {
         self.take("accept_append", &[node, term, index])
     }
 
-    fn compact(&mut self, now: &Memory) -> Result<(), Finding> {
+    fn compact(&mut self, now: &NodeState) -> Result<(), Finding> {
         let (base, tag) = self.base();
         if now.log.base <= base {
             return Ok(());
@@ -244,16 +251,18 @@ impl Course<'_> {
 
     // --- reads -------------------------------------------------------------------------------
 
-    fn read(&mut self, moment: &Moment) -> Result<(), Finding> {
-        let now = &moment.memory;
+    fn read(&mut self, transition: &Transition) -> Result<(), Finding> {
+        let now = &transition.memory;
         if !now.leads {
             return Ok(());
         }
         // The confirmed round consists of the reads that have begun and are not in the round now in flight.
-        for read in self.facts().begun.last_argument().filter(|_| moment.confirms) {
-            let has_begun = self.facts().read_index.least(self.state(), &[read, now.term]).is_some();
-            if has_begun && !now.reads.contains(&read) {
-                self.answer_read(read)?;
+        if transition.confirms {
+            for read in self.facts().begun.last_argument() {
+                let has_begun = self.facts().read_index.least(self.state(), &[read, now.term]).is_some();
+                if has_begun && !now.reads.contains(&read) {
+                    self.answer_read(read)?;
+                }
             }
         }
         now.reads.iter().try_for_each(|read| self.begin_read(*read, now.read_index))
@@ -273,7 +282,7 @@ impl Course<'_> {
         let term = self.term();
         let index = self.least(|facts| &facts.read_index, &[read, term]);
         let quorum = self.best_quorum(|_| true, |facts| &facts.confirmed, |member| vec![member, term, read]);
-        self.say("answer_read", |facts| &facts.answered, &[read], &[read, term, index, quorum])
+        self.take_once("answer_read", |facts| &facts.answered, &[read], &[read, term, index, quorum])
     }
 
     /// Checks that `index`, at which the code answers `read`, is the read index that a quorum confirmed.
@@ -294,18 +303,18 @@ impl Course<'_> {
     // --- outgoing messages -------------------------------------------------------------------
 
     fn send(&mut self, message: &Message) -> Result<(), Finding> {
-        let Message { to, term, ref says, .. } = *message;
+        let Message { to, term, ref body, .. } = *message;
         let node = self.node;
-        match says {
-            Says::RequestVote(last) => {
-                let said = [node, term, last.index, last.term];
-                self.say("request_votes", |facts| &facts.request_vote, &said, &said)
+        match body {
+            Body::RequestVote(last) => {
+                let tuple = [node, term, last.index, last.term];
+                self.take_once("request_votes", |facts| &facts.request_vote, &tuple, &tuple)
             }
-            Says::Vote => {
-                let said = [node, term, to];
-                self.say("send_vote", |facts| &facts.vote, &said, &said)
+            Body::Vote => {
+                let tuple = [node, term, to];
+                self.take_once("send_vote", |facts| &facts.vote, &tuple, &tuple)
             }
-            Says::AppendEntries { prev, entries, commit } => {
+            Body::AppendEntries { prev, entries, commit } => {
                 for (index, sent) in (prev.index + 1..).zip(entries) {
                     let carried = self.facts().payload.get(self.state(), &[node, index]);
                     if (self.term_at(index), carried) != *sent {
@@ -314,33 +323,33 @@ impl Course<'_> {
                         )));
                     }
                 }
-                let end = prev.index + small(entries.len() as u64);
+                let end = prev.index + element_of(entries.len() as u64);
                 let known = self.facts().leader_commit.least(self.state(), &[term, *commit]);
-                let said = [term, prev.index, prev.term, end];
-                if known.is_some() && self.holds(|facts| &facts.append_entries, &said) {
+                let tuple = [term, prev.index, prev.term, end];
+                if known.is_some() && self.holds(|facts| &facts.append_entries, &tuple) {
                     return Ok(());
                 }
                 let tag = self.commit_tag(*commit);
                 let parameters = [node, term, prev.index, prev.term, end, self.last(), *commit, tag];
                 self.take("send_append", &parameters)
             }
-            Says::AppendAccepted(matched) => self.accept_append(*matched),
-            Says::Heartbeat(commit) if *commit > 0 => {
+            Body::AppendAccepted(matched) => self.accept_append(*matched),
+            Body::Heartbeat(commit) if *commit > 0 => {
                 if self.facts().heartbeat.least(self.state(), &[to, term, *commit]).is_some() {
                     return Ok(());
                 }
                 self.take("send_heartbeat", &[node, term, to, *commit, self.commit_tag(*commit)])
             }
-            Says::HeartbeatResponse => self.confirm_leadership(term),
-            Says::InstallSnapshot(Position { index, term: at }) => {
+            Body::HeartbeatResponse => self.confirm_leadership(term),
+            Body::InstallSnapshot(Position { index, term: at }) => {
                 if self.facts().install_snapshot.least(self.state(), &[term, *index, *at]).is_some() {
                     return Ok(());
                 }
                 self.take("send_snapshot", &[node, term, *index, *at, self.commit_tag(*index)])
             }
-            Says::SnapshotInstalled(last) => self.accept_snapshot(*last),
-            Says::ReadIndex { read, index } => self.answered_at(*read, *index),
-            Says::PreVote | Says::Heartbeat(_) | Says::Nothing => Ok(()),
+            Body::SnapshotInstalled(last) => self.accept_snapshot(*last),
+            Body::ReadIndex { read, index } => self.answered_at(*read, *index),
+            Body::PreVote | Body::Heartbeat(_) | Body::Nothing => Ok(()),
         }
     }
 

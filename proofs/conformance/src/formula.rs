@@ -44,7 +44,7 @@ pub(crate) struct Lookup {
 
 /// The quorums and the two states in which a formula is evaluated.
 #[derive(Clone, Copy)]
-pub(crate) struct Scene<'a> {
+pub(crate) struct Context<'a> {
     pub(crate) quorums: &'a [u8],
     pub(crate) before: &'a Structure,
     pub(crate) after: &'a Structure,
@@ -52,39 +52,39 @@ pub(crate) struct Scene<'a> {
 
 impl Formula {
     /// Evaluates the formula. Quantifiers overwrite the slots of their own variables in `values`.
-    pub(crate) fn value(&self, scene: Scene<'_>, values: &mut Values) -> Element {
+    pub(crate) fn value(&self, context: Context<'_>, values: &mut Values) -> Element {
         match self {
             Formula::Constant(element) => *element,
             Formula::Variable(at) => values[usize::from(*at)],
             Formula::Lookup(Lookup { first, mask, post, arguments }) => {
                 let mut bit = *first;
                 for (argument, stride) in arguments {
-                    bit += u32::from(argument.operand(scene, values)) * stride;
+                    bit += u32::from(argument.operand(context, values)) * stride;
                 }
-                if *post { scene.after.read(bit, *mask) } else { scene.before.read(bit, *mask) }
+                if *post { context.after.read(bit, *mask) } else { context.before.read(bit, *mask) }
             }
             Formula::LessOrEqual(sides) => {
-                u8::from(sides[0].operand(scene, values) <= sides[1].operand(scene, values))
+                u8::from(sides[0].operand(context, values) <= sides[1].operand(context, values))
             }
             Formula::Member(sides) => {
-                let quorum = scene.quorums[usize::from(sides[1].operand(scene, values))];
-                quorum >> sides[0].operand(scene, values) & 1
+                let quorum = context.quorums[usize::from(sides[1].operand(context, values))];
+                quorum >> sides[0].operand(context, values) & 1
             }
             Formula::Equal(sides) => {
-                u8::from(sides[0].operand(scene, values) == sides[1].operand(scene, values))
+                u8::from(sides[0].operand(context, values) == sides[1].operand(context, values))
             }
-            Formula::Not(part) => 1 - part.value(scene, values),
-            Formula::All(parts) => u8::from(parts.iter().all(|part| part.value(scene, values) == 1)),
-            Formula::Any(parts) => u8::from(parts.iter().any(|part| part.value(scene, values) == 1)),
+            Formula::Not(part) => 1 - part.value(context, values),
+            Formula::All(parts) => u8::from(parts.iter().all(|part| part.value(context, values) == 1)),
+            Formula::Any(parts) => u8::from(parts.iter().any(|part| part.value(context, values) == 1)),
             Formula::If(parts) => {
-                let taken = if parts[0].value(scene, values) == 1 { &parts[1] } else { &parts[2] };
-                taken.value(scene, values)
+                let taken = if parts[0].value(context, values) == 1 { &parts[1] } else { &parts[2] };
+                taken.value(context, values)
             }
             Formula::Quantified { universal, variable, size, body } => {
                 let decides = u8::from(!*universal);
                 let is_decided = (0..*size).any(|element| {
                     values[usize::from(*variable)] = element;
-                    body.value(scene, values) == decides
+                    body.value(context, values) == decides
                 });
                 if is_decided { decides } else { 1 - decides }
             }
@@ -93,8 +93,8 @@ impl Formula {
 
     /// As [`Formula::value`], with a fast path for a variable, which most operands are.
     #[inline(always)]
-    fn operand(&self, scene: Scene<'_>, values: &mut Values) -> Element {
-        if let Formula::Variable(at) = self { values[usize::from(*at)] } else { self.value(scene, values) }
+    fn operand(&self, context: Context<'_>, values: &mut Values) -> Element {
+        if let Formula::Variable(at) = self { values[usize::from(*at)] } else { self.value(context, values) }
     }
 
     fn mentions(&self, variable: u8) -> bool {
@@ -126,7 +126,7 @@ impl Formula {
             Formula::Not(part) => not(again(part)),
             Formula::All(parts) => all(parts.iter().map(again)),
             Formula::Any(parts) => any(parts.iter().map(again)),
-            Formula::If(parts) => either(again(&parts[0]), again(&parts[1]), again(&parts[2])),
+            Formula::If(parts) => if_then_else(again(&parts[0]), again(&parts[1]), again(&parts[2])),
             _ => self.clone(),
         }
     }
@@ -183,7 +183,7 @@ fn equal(left: Formula, right: Formula) -> Formula {
     if left == right { Formula::Constant(1) } else { Formula::Equal(Box::new([left, right])) }
 }
 
-fn either(condition: Formula, then: Formula, otherwise: Formula) -> Formula {
+fn if_then_else(condition: Formula, then: Formula, otherwise: Formula) -> Formula {
     match condition {
         Formula::Constant(0) => otherwise,
         Formula::Constant(_) => then,
@@ -210,7 +210,7 @@ fn quantified(universal: bool, variables: &[(u8, Element)], parts: Vec<Formula>)
     // `max_by_key` returns the last maximum, so reversing prefers the first variable in a tie.
     let (at, (variable, size)) = (variables.iter().enumerate().rev())
         .max_by_key(|(_, (variable, _))| settles(*variable))
-        .expect("something is bound");
+        .expect("a part mentions a bound variable");
     let rest = [&variables[..at], &variables[at + 1..]].concat();
     let body = Box::new(quantified(universal, &rest, inside));
     outside.push(Formula::Quantified { universal, variable: *variable, size: *size, body });
@@ -312,7 +312,7 @@ impl<'a> Translator<'a> {
             "ite" => {
                 let parts = <[Formula; 3]>::try_from(parts).map_err(|_| "ite takes three arguments")?;
                 let [condition, then, otherwise] = parts;
-                return Ok(either(condition, then, otherwise));
+                return Ok(if_then_else(condition, then, otherwise));
             }
             _ => {}
         }
@@ -330,8 +330,8 @@ impl<'a> Translator<'a> {
             return Ok(Formula::Lookup(Lookup { first: table.first, mask: table.mask, post, arguments }));
         }
         let immutable = self.spec.immutable.iter().find(|symbol| symbol.name == name);
-        let reading = immutable.and_then(|symbol| symbol.reading.as_deref());
-        match (reading, <[Formula; 2]>::try_from(parts)) {
+        let interpretation = immutable.and_then(|symbol| symbol.interpretation.as_deref());
+        match (interpretation, <[Formula; 2]>::try_from(parts)) {
             (Some("least"), _) => Ok(Formula::Constant(0)),
             (Some("order"), Ok(sides)) => Ok(Formula::LessOrEqual(Box::new(sides))),
             (Some("majority" | "subset"), Ok(sides)) => Ok(Formula::Member(Box::new(sides))),

@@ -5,7 +5,7 @@
 //!                                                       │
 //!   proofs/smt ── protocol ── guards and updates ──► explain ── maps a step to actions
 //!                    │                                  │
-//!                 formula, structure                 follow ── pairs spec states with cluster states
+//!                 formula, structure                tracker ── pairs spec states with cluster states
 //!                                                       │
 //!                                          exhaust, walk, simulation
 //! ```
@@ -16,19 +16,19 @@
 //! [`stores`] covers sessions. Anything that the models omit is omitted here too.
 
 mod abstraction;
-mod course;
 pub mod exhaust;
 mod explain;
-pub mod follow;
 mod formula;
 pub mod members;
 pub mod protocol;
 pub mod report;
 pub mod saved;
+pub mod selection;
 pub mod simulation;
+mod spec_step;
 pub mod stores;
 pub mod structure;
+pub mod tracker;
 pub mod walk;
-pub mod worlds;
 
-pub use course::{Explainer, Explains, Finding};
+pub use spec_step::{Explainer, Explains, Finding};

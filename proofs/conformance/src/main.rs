@@ -12,11 +12,11 @@ use clap::{Args, Parser, Subcommand};
 use dkv_conformance::Finding;
 use dkv_conformance::exhaust::exhaust;
 use dkv_conformance::report::{Report, Verdict};
-use dkv_conformance::saved::{self, Objection};
-use dkv_conformance::simulation::{End, Simulation, Worlds};
+use dkv_conformance::saved::{self, Replay};
+use dkv_conformance::selection::{Size, WALKS, of_size};
+use dkv_conformance::simulation::{End, Simulation, Summary};
 use dkv_conformance::stores::exhaust_logs;
 use dkv_conformance::walk::walk;
-use dkv_conformance::worlds::{Size, WALKS, of_size};
 use dkv_models::bugs::{Bug, with_bug};
 use dkv_models::configurations::{self, Configuration, Set};
 use dkv_models::search::progress::Watch;
@@ -60,12 +60,12 @@ struct Exhaustive {
     #[arg(long, value_name = "COUNT")]
     states_max: Option<NonZeroUsize>,
     #[command(flatten)]
-    how: How,
+    shared: SharedOptions,
 }
 
 /// Options that all searches share.
 #[derive(Args)]
-struct How {
+struct SharedOptions {
     /// Inject this bug; `cargo model list --bugs` lists the names.
     #[arg(long, value_name = "NAME", value_parser = bug)]
     bug: Option<Bug>,
@@ -100,10 +100,10 @@ enum Command {
         #[arg(long, value_name = "COUNT", default_value_t = 200_000, value_parser = clap::value_parser!(u64).range(1..))]
         steps: u64,
         /// Evaluate all proved properties once per this many steps.
-        #[arg(long, value_name = "COUNT", default_value_t = 200, value_parser = clap::value_parser!(u64).range(1..))]
-        judge_every: u64,
+        #[arg(long = "judge-every", value_name = "COUNT", default_value_t = 200, value_parser = clap::value_parser!(u64).range(1..))]
+        sample_every: u64,
         #[command(flatten)]
-        how: How,
+        shared: SharedOptions,
     },
     /// Check the runs of `dkv sim`, each until it exceeds the checker's finite bounds.
     Sim {
@@ -117,13 +117,13 @@ enum Command {
         #[arg(long, value_name = "COUNT", default_value_t = 2000, value_parser = clap::value_parser!(u64).range(1..))]
         steps: u64,
         /// Evaluate all proved properties once per this many steps.
-        #[arg(long, value_name = "COUNT", default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..))]
-        judge_every: u64,
+        #[arg(long = "judge-every", value_name = "COUNT", default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..))]
+        sample_every: u64,
         /// Use the membership theory, and continue through membership changes.
         #[arg(long)]
         members: bool,
         #[command(flatten)]
-        how: How,
+        shared: SharedOptions,
     },
     /// Check two stores against the sessions theory, on every short log of retried requests.
     Stores {
@@ -163,30 +163,30 @@ fn run(arguments: &Arguments, watch: &Watch) -> Result<u8, String> {
     match &arguments.command {
         None => run_exhaustive(&arguments.exhaustive, watch),
         Some(Command::Bugs { bugs, json }) => Ok(run_bugs(bugs, *json)),
-        Some(Command::Walk { configurations, seed, steps, judge_every, how }) => {
+        Some(Command::Walk { configurations, seed, steps, sample_every, shared }) => {
             let names: Vec<&str> = match configurations.as_slice() {
                 [] => WALKS.to_vec(),
                 names => names.iter().map(String::as_str).collect(),
             };
             let walk = |name: &&str| {
                 let configuration = configurations::named(name).ok_or_else(|| unknown(name))?;
-                walk(&configuration, *seed, *steps, *judge_every, watch)
+                walk(&configuration, *seed, *steps, *sample_every, watch)
             };
-            let walks = side_by_side(how, &names, walk, |walks| print(walks.line()))?;
-            if how.json {
+            let walks = in_parallel(shared, &names, walk, |walks| print(walks.line()))?;
+            if shared.json {
                 print_json(&Output::Walks { walks: walks.iter().map(|walks| walks.json()).collect() });
             }
             Ok(status(walks.iter().map(|walks| &walks.verdict)))
         }
-        Some(Command::Sim { seed, seeds, steps, judge_every, members, how }) => {
+        Some(Command::Sim { seed, seeds, steps, sample_every, members, shared }) => {
             let last = seed.checked_add(seeds - 1);
             let last =
                 last.ok_or_else(|| format!("--seed {seed} with --seeds {seeds} exceeds the largest seed"))?;
             let follow = if *members { Simulation::of_members } else { Simulation::new };
-            let simulation = follow(*steps, *judge_every)?;
-            let worlds = run_worlds(&simulation, *seed..=last, how, watch)?;
-            print(if how.json { worlds.json().to_string() } else { worlds.text() });
-            Ok(worlds.verdict.status())
+            let simulation = follow(*steps, *sample_every)?;
+            let summary = run_simulations(&simulation, *seed..=last, shared, watch)?;
+            print(if shared.json { summary.json().to_string() } else { summary.text() });
+            Ok(summary.verdict.status())
         }
         Some(Command::Stores { length, bug, json }) => {
             let logs = with_bug(*bug, || exhaust_logs(*length, watch))?;
@@ -204,62 +204,64 @@ fn run(arguments: &Arguments, watch: &Watch) -> Result<u8, String> {
 
 /// Checks the simulated runs of `seeds`. After a finding, higher seeds are skipped, so the report names the lowest
 /// failing seed.
-fn run_worlds(
+fn run_simulations(
     simulation: &Simulation,
     seeds: RangeInclusive<u64>,
-    how: &How,
+    shared: &SharedOptions,
     watch: &Watch,
-) -> Result<Worlds, String> {
-    let pace = simulation.pace();
-    let _watched = watch.begin("sim", None, pace);
+) -> Result<Summary, String> {
+    let progress = simulation.progress();
+    let _watched = watch.begin("sim", None, progress);
     let failed = AtomicU64::new(u64::MAX);
     let follow = |seed: &u64| {
-        if pace.stopped.load(Ordering::Relaxed) || *seed > failed.load(Ordering::Relaxed) {
+        if progress.stopped.load(Ordering::Relaxed) || *seed > failed.load(Ordering::Relaxed) {
             return Ok(None);
         }
-        let world = simulation.follow(*seed);
-        if matches!(world.end, End::Found { .. }) {
+        let run = simulation.follow(*seed);
+        if matches!(run.end, End::Found { .. }) {
             failed.fetch_min(*seed, Ordering::Relaxed);
         }
-        Ok(Some(world))
+        Ok(Some(run))
     };
     let seeds: Vec<u64> = seeds.rev().collect();
-    let worlds = side_by_side(how, &seeds, follow, |_| {})?;
+    let runs = in_parallel(shared, &seeds, follow, |_| {})?;
     let failed = failed.into_inner();
-    let worlds = worlds.into_iter().flatten().filter(|world| world.seed <= failed).collect();
-    Ok(Worlds::sum(simulation, worlds, watch.is_stopped()))
+    let runs = runs.into_iter().flatten().filter(|run| run.seed <= failed).collect();
+    Ok(Summary::sum(simulation, runs, watch.is_stopped()))
 }
 
-/// Replays saved counterexamples. Returns 0 if the specification rejects the path of every bug in `bugs`, and otherwise
-/// 1.
+/// Replays saved counterexamples. Returns 1 unless the specification rejects the path of every bug in `bugs`.
 fn run_bugs(bugs: &[Bug], as_json: bool) -> u8 {
     let wanted = if bugs.is_empty() { Bug::ALL } else { bugs };
-    let told: Vec<_> = wanted.iter().filter_map(|bug| Some((bug, saved::play(*bug)?))).collect();
-    let is_refused = |told: &Objection| told.finding.as_ref().is_some_and(Finding::is_objection);
+    let replays: Vec<_> = wanted.iter().filter_map(|bug| Some((bug, saved::play(*bug)?))).collect();
+    let is_rejected = |replay: &Replay| replay.finding.as_ref().is_some_and(Finding::is_rejection);
     let text = |finding: &Option<Finding>| finding.as_ref().map(Finding::to_string);
     if as_json {
-        let bugs = told.iter().map(|(bug, objection)| BugJson {
+        let bugs = replays.iter().map(|(bug, replay)| BugJson {
             bug: bug.name(),
-            finding: text(&objection.finding),
-            path: &objection.path,
+            finding: text(&replay.finding),
+            path: &replay.path,
         });
         print_json(&Output::Bugs { bugs: bugs.collect() });
     } else {
-        for (bug, objection) in &told {
-            let found = text(&objection.finding);
+        for (bug, replay) in &replays {
+            let found = text(&replay.finding);
             let found = found.as_deref().unwrap_or("the specification allows the whole path");
             print(format_args!("{:<34} {found}", bug.name()));
-            let path = objection.path.iter().filter(|_| !bugs.is_empty());
-            path.for_each(|line| print(format_args!("    {line}")));
+            if !bugs.is_empty() {
+                for line in &replay.path {
+                    print(format_args!("    {line}"));
+                }
+            }
         }
-        let refused = told.iter().filter(|(_, objection)| is_refused(objection)).count();
-        print(format_args!("the specification rejects {refused} of {} paths", told.len()));
-        for bug in wanted.iter().filter(|bug| !bugs.is_empty() && told.iter().all(|(told, _)| *told != *bug))
-        {
+        let rejected = replays.iter().filter(|(_, replay)| is_rejected(replay)).count();
+        print(format_args!("the specification rejects {rejected} of {} paths", replays.len()));
+        for bug in bugs.iter().filter(|bug| replays.iter().all(|(replayed, _)| replayed != bug)) {
             print(format_args!("{}: there is no saved path that the specification can check", bug.name()));
         }
     }
-    let is_found = |bug: &Bug| told.iter().any(|(told, objection)| *told == bug && is_refused(objection));
+    let is_found =
+        |bug: &Bug| replays.iter().any(|(replayed, replay)| *replayed == bug && is_rejected(replay));
     u8::from(!bugs.iter().all(is_found))
 }
 
@@ -273,8 +275,8 @@ fn unknown(name: &str) -> String {
 }
 
 fn run_exhaustive(arguments: &Exhaustive, watch: &Watch) -> Result<u8, String> {
-    let how = &arguments.how;
-    let mut worlds: Vec<Configuration> = if arguments.configurations.is_empty() {
+    let shared = &arguments.shared;
+    let mut selected: Vec<Configuration> = if arguments.configurations.is_empty() {
         of_size(if arguments.quick { Size::Quick } else { Size::Full })
     } else {
         let named = |name: &String| match configurations::named(name) {
@@ -286,35 +288,39 @@ fn run_exhaustive(arguments: &Exhaustive, watch: &Watch) -> Result<u8, String> {
         arguments.configurations.iter().map(named).collect::<Result<_, _>>()?
     };
     // The list is processed from its end, where the largest configurations are. A bug shows sooner in small ones.
-    if how.bug.is_some() {
-        worlds.reverse();
+    if shared.bug.is_some() {
+        selected.reverse();
     }
-    if !how.json {
+    if !shared.json {
         print(Report::head());
     }
+
     let is_found = AtomicBool::new(false);
     let check = |configuration: &Configuration| {
         // One finding is enough to detect a bug.
-        if how.bug.is_some() && is_found.load(Ordering::Relaxed) {
+        if shared.bug.is_some() && is_found.load(Ordering::Relaxed) {
             return Ok(None);
         }
         let report = exhaust(configuration, arguments.states_max, watch)?;
         is_found.fetch_or(matches!(report.verdict, Verdict::Found { .. }), Ordering::Relaxed);
         Ok(Some(report))
     };
-    let reports = side_by_side(how, &worlds, check, |report| {
-        report.iter().for_each(|report| print(report.line()));
+    let reports = in_parallel(shared, &selected, check, |report| {
+        if let Some(report) = report {
+            print(report.line());
+        }
     })?;
+
     let reports: Vec<Report> = reports.into_iter().flatten().collect();
     let steps: usize = reports.iter().map(|report| report.steps).sum();
     let distinct = reports.iter().flat_map(|report| &report.explained).collect::<HashSet<_>>().len();
-    if how.json {
+    if shared.json {
         let configurations: Vec<_> = reports.iter().map(Report::json).collect();
         print_json(&Output::Exhaustive { steps, distinct_steps: distinct, configurations });
     } else {
         let open = reports.iter().filter(|report| report.verdict != Verdict::Explained);
         let open: Vec<_> = open.map(|report| report.name).collect();
-        let end = match (how.bug, open.is_empty()) {
+        let end = match (shared.bug, open.is_empty()) {
             (Some(bug), true) => format!("all steps conform, so {} was not detected", bug.name()),
             (None, true) => "all steps conform".to_owned(),
             _ => format!("conformance is not shown for {}", open.join(", ")),
@@ -332,13 +338,13 @@ fn status<'a>(verdicts: impl Iterator<Item = &'a Verdict>) -> u8 {
 
 /// Runs `work` on the items in parallel, starting with the last, and returns the results in the items' order. Unless
 /// the output is JSON, calls `show` on each result as soon as it is ready.
-fn side_by_side<T: Sync, U: Send>(
-    how: &How,
+fn in_parallel<T: Sync, U: Send>(
+    shared: &SharedOptions,
     items: &[T],
     work: impl Fn(&T) -> Result<U, String> + Sync,
     show: impl Fn(&U) + Sync,
 ) -> Result<Vec<U>, String> {
-    let threads = how.threads.or_else(|| thread::available_parallelism().ok());
+    let threads = shared.threads.or_else(|| thread::available_parallelism().ok());
     let next = AtomicUsize::new(0);
     let done = Mutex::new(Vec::new());
     thread::scope(|scope| {
@@ -348,16 +354,16 @@ fn side_by_side<T: Sync, U: Send>(
                     // The largest items come last, and starting them first balances the threads.
                     let taken = next.fetch_add(1, Ordering::Relaxed);
                     let Some(at) = items.len().checked_sub(taken + 1) else { return };
-                    let result = with_bug(how.bug, || work(&items[at]));
-                    if let (Ok(result), false) = (&result, how.json) {
+                    let result = with_bug(shared.bug, || work(&items[at]));
+                    if let (Ok(result), false) = (&result, shared.json) {
                         show(result);
                     }
-                    done.lock().expect("nobody panics with it").push((at, result));
+                    done.lock().expect("the lock is not poisoned").push((at, result));
                 }
             });
         }
     });
-    let mut done = done.into_inner().expect("nobody panics with it");
+    let mut done = done.into_inner().expect("the lock is not poisoned");
     done.sort_by_key(|(at, _)| *at);
     done.into_iter().map(|(_, result)| result).collect()
 }

@@ -7,9 +7,9 @@ use std::collections::HashMap;
 
 use dkv_proofs::finite::Sizes;
 use dkv_proofs::sexpr::Expr;
-use dkv_proofs::spec::{Action, Named, Spec, Symbol, Update};
+use dkv_proofs::spec::{Action, NamedFormula, Spec, Symbol, Update};
 
-use crate::formula::{Formula, Scene, Translator, VARIABLES_MAX, Values};
+use crate::formula::{Context, Formula, Translator, VARIABLES_MAX, Values};
 use crate::structure::{Element, Layout, Structure, Table, majorities};
 
 /// A specification, compiled for structures of fixed sizes.
@@ -17,28 +17,28 @@ pub struct Protocol {
     /// The position of each symbol in a structure.
     pub layout: Layout,
     initial: Structure,
-    actions: HashMap<String, Ready>,
+    actions: HashMap<String, CompiledAction>,
     /// The invariants and theorems, in specification order.
     properties: Vec<(String, Formula)>,
     /// The step properties, each with the actions that are exempt from it.
     steps: Vec<(String, Formula, Vec<String>)>,
 }
 
-struct Ready {
+struct CompiledAction {
     parameters: Vec<(String, String, Element)>,
     guards: Vec<(String, Formula)>,
-    updates: Vec<ReadyUpdate>,
+    updates: Vec<CompiledUpdate>,
 }
 
-struct ReadyUpdate {
+struct CompiledUpdate {
     table: Table,
     /// For each argument, its variable and the elements at which the update may change a value.
-    arguments: Vec<(u8, Where)>,
+    arguments: Vec<(u8, Domain)>,
     body: Formula,
 }
 
 #[derive(Clone, Copy)]
-enum Where {
+enum Domain {
     /// Every element of a sort of this size.
     Anywhere(Element),
     /// Only the value of this parameter.
@@ -61,7 +61,9 @@ impl Protocol {
     /// If a sort has no size, or a symbol has no finite interpretation.
     pub fn new(spec: &Spec, sizes: &Sizes) -> Result<Protocol, String> {
         let nodes = sizes.get("Node").copied().unwrap_or(0);
-        Protocol::read(spec, sizes, majorities(nodes), |name, _| panic!("{name} is not free"))
+        Protocol::read(spec, sizes, majorities(nodes), |name, _| {
+            panic!("{name} is free, and needs an interpretation")
+        })
     }
 
     /// Compiles `spec` for sorts of these sizes and the given quorums. `interpret` gives the truth value of each fact
@@ -73,15 +75,15 @@ impl Protocol {
         spec: &Spec,
         sizes: &Sizes,
         quorums: Vec<u8>,
-        is_so: impl Fn(&str, &[Element]) -> bool,
+        interpret: impl Fn(&str, &[Element]) -> bool,
     ) -> Result<Protocol, String> {
         let layout = Layout::new(spec, sizes, quorums)?;
-        let closed = |formula: &Named| -> Result<_, String> {
+        let closed = |formula: &NamedFormula| -> Result<_, String> {
             let translated = Translator::new(spec, &layout).universal(&formula.binders, &formula.body);
             Ok((formula.name.clone(), translated.map_err(|error| format!("{}: {error}", formula.name))?))
         };
         // Skip the axioms that mention only orders. They are true of numbers, and slow to evaluate in large structures.
-        let is_order = |symbol: &&Symbol| matches!(symbol.reading.as_deref(), Some("order" | "least"));
+        let is_order = |symbol: &&Symbol| matches!(symbol.interpretation.as_deref(), Some("order" | "least"));
         let others: Vec<String> = (spec.immutable.iter().filter(|symbol| !is_order(symbol)))
             .map(|symbol| format!("({} ", symbol.name))
             .collect();
@@ -90,6 +92,7 @@ impl Protocol {
             others.iter().any(|call| text.contains(call))
         });
         let axioms = axioms.map(closed).collect::<Result<Vec<_>, _>>()?;
+
         let properties =
             spec.invariants.iter().chain(&spec.theorems).map(closed).collect::<Result<_, _>>()?;
         let with_exceptions = |step: &dkv_proofs::spec::Step| -> Result<_, String> {
@@ -97,12 +100,13 @@ impl Protocol {
             Ok((name, formula, step.except.clone()))
         };
         let steps = spec.steps.iter().map(with_exceptions).collect::<Result<_, _>>()?;
-        let ready = |action: &Action| {
-            let ready = Ready::new(spec, &layout, action);
-            Ok((action.name.clone(), ready.map_err(|error| format!("{}: {error}", action.name))?))
+        let compiled = |action: &Action| {
+            let compiled = CompiledAction::new(spec, &layout, action);
+            Ok((action.name.clone(), compiled.map_err(|error| format!("{}: {error}", action.name))?))
         };
-        let actions = spec.actions.iter().map(ready).collect::<Result<_, String>>()?;
-        let initial = initial(spec, &layout, is_so)?;
+        let actions = spec.actions.iter().map(compiled).collect::<Result<_, String>>()?;
+
+        let initial = initial(spec, &layout, interpret)?;
         let protocol = Protocol { initial, actions, properties, steps, layout };
         match axioms.iter().find(|(_, axiom)| !protocol.holds(axiom, &protocol.initial, &protocol.initial)) {
             Some((name, _)) => Err(format!("the finite interpretation violates the axiom {name}")),
@@ -135,14 +139,15 @@ impl Protocol {
             }
             values[at] = *value;
         }
-        let scene = Scene { quorums: &self.layout.quorums, before: state, after: state };
-        if let Some((guard, _)) = action.guards.iter().find(|(_, guard)| guard.value(scene, &mut values) == 0)
+        let context = Context { quorums: &self.layout.quorums, before: state, after: state };
+        if let Some((guard, _)) =
+            action.guards.iter().find(|(_, guard)| guard.value(context, &mut values) == 0)
         {
             return Err(refused(guard));
         }
         let mut next = state.clone();
         for update in &action.updates {
-            update.carry_out(0, update.table.first, scene, &mut values, &mut next);
+            update.apply(0, update.table.first, context, &mut values, &mut next);
         }
         Ok(next)
     }
@@ -159,8 +164,8 @@ impl Protocol {
     }
 
     fn holds(&self, formula: &Formula, before: &Structure, after: &Structure) -> bool {
-        let scene = Scene { quorums: &self.layout.quorums, before, after };
-        formula.value(scene, &mut [0; VARIABLES_MAX]) == 1
+        let context = Context { quorums: &self.layout.quorums, before, after };
+        formula.value(context, &mut [0; VARIABLES_MAX]) == 1
     }
 
     /// The number of invariants and theorems.
@@ -179,11 +184,11 @@ impl Protocol {
     /// Returns the step properties that a step of `action` violates.
     #[must_use]
     pub fn broken_by_step(&self, action: &str, before: &Structure, after: &Structure) -> Vec<&str> {
-        let speaks = |except: &[String]| except.iter().all(|other| other != action);
+        let applies = |except: &[String]| except.iter().all(|other| other != action);
         let broken = self
             .steps
             .iter()
-            .filter(|(_, formula, except)| speaks(except) && !self.holds(formula, before, after));
+            .filter(|(_, formula, except)| applies(except) && !self.holds(formula, before, after));
         broken.map(|(name, ..)| name.as_str()).collect()
     }
 }
@@ -193,15 +198,14 @@ impl Protocol {
 fn initial(
     spec: &Spec,
     layout: &Layout,
-    is_so: impl Fn(&str, &[Element]) -> bool,
+    interpret: impl Fn(&str, &[Element]) -> bool,
 ) -> Result<Structure, String> {
     let mut state = layout.empty();
     for symbol in &spec.immutable {
         if let Some(table) = layout.find(&symbol.name) {
-            table
-                .tuples()
-                .filter(|tuple| is_so(&table.name, tuple))
-                .for_each(|fact| table.set(&mut state, &fact, 1));
+            for fact in table.tuples().filter(|tuple| interpret(&table.name, tuple)) {
+                table.set(&mut state, &fact, 1);
+            }
         }
     }
     for init in &spec.inits {
@@ -217,25 +221,25 @@ fn initial(
         translator.bind(&variables)?;
         let definition = translator.formula(definition, false)?;
         let known = state.clone();
-        let scene = Scene { quorums: &layout.quorums, before: &known, after: &known };
+        let context = Context { quorums: &layout.quorums, before: &known, after: &known };
         for tuple in table.tuples() {
             let mut values = [0; VARIABLES_MAX];
             values[..tuple.len()].copy_from_slice(&tuple);
-            table.set(&mut state, &tuple, definition.value(scene, &mut values));
+            table.set(&mut state, &tuple, definition.value(context, &mut values));
         }
     }
-    let scene = Scene { quorums: &layout.quorums, before: &state, after: &state };
+    let context = Context { quorums: &layout.quorums, before: &state, after: &state };
     for init in &spec.inits {
         let formula = Translator::new(spec, layout).formula(init, false)?;
-        if formula.value(scene, &mut [0; VARIABLES_MAX]) == 0 {
+        if formula.value(context, &mut [0; VARIABLES_MAX]) == 0 {
             return Err(format!("unsupported initial condition {init}"));
         }
     }
     Ok(state)
 }
 
-impl Ready {
-    fn new(spec: &Spec, layout: &Layout, action: &Action) -> Result<Ready, String> {
+impl CompiledAction {
+    fn new(spec: &Spec, layout: &Layout, action: &Action) -> Result<CompiledAction, String> {
         let parameters = action.parameters.iter().map(|(name, sort)| {
             let size = layout.size(sort)?;
             Ok((name.clone(), sort.clone(), size))
@@ -247,9 +251,9 @@ impl Ready {
         };
         let updates = action.updates.iter().map(|(name, update)| {
             let table = layout.find(name).ok_or_else(|| format!("{name} is not a state symbol"))?;
-            ReadyUpdate::new(spec, layout, action, table, update)
+            CompiledUpdate::new(spec, layout, action, table, update)
         });
-        Ok(Ready {
+        Ok(CompiledAction {
             parameters: parameters.collect::<Result<_, String>>()?,
             guards: action.guards.iter().map(guard).collect::<Result<_, String>>()?,
             updates: updates.collect::<Result<_, String>>()?,
@@ -257,14 +261,15 @@ impl Ready {
     }
 }
 
-impl ReadyUpdate {
+impl CompiledUpdate {
     fn new(
         spec: &Spec,
         layout: &Layout,
         action: &Action,
         table: &Table,
-        (formals, body): &Update,
-    ) -> Result<ReadyUpdate, String> {
+        update: &Update,
+    ) -> Result<CompiledUpdate, String> {
+        let (formals, body) = update;
         let mut translator = Translator::new(spec, layout);
         let parameters = translator.bind(&action.parameters)?;
         let variables = translator.bind(formals)?;
@@ -277,29 +282,29 @@ impl ReadyUpdate {
             let stays_elsewhere =
                 |(parameter, _): &&(u8, Element)| body.where_distinct(*variable, *parameter) == same;
             let place = parameters.iter().find(stays_elsewhere);
-            (*variable, place.map_or(Where::Anywhere(*size), |(parameter, _)| Where::At(*parameter)))
+            (*variable, place.map_or(Domain::Anywhere(*size), |(parameter, _)| Domain::At(*parameter)))
         });
         let arguments = arguments.collect();
-        Ok(ReadyUpdate { table: table.clone(), arguments, body })
+        Ok(CompiledUpdate { table: table.clone(), arguments, body })
     }
 
     /// Writes the new values to `next`, enumerating the arguments from `at` on. `bit` is the position that the earlier
     /// arguments select.
-    fn carry_out(&self, at: usize, bit: u32, scene: Scene<'_>, values: &mut Values, next: &mut Structure) {
+    fn apply(&self, at: usize, bit: u32, context: Context<'_>, values: &mut Values, next: &mut Structure) {
         let Some((variable, place)) = self.arguments.get(at) else {
-            return next.write(bit, self.table.mask, self.body.value(scene, values));
+            return next.write(bit, self.table.mask, self.body.value(context, values));
         };
         let (_, stride) = self.table.arguments[at];
         let elements = match place {
-            Where::Anywhere(size) => 0..*size,
-            Where::At(parameter) => {
+            Domain::Anywhere(size) => 0..*size,
+            Domain::At(parameter) => {
                 let element = values[usize::from(*parameter)];
                 element..element + 1
             }
         };
         for element in elements {
             values[usize::from(*variable)] = element;
-            self.carry_out(at + 1, bit + u32::from(element) * stride, scene, values, next);
+            self.apply(at + 1, bit + u32::from(element) * stride, context, values, next);
         }
     }
 }

@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::course::Finding;
+use crate::spec_step::Finding;
 
 /// The verdict of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -75,7 +75,7 @@ impl Verdict {
             }
             Verdict::Found { finding, path } => {
                 let what =
-                    if finding.is_objection() { "NOT A STEP OF THE PROTOCOL" } else { "PROPERTY VIOLATED" };
+                    if finding.is_rejection() { "NOT A STEP OF THE PROTOCOL" } else { "PROPERTY VIOLATED" };
                 path.iter().fold(format!("{what}: {finding}"), |mut text, line| {
                     let _ = write!(text, "\n    {line}");
                     text

@@ -5,12 +5,12 @@
 use dkv_models::bugs::{Bug, Injected, with_bug};
 use dkv_models::explorer::saved_path_of;
 
-use crate::course::Finding;
-use crate::follow::Follower;
+use crate::spec_step::Finding;
+use crate::tracker::Tracker;
 
 /// The result of replaying a bug's saved counterexample.
 #[derive(Clone, Debug)]
-pub struct Objection {
+pub struct Replay {
     /// The replayed steps, with their specification actions.
     pub path: Vec<String>,
     /// Why the last step failed, or `None` if the specification allows the whole path.
@@ -19,23 +19,23 @@ pub struct Objection {
 
 /// Replays a bug's saved counterexample. Returns `None` if there is none that the specification can check.
 #[must_use]
-pub fn play(bug: Bug) -> Option<Objection> {
+pub fn play(bug: Bug) -> Option<Replay> {
     let trace = saved_path_of(bug)?;
-    let tell = || {
+    let replay = || {
         let mut changes = Vec::new();
-        let mut follower = Follower::<Injected>::new(&trace.configuration, &changes).ok()?;
+        let mut tracker = Tracker::<Injected>::new(&trace.configuration, &changes).ok()?;
         loop {
             let mut actions = trace.actions.iter().copied();
             let (path, finding) =
-                follower.tell(|possible| actions.next().filter(|action| possible.contains(action)));
-            let Some(Finding::Unnamed { node, change }) = finding else {
-                return Some(Objection { path, finding });
+                tracker.replay(|possible| actions.next().filter(|action| possible.contains(action)));
+            let Some(Finding::UnknownChange { node, change }) = finding else {
+                return Some(Replay { path, finding });
             };
-            match Follower::with(&trace.configuration, &mut changes, [(node, change)]) {
-                Ok(with_it) => follower = with_it,
-                Err(finding) => return Some(Objection { path, finding: Some(finding) }),
+            match Tracker::with_changes(&trace.configuration, &mut changes, [(node, change)]) {
+                Ok(extended) => tracker = extended,
+                Err(finding) => return Some(Replay { path, finding: Some(finding) }),
             }
         }
     };
-    with_bug(Some(bug), tell)
+    with_bug(Some(bug), replay)
 }

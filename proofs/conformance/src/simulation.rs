@@ -27,18 +27,18 @@ use dkv_proofs::finite::Sizes;
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::abstraction::{Cause, Kept, Memory, Moment, Names, Record, small};
-use crate::course::{Explainer, Explains, Finding, LEADER};
+use crate::abstraction::{Cause, DiskState, Names, NodeState, StepRecord, Transition, element_of};
 use crate::members::{Change, Members};
 use crate::protocol::Protocol;
 use crate::report::{Verdict, to_json};
+use crate::spec_step::{Explainer, Explains, FIRST_LEADER, Finding};
 use crate::structure::{Element, NODES_MAX, Structure};
 
 const MEMBERS_MIN: u64 = 2;
 
 /// The size of each sort other than the nodes.
 #[derive(Clone, Copy, Debug)]
-struct Room {
+struct Capacity {
     terms: usize,
     indexes: usize,
     values: usize,
@@ -47,14 +47,15 @@ struct Room {
 }
 
 /// Enough for the first few hundred steps of most runs.
-const WHILE_MEMBERS_STAY: Room = Room { terms: 8, indexes: 32, values: 48, reads: 32, writes: 12 };
+const FIXED_MEMBERSHIP: Capacity = Capacity { terms: 8, indexes: 32, values: 48, reads: 32, writes: 12 };
 
 /// The `membership` theory has smaller tables, so its sorts can be larger. A sort has at most 255 elements.
-const WHILE_MEMBERS_CHANGE: Room = Room { terms: 20, indexes: 250, values: 250, reads: 120, writes: 24 };
+const CHANGING_MEMBERSHIP: Capacity =
+    Capacity { terms: 20, indexes: 250, values: 250, reads: 120, writes: 24 };
 
-impl Room {
+impl Capacity {
     fn sizes(self, nodes: usize) -> Sizes {
-        let Room { terms, indexes, values, reads, writes } = self;
+        let Capacity { terms, indexes, values, reads, writes } = self;
         let sizes = [
             ("Node", nodes),
             ("Term", terms),
@@ -72,7 +73,7 @@ impl Room {
 pub enum Bound {
     /// The cluster has one member. It elects itself and confirms reads without the requests that the specification
     /// requires.
-    Alone,
+    SingleMember,
     /// The membership changed, which the `protocol` theory does not cover.
     Members,
     /// A node id does not fit the bit set of a quorum.
@@ -93,7 +94,7 @@ impl Bound {
     /// Why checking stopped, for the text report.
     fn reason(self) -> String {
         match self {
-            Bound::Alone => "the cluster has only one member".to_owned(),
+            Bound::SingleMember => "the cluster has only one member".to_owned(),
             Bound::Members => "the membership changed".to_owned(),
             Bound::Terms(most) => format!("a term exceeded {most}"),
             Bound::Entries(most) => format!("a log index exceeded {most}"),
@@ -107,7 +108,7 @@ impl Bound {
 impl fmt::Display for Bound {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Bound::Alone => f.write_str("there is one member, who asks nobody"),
+            Bound::SingleMember => f.write_str("there is one member, who asks nobody"),
             Bound::Members => f.write_str("members change"),
             Bound::Nodes => write!(f, "there are more than {NODES_MAX} members"),
             Bound::Terms(most) => write!(f, "a term is beyond {most}"),
@@ -123,9 +124,9 @@ impl fmt::Display for Bound {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum End {
     /// The run was checked to its end.
-    Over,
+    Complete,
     /// The run exceeded a bound of the checker.
-    Left(Bound),
+    Stopped(Bound),
     /// A step is not allowed, or violates a property of the simulator.
     Found {
         /// The reason.
@@ -137,26 +138,26 @@ pub enum End {
 
 /// The result of checking one simulated run.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct World {
+pub struct RunReport {
     /// The run's seed.
     pub seed: u64,
     /// The number of explained member steps.
     pub steps: u64,
     /// The number of steps after which all properties were evaluated.
-    pub judged: u64,
+    pub sampled: u64,
     /// How the check ended.
     pub end: End,
 }
 
 /// The combined report of several simulated runs.
 #[derive(Clone, Debug)]
-pub struct Worlds {
+pub struct Summary {
     /// The number of runs.
-    pub worlds: usize,
+    pub runs: usize,
     /// The number of explained member steps.
     pub steps: u64,
     /// The number of steps after which all properties were evaluated.
-    pub judged: u64,
+    pub sampled: u64,
     /// The number of invariants and theorems.
     pub properties: usize,
     /// The number of runs that were checked to their end.
@@ -167,40 +168,40 @@ pub struct Worlds {
     pub verdict: Verdict,
 }
 
-impl Worlds {
+impl Summary {
     /// Combines the results of several runs. `is_truncated` says that some seeds were skipped by an interrupt.
     #[must_use]
-    pub fn sum(simulation: &Simulation, all: Vec<World>, is_truncated: bool) -> Worlds {
-        let mut worlds = Worlds {
-            worlds: all.len(),
+    pub fn sum(simulation: &Simulation, all: Vec<RunReport>, is_truncated: bool) -> Summary {
+        let mut summary = Summary {
+            runs: all.len(),
             steps: 0,
-            judged: 0,
+            sampled: 0,
             properties: simulation.properties(),
             complete: 0,
             left: BTreeMap::new(),
             verdict: if is_truncated { Verdict::Truncated } else { Verdict::Explained },
         };
-        for World { seed, steps, judged, end } in all {
-            worlds.steps += steps;
-            worlds.judged += judged;
+        for RunReport { seed, steps, sampled, end } in all {
+            summary.steps += steps;
+            summary.sampled += sampled;
             match end {
-                End::Over => worlds.complete += 1,
-                End::Left(bound) => *worlds.left.entry(bound).or_default() += 1,
+                End::Complete => summary.complete += 1,
+                End::Stopped(bound) => *summary.left.entry(bound).or_default() += 1,
                 End::Found { finding, mut path } => {
                     path.insert(0, format!("the run of seed {seed}:"));
-                    worlds.verdict = Verdict::Found { finding, path };
+                    summary.verdict = Verdict::Found { finding, path };
                 }
             }
         }
-        worlds
+        summary
     }
 
     /// Formats the summary, followed by the path to any finding.
     #[must_use]
     pub fn text(&self) -> String {
-        let Worlds { worlds, steps, judged, properties, complete, left, verdict } = self;
+        let Summary { runs, steps, sampled, properties, complete, left, verdict } = self;
         let mut text = format!(
-            "{steps} steps in {worlds} runs; {properties} properties evaluated on {judged} of the steps\n\
+            "{steps} steps in {runs} runs; {properties} properties evaluated on {sampled} of the steps\n\
              {complete:>7} checked to the end\n"
         );
         for (bound, count) in left {
@@ -214,17 +215,19 @@ impl Worlds {
     pub fn json(&self) -> Value {
         #[derive(Serialize)]
         struct Json {
-            worlds: usize,
+            #[serde(rename = "worlds")]
+            runs: usize,
             steps: u64,
-            judged: u64,
+            #[serde(rename = "judged")]
+            sampled: u64,
             properties: usize,
             complete: usize,
             left: BTreeMap<String, usize>,
             outcome: Value,
         }
-        let Worlds { worlds, steps, judged, properties, complete, .. } = *self;
+        let Summary { runs, steps, sampled, properties, complete, .. } = *self;
         let left = self.left.iter().map(|(bound, count)| (bound.to_string(), *count)).collect();
-        to_json(Json { worlds, steps, judged, properties, complete, left, outcome: self.verdict.json() })
+        to_json(Json { runs, steps, sampled, properties, complete, left, outcome: self.verdict.json() })
     }
 }
 
@@ -235,16 +238,16 @@ pub struct Simulation {
     explainers: Vec<(Explainer, Structure)>,
     properties: usize,
     steps: u64,
-    judge_every: u64,
-    pace: Arc<Progress>,
+    sample_every: u64,
+    progress: Arc<Progress>,
 }
 
 /// Returns the explainer and bootstrapped state for a cluster that starts with `voters` members and makes `changes`.
-fn changing(founders: u64, changes: &[Change]) -> Result<(Members, Structure), String> {
-    let founders = Configuration::of_voters((0..founders).map(NodeId));
-    let explainer = Members::new(&WHILE_MEMBERS_CHANGE.sizes(NODES_MAX), &founders, changes)?;
-    let founded = explainer.founded().map_err(|finding| finding.to_string())?;
-    Ok((explainer, founded))
+fn membership_explainer(voters: u64, changes: &[Change]) -> Result<(Members, Structure), String> {
+    let initial = Configuration::of_voters((0..voters).map(NodeId));
+    let explainer = Members::new(&CHANGING_MEMBERSHIP.sizes(NODES_MAX), &initial, changes)?;
+    let bootstrapped = explainer.bootstrapped().map_err(|finding| finding.to_string())?;
+    Ok((explainer, bootstrapped))
 }
 
 impl Simulation {
@@ -253,32 +256,34 @@ impl Simulation {
     ///
     /// # Errors
     /// If the specification cannot be read.
-    pub fn new(steps: u64, judge_every: u64) -> Result<Simulation, String> {
+    pub fn new(steps: u64, sample_every: u64) -> Result<Simulation, String> {
         let spec = Theory::Protocol.read()?;
         let explainer = |members: u64| {
-            let nodes = usize::try_from(members).expect("members are few");
-            let explainer = Explainer::new(Protocol::new(&spec, &WHILE_MEMBERS_STAY.sizes(nodes))?)?;
-            let founded = explainer.founded().map_err(|finding| finding.to_string())?;
-            Ok((explainer, founded))
+            let nodes = usize::try_from(members).expect("a member count fits in usize");
+            let explainer = Explainer::new(Protocol::new(&spec, &FIXED_MEMBERSHIP.sizes(nodes))?)?;
+            let bootstrapped = explainer.bootstrapped().map_err(|finding| finding.to_string())?;
+            Ok((explainer, bootstrapped))
         };
         let explainers = (MEMBERS_MIN..=MEMBERS_MAX).map(explainer).collect::<Result<Vec<_>, String>>()?;
-        let properties = explainers[0].0.protocol().properties();
-        Ok(Simulation { properties, explainers, steps, judge_every, pace: Arc::default() })
+        let (smallest, _) = &explainers[0];
+        let properties = smallest.protocol().properties();
+        Ok(Simulation { properties, explainers, steps, sample_every, progress: Arc::default() })
     }
 
     /// As [`new`](Simulation::new), but uses the `membership` theory.
     ///
     /// # Errors
     /// If the specification cannot be read.
-    pub fn of_members(steps: u64, judge_every: u64) -> Result<Simulation, String> {
-        let properties = changing(1, &[])?.0.protocol().properties();
-        Ok(Simulation { explainers: Vec::new(), properties, steps, judge_every, pace: Arc::default() })
+    pub fn of_members(steps: u64, sample_every: u64) -> Result<Simulation, String> {
+        let (explainer, _) = membership_explainer(1, &[])?;
+        let properties = explainer.protocol().properties();
+        Ok(Simulation { explainers: Vec::new(), properties, steps, sample_every, progress: Arc::default() })
     }
 
     /// The progress of all runs, counted in explained member steps.
     #[must_use]
-    pub fn pace(&self) -> &Arc<Progress> {
-        &self.pace
+    pub fn progress(&self) -> &Arc<Progress> {
+        &self.progress
     }
 
     /// The number of invariants and theorems.
@@ -290,14 +295,14 @@ impl Simulation {
     /// Simulates the run of `seed` and explains its steps, with the active [bug](dkv_models::bugs::with_bug) if there
     /// is one.
     #[must_use]
-    pub fn follow(&self, seed: u64) -> World {
+    pub fn follow(&self, seed: u64) -> RunReport {
         match active() {
             None => self.follow_under::<Shipped, BriefSessions>(seed),
             Some(_) => self.follow_under::<Injected, BriefSessions<Injected>>(seed),
         }
     }
 
-    fn follow_under<P: Policies, K: kv::Rules>(&self, seed: u64) -> World
+    fn follow_under<P: Policies, K: kv::Rules>(&self, seed: u64) -> RunReport
     where
         StoreOf<K>: Default,
     {
@@ -305,33 +310,34 @@ impl Simulation {
         if self.explainers.is_empty() {
             return self.follow_changing(run, seed);
         }
-        let place = run.plan().members.checked_sub(MEMBERS_MIN).and_then(|place| usize::try_from(place).ok());
-        match place.and_then(|place| self.explainers.get(place)) {
-            Some((explainer, founded)) => self.explain(run, seed, explainer, founded, false),
-            None => World { seed, steps: 0, judged: 0, end: End::Left(Bound::Alone) },
+        let index = run.plan().members.checked_sub(MEMBERS_MIN).and_then(|index| usize::try_from(index).ok());
+        match index.and_then(|index| self.explainers.get(index)) {
+            Some((explainer, bootstrapped)) => self.explain(run, seed, explainer, bootstrapped, false),
+            None => RunReport { seed, steps: 0, sampled: 0, end: End::Stopped(Bound::SingleMember) },
         }
     }
 
     /// Checks a run by the `membership` theory. Restarts it with a larger structure at each membership change that has
     /// no element yet.
-    fn follow_changing<P: Policies, K: kv::Rules>(&self, mut run: Run<P, K>, seed: u64) -> World
+    fn follow_changing<P: Policies, K: kv::Rules>(&self, mut run: Run<P, K>, seed: u64) -> RunReport
     where
         StoreOf<K>: Default,
     {
         let mut changes = Vec::new();
         let mut path = Vec::new();
         loop {
-            let (explainer, founded) = match changing(run.plan().members, &changes) {
-                Ok(changing) => changing,
+            let (explainer, bootstrapped) = match membership_explainer(run.plan().members, &changes) {
+                Ok(built) => built,
                 Err(why) => {
                     let change = changes.last().map_or(String::new(), |change| format!("{change}: "));
-                    let finding = Finding::Differs { node: LEADER, how: change + &why };
-                    return World { seed, steps: 0, judged: 0, end: End::Found { finding, path } };
+                    let finding = Finding::Differs { node: FIRST_LEADER, how: change + &why };
+                    return RunReport { seed, steps: 0, sampled: 0, end: End::Found { finding, path } };
                 }
             };
-            let world = self.explain(run, seed, &explainer, &founded, true);
-            let End::Found { finding: Finding::Unnamed { change, .. }, path: so_far } = world.end else {
-                return world;
+            let report = self.explain(run, seed, &explainer, &bootstrapped, true);
+            let End::Found { finding: Finding::UnknownChange { change, .. }, path: so_far } = report.end
+            else {
+                return report;
             };
             changes.push(change);
             run = Run::followed(seed, self.steps);
@@ -344,41 +350,42 @@ impl Simulation {
         mut run: Run<P, K>,
         seed: u64,
         explainer: &dyn Explains,
-        founded: &Structure,
+        bootstrapped: &Structure,
         may_change: bool,
-    ) -> World
+    ) -> RunReport
     where
         StoreOf<K>: Default,
     {
-        let mut world = World { seed, steps: 0, judged: 0, end: End::Over };
-        let mut beside = Beside {
+        let mut report = RunReport { seed, steps: 0, sampled: 0, end: End::Complete };
+        let mut shadow = Shadow {
             explainer,
-            spec: founded.clone(),
+            spec: bootstrapped.clone(),
             copies: run.world().cluster().members().clone(),
             may_change,
             names: Names::of_one_run(),
             options: run.plan().options.clone(),
-            told: Vec::new(),
+            history: Vec::new(),
         };
-        if let Err(finding) = beside.agree() {
-            world.end = End::Found { finding, path: Vec::new() };
-            return world;
+        if let Err(finding) = shadow.compare() {
+            report.end = End::Found { finding, path: Vec::new() };
+            return report;
         }
+
         let mut random = Random::new(seed);
         loop {
             let advanced = guarded(|| run.advance(1));
             for (id, given) in run.take_given() {
-                let is_judged = random.below(self.judge_every) == 0;
-                if let Err(end) = beside.step(id, given, is_judged) {
-                    world.end = end;
-                    return world;
+                let check_properties = random.below(self.sample_every) == 0;
+                if let Err(end) = shadow.step(id, given, check_properties) {
+                    report.end = end;
+                    return report;
                 }
-                world.steps += 1;
-                self.pace.expanded.fetch_add(1, Ordering::Relaxed);
-                world.judged += u64::from(is_judged);
+                report.steps += 1;
+                self.progress.expanded.fetch_add(1, Ordering::Relaxed);
+                report.sampled += u64::from(check_properties);
             }
             debug_assert!(
-                advanced.is_err() || beside.is_equal(run.world().cluster().members()),
+                advanced.is_err() || shadow.matches_originals(run.world().cluster().members()),
                 "a member and its copy must produce the same output from the same input"
             );
             let broken = match &advanced {
@@ -386,42 +393,42 @@ impl Simulation {
                 Err(panic) => Some(format!("{NO_PANIC}: {panic}")),
             };
             if let Some(broken) = broken {
-                world.end = beside.found(Finding::Broken(broken));
-                return world;
+                report.end = shadow.found(Finding::Broken(broken));
+                return report;
             }
             if advanced == Ok(false) {
-                return world;
+                return report;
             }
         }
     }
 }
 
 /// The shadow of a simulated cluster: copies of its members, and the specification state.
-struct Beside<'a, M: StateMachine, P: Policies> {
+struct Shadow<'a, M: StateMachine, P: Policies> {
     explainer: &'a dyn Explains,
     spec: Structure,
     copies: BTreeMap<NodeId, Member<M, P>>,
     may_change: bool,
     names: Names<M::Command>,
     options: Options,
-    told: Vec<Told<M>>,
+    history: Vec<ExplainedStep<M>>,
 }
 
 /// A member, its input, and the specification actions that explain its step.
-type Told<M> = (NodeId, Given<M>, Vec<(&'static str, Vec<Element>)>);
+type ExplainedStep<M> = (NodeId, Given<M>, Vec<(&'static str, Vec<Element>)>);
 
-impl<M: StateMachine, P: Policies> Beside<'_, M, P> {
+impl<M: StateMachine, P: Policies> Shadow<'_, M, P> {
     /// Compares every member with the specification state.
-    fn agree(&mut self) -> Result<(), Finding> {
+    fn compare(&mut self) -> Result<(), Finding> {
         for (id, member) in &self.copies {
-            let memory = member.replica().map(|replica| Memory::of(replica.node(), &mut self.names));
-            let disks = Kept::all(member, &mut self.names);
-            self.explainer.agree(&self.spec, small(id.0), memory.as_ref(), &disks)?;
+            let memory = member.replica().map(|replica| NodeState::of(replica.node(), &mut self.names));
+            let disks = DiskState::all(member, &mut self.names);
+            self.explainer.compare(&self.spec, element_of(id.0), memory.as_ref(), &disks)?;
         }
         Ok(())
     }
 
-    fn is_equal(&self, members: &BTreeMap<NodeId, Member<M, P>>) -> bool {
+    fn matches_originals(&self, members: &BTreeMap<NodeId, Member<M, P>>) -> bool {
         self.copies.iter().all(|(id, copy)| {
             members.get(id).is_none_or(|member| {
                 member.replica() == copy.replica() && member.disk().synced() == copy.disk().synced()
@@ -430,21 +437,23 @@ impl<M: StateMachine, P: Policies> Beside<'_, M, P> {
     }
 
     /// Feeds a member's input to its copy, and explains the copy's step.
-    fn step(&mut self, id: NodeId, given: Given<M>, is_judged: bool) -> Result<(), End> {
-        let record = self.record(id, &given).map_err(End::Left)?;
-        let explained = self.explainer.explain(&self.spec, &record, is_judged);
-        self.told.push((id, given, Vec::new()));
+    fn step(&mut self, id: NodeId, given: Given<M>, check_properties: bool) -> Result<(), End> {
+        let record = self.record(id, &given).map_err(End::Stopped)?;
+        let explained = self.explainer.explain(&self.spec, &record, check_properties);
         match explained {
             Ok(explanation) => {
                 self.spec = explanation.state;
-                self.told.last_mut().expect("it was pushed").2 = explanation.actions;
+                self.history.push((id, given, explanation.actions));
                 Ok(())
             }
-            Err(finding) => Err(self.found(finding)),
+            Err(finding) => {
+                self.history.push((id, given, Vec::new()));
+                Err(self.found(finding))
+            }
         }
     }
 
-    fn record(&mut self, id: NodeId, given: &Given<M>) -> Result<Record, Bound> {
+    fn record(&mut self, id: NodeId, given: &Given<M>) -> Result<StepRecord, Bound> {
         if id.0 >= NODES_MAX as u64 {
             return Err(Bound::Nodes);
         }
@@ -458,35 +467,44 @@ impl<M: StateMachine, P: Policies> Beside<'_, M, P> {
             self.copies.get_mut(&id).ok_or(Bound::Members)?
         };
         let names = &mut self.names;
-        let room = if may_change { WHILE_MEMBERS_CHANGE } else { WHILE_MEMBERS_STAY };
-        let before = member.replica().map(|replica| Memory::of(replica.node(), names));
+        let capacity = if may_change { CHANGING_MEMBERSHIP } else { FIXED_MEMBERSHIP };
+        let before = member.replica().map(|replica| NodeState::of(replica.node(), names));
         let crashed = match given {
-            Given::Crash(keep) => Some(small((*keep).min(member.disk().pending()) as u64)),
+            Given::Crash(keep) => Some(element_of((*keep).min(member.disk().pending()) as u64)),
             _ => None,
         };
-        let mut copy =
-            Copy { id, member, names, may_change, room, moments: Vec::new(), inputs: VecDeque::new() };
+
+        let mut copy = ShadowMember {
+            id,
+            member,
+            names,
+            may_change,
+            capacity,
+            transitions: Vec::new(),
+            inputs: VecDeque::new(),
+        };
         // If the original panicked, so does the copy.
         let done = guarded(|| copy.take(given, limits, snapshots));
-        let moments = copy.moments;
+        let transitions = copy.transitions;
         let (disks, broken) = match done {
             Ok(disks) => (disks?, None),
             Err(panic) => (Vec::new(), Some(format!("{NO_PANIC}: {panic}"))),
         };
+
         let outgrown = [
-            (self.names.commands() >= room.values, Bound::Commands(room.values - 1)),
-            (self.names.reads() > room.reads, Bound::Reads(room.reads)),
-            (disks.len() > room.writes, Bound::Writes(room.writes - 1)),
+            (self.names.commands() >= capacity.values, Bound::Commands(capacity.values - 1)),
+            (self.names.reads() > capacity.reads, Bound::Reads(capacity.reads)),
+            (disks.len() > capacity.writes, Bound::Writes(capacity.writes - 1)),
         ];
         match outgrown.into_iter().find(|(is_outgrown, _)| *is_outgrown) {
             Some((_, bound)) => Err(bound),
-            None => Ok(Record { id: small(id.0), crashed, before, moments, disks, broken }),
+            None => Ok(StepRecord { id: element_of(id.0), crashed, before, transitions, disks, broken }),
         }
     }
 
     fn found(&self, finding: Finding) -> End {
         let mut path = Vec::new();
-        for (id, given, actions) in &self.told {
+        for (id, given, actions) in &self.history {
             path.push(format!("{id} {given}"));
             let describe = |(name, parameters): &(&str, Vec<Element>)| {
                 format!("    {}", self.explainer.protocol().describe(name, parameters))
@@ -498,28 +516,28 @@ impl<M: StateMachine, P: Policies> Beside<'_, M, P> {
 }
 
 /// The copy of a member while it processes one input of the original.
-struct Copy<'a, M: StateMachine, P: Policies> {
+struct ShadowMember<'a, M: StateMachine, P: Policies> {
     id: NodeId,
     member: &'a mut Member<M, P>,
     names: &'a mut Names<M::Command>,
     may_change: bool,
-    room: Room,
-    moments: Vec<Moment>,
+    capacity: Capacity,
+    transitions: Vec<Transition>,
     inputs: VecDeque<Input<M::Command, M::Response>>,
 }
 
-impl<M: StateMachine, P: Policies> Copy<'_, M, P> {
+impl<M: StateMachine, P: Policies> ShadowMember<'_, M, P> {
     /// Processes `given`, and returns the disk's possible post-crash states afterwards.
     fn take(
         &mut self,
         given: &Given<M>,
         limits: Limits,
         snapshots: SnapshotPolicy,
-    ) -> Result<Vec<Kept>, Bound> {
+    ) -> Result<Vec<DiskState>, Bound> {
         match given {
             Given::Start => {
                 let effects = self.member.restart(self.id, limits, snapshots);
-                self.carry_out(Cause::Other, effects.expect("its original has started"))?;
+                self.record_and_execute(Cause::Other, effects.expect("the original member started"))?;
             }
             Given::Input(input) => {
                 if let Input::Persisted(count) = input {
@@ -533,30 +551,30 @@ impl<M: StateMachine, P: Policies> Copy<'_, M, P> {
         while let Some(input) = self.inputs.pop_front() {
             let cause = Cause::of(&input, self.names);
             let Some(effects) = self.member.step(input) else { break };
-            self.carry_out(cause, effects)?;
+            self.record_and_execute(cause, effects)?;
         }
-        Ok(Kept::all(self.member, self.names))
+        Ok(DiskState::all(self.member, self.names))
     }
 
-    fn carry_out(
+    fn record_and_execute(
         &mut self,
         cause: Cause,
         mut effects: Effects<M::Command, M::Response>,
     ) -> Result<(), Bound> {
-        let replica = self.member.replica().expect("it has just stepped");
+        let replica = self.member.replica().expect("a member that took a step is running");
         let node = replica.node();
-        let log = replica.node().log();
+        let log = node.log();
         if !self.may_change && log.configuration().0 > log.snapshot().last.index {
             return Err(Bound::Members);
         }
-        let Room { terms, indexes, .. } = self.room;
+        let Capacity { terms, indexes, .. } = self.capacity;
         if node.term().0 >= terms as u64 {
             return Err(Bound::Terms(terms - 1));
         }
         if log.last().index.0 >= indexes as u64 {
             return Err(Bound::Entries(indexes - 1));
         }
-        self.moments.push(Moment::of(cause, replica, &effects, self.names));
+        self.transitions.push(Transition::of(cause, replica, &effects, self.names));
         self.member.execute(self.id, &mut effects, &mut self.inputs, |_| {});
         Ok(())
     }

@@ -22,9 +22,9 @@ use dkv_proofs::finite::Sizes;
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::course::Finding;
 use crate::protocol::Protocol;
 use crate::report::{Verdict, to_json};
+use crate::spec_step::Finding;
 use crate::structure::{Element, Structure, Table};
 
 /// A session expires at the next entry after this many entries in a row have not used it.
@@ -36,7 +36,7 @@ const NUMBERS: [Element; 2] = [1, 2];
 
 /// An entry of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Letter {
+enum LogEntry {
     NoCommand,
     Put,
     Open,
@@ -44,21 +44,21 @@ enum Letter {
     Request(Element, Element),
 }
 
-impl fmt::Display for Letter {
+impl fmt::Display for LogEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Letter::NoCommand => f.write_str("nothing"),
-            Letter::Put => f.write_str("a put"),
-            Letter::Open => f.write_str("a session is opened"),
-            Letter::Close(client) => write!(f, "session {client} is closed"),
-            Letter::Request(client, number) => write!(f, "request {number} of session {client}"),
+            LogEntry::NoCommand => f.write_str("nothing"),
+            LogEntry::Put => f.write_str("a put"),
+            LogEntry::Open => f.write_str("a session is opened"),
+            LogEntry::Close(client) => write!(f, "session {client} is closed"),
+            LogEntry::Request(client, number) => write!(f, "request {number} of session {client}"),
         }
     }
 }
 
-fn letters() -> Vec<Letter> {
-    let requests = CLIENTS.iter().flat_map(|client| NUMBERS.map(|number| Letter::Request(*client, number)));
-    [Letter::NoCommand, Letter::Put, Letter::Open, Letter::Close(CLIENTS[0])]
+fn alphabet() -> Vec<LogEntry> {
+    let requests = CLIENTS.iter().flat_map(|client| NUMBERS.map(|number| LogEntry::Request(*client, number)));
+    [LogEntry::NoCommand, LogEntry::Put, LogEntry::Open, LogEntry::Close(CLIENTS[0])]
         .into_iter()
         .chain(requests)
         .collect()
@@ -68,19 +68,19 @@ fn key(index: Element) -> String {
     format!("written by entry {index}")
 }
 
-fn apply<R: Rules>(store: &mut Store<BTreeEngine, R>, index: Element, letter: Letter) {
+fn apply<R: Rules>(store: &mut Store<BTreeEngine, R>, index: Element, entry: LogEntry) {
     let id = EntryId::new(Term(1), dkv::raft::Index(u64::from(index)));
     let put = || Op::Put(Put::new(key(index).as_str(), ""));
-    let command = match letter {
-        Letter::NoCommand => return store.advance(id).expect("memory does not fail"),
-        Letter::Put => Command::new(put()),
-        Letter::Open => Command::new(Op::OpenSession),
-        Letter::Close(client) => Command::new(Op::CloseSession { client: ClientId(u64::from(client)) }),
-        Letter::Request(client, number) => {
+    let command = match entry {
+        LogEntry::NoCommand => return store.advance(id).expect("the in-memory engine does not fail"),
+        LogEntry::Put => Command::new(put()),
+        LogEntry::Open => Command::new(Op::OpenSession),
+        LogEntry::Close(client) => Command::new(Op::CloseSession { client: ClientId(u64::from(client)) }),
+        LogEntry::Request(client, number) => {
             Command::tagged(ClientId(u64::from(client)), u64::from(number), put())
         }
     };
-    store.apply(id, &command).expect("memory does not fail");
+    store.apply(id, &command).expect("the in-memory engine does not fail");
 }
 
 /// The report of the check of all logs.
@@ -121,22 +121,22 @@ impl Logs {
 /// If the specification cannot be read.
 pub fn exhaust_logs(length: u8, watch: &Watch) -> Result<Logs, String> {
     let theory = Sessions::new(length)?;
-    let letters = letters();
-    let count = (letters.len() as u64).pow(u32::from(length));
+    let alphabet = alphabet();
+    let count = (alphabet.len() as u64).pow(u32::from(length));
     let mut logs = Logs { logs: 0, steps: 0, verdict: Verdict::Explained };
-    let pace = Arc::new(Progress::default());
-    let _watched = watch.begin("stores", None, &pace);
+    let progress = Arc::new(Progress::default());
+    let _watched = watch.begin("stores", None, &progress);
     for number in 0..count {
         if watch.is_stopped() {
             logs.verdict = Verdict::Truncated;
             break;
         }
         let mut rest = number;
-        let log: Vec<Letter> = (0..length)
+        let log: Vec<LogEntry> = (0..length)
             .map(|_| {
-                let letter = letters[(rest % letters.len() as u64) as usize];
-                rest /= letters.len() as u64;
-                letter
+                let entry = alphabet[(rest % alphabet.len() as u64) as usize];
+                rest /= alphabet.len() as u64;
+                entry
             })
             .collect();
         let followed = match active() {
@@ -147,10 +147,10 @@ pub fn exhaust_logs(length: u8, watch: &Watch) -> Result<Logs, String> {
         match followed {
             Ok(steps) => {
                 logs.steps += steps;
-                pace.expanded.fetch_add(steps, Ordering::Relaxed);
+                progress.expanded.fetch_add(steps, Ordering::Relaxed);
             }
             Err((finding, mut path)) => {
-                path.splice(0..0, (1..).zip(&log).map(|(index, letter)| format!("entry {index}: {letter}")));
+                path.splice(0..0, (1..).zip(&log).map(|(index, entry)| format!("entry {index}: {entry}")));
                 logs.verdict = Verdict::Found { finding, path };
                 break;
             }
@@ -173,8 +173,8 @@ struct Sessions {
 }
 
 /// A state of the search: two stores, the specification state, and the last step that led there.
-struct Place<'a, R: Rules> {
-    log: &'a [Letter],
+struct SearchState<'a, R: Rules> {
+    log: &'a [LogEntry],
     stores: Vec<Store<BTreeEngine, R>>,
     spec: Structure,
     last: Option<Rc<Step>>,
@@ -220,49 +220,49 @@ impl Sessions {
     }
 
     /// Returns the initial specification state, with the immutable relations that describe `log`.
-    fn begin(&self, log: &[Letter]) -> Structure {
+    fn begin(&self, log: &[LogEntry]) -> Structure {
         let mut spec = self.protocol.initial().clone();
         let mut alone = Store::<_, Shipped>::open(BTreeEngine::new(TTL_ENTRIES));
-        for (index, letter) in (1..).zip(log) {
+        for (index, entry) in (1..).zip(log) {
             let mut aged = alone.clone();
-            apply(&mut aged, index, Letter::NoCommand);
+            apply(&mut aged, index, LogEntry::NoCommand);
             for client in CLIENTS.into_iter().filter(|client| *client < index) {
                 if aged.sessions().get(ClientId(u64::from(client))).is_none() {
                     self.ended.set(&mut spec, &[client, index], 1);
                 }
             }
-            match letter {
-                Letter::Request(client, number) => {
+            match entry {
+                LogEntry::Request(client, number) => {
                     self.request.set(&mut spec, &[index, *client, *number], 1);
                     self.tagged.set(&mut spec, &[index], 1);
                 }
-                Letter::Open if CLIENTS.contains(&index) => self.opens.set(&mut spec, &[index, index], 1),
-                Letter::Open | Letter::NoCommand | Letter::Put | Letter::Close(_) => {}
+                LogEntry::Open if CLIENTS.contains(&index) => self.opens.set(&mut spec, &[index, index], 1),
+                LogEntry::Open | LogEntry::NoCommand | LogEntry::Put | LogEntry::Close(_) => {}
             }
-            apply(&mut alone, index, *letter);
+            apply(&mut alone, index, *entry);
         }
         spec
     }
 
     /// Explores every interleaving of the stores' steps, and returns the number of steps.
-    fn follow<R: Rules>(&self, log: &[Letter]) -> Result<u64, (Finding, Vec<String>)> {
+    fn follow<R: Rules>(&self, log: &[LogEntry]) -> Result<u64, (Finding, Vec<String>)> {
         let spec = self.begin(log);
         let stores = (0..STORES).map(|_| Store::open(BTreeEngine::new(TTL_ENTRIES))).collect();
         let mut seen = HashSet::from([spec.clone()]);
         let mut steps = 0;
-        let mut open = vec![Place::<R> { log, stores, spec, last: None }];
-        while let Some(place) = open.pop() {
+        let mut open = vec![SearchState::<R> { log, stores, spec, last: None }];
+        while let Some(state) = open.pop() {
             let mut reached = Vec::new();
             for store in 0..STORES {
-                let has_applied = |store| self.applied.least(&place.spec, &[store]).unwrap_or(0);
+                let has_applied = |store| self.applied.least(&state.spec, &[store]).unwrap_or(0);
                 let applied = has_applied(store);
                 let other = STORES - 1 - store;
-                if let Some(letter) = log.get(usize::from(applied)) {
-                    reached.push(self.apply(&place, store, applied + 1, *letter)?);
+                if let Some(entry) = log.get(usize::from(applied)) {
+                    reached.push(self.apply(&state, store, applied + 1, *entry)?);
                 }
                 // A store installs only a snapshot that is ahead of it.
                 if has_applied(other) > applied {
-                    reached.push(self.copy(&place, store, other)?);
+                    reached.push(self.copy(&state, store, other)?);
                 }
             }
             steps += reached.len() as u64;
@@ -271,7 +271,7 @@ impl Sessions {
                     let property = (*property).to_owned();
                     let path = self.path(next.last.as_ref());
                     let action = path.last().cloned().unwrap_or_default();
-                    return Err((Finding::Unproved { property, action }, path));
+                    return Err((Finding::ProvedPropertyViolated { property, action }, path));
                 }
                 open.push(next);
             }
@@ -281,51 +281,51 @@ impl Sessions {
 
     fn apply<'a, R: Rules>(
         &self,
-        place: &Place<'a, R>,
+        state: &SearchState<'a, R>,
         store: Element,
         index: Element,
-        letter: Letter,
-    ) -> Result<Place<'a, R>, (Finding, Vec<String>)> {
-        let mut stores = place.stores.clone();
-        apply(&mut stores[usize::from(store)], index, letter);
-        match letter {
-            Letter::Request(client, number) => {
+        entry: LogEntry,
+    ) -> Result<SearchState<'a, R>, (Finding, Vec<String>)> {
+        let mut stores = state.stores.clone();
+        apply(&mut stores[usize::from(store)], index, entry);
+        match entry {
+            LogEntry::Request(client, number) => {
                 let parameters = [store, index - 1, index, client, number];
-                self.take(place, stores, store, "apply_request", &parameters)
+                self.take(state, stores, store, "apply_request", &parameters)
             }
-            _ => self.take(place, stores, store, "apply_other", &[store, index - 1, index]),
+            _ => self.take(state, stores, store, "apply_other", &[store, index - 1, index]),
         }
     }
 
     /// Restores `store` from a snapshot of `from`.
     fn copy<'a, R: Rules>(
         &self,
-        place: &Place<'a, R>,
+        state: &SearchState<'a, R>,
         store: Element,
         from: Element,
-    ) -> Result<Place<'a, R>, (Finding, Vec<String>)> {
-        let mut stores = place.stores.clone();
-        let snapshot = stores[usize::from(from)].snapshot().expect("memory does not fail");
-        stores[usize::from(store)].restore(snapshot).expect("memory does not fail");
-        self.take(place, stores, store, "copy", &[store, from])
+    ) -> Result<SearchState<'a, R>, (Finding, Vec<String>)> {
+        let mut stores = state.stores.clone();
+        let snapshot = stores[usize::from(from)].snapshot().expect("the in-memory engine does not fail");
+        stores[usize::from(store)].restore(snapshot).expect("the in-memory engine does not fail");
+        self.take(state, stores, store, "copy", &[store, from])
     }
 
     /// Takes the action that explains a step of `store`, and compares the results. `stores` is the state after that
     /// step.
     fn take<'a, R: Rules>(
         &self,
-        place: &Place<'a, R>,
+        state: &SearchState<'a, R>,
         stores: Vec<Store<BTreeEngine, R>>,
         store: Element,
         action: &'static str,
         parameters: &[Element],
-    ) -> Result<Place<'a, R>, (Finding, Vec<String>)> {
-        let step = Step { action, parameters: parameters.to_vec(), before: place.last.clone() };
+    ) -> Result<SearchState<'a, R>, (Finding, Vec<String>)> {
+        let step = Step { action, parameters: parameters.to_vec(), before: state.last.clone() };
         let last = Some(Rc::new(step));
-        let finding = match self.protocol.take(action, parameters, &place.spec) {
+        let finding = match self.protocol.take(action, parameters, &state.spec) {
             Err(refusal) => Finding::Refused { node: store, refusal },
-            Ok(spec) => match self.differs(place.log, &spec, store, &stores) {
-                None => return Ok(Place { log: place.log, stores, spec, last }),
+            Ok(spec) => match self.differs(state.log, &spec, store, &stores) {
+                None => return Ok(SearchState { log: state.log, stores, spec, last }),
                 Some(how) => Finding::Differs { node: store, how },
             },
         };
@@ -343,7 +343,7 @@ impl Sessions {
     /// Describes the first difference between `store` and the specification state, if any.
     fn differs<R: Rules>(
         &self,
-        log: &[Letter],
+        log: &[LogEntry],
         spec: &Structure,
         store: Element,
         stores: &[Store<BTreeEngine, R>],
@@ -354,9 +354,11 @@ impl Sessions {
             return Some(format!("it has applied entry {applied}"));
         }
         // Entries that write no key affect only the sessions, which are compared below.
-        let writes = |(_, letter): &(Element, &Letter)| matches!(letter, Letter::Put | Letter::Request(..));
+        let writes =
+            |(_, entry): &(Element, &LogEntry)| matches!(entry, LogEntry::Put | LogEntry::Request(..));
         for (index, _) in (1..).zip(log).filter(writes) {
-            let is_written = code.get(key(index).as_bytes()).expect("memory does not fail").is_some();
+            let is_written =
+                code.get(key(index).as_bytes()).expect("the in-memory engine does not fail").is_some();
             if self.effect.holds(spec, &[store, index]) != is_written {
                 let what = if is_written { "took effect" } else { "did not take effect" };
                 return Some(format!("entry {index} {what}"));

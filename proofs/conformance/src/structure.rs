@@ -18,7 +18,7 @@ impl Structure {
     /// Reads the value that starts at `bit` and is as wide as `mask`.
     #[inline]
     pub(crate) fn read(&self, bit: u32, mask: u8) -> Element {
-        #[allow(clippy::cast_possible_truncation)] // what is left is as wide as the mask
+        #[allow(clippy::cast_possible_truncation)] // a value is at most one byte wide
         let byte = (self.0[(bit >> 6) as usize] >> (bit & 63)) as u8;
         byte & mask
     }
@@ -79,14 +79,20 @@ impl Table {
         let mut longer = tuple.to_vec();
         longer.push(0);
         self.last_argument().find(|last| {
-            *longer.last_mut().expect("it has one more") = *last;
+            *longer.last_mut().expect("an element was pushed") = *last;
             self.holds(structure, &longer)
         })
     }
 
     /// Shifts the second argument down by `from`, where the first argument is `owner`. Keeps `count` rows and clears
     /// the rest. This renumbers the writes of a node's disk.
-    pub(crate) fn move_up(&self, structure: &mut Structure, owner: Element, from: Element, count: Element) {
+    pub(crate) fn shift_rows(
+        &self,
+        structure: &mut Structure,
+        owner: Element,
+        from: Element,
+        count: Element,
+    ) {
         let (_, owner_stride) = self.arguments[0];
         let (size, stride) = self.arguments[1];
         let first = self.first + u32::from(owner) * owner_stride;
@@ -116,7 +122,7 @@ impl Table {
                 .map(|size| {
                     let element = rest % usize::from(*size);
                     rest /= usize::from(*size);
-                    Element::try_from(element).expect("it is below a size")
+                    Element::try_from(element).expect("the remainder is below the size of a sort")
                 })
                 .collect();
             tuple.reverse();
@@ -130,7 +136,7 @@ pub(crate) const NODES_MAX: usize = 8;
 
 /// All non-empty sets of nodes, as bit sets.
 pub(crate) fn sets_of(nodes: usize) -> impl Iterator<Item = u8> {
-    (1..1_u16 << nodes.min(NODES_MAX)).map(|set| u8::try_from(set).expect("it has a bit for each node"))
+    (1..1_u16 << nodes.min(NODES_MAX)).map(|set| u8::try_from(set).expect("a set of nodes fits in a byte"))
 }
 
 /// The smallest majorities of all nodes.
@@ -161,7 +167,7 @@ impl Layout {
         sizes.insert("Quorum".to_string(), quorums.len());
         let mut layout = Layout { sizes, quorums, tables: Vec::new(), words: 0 };
         let mut next_bit = 0;
-        let is_free = |symbol: &&Symbol| symbol.reading.as_deref() == Some("free");
+        let is_free = |symbol: &&Symbol| symbol.interpretation.as_deref() == Some("free");
         for symbol in spec.state.iter().chain(spec.immutable.iter().filter(is_free)) {
             let table = layout.table(symbol, &mut next_bit)?;
             layout.tables.push(table);
@@ -218,7 +224,7 @@ impl Layout {
     }
 
     /// Computes a hash for each bit of a structure, from the fact that the bit stands for.
-    pub(crate) fn meanings(&self) -> Meanings {
+    pub(crate) fn fact_hashes(&self) -> FactHashes {
         let mut bits = vec![0; self.words * 64];
         for table in &self.tables {
             for tuple in table.tuples() {
@@ -228,7 +234,7 @@ impl Layout {
             }
         }
         let names: Vec<&str> = self.tables.iter().map(|table| table.name.as_str()).collect();
-        Meanings { theory: content_hash(&(names, &self.quorums)), bits }
+        FactHashes { theory: content_hash(&(names, &self.quorums)), bits }
     }
 
     /// Returns a structure in which all relations are false and all functions are 0.
@@ -240,12 +246,12 @@ impl Layout {
 
 /// A hash for each bit of a structure. A fact has the same hash in all layouts with the same theory and quorums.
 #[derive(Clone, Debug)]
-pub(crate) struct Meanings {
+pub(crate) struct FactHashes {
     theory: u64,
     bits: Vec<u64>,
 }
 
-impl Meanings {
+impl FactHashes {
     /// Hashes the true facts of a structure. The result does not depend on how many unused elements the sorts have.
     pub(crate) fn hash(&self, structure: &Structure) -> u64 {
         let mut hash = self.theory;

@@ -21,12 +21,12 @@ use dkv_models::support::interned::content_hash;
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::course::Finding;
-use crate::follow::{Follower, Pair};
 use crate::report::{Verdict, to_json};
+use crate::spec_step::Finding;
+use crate::tracker::{Pair, Tracker};
 
 /// Beyond this many cached explanations, the next walk starts with empty caches.
-const REMEMBERED_MAX: usize = 200_000;
+const CACHED_MAX: usize = 200_000;
 
 /// Beyond this many known membership changes, the next walk starts with none. One walk needs only a few.
 const CHANGES_MAX: usize = 24;
@@ -41,7 +41,7 @@ pub struct Walks {
     /// The number of explained steps.
     pub steps: u64,
     /// The number of steps after which all properties were evaluated.
-    pub judged: u64,
+    pub sampled: u64,
     /// The number of invariants and theorems.
     pub properties: usize,
     /// How often each action of the specification occurred in steps that were not cached.
@@ -56,9 +56,9 @@ impl Walks {
     /// Formats one line, followed by the path to any finding.
     #[must_use]
     pub fn line(&self) -> String {
-        let Walks { name, walks, steps, judged, properties, seconds, verdict, .. } = self;
+        let Walks { name, walks, steps, sampled, properties, seconds, verdict, .. } = self;
         format!(
-            "{name:<16} {steps} steps in {walks} walks; {properties} properties evaluated on {judged} of the steps; \
+            "{name:<16} {steps} steps in {walks} walks; {properties} properties evaluated on {sampled} of the steps; \
              {seconds:.1} s  {}",
             verdict.text()
         )
@@ -72,18 +72,19 @@ impl Walks {
             name: &'a str,
             walks: u64,
             steps: u64,
-            judged: u64,
+            #[serde(rename = "judged")]
+            sampled: u64,
             properties: usize,
             actions: &'a BTreeMap<&'a str, u64>,
             seconds: f64,
             outcome: Value,
         }
-        let Walks { name, walks, steps, judged, properties, ref actions, seconds, .. } = *self;
+        let Walks { name, walks, steps, sampled, properties, ref actions, seconds, .. } = *self;
         to_json(Json {
             name,
             walks,
             steps,
-            judged,
+            sampled,
             properties,
             actions,
             seconds,
@@ -101,12 +102,12 @@ pub fn walk(
     configuration: &Configuration,
     seed: u64,
     steps_max: u64,
-    judge_every: u64,
+    sample_every: u64,
     watch: &Watch,
 ) -> Result<Walks, String> {
     match active() {
-        None => walk_under::<Shipped>(configuration, seed, steps_max, judge_every, watch),
-        Some(_) => walk_under::<Injected>(configuration, seed, steps_max, judge_every, watch),
+        None => walk_under::<Shipped>(configuration, seed, steps_max, sample_every, watch),
+        Some(_) => walk_under::<Injected>(configuration, seed, steps_max, sample_every, watch),
     }
 }
 
@@ -114,49 +115,52 @@ fn walk_under<P: Subject>(
     configuration: &Configuration,
     seed: u64,
     steps_max: u64,
-    judge_every: u64,
+    sample_every: u64,
     watch: &Watch,
 ) -> Result<Walks, String> {
     let start = Instant::now();
     let mut changes = Vec::new();
-    let mut follower = Follower::<P>::new(configuration, &changes)?;
-    let pace = Arc::new(Progress::default());
-    let _watched = watch.begin(configuration.name, usize::try_from(steps_max).ok(), &pace);
+    let mut tracker = Tracker::<P>::new(configuration, &changes)?;
+    let progress = Arc::new(Progress::default());
+    let _watched = watch.begin(configuration.name, usize::try_from(steps_max).ok(), &progress);
     let mut walks = Walks {
         name: configuration.name,
         walks: 0,
         steps: 0,
-        judged: 0,
-        properties: follower.explainer.protocol().properties(),
+        sampled: 0,
+        properties: tracker.explainer.protocol().properties(),
         actions: BTreeMap::new(),
         seconds: 0.0,
         verdict: Verdict::Explained,
     };
+
     while walks.steps < steps_max {
-        if pace.stopped.load(Ordering::Relaxed) {
+        if progress.stopped.load(Ordering::Relaxed) {
             walks.verdict = Verdict::Truncated;
             break;
         }
         if changes.len() > CHANGES_MAX {
             changes.clear();
-            follower = Follower::new(configuration, &changes)?;
+            tracker = Tracker::new(configuration, &changes)?;
         }
-        if follower.remembered() > REMEMBERED_MAX {
-            follower = Follower::new(configuration, &changes)?;
+        if tracker.cached() > CACHED_MAX {
+            tracker = Tracker::new(configuration, &changes)?;
         }
+
         let mut random = Random::new(content_hash(&(configuration.name, seed, walks.walks)));
         walks.walks += 1;
         let mut path = Vec::new();
-        let walked = walks.walk_once(&mut follower, &mut random, judge_every, &mut path);
-        for (action, count) in take(&mut follower.actions) {
+        let walked = walks.walk_once(&mut tracker, &mut random, sample_every, &mut path);
+        for (action, count) in take(&mut tracker.actions) {
             *walks.actions.entry(action).or_default() += count;
         }
+
         // Repeat a walk that made an unknown membership change, with an element for that change.
         let walked = match walked {
-            Err(Finding::Unnamed { node, change }) => {
-                match Follower::with(configuration, &mut changes, [(node, change)]) {
-                    Ok(with_it) => {
-                        follower = with_it;
+            Err(Finding::UnknownChange { node, change }) => {
+                match Tracker::with_changes(configuration, &mut changes, [(node, change)]) {
+                    Ok(extended) => {
+                        tracker = extended;
                         walks.walks -= 1;
                         continue;
                     }
@@ -167,11 +171,11 @@ fn walk_under<P: Subject>(
         };
         if let Err(finding) = walked {
             let mut actions = path.into_iter();
-            let (path, _) = follower.tell(|_| actions.next());
+            let (path, _) = tracker.replay(|_| actions.next());
             walks.verdict = Verdict::Found { finding, path };
             break;
         }
-        pace.expanded.store(walks.steps, Ordering::Relaxed);
+        progress.expanded.store(walks.steps, Ordering::Relaxed);
     }
     walks.seconds = start.elapsed().as_secs_f64();
     Ok(walks)
@@ -180,17 +184,17 @@ fn walk_under<P: Subject>(
 impl Walks {
     fn walk_once<P: Subject>(
         &mut self,
-        follower: &mut Follower<P>,
+        tracker: &mut Tracker<P>,
         random: &mut Random,
-        judge_every: u64,
+        sample_every: u64,
         path: &mut Vec<Action>,
     ) -> Result<(), Finding> {
-        let mut pair = follower.found()?;
+        let mut pair = tracker.initial_pair()?;
         let mut possible = Vec::new();
         loop {
             possible.clear();
-            follower.enabled(&pair, &mut possible);
-            let Some(next) = self.step(follower, &pair, random, judge_every, &mut possible, path)? else {
+            tracker.enabled(&pair, &mut possible);
+            let Some(next) = self.step(tracker, &pair, random, sample_every, &mut possible, path)? else {
                 return Ok(());
             };
             pair = next;
@@ -200,23 +204,23 @@ impl Walks {
     /// Takes a random enabled action that changes the cluster state. Returns `None` if there is none.
     fn step<P: Subject>(
         &mut self,
-        follower: &mut Follower<P>,
+        tracker: &mut Tracker<P>,
         pair: &Pair<P>,
         random: &mut Random,
-        judge_every: u64,
+        sample_every: u64,
         possible: &mut Vec<Action>,
         path: &mut Vec<Action>,
     ) -> Result<Option<Pair<P>>, Finding> {
         while !possible.is_empty() {
-            #[allow(clippy::cast_possible_truncation)] // it is below a length
+            #[allow(clippy::cast_possible_truncation)] // the value is below a length
             let chosen = random.below(possible.len() as u64) as usize;
             let action = possible.swap_remove(chosen);
             path.push(action);
-            if random.below(judge_every) == 0 {
-                follower.judge(pair, action)?;
-                self.judged += 1;
+            if random.below(sample_every) == 0 {
+                tracker.check_properties(pair, action)?;
+                self.sampled += 1;
             }
-            let next = follower.step(pair, action)?;
+            let next = tracker.step(pair, action)?;
             self.steps += 1;
             if next.code != pair.code {
                 return Ok(Some(next));

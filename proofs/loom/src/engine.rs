@@ -3,7 +3,7 @@
 /// What an engine explores and can detect.
 pub(crate) struct Bounds {
     /// The engine and its bounds, for the first line of the report.
-    pub(crate) words: &'static str,
+    pub(crate) description: &'static str,
     /// Whether the engine detects deadlocks. On real threads, a deadlock would hang the run.
     pub(crate) finds_deadlocks: bool,
 }
@@ -24,7 +24,7 @@ mod chosen {
     pub(crate) use loom::thread;
 
     pub(crate) const BOUNDS: Bounds = Bounds {
-        words: "loom: every interleaving with at most 4 preemptions, 2 for combined parts, \
+        description: "loom: every interleaving with at most 4 preemptions, 2 for combined parts, \
                 and 1 with a second member",
         finds_deadlocks: true,
     };
@@ -52,7 +52,7 @@ mod chosen {
     pub(crate) use shuttle::thread;
 
     pub(crate) const BOUNDS: Bounds = Bounds {
-        words: "shuttle: 1,000 random schedules and 1,000 with at most 3 priority changes, 8 clients",
+        description: "shuttle: 1,000 random schedules and 1,000 with at most 3 priority changes, 8 clients",
         finds_deadlocks: true,
     };
 
@@ -77,7 +77,7 @@ mod chosen {
     pub(crate) use std::thread;
 
     pub(crate) const BOUNDS: Bounds =
-        Bounds { words: "real threads: 1,000 runs, 8 clients", finds_deadlocks: false };
+        Bounds { description: "real threads: 1,000 runs, 8 clients", finds_deadlocks: false };
 
     pub(crate) fn load(_small: Load) -> Load {
         Load { clients: 8, each: 20 }

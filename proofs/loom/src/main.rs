@@ -13,9 +13,9 @@ mod handoff;
 #[path = "../../../src/host/read_batches.rs"]
 mod host;
 
+mod bugs;
+mod channels;
 mod engine;
-mod mistakes;
-mod parts;
 mod server;
 mod workers;
 
@@ -27,79 +27,84 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 use std::{env, thread};
 
+use bugs::*;
+use channels::*;
 use engine::{BOUNDS, Load};
 use handoff::Strict;
-use mistakes::*;
-use parts::*;
 use server::*;
 use workers::*;
 
 /// The bounds of a case under loom. The number of interleavings grows steeply with each.
-struct Small {
+struct LoomBounds {
     load: Load,
     /// The maximum number of preemptions. Switching away from a blocked thread does not count.
     preemptions: usize,
 }
 
 /// The bounds for a case that checks one channel.
-const fn part(clients: usize, each: usize) -> Small {
-    Small { load: Load { clients, each }, preemptions: 4 }
+const fn part(clients: usize, each: usize) -> LoomBounds {
+    LoomBounds { load: Load { clients, each }, preemptions: 4 }
 }
 
 /// The bounds for a case that combines channels, and so has more threads and steps.
-const fn server(clients: usize) -> Small {
-    Small { load: Load { clients, each: 1 }, preemptions: 2 }
+const fn server(clients: usize) -> LoomBounds {
+    LoomBounds { load: Load { clients, each: 1 }, preemptions: 2 }
 }
 
 /// A test case and its expected result.
 struct Case {
     name: &'static str,
-    small: Small,
+    bounds: LoomBounds,
     body: fn(Load),
     /// For an injected bug, text that the failure message must contain.
-    convicted: Option<&'static str>,
+    expected_failure: Option<&'static str>,
 }
 
-const fn holds(name: &'static str, small: Small, body: fn(Load)) -> Case {
-    Case { name, small, body, convicted: None }
+const fn holds(name: &'static str, bounds: LoomBounds, body: fn(Load)) -> Case {
+    Case { name, bounds, body, expected_failure: None }
 }
 
-const fn fails(name: &'static str, words: &'static str, small: Small, body: fn(Load)) -> Case {
-    Case { name, small, body, convicted: Some(words) }
+const fn fails(name: &'static str, message: &'static str, bounds: LoomBounds, body: fn(Load)) -> Case {
+    Case { name, bounds, body, expected_failure: Some(message) }
 }
 
 const DEADLOCK: &str = "deadlock";
 
 const CASES: &[Case] = &[
     // The second member adds three steps to each read, so this case allows fewer preemptions.
-    holds("reads-share-rounds", Small { preemptions: 1, ..server(2) }, reads_share_rounds::<Strict>),
+    holds("reads-share-rounds", LoomBounds { preemptions: 1, ..server(2) }, reads_share_rounds::<Strict>),
     holds("group-commit", server(2), group_commit::<Strict>),
     holds("sync-fails", server(2), sync_fails::<Strict>),
     holds("watch-advances", part(2, 2), watch_advances::<Strict>),
     holds("queue-delivers", part(2, 2), queue_delivers::<Strict>),
     holds("queue-wakes-the-latest", part(2, 1), queue_wakes_the_latest::<Strict>),
     holds("watch-wakes-the-latest", part(1, 2), watch_wakes_the_latest::<Strict>),
-    holds("watch-lets-go", part(2, 2), watch_lets_go::<Strict>),
-    holds("shutdown-answers-everybody", part(2, 1), shutdown_answers_everybody::<Strict>),
+    holds("watch-lets-go", part(2, 2), watch_survives_cancellation::<Strict>),
+    holds("shutdown-answers-everybody", part(2, 1), shutdown_answers_all_clients::<Strict>),
     holds("pool-balances", part(2, 1), pool_balances::<Strict>),
-    holds("quiet-push-delays-nobody", part(1, 1), quiet_push_delays_nobody::<Strict>),
+    holds("quiet-push-delays-nobody", part(1, 1), quiet_push_delays_no_other_value::<Strict>),
     holds("relays-carry-requests", server(2), relays_carry_requests::<Strict>),
     holds("relay-loses-nothing", part(1, 1), relay_loses_nothing::<Strict>),
     holds("reads-wait-for-a-turn", server(2), reads_wait_for_a_turn::<Strict>),
     fails("stays-deaf", DEADLOCK, server(2), reads_wait_for_a_turn::<KeepsTheFirstWaker>),
     fails("counts-later", "spread unevenly", part(2, 1), pool_balances::<CountsLater>),
-    fails("defers-the-only-waker", DEADLOCK, part(1, 1), quiet_push_delays_nobody::<DefersTheOnlyWaker>),
+    fails(
+        "defers-the-only-waker",
+        DEADLOCK,
+        part(1, 1),
+        quiet_push_delays_no_other_value::<DefersTheOnlyWaker>,
+    ),
     fails("defers-forever", DEADLOCK, server(1), relays_carry_requests::<DefersForever>),
-    fails("relay-keeps-what-waits", DEADLOCK, part(1, 1), relay_loses_nothing::<KeepsWhatWaits>),
+    fails("relay-keeps-what-waits", DEADLOCK, part(1, 1), relay_loses_nothing::<KeepsQueuedValues>),
     fails("sleeps-later", DEADLOCK, part(1, 1), queue_delivers::<SleepsLater>),
     fails("wakes-before", DEADLOCK, part(1, 1), queue_delivers::<WakesBefore>),
     fails("looks-for-sleepers-before", DEADLOCK, part(1, 1), queue_delivers::<LooksForSleepersBefore>),
-    fails("wakes-nobody", DEADLOCK, part(1, 1), queue_delivers::<WakesNobody>),
+    fails("wakes-nobody", DEADLOCK, part(1, 1), queue_delivers::<NeverWakes>),
     fails("wakes-one", DEADLOCK, part(2, 1), watch_advances::<WakesOne>),
     fails("keeps-the-first-waker", DEADLOCK, part(1, 1), queue_wakes_the_latest::<KeepsTheFirstWaker>),
     fails("never-full", "exceed the capacity", part(2, 1), queue_delivers::<NeverFull>),
     fails("ends-at-once", "lost or duplicated", part(1, 1), queue_delivers::<EndsAtOnce>),
-    fails("goes-on-early", "is not reached at", part(1, 1), watch_advances::<GoesOnEarly>),
+    fails("goes-on-early", "is not reached at", part(1, 1), watch_advances::<ReleasesEarly>),
     fails(
         "announces-before-sync",
         "acknowledged and not durable",
@@ -112,7 +117,7 @@ const CASES: &[Case] = &[
         server(1),
         sync_fails::<AnnouncesAFailedSync>,
     ),
-    fails("keeps-what-waits", DEADLOCK, part(2, 1), shutdown_answers_everybody::<KeepsWhatWaits>),
+    fails("keeps-what-waits", DEADLOCK, part(2, 1), shutdown_answers_all_clients::<KeepsQueuedValues>),
     fails("joins-the-round", "misses the write", server(2), reads_share_rounds::<JoinsTheRound>),
 ];
 
@@ -133,8 +138,8 @@ fn main() -> ExitCode {
         let runs = Arc::new(AtomicUsize::new(0));
         let counted = Arc::clone(&runs);
         let body = case.body;
-        let load = engine::load(case.small.load);
-        engine::explore(case.small.preemptions, move || {
+        let load = engine::load(case.bounds.load);
+        engine::explore(case.bounds.preemptions, move || {
             counted.fetch_add(1, Ordering::Relaxed);
             body(load);
         });
@@ -149,41 +154,41 @@ fn print(line: Arguments<'_>) -> bool {
 }
 
 /// Compares a case's output with its expected result, and summarises it.
-fn judge(case: &Case, output: &Output) -> Result<String, String> {
-    let said = String::from_utf8_lossy(&output.stdout);
-    let complained = String::from_utf8_lossy(&output.stderr);
-    match (case.convicted, output.status.success()) {
-        (None, true) => Ok(said.lines().find(|line| line.ends_with(DONE)).unwrap_or_default().to_string()),
-        (None, false) => Err(format!("failed\n{said}{complained}")),
+fn check_output(case: &Case, output: &Output) -> Result<String, String> {
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    match (case.expected_failure, output.status.success()) {
+        (None, true) => Ok(stdout.lines().find(|line| line.ends_with(DONE)).unwrap_or_default().to_string()),
+        (None, false) => Err(format!("failed\n{stdout}{stderr}")),
         (Some(_), true) => Err("bug not detected".to_string()),
-        (Some(words), false) if complained.contains(words) => Ok(format!("bug detected: {words}")),
-        (Some(words), false) => {
-            Err(format!("failed without the expected message {words:?}\n{said}{complained}"))
+        (Some(message), false) if stderr.contains(message) => Ok(format!("bug detected: {message}")),
+        (Some(message), false) => {
+            Err(format!("failed without the expected message {message:?}\n{stdout}{stderr}"))
         }
     }
 }
 
 /// Runs every case in its own process, with one process per core at a time.
 fn run_all() -> ExitCode {
-    print(format_args!("{}", BOUNDS.words));
+    print(format_args!("{}", BOUNDS.description));
     let cases: Vec<&Case> =
-        CASES.iter().filter(|case| BOUNDS.finds_deadlocks || case.convicted.is_none()).collect();
-    let program = env::current_exe().expect("a program knows where it is");
+        CASES.iter().filter(|case| BOUNDS.finds_deadlocks || case.expected_failure.is_none()).collect();
+    let program = env::current_exe().expect("the program's path is known");
     let next = AtomicUsize::new(0);
     let failures = AtomicUsize::new(0);
     let work = || {
         while let Some(case) = cases.get(next.fetch_add(1, Ordering::Relaxed)) {
             let start = Instant::now();
-            let output = Command::new(&program).arg(case.name).output().expect("a program can start itself");
-            let (mark, words) = match judge(case, &output) {
-                Ok(words) => ("ok  ", words),
-                Err(words) => {
+            let output = Command::new(&program).arg(case.name).output().expect("the program can be started");
+            let (mark, summary) = match check_output(case, &output) {
+                Ok(summary) => ("ok  ", summary),
+                Err(summary) => {
                     failures.fetch_add(1, Ordering::Relaxed);
-                    ("FAIL", words)
+                    ("FAIL", summary)
                 }
             };
             let seconds = start.elapsed().as_secs_f64();
-            if !print(format_args!("{mark} {:<26} {seconds:>5.1} s  {words}", case.name)) {
+            if !print(format_args!("{mark} {:<26} {seconds:>5.1} s  {summary}", case.name)) {
                 next.store(cases.len(), Ordering::Relaxed);
             }
         }

@@ -8,8 +8,8 @@ use std::task::{Context, Poll};
 
 use crate::engine::{Load, thread};
 use crate::handoff::{
-    Closed, Pending, Responder, Rounds, Rules, answer_under, block_on, commit_in_groups, queue_under,
-    watch_under,
+    Closed, Pending, Responder, Rounds, Rules, Sender, Watch, answer_under, block_on, commit_in_groups,
+    queue_under, watch_under,
 };
 
 /// An event of the consensus task.
@@ -25,25 +25,28 @@ enum Event {
 /// A write, identified by its client and sequence number.
 type Write = (usize, usize);
 
+/// A queue of requests, each of which is answered with a log index.
+type Requests<R> = Sender<Responder<usize, R>, R>;
+
 /// The durable writes, used only for assertions. The engine does not see this lock, so it does not affect the schedule.
 #[derive(Clone, Default)]
 struct Disk(Arc<Mutex<Vec<Write>>>);
 
 /// A sync has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Broken;
+struct SyncFailed;
 
 impl Disk {
     fn content(&self) -> Vec<Write> {
-        self.0.lock().expect("nobody panics with it").clone()
+        self.0.lock().expect("the lock is not poisoned").clone()
     }
 
     /// Makes a batch durable, or fails if it contains `bad`.
-    fn sync(&self, batch: &mut Vec<Write>, bad: Option<Write>) -> Result<(), Broken> {
+    fn sync(&self, batch: &mut Vec<Write>, bad: Option<Write>) -> Result<(), SyncFailed> {
         if bad.is_some_and(|bad| batch.contains(&bad)) {
-            return Err(Broken);
+            return Err(SyncFailed);
         }
-        self.0.lock().expect("nobody panics with it").append(batch);
+        self.0.lock().expect("the lock is not poisoned").append(batch);
         Ok(())
     }
 }
@@ -54,7 +57,7 @@ pub(crate) fn group_commit<R: Rules>(load: Load) {
     let mut all = disk.content();
     all.sort_unstable();
     all.dedup();
-    assert_eq!((all.len(), answered), (load.clients * load.each, all.len()), "each write is there once");
+    assert_eq!((all.len(), answered), (load.clients * load.each, all.len()), "each write is on disk once");
 }
 
 /// The sync fails for the batch that contains the first client's first write. No write in that batch or a later one is
@@ -63,7 +66,7 @@ pub(crate) fn sync_fails<R: Rules>(load: Load) {
     let bad = (0, 0);
     let (disk, answered) = write_in_groups::<R>(load, Some(bad));
     let content = disk.content();
-    assert!(!content.contains(&bad), "what failed is not there");
+    assert!(!content.contains(&bad), "the failed write is not on disk");
     assert!(answered <= content.len(), "{answered} are acknowledged, and {} durable", content.len());
 }
 
@@ -76,20 +79,7 @@ fn write_in_groups<R: Rules>(load: Load, bad: Option<Write>) -> (Disk, usize) {
         .map(|client| {
             let sender = sender.clone();
             let disk = disk.clone();
-            thread::spawn(move || {
-                for number in 0..load.each {
-                    let (responder, pending) = answer_under::<_, R>();
-                    let is_taken = sender.push(((client, number), responder)).is_ok();
-                    assert!(is_taken || bad.is_some(), "each client has one write");
-                    match block_on(pending) {
-                        Ok(()) => {
-                            let is_durable = disk.content().contains(&(client, number));
-                            assert!(is_durable, "acknowledged and not durable");
-                        }
-                        Err(Closed) => assert!(bad.is_some(), "this disk does not fail"),
-                    }
-                }
-            })
+            thread::spawn(move || write_each(client, load.each, &sender, &disk, bad.is_some()))
         })
         .collect();
     drop(sender);
@@ -99,7 +89,8 @@ fn write_in_groups<R: Rules>(load: Load, bad: Option<Write>) -> (Disk, usize) {
     let log_disk = disk.clone();
     let log = thread::spawn(move || {
         let sync = |batch: &mut Vec<_>| log_disk.sync(batch, bad);
-        let announce = |count| assert!(reports.push(count).is_ok(), "somebody waits for it");
+        let announce =
+            |count| assert!(reports.push(count).is_ok(), "the consensus task still receives reports");
         // The result matters only to an operator. The consensus task notices a failure when this thread drops its
         // channels.
         let _ended = commit_in_groups(&mut to_log, sync, announce);
@@ -127,7 +118,7 @@ fn write_in_groups<R: Rules>(load: Load, bad: Option<Write>) -> (Disk, usize) {
             Event::Writes => {
                 for (write, responder) in batch.drain(..) {
                     // A log thread that has failed refuses the write. It also closes the reports, which ends this loop.
-                    assert!(writes.push(write).is_ok() || bad.is_some(), "what is taken is not refused");
+                    assert!(writes.push(write).is_ok() || bad.is_some(), "only a failed log refuses a write");
                     waiting.push_back(responder);
                 }
             }
@@ -142,8 +133,46 @@ fn write_in_groups<R: Rules>(load: Load, bad: Option<Write>) -> (Disk, usize) {
     }
     // Dropping the responders gives `Closed` to the clients that still wait.
     drop((writes, proposals, waiting));
-    clients.into_iter().chain([log]).for_each(|thread| thread.join().expect("it does not panic"));
+    clients.into_iter().chain([log]).for_each(|thread| thread.join().expect("the thread does not panic"));
     (disk, answered)
+}
+
+/// Submits `count` writes, one at a time, and checks that each acknowledged write is durable.
+fn write_each<R: Rules>(
+    client: usize,
+    count: usize,
+    sender: &Sender<(Write, Responder<(), R>), R>,
+    disk: &Disk,
+    may_fail: bool,
+) {
+    for number in 0..count {
+        let (responder, pending) = answer_under::<_, R>();
+        let is_taken = sender.push(((client, number), responder)).is_ok();
+        assert!(is_taken || may_fail, "each client has one write");
+        match block_on(pending) {
+            Ok(()) => {
+                let is_durable = disk.content().contains(&(client, number));
+                assert!(is_durable, "acknowledged and not durable");
+            }
+            Err(Closed) => assert!(may_fail, "this disk does not fail"),
+        }
+    }
+}
+
+/// Writes and then reads, and checks that the read sees the write.
+fn write_then_read<R: Rules>(to_write: &Requests<R>, to_read: &Requests<R>, store: &Watch<usize, usize, R>) {
+    let request = |queue: &Requests<R>| {
+        let (responder, pending) = answer_under::<_, R>();
+        assert!(queue.push(responder).is_ok(), "each client has one request");
+        block_on(pending).expect("the request is answered")
+    };
+
+    let written = request(to_write);
+    let read = request(to_read);
+    assert!(read >= written, "a read at {read} misses the write at {written}");
+
+    let view = block_on(store.reached(read)).expect("everything committed is applied");
+    assert!(view.value >= written, "the view misses the write at {written}");
 }
 
 /// Each client writes and then reads. A second member confirms the leader asynchronously. Meanwhile writes continue,
@@ -160,23 +189,17 @@ pub(crate) fn reads_share_rounds<R: Rules>(load: Load) {
             let store = store.clone();
             thread::spawn(move || {
                 for _ in 0..load.each {
-                    let [written, read] = [&to_write, &to_read].map(|to| {
-                        let (responder, pending) = answer_under::<_, R>();
-                        assert!(to.push(responder).is_ok(), "each client has one request");
-                        block_on(pending).expect("it is answered")
-                    });
-                    assert!(read >= written, "a read at {read} misses the write at {written}");
-                    let view = block_on(store.reached(read)).expect("everything committed is applied");
-                    assert!(view.value >= written, "the view misses the write at {written}");
+                    write_then_read(&to_write, &to_read, &store);
                 }
             })
         })
         .collect();
     drop((to_write, to_read));
-    let (to_member, mut asked) = queue_under::<Responder<(), R>, R>(1);
+
+    let (to_member, mut requests) = queue_under::<Responder<(), R>, R>(1);
     let member = thread::spawn(move || {
         let mut batch = Vec::new();
-        while block_on(asked.take(&mut batch)).is_ok() {
+        while block_on(requests.take(&mut batch)).is_ok() {
             batch.drain(..).for_each(|leader| leader.answer(()));
         }
     });
@@ -213,17 +236,17 @@ pub(crate) fn reads_share_rounds<R: Rules>(load: Load) {
             }
             Event::Reads => readers.drain(..).for_each(|reader| rounds.join(reader)),
             Event::Confirmed => {
-                let (read_index, _) = round.take().expect("it was under way");
+                let (read_index, _) = round.take().expect("a round is in flight");
                 rounds.end().into_iter().for_each(|reader| reader.answer(read_index));
             }
             Event::Durable | Event::LogEnded | Event::Over => break,
         }
         if rounds.begin() {
             let (leader, confirmation) = answer_under();
-            assert!(to_member.push(leader).is_ok(), "one confirmation is under way at a time");
+            assert!(to_member.push(leader).is_ok(), "one round is in flight at a time");
             round = Some((committed, confirmation));
         }
     }
     drop(to_member);
-    clients.into_iter().chain([member]).for_each(|thread| thread.join().expect("it does not panic"));
+    clients.into_iter().chain([member]).for_each(|thread| thread.join().expect("the thread does not panic"));
 }

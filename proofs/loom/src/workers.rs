@@ -16,11 +16,11 @@ pub(crate) fn pool_balances<R: Rules>(load: Load) {
         let pool = Arc::clone(&pool);
         thread::spawn(move || pool.assign(job))
     }));
-    acceptors.into_iter().for_each(|acceptor| acceptor.join().expect("it does not panic"));
+    acceptors.into_iter().for_each(|acceptor| acceptor.join().expect("the thread does not panic"));
     let mut running = Vec::new();
     for inbox in &mut inboxes {
         let mut jobs = Vec::new();
-        block_on(inbox.take(&mut jobs)).expect("the pool is there");
+        block_on(inbox.take(&mut jobs)).expect("the pool still exists");
         assert_eq!(jobs.len(), 1, "the jobs are spread unevenly");
         running.append(&mut jobs);
     }
@@ -32,11 +32,11 @@ pub(crate) fn pool_balances<R: Rules>(load: Load) {
     let mut jobs = Vec::new();
     block_on(idle.take(&mut jobs)).expect("the idle worker gets the next job");
     assert!(block_on(idle.take(&mut Vec::new())).is_err(), "the worker outlives its pool");
-    acceptor.join().expect("it does not panic");
+    acceptor.join().expect("the thread does not panic");
 }
 
 /// A producer that defers its wake-up does not delay another producer's value.
-pub(crate) fn quiet_push_delays_nobody<R: Rules>(_load: Load) {
+pub(crate) fn quiet_push_delays_no_other_value<R: Rules>(_load: Load) {
     let (sender, mut receiver) = queue_under::<_, R>(2);
     let consumer = thread::spawn(move || {
         let mut batch = Vec::new();
@@ -46,9 +46,9 @@ pub(crate) fn quiet_push_delays_nobody<R: Rules>(_load: Load) {
         }
         taken
     });
-    let kept = sender.push_quietly("quiet").expect("there is room");
-    sender.push("loud").expect("there is room");
-    assert_eq!(consumer.join().expect("it does not panic"), ["quiet", "loud"]);
+    let kept = sender.push_quietly("quiet").expect("the queue is not full");
+    sender.push("loud").expect("the queue is not full");
+    assert_eq!(consumer.join().expect("the thread does not panic"), ["quiet", "loud"]);
     drop(kept);
 }
 
@@ -64,7 +64,7 @@ pub(crate) fn relays_carry_requests<R: Rules>(load: Load) {
                 for number in 0..load.each {
                     let (responder, reply) = answer_under::<_, R>();
                     let queued = sender.push_quietly(((worker, number), responder, relay.clone()));
-                    drop(relay.pass(queued.ok().expect("there is room")));
+                    drop(relay.pass(queued.ok().expect("the queue is not full")));
                     assert_eq!(reply.await, Ok((worker, number)));
                 }
             });
@@ -82,7 +82,7 @@ pub(crate) fn relays_carry_requests<R: Rules>(load: Load) {
             wakeups.add(relay.pass(responder.answer_quietly(request)));
         }
     }
-    workers.into_iter().for_each(|worker| worker.join().expect("it does not panic"));
+    workers.into_iter().for_each(|worker| worker.join().expect("the thread does not panic"));
 }
 
 /// A wake-up arrives whether the relay's task delivers it, is dropped while holding it, or was dropped before.
@@ -92,8 +92,8 @@ pub(crate) fn relay_loses_nothing<R: Rules>(_load: Load) {
     let client = thread::spawn(move || block_on(reply));
     let worker = thread::spawn(move || pin!(task).poll(&mut Context::from_waker(Waker::noop())));
     drop(relay.pass(responder.answer_quietly(7)));
-    assert_eq!(client.join().expect("it does not panic"), Ok(7));
-    assert_eq!(worker.join().expect("it does not panic"), Poll::Pending);
+    assert_eq!(client.join().expect("the thread does not panic"), Ok(7));
+    assert_eq!(worker.join().expect("the thread does not panic"), Poll::Pending);
 }
 
 /// An event loop ignores new reads while its ReadIndex is in flight. It takes them when the confirmation wakes it, and
@@ -108,17 +108,17 @@ pub(crate) fn reads_wait_for_a_turn<R: Rules>(load: Load) {
         }
     });
     let worker =
-        thread::spawn(move || (0..load.clients).for_each(|id| read.push(id).expect("there is room")));
+        thread::spawn(move || (0..load.clients).for_each(|id| read.push(id).expect("the queue is not full")));
     let mut batch = Vec::new();
     let mut served = Vec::new();
     while !batch.is_empty() || block_on(reads.take(&mut batch)).is_ok() {
         let (question, confirmed) = answer_under::<_, R>();
-        assert!(ask.push(question).is_ok(), "one question is open at a time");
+        assert!(ask.push(question).is_ok(), "one round is in flight at a time");
         block_on(confirmed).expect("the peer answers");
         served.append(&mut batch);
         _ = reads.poll_take(&mut Context::from_waker(Waker::noop()), &mut batch);
     }
     assert!(served.into_iter().eq(0..load.clients), "a read was lost");
     drop(ask);
-    [peer, worker].into_iter().for_each(|thread| thread.join().expect("it does not panic"));
+    [peer, worker].into_iter().for_each(|thread| thread.join().expect("the thread does not panic"));
 }

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::fmt::Write as _;
 
 use super::{Instance, tuples, variable};
-use crate::spec::Named;
+use crate::spec::NamedFormula;
 
 /// A model of an instance.
 #[derive(Clone, Debug)]
@@ -36,7 +36,7 @@ impl Instance<'_> {
 
     /// Formats one line with the elements for which `formula` is false.
     #[must_use]
-    pub fn describe_broken(&self, model: &Model, formula: &Named) -> String {
+    pub fn describe_violation(&self, model: &Model, formula: &NamedFormula) -> String {
         let sizes: Vec<usize> = formula.binders.iter().map(|(_, sort)| self.size(sort)).collect();
         let tuple = tuples(&sizes).into_iter().find(|tuple| model.holds(&variable("broken", tuple)));
         let sorts = formula.binders.iter().zip(tuple.unwrap_or_default());
@@ -46,7 +46,7 @@ impl Instance<'_> {
 
     /// Formats the action, the elements that violate `broken`, and the pre-state with the step's changes.
     #[must_use]
-    pub fn describe(&self, model: &Model, broken: Option<&Named>) -> String {
+    pub fn describe(&self, model: &Model, broken: Option<&NamedFormula>) -> String {
         let mut text = String::new();
         if let Some(action) = self.action {
             let values = action.parameters.iter().map(|(name, sort)| {
@@ -56,9 +56,10 @@ impl Instance<'_> {
             let _ = writeln!(text, "  {}: {}", action.name, values.collect::<Vec<_>>().join(", "));
         }
         if let Some(formula) = broken {
-            text.push_str(&self.describe_broken(model, formula));
+            text.push_str(&self.describe_violation(model, formula));
         }
-        let free = self.spec.immutable.iter().filter(|symbol| symbol.reading.as_deref() == Some("free"));
+        let free =
+            self.spec.immutable.iter().filter(|symbol| symbol.interpretation.as_deref() == Some("free"));
         for symbol in free.chain(&self.spec.state) {
             let mut line = String::new();
             for tuple in tuples(&self.sizes_of(&symbol.arguments)) {

@@ -24,14 +24,14 @@ pub(super) struct History<'a> {
 
 /// One step of an execution, with its parameter values.
 #[derive(Clone, Debug)]
-pub struct Taken {
+pub struct TakenStep {
     /// The name of the action.
     pub action: String,
     /// The name, sort and value of each parameter.
     pub parameters: Vec<(String, String, usize)>,
 }
 
-impl Taken {
+impl TakenStep {
     /// Returns the value of a parameter.
     ///
     /// # Errors
@@ -96,8 +96,10 @@ impl<'a> Instance<'a> {
     pub fn initial(spec: &'a Spec, sizes: &Sizes) -> Result<Instance<'a>, String> {
         let mut instance = Instance::in_any_state(spec, sizes)?;
         instance.history.known = Some(HashMap::new());
-        spec.inits.iter().for_each(|formula| instance.assume(formula, false));
-        instance.asked.clear();
+        for formula in &spec.inits {
+            instance.assume(formula, false);
+        }
+        instance.requested.clear();
         Ok(instance)
     }
 
@@ -110,18 +112,18 @@ impl<'a> Instance<'a> {
         self.history.steps.push((action, Scope::new()));
         self.parameters.clear();
         self.take_at(action, Some(node));
-        self.asked.retain(|name| !name.contains('+'));
+        self.requested.retain(|name| !name.contains('+'));
         self.history.steps[before].1 = self.parameters.clone();
     }
 
     /// Returns the steps with the parameter values of `model`.
     #[must_use]
-    pub fn taken(&self, model: &Model) -> Vec<Taken> {
+    pub fn taken(&self, model: &Model) -> Vec<TakenStep> {
         let value = |choices: &[(String, usize)]| {
             let found = choices.iter().find(|(choice, _)| choice == "true" || model.holds(choice));
             found.map_or(0, |(_, value)| *value)
         };
-        let taken = self.history.steps.iter().map(|(action, scope)| Taken {
+        let taken = self.history.steps.iter().map(|(action, scope)| TakenStep {
             action: action.name.clone(),
             parameters: action
                 .parameters
@@ -138,7 +140,9 @@ impl<'a> Instance<'a> {
         let Some(known) = &mut self.history.known else { return };
         let most = self.sizes.values().copied().max().unwrap_or(0);
         for (_, list) in parse(&format!("({formula})")).unwrap_or_default() {
-            list.items().unwrap_or_default().iter().for_each(|part| learn(part, most, known));
+            for part in list.items().unwrap_or_default() {
+                learn(part, most, known);
+            }
         }
     }
 }

@@ -75,7 +75,7 @@ fn a_cycle_of_sorts_is_found() {
 }
 
 #[test]
-fn slips_of_the_pen_are_errors_with_a_place() {
+fn typos_are_reported_with_their_location() {
     let cases = [
         ("(invariant bad ((a N)) (att a))", "bad: att is unknown"),
         ("(invariant bad ((a N)) (at a a))", "bad: at takes 1 arguments"),
@@ -103,7 +103,8 @@ fn script(name: &str, text: &str) -> PathBuf {
     use std::os::unix::fs::PermissionsExt as _;
     let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
     std::fs::write(&path, format!("#!/bin/sh\n{KNOWN}\n{text}\n")).expect("a script can be written");
-    std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).expect("and be made one");
+    std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755))
+        .expect("a script can be made executable");
     path
 }
 
@@ -114,7 +115,7 @@ fn run(arguments: &[&str], solver: &Path) -> Output {
 
 /// Only `unsat` proves a condition.
 #[test]
-fn no_answer_is_a_failure_with_its_name() {
+fn an_undecided_condition_fails_by_name() {
     for (name, says) in [
         ("unknown", "echo unknown"),
         ("timeout", "echo timeout"),
@@ -141,19 +142,19 @@ fn an_answer_after_an_error_proves_nothing() {
 
 /// A solver that always times out would otherwise take hours to get through all conditions.
 #[test]
-fn who_answers_nothing_is_not_asked_for_long() {
+fn a_solver_that_never_answers_stops_the_run() {
     let path = script("hangs", "echo timeout");
     let output = run(&["--theory", "protocol"], &path);
-    let told = String::from_utf8_lossy(&output.stderr);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     let text = String::from_utf8_lossy(&output.stdout);
-    assert_eq!(output.status.code(), Some(1), "{told}");
-    assert!(told.contains("stopping: the solver has answered no condition so far"), "{told}");
+    assert_eq!(output.status.code(), Some(1), "{stderr}");
+    assert!(stderr.contains("stopping: the solver has answered no condition so far"), "{stderr}");
     assert!((4..20).contains(&text.matches("NOT PROVED").count()), "{text}");
 }
 
 /// The mock solver refutes every query, so success shows that none was sent.
 #[test]
-fn what_holds_by_frame_is_told_and_not_asked() {
+fn frame_conditions_are_reported_without_a_query() {
     let path = script("never", "[ \"$1\" = --version ] && echo Solver 9 || echo sat");
     let output = run(&["--list", "--only", "send_append one_term"], &path);
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -162,7 +163,7 @@ fn what_holds_by_frame_is_told_and_not_asked() {
 }
 
 #[test]
-fn the_last_of_all_seeds_is_one() {
+fn the_largest_seed_wraps_around() {
     // Retries use the following seeds, which must wrap around.
     let path = script("seeded", "echo unknown");
     let output = run(&["--seed", &u32::MAX.to_string(), "--only", "campaign one_term"], &path);
@@ -185,7 +186,7 @@ fn bad_arguments_and_a_missing_solver_are_told_apart_from_failures() {
 }
 
 #[test]
-fn what_is_printed_for_programs_says_what_was_proved_and_by_whom() {
+fn json_names_the_solver_and_the_proved_conditions() {
     let path = script("talkative", "[ \"$1\" = --version ] && echo Solver 9 || echo unsat");
     let output = run(&["--json", "--seed", "7", "--only", "apply"], &path);
     let value: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
@@ -198,7 +199,7 @@ fn what_is_printed_for_programs_says_what_was_proved_and_by_whom() {
 }
 
 #[test]
-fn an_interrupt_ends_it_with_a_status_of_its_own() {
+fn an_interrupt_exits_with_status_3() {
     let marker = Path::new(env!("CARGO_TARGET_TMPDIR")).join("asked");
     let _ = std::fs::remove_file(&marker);
     // The mock solver outlasts the driver's time limit and keeps its output open, so the driver must kill it.
@@ -213,7 +214,7 @@ fn an_interrupt_ends_it_with_a_status_of_its_own() {
     }
     let killed = kill().args(["-INT", &child.id().to_string()]).status().expect("kill runs");
     assert!(killed.success());
-    assert_eq!(child.wait().expect("it ends").code(), Some(3));
+    assert_eq!(child.wait().expect("the driver exits").code(), Some(3));
 }
 
 #[test]

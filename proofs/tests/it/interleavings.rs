@@ -25,24 +25,24 @@ fn explored_by(engine: &str, cases: &[&str]) {
 
 #[test]
 #[ignore = "slow"]
-fn the_hand_over_holds_on_real_threads() {
+fn handoff_passes_on_real_threads() {
     explored_by("threads", &[]);
 }
 
 #[test]
 #[ignore = "slow"]
-fn the_hand_over_holds_under_shuttle() {
+fn handoff_passes_under_shuttle() {
     explored_by("shuttle", &[]);
 }
 
 #[test]
 #[ignore = "slow"]
-fn the_hand_over_holds_under_loom() {
+fn handoff_passes_under_loom() {
     explored_by("loom", &[]);
 }
 
 #[test]
-fn small_cases_of_the_hand_over_hold_under_loom() {
+fn small_handoff_cases_pass_under_loom() {
     let cases = "queue-wakes-the-latest watch-wakes-the-latest pool-balances quiet-push-delays-nobody \
                  relays-carry-requests relay-loses-nothing reads-wait-for-a-turn";
     explored_by("loom", &Vec::from_iter(cases.split(' ')));

@@ -5,11 +5,11 @@
 mod driver;
 mod executions;
 mod interleavings;
+mod mutants;
 #[path = "../../../tests/it/kit/programs.rs"]
 mod programs;
 mod proof;
 mod quorums;
-mod teeth;
 mod ties;
 
 use std::num::NonZeroUsize;
@@ -27,7 +27,7 @@ fn spec_of(theory: Theory) -> Spec {
 
 /// Opens the solver, or reports the test as skipped if there is none.
 fn solver() -> Option<Solver> {
-    let solver = Solver::open(Path::new(&Solver::named_by_environment()));
+    let solver = Solver::open(Path::new(&Solver::default_program()));
     solver
         .inspect_err(|error| programs::skip(&format!("needs a solver, so NOTHING WAS PROVED: {error}")))
         .ok()
@@ -38,7 +38,7 @@ fn threads() -> NonZeroUsize {
 }
 
 /// Maps `work` over `items` with one thread per core. The results are in no particular order.
-fn on_all<'a, T: Sync, U: Send>(items: &'a [T], work: impl Fn(&'a T) -> U + Sync) -> Vec<U> {
+fn parallel_map<'a, T: Sync, U: Send>(items: &'a [T], work: impl Fn(&'a T) -> U + Sync) -> Vec<U> {
     let next = AtomicUsize::new(0);
     let worker = || {
         let mut done = Vec::new();

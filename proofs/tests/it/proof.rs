@@ -28,18 +28,18 @@ const NEEDS_INTERSECTION: [&str; 3] = [
 
 /// A condition that holds without the axiom also holds with it, so each is proved only once.
 #[test]
-fn the_protocol_is_proved_and_only_who_becomes_leader_needs_quorums_that_intersect() {
+fn the_protocol_is_proved_and_only_become_leader_needs_intersecting_quorums() {
     let Some(solver) = solver() else { return };
     let whole = spec_of(Theory::Protocol);
     let mut without = spec_of(Theory::Protocol);
-    assert!(without.leave_out("quorums_intersect") && !without.leave_out("quorums_intersect"));
+    assert!(without.remove_axiom("quorums_intersect") && !without.remove_axiom("quorums_intersect"));
     let needs_it = |goal: &Goal| NEEDS_INTERSECTION.contains(&goal.to_string().as_str());
     let settings = settings(solver, Theory::Protocol);
     let mut proved = all_proved(&without, &settings, |goal| !needs_it(goal));
     proved.extend(all_proved(&whole, &settings, needs_it));
     let (all, _) = goals(&whole);
     assert_eq!(sorts_of(&whole, &all), ["Read", "Term", "Index", "Quorum", "Node", "Write", "Value"]);
-    assert_eq!(proved, all.into_iter().collect(), "every condition was asked");
+    assert_eq!(proved, all.into_iter().collect(), "every condition was proved");
 }
 
 #[test]
@@ -61,10 +61,16 @@ fn settings(solver: Solver, theory: Theory) -> Settings {
 /// Asserts that all `wanted` goals are proved, and returns them.
 fn all_proved(spec: &Spec, settings: &Settings, wanted: impl Fn(&Goal) -> bool) -> BTreeSet<Goal> {
     let report = prove(spec, settings, wanted, |_, _, _| {}, &AtomicBool::new(false));
-    let failures: Vec<String> =
-        report.failures().map(|outcome| format!("{}: {}", outcome.goal, outcome.verdict.words())).collect();
+    let failures: Vec<String> = report
+        .failures()
+        .map(|outcome| format!("{}: {}", outcome.goal, outcome.verdict.describe()))
+        .collect();
     assert!(failures.is_empty(), "not proved with seed {}:\n{}", settings.seed, failures.join("\n"));
-    assert_eq!((report.status(), report.outcomes.len()), (0, report.conditions), "every one was asked");
+    assert_eq!(
+        (report.status(), report.outcomes.len()),
+        (0, report.conditions),
+        "every condition was attempted"
+    );
     report.outcomes.into_iter().map(|outcome| outcome.goal).collect()
 }
 
@@ -98,7 +104,7 @@ fn assert_complete(theory: Theory) {
         + spec.theorems.len();
     assert_eq!(goals.len() + frames.len(), expected);
     let distinct: BTreeSet<String> = goals.iter().map(ToString::to_string).collect();
-    assert_eq!(distinct.len(), goals.len(), "conditions have names of their own");
+    assert_eq!(distinct.len(), goals.len(), "conditions have distinct names");
 }
 
 #[test]
@@ -117,6 +123,6 @@ fn assert_hints_exist(theory: Theory) {
     for (goal, names) in hints.iter() {
         assert!(goals.contains(goal), "`cargo prove --record`: there is no condition {goal:?} any more");
         let gone: Vec<&String> = names.iter().filter(|name| !known.contains(name.as_str())).collect();
-        assert!(gone.is_empty(), "`cargo prove --record`: {goal} has hints that are gone: {gone:?}");
+        assert!(gone.is_empty(), "`cargo prove --record`: {goal} has hints that no longer exist: {gone:?}");
     }
 }

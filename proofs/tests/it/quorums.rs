@@ -29,7 +29,7 @@ fn following(configuration: &Configuration) -> Vec<Configuration> {
         let added = voters.difference(&configuration.voters);
         changes.extend(added.flat_map(|id| [MemberChange::AddLearner(*id), MemberChange::Promote(*id)]));
         changes.extend(configuration.voters.difference(&voters).map(|id| MemberChange::Remove(*id)));
-        changed_configuration::<Raft>(configuration, &changes).expect("the changes make sense")
+        changed_configuration::<Raft>(configuration, &changes).expect("the changes are valid")
     };
     every_set().map(after).collect()
 }

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use dkv::raft::invariants::Invariant;
 use dkv_proofs::Theory;
-use dkv_proofs::teeth::Teeth;
+use dkv_proofs::mutants::MutantList;
 
 use crate::spec_of;
 
@@ -16,10 +16,10 @@ const NOT_PROVED: [&str; 3] = ["leader_stability", "healed_replicas_converge", "
 
 /// The handlers of the core that have no action, each with the reason or with the cited function that it calls.
 const WITHOUT_ACTION: [(&str, &str); 16] = [
-    ("handle_message", "hands on"),
-    ("handle_timeout", "hands on"),
-    ("handle_stale", "tells the term, and changes nothing"),
-    ("handle_applied", "notes what is done"),
+    ("handle_message", "only dispatches"),
+    ("handle_timeout", "only dispatches"),
+    ("handle_stale", "replies with the term and changes nothing"),
+    ("handle_applied", "records the applied index"),
     ("handle_propose", "append_own"),
     ("handle_vote", "lead_if_elected"),
     ("handle_append_accepted", "advance_commit"),
@@ -30,8 +30,8 @@ const WITHOUT_ACTION: [(&str, &str); 16] = [
     ("handle_transfer", "chooses when another campaigns"),
     ("handle_append_refused", "chooses what to send next"),
     ("handle_chunk_response", "chooses what to send next"),
-    ("handle_snapshot_rejected", "asks for it again"),
-    ("handle_read_response", "passes on an index that was answered"),
+    ("handle_snapshot_rejected", "requests the snapshot again"),
+    ("handle_read_response", "forwards a confirmed read index"),
 ];
 fn source(theory: Theory, module: &str) -> String {
     let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../src").join(theory.code());
@@ -65,7 +65,7 @@ fn every_action_cites_the_publications_and_functions_of_the_core() {
         .flat_map(|theory| spec_of(theory).actions.into_iter().map(move |action| (theory, action)))
     {
         assert!(!action.paper.is_empty(), "{} cites no section", action.name);
-        assert!(!action.core.is_empty(), "{} stands for no function", action.name);
+        assert!(!action.core.is_empty(), "{} cites no function", action.name);
         for place in &action.core {
             let (module, function) = place.split_once("::").expect("a module and a function");
             assert!(
@@ -79,7 +79,7 @@ fn every_action_cites_the_publications_and_functions_of_the_core() {
 
 /// The converse of the previous test: the specification overlooks no handler.
 #[test]
-fn every_handler_of_the_core_is_an_action_or_excused() {
+fn every_handler_of_the_core_has_an_action_or_is_exempt() {
     let actions = [Theory::Protocol, Theory::Membership].map(spec_of).map(|spec| spec.actions).concat();
     let cited: BTreeSet<&str> = (actions.iter().flat_map(|action| &action.core))
         .filter_map(|place| place.split_once("::").map(|(_, function)| function))
@@ -89,21 +89,22 @@ fn every_handler_of_the_core_is_an_action_or_excused() {
         modules.iter().map(|module| source(Theory::Protocol, &format!("node/{module}"))).collect();
     let named = |(at, _)| text[at + 3..].split(['(', '<']).next();
     let handlers: BTreeSet<&str> = text.match_indices("fn handle_").filter_map(named).collect();
-    let excused: BTreeSet<&str> = WITHOUT_ACTION.iter().map(|(handler, _)| *handler).collect();
-    let forgotten: Vec<&&str> = handlers.difference(&cited).filter(|name| !excused.contains(*name)).collect();
-    assert!(forgotten.is_empty(), "no action stands for {forgotten:?}");
+    let exempt: BTreeSet<&str> = WITHOUT_ACTION.iter().map(|(handler, _)| *handler).collect();
+    let forgotten: Vec<&&str> = handlers.difference(&cited).filter(|name| !exempt.contains(*name)).collect();
+    assert!(forgotten.is_empty(), "no action cites {forgotten:?}");
     let idle: Vec<&&str> =
-        excused.iter().filter(|name| cited.contains(*name) || !handlers.contains(*name)).collect();
-    assert!(idle.is_empty(), "{idle:?} need no excuse");
+        exempt.iter().filter(|name| cited.contains(*name) || !handlers.contains(*name)).collect();
+    assert!(idle.is_empty(), "{idle:?} should not be in WITHOUT_ACTION");
 }
 
 #[test]
 fn mutants_name_rules_of_the_core() {
     let mut count = 0;
     for theory in Theory::ALL {
-        let teeth = Teeth::read(&theory.teeth_file(), &spec_of(theory)).expect("the list is well formed");
+        let mutant_list =
+            MutantList::read(&theory.mutants_file(), &spec_of(theory)).expect("the list is well formed");
         let rules = source(theory, "rules");
-        let named: BTreeSet<&String> = teeth.mutants.iter().flat_map(|mutant| &mutant.rules).collect();
+        let named: BTreeSet<&String> = mutant_list.mutants.iter().flat_map(|mutant| &mutant.rules).collect();
         for rule in &named {
             assert!(defines(&rules, rule), "there is no rule {rule}");
         }

@@ -14,13 +14,13 @@ use crate::spec;
 type Scope = HashMap<String, Element>;
 
 /// Evaluates formulas directly from their syntax, without optimisations.
-struct Literal<'a> {
+struct Naive<'a> {
     spec: &'a Spec,
     protocol: &'a Protocol,
     state: &'a Structure,
 }
 
-impl Literal<'_> {
+impl Naive<'_> {
     fn value(&self, expr: &Expr, scope: &Scope) -> Element {
         let (head, rest): (&str, &[Expr]) = match expr.call() {
             Some(call) => call,
@@ -30,7 +30,7 @@ impl Literal<'_> {
             return *value;
         }
         if let ("forall" | "exists", [variables, body]) = (head, rest) {
-            let variables = binders(variables).expect("they are well formed");
+            let variables = binders(variables).expect("the binders are well formed");
             let mut scopes = vec![scope.clone()];
             for (name, sort) in variables {
                 let size = self.protocol.layout.size(&sort).expect("every sort has a size");
@@ -73,7 +73,9 @@ impl Literal<'_> {
                     let names = derived.binders.iter().map(|(name, _)| name.clone());
                     self.value(&derived.body, &names.zip(parts).collect())
                 }
-                None => self.protocol.layout.find(head).expect("it is known").get(self.state, &parts),
+                None => {
+                    self.protocol.layout.find(head).expect("the symbol has a table").get(self.state, &parts)
+                }
             },
         }
     }
@@ -87,7 +89,7 @@ impl Literal<'_> {
         }
         let mut next = self.state.clone();
         for (name, (formals, body)) in &action.updates {
-            let table = self.protocol.layout.find(name).expect("it is known");
+            let table = self.protocol.layout.find(name).expect("the symbol has a table");
             for tuple in table.tuples() {
                 let mut scope = scope.clone();
                 scope.extend(formals.iter().map(|(name, _)| name.clone()).zip(tuple.iter().copied()));
@@ -105,9 +107,9 @@ fn sizes() -> Sizes {
 
 /// Takes random actions of the specification alone, starting in its initial state.
 #[test]
-fn actions_do_what_their_text_says() {
+fn actions_match_the_naive_evaluator() {
     let spec = spec();
-    let protocol = Protocol::new(&spec, &sizes()).expect("every formula has a reading");
+    let protocol = Protocol::new(&spec, &sizes()).expect("every symbol has an interpretation");
     let mut random = Random::new(7);
     let mut state = protocol.initial().clone();
     let mut taken = 0;
@@ -118,13 +120,13 @@ fn actions_do_what_their_text_says() {
             u8::try_from(random.below(u64::from(size))).expect("sizes are small")
         };
         let parameters: Vec<Element> = action.parameters.iter().map(draw).collect();
-        let literal = Literal { spec: &spec, protocol: &protocol, state: &state };
+        let naive = Naive { spec: &spec, protocol: &protocol, state: &state };
         let fast = protocol.take(&action.name, &parameters, &state);
         // The naive evaluator is slow, so skip the actions that change nothing.
         if fast.as_ref().is_ok_and(|next| *next == state) {
             continue;
         }
-        let expected = literal.take(action, &parameters);
+        let expected = naive.take(action, &parameters);
         assert_eq!(fast.clone().map_err(|refusal| refusal.guard), expected, "{} {parameters:?}", action.name);
         if let Ok(next) = fast {
             state = next;
@@ -132,14 +134,14 @@ fn actions_do_what_their_text_says() {
         }
     }
     assert!(taken > 30, "only {taken} actions happened");
-    assert_eq!(protocol.broken(&state), [""; 0], "what is proved holds where the spec has come to");
+    assert_eq!(protocol.broken(&state), [""; 0], "the proved properties hold in the final state");
 }
 
 /// Flips random facts, so that some invariants hold and others do not.
 #[test]
-fn invariants_say_what_their_text_says() {
+fn invariants_match_the_naive_evaluator() {
     let spec = spec();
-    let protocol = Protocol::new(&spec, &sizes()).expect("every formula has a reading");
+    let protocol = Protocol::new(&spec, &sizes()).expect("every symbol has an interpretation");
     let mut random = Random::new(11);
     let formulas: Vec<_> = spec.invariants.iter().chain(&spec.theorems).collect();
     let mut kept = 0;
@@ -155,13 +157,13 @@ fn invariants_say_what_their_text_says() {
             }
         }
         let found = protocol.broken(&state);
-        let literal = Literal { spec: &spec, protocol: &protocol, state: &state };
+        let naive = Naive { spec: &spec, protocol: &protocol, state: &state };
         for formula in &formulas {
             let variables = formula.binders.iter();
             let variables = variables
                 .map(|(name, sort)| Expr::List(vec![Expr::atom(name.as_str()), Expr::atom(sort.as_str())]));
             let closed = Expr::apply("forall", [Expr::List(variables.collect()), formula.body.clone()]);
-            let holds = literal.value(&closed, &Scope::new()) == 1;
+            let holds = naive.value(&closed, &Scope::new()) == 1;
             assert_eq!(holds, !found.contains(&formula.name.as_str()), "{}", formula.name);
             if holds { kept += 1 } else { broken += 1 }
         }

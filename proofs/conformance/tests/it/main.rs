@@ -1,12 +1,12 @@
 //! Tests conformance on small configurations, the detection of injected bugs, and the evaluator.
 
+mod bugs;
 mod evaluation;
 mod members;
-mod mistakes;
 mod names;
+mod searches;
 mod simulation;
 mod stores;
-mod worlds;
 
 use dkv_proofs::Theory;
 use dkv_proofs::spec::Spec;

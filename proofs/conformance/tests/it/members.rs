@@ -5,31 +5,31 @@ use std::num::NonZeroUsize;
 
 use dkv_conformance::Finding;
 use dkv_conformance::exhaust::exhaust;
-use dkv_conformance::follow::changes_members;
 use dkv_conformance::report::Verdict;
+use dkv_conformance::selection::{Size, of_size};
+use dkv_conformance::tracker::changes_members;
 use dkv_conformance::walk::{Walks, walk};
-use dkv_conformance::worlds::{Size, of_size};
 use dkv_models::bugs::Bug;
 use dkv_models::configurations;
 use dkv_models::search::progress::Watch;
 use dkv_proofs::Theory;
 
-use crate::mistakes::{finding, is_refused};
+use crate::bugs::{assert_refused, finding};
 
 #[test]
 fn every_action_of_the_theory_explains_a_step() {
     let mut taken = BTreeSet::new();
     for configuration in of_size(Size::Quick).into_iter().filter(changes_members) {
         let report = exhaust(&configuration, None, &Watch::default());
-        let report = report.expect("the world can be followed");
+        let report = report.expect("the configuration is supported");
         assert_eq!(report.verdict, Verdict::Explained, "{}", report.line());
         taken.extend(report.actions.into_keys());
     }
     // The first states of these larger configurations add elections, reads, crashes and snapshots.
     for name in ["change-reads", "snapshot-joint"] {
-        let configuration = configurations::named(name).expect("the models have it");
+        let configuration = configurations::named(name).expect("the models define the configuration");
         let report = exhaust(&configuration, NonZeroUsize::new(60_000), &Watch::default());
-        let report = report.expect("the world can be followed");
+        let report = report.expect("the configuration is supported");
         assert_eq!(report.verdict, Verdict::Truncated, "{}", report.line());
         taken.extend(report.actions.into_keys());
     }
@@ -43,28 +43,28 @@ fn every_action_of_the_theory_explains_a_step() {
 }
 
 fn walk_of_five(seed: u64, steps: u64) -> Walks {
-    let configuration = configurations::named("five-members").expect("the models have it");
+    let configuration = configurations::named("five-members").expect("the models define the configuration");
     let walks = walk(&configuration, seed, steps, 50, &Watch::default());
-    let walks = walks.expect("the world can be followed");
+    let walks = walks.expect("the configuration is supported");
     assert_eq!(walks.verdict, Verdict::Explained, "{}", walks.line());
     walks
 }
 
 #[test]
-fn what_is_proved_holds_on_walks_from_three_voters_to_five() {
-    assert!(walk_of_five(1, 2_000).judged > 0, "nothing was judged");
+fn proved_properties_hold_on_walks_from_three_voters_to_five() {
+    assert!(walk_of_five(1, 2_000).sampled > 0, "no step was sampled");
 }
 
 #[test]
-fn the_guard_that_forbids_a_mistake_is_named() {
-    let mistakes = [
+fn each_bug_fails_the_expected_guard() {
+    let bugs = [
         (Bug::ChangesOverlap, "quick-learner", "change_members", "committed"),
         (Bug::EitherIndex, "quick-learner", "advance_commit", "acknowledged_by_quorum"),
         (Bug::NewMajorityCommits, "replacement", "advance_commit", "acknowledged_by_quorum"),
         (Bug::RemovedLeaderCounts, "quick-removal", "advance_commit", "acknowledged_by_quorum"),
     ];
-    for (bug, configuration, action, guard) in mistakes {
-        is_refused(bug, Some(finding(bug, configuration)), action, guard);
+    for (bug, configuration, action, guard) in bugs {
+        assert_refused(bug, Some(finding(bug, configuration)), action, guard);
     }
 }
 

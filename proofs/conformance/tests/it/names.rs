@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use dkv::raft::Invariant;
-use dkv_conformance::worlds::{WALKS, WORLDS};
+use dkv_conformance::selection::{EXHAUSTIVE, WALKS};
 use dkv_models::configurations;
 use dkv_models::properties::{ANSWERS_ARE_TRUE, CONVERGENCE, NO_PANIC, STEPWISE};
 
@@ -28,8 +28,8 @@ fn invariants_have_one_name_in_the_core_the_models_and_the_spec() {
 }
 
 #[test]
-fn worlds_are_configurations_of_the_models() {
-    for name in WORLDS.iter().map(|(name, _)| *name).chain(WALKS.iter().copied()) {
+fn the_models_define_every_selected_configuration() {
+    for name in EXHAUSTIVE.iter().map(|(name, _)| *name).chain(WALKS.iter().copied()) {
         assert!(configurations::named(name).is_some(), "the models have no {name}");
     }
 }

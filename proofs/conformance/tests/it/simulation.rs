@@ -10,21 +10,21 @@ use dkv_models::bugs::{Bug, with_bug};
 const STEPS: u64 = 2000;
 
 #[test]
-fn steps_of_simulated_worlds_are_steps_of_the_protocol_and_keep_what_is_proved() {
+fn simulated_runs_conform() {
     let simulation = Simulation::new(STEPS, 500).expect("the spec can be read");
     let mut steps = 0;
-    let mut judged = 0;
+    let mut sampled = 0;
     for seed in 0..40 {
-        let world = simulation.follow(seed);
-        assert!(!matches!(world.end, End::Found { .. }), "{world:#?}");
-        steps += world.steps;
-        judged += world.judged;
+        let run = simulation.follow(seed);
+        assert!(!matches!(run.end, End::Found { .. }), "{run:#?}");
+        steps += run.steps;
+        sampled += run.sampled;
     }
-    assert!(steps > 2_000 && judged > 0, "only {steps} steps, and {judged} of them judged");
+    assert!(steps > 2_000 && sampled > 0, "only {steps} steps, and {sampled} of them sampled");
 }
 
 #[test]
-fn a_world_that_is_followed_is_the_same_world() {
+fn following_a_run_does_not_change_it() {
     for seed in 0..5 {
         let followed = Run::<Shipped>::followed(seed, STEPS).finish();
         assert_eq!(followed.trace_hash, Run::<Shipped>::new(seed, STEPS).finish().trace_hash);
@@ -32,9 +32,9 @@ fn a_world_that_is_followed_is_the_same_world() {
 }
 
 #[test]
-fn the_guard_that_forbids_a_mistake_is_named_in_simulated_worlds() {
+fn each_bug_fails_the_expected_guard_in_simulated_runs() {
     let simulation = Simulation::new(STEPS, u64::MAX).expect("the spec can be read");
-    let mistakes = [
+    let bugs = [
         (Bug::VotesTwice, "grant_vote", "vote_left"),
         (Bug::OwnVoteUnsynced, "send_vote", "term_durable"),
         (Bug::AcknowledgesBeforeSync, "accept_append", "log_durable"),
@@ -45,14 +45,14 @@ fn the_guard_that_forbids_a_mistake_is_named_in_simulated_worlds() {
         (Bug::SmallMajority, "advance_commit", "acknowledged_by_quorum"),
         (Bug::CommitsEarlierTerms, "advance_commit", "of_own_term"),
     ];
-    for (bug, action, guard) in mistakes {
+    for (bug, action, guard) in bugs {
         let follow = |seed| simulation.follow(seed).end;
         let mut ends = (0..60).map(|seed| with_bug(Some(bug), || follow(seed)));
         match ends.find(|end| matches!(end, End::Found { .. })) {
             Some(End::Found { finding: Finding::Refused { refusal, .. }, path }) => {
                 let found = (refusal.action.split(' ').next(), refusal.guard.as_str());
                 assert_eq!(found, (Some(action), guard), "{bug}");
-                assert!(!path.is_empty(), "{bug}: how it came to that is told");
+                assert!(!path.is_empty(), "{bug}: the finding has no path");
             }
             other => panic!("{bug}: {other:?}"),
         }
@@ -61,12 +61,12 @@ fn the_guard_that_forbids_a_mistake_is_named_in_simulated_worlds() {
 
 /// The `membership` theory's structure is large enough for most whole runs.
 #[test]
-fn simulated_worlds_are_followed_to_their_end_while_members_change() {
+fn the_membership_theory_checks_runs_to_their_end() {
     let simulation = Simulation::of_members(STEPS, 1000).expect("the spec can be read");
-    let worlds = (3..5).map(|seed| simulation.follow(seed));
-    let complete = worlds.filter(|world| {
-        assert!(!matches!(world.end, End::Found { .. }), "{world:#?}");
-        world.end == End::Over && world.steps > STEPS / 2
+    let runs = (3..5).map(|seed| simulation.follow(seed));
+    let complete = runs.filter(|run| {
+        assert!(!matches!(run.end, End::Found { .. }), "{run:#?}");
+        run.end == End::Complete && run.steps > STEPS / 2
     });
-    assert!(complete.count() > 0, "no world was followed to its end");
+    assert!(complete.count() > 0, "no run was checked to its end");
 }

@@ -10,20 +10,20 @@ use dkv_models::search::progress::Watch;
 const LENGTH: u8 = 4;
 
 #[test]
-fn what_stores_do_with_every_short_log_is_explained() {
+fn stores_conform_on_every_short_log() {
     let logs = exhaust_logs(LENGTH, &Watch::default()).expect("the spec can be read");
     assert_eq!(logs.verdict, Verdict::Explained, "{}", logs.text());
     assert_eq!(logs.logs, 8_u64.pow(u32::from(LENGTH)));
 }
 
 #[test]
-fn what_a_mistaken_store_does_is_not() {
-    let mistakes = [
+fn stores_with_injected_bugs_do_not_conform() {
+    let bugs = [
         (Bug::RetriesApplied, "entry 3 took effect"),
         (Bug::OldRequestsApplied, "entry 3 took effect"),
         (Bug::SessionsNotInSnapshot, "session 1 is not open"),
     ];
-    for (bug, expected) in mistakes {
+    for (bug, expected) in bugs {
         let logs = with_bug(Some(bug), || exhaust_logs(3, &Watch::default()));
         let logs = logs.expect("the spec can be read");
         let Verdict::Found { finding: Finding::Differs { how, .. }, path } = &logs.verdict else {

@@ -21,7 +21,7 @@ pub(crate) fn queue_delivers<R: Rules>(load: Load) {
                     match sender.push((client, number)) {
                         Ok(()) => {}
                         Err(Refused::Full(value)) => refused.push(value),
-                        Err(Refused::Closed(_)) => panic!("the consumer is there"),
+                        Err(Refused::Closed(_)) => panic!("the receiver was dropped early"),
                     }
                 }
                 refused
@@ -43,7 +43,8 @@ pub(crate) fn queue_delivers<R: Rules>(load: Load) {
         let numbers = taken.iter().filter(|(from, _)| *from == client).map(|(_, number)| number);
         assert!(numbers.is_sorted_by(|a, b| a < b), "client {client} is out of order: {taken:?}");
     }
-    let refused = producers.into_iter().flat_map(|producer| producer.join().expect("it does not panic"));
+    let refused =
+        producers.into_iter().flat_map(|producer| producer.join().expect("the thread does not panic"));
     let all: Vec<_> = taken.into_iter().chain(refused).collect();
     let distinct: BTreeSet<_> = all.iter().collect();
     assert_eq!(
@@ -61,11 +62,11 @@ pub(crate) fn queue_wakes_the_latest<R: Rules>(load: Load) {
     assert_eq!(polled, Poll::Pending);
     for client in 0..load.clients {
         let sender = sender.clone();
-        thread::spawn(move || sender.push(client).expect("there is room"));
+        thread::spawn(move || sender.push(client).expect("the queue is not full"));
     }
     let mut left = load.clients;
     while left > 0 {
-        block_on(receiver.take(&mut batch)).expect("this sender is there");
+        block_on(receiver.take(&mut batch)).expect("a sender still exists");
         left -= batch.drain(..).count();
     }
 }
@@ -76,31 +77,33 @@ pub(crate) fn watch_wakes_the_latest<R: Rules>(load: Load) {
     let (mut publisher, watch) = watch_under::<_, _, R>(0, 0);
     let mut awaited = pin!(watch.reached(last));
     assert_eq!(awaited.as_mut().poll(&mut Context::from_waker(Waker::noop())), Poll::Pending);
-    let publishes = thread::spawn(move || (1..=last).for_each(|version| publisher.publish(version, version)));
+    let publishing =
+        thread::spawn(move || (1..=last).for_each(|version| publisher.publish(version, version)));
     assert_eq!(block_on(awaited).map(|view| view.version), Ok(last));
-    publishes.join().expect("it does not panic");
+    publishing.join().expect("the thread does not panic");
 }
 
 /// Cancelling a wait, at any time, does not remove the registration of another waiter.
-pub(crate) fn watch_lets_go<R: Rules>(load: Load) {
+pub(crate) fn watch_survives_cancellation<R: Rules>(load: Load) {
     let last = load.each;
     let (mut publisher, watch) = watch_under::<_, _, R>(0, 0);
-    let publishes = thread::spawn(move || (1..=last).for_each(|version| publisher.publish(version, version)));
+    let publishing =
+        thread::spawn(move || (1..=last).for_each(|version| publisher.publish(version, version)));
     let others: Vec<_> = (1..load.clients)
         .map(|_| {
             let watch = watch.clone();
-            thread::spawn(move || block_on(watch.reached(last)).expect("it is published").version)
+            thread::spawn(move || block_on(watch.reached(last)).expect("the version is published").version)
         })
         .collect();
     for awaited in 1..=last {
         let awaits = pin!(watch.reached(awaited));
         if let Poll::Ready(view) = awaits.poll(&mut Context::from_waker(Waker::noop())) {
-            assert!(view.expect("it is published").version >= awaited, "{awaited} is not reached");
+            assert!(view.expect("the version is published").version >= awaited, "{awaited} is not reached");
         }
     }
     assert_eq!(block_on(watch.reached(last)).map(|view| view.version), Ok(last));
-    publishes.join().expect("it does not panic");
-    others.into_iter().for_each(|other| assert_eq!(other.join().expect("it does not panic"), last));
+    publishing.join().expect("the thread does not panic");
+    others.into_iter().for_each(|other| assert_eq!(other.join().expect("the thread does not panic"), last));
 }
 
 /// Versions only increase, and each keeps the value that was published with it. A waiter resumes once its version is
@@ -111,7 +114,7 @@ pub(crate) fn watch_advances<R: Rules>(load: Load) {
     let look = move |watch: crate::handoff::Watch<usize, usize, R>| {
         let mut before = watch.latest();
         for awaited in 1..=last {
-            let view = block_on(watch.reached(awaited)).expect("all are published");
+            let view = block_on(watch.reached(awaited)).expect("every version is published");
             assert!(view.version >= awaited, "{awaited} is not reached at {}", view.version);
             let after = watch.latest();
             assert!(before.version <= view.version && view.version <= after.version, "a view went back");
@@ -121,18 +124,22 @@ pub(crate) fn watch_advances<R: Rules>(load: Load) {
         let end = block_on(watch.reached(last + 1));
         assert!(end == Err(Closed), "{} is not reached at {end:?}", last + 1);
     };
-    let publishes = thread::spawn(move || (1..=last).for_each(|version| publisher.publish(version, version)));
+    let publishing =
+        thread::spawn(move || (1..=last).for_each(|version| publisher.publish(version, version)));
     let others = (1..load.clients).map(|_| {
         let watch = watch.clone();
         thread::spawn(move || look(watch))
     });
     let others: Vec<_> = others.collect();
     look(watch.clone());
-    others.into_iter().chain([publishes]).for_each(|thread| thread.join().expect("it does not panic"));
+    others
+        .into_iter()
+        .chain([publishing])
+        .for_each(|thread| thread.join().expect("the thread does not panic"));
 }
 
 /// Every request gets its own answer or `Closed`, whenever the receiver is dropped.
-pub(crate) fn shutdown_answers_everybody<R: Rules>(load: Load) {
+pub(crate) fn shutdown_answers_all_clients<R: Rules>(load: Load) {
     let (sender, mut receiver) = queue_under::<_, R>(1);
     let clients: Vec<_> = (0..load.clients)
         .map(|client| {
@@ -154,5 +161,5 @@ pub(crate) fn shutdown_answers_everybody<R: Rules>(load: Load) {
         batch.drain(..).for_each(|(question, responder)| responder.answer(question));
     }
     drop(receiver);
-    clients.into_iter().for_each(|client| client.join().expect("it does not panic"));
+    clients.into_iter().for_each(|client| client.join().expect("the thread does not panic"));
 }

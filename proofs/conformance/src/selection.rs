@@ -12,7 +12,7 @@ pub enum Size {
 }
 
 /// The model configurations that are searched exhaustively, with the largest last.
-pub const WORLDS: &[(&str, Size)] = &[
+pub const EXHAUSTIVE: &[(&str, Size)] = &[
     ("quick-transfer", Size::Quick),
     ("two", Size::Quick),
     ("quick-removal", Size::Quick),
@@ -55,6 +55,6 @@ pub const WALKS: &[&str] = &[
 /// If the models lack one of them.
 #[must_use]
 pub fn of_size(most: Size) -> Vec<Configuration> {
-    let named = |name| configurations::named(name).expect("a test looks every name up");
-    WORLDS.iter().filter(|(_, size)| *size <= most).map(|(name, _)| named(name)).collect()
+    let named = |name| configurations::named(name).expect("the models define every listed configuration");
+    EXHAUSTIVE.iter().filter(|(_, size)| *size <= most).map(|(name, _)| named(name)).collect()
 }

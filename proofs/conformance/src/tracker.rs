@@ -26,28 +26,28 @@ use dkv_models::support::interned::{Map, content_hash};
 use dkv_proofs::Theory;
 use dkv_proofs::finite::Sizes;
 
-use crate::abstraction::{Cause, Kept, Memory, Moment, Names, Record, small};
-use crate::course::{Explainer, Explains, Explanation, Finding};
+use crate::abstraction::{Cause, DiskState, Names, NodeState, StepRecord, Transition, element_of};
 use crate::members::{Change, Members};
 use crate::protocol::Protocol;
-use crate::structure::{Element, Meanings, Structure};
+use crate::spec_step::{Explainer, Explains, Explanation, Finding};
+use crate::structure::{Element, FactHashes, Structure};
 
 /// A cluster state and the corresponding specification state.
 pub struct Pair<P: Subject> {
     /// The state of the production replicas and their network.
     pub code: State<P>,
     /// The specification state, which also holds the history.
-    pub spec: Facts,
+    pub spec: SharedStructure,
 }
 
 /// An interned structure with the hash of its content.
 #[derive(Clone)]
-pub struct Facts {
+pub struct SharedStructure {
     structure: Arc<Structure>,
     hash: u64,
 }
 
-impl Facts {
+impl SharedStructure {
     /// The hash of the structure.
     #[must_use]
     pub fn content_hash(&self) -> u64 {
@@ -55,7 +55,7 @@ impl Facts {
     }
 }
 
-impl Deref for Facts {
+impl Deref for SharedStructure {
     type Target = Structure;
     fn deref(&self) -> &Structure {
         &self.structure
@@ -66,7 +66,7 @@ impl Deref for Facts {
 type RecordKey = (usize, u64, (u8, u64, u64), DiskSync);
 
 /// Runs the steps of a model configuration, and tracks the specification state alongside.
-pub struct Follower<P: Subject> {
+pub struct Tracker<P: Subject> {
     configuration: &'static Configuration,
     /// The theory that explains the steps.
     pub explainer: Box<dyn Explains>,
@@ -74,10 +74,10 @@ pub struct Follower<P: Subject> {
     names: Names<Command>,
     numbers: Map<RecordKey, usize>,
     /// The distinct member steps, each with the hash of its content.
-    records: Vec<(Record, u64)>,
+    records: Vec<(StepRecord, u64)>,
     structures: Map<u64, Arc<Structure>>,
-    explained: Map<(usize, u64), Facts>,
-    meanings: Meanings,
+    explained: Map<(usize, u64), SharedStructure>,
+    fact_hashes: FactHashes,
     /// The hashes of the explained steps, which are comparable across configurations.
     identities: HashSet<u64>,
     /// How often each action of the specification occurred in distinct steps.
@@ -85,14 +85,14 @@ pub struct Follower<P: Subject> {
 }
 
 /// An upper bound on the events that `budget` counts. The scripted start of a run may exceed the budget.
-fn happens(configuration: &Configuration, budget: Budget) -> Element {
-    let is_it = |action: &&Action| match action {
+fn max_count(configuration: &Configuration, budget: Budget) -> Element {
+    let is_counted = |action: &&Action| match action {
         Action::Propose { .. } => budget == Budget::Proposals,
         Action::Fire { timer, .. } => budget == Budget::of_timer(*timer),
         _ => false,
     };
-    let before = configuration.prelude.iter().chain(&configuration.opening).filter(is_it).count();
-    configuration.budgets.get(budget).max(small(before as u64))
+    let before = configuration.prelude.iter().chain(&configuration.opening).filter(is_counted).count();
+    configuration.budgets.get(budget).max(element_of(before as u64))
 }
 
 /// Whether a configuration needs the `membership` theory.
@@ -104,7 +104,7 @@ pub fn changes_members(configuration: &Configuration) -> bool {
 /// The size that each sort needs to cover every run of a configuration.
 #[must_use]
 pub fn sizes(configuration: &Configuration) -> Sizes {
-    let count = |budget| usize::from(happens(configuration, budget));
+    let count = |budget| usize::from(max_count(configuration, budget));
     let proposals = count(Budget::Proposals);
     let changes = count(Budget::Changes);
     // Each election timeout and each leadership transfer starts at most one campaign.
@@ -130,14 +130,14 @@ pub fn sizes(configuration: &Configuration) -> Sizes {
     sizes.into_iter().map(|(sort, size)| (sort.to_string(), size)).collect()
 }
 
-impl<P: Subject> Follower<P> {
+impl<P: Subject> Tracker<P> {
     /// Creates a tracker whose members have the active bug, if any. `changes` are the membership changes that get
     /// elements.
     ///
     /// # Errors
     /// If the specification cannot be read, or a change violates one of its axioms.
     #[inline(never)]
-    pub fn new(configuration: &Configuration, changes: &[Change]) -> Result<Follower<P>, String> {
+    pub fn new(configuration: &Configuration, changes: &[Change]) -> Result<Tracker<P>, String> {
         let sizes = sizes(configuration);
         let explainer: Box<dyn Explains> = if changes_members(configuration) {
             let founders = (0..u64::from(configuration.founders)).map(NodeId);
@@ -153,9 +153,9 @@ impl<P: Subject> Follower<P> {
             Set::Simulation => Stepping::Once,
             Set::Quick | Set::Ci | Set::Deep => Stepping::Memoised,
         };
-        Ok(Follower {
+        Ok(Tracker {
             configuration,
-            meanings: explainer.protocol().layout.meanings(),
+            fact_hashes: explainer.protocol().layout.fact_hashes(),
             identities: HashSet::new(),
             explainer,
             steps: Steps::new(configuration, stepping),
@@ -173,17 +173,17 @@ impl<P: Subject> Follower<P> {
     /// # Errors
     /// If a step of the scripted start is not allowed, or the members differ from the specification state afterwards.
     #[inline(never)]
-    pub fn found(&mut self) -> Result<Pair<P>, Finding> {
-        let founded = self.explainer.founded()?;
-        let mut spec = self.keep(founded);
+    pub fn initial_pair(&mut self) -> Result<Pair<P>, Finding> {
+        let bootstrapped = self.explainer.bootstrapped()?;
+        let mut spec = self.intern(bootstrapped);
         let (code, given) = self.steps.found();
         for given in &given {
             spec = self.follow(&spec, given)?;
         }
         for (id, member) in code.members().enumerate() {
-            let memory = member.node().map(|node| Memory::of(node, &mut self.names));
-            let disks = Kept::all(&member.executor, &mut self.names);
-            self.explainer.agree(&spec, small(id as u64), memory.as_ref(), &disks)?;
+            let memory = member.node().map(|node| NodeState::of(node, &mut self.names));
+            let disks = DiskState::all(&member.executor, &mut self.names);
+            self.explainer.compare(&spec, element_of(id as u64), memory.as_ref(), &disks)?;
         }
         Ok(Pair { code, spec })
     }
@@ -197,19 +197,19 @@ impl<P: Subject> Follower<P> {
     ///
     /// # Errors
     /// If a change violates an axiom.
-    pub fn with(
+    pub fn with_changes(
         configuration: &Configuration,
         changes: &mut Vec<Change>,
-        unnamed: impl IntoIterator<Item = (Element, Change)>,
-    ) -> Result<Follower<P>, Finding> {
-        let mut follower = None;
-        for (node, change) in unnamed {
+        unknown: impl IntoIterator<Item = (Element, Change)>,
+    ) -> Result<Tracker<P>, Finding> {
+        let mut tracker = None;
+        for (node, change) in unknown {
             let how = change.to_string();
             changes.push(change);
-            let with_it = Follower::new(configuration, changes);
-            follower = Some(with_it.map_err(|why| Finding::Differs { node, how: format!("{how}: {why}") })?);
+            let extended = Tracker::new(configuration, changes);
+            tracker = Some(extended.map_err(|why| Finding::Differs { node, how: format!("{how}: {why}") })?);
         }
-        Ok(follower.expect("there was something to name"))
+        Ok(tracker.expect("at least one change is unknown"))
     }
 
     /// Takes a step of the model and explains it.
@@ -235,7 +235,7 @@ impl<P: Subject> Follower<P> {
     /// # Errors
     /// If the specification does not allow the step, or a proved property is violated.
     #[inline(never)]
-    pub fn judge(&mut self, pair: &Pair<P>, action: Action) -> Result<Vec<String>, Finding> {
+    pub fn check_properties(&mut self, pair: &Pair<P>, action: Action) -> Result<Vec<String>, Finding> {
         let (_, given) = self.steps.step(&pair.code, action);
         let Some(given) = given else { return Ok(Vec::new()) };
         let number = self.record(&given);
@@ -247,12 +247,12 @@ impl<P: Subject> Follower<P> {
 
     /// Takes the steps that `choose` picks from the enabled ones, until it picks none or a step fails. Returns the
     /// formatted steps, each followed by its specification actions, and the finding if a step failed.
-    pub fn tell(
+    pub fn replay(
         &mut self,
         mut choose: impl FnMut(&[Action]) -> Option<Action>,
     ) -> (Vec<String>, Option<Finding>) {
         let mut lines = Vec::new();
-        let mut pair = match self.found() {
+        let mut pair = match self.initial_pair() {
             Ok(pair) => pair,
             Err(finding) => return (lines, Some(finding)),
         };
@@ -261,8 +261,8 @@ impl<P: Subject> Follower<P> {
             self.enabled(&pair, &mut possible);
             let Some(action) = choose(&possible) else { return (lines, None) };
             lines.push(action.to_string());
-            let judged = self.judge(&pair, action);
-            match judged.and_then(|actions| Ok((actions, self.step(&pair, action)?))) {
+            let checked = self.check_properties(&pair, action);
+            match checked.and_then(|actions| Ok((actions, self.step(&pair, action)?))) {
                 Ok((actions, next)) => {
                     lines.extend(actions.into_iter().map(|action| format!("    {action}")));
                     pair = next;
@@ -284,25 +284,25 @@ impl<P: Subject> Follower<P> {
         self.records.len() - 1
     }
 
-    fn follow(&mut self, spec: &Facts, given: &MemberInput<P>) -> Result<Facts, Finding> {
+    fn follow(&mut self, spec: &SharedStructure, given: &MemberInput<P>) -> Result<SharedStructure, Finding> {
         let number = self.record(given);
         let key = (number, spec.content_hash());
         if let Some(known) = self.explained.get(&key) {
             return Ok(known.clone());
         }
         let (record, hash) = &self.records[number];
-        self.identities.insert(content_hash(&(hash, self.meanings.hash(spec))));
+        self.identities.insert(content_hash(&(hash, self.fact_hashes.hash(spec))));
         let Explanation { state, actions } = self.explainer.explain(spec, record, false)?;
         for (action, _) in actions {
             *self.actions.entry(action).or_default() += 1;
         }
-        let state = self.keep(state);
+        let state = self.intern(state);
         self.explained.insert(key, state.clone());
         Ok(state)
     }
 
     /// Interns a structure, so that equal states share one allocation.
-    fn keep(&mut self, structure: Structure) -> Facts {
+    fn intern(&mut self, structure: Structure) -> SharedStructure {
         let hash = content_hash(&structure);
         let structure = match self.structures.entry(hash) {
             Entry::Occupied(known) => {
@@ -312,7 +312,7 @@ impl<P: Subject> Follower<P> {
             }
             Entry::Vacant(free) => free.insert(Arc::new(structure)).clone(),
         };
-        Facts { structure, hash }
+        SharedStructure { structure, hash }
     }
 
     /// The number of distinct member steps, by the member's full state and its input.
@@ -323,7 +323,7 @@ impl<P: Subject> Follower<P> {
 
     /// The number of cached explanations.
     #[must_use]
-    pub fn remembered(&self) -> usize {
+    pub fn cached(&self) -> usize {
         self.explained.len()
     }
 
@@ -339,25 +339,25 @@ fn record<P: Subject>(
     given: &MemberInput<P>,
     configuration: &Configuration,
     names: &mut Names<Command>,
-) -> Record {
-    let before = given.before.node().map(|node| Memory::of(node, names));
-    let mut moments = Vec::new();
+) -> StepRecord {
+    let before = given.before.node().map(|node| NodeState::of(node, names));
+    let mut transitions = Vec::new();
     let after = given.observe(configuration, &mut |seen| {
         let cause = seen.input.map_or(Cause::Other, |input| Cause::of(input, names));
-        let replica = seen.executor.replica().expect("it has just stepped");
-        moments.push(Moment::of(cause, replica, seen.effects, names));
+        let replica = seen.executor.replica().expect("a member that took a step is running");
+        transitions.push(Transition::of(cause, replica, seen.effects, names));
     });
     let crashed = match given.event {
-        Event::Crash(keep) => Some(small(keep.min(given.before.pending()) as u64)),
+        Event::Crash(keep) => Some(element_of(keep.min(given.before.pending()) as u64)),
         _ => None,
     };
     // An injected bug may leave a disk that panics when it is restored.
     let disks = after.map_err(|broken| broken.to_string()).and_then(|member| {
-        guarded(|| Kept::all(&member.executor, names)).map_err(|detail| format!("{NO_PANIC}: {detail}"))
+        guarded(|| DiskState::all(&member.executor, names)).map_err(|detail| format!("{NO_PANIC}: {detail}"))
     });
     let (disks, broken) = match disks {
         Ok(disks) => (disks, None),
         Err(broken) => (Vec::new(), Some(broken)),
     };
-    Record { id: small(given.id as u64), crashed, before, moments, disks, broken }
+    StepRecord { id: element_of(given.id as u64), crashed, before, transitions, disks, broken }
 }

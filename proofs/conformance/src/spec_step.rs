@@ -4,7 +4,7 @@
 
 use std::fmt;
 
-use crate::abstraction::{Journal, Kept, Memory, Record};
+use crate::abstraction::{DiskState, LogState, NodeState, StepRecord};
 use crate::members::Change;
 use crate::protocol::{Protocol, Refusal};
 use crate::structure::{Element, Structure, Table};
@@ -27,7 +27,7 @@ pub enum Finding {
         how: String,
     },
     /// The actions are enabled but violate a proved property, so the proof or this checker is wrong.
-    Unproved {
+    ProvedPropertyViolated {
         /// The invariant, theorem or step property.
         property: String,
         /// The last action.
@@ -37,7 +37,7 @@ pub enum Finding {
     Broken(String),
     /// The step makes a membership change that has no element in the structure yet. This is not a bug: the caller adds
     /// the element and retries.
-    Unnamed {
+    UnknownChange {
         /// The leader that appended the change.
         node: Element,
         /// The change.
@@ -48,8 +48,8 @@ pub enum Finding {
 impl Finding {
     /// Whether the specification rejects the step, as opposed to only the models or the simulator.
     #[must_use]
-    pub fn is_objection(&self) -> bool {
-        !matches!(self, Finding::Broken(_) | Finding::Unnamed { .. })
+    pub fn is_rejection(&self) -> bool {
+        !matches!(self, Finding::Broken(_) | Finding::UnknownChange { .. })
     }
 }
 
@@ -60,9 +60,11 @@ impl fmt::Display for Finding {
                 write!(f, "n{node} {action}: guard {guard} does not hold")
             }
             Finding::Differs { node, how } => write!(f, "n{node} differs from the specification: {how}"),
-            Finding::Unproved { property, action } => write!(f, "{property} does not hold after {action}"),
+            Finding::ProvedPropertyViolated { property, action } => {
+                write!(f, "{property} does not hold after {action}")
+            }
             Finding::Broken(what) => write!(f, "the specification allows the step, but {what}"),
-            Finding::Unnamed { node, change } => {
+            Finding::UnknownChange { node, change } => {
                 write!(f, "the finite structure has no element for {change} by n{node}")
             }
         }
@@ -89,7 +91,7 @@ macro_rules! relations {
             }
         }
 
-        impl $crate::course::HasDisks for $relations {
+        impl $crate::spec_step::HasDisks for $relations {
             fn term(&self) -> &$crate::structure::Table {
                 &self.term
             }
@@ -128,7 +130,7 @@ pub(crate) trait HasDisks {
 }
 
 /// Selects one table from a theory's relations `F`.
-pub(crate) type Named<F = Relations> = fn(&F) -> &Table;
+pub(crate) type Selector<F = Relations> = fn(&F) -> &Table;
 
 /// Maps steps of the code to the actions of a theory.
 pub trait Explains {
@@ -139,18 +141,23 @@ pub trait Explains {
     ///
     /// # Errors
     /// If the specification does not allow the step.
-    fn explain(&self, state: &Structure, record: &Record, is_judged: bool) -> Result<Explanation, Finding>;
+    fn explain(
+        &self,
+        state: &Structure,
+        record: &StepRecord,
+        check_properties: bool,
+    ) -> Result<Explanation, Finding>;
 
     /// Compares a member's memory and disk with the specification state.
     ///
     /// # Errors
     /// Describes the first difference.
-    fn agree(
+    fn compare(
         &self,
         state: &Structure,
         node: Element,
-        memory: Option<&Memory>,
-        disks: &[Kept],
+        memory: Option<&NodeState>,
+        disks: &[DiskState],
     ) -> Result<(), Finding>;
 
     /// Returns the specification state that matches a bootstrapped cluster, in which all initial members have durably
@@ -158,7 +165,7 @@ pub trait Explains {
     ///
     /// # Errors
     /// If the theory does not allow that election.
-    fn founded(&self) -> Result<Structure, Finding>;
+    fn bootstrapped(&self) -> Result<Structure, Finding>;
 }
 
 /// Explains steps by the `protocol` theory, which has fixed membership.
@@ -185,8 +192,8 @@ impl Explainer {
         Ok(Explainer { facts: Relations::new(&protocol)?, protocol })
     }
 
-    fn course(&self, node: Element, state: &Structure) -> Course<'_> {
-        Course::new(&self.protocol, &self.facts, node, state, false)
+    fn step(&self, node: Element, state: &Structure) -> SpecStep<'_> {
+        SpecStep::new(&self.protocol, &self.facts, node, state, false)
     }
 }
 
@@ -195,60 +202,65 @@ impl Explains for Explainer {
         &self.protocol
     }
 
-    fn explain(&self, state: &Structure, record: &Record, is_judged: bool) -> Result<Explanation, Finding> {
-        let mut course = Course::new(&self.protocol, &self.facts, record.id, state, is_judged);
-        course.explain(record)?;
-        Ok(course.explanation())
+    fn explain(
+        &self,
+        state: &Structure,
+        record: &StepRecord,
+        check_properties: bool,
+    ) -> Result<Explanation, Finding> {
+        let mut step = SpecStep::new(&self.protocol, &self.facts, record.id, state, check_properties);
+        step.explain(record)?;
+        Ok(step.explanation())
     }
 
-    fn agree(
+    fn compare(
         &self,
         state: &Structure,
         node: Element,
-        memory: Option<&Memory>,
-        disks: &[Kept],
+        memory: Option<&NodeState>,
+        disks: &[DiskState],
     ) -> Result<(), Finding> {
-        let course = self.course(node, state);
-        memory.map_or(Ok(()), |memory| course.agree(memory))?;
-        course.agree_on_disks(disks)
+        let step = self.step(node, state);
+        memory.map_or(Ok(()), |memory| step.compare(memory))?;
+        step.compare_disks(disks)
     }
 
-    fn founded(&self) -> Result<Structure, Finding> {
+    fn bootstrapped(&self) -> Result<Structure, Finding> {
         let mut state = self.protocol.initial().clone();
         let nodes = self.facts.voted.last_argument();
         for node in nodes.clone() {
-            let mut course = self.course(node, &state);
-            course.vote_for_founder()?;
-            state = course.state;
+            let mut step = self.step(node, &state);
+            step.vote_for_first_leader()?;
+            state = step.state;
         }
-        let mut course = self.course(LEADER, &state);
-        course.take("become_leader", &[LEADER, 1, 0, 0, 0, 0])?;
-        Ok(course.state)
+        let mut step = self.step(FIRST_LEADER, &state);
+        step.take("become_leader", &[FIRST_LEADER, 1, 0, 0, 0, 0])?;
+        Ok(step.state)
     }
 }
 
 /// The leader of term 1 in a bootstrapped cluster.
-pub(crate) const LEADER: Element = 0;
+pub(crate) const FIRST_LEADER: Element = 0;
 
 /// The specification's side of one member's step: the state and the actions so far, in a theory with the relations `F`.
-pub(crate) struct Course<'a, F = Relations> {
+pub(crate) struct SpecStep<'a, F = Relations> {
     protocol: &'a Protocol,
     facts: &'a F,
     pub(crate) node: Element,
     state: Structure,
     actions: Vec<(&'static str, Vec<Element>)>,
-    is_judged: bool,
+    check_properties: bool,
 }
 
-impl<'a, F> Course<'a, F> {
+impl<'a, F> SpecStep<'a, F> {
     pub(crate) fn new(
         protocol: &'a Protocol,
         facts: &'a F,
         node: Element,
         state: &Structure,
-        is_judged: bool,
-    ) -> Course<'a, F> {
-        Course { protocol, facts, node, state: state.clone(), actions: Vec::new(), is_judged }
+        check_properties: bool,
+    ) -> SpecStep<'a, F> {
+        SpecStep { protocol, facts, node, state: state.clone(), actions: Vec::new(), check_properties }
     }
 
     /// Finishes the step.
@@ -269,12 +281,12 @@ impl<'a, F> Course<'a, F> {
         let protocol = self.protocol;
         let next = protocol.take(action, parameters, &self.state);
         let next = next.map_err(|refusal| Finding::Refused { node: self.node, refusal })?;
-        if self.is_judged {
+        if self.check_properties {
             let of_step = protocol.broken_by_step(action, &self.state, &next);
             if let Some(property) = of_step.into_iter().chain(protocol.broken(&next)).next() {
                 let property = property.to_string();
                 let action = protocol.describe(action, parameters);
-                return Err(Finding::Unproved { property, action });
+                return Err(Finding::ProvedPropertyViolated { property, action });
             }
         }
         self.state = next;
@@ -283,27 +295,27 @@ impl<'a, F> Course<'a, F> {
     }
 
     /// Takes an action that establishes `fact` for `tuple`, unless it already holds, as for a repeated message.
-    pub(crate) fn say(
+    pub(crate) fn take_once(
         &mut self,
         action: &'static str,
-        fact: Named<F>,
-        said: &[Element],
+        fact: Selector<F>,
+        tuple: &[Element],
         parameters: &[Element],
     ) -> Result<(), Finding> {
-        if self.holds(fact, said) { Ok(()) } else { self.take(action, parameters) }
+        if self.holds(fact, tuple) { Ok(()) } else { self.take(action, parameters) }
     }
 
-    pub(crate) fn holds(&self, fact: Named<F>, tuple: &[Element]) -> bool {
+    pub(crate) fn holds(&self, fact: Selector<F>, tuple: &[Element]) -> bool {
         fact(self.facts()).holds(&self.state, tuple)
     }
 
     /// Returns the least element that completes `tuple` to a true fact, or 0 if there is none.
-    pub(crate) fn least(&self, fact: Named<F>, tuple: &[Element]) -> Element {
+    pub(crate) fn least(&self, fact: Selector<F>, tuple: &[Element]) -> Element {
         fact(self.facts()).least(&self.state, tuple).unwrap_or(0)
     }
 
     /// Returns the least pair of elements that completes `tuple` to a true fact.
-    pub(crate) fn least_pair(&self, fact: Named<F>, tuple: &[Element]) -> Option<(Element, Element)> {
+    pub(crate) fn least_pair(&self, fact: Selector<F>, tuple: &[Element]) -> Option<(Element, Element)> {
         let table = fact(self.facts());
         let (size, _) = table.arguments[table.arguments.len() - 2];
         (0..size).find_map(|first| {
@@ -323,7 +335,7 @@ impl<'a, F> Course<'a, F> {
     pub(crate) fn best_quorum(
         &self,
         counts: impl Fn(Element) -> bool,
-        fact: Named<F>,
+        fact: Selector<F>,
         of: impl Fn(Element) -> Vec<Element>,
     ) -> Element {
         let count = self.protocol.layout.quorums.len() as Element;
@@ -339,9 +351,9 @@ impl<'a, F> Course<'a, F> {
 
     /// Checks that `expected` is the only element that completes `tuple` to a true fact, or that none does if it is
     /// `None`.
-    pub(crate) fn is_only(
+    pub(crate) fn expect_only(
         &self,
-        fact: Named<F>,
+        fact: Selector<F>,
         tuple: &[Element],
         expected: Option<Element>,
     ) -> Result<(), Finding> {
@@ -364,7 +376,7 @@ impl<'a, F> Course<'a, F> {
         )))
     }
 
-    pub(crate) fn is_equal<T: PartialEq + fmt::Debug>(
+    pub(crate) fn expect_equal<T: PartialEq + fmt::Debug>(
         &self,
         what: &str,
         spec: T,
@@ -377,20 +389,20 @@ impl<'a, F> Course<'a, F> {
     }
 }
 
-impl<F: HasDisks> Course<'_, F> {
+impl<F: HasDisks> SpecStep<'_, F> {
     /// Takes the actions by which an initial member durably votes for the first leader.
-    pub(crate) fn vote_for_founder(&mut self) -> Result<(), Finding> {
-        if self.node == LEADER {
-            self.take("campaign", &[LEADER, 0, 1, 0, 0])?;
+    pub(crate) fn vote_for_first_leader(&mut self) -> Result<(), Finding> {
+        if self.node == FIRST_LEADER {
+            self.take("campaign", &[FIRST_LEADER, 0, 1, 0, 0])?;
         } else {
-            self.take("grant_vote", &[self.node, 0, LEADER, 1, 0, 0, 0, 0])?;
+            self.take("grant_vote", &[self.node, 0, FIRST_LEADER, 1, 0, 0, 0, 0])?;
         }
         self.write()?;
         self.sync()?;
-        if self.node == LEADER {
-            self.take("request_votes", &[LEADER, 1, 0, 0])?;
+        if self.node == FIRST_LEADER {
+            self.take("request_votes", &[FIRST_LEADER, 1, 0, 0])?;
         }
-        self.take("send_vote", &[self.node, 1, LEADER])
+        self.take("send_vote", &[self.node, 1, FIRST_LEADER])
     }
 
     /// The term in memory.
@@ -405,7 +417,9 @@ impl<F: HasDisks> Course<'_, F> {
 
     /// Renumbers the `count` surviving writes that start at `oldest`, so that they start at 0.
     pub(crate) fn rename_writes(&mut self, oldest: Element, count: Element) {
-        self.facts.of_writes().for_each(|table| table.move_up(&mut self.state, self.node, oldest, count));
+        for table in self.facts.of_writes() {
+            table.shift_rows(&mut self.state, self.node, oldest, count);
+        }
     }
 
     pub(crate) fn write(&mut self) -> Result<(), Finding> {
@@ -422,7 +436,7 @@ impl<F: HasDisks> Course<'_, F> {
     }
 }
 
-impl Course<'_> {
+impl SpecStep<'_> {
     // --- disks -------------------------------------------------------------------------------
 
     /// Crashes the node. Its disk keeps the state of write `kept`, and its state machine the entries up to `store`.
@@ -479,49 +493,49 @@ impl Course<'_> {
     // --- comparing it with the member --------------------------------------------------------
 
     /// Compares the node's memory with the specification state.
-    pub(crate) fn agree(&self, memory: &Memory) -> Result<(), Finding> {
+    pub(crate) fn compare(&self, memory: &NodeState) -> Result<(), Finding> {
         let node = self.node;
-        self.is_only(|facts| &facts.term, &[node], Some(memory.term))?;
-        self.is_only(|facts| &facts.voted, &[node], memory.vote)?;
-        self.is_only(|facts| &facts.leads, &[node], memory.leads.then_some(memory.term))?;
-        self.is_only(|facts| &facts.durable_term, &[node], Some(memory.durable_term))?;
-        self.is_equal("the candidate flag", self.campaign().is_some(), memory.votes.is_some())?;
-        self.is_equal("the commit index", self.commit(), memory.commit)?;
-        self.is_equal("the compaction point", self.base().0, memory.log.base)?;
-        let tables: [Named; 3] = [|facts| &facts.last, |facts| &facts.entry, |facts| &facts.payload];
-        self.agree_on_log(tables, &[node], &memory.log)
+        self.expect_only(|facts| &facts.term, &[node], Some(memory.term))?;
+        self.expect_only(|facts| &facts.voted, &[node], memory.vote)?;
+        self.expect_only(|facts| &facts.leads, &[node], memory.leads.then_some(memory.term))?;
+        self.expect_only(|facts| &facts.durable_term, &[node], Some(memory.durable_term))?;
+        self.expect_equal("the candidate flag", self.campaign().is_some(), memory.votes.is_some())?;
+        self.expect_equal("the commit index", self.commit(), memory.commit)?;
+        self.expect_equal("the compaction point", self.base().0, memory.log.base)?;
+        let tables: [Selector; 3] = [|facts| &facts.last, |facts| &facts.entry, |facts| &facts.payload];
+        self.compare_log(tables, &[node], &memory.log)
     }
 
     /// Compares the disk's possible post-crash states with those in the specification state.
-    pub(crate) fn agree_on_disks(&self, disks: &[Kept]) -> Result<(), Finding> {
-        self.is_equal(
+    pub(crate) fn compare_disks(&self, disks: &[DiskState]) -> Result<(), Finding> {
+        self.expect_equal(
             "the number of possible post-crash states",
             usize::from(self.survivors()),
             disks.len(),
         )?;
         for (write, kept) in (0..).zip(disks) {
             let disk = [self.node, write];
-            self.is_only(|facts| &facts.disk_term, &disk, Some(kept.term))?;
-            self.is_only(|facts| &facts.disk_vote, &disk, kept.vote)?;
+            self.expect_only(|facts| &facts.disk_term, &disk, Some(kept.term))?;
+            self.expect_only(|facts| &facts.disk_vote, &disk, kept.vote)?;
             let base = self.least_pair(|facts| &facts.disk_base, &disk).map(|(base, _)| base);
-            self.is_equal("the compaction point on disk", base, Some(kept.log.base))?;
-            let tables: [Named; 3] =
+            self.expect_equal("the compaction point on disk", base, Some(kept.log.base))?;
+            let tables: [Selector; 3] =
                 [|facts| &facts.disk_last, |facts| &facts.disk_entry, |facts| &facts.disk_payload];
-            self.agree_on_log(tables, &disk, &kept.log)?;
+            self.compare_log(tables, &disk, &kept.log)?;
         }
         Ok(())
     }
 
     /// Compares a log with the specification's, from the compaction point on.
-    fn agree_on_log(&self, tables: [Named; 3], owner: &[Element], log: &Journal) -> Result<(), Finding> {
+    fn compare_log(&self, tables: [Selector; 3], owner: &[Element], log: &LogState) -> Result<(), Finding> {
         let [last, entry, payload] = tables;
-        self.is_only(last, owner, Some(log.last()))?;
-        self.is_only(entry, &[owner, &[log.base]].concat(), Some(log.base_term))?;
+        self.expect_only(last, owner, Some(log.last()))?;
+        self.expect_only(entry, &[owner, &[log.base]].concat(), Some(log.base_term))?;
         for (index, (term, value)) in (log.base + 1..).zip(&log.entries) {
             let at = [owner, &[index]].concat();
-            self.is_only(entry, &at, Some(*term))?;
+            self.expect_only(entry, &at, Some(*term))?;
             let carried = payload(self.facts()).get(&self.state, &at);
-            self.is_equal(&format!("the content of entry {index}"), carried, *value)?;
+            self.expect_equal(&format!("the content of entry {index}"), carried, *value)?;
         }
         Ok(())
     }

@@ -29,7 +29,7 @@ use std::sync::atomic::AtomicBool;
 use crate::finite::{Instance, Model, Sizes};
 use crate::sexpr::{Expr, parse};
 use crate::solver::{Answer, Solver};
-use crate::spec::{Action, Named, Spec, Update, update};
+use crate::spec::{Action, NamedFormula, Spec, Update, update};
 
 /// The solver's time limit for one search, in seconds.
 const LIMIT: u32 = 120;
@@ -60,7 +60,7 @@ pub struct Mutant {
 
 /// The content of a `mutants.list` file.
 #[derive(Clone, Debug, Default)]
-pub struct Teeth {
+pub struct MutantList {
     /// The default sizes of a finite instance.
     pub sizes: Sizes,
     /// The formula that must hold after the step of each witness.
@@ -82,18 +82,18 @@ pub(crate) fn sizes(rest: &[Expr]) -> Result<Sizes, String> {
     rest.chunks(2).map(pair).collect()
 }
 
-impl Teeth {
+impl MutantList {
     /// Reads a list and checks its mutants against `spec`.
     ///
     /// # Errors
     /// If the file is unreadable or invalid.
-    pub fn read(path: &Path, spec: &Spec) -> Result<Teeth, String> {
+    pub fn read(path: &Path, spec: &Spec) -> Result<MutantList, String> {
         let text = std::fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()))?;
-        let mut teeth = Teeth::default();
+        let mut mutant_list = MutantList::default();
         for (line, form) in parse(&text).map_err(|error| format!("{}: {error}", path.display()))? {
-            teeth.add(&form, spec).map_err(|error| format!("{}:{line}: {error}", path.display()))?;
+            mutant_list.add(&form, spec).map_err(|error| format!("{}:{line}: {error}", path.display()))?;
         }
-        Ok(teeth)
+        Ok(mutant_list)
     }
 
     fn add(&mut self, form: &Expr, spec: &Spec) -> Result<(), String> {
@@ -115,8 +115,8 @@ impl Teeth {
                     return Err(format!("the mutant {} is defined twice", mutant.name));
                 }
                 // Check the mutant here, so that a typo is reported without a solver.
-                mutant.changed(spec)?;
-                mutant.broken(spec)?;
+                mutant.apply_to(spec)?;
+                mutant.violated_property(spec)?;
                 self.mutants.push(mutant);
             }
             _ => return Err(format!("unknown or malformed form {form}")),
@@ -152,7 +152,7 @@ impl Mutant {
     ///
     /// # Errors
     /// If the action, guard or update does not exist, or the result is ill-sorted.
-    pub fn changed(&self, spec: &Spec) -> Result<Spec, String> {
+    pub fn apply_to(&self, spec: &Spec) -> Result<Spec, String> {
         let mut spec = spec.clone();
         let action = spec.actions.iter_mut().find(|action| action.name == self.action);
         let action = action.ok_or_else(|| format!("unknown action {}", self.action))?;
@@ -162,7 +162,7 @@ impl Mutant {
     }
 
     /// Looks up the property that the mutant violates, as [`Spec::property`] does.
-    fn broken<'a>(&self, spec: &'a Spec) -> Result<(&'a Named, bool), String> {
+    fn violated_property<'a>(&self, spec: &'a Spec) -> Result<(&'a NamedFormula, bool), String> {
         spec.property(&self.breaks).map_err(|error| format!("{} breaks {error}", self.name))
     }
 
@@ -175,20 +175,22 @@ impl Mutant {
     ///
     /// # Errors
     /// If this finite instance has none, or the solver gives no answer.
-    pub fn refute(
+    pub fn find_counterexample(
         &self,
         spec: &Spec,
-        teeth: &Teeth,
+        mutant_list: &MutantList,
         solver: &Solver,
         stop: &AtomicBool,
     ) -> Result<String, String> {
-        let changed = self.changed(spec)?;
-        let (formula, is_invariant) = self.broken(&changed)?;
+        let changed = self.apply_to(spec)?;
+        let (formula, is_invariant) = self.violated_property(&changed)?;
         let action = changed.action(&self.action).ok_or("the mutated action is missing")?;
         let mut instance = Instance::new(&changed, &self.sizes)?;
-        teeth.assumed.iter().for_each(|formula| instance.assume(formula, false));
+        for formula in &mutant_list.assumed {
+            instance.assume(formula, false);
+        }
         instance.take(action);
-        instance.break_formula(formula, is_invariant);
+        instance.assert_violated(formula, is_invariant);
         Ok(instance.describe(&solve(&instance, solver, stop)?, Some(formula)))
     }
 }
@@ -224,15 +226,17 @@ impl Edit {
 pub fn witness(
     spec: &Spec,
     action: &Action,
-    teeth: &Teeth,
+    mutant_list: &MutantList,
     solver: &Solver,
     stop: &AtomicBool,
 ) -> Result<String, String> {
-    let mut instance = Instance::new(spec, &teeth.sizes)?;
-    teeth.assumed.iter().for_each(|formula| instance.assume(formula, false));
+    let mut instance = Instance::new(spec, &mutant_list.sizes)?;
+    for formula in &mutant_list.assumed {
+        instance.assume(formula, false);
+    }
     instance.take(action);
     instance.assume_change();
-    if let Some(formula) = &teeth.witness {
+    if let Some(formula) = &mutant_list.witness {
         instance.assume(formula, true);
     }
     Ok(instance.describe(&solve(&instance, solver, stop)?, None))
@@ -240,7 +244,7 @@ pub fn witness(
 
 /// Asks the solver for a model of `instance`.
 pub(crate) fn solve(instance: &Instance<'_>, solver: &Solver, stop: &AtomicBool) -> Result<Model, String> {
-    match solver.ask(&instance.question(), LIMIT, 0, stop) {
+    match solver.ask(&instance.query(), LIMIT, 0, stop) {
         (Answer::Sat, printed) => instance.model(&printed),
         (Answer::Unsat, _) => Err("no model exists in this finite instance".to_string()),
         (Answer::None(why), _) => Err(why),

@@ -10,19 +10,19 @@ use dkv_models::search::progress::Watch;
 
 /// Searches a configuration with `bug` injected, and returns the first finding.
 pub(crate) fn finding(bug: Bug, configuration: &str) -> Finding {
-    let configuration = configurations::named(configuration).expect("the models have it");
+    let configuration = configurations::named(configuration).expect("the models define the configuration");
     let report = with_bug(Some(bug), || exhaust(&configuration, None, &Watch::default()));
-    match report.expect("the world can be followed").verdict {
+    match report.expect("the configuration is supported").verdict {
         Verdict::Found { finding, path } => {
-            assert!(!path.is_empty(), "{bug}: how it came to {finding} is told");
+            assert!(!path.is_empty(), "{bug}: {finding} has no path");
             finding
         }
-        other => panic!("{bug} is not noticed: {other:?}"),
+        other => panic!("{bug} was not detected: {other:?}"),
     }
 }
 
 #[track_caller]
-pub(crate) fn is_refused(bug: Bug, finding: Option<Finding>, action: &str, guard: &str) {
+pub(crate) fn assert_refused(bug: Bug, finding: Option<Finding>, action: &str, guard: &str) {
     match finding {
         Some(Finding::Refused { refusal, .. }) => {
             assert_eq!((refusal.action.split(' ').next(), refusal.guard.as_str()), (Some(action), guard));
@@ -32,8 +32,8 @@ pub(crate) fn is_refused(bug: Bug, finding: Option<Finding>, action: &str, guard
 }
 
 #[test]
-fn the_guard_that_forbids_a_mistake_is_named() {
-    let mistakes = [
+fn each_bug_fails_the_expected_guard() {
+    let bugs = [
         (Bug::NoUpToDateCheck, "reads", "grant_vote", "up_to_date"),
         (Bug::VotesTwice, "quick-election", "grant_vote", "vote_left"),
         (Bug::ConflictKept, "quick-overwrite", "receive_append_extend", "no_conflict"),
@@ -43,21 +43,21 @@ fn the_guard_that_forbids_a_mistake_is_named() {
         (Bug::ReadsBeforeOwnCommit, "follower-reads", "begin_read", "committed_in_own_term"),
         (Bug::ReadsUnconfirmed, "quick-read", "answer_read", "confirmed_by_quorum"),
     ];
-    for (bug, configuration, action, guard) in mistakes {
-        is_refused(bug, Some(finding(bug, configuration)), action, guard);
+    for (bug, configuration, action, guard) in bugs {
+        assert_refused(bug, Some(finding(bug, configuration)), action, guard);
     }
 }
 
 /// The models saved these paths for the property that each violates at its end.
 #[test]
-fn the_guard_is_named_on_saved_paths() {
-    let mistakes = [
+fn saved_paths_fail_the_expected_guard() {
+    let bugs = [
         (Bug::VoteNotWritten, "send_vote", "vote_durable"),
         (Bug::AcknowledgesItsLast, "accept_append", "agrees"),
         (Bug::SmallMajority, "advance_commit", "acknowledged_by_quorum"),
     ];
-    for (bug, action, guard) in mistakes {
-        let objection = saved::play(bug).expect("a path is saved");
-        is_refused(bug, objection.finding, action, guard);
+    for (bug, action, guard) in bugs {
+        let replay = saved::play(bug).expect("a path is saved");
+        assert_refused(bug, replay.finding, action, guard);
     }
 }

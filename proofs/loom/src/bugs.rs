@@ -54,9 +54,9 @@ impl Rules for LooksForSleepersBefore {
 }
 
 /// Never wakes a waiter.
-pub(crate) struct WakesNobody;
+pub(crate) struct NeverWakes;
 
-impl Rules for WakesNobody {
+impl Rules for NeverWakes {
     fn change<S, T, W: IntoIterator<Item = Waker>>(
         shared: &Shared<S, Self>,
         change: impl FnOnce(&mut S) -> T,
@@ -110,9 +110,9 @@ impl Rules for EndsAtOnce {
 }
 
 /// Releases waiters before their version is reached.
-pub(crate) struct GoesOnEarly;
+pub(crate) struct ReleasesEarly;
 
-impl Rules for GoesOnEarly {
+impl Rules for ReleasesEarly {
     fn is_reached<V: Ord>(_at_least: V, _version: V) -> bool {
         true
     }
@@ -140,9 +140,9 @@ impl Rules for AnnouncesAFailedSync {
 }
 
 /// Leaves the values in a queue whose receiver is dropped.
-pub(crate) struct KeepsWhatWaits;
+pub(crate) struct KeepsQueuedValues;
 
-impl Rules for KeepsWhatWaits {
+impl Rules for KeepsQueuedValues {
     fn give_up<T>(_waiting: &mut Vec<T>) -> Vec<T> {
         Vec::new()
     }
