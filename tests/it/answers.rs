@@ -5,9 +5,9 @@ use dkv::api::messages::{
 };
 use tonic::transport::{Channel, Endpoint};
 
-use crate::doctor::Cluster;
-use crate::etcd::call;
-use crate::watch::client::Connection;
+use crate::kit::Cluster;
+use crate::kit::connection::Connection;
+use crate::kit::grpc::call_kv;
 
 /// More than members send each other in one packet otherwise.
 const KEYS: usize = 20;
@@ -18,7 +18,7 @@ async fn put_all(member: &Channel) {
         let key = format!("k{number:02}").into_bytes();
         let value = vec![b'v'; VALUE_BYTES];
         let put = PutRequest { key, value, ..PutRequest::default() };
-        let _: PutResponse = call(member.clone(), "Put", put).await.expect("it is written");
+        let _: PutResponse = call_kv(member.clone(), "Put", put).await.expect("it is written");
     }
 }
 
@@ -27,10 +27,10 @@ async fn put_all(member: &Channel) {
 async fn what_a_deletion_returns_comes_through_every_member() {
     let cluster = Cluster::new("answers");
     // A busy machine must not cause an election, which would leave the outcome of a write unknown.
-    let start = |member| cluster.start(member, &[0, 1, 2], &["--election-timeout=5000"]);
+    let start = |member| cluster.try_start_member(member, &[0, 1, 2], &["--election-timeout=5000"]);
     let members = [0, 1, 2].map(|member| start(member).expect("the member starts"));
     Connection::to(&members[0]).await.put("elected", "").await;
-    for endpoint in members.iter().map(|member| &member.clients) {
+    for endpoint in members.iter().map(|member| &member.address) {
         let endpoint = Endpoint::from_shared(format!("http://{endpoint}")).expect("it is an address");
         let member = endpoint.connect().await.expect("it serves");
         put_all(&member).await;
@@ -38,10 +38,11 @@ async fn what_a_deletion_returns_comes_through_every_member() {
         let range_end = b"l".to_vec();
         let range =
             RangeRequest { key: key.clone(), range_end: range_end.clone(), ..RangeRequest::default() };
-        let read: RangeResponse = call(member.clone(), "Range", range).await.expect("it is read");
+        let read: RangeResponse = call_kv(member.clone(), "Range", range).await.expect("it is read");
         assert_eq!(read.kvs.len(), KEYS);
         let delete = DeleteRangeRequest { key, range_end, prev_kv: true };
-        let deleted: DeleteRangeResponse = call(member, "DeleteRange", delete).await.expect("it is deleted");
+        let deleted: DeleteRangeResponse =
+            call_kv(member, "DeleteRange", delete).await.expect("it is deleted");
         assert_eq!(deleted.prev_kvs, read.kvs);
     }
 }

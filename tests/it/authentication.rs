@@ -2,7 +2,6 @@
 
 use std::fs;
 
-use base64::prelude::*;
 use dkv::auth::{self, Accounts, Caller, Change};
 use dkv::kv::Put;
 use dkv::machine::{Op, Txn};
@@ -11,76 +10,8 @@ use dkv::shard::{self, Coordinator, Map, Next, Procedure, Reply, Request};
 use dkv::state_machine::{Proposal, StateMachine};
 use serde_json::{Value, json};
 
-use crate::leases::Cluster;
-use crate::release::program::{Member, Program, eventually, http, initial_cluster};
-use crate::server::free_port;
-
-pub(crate) const PASSWORD: &str = "correct-horse";
-
-pub(crate) fn stream(
-    member: &Member,
-    token: &str,
-    path: &str,
-    body: &Value,
-) -> impl Iterator<Item = Value> + use<> {
-    let header = if token.is_empty() { String::new() } else { format!("Authorization: {token}\r\n") };
-    let lines = http(member.port, &format!("POST /v3/{path}"), &header, &body.to_string()).body;
-    lines.map(|line| serde_json::from_str(&line).unwrap_or_else(|_| panic!("not JSON: {line}")))
-}
-
-/// The reply to a call, or the message of its error.
-pub(crate) fn call(member: &Member, token: &str, path: &str, body: &Value) -> Result<Value, String> {
-    let reply = stream(member, token, path, body).next().expect("there is a reply");
-    reply["message"].as_str().map(str::to_owned).map_or(Ok(reply), Err)
-}
-
-/// Makes a change as root. An attempt that timed out may have taken effect.
-pub(crate) fn change(member: &Member, token: &str, path: &str, body: Value) {
-    eventually(path, || match call(member, token, &format!("auth/{path}"), &body) {
-        Err(error)
-            if !["already exists", "not granted", "user name is empty"]
-                .iter()
-                .any(|done| error.contains(done)) =>
-        {
-            None
-        }
-        _ => Some(()),
-    });
-}
-
-pub(crate) fn login(member: &Member, name: &str) -> String {
-    let body = json!({ "name": name, "password": PASSWORD });
-    eventually("a login", || {
-        Some(call(member, "", "auth/authenticate", &body).ok()?["token"].as_str()?.to_owned())
-    })
-}
-
-pub(crate) fn key(key: &str) -> Value {
-    json!({ "key": BASE64_STANDARD.encode(key) })
-}
-
-/// Adds root, and the user `app` with the keys that begin with `a`. Returns their tokens.
-pub(crate) fn enable(member: &Member) -> [String; 2] {
-    for name in ["root", "app"] {
-        change(member, "", "user/add", json!({ "name": name, "password": PASSWORD }));
-        change(member, "", "role/add", json!({ "name": name }));
-        change(member, "", "user/grant", json!({ "user": name, "role": name }));
-    }
-    let perm = json!({ "permType": "READWRITE", "key": "YQ==", "range_end": "Yg==" });
-    change(member, "", "role/grant", json!({ "name": "app", "perm": perm }));
-    change(member, "", "enable", json!({}));
-    ["root", "app"].map(|name| login(member, name))
-}
-
-/// Expects this error. A member that is not ready may give another one first.
-#[track_caller]
-pub(crate) fn denies(member: &Member, token: &str, path: &str, body: &Value, error: &str) {
-    let outcome = eventually(error, || {
-        Some(call(member, token, path, body))
-            .filter(|it| it.as_ref().err().is_none_or(|found| found.contains(error)))
-    });
-    assert!(outcome.is_err(), "{path} {body}: {outcome:?}");
-}
+use crate::kit::gateway::{PASSWORD, call, change, denies, enable, key, login, stream};
+use crate::kit::{Cluster, Dkv, Member, eventually, free_port, initial_cluster};
 
 /// Checks reads and writes of keys that fall into different groups.
 fn enforces_the_role(member: &Member, app: &str) {
@@ -144,7 +75,7 @@ fn every_member_enforces_the_accounts() {
     denies(cluster.member(1), app, "kv/put", &key("a0"), "invalid auth token");
 
     let pages = ["metrics", "status"]
-        .map(|page| String::from_iter(http(cluster.member(0).port, &format!("GET /{page}"), "", "").body));
+        .map(|page| String::from_iter(cluster.member(0).get(&format!("/{page}")).lines()));
     let status: Value = serde_json::from_str(&pages[1]).expect("it is JSON");
     assert_eq!([&status["hash"], &status["is_hash_hidden"]], [&Value::Null, &json!(true)]);
     cluster.members.truncate(1);
@@ -176,7 +107,7 @@ fn every_group_enforces_the_accounts() {
 #[test]
 #[ignore = "slow"]
 fn a_new_member_serves_no_keys_from_before_authentication() {
-    let dkv = Program::current("authentication-join");
+    let dkv = Dkv::new("authentication-join");
     let peers = [("a", free_port()), ("b", free_port())];
     let first = dkv.serve("a", &initial_cluster(&peers[..1]), &[]);
     // The replay must take a while.

@@ -2,36 +2,31 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader};
-use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 use std::sync::{Mutex, PoisonError};
 
 use serde_json::Value;
 
-use crate::programs::{kill, program};
-use crate::server::{free_port, succeed};
+use crate::kit::etcd::etcd_version;
+use crate::kit::programs::{kill, program};
+use crate::kit::releases::assert_keys_remain;
+use crate::kit::{DKV, Scratch, dkv, free_port, parse, succeed};
 
 /// Runs of `dkv bench large` would race for the same ports.
 static PORTS: Mutex<()> = Mutex::new(());
 
-fn new_directory() -> PathBuf {
-    let path = std::env::temp_dir().join(format!("dkv-bench-{}-{}", std::process::id(), free_port()));
-    fs::create_dir(&path).expect("the temporary directory is writable");
-    path
+fn new_scratch() -> Scratch {
+    Scratch::new(&format!("bench-{}", free_port()))
 }
 
 /// Lets `run` run a benchmark, and checks that no data is left.
 fn bench<T>(arguments: &str, run: impl FnOnce(&mut Command) -> T) -> T {
     let _ports = arguments.starts_with("large").then(|| PORTS.lock().unwrap_or_else(PoisonError::into_inner));
-    let directory = new_directory();
-    let mut dkv = Command::new(env!("CARGO_BIN_EXE_dkv"));
-    let result = run(dkv.arg("bench").args(arguments.split(' ')).arg("--directory").arg(&directory));
-    fs::remove_dir(&directory).unwrap_or_else(|error| panic!("{}: {error}", directory.display()));
+    let directory = new_scratch();
+    let result = run(dkv(&["bench"]).args(arguments.split(' ')).arg("--directory").arg(directory.path()));
+    fs::remove_dir(directory.path())
+        .unwrap_or_else(|error| panic!("{}: {error}", directory.path().display()));
     result
-}
-
-fn json(output: &str) -> Value {
-    serde_json::from_str(output).unwrap_or_else(|error| panic!("{error}: {output}"))
 }
 
 fn number(value: &Value) -> f64 {
@@ -55,11 +50,11 @@ fn failure(arguments: &str) -> [String; 2] {
 fn the_large_benchmark_runs_all_phases() {
     // A key and its value take 4096 bytes.
     let sizes = "--data-bytes 768KiB --first-bytes 512KiB --value-bytes 4052 --delete-bytes 256KiB";
-    let report = json(&bench(
+    let report = parse(&bench(
         &format!("large {sizes} --cache-bytes 1MiB --rate 20 --settle-seconds 1 --json"),
         succeed,
     ));
-    crate::release::assert_keys_remain("bench-large", &report);
+    assert_keys_remain("bench-large", &report);
     let growth = list(&report["growth"]);
     assert_eq!(growth.iter().map(|point| &point["data_bytes"]).collect::<Vec<_>>(), [512 << 10, 768 << 10]);
     for point in growth {
@@ -86,12 +81,12 @@ const KUBERNETES: &str = "large --data-bytes 1MiB --value-bytes 4052 --phases ku
 #[test]
 #[ignore = "slow"]
 fn the_large_benchmark_compares_each_engine_with_etcd() {
-    if crate::etcd::etcd_version().is_none() {
+    if etcd_version().is_none() {
         return;
     }
-    let mut dkv = program(env!("CARGO_BIN_EXE_dkv"));
+    let mut dkv = program(DKV);
     let arguments = format!("{KUBERNETES} --etcd --engine redb,fjall --settle-seconds 1 --json");
-    let report = json(&bench(&arguments, |plain| succeed(dkv.args(plain.get_args()))));
+    let report = parse(&bench(&arguments, |plain| succeed(dkv.args(plain.get_args()))));
     let systems = list(&report["systems"]);
     assert_eq!(Vec::from_iter(systems.iter().map(|of| &of["system"])), ["etcd", "redb", "fjall"]);
     assert_eq!(report["phases"], systems[1]["phases"]);
@@ -128,7 +123,7 @@ fn the_large_benchmark_reports_a_refused_phase_and_goes_on() {
 fn the_large_benchmark_fails_if_a_member_exceeds_its_memory() {
     let [output, errors] = failure("large --engine fjall --data-bytes 1MiB --memory-bytes 1MiB --json");
     assert!(errors.contains("MiB of memory, and the limit is 1 MiB"), "{errors}");
-    assert!(json(&output)["error"].is_string(), "{output}");
+    assert!(parse(&output)["error"].is_string(), "{output}");
 }
 
 #[test]
@@ -154,10 +149,10 @@ fn an_interrupted_large_benchmark_removes_its_data() {
 #[test]
 #[ignore = "slow"]
 fn the_engine_benchmark_measures_and_draws_every_figure() {
-    let plots = new_directory();
+    let plots = new_scratch();
     let report =
-        json(&bench("engine --data-bytes 512KiB --json", |dkv| succeed(dkv.arg("--svg").arg(&plots))));
-    crate::release::assert_keys_remain("bench-engine", &report);
+        parse(&bench("engine --data-bytes 512KiB --json", |dkv| succeed(dkv.arg("--svg").arg(plots.path()))));
+    assert_keys_remain("bench-engine", &report);
     let figures = list(&report["figures"]);
     let names: Vec<_> = figures.iter().map(|figure| &figure["name"]).collect();
     assert_eq!(names, ["level-0", "cache", "bloom-tables", "bloom-latency", "flush", "engines"]);
@@ -171,7 +166,6 @@ fn the_engine_benchmark_measures_and_draws_every_figure() {
             assert!(svg.contains(&text(&series["name"])), "{svg}");
         }
     }
-    fs::remove_dir_all(plots).expect("the plots can be removed");
 
     let values = |figure: usize, series: usize| -> Vec<f64> {
         list(&figures[figure]["series"][series]["values"]).iter().map(number).collect()

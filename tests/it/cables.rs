@@ -11,10 +11,8 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::directory::Scratch;
-use crate::member::Serve;
-use crate::programs::{has, program, skip_even_in_ci};
-use crate::server::succeed;
+use crate::kit::programs::{has, program, skip_even_in_ci};
+use crate::kit::{DKV, Member, Scratch, succeed};
 
 const MEMBERS: [&str; 3] = ["a", "b", "c"];
 const CLIENTS: &str = "bridge";
@@ -30,7 +28,7 @@ fn namespace(place: &str) -> String {
 /// `dkv`, run at a place.
 fn dkv(place: &str, arguments: &[&str]) -> Command {
     let mut command = program("ip");
-    command.args(["netns", "exec", &namespace(place), env!("CARGO_BIN_EXE_dkv")]).args(arguments);
+    command.args(["netns", "exec", &namespace(place), DKV]).args(arguments);
     command
 }
 
@@ -120,10 +118,10 @@ fn a_leader_whose_cable_is_pulled_serves_nothing_stale_and_follows_when_it_is_ba
     let _members = [0, 1, 2].map(|member| {
         let name = MEMBERS[member];
         let clients = format!("{}:2379", address(member));
-        let directory = scratch.0.join(name);
+        let directory = scratch.join(name);
         let mut serve = dkv(name, &["serve", "--name", name, "--listen-client-urls", &clients]);
         serve.args(["--initial-cluster", &cluster.join(",")]).arg("--data-dir").arg(directory);
-        Serve::begin(&mut serve, clients).unwrap_or_else(|(_, said)| panic!("{said}"))
+        Member::launch(&mut serve, clients)
     });
     put(&[0, 1, 2], "old");
     for value in ["new", "newer"] {

@@ -1,27 +1,16 @@
 //! Runs the command-line client and `etcdctl` against `dkv up`.
 
-use std::io::Write;
-use std::process::{self, Command, Output, Stdio};
+use std::process::{self, Stdio};
 use std::sync::Mutex;
 use std::time::Duration;
 use std::{env, fs, thread};
 
 use serde_json::{Value, json};
 
-use crate::cases::size;
-use crate::programs::{has, kill, program};
-use crate::release::program::wait_while;
-use crate::server::{Up, cluster_ports, succeed};
-
-/// Runs a command with this on its standard input.
-fn with_input(command: &mut Command, input: &str) -> Output {
-    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut program = command.spawn().unwrap_or_else(|error| panic!("{command:?}: {error}"));
-    let mut to_program = program.stdin.take().expect("it is piped");
-    to_program.write_all(input.as_bytes()).unwrap_or_else(|error| panic!("{command:?}: {error}"));
-    drop(to_program);
-    program.wait_with_output().unwrap_or_else(|error| panic!("{command:?}: {error}"))
-}
+use crate::kit::cases::size;
+use crate::kit::programs::{has, kill, program};
+use crate::kit::releases::assert_keys_remain;
+use crate::kit::{DKV, Up, cluster_ports, dkv, output_with_input, succeed, wait_while};
 
 #[test]
 fn transactions_can_be_typed() {
@@ -34,15 +23,11 @@ fn transactions_can_be_typed() {
     assert_eq!(told, json!({ "succeeded": false, "revision": 2, "responses": [{ "get": [key] }] }));
 
     let endpoints = up.endpoints.join(",");
-    let txn = || {
-        let mut txn = Command::new(env!("CARGO_BIN_EXE_dkv"));
-        txn.args(["txn", "--endpoints", &endpoints]);
-        txn
-    };
+    let txn = || dkv(&["txn", "--endpoints", &endpoints]);
     let typed = "value(lock) = me\n\nput --x 1\ndel lock\nget l --prefix\n\nput \"a b\" 2\n\n";
-    let output = with_input(&mut txn(), typed);
+    let output = output_with_input(&mut txn(), typed);
     assert_eq!(String::from_utf8_lossy(&output.stdout), "SUCCESS\n\nOK\n\n1\n\n");
-    let output = with_input(&mut txn(), "if lock is free");
+    let output = output_with_input(&mut txn(), "if lock is free");
     assert_eq!(output.status.code(), Some(2), "{output:?}");
     assert!(String::from_utf8_lossy(&output.stderr).contains("not a condition"), "{output:?}");
 }
@@ -90,13 +75,13 @@ fn one_command_compares_dkv_with_etcd() {
     }
     let _ports = COMPARISON_PORTS.lock();
     let data = env::temp_dir().join(format!("dkv-compare-{}", process::id()));
-    let mut compare = program(env!("CARGO_BIN_EXE_dkv"));
+    let mut compare = program(DKV);
     let plot = data.join("plot.svg");
     compare.args(["bench", "compare", "--seconds=1", "--rounds=1", "--keys=600", "--rate=100", "--json"]);
     let names = size("put,sget", "put,put-one,get,sget,txn,get-own,put-tls,kubernetes,put-rate");
     compare.args(["--load", names, "--svg"]).arg(&plot).arg("--data").arg(&data);
     let report: Value = serde_json::from_str(&succeed(&mut compare)).expect("it is JSON");
-    crate::release::assert_keys_remain("bench-compare", &report);
+    assert_keys_remain("bench-compare", &report);
     let loads = report["loads"].as_array().expect("there are some");
     assert_eq!(loads.len(), names.split(',').count());
     let drawing = fs::read_to_string(&plot).expect("the plot exists");
@@ -125,7 +110,7 @@ fn the_comparison_counts_the_work_of_a_baseline_too() {
     }
     let _ports = COMPARISON_PORTS.lock();
     let data = env::temp_dir().join(format!("dkv-baseline-{}", process::id()));
-    let dkv = env!("CARGO_BIN_EXE_dkv");
+    let dkv = DKV;
     let mut compare = program(dkv);
     compare.args([
         "bench",
@@ -156,7 +141,7 @@ fn the_comparison_counts_the_work_of_a_baseline_too() {
 /// A script must be able to tell a mistake from a regression, whose exit code is 1.
 #[test]
 fn a_comparison_that_cannot_check_for_a_regression_is_a_usage_error() {
-    let dkv = env!("CARGO_BIN_EXE_dkv");
+    let dkv = DKV;
     for (baseline, load, reason) in [
         ("no-such-file", "put", "No such file"),
         (".", "put", "not a dkv program"),
@@ -175,16 +160,8 @@ fn a_comparison_that_cannot_check_for_a_regression_is_a_usage_error() {
 fn a_load_stops_at_ctrl_c() {
     let up = Up::start("interrupted-load");
     let loads = [(); 6].map(|()| {
-        let mut load = Command::new(env!("CARGO_BIN_EXE_dkv"));
-        load.args([
-            "bench",
-            "sget",
-            "--clients=1",
-            "--seconds=90",
-            "--json",
-            "--endpoints",
-            &up.endpoints[0],
-        ]);
+        let mut load =
+            dkv(&["bench", "sget", "--clients=1", "--seconds=90", "--json", "--endpoints", &up.endpoints[0]]);
         load.stdout(Stdio::piped()).spawn().expect("the binary starts")
     });
     for load in &loads {

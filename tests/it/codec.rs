@@ -394,8 +394,9 @@ fn damaged(mut bytes: Vec<u8>, damages: &[Damage]) -> Vec<u8> {
             Damage::Remove(place) => drop(bytes.remove(at(place))),
             Damage::Insert(place, byte) => bytes.insert(at(place), *byte),
             Damage::Repeat(from, to) => {
-                let (from, to) = (at(from).min(at(to)), at(from).max(at(to)));
-                bytes.splice(to..to, bytes[from..to].to_vec());
+                let start = at(from).min(at(to));
+                let end = at(from).max(at(to));
+                bytes.splice(end..end, bytes[start..end].to_vec());
             }
         }
     }

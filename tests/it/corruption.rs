@@ -6,11 +6,9 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use crate::browser::Guest;
-use crate::joining::Process;
-use crate::programs::{has, program};
-use crate::release::program::{Program, eventually, http, initial_cluster};
-use crate::tls_flags::{await_log, ports, trio};
+use crate::kit::peers::{Peer, three_ports, trio};
+use crate::kit::programs::{has, program};
+use crate::kit::{Dkv, Guard, eventually, initial_cluster};
 
 const VALUE: &str = "a-value-to-damage";
 const PASSED: &str = "dkv_corruption_checks_passed_total";
@@ -28,8 +26,8 @@ fn find_value(path: &Path) -> Option<(PathBuf, u64)> {
 }
 
 /// A cluster whose member `c` has restarted with a damaged value.
-fn damaged(dkv: &Program, flags: &str) -> [Process; 3] {
-    let ports = ports();
+fn damaged(dkv: &Dkv, flags: &str) -> [Peer; 3] {
+    let ports = three_ports();
     let members = trio(dkv, ports, |_| flags.to_owned());
     members[0].ask(dkv, &format!("put key {VALUE}"));
     members.iter().for_each(|member| drop(member.ask(dkv, "get key")));
@@ -42,19 +40,19 @@ fn damaged(dkv: &Program, flags: &str) -> [Process; 3] {
     trio(dkv, ports, |_| flags.to_owned())
 }
 
-fn page(member: &Process, path: &str) -> String {
-    http(member.client, &format!("GET {path}"), "", "").body.collect()
+fn page(member: &Peer, path: &str) -> String {
+    member.get(path).lines().collect()
 }
 
 /// What a command that must fail prints.
-fn failure(dkv: &Program, member: &Process, line: &str) -> String {
-    let output = dkv.run(&format!("{line} --endpoints 127.0.0.1:{}", member.client));
+fn failure(dkv: &Dkv, member: &Peer, line: &str) -> String {
+    let output = dkv.run(&format!("{line} --endpoints 127.0.0.1:{}", member.port()));
     assert!(!output.status.success(), "{line}");
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
 /// Repeats `work` until every member has passed `count` more checks. No member may ever have differed.
-fn pass_checks(dkv: &Program, members: &[Process; 3], count: u64, mut work: impl FnMut()) {
+fn pass_checks(dkv: &Dkv, members: &[Peer; 3], count: u64, mut work: impl FnMut()) {
     members.iter().for_each(|member| drop(member.ask(dkv, "get key")));
     let before = members.each_ref().map(|member| member.metric(PASSED));
     eventually("the checks pass", || {
@@ -63,21 +61,17 @@ fn pass_checks(dkv: &Program, members: &[Process; 3], count: u64, mut work: impl
             let log = fs::read_to_string(dkv.path(&format!("{}.log", member.name))).expect("it exists");
             assert!(!log.contains("CORRUPT") && !log.contains("no majority agrees"), "{log}");
         }
-        members
-            .iter()
-            .zip(before)
-            .all(|(member, before)| member.metric(PASSED) >= before + count)
-            .then_some(())
+        members.iter().zip(before).all(|(member, before)| member.metric(PASSED) >= before + count)
     });
 }
 
-fn load(dkv: &Program, member: &Process) -> Guest {
+fn load(dkv: &Dkv, member: &Peer) -> Guard {
     let line =
-        format!("bench put --clients 2 --keys 200 --seconds 60 --endpoints 127.0.0.1:{}", member.client);
-    Guest(dkv.command(&line).stdout(Stdio::null()).spawn().expect("it runs"))
+        format!("bench put --clients 2 --keys 200 --seconds 60 --endpoints 127.0.0.1:{}", member.port());
+    Guard::spawn(dkv.command(&line).stdout(Stdio::null()))
 }
 
-fn compact(dkv: &Program, member: &Process) {
+fn compact(dkv: &Dkv, member: &Peer) {
     member.ask(dkv, "put other value");
     let status: serde_json::Value = serde_json::from_str(&page(member, "/status")).expect("it is JSON");
     member.ask(dkv, &format!("compact {}", status["revision"]));
@@ -85,9 +79,9 @@ fn compact(dkv: &Program, member: &Process) {
 
 #[test]
 fn the_member_that_differs_raises_the_alarm_and_stops_serving() {
-    let dkv = Program::current("corruption-alarm");
+    let dkv = Dkv::new("corruption-alarm");
     let [a, b, c] = damaged(&dkv, "--experimental-initial-corrupt-check=true");
-    await_log(&dkv, "c", "alarm CORRUPT");
+    dkv.await_log("c", "alarm CORRUPT");
     for line in ["get key --serializable", "put key other", "snapshot save backup"] {
         let error = failure(&dkv, &c, line);
         assert!(error.contains("corrupt cluster") && error.contains("dkv member remove"), "{error}");
@@ -98,13 +92,13 @@ fn the_member_that_differs_raises_the_alarm_and_stops_serving() {
     assert_eq!(a.ask(&dkv, "get key"), format!("key\n{VALUE}\n"));
     b.ask(&dkv, "put other value");
     assert_eq!([&a, &b, &c].map(|member| member.metric("dkv_corrupt")), [0, 0, 1]);
-    let doctor = dkv.run(&format!("doctor 127.0.0.1:{}", c.client));
+    let doctor = dkv.run(&format!("doctor 127.0.0.1:{}", c.port()));
     assert!(String::from_utf8_lossy(&doctor.stdout).contains("alarm CORRUPT"), "{doctor:?}");
 
     if !has("etcdctl") {
         return;
     }
-    let endpoints = format!("--endpoints=127.0.0.1:{},127.0.0.1:{}", a.client, b.client);
+    let endpoints = format!("--endpoints=127.0.0.1:{},127.0.0.1:{}", a.port(), b.port());
     let await_output = |arguments: [&str; 2], text| {
         eventually(text, || {
             let output = program("etcdctl").arg(&endpoints).args(arguments).output().ok()?;
@@ -122,26 +116,26 @@ fn the_member_that_differs_raises_the_alarm_and_stops_serving() {
 #[test]
 #[ignore = "slow"]
 fn a_corrupt_replica_of_a_data_group_raises_the_alarm_of_its_member() {
-    let dkv = Program::current("corruption-sharded");
+    let dkv = Dkv::new("corruption-sharded");
     let [a, _b, c] = damaged(&dkv, "--shards 2 --experimental-corrupt-check-time 1ms");
-    await_log(&dkv, "c", "alarm CORRUPT: this member's keys in group");
+    dkv.await_log("c", "alarm CORRUPT: this member's keys in group");
     assert!(failure(&dkv, &c, "get key").contains("corrupt cluster"));
     assert_eq!(a.ask(&dkv, "get key"), format!("key\n{VALUE}\n"));
 }
 
 #[test]
 fn a_compaction_causes_a_check() {
-    let dkv = Program::current("corruption-compaction");
+    let dkv = Dkv::new("corruption-compaction");
     let flags = "--feature-gates CompactHashCheck=true --experimental-compact-hash-check-time 1ms";
-    let members = trio(&dkv, ports(), |_| flags.to_owned());
+    let members = trio(&dkv, three_ports(), |_| flags.to_owned());
     pass_checks(&dkv, &members, 3, || compact(&dkv, &members[0]));
 }
 
 #[test]
 #[ignore = "slow"]
 fn load_compaction_lag_mixed_engines_and_a_restore_raise_no_alarm() {
-    let dkv = Program::current("corruption-healthy");
-    let ports = ports();
+    let dkv = Dkv::new("corruption-healthy");
+    let ports = three_ports();
     let flags = |name: &str| {
         let engine = match name {
             "a" => "memory",
@@ -175,8 +169,8 @@ fn load_compaction_lag_mixed_engines_and_a_restore_raise_no_alarm() {
 #[test]
 #[ignore = "slow"]
 fn moving_slots_raise_no_alarm() {
-    let dkv = Program::current("corruption-moves");
-    let members = trio(&dkv, ports(), |_| format!("{OFTEN} --shards 2"));
+    let dkv = Dkv::new("corruption-moves");
+    let members = trio(&dkv, three_ports(), |_| format!("{OFTEN} --shards 2"));
     members[0].ask(&dkv, "put key value");
     let _writer = load(&dkv, &members[0]);
     let mut to = 1;
@@ -188,11 +182,11 @@ fn moving_slots_raise_no_alarm() {
 
 #[test]
 fn the_initial_check_does_not_wait_for_silent_peers() {
-    let dkv = Program::current("corruption-silent");
+    let dkv = Dkv::new("corruption-silent");
     let silent = [(); 2].map(|()| std::net::TcpListener::bind("127.0.0.1:0").expect("a port is free"));
     let [b, c] = silent.each_ref().map(|listener| listener.local_addr().expect("it is bound").port());
-    let cluster = initial_cluster(&[("a", ports()[0]), ("b", b), ("c", c)]);
+    let cluster = initial_cluster(&[("a", three_ports()[0]), ("b", b), ("c", c)]);
     let member = dkv.serve("a", &format!("{cluster} --initial-corrupt-check"), &[]);
     dkv.retry(&member, "get key --serializable");
-    assert_eq!(http(member.port, "GET /readyz/data_corruption", "", "").status, "200");
+    assert_eq!(member.get("/readyz/data_corruption").status, 200);
 }

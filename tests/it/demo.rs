@@ -1,10 +1,11 @@
 //! Runs `dkv demo` without a terminal. The command itself checks the claim of each caption.
 
-use std::process::{Command, Stdio};
+use std::process::Stdio;
+
+use crate::kit::dkv;
 
 fn demo(flag: &str) -> (bool, String, String) {
-    let output = Command::new(env!("CARGO_BIN_EXE_dkv"))
-        .args(["demo", flag])
+    let output = dkv(&["demo", flag])
         .stdin(Stdio::null())
         .output()
         .unwrap_or_else(|error| panic!("the demo starts: {error}"));

@@ -5,81 +5,31 @@
 //! current version. After a format change, add a new version with its own folder and keep the old one.
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
-use std::{env, fs, process, thread};
+use std::process::Output;
+use std::{env, fs, thread};
 
-use dkv::codec::{crc32c, to_bytes};
+use dkv::codec::to_bytes;
 use dkv::kv::{self, Op, Put, Store};
 use dkv::node::disk::Directory;
 use dkv::node::member::{Identity, Record, Start};
 use dkv::node::snapshots::Snapshots;
-use dkv::node::wal::{Wal, inspect};
+use dkv::node::wal::Wal;
 use dkv::raft::{
     Bytes, Configuration, Durable, Entry, EntryId, HardState, Index, NodeId, Payload, Purge, SnapshotMeta,
     Term, Write,
 };
 
-use crate::server::Up;
+use crate::kit::log_files::{batches, write_committed};
+use crate::kit::{Up, change_file, copy_files, dkv, read_files};
+
+// `release` never changes, and imports these from here.
+pub(crate) use crate::kit::{Scratch, copy_files as copy};
 
 /// The fixtures of the present version.
 const FIXTURES: &str = "tests/fixtures/v1";
 
 /// So small that a few writes fill several.
 const SEGMENT_BYTES: usize = 512;
-
-/// A directory that goes when this does.
-pub(crate) struct Scratch(pub(crate) PathBuf);
-
-impl Scratch {
-    pub(crate) fn new(name: &str) -> Scratch {
-        let path = env::temp_dir().join(format!("dkv-{name}-{}", process::id()));
-        drop(fs::remove_dir_all(&path));
-        fs::create_dir_all(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
-        Scratch(path)
-    }
-}
-
-impl Drop for Scratch {
-    /// A test that fails prints the end of each log, since a rare failure may not recur.
-    fn drop(&mut self) {
-        let paths = fs::read_dir(&self.0).into_iter().flatten().flatten().map(|entry| entry.path());
-        for path in
-            paths.filter(|path| thread::panicking() && path.extension().is_some_and(|end| end == "log"))
-        {
-            let text = fs::read_to_string(&path).unwrap_or_default();
-            let lines: Vec<_> = text.lines().collect();
-            eprintln!("--- {}\n{}", path.display(), lines[lines.len().saturating_sub(20)..].join("\n"));
-        }
-        drop(fs::remove_dir_all(&self.0));
-    }
-}
-
-pub(crate) fn copy(from: &Path, to: &Path) {
-    fs::create_dir_all(to).unwrap_or_else(|error| panic!("{}: {error}", to.display()));
-    for (name, bytes) in files(from) {
-        fs::write(to.join(name), bytes).unwrap_or_else(|error| panic!("{error}"));
-    }
-}
-
-/// The files of a directory with their content, by name.
-fn files(path: &Path) -> Vec<(String, Vec<u8>)> {
-    let entries = fs::read_dir(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
-    let mut files: Vec<_> = entries
-        .map(|entry| entry.unwrap_or_else(|error| panic!("{error}")).path())
-        .map(|path| {
-            let name = path.file_name().expect("it has one").to_string_lossy().into_owned();
-            (name, fs::read(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display())))
-        })
-        .collect();
-    files.sort();
-    files
-}
-
-pub(crate) fn change(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
-    let mut bytes = fs::read(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
-    change(&mut bytes);
-    fs::write(path, bytes).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
-}
 
 /// The directory of a member that has elected somebody, taken a few puts, and a snapshot.
 fn write_sound(path: &Path, log: u64) {
@@ -126,30 +76,6 @@ fn write_sound(path: &Path, log: u64) {
     drop(fs::remove_file(path.join("lock")));
 }
 
-/// How far a member had applied its log, as `docs/internals/storage.md` describes the file.
-pub(crate) fn write_committed(path: &Path, log: u64, EntryId { term, index }: EntryId) {
-    let numbers = [log, term.0, index.0].map(u64::to_le_bytes);
-    let content = [&b"DKVCOMM1"[..], numbers.as_flattened()].concat();
-    let sequence = 1_u64;
-    let length = content.len() as u64;
-    let checked = [&sequence.to_le_bytes()[..], &length.to_le_bytes(), &content].concat();
-    let mut bytes = vec![0; 4096];
-    bytes.extend(sequence.to_le_bytes());
-    bytes.extend(&length.to_le_bytes()[..4]);
-    bytes.extend(crc32c(&checked).to_le_bytes());
-    bytes.extend(content);
-    bytes.resize(2 * 4096, 0);
-    fs::write(path.join("committed"), bytes).unwrap_or_else(|error| panic!("{error}"));
-}
-
-/// Where the batches of a log begin, by file.
-pub(crate) fn batches(path: &Path) -> Vec<(PathBuf, usize)> {
-    let disk = Directory::look_at(path).expect("it is there");
-    let mut batches = Vec::new();
-    inspect(&disk, |batch| batches.push((path.join(batch.file), batch.offset_bytes))).expect("it is sound");
-    batches
-}
-
 /// Something that happens to a directory.
 type Mishap = fn(&Path);
 
@@ -159,16 +85,16 @@ const TWINS: [(&str, Mishap); 12] = [
     ("torn-tail", |path| {
         let batches = batches(path);
         let [.., (file, last), _] = &batches[..] else { panic!("there are several") };
-        change(file, |bytes| bytes[last + 24..].fill(0));
+        change_file(file, |bytes| bytes[last + 24..].fill(0));
     }),
     ("damaged-tail", |path| {
         let batches = batches(path);
         let [.., (file, last), _] = &batches[..] else { panic!("there are several") };
-        change(file, |bytes| bytes[last + 24] ^= 1);
+        change_file(file, |bytes| bytes[last + 24] ^= 1);
     }),
     ("flipped-bit", |path| {
         let (file, at) = batches(path).swap_remove(2);
-        change(&file, |bytes| bytes[at + 20] ^= 1);
+        change_file(&file, |bytes| bytes[at + 20] ^= 1);
     }),
     ("missing-segment", |path| {
         fs::remove_file(&segments(path)[1]).expect("it is there");
@@ -180,23 +106,23 @@ const TWINS: [(&str, Mishap); 12] = [
     }),
     ("foreign-segment", |path| {
         let other = Scratch::new("foreign");
-        write_sound(&other.0, 8);
-        fs::copy(&segments(&other.0)[1], &segments(path)[1]).expect("both are there");
+        write_sound(other.path(), 8);
+        fs::copy(&segments(other.path())[1], &segments(path)[1]).expect("both are there");
     }),
     ("later-version", |path| {
         let last = segments(path).pop().expect("there are some");
-        change(&last, |bytes| bytes[..8].copy_from_slice(b"DKVLOG99"));
+        change_file(&last, |bytes| bytes[..8].copy_from_slice(b"DKVLOG99"));
     }),
     ("short-snapshot", |path| {
         let (name, _) =
-            files(path).into_iter().rfind(|(name, _)| name.starts_with("snapshot-")).expect("one");
-        change(&path.join(name), |bytes| bytes.truncate(100));
+            read_files(path).into_iter().rfind(|(name, _)| name.starts_with("snapshot-")).expect("one");
+        change_file(&path.join(name), |bytes| bytes.truncate(100));
     }),
     ("damaged-member", |path| {
-        change(&path.join("member"), |bytes| bytes.iter_mut().for_each(|byte| *byte ^= 1));
+        change_file(&path.join("member"), |bytes| bytes.iter_mut().for_each(|byte| *byte ^= 1));
     }),
     ("half-damaged-member", |path| {
-        change(&path.join("member"), |bytes| bytes[..4096].fill(0));
+        change_file(&path.join("member"), |bytes| bytes[..4096].fill(0));
     }),
     ("no-log", |path| {
         segments(path).into_iter().for_each(|file| fs::remove_file(file).expect("it is there"));
@@ -204,13 +130,12 @@ const TWINS: [(&str, Mishap); 12] = [
 ];
 
 fn segments(path: &Path) -> Vec<PathBuf> {
-    let names = files(path).into_iter().map(|(name, _)| name);
+    let names = read_files(path).into_iter().map(|(name, _)| name);
     names.filter(|name| name.starts_with("log-")).map(|name| path.join(name)).collect()
 }
 
 fn wal(arguments: &[&str]) -> Output {
-    let mut dkv = Command::new(env!("CARGO_BIN_EXE_dkv"));
-    dkv.arg("wal").args(arguments).output().unwrap_or_else(|error| panic!("{error}"))
+    dkv(&["wal"]).args(arguments).output().unwrap_or_else(|error| panic!("{error}"))
 }
 
 /// What a command prints, to whichever end, and its status.
@@ -229,15 +154,15 @@ fn directories_of_every_version_are_read_or_refused() {
     let updates = env::var_os("UPDATE_GOLDENS").is_some();
     let made = Scratch::new("fixtures");
     for (name, happens) in TWINS {
-        let path = made.0.join(name);
+        let path = made.join(name);
         write_sound(&path, 7);
         happens(&path);
         if updates {
             drop(fs::remove_dir_all(fixtures.join(name)));
-            copy(&path, &fixtures.join(name));
+            copy_files(&path, &fixtures.join(name));
         }
         assert!(
-            files(&path) == files(&fixtures.join(name)),
+            read_files(&path) == read_files(&fixtures.join(name)),
             "{name}: the code writes other bytes than before"
         );
     }
@@ -261,16 +186,16 @@ fn directories_of_every_version_are_read_or_refused() {
 #[test]
 fn a_torn_batch_is_cut_off_and_nothing_else() {
     let scratch = Scratch::new("repair");
-    let place = scratch.0.to_str().expect("it is text");
-    copy(&Path::new(FIXTURES).join("torn-tail"), &scratch.0);
-    let before = files(&scratch.0);
+    let place = scratch.path().to_str().expect("it is text");
+    copy_files(&Path::new(FIXTURES).join("torn-tail"), scratch.path());
+    let before = read_files(scratch.path());
     let says = |arguments: &[&str], status: i32, expected: &str| {
         let said = transcript(arguments);
         assert!(said.contains(expected) && said.ends_with(&format!("status {status}\n\n")), "{said}");
     };
     says(&["verify", place], 0, "torn ");
     says(&["repair", place, "--dry-run"], 0, "would truncate the incomplete batch 23 at byte ");
-    assert!(files(&scratch.0) == before, "a dry run changes nothing");
+    assert!(read_files(scratch.path()) == before, "a dry run changes nothing");
     says(&["repair", place], 0, "was never acknowledged");
     assert!(!transcript(&["verify", place]).contains("torn"), "it is gone");
     says(&["repair", place], 0, "there is nothing to repair");
@@ -280,16 +205,16 @@ fn a_torn_batch_is_cut_off_and_nothing_else() {
         ("lost-end", "Nothing was changed. This member has lost entries"),
     ] {
         let scratch = Scratch::new(&format!("repair-{damaged}"));
-        copy(&Path::new(FIXTURES).join(damaged), &scratch.0);
-        let before = files(&scratch.0);
-        says(&["repair", scratch.0.to_str().expect("it is text")], 1, remedy);
-        let after = files(&scratch.0);
+        copy_files(&Path::new(FIXTURES).join(damaged), scratch.path());
+        let before = read_files(scratch.path());
+        says(&["repair", scratch.path().to_str().expect("it is text")], 1, remedy);
+        let after = read_files(scratch.path());
         assert!(before.iter().all(|file| after.contains(file)), "damage is not repaired");
     }
     let nobodys = Scratch::new("repair-nobodys");
-    copy(&Path::new(FIXTURES).join("sound"), &nobodys.0);
-    fs::remove_file(nobodys.0.join("member")).expect("it is there");
-    says(&["verify", nobodys.0.to_str().expect("it is text")], 1, "the file `member` is missing");
+    copy_files(&Path::new(FIXTURES).join("sound"), nobodys.path());
+    fs::remove_file(nobodys.join("member")).expect("it is there");
+    says(&["verify", nobodys.path().to_str().expect("it is text")], 1, "the file `member` is missing");
     says(&["verify", "nowhere"], 2, "nowhere: ");
     says(&["repair", "nowhere"], 2, "nowhere: ");
     assert!(!Path::new("nowhere").exists());

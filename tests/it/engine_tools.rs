@@ -1,26 +1,18 @@
 //! The tools that run members or read their directories, with each engine.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{fs, thread};
 
 use serde_json::Value;
 
-use crate::browser::request;
-use crate::directory::{Scratch, change};
-use crate::member::Serve;
-use crate::server::{Up, free_port, succeed};
+use crate::kit::{
+    JSON, Member, Scratch, Up, change_file, dkv, free_address, free_port, get, http, port_of, succeed,
+};
 
 /// A value that a store holds as it is, because it does not repeat itself.
 const VALUE: &str = "sphinx-of-black-quartz:judge_my_vow/0123456789";
-
-fn dkv(arguments: &[&str]) -> Command {
-    let mut dkv = Command::new(env!("CARGO_BIN_EXE_dkv"));
-    dkv.args(arguments);
-    dkv
-}
 
 fn json(arguments: &[&str]) -> Value {
     let output = dkv(arguments).arg("--json").output().expect("the program exists");
@@ -31,42 +23,27 @@ fn text(path: &Path) -> &str {
     path.to_str().expect("it is text")
 }
 
-fn get(member: &Serve, path: &str) -> String {
-    call(member, "GET", path, "")
-}
-
-fn call(member: &Serve, method: &str, path: &str, body: &str) -> String {
-    let port = member.clients.rsplit(':').next().and_then(|port| port.parse().ok()).expect("it has a port");
-    request(port, "1.0", method, path, body).expect("the member answers").1
-}
-
-pub(crate) fn metric(member: &Serve, name: &str) -> u64 {
-    let body = get(member, "/metrics");
-    let value = body.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok());
-    value.unwrap_or_else(|| panic!("{name} is missing: {body}"))
-}
-
 /// The command of a member that is alone and takes a snapshot after a few entries.
 fn serve(directory: &Path) -> (Command, String) {
-    let clients = format!("127.0.0.1:{}", free_port());
+    let clients = free_address();
     let mut serve = dkv(&["serve", "--data-dir", text(directory), "--listen-client-urls", &clients]);
     serve.args(["--initial-cluster", &format!("default=127.0.0.1:{}", free_port())]);
     serve.args(["--snapshot-count", "4", "--heartbeat-interval", "20", "--election-timeout", "200"]);
     (serve, clients)
 }
 
-fn start(directory: &Path, arguments: &[&str]) -> Serve {
+fn start(directory: &Path, arguments: &[&str]) -> Member {
     let (mut serve, clients) = serve(directory);
-    Serve::begin(serve.args(arguments), clients).unwrap_or_else(|(status, log)| panic!("{status}: {log}"))
+    Member::launch(serve.args(arguments), clients)
 }
 
 /// Writes until the log names a checkpoint after the key.
-fn fill(member: &Serve, directory: &Path) {
+fn fill(member: &Member, directory: &Path) {
     let deadline = Instant::now() + Duration::from_secs(60);
     let mut puts = 0;
     while puts < 8 || !succeed(&mut dkv(&["wal", "verify", text(directory)])).contains("a checkpoint") {
         assert!(Instant::now() < deadline, "there is no checkpoint");
-        puts += u32::from(member.asked(&["put", "key", VALUE]).0);
+        puts += u32::from(member.succeeds(&["put", "key", VALUE]));
     }
 }
 
@@ -84,7 +61,7 @@ fn on_disk(test: fn(&str, &Path)) {
     thread::scope(|scope| {
         for engine in ["redb", "fjall"] {
             let name = format!("{}-{engine}", thread::current().name().unwrap_or_default().replace(':', "-"));
-            scope.spawn(move || test(engine, &Scratch::new(&name).0.join("member")));
+            scope.spawn(move || test(engine, &Scratch::new(&name).join("member")));
         }
     });
 }
@@ -94,13 +71,13 @@ fn a_member_reports_its_engine() {
     on_disk(|engine, directory| {
         let member = start(directory, &["--engine", engine]);
         fill(&member, directory);
-        assert_eq!(metric(&member, &format!("dkv_engine_info{{engine=\"{engine}\"}}")), 1);
-        assert!(metric(&member, "dkv_engine_flush_duration_seconds_count") > 0);
-        let used = metric(&member, "etcd_mvcc_db_total_size_in_use_in_bytes");
-        assert!(used > 0 && used < metric(&member, "etcd_mvcc_db_total_size_in_bytes"));
-        assert!(get(&member, "/status").contains(&format!(r#""engine":"{engine}""#)));
+        assert_eq!(member.metric(&format!("dkv_engine_info{{engine=\"{engine}\"}}")), 1);
+        assert!(member.metric("dkv_engine_flush_duration_seconds_count") > 0);
+        let used = member.metric("etcd_mvcc_db_total_size_in_use_in_bytes");
+        assert!(used > 0 && used < member.metric("etcd_mvcc_db_total_size_in_bytes"));
+        assert!(member.get("/status").text().contains(&format!(r#""engine":"{engine}""#)));
 
-        let diagnosis = json(&["doctor", &member.clients, text(directory)]);
+        let diagnosis = json(&["doctor", &member.address, text(directory)]);
         let running = &diagnosis["engines"][0];
         let stored = &diagnosis["directories"][0];
         assert_eq!(diagnosis["well"], true, "{diagnosis}");
@@ -136,7 +113,7 @@ fn the_store_of_a_stopped_member_is_verified() {
         };
         // fjall's journal is large, sparse and unused.
         for file in files_below(&store).iter().filter(|file| !text(file).ends_with(".jnl")) {
-            change(file, |bytes| {
+            change_file(file, |bytes| {
                 let places = bytes.windows(6).enumerate().filter(|(_, part)| *part == b"quartz");
                 let places: Vec<_> = places.map(|(at, _)| at).collect();
                 places.into_iter().for_each(|at| bytes[at] ^= 1);
@@ -151,19 +128,19 @@ fn the_store_of_a_stopped_member_is_verified() {
 #[test]
 fn a_store_that_does_not_open_is_reported_before_the_first_checkpoint() {
     let scratch = Scratch::new("doctor-no-checkpoint");
-    let directory = scratch.0.join("member");
+    let directory = scratch.join("member");
     let flags = ["--engine", "redb", "--max-level", "1"];
     let member = start(&directory, &flags);
-    assert!((0..5).any(|_| member.asked(&["put", "key", VALUE]).0));
+    assert!((0..5).any(|_| member.succeeds(&["put", "key", VALUE])));
     member.stop();
-    change(&store(&directory), |bytes| bytes.fill(1));
+    change_file(&store(&directory), |bytes| bytes.fill(1));
     let finding = &json(&["doctor", text(&directory)])["findings"][0];
     assert!(finding["reason"].to_string().contains(".redb"), "{finding}");
     assert!(finding["remedy"].to_string().contains("Delete the store"), "{finding}");
 
     fs::remove_file(store(&directory)).expect("the directory is writable");
     let member = start(&directory, &flags);
-    assert!((0..5).any(|_| member.asked(&["get", "key"]).1.contains(VALUE)));
+    assert!((0..5).any(|_| member.prints(&["get", "key"]).contains(VALUE)));
 }
 
 #[test]
@@ -178,23 +155,24 @@ fn a_member_on_disk_can_be_recovered() {
         assert!(advice.contains(&format!("--engine {engine}")), "{advice}");
         assert_eq!(json(&["wal", "verify", text(directory)])["sound"], true);
         let member = start(directory, &["--initial-cluster-token", "new"]);
-        assert_eq!(metric(&member, &format!("dkv_engine_info{{engine=\"{engine}\"}}")), 1);
-        assert!((0..5).any(|_| member.asked(&["get", "key"]).1.contains(VALUE)));
+        assert_eq!(member.metric(&format!("dkv_engine_info{{engine=\"{engine}\"}}")), 1);
+        assert!((0..5).any(|_| member.prints(&["get", "key"]).contains(VALUE)));
     });
 }
 
 #[test]
 fn the_engine_can_come_from_the_file_and_the_environment() {
     let scratch = Scratch::new("engine-settings");
-    let directory = scratch.0.join("member");
-    let file = scratch.0.join("dkv.toml");
+    let directory = scratch.join("member");
+    let file = scratch.join("dkv.toml");
     fs::write(&file, "engine = \"redb\"\ncache-bytes = \"2MiB\"\ndirect-io = false\n")
         .expect("it is writable");
     let member = start(&directory, &["--config-file", text(&file)]);
-    assert_eq!(metric(&member, "dkv_engine_info{engine=\"redb\"}"), 1);
+    assert_eq!(member.metric("dkv_engine_info{engine=\"redb\"}"), 1);
     member.stop();
     let (mut command, clients) = serve(&directory);
-    let refusal = Serve::begin(command.env("DKV_ENGINE", "fjall").env("DKV_DIRECT_IO", "true"), clients);
+    let refusal =
+        Member::try_launch(command.env("DKV_ENGINE", "fjall").env("DKV_DIRECT_IO", "true"), clients);
     let (status, log) = refusal.err().expect("fjall has no direct I/O");
     assert!(status.code() == Some(2) && log.contains("but the engine is fjall"), "{log}");
 }
@@ -204,8 +182,7 @@ fn the_engine_can_come_from_the_file_and_the_environment() {
 fn up_gives_each_member_its_engine_and_converts() {
     let engines = |up: &Up| {
         let engine = |endpoint: &String| {
-            let port = endpoint.rsplit(':').next().and_then(|port| port.parse().ok()).expect("it has a port");
-            let (_, status) = request(port, "1.0", "GET", "/status", "").expect("the member answers");
+            let status = get(port_of(endpoint), "/status").text();
             serde_json::from_str::<Value>(&status).expect("it is JSON")["engine"].clone()
         };
         up.endpoints.iter().map(engine).collect::<Vec<_>>()
@@ -223,7 +200,7 @@ fn up_gives_each_member_its_engine_and_converts() {
     let scratch = Scratch::new("up-two-engines");
     for command in [["up", "--data"], ["torture", "--out"]] {
         let output =
-            dkv(&command).args([text(&scratch.0), "--engine", "redb,fjall"]).output().expect("it exists");
+            dkv(&command).args([text(scratch.path()), "--engine", "redb,fjall"]).output().expect("it exists");
         let error = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.code() == Some(2) && error.contains("--engine lists 2 engines"), "{error}");
     }
@@ -234,7 +211,7 @@ fn a_restart_without_the_flag_keeps_the_engine_of_every_group() {
     on_disk(|engine, directory| {
         for flags in [&["--engine", engine, "--shards=1"][..], &[]] {
             let member = start(directory, flags);
-            assert!((0..50).any(|_| member.asked(&["put", "key", VALUE]).0));
+            member.put("key", VALUE);
             member.stop();
             assert!(
                 [directory, &directory.join("groups/1")]
@@ -242,16 +219,16 @@ fn a_restart_without_the_flag_keeps_the_engine_of_every_group() {
                     .all(|group| text(&store(group)).ends_with(engine))
             );
         }
-        start(directory, &["--engine=memory", "--cache-bytes=1MiB"]).complains_of("ignoring --cache-bytes");
+        start(directory, &["--engine=memory", "--cache-bytes=1MiB"]).await_log("ignoring --cache-bytes");
     });
 }
 
 #[test]
 fn a_store_without_keys_has_a_hash_in_json() {
     let scratch = Scratch::new("empty-hash");
-    let member = start(&scratch.0, &[]);
+    let member = start(scratch.path(), &[]);
     for path in ["/v3/maintenance/hash", "/v3/maintenance/hashkv"] {
-        let body = call(&member, "POST", path, "{}");
+        let body = http(member.port(), &format!("POST {path}"), JSON, "{}").text();
         assert!(body.contains(r#""hash":0"#), "{body}");
     }
 }
@@ -260,10 +237,10 @@ fn a_store_without_keys_has_a_hash_in_json() {
 fn commits_and_defragmentations_are_timed() {
     for engine in ["memory", "redb"] {
         let scratch = Scratch::new(&format!("timed-{engine}"));
-        let member = start(&scratch.0, &["--engine", engine]);
-        assert!((0..50).any(|_| member.asked(&["put", "key", VALUE]).0));
-        let reply = call(&member, "POST", "/v3/maintenance/defragment", "{}");
-        assert_eq!(metric(&member, "etcd_disk_backend_defrag_duration_seconds_count"), 1, "{reply}");
-        assert!(metric(&member, "etcd_disk_backend_commit_duration_seconds_count") > 0);
+        let member = start(scratch.path(), &["--engine", engine]);
+        member.put("key", VALUE);
+        let reply = http(member.port(), "POST /v3/maintenance/defragment", JSON, "{}").text();
+        assert_eq!(member.metric("etcd_disk_backend_defrag_duration_seconds_count"), 1, "{reply}");
+        assert!(member.metric("etcd_disk_backend_commit_duration_seconds_count") > 0);
     }
 }

@@ -2,7 +2,6 @@
 //! in `docs/internals/formats.md` must match the encoder, and `docs/internals/protocol.md` must list every message and invariant.
 
 use std::collections::BTreeSet;
-use std::fs;
 
 use dkv::cluster::workload::Generator;
 use dkv::cluster::{Cluster, Outcome, exams};
@@ -15,11 +14,7 @@ use dkv::raft::{
 };
 use dkv::replica::{Forward, Packet, SnapshotPolicy};
 
-use crate::cases::root;
-
-pub(crate) fn read(name: &str) -> String {
-    fs::read_to_string(root().join(name)).unwrap_or_else(|error| panic!("{name}: {error}"))
-}
+use crate::kit::documents::{dump, read};
 
 // --- exam formats ------------------------------------------------------------------------------------
 
@@ -151,20 +146,6 @@ fn the_generator_starts_as_documented() {
 }
 
 // --- dumps ---------------------------------------------------------------------------------------------
-
-/// The bytes of the named hex dump in a document. Each line has an offset, bytes and an optional remark after a bar.
-pub(crate) fn dump(document: &str, name: &str) -> Vec<u8> {
-    let mark = format!("<!-- dump: {name} -->\n```\n");
-    let block = document.split(&mark).nth(1).unwrap_or_else(|| panic!("no dump of {name}"));
-    let mut bytes = Vec::new();
-    for line in block.split("```").next().unwrap_or_default().lines() {
-        let (offset, row) = line.split_once("  ").expect("an offset, two spaces, bytes");
-        assert_eq!(usize::from_str_radix(offset, 16), Ok(bytes.len()), "{line}");
-        let row = row.split('|').next().unwrap_or_default();
-        bytes.extend(row.split_whitespace().map(|byte| u8::from_str_radix(byte, 16).expect("a byte")));
-    }
-    bytes
-}
 
 fn documented_put() -> Command {
     Command::new(Op::Put(Put::new("color", "red")))

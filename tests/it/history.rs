@@ -12,16 +12,13 @@ use dkv::api::messages::{
 };
 use dkv::api::proto::{CompactionRequest, RangeStreamResponse};
 use prost::Message;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use tonic::{Code, Status};
 
-use crate::directory::Scratch;
-use crate::doctor::Cluster;
-use crate::faults::etcd_clients::{call, stream};
-use crate::faults::lost_directory::serve;
-use crate::faults::replies::{assert_refused, prefix, put, txn};
-use crate::faults::restore::{RESTORE, succeeds};
-use crate::member::Serve;
+use crate::kit::backups::RESTORE;
+use crate::kit::grpc::assert_refused;
+use crate::kit::requests::{prefix, put, txn};
+use crate::kit::{Cluster, Member, Scratch, eventually_async, succeed_in};
 
 const TXN: &str = "/etcdserverpb.KV/Txn";
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
@@ -30,29 +27,21 @@ const FUTURE: &str = "etcdserver: mvcc: required revision is a future revision";
 const QUOTA: &str = "--quota-backend-bytes=1000000";
 const QUOTA_BYTES: i64 = 1_000_000;
 
-async fn eventually(what: &str, holds: impl AsyncFn() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while !holds().await {
-        assert!(Instant::now() < deadline, "{what}");
-        sleep(Duration::from_millis(20)).await;
-    }
-}
-
 /// Waits until the member has history. A compaction at a negative revision changes nothing.
-async fn await_history(member: &Serve) {
+async fn await_history(member: &Member) {
     let has_history =
         async || compact(member, -1, false).await.is_err_and(|status| status.message() == COMPACTED);
-    eventually("the level rises", has_history).await;
+    eventually_async("the level rises", has_history).await;
 }
 
-async fn start(directory: &Path, flags: &[&str]) -> Serve {
-    let member = serve(directory, flags).expect("the member starts");
+async fn start(directory: &Path, flags: &[&str]) -> Member {
+    let member = Member::alone(directory, flags);
     await_history(&member).await;
     member
 }
 
-async fn start_all(cluster: &Cluster) -> [Serve; 3] {
-    let members = [0, 1, 2].map(|member| cluster.starts(member, &[0, 1, 2]));
+async fn start_all(cluster: &Cluster) -> [Member; 3] {
+    let members = [0, 1, 2].map(|member| cluster.start_member(member, &[0, 1, 2]));
     for member in &members {
         await_history(member).await;
     }
@@ -60,37 +49,37 @@ async fn start_all(cluster: &Cluster) -> [Serve; 3] {
 }
 
 /// Returns the revision of the put.
-async fn write(member: &Serve, request: PutRequest) -> Result<i64, Status> {
-    let response: PutResponse = call(member, "/etcdserverpb.KV/Put", request).await?;
+async fn write(member: &Member, request: PutRequest) -> Result<i64, Status> {
+    let response: PutResponse = member.call("/etcdserverpb.KV/Put", request).await?;
     Ok(response.header.expect("it has a header").revision)
 }
 
-async fn transact(member: &Serve, request: TxnRequest) -> Result<TxnResponse, Status> {
-    call(member, TXN, request).await
+async fn transact(member: &Member, request: TxnRequest) -> Result<TxnResponse, Status> {
+    member.call(TXN, request).await
 }
 
-async fn read(member: &Serve, request: RangeRequest) -> Result<RangeResponse, Status> {
-    call(member, "/etcdserverpb.KV/Range", request).await
+async fn read(member: &Member, request: RangeRequest) -> Result<RangeResponse, Status> {
+    member.call("/etcdserverpb.KV/Range", request).await
 }
 
-async fn compact(member: &Serve, revision: i64, physical: bool) -> Result<(), Status> {
-    call(member, "/etcdserverpb.KV/Compact", CompactionRequest { revision, physical }).await
+async fn compact(member: &Member, revision: i64, physical: bool) -> Result<(), Status> {
+    member.call("/etcdserverpb.KV/Compact", CompactionRequest { revision, physical }).await
 }
 
-async fn defragment(member: &Serve) {
-    call::<(), ()>(member, "/etcdserverpb.Maintenance/Defragment", ()).await.expect("it defragments");
+async fn defragment(member: &Member) {
+    member.call::<(), ()>("/etcdserverpb.Maintenance/Defragment", ()).await.expect("it defragments");
 }
 
-async fn hash(member: &Serve, revision: i64) -> Result<HashKvResponse, Status> {
-    call(member, "/etcdserverpb.Maintenance/HashKV", HashKvRequest { revision }).await
+async fn hash(member: &Member, revision: i64) -> Result<HashKvResponse, Status> {
+    member.call("/etcdserverpb.Maintenance/HashKV", HashKvRequest { revision }).await
 }
 
-async fn compacted(member: &Serve) -> i64 {
+async fn compacted(member: &Member) -> i64 {
     hash(member, 0).await.expect("it hashes").compact_revision
 }
 
-async fn status(member: &Serve) -> StatusResponse {
-    call(member, "/etcdserverpb.Maintenance/Status", StatusRequest {}).await.expect("it answers")
+async fn status(member: &Member) -> StatusResponse {
+    member.call("/etcdserverpb.Maintenance/Status", StatusRequest {}).await.expect("it answers")
 }
 
 fn at(revision: i64) -> RangeRequest {
@@ -106,7 +95,7 @@ fn one(key: &str) -> RangeRequest {
 }
 
 /// Puts `k/<number>` for each number, and returns the last revision.
-async fn fill(member: &Serve, numbers: impl Iterator<Item = usize>, value_bytes: usize) -> i64 {
+async fn fill(member: &Member, numbers: impl Iterator<Item = usize>, value_bytes: usize) -> i64 {
     let puts: Vec<_> =
         numbers.map(|number| Request::Put(put(&format!("k/{number:05}"), value_bytes))).collect();
     let mut revision = 0;
@@ -122,7 +111,7 @@ struct Recorded(Vec<(RangeResponse, HashKvResponse)>);
 
 impl Recorded {
     /// Creates, updates, deletes and recreates keys in revisions 2 to 13 of a new store.
-    async fn write(member: &Serve) -> Recorded {
+    async fn write(member: &Member) -> Recorded {
         let mut states = Vec::new();
         for round in 0..12 {
             let key = format!("k/{}", round % 3);
@@ -137,7 +126,7 @@ impl Recorded {
     }
 
     /// Checks that the member has the recorded revisions from `oldest` on, and no earlier one.
-    async fn check(&self, member: &Serve, oldest: i64) {
+    async fn check(&self, member: &Member, oldest: i64) {
         assert_eq!(self.0.last().map(|(_, hash)| hash.hash_revision), Some(13));
         for (keys, HashKvResponse { hash: expected, hash_revision: revision, .. }) in &self.0 {
             let found = read(member, at(*revision)).await;
@@ -158,7 +147,7 @@ impl Recorded {
 #[tokio::test]
 async fn history_survives_a_restart_from_the_log_and_from_a_snapshot() {
     let scratch = Scratch::new("history-restart");
-    let mut member = start(&scratch.0, &[]).await;
+    let mut member = start(scratch.path(), &[]).await;
     let recorded = Recorded::write(&member).await;
     assert_eq!(compacted(&member).await, -1);
     recorded.check(&member, 0).await;
@@ -168,7 +157,7 @@ async fn history_survives_a_restart_from_the_log_and_from_a_snapshot() {
             defragment(&member).await;
         }
         drop(member);
-        member = start(&scratch.0, &[]).await;
+        member = start(scratch.path(), &[]).await;
         recorded.check(&member, oldest).await;
         assert_eq!(compacted(&member).await, oldest);
     }
@@ -180,7 +169,7 @@ async fn a_lagging_follower_gets_the_history_in_a_snapshot() {
     let cluster = Cluster::new("history-lagging");
     let [a, b, c] = start_all(&cluster).await;
     c.stop();
-    eventually("a member leads", async || read(&a, at(0)).await.is_ok()).await;
+    eventually_async("a member leads", async || read(&a, at(0)).await.is_ok()).await;
     let recorded = Recorded::write(&a).await;
     compact(&b, 5, false).await.expect("it compacts");
     // A member keeps its last entries for followers, unless they are large. These change no key.
@@ -195,7 +184,7 @@ async fn a_lagging_follower_gets_the_history_in_a_snapshot() {
     // The leader still has appends in its queue for the follower, which could make a snapshot needless.
     drop((a, b));
     let [_a, _b, c] = start_all(&cluster).await;
-    eventually("it catches up", async || read(&c, at(13)).await.is_ok()).await;
+    eventually_async("it catches up", async || read(&c, at(13)).await.is_ok()).await;
     recorded.check(&c, 5).await;
     let mut files = fs::read_dir(cluster.directory(2)).expect("it exists").flatten();
     assert!(files.any(|file| file.file_name().to_string_lossy().starts_with("snapshot-")));
@@ -204,16 +193,16 @@ async fn a_lagging_follower_gets_the_history_in_a_snapshot() {
 #[tokio::test]
 async fn a_backup_has_the_history_unless_the_revision_is_bumped() {
     let scratch = Scratch::new("history-backup");
-    let old = start(&scratch.0.join("old"), &[]).await;
+    let old = start(&scratch.join("old"), &[]).await;
     let recorded = Recorded::write(&old).await;
     compact(&old, 5, false).await.expect("it compacts");
-    succeeds(&scratch.0, &format!("snapshot save backup --endpoints {}", old.clients));
+    succeed_in(scratch.path(), &format!("snapshot save backup --endpoints {}", old.address));
 
-    succeeds(&scratch.0, &format!("{RESTORE} --data-dir restored"));
-    recorded.check(&start(&scratch.0.join("restored"), &[]).await, 5).await;
+    succeed_in(scratch.path(), &format!("{RESTORE} --data-dir restored"));
+    recorded.check(&start(&scratch.join("restored"), &[]).await, 5).await;
 
-    succeeds(&scratch.0, &format!("{RESTORE} --data-dir bumped --bump-revision 1000"));
-    let bumped = start(&scratch.0.join("bumped"), &[]).await;
+    succeed_in(scratch.path(), &format!("{RESTORE} --data-dir bumped --bump-revision 1000"));
+    let bumped = start(&scratch.join("bumped"), &[]).await;
     assert_eq!(write(&bumped, put("k/0", 100)).await.expect("it writes"), 1014);
     recorded.check(&bumped, 1013).await;
     assert_refused(read(&bumped, at(1012)).await, Code::OutOfRange, COMPACTED);
@@ -239,7 +228,7 @@ async fn every_member_shows_a_client_its_own_write_and_compaction() {
 #[tokio::test]
 async fn without_automatic_compaction_history_fills_the_quota_until_it_is_compacted() {
     let scratch = Scratch::new("history-quota");
-    let member = start(&scratch.0, &[QUOTA, "--auto-compaction=off"]).await;
+    let member = start(scratch.path(), &[QUOTA, "--auto-compaction=off"]).await;
     let overwrite = async || write(&member, put("k/0", 100_000)).await;
     for revision in 2..12 {
         assert_eq!(overwrite().await.expect("there is space"), revision);
@@ -261,7 +250,7 @@ async fn without_automatic_compaction_history_fills_the_quota_until_it_is_compac
 #[ignore = "slow"]
 async fn a_put_that_waits_for_a_compaction_goes_on_after_the_sweep() {
     let scratch = Scratch::new("history-sweep");
-    let member = start(&scratch.0, &[QUOTA]).await;
+    let member = start(scratch.path(), &[QUOTA]).await;
     for _ in 0..5 {
         for number in 0..14 {
             write(&member, put(&format!("k/{}", number % 7), 100_000)).await.expect("the live keys fit");
@@ -274,7 +263,7 @@ async fn a_put_that_waits_for_a_compaction_goes_on_after_the_sweep() {
 #[ignore = "slow"]
 async fn by_default_history_gives_way_to_live_keys() {
     let scratch = Scratch::new("history-default");
-    let member = start(&scratch.0, &[QUOTA]).await;
+    let member = start(scratch.path(), &[QUOTA]).await;
     for _ in 0..200 {
         write(&member, put("k/0", 50_000)).await.expect("overwrites never fill the store");
         let StatusResponse { db_size, db_size_in_use, errors, .. } = status(&member).await;
@@ -295,17 +284,17 @@ async fn by_default_history_gives_way_to_live_keys() {
         );
     }
     transact(&member, txn([delete(at(0))])).await.expect("a full store accepts a delete");
-    eventually("the memory is free", async || status(&member).await.db_size <= QUOTA_BYTES / 4).await;
+    eventually_async("the memory is free", async || status(&member).await.db_size <= QUOTA_BYTES / 4).await;
 }
 
 #[tokio::test]
 async fn periodic_retention_compacts_what_is_older_than_the_period() {
     let scratch = Scratch::new("history-periodic");
-    let member = start(&scratch.0, &["--auto-compaction-retention=2s"]).await;
+    let member = start(scratch.path(), &["--auto-compaction-retention=2s"]).await;
     write(&member, put("k/0", 1)).await.expect("it writes");
     let replaced = Instant::now();
     write(&member, put("k/0", 2)).await.expect("it writes");
-    eventually("an idle store is compacted", async || compacted(&member).await == 3).await;
+    eventually_async("an idle store is compacted", async || compacted(&member).await == 3).await;
     assert!(replaced.elapsed() >= Duration::from_secs(2));
     assert_refused(read(&member, at(2)).await, Code::OutOfRange, COMPACTED);
 }
@@ -314,17 +303,17 @@ async fn periodic_retention_compacts_what_is_older_than_the_period() {
 async fn revision_retention_keeps_that_many_revisions() {
     let scratch = Scratch::new("history-revisions");
     let member =
-        start(&scratch.0, &["--auto-compaction-mode=revision", "--auto-compaction-retention=20"]).await;
+        start(scratch.path(), &["--auto-compaction-mode=revision", "--auto-compaction-retention=20"]).await;
     for _ in 0..99 {
         let revision = write(&member, put("k/0", 1)).await.expect("it writes");
         read(&member, at(1.max(revision - 20))).await.expect("it is kept");
     }
-    eventually("at most a tenth more stays", async || compacted(&member).await >= 100 - 22).await;
+    eventually_async("at most a tenth more stays", async || compacted(&member).await >= 100 - 22).await;
 }
 
 /// The merged chunks, and their number.
-async fn read_in_chunks(member: &Serve, request: RangeRequest) -> Result<(RangeResponse, usize), Status> {
-    let mut chunks = stream(member, "/etcdserverpb.KV/RangeStream", request).await?;
+async fn read_in_chunks(member: &Member, request: RangeRequest) -> Result<(RangeResponse, usize), Status> {
+    let mut chunks = member.stream("/etcdserverpb.KV/RangeStream", request).await?;
     let mut merged = RangeResponse::default();
     let mut count = 0;
     while let Some(RangeStreamResponse { range_response }) = chunks.message().await? {
@@ -340,7 +329,7 @@ async fn read_in_chunks(member: &Serve, request: RangeRequest) -> Result<(RangeR
 #[ignore = "slow"]
 async fn ranges_and_their_streams_skip_the_keys_of_other_revisions() {
     let scratch = Scratch::new("history-stream");
-    let member = start(&scratch.0, &[]).await;
+    let member = start(scratch.path(), &[]).await;
     fill(&member, 0..1500, 1).await;
     transact(&member, txn([delete(RangeRequest { key: "k/00010".into(), ..at(0) })]))
         .await
@@ -383,7 +372,7 @@ async fn ranges_and_their_streams_skip_the_keys_of_other_revisions() {
 #[tokio::test]
 async fn the_limits_on_a_write_count_the_history_that_it_reads() {
     let scratch = Scratch::new("history-limits");
-    let member = start(&scratch.0, &[]).await;
+    let member = start(scratch.path(), &[]).await;
     fill(&member, 0..1000, 1).await;
     let old = fill(&member, 1000..1001, 1_000_000).await;
     transact(&member, txn([delete(at(0))])).await.expect("it deletes");
@@ -419,7 +408,7 @@ async fn transactions_nest_128_levels_deep() {
     for (revision, member) in (2..).zip(&members) {
         for innermost in [Request::Put(put("k/0", 1)), Request::Range(at(revision))] {
             let outer: Layer =
-                call(member, TXN, nested(128, innermost)).await.expect("it is within the limit");
+                member.call(TXN, nested(128, innermost)).await.expect("it is within the limit");
             let inner = (1..127).fold(outer, |layer, _| peel(&peel(&layer.responses[0]).txn));
             let mut last = TxnResponse::decode(&peel(&inner.responses[0]).txn[..]).expect("it decodes");
             match last.responses.remove(0).response {
@@ -438,8 +427,8 @@ async fn transactions_nest_128_levels_deep() {
 #[tokio::test]
 async fn level_1_keeps_only_the_latest_revision() {
     let scratch = Scratch::new("history-level-1");
-    let member = serve(&scratch.0, &["--max-level=1"]).expect("the member starts");
-    eventually("it leads", async || read(&member, at(0)).await.is_ok()).await;
+    let member = Member::alone(scratch.path(), &["--max-level=1"]);
+    eventually_async("it leads", async || read(&member, at(0)).await.is_ok()).await;
     let recorded = Recorded::write(&member).await;
     recorded.check(&member, 13).await;
     assert_eq!(compacted(&member).await, 13);
@@ -471,7 +460,7 @@ async fn level_1_keeps_only_the_latest_revision() {
 
     // The history begins where the level rises.
     drop(member);
-    let member = start(&scratch.0, &[]).await;
+    let member = start(scratch.path(), &[]).await;
     assert_eq!(write(&member, put("k/new", 2)).await.expect("it writes"), 15);
     assert_refused(read(&member, at(13)).await, Code::OutOfRange, COMPACTED);
     let before = read(&member, RangeRequest { revision: 14, ..one("k/new") }).await.expect("it is kept");

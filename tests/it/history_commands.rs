@@ -1,47 +1,8 @@
 //! The commands and flags for history, watches, leases and feature levels, against real members.
 
-use std::io::{BufRead, BufReader};
-use std::process::Stdio;
-use std::sync::mpsc::{self, Receiver};
-use std::thread;
-
 use serde_json::{Value, json};
 
-use crate::browser::{Guest, PATIENCE};
-use crate::leases::Cluster;
-use crate::release::program::{Program, eventually, http};
-
-/// A command that runs until it is dropped.
-pub(crate) struct Running {
-    process: Guest,
-    lines: Receiver<String>,
-}
-
-impl Running {
-    /// Starts a command, and closes its output after `lines_max` lines.
-    pub(crate) fn start(cluster: &Cluster, line: &str, lines_max: usize) -> Running {
-        let mut command = cluster.dkv.command(&format!("{line} {}", cluster.endpoints()));
-        let mut process = Guest(command.stdout(Stdio::piped()).spawn().expect("the binary starts"));
-        let output = BufReader::new(process.0.stdout.take().expect("the output is piped"));
-        let (sender, lines) = mpsc::channel();
-        thread::spawn(move || {
-            output.lines().map_while(Result::ok).take(lines_max).try_for_each(|line| sender.send(line))
-        });
-        Running { process, lines }
-    }
-
-    pub(crate) fn line(&self) -> String {
-        self.lines.recv_timeout(PATIENCE).expect("the command prints a line")
-    }
-
-    pub(crate) fn json(&self) -> Value {
-        serde_json::from_str(&self.line()).expect("the line is JSON")
-    }
-
-    fn exit_code(&mut self) -> Option<i32> {
-        eventually("the end of the command", || self.process.0.try_wait().expect("it was started")).code()
-    }
-}
+use crate::kit::{Cluster, Dkv, Running, eventually};
 
 #[test]
 fn history_is_read_watched_and_compacted() {
@@ -77,7 +38,7 @@ fn a_watch_ends_well_when_its_output_is_closed() {
     let mut watch = Running::start(&cluster, "watch key --rev 1", 0);
     let status = eventually("the end of the watch", || {
         cluster.json(0, "put key value");
-        watch.process.0.try_wait().expect("it was started")
+        watch.process.status()
     });
     assert_eq!(status.code(), Some(0));
 }
@@ -111,7 +72,7 @@ fn a_watch_and_a_keep_alive_outlive_their_member() {
         [&json!("put"), &json!("k2"), &json!(1)]
     );
 
-    keep_alive.lines.try_iter().for_each(drop);
+    keep_alive.skip_lines();
     assert_eq!(keep_alive.line(), renewed);
     cluster.json(1, &format!("lease revoke {id}"));
     assert_eq!(keep_alive.exit_code(), Some(1));
@@ -155,7 +116,7 @@ fn lease_commands_print_text_and_json_and_appear_in_the_log() {
     for line in ["wal dump a", "replay a.rec --trace"] {
         eventually(line, || {
             let text = String::from_utf8_lossy(&cluster.dkv.run(line).stdout).into_owned();
-            entries.iter().all(|entry| text.contains(entry)).then_some(())
+            entries.iter().all(|entry| text.contains(entry))
         });
     }
 }
@@ -173,13 +134,13 @@ fn a_cluster_at_level_1_refuses_leases_and_the_doctor_says_why() {
     ] {
         assert!(cluster.error(line).contains("needs feature level 2"), "{line}");
     }
-    let doctor = format!("doctor {}", cluster.member(0).endpoint());
+    let doctor = format!("doctor {}", cluster.member(0).address);
     let text = String::from_utf8(cluster.dkv.succeed(&doctor)).expect("it is text");
     assert!(text.contains("at feature level 1.") && text.contains("runs with --max-level 1"), "{text}");
     let report: Value =
         serde_json::from_slice(&cluster.dkv.succeed(&format!("{doctor} --json"))).expect("it is JSON");
     assert_eq!([&report["levels"]["cluster"], &report["levels"]["members"][0]["highest"]], [1, 1]);
-    let status: String = http(cluster.member(0).port, "GET /status", "", "").body.collect();
+    let status: String = cluster.member(0).get("/status").lines().collect();
     assert!(status.contains("\"level\":1,") && status.contains("\"max_level\":1,"), "{status}");
     assert_eq!(cluster.metric(0, "dkv_feature_level"), 1);
 }
@@ -198,7 +159,7 @@ fn the_retention_flags_compact_the_history() {
 
 #[test]
 fn an_invalid_retention_stops_the_member_with_its_source() {
-    let dkv = Program::current("retention-invalid");
+    let dkv = Dkv::new("retention-invalid");
     for (retention, expected) in
         [("1h", "needs a number of revisions"), ("soon", "ETCD_AUTO_COMPACTION_RETENTION: invalid")]
     {

@@ -8,7 +8,7 @@
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
-use std::process::{self, Command, Stdio};
+use std::process::{self, Stdio};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use std::{env, fs};
@@ -23,7 +23,7 @@ use sha2::{Digest, Sha256};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpListener;
 
-use crate::server::{Up, free_port, succeed};
+use crate::kit::{Up, dkv, free_address, succeed};
 
 /// How many connections are open at once, if the system lets a process have them.
 const CONNECTIONS: u64 = 10_000;
@@ -53,8 +53,8 @@ impl Victim {
     fn is_well(&self, after: &str) {
         // Among thousands who want something it may take longer than a client waits by itself.
         let dkv = |arguments: &[&str]| {
-            let mut dkv = Command::new(env!("CARGO_BIN_EXE_dkv"));
-            dkv.args(arguments).args(["--endpoints", &self.up.endpoints[0]]).args(&self.up.credentials);
+            let mut dkv = dkv(arguments);
+            dkv.args(["--endpoints", &self.up.endpoints[0]]).args(&self.up.credentials);
             let mut outputs = (0..ATTEMPTS).filter_map(|_| dkv.output().ok());
             let served = outputs.find(|output| output.status.success());
             let served = served.unwrap_or_else(|| panic!("{after}, nobody is served"));
@@ -275,10 +275,10 @@ async fn handshakes_that_do_not_end_harm_nobody() {
 #[test]
 fn a_member_survives_another_that_talks_nonsense() {
     let data = env::temp_dir().join(format!("dkv-nonsense-{}", process::id()));
-    let addresses = [(); 2].map(|()| format!("127.0.0.1:{}", free_port()));
+    let addresses = [(); 2].map(|()| free_address());
     let [clients, members] = addresses.each_ref().map(String::as_str);
-    let mut serve = Command::new(env!("CARGO_BIN_EXE_dkv"));
-    serve.args(["serve", "--until-input-ends", "--name=a", "--listen-client-urls", clients, "--data-dir"]);
+    let mut serve =
+        dkv(&["serve", "--until-input-ends", "--name=a", "--listen-client-urls", clients, "--data-dir"]);
     serve.arg(&data).args(["--initial-cluster", &format!("a={members},b=127.0.0.1:1")]);
     let mut server =
         serve.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("the program is there");
@@ -311,7 +311,7 @@ fn a_member_survives_another_that_talks_nonsense() {
     };
     let open: Vec<_> = (0..10).map(send_endlessly).collect();
 
-    let status = succeed(Command::new(env!("CARGO_BIN_EXE_dkv")).args(["status", "--endpoints", clients]));
+    let status = succeed(&mut dkv(&["status", "--endpoints", clients]));
     assert!(status.lines().nth(1).is_some_and(|line| line.contains(" 1 ")), "{status}");
     assert!(resident_bytes(&server.id().to_string()) <= RESIDENT_BYTES_MAX);
     drop(open);

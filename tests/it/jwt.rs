@@ -7,10 +7,9 @@ use base64::prelude::*;
 use ring::hmac;
 use serde_json::{Value, json};
 
-use crate::authentication::{PASSWORD, call, change, denies, enable, key, login};
-use crate::programs::{has, program};
-use crate::release::program::{Member, Program, eventually, initial_cluster};
-use crate::server::{free_port, succeed};
+use crate::kit::gateway::{PASSWORD, call, change, denies, enable, key, login};
+use crate::kit::programs::{has, program};
+use crate::kit::{Dkv, Member, eventually, free_port, initial_cluster, succeed};
 
 const SECRET: &[u8] = b"a secret that only this test uses\n";
 
@@ -37,7 +36,7 @@ fn signed(name: &str, algorithm: hmac::Algorithm, claims: &Value) -> String {
 
 #[test]
 fn a_token_holds_for_its_algorithm_cluster_password_and_time() {
-    let dkv = Program::current("jwt-claims");
+    let dkv = Dkv::new("jwt-claims");
     let peers = initial_cluster(&[("a", free_port())]);
     fs::write(dkv.path("secret"), SECRET).expect("the directory is writable");
     let flags = format!("{peers} --auth-token jwt,sign-method=HS256,priv-key=secret,ttl=1h");
@@ -65,7 +64,7 @@ fn a_token_holds_for_its_algorithm_cluster_password_and_time() {
         assert!(!accepts(&member, &token), "{token}");
     }
     let brief = with("exp", json!(now + 3));
-    eventually("use does not extend a token", || (!accepts(&member, &brief)).then_some(()));
+    eventually("use does not extend a token", || !accepts(&member, &brief));
     change(&member, &root, "user/changepw", json!({ "name": "app", "password": PASSWORD }));
     assert!(!accepts(&member, &app));
 
@@ -83,7 +82,7 @@ fn keys_of_openssl_sign_and_verify() {
     if !has("openssl") {
         return;
     }
-    let dkv = Program::current("jwt-keys");
+    let dkv = Dkv::new("jwt-keys");
     let peers = initial_cluster(&[("a", free_port())]);
     let openssl =
         |line: &str| _ = succeed(program("openssl").args(line.split(' ')).current_dir(dkv.path("")));

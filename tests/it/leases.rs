@@ -9,77 +9,15 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request};
 use tonic_prost::ProstCodec;
 
-use crate::release::program::{Member, Program, eventually, http, initial_cluster};
-use crate::server::free_port;
-
-const NAMES: [&str; 3] = ["a", "b", "c"];
-
-/// Members on loopback. A member that is killed leaves `None`.
-pub(crate) struct Cluster {
-    pub(crate) dkv: Program,
-    flags: String,
-    pub(crate) members: Vec<Option<Member>>,
-}
+use crate::kit::{Cluster, eventually, free_port, initial_cluster};
 
 impl Cluster {
-    /// Starts `size` members, and waits until the first one leads.
-    pub(crate) fn start(name: &str, size: usize, flags: &str) -> Cluster {
-        let peers: Vec<_> = NAMES[..size].iter().map(|name| (*name, free_port())).collect();
-        let flags = format!("{} {flags}", initial_cluster(&peers));
-        let mut cluster = Cluster { dkv: Program::current(name), flags, members: Vec::new() };
-        cluster.members = (0..size).map(|at| Some(cluster.serve(at))).collect();
-        cluster.dkv.retry(cluster.member(0), "move-leader a");
-        cluster
-    }
-
-    fn serve(&self, at: usize) -> Member {
-        self.dkv.serve(NAMES[at], &self.flags, &[])
-    }
-
-    pub(crate) fn member(&self, at: usize) -> &Member {
-        self.members[at].as_ref().expect("the member runs")
-    }
-
-    /// The flag that names all running members.
-    pub(crate) fn endpoints(&self) -> String {
-        let endpoints: Vec<_> = self.members.iter().flatten().map(Member::endpoint).collect();
-        format!("--endpoints {}", endpoints.join(","))
-    }
-
-    /// The JSON output of a command at one member, once it succeeds.
-    pub(crate) fn json(&self, at: usize, line: &str) -> Value {
-        let output = self.dkv.retry(self.member(at), &format!("{line} --json"));
-        serde_json::from_slice(&output).expect("the output is JSON")
-    }
-
-    pub(crate) fn text(&self, at: usize, line: &str) -> String {
-        String::from_utf8(self.dkv.retry(self.member(at), line)).expect("the output is text")
-    }
-
-    /// The message of a command that must fail with status 1.
-    pub(crate) fn error(&self, line: &str) -> String {
-        let output = self.dkv.run(&format!("{line} {}", self.endpoints()));
-        assert_eq!(output.status.code(), Some(1), "{line}: {output:?}");
-        String::from_utf8_lossy(&output.stderr).into_owned()
-    }
-
-    /// Grants a lease and returns its id.
-    pub(crate) fn grant(&self, ttl: u64) -> String {
-        self.json(0, &format!("lease grant {ttl}"))["id"].as_str().expect("an id is a string").to_owned()
-    }
-
-    pub(crate) fn metric(&self, at: usize, name: &str) -> u64 {
-        let mut lines = http(self.member(at).port, "GET /metrics", "", "").body;
-        let value = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok());
-        value.unwrap_or_else(|| panic!("there is no metric {name}"))
-    }
-
     fn remaining(&self, at: usize, id: &str) -> i64 {
         self.json(at, &format!("lease timetolive {id}"))["ttl"].as_i64().expect("it is a number")
     }
 
     async fn channel(&self, at: usize) -> Channel {
-        let endpoint = Endpoint::from_shared(format!("http://{}", self.member(at).endpoint()));
+        let endpoint = Endpoint::from_shared(format!("http://{}", self.member(at).address));
         endpoint.expect("it is an address").connect().await.expect("the member listens")
     }
 }
@@ -193,11 +131,9 @@ fn the_remaining_time_survives_a_new_leader_and_a_restart_of_all_members() {
     };
     // After two ticks of the lease clock, the log proves an age of five seconds.
     eventually("the second tick", || {
-        String::from_utf8_lossy(&cluster.dkv.run("wal dump b").stdout)
-            .contains("lease clock from 1")
-            .then_some(())
+        String::from_utf8_lossy(&cluster.dkv.run("wal dump b").stdout).contains("lease clock from 1")
     });
-    eventually("an age of ten seconds", || (cluster.remaining(1, &id) <= 990).then_some(()));
+    eventually("an age of ten seconds", || cluster.remaining(1, &id) <= 990);
     cluster.members[0] = None;
     cluster.json(1, "put key value");
     // Up to two election timeouts without a leader are given back.

@@ -2,10 +2,9 @@
 //!
 //! `--max-level 1` stands in for release 0.1.0. `dkv torture --upgrade-from` runs that release itself.
 
-use std::fs;
 use std::sync::mpsc::{self, TryRecvError};
-use std::thread;
 use std::time::Duration;
+use std::{fs, thread};
 
 use dkv::codec::from_bytes;
 use dkv::kv;
@@ -13,11 +12,9 @@ use dkv::node::disk::Directory;
 use dkv::node::snapshots::Snapshots;
 use dkv::node::wal::inspect;
 use dkv::raft::{Index, Payload};
-use serde_json::Value;
 
-use crate::release::program::{Member, Program, eventually, http, initial_cluster, start};
-use crate::release::stored::{expected, unpack};
-use crate::server::free_port;
+use crate::kit::releases::{expected, unpack};
+use crate::kit::{Dkv, Guard, Member, eventually, free_port, initial_cluster, parse};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 const HELD: &str = "--max-level 1";
@@ -25,17 +22,12 @@ const HELD: &str = "--max-level 1";
 /// A leader checks at every heartbeat whether the level can rise, so this gives it twenty chances.
 const HOLD: Duration = Duration::from_secs(2);
 
-fn json(output: &[u8]) -> Value {
-    serde_json::from_slice(output)
-        .unwrap_or_else(|error| panic!("{error}: {}", String::from_utf8_lossy(output)))
-}
-
 fn three_members() -> String {
     initial_cluster(&NAMES.map(|name| (name, free_port())))
 }
 
 fn level(member: &Member) -> u8 {
-    let mut metrics = http(member.port, "GET /metrics", "", "").body;
+    let mut metrics = member.get("/metrics").lines();
     let names = ["dkv_feature_level ", "dkv_feature_level{group=\"0\"} "];
     metrics
         .find_map(|line| names.iter().find_map(|name| line.strip_prefix(name))?.parse().ok())
@@ -44,37 +36,37 @@ fn level(member: &Member) -> u8 {
 
 /// Asserts that these members accept writes and stay at level 1.
 #[track_caller]
-fn assert_held(dkv: &Program, members: &[Member]) {
+fn assert_held(dkv: &Dkv, members: &[Member]) {
     members.iter().for_each(|member| drop(dkv.retry(member, "put held yes")));
     thread::sleep(HOLD);
     for member in members {
-        let refusal = dkv.run(&format!("lease grant 60 --endpoints {}", member.endpoint()));
+        let refusal = dkv.run(&format!("lease grant 60 --endpoints {}", member.address));
         assert!(!refusal.status.success(), "{refusal:?}");
         assert_eq!(level(member), 1);
     }
 }
 
 fn wait_for_raise(members: &[Member]) {
-    eventually("the level rises", || members.iter().all(|member| level(member) == 3).then_some(()));
+    eventually("the level rises", || members.iter().all(|member| level(member) == 3));
 }
 
 /// Kills the first member, and starts it again as the last.
-fn restart_first(dkv: &Program, members: &mut Vec<Member>, name: &str, flags: &str) {
+fn restart_first(dkv: &Dkv, members: &mut Vec<Member>, name: &str, flags: &str) {
     members.remove(0);
     members.push(dkv.serve(name, flags, &[]));
 }
 
 /// Asserts that history begins after `revision`, at which `key` existed.
-fn assert_history_begins_after(dkv: &Program, member: &Member, revision: u64, key: &str) {
+fn assert_history_begins_after(dkv: &Dkv, member: &Member, revision: u64, key: &str) {
     let read = |revision: u64| format!("get {key} --rev {revision}");
-    let watch = |revision: u64| format!("watch {key} --rev {revision} --endpoints {}", member.endpoint());
+    let watch = |revision: u64| format!("watch {key} --rev {revision} --endpoints {}", member.address);
     let before = dkv.retry(member, &format!("get {key}"));
     dkv.retry(member, &format!("put {key} raised"));
     assert_eq!(dkv.retry(member, &read(revision)), before);
-    let events = start(&mut dkv.command(&watch(revision + 1)), "raised");
+    let events = Guard::spawn_until(&mut dkv.command(&watch(revision + 1)), "raised");
     assert!(events.is_some(), "the first revision after the raise has its event");
     // The watch comes second, so that it cannot wait forever if the history is there.
-    for line in [format!("{} --endpoints {}", read(revision - 1), member.endpoint()), watch(revision)] {
+    for line in [format!("{} --endpoints {}", read(revision - 1), member.address), watch(revision)] {
         let output = dkv.run(&line);
         let error = String::from_utf8_lossy(&output.stderr);
         assert!(!output.status.success() && error.contains("has been compacted"), "dkv {line}: {error}");
@@ -92,7 +84,7 @@ struct Formats {
     later_commands: usize,
 }
 
-fn formats(dkv: &Program, name: &str) -> Formats {
+fn formats(dkv: &Dkv, name: &str) -> Formats {
     let file = fs::read(dkv.path(name).join("member")).expect("the member file exists");
     let latest = file.chunks(4096).max_by_key(|slot| slot.first_chunk().copied().map(u64::from_le_bytes));
     let magic = &latest.expect("the file has slots")[16..24];
@@ -119,10 +111,12 @@ fn formats(dkv: &Program, name: &str) -> Formats {
 #[test]
 #[ignore = "slow"]
 fn a_rolling_restart_under_load_raises_the_level_with_the_last_member() {
-    let dkv = &Program::current("levels-rolling");
+    let dkv = &Dkv::new("levels-rolling");
     let cluster = three_members();
     let mut members = Vec::from(NAMES.map(|name| dkv.serve(name, &format!("{cluster} {HELD}"), &[])));
-    let endpoints = |members: &[Member]| members.iter().map(Member::endpoint).collect::<Vec<_>>().join(",");
+    let endpoints = |members: &[Member]| {
+        members.iter().map(|member| member.address.as_str()).collect::<Vec<_>>().join(",")
+    };
     let acknowledged = thread::scope(|scope| {
         // Dropping the sender ends the load, also when an assertion fails.
         let (moved, moves) = mpsc::channel();
@@ -163,7 +157,7 @@ fn a_rolling_restart_under_load_raises_the_level_with_the_last_member() {
 #[test]
 #[ignore = "slow"]
 fn a_stopped_member_holds_the_level() {
-    let dkv = Program::current("levels-stopped");
+    let dkv = Dkv::new("levels-stopped");
     let cluster = three_members();
     let mut members = Vec::from(["a", "b"].map(|name| dkv.serve(name, &format!("{cluster} {HELD}"), &[])));
     // It has advertised level 2, but it could be rolled back while it is down.
@@ -180,7 +174,7 @@ fn a_stopped_member_holds_the_level() {
 #[test]
 #[ignore = "slow"]
 fn a_learner_holds_the_level() {
-    let dkv = Program::current("levels-learner");
+    let dkv = Dkv::new("levels-learner");
     let ports = [("a", free_port()), ("b", free_port())];
     let alone = initial_cluster(&ports[..1]);
     let joining = initial_cluster(&ports) + " --initial-cluster-state existing";
@@ -189,7 +183,7 @@ fn a_learner_holds_the_level() {
     members.push(dkv.serve("b", &format!("{joining} {HELD}"), &[]));
     restart_first(&dkv, &mut members, "a", &alone);
     // The learner has reached the restarted leader.
-    let revision = &json(&dkv.retry(&members[1], "put key value --json"))["revision"];
+    let revision = &parse(&dkv.retry(&members[1], "put key value --json"))["revision"];
     dkv.retry(&members[0], &format!("get key --at-least {revision}"));
     assert_held(&dkv, &members[1..]);
     restart_first(&dkv, &mut members, "b", &joining);
@@ -198,7 +192,7 @@ fn a_learner_holds_the_level() {
 
 #[test]
 fn formats_change_and_history_begins_at_the_raise() {
-    let dkv = Program::current("levels-formats");
+    let dkv = Dkv::new("levels-formats");
     let flags = format!("{} --snapshot-count 4", initial_cluster(&[("a", free_port())]));
     // Stops the member once it has a snapshot with the latest state.
     let formats_after_snapshot = |member: Member| {
@@ -217,14 +211,14 @@ fn formats_change_and_history_begins_at_the_raise() {
                 (latest() > before).then_some(())
             });
         }
-        let revision = json(&dkv.retry(&member, "get key --json"))["revision"].as_u64();
+        let revision = parse(&dkv.retry(&member, "get key --json"))["revision"].as_u64();
         drop(member);
         (formats(&dkv, "a"), revision.expect("a revision is a number"))
     };
 
     let held = [dkv.serve("a", &format!("{flags} {HELD}"), &[])];
     assert_held(&dkv, &held);
-    assert!(!dkv.run(&format!("compact 2 --endpoints {}", held[0].endpoint())).status.success());
+    assert!(!dkv.run(&format!("compact 2 --endpoints {}", held[0].address)).status.success());
     let [held] = held;
     let (old, revision) = formats_after_snapshot(held);
     assert!(
@@ -247,7 +241,7 @@ fn formats_change_and_history_begins_at_the_raise() {
 #[test]
 #[ignore = "slow"]
 fn one_member_holds_all_groups_at_level_2() {
-    let dkv = Program::current("levels-second");
+    let dkv = Dkv::new("levels-second");
     let cluster = three_members() + " --shards 2";
     let serve =
         |name| dkv.serve(name, &format!("{cluster} --max-level {}", if name == "a" { 2 } else { 3 }), &[]);
@@ -261,12 +255,12 @@ fn one_member_holds_all_groups_at_level_2() {
     restart_first(&dkv, &mut members, "a", &cluster);
     wait_for_raise(&members);
     dkv.retry(&members[0], "shard move --slots 1 --to 2");
-    eventually("the source follows", || ["b", "b/groups/1"].into_iter().all(is_raised).then_some(()));
+    eventually("the source follows", || ["b", "b/groups/1"].into_iter().all(is_raised));
 }
 
 #[test]
 fn the_directories_of_release_0_1_0_rise() {
-    let dkv = Program::current("levels-fixtures");
+    let dkv = Dkv::new("levels-fixtures");
     let cluster = three_members();
     unpack(&dkv);
     let members = NAMES.map(|name| dkv.serve(name, &cluster, &[]));
@@ -278,6 +272,6 @@ fn the_directories_of_release_0_1_0_rise() {
             let file = fs::read(dkv.path(name).join("member")).expect("the member file exists");
             file.windows(8).any(|magic| magic == b"DKVMEMB4")
         };
-        NAMES.iter().all(is_raised).then_some(())
+        NAMES.iter().all(is_raised)
     });
 }

@@ -11,7 +11,6 @@
 mod anomalies;
 mod drafts;
 mod large;
-mod store;
 
 use std::cell::RefCell;
 
@@ -21,9 +20,8 @@ use proptest::strategy::Strategy;
 use proptest::test_runner::{TestCaseError, TestRunner};
 
 use self::drafts::{Drafts, drafts};
-pub(crate) use self::large::porcupine_refuses;
-use self::store::{is_explained, values_fit};
-use crate::cases::config;
+use crate::kit::cases::config;
+use crate::kit::sequential_store::{Store, is_explained, values_fit};
 
 /// Cases of a run in which nobody asked for a number.
 const CASES: u32 = 20_000;
@@ -92,7 +90,7 @@ fn judge(
 #[test]
 fn the_values_of_a_key_are_judged_exactly() {
     let tally = judge(drafts(false), |history, start| {
-        let is_right = is_explained(history, &store::Store::from(start), values_fit);
+        let is_right = is_explained(history, &Store::from(start), values_fit);
         match check_values(history, start, STEPS_MAX) {
             Verdict::NoViolation { .. } if !is_right => Err("values acquitted wrongly: ".to_string()),
             Verdict::Violation(violation) if is_right => {

@@ -3,92 +3,76 @@
 mod fakes;
 
 use std::fmt::Debug;
-use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
 use std::sync::atomic::Ordering::SeqCst;
-use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use dkv::api::messages::{PutRequest, PutResponse};
 use dkv::api::proto::WatchCreateRequest;
 use serde_json::{Value, json};
 
-use crate::browser::{Browser, request};
-use crate::directory::Scratch;
-use crate::faults::snapshots::put_large;
-use crate::member::Serve;
-use crate::server::{free_port, succeed};
-use crate::watch::client::{Connection, TIMEOUT};
+use crate::kit::browser::Browser;
+use crate::kit::connection::Connection;
+use crate::kit::{Member, Scratch, TIMEOUT, dkv_line, eventually, free_port, succeed};
 
 /// Repeats `look` until its result is good, and returns that result.
 #[track_caller]
 fn wait<T: Debug>(look: impl Fn() -> T, is_good: impl Fn(&T) -> bool) -> T {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
+    eventually("a good result", || {
         let seen = look();
-        if is_good(&seen) {
-            return seen;
-        }
-        assert!(Instant::now() < deadline, "timed out at {seen:?}");
-        sleep(Duration::from_millis(100));
-    }
+        if is_good(&seen) { Ok(seen) } else { Err(format!("{seen:?}")) }
+    })
 }
 
 fn words(line: &str) -> Vec<&str> {
     line.split_whitespace().collect()
 }
 
-fn dkv(line: &str) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_dkv"));
-    command.args(words(line));
-    command
-}
-
-fn start(scratch: &Scratch, name: &str, flags: &str) -> Serve {
-    Serve::start(&scratch.0.join(name), free_port(), &words(flags)).unwrap_or_else(|(_, log)| panic!("{log}"))
+fn start(scratch: &Scratch, name: &str, flags: &str) -> Member {
+    Member::start(&scratch.join(name), free_port(), &words(flags))
 }
 
 /// A cluster of one member. All of them have the same Raft cluster id.
-fn alone(scratch: &Scratch, name: &str, flags: &str) -> Serve {
+fn alone(scratch: &Scratch, name: &str, flags: &str) -> Member {
     start(scratch, name, &format!("--initial-cluster default=127.0.0.1:{} {flags}", free_port()))
 }
 
 /// Repeats a command until it succeeds.
 #[track_caller]
-fn run(member: &Serve, line: &str) -> String {
-    wait(|| member.asked(&words(line)), |(is_done, _)| *is_done).1
+fn run(member: &Member, line: &str) -> String {
+    wait(|| member.run(&words(line)), |(is_done, _)| *is_done).1
 }
 
 /// Expects a refusal. A member that is not ready may give another error first.
 #[track_caller]
-fn refuses(member: &Serve, line: &str, message: &str) {
+fn refuses(member: &Member, line: &str, message: &str) {
     let (is_done, output) =
-        wait(|| member.asked(&words(line)), |(is_done, output)| *is_done || output.contains(message));
+        wait(|| member.run(&words(line)), |(is_done, output)| *is_done || output.contains(message));
     assert!(!is_done, "{line}: {output}");
 }
 
 #[track_caller]
-fn awaits(member: &Serve, line: &str, expected: &str) {
+fn awaits(member: &Member, line: &str, expected: &str) {
     wait(|| run(member, line), |output| output.contains(expected));
 }
 
-fn json(member: &Serve, line: &str) -> Value {
+fn json(member: &Member, line: &str) -> Value {
     serde_json::from_str(&run(member, &format!("{line} --json"))).expect("it is JSON")
 }
 
-fn link(member: &Serve, name: &str, urls: &str) -> String {
+fn link(member: &Member, name: &str, urls: &str) -> String {
     run(member, &format!("geo link {name} {urls} --prefix g/"))
 }
 
 #[track_caller]
-fn await_state(member: &Serve, state: &str) -> Value {
+fn await_state(member: &Member, state: &str) -> Value {
     wait(|| json(member, "geo status")["links"][0].take(), |link| link["state"] == state)
 }
 
 /// Waits for equal hashes, and returns the keys and values.
 #[track_caller]
-fn converge(one: &Serve, other: &Serve) -> String {
+fn converge(one: &Member, other: &Member) -> String {
     let hashes =
         || [one, other].map(|member| json(member, "geo status --hash")["prefixes"][0]["hash"].take());
     wait(hashes, |[one, other]| one == other && one.is_string());
@@ -97,21 +81,10 @@ fn converge(one: &Serve, other: &Serve) -> String {
     content
 }
 
-fn metrics(member: &Serve) -> String {
-    let port =
-        member.clients.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).expect("it has a port");
-    request(port, "1.0", "GET", "/metrics", "").expect("the member answers").1
-}
-
-fn doctor(member: &Serve) -> String {
-    String::from_utf8_lossy(&dkv(&format!("doctor {}", member.clients)).output().expect("it runs").stdout)
-        .into_owned()
-}
-
 /// Puts a key, and returns the time of its stamp.
-async fn stamped_put(member: &Serve, key: &str) -> Option<Duration> {
+async fn stamped_put(member: &Member, key: &str) -> Option<Duration> {
     let endpoint =
-        tonic::transport::Endpoint::from_shared(format!("http://{}", member.clients)).expect("it is a URL");
+        tonic::transport::Endpoint::from_shared(format!("http://{}", member.address)).expect("it is a URL");
     let mut client = tonic::client::Grpc::new(endpoint.timeout(TIMEOUT).connect_lazy());
     client.ready().await.expect("it connects");
     let put =
@@ -128,10 +101,10 @@ async fn writes_travel_both_ways_and_reach_watchers() {
     let scratch = Scratch::new("links-both");
     let [eu, us] = [("eu", ""), ("us", "--engine redb")].map(|(name, flags)| alone(&scratch, name, flags));
     run(&eu, "put g/old 0");
-    let notes = link(&eu, "us", &us.clients);
+    let notes = link(&eu, "us", &us.address);
     assert!(notes.contains("has no TLS") && notes.contains("on us too"), "{notes}");
     awaits(&eu, "geo status", "run `dkv geo link` there");
-    assert!(!link(&us, "eu", &eu.clients).contains(" too"));
+    assert!(!link(&us, "eu", &eu.address).contains(" too"));
     assert_eq!(converge(&eu, &us), "g/old 0");
 
     let mut watch = Connection::to(&us).await.watch().await;
@@ -139,7 +112,7 @@ async fn writes_travel_both_ways_and_reach_watchers() {
     assert_eq!(stamped_put(&eu, "local").await, None);
     assert!(Some(fakes::now() - Duration::from_micros(1)) <= stamped_put(&eu, "g/new").await);
     assert_eq!(watch.next().await.events[0].kv.as_ref().expect("it has a key").value, b"1");
-    assert!(us.asked(&["txn", "then", "del g/old", "put g/us 2"]).0);
+    assert!(us.succeeds(&["txn", "then", "del g/old", "put g/us 2"]));
     assert_eq!(converge(&eu, &us), "g/new 1 g/us 2");
     assert_eq!(run(&us, "get local"), "");
     [&eu, &us].into_iter().for_each(|member| awaits(member, "geo status", " 0 tombstones"));
@@ -153,7 +126,7 @@ async fn writes_travel_both_ways_and_reach_watchers() {
     run(&eu, "geo forget g/");
     awaits(&eu, "geo status", "No prefix is replicated");
     run(&eu, &leased);
-    let log = succeed(dkv("wal dump").arg(scratch.0.join("eu")));
+    let log = succeed(dkv_line("wal dump").arg(scratch.join("eu")));
     for entry in
         ["link [\"g/\"] to \"us\"", "1 bytes, clock 1", "merge 2 changes of \"g/\"", "forget the stamps"]
     {
@@ -172,7 +145,7 @@ fn a_cut_with_a_conflict_and_a_compaction_heals() {
     let scratch = Scratch::new("links-cut");
     let [mut eu, us] =
         [("eu", "--region eu"), ("us", "--engine fjall")].map(|(name, flags)| alone(&scratch, name, flags));
-    let [(to_eu, eu_is_cut), (to_us, us_is_cut)] = [&eu, &us].map(|member| fakes::proxy(&member.clients));
+    let [(to_eu, eu_is_cut), (to_us, us_is_cut)] = [&eu, &us].map(|member| fakes::proxy(&member.address));
     link(&eu, "us", &to_us.url);
     link(&us, "eu", &to_eu.url);
     run(&eu, "put g/gone 0");
@@ -184,26 +157,26 @@ fn a_cut_with_a_conflict_and_a_compaction_heals() {
         run(member, &format!("compact {} --physical", json(member, "get none")["revision"]));
     }
     awaits(&eu, "geo status", "no answer for 3 s");
-    wait(|| doctor(&eu), |report| report.contains("broken link"));
-    assert!(metrics(&eu).contains("\ndkv_geo_link_up{link=\"us\",prefix=\"g/\"} 0\n"));
+    wait(|| eu.doctor(), |report| report.contains("broken link"));
+    assert!(eu.get("/metrics").text().contains("\ndkv_geo_link_up{link=\"us\",prefix=\"g/\"} 0\n"));
     assert_eq!(json(&eu, "geo status")["prefixes"][0]["tombstones"], 1);
     if let Some(browser) = Browser::start() {
-        browser.open(&format!("http://{}/", eu.clients));
+        browser.open(&format!("http://{}/", eu.address));
         browser.await_text("link us for g/ is broken");
         browser.await_text("region eu");
         browser.await_true(
             "document.querySelector('#links:not([hidden]) .bad')?.textContent.startsWith('usg/broken')",
         );
-        crate::page::take_picture(&browser, "DKV_LINKS_SCREENSHOT");
+        browser.take_picture("DKV_LINKS_SCREENSHOT");
     }
 
     us_is_cut.store(false, SeqCst);
-    eu.complains_of("conflict on \"g/both\": the local write");
+    eu.await_log("conflict on \"g/both\": the local write");
     eu_is_cut.store(false, SeqCst);
     assert_eq!(converge(&eu, &us), "g/both late");
     let link = &json(&eu, "status")[0]["links"][0];
     assert_eq!([&link["conflicts"], &link["overwritten"]], [1, 1]);
-    assert!(metrics(&eu).contains("\ndkv_geo_overwritten_total{link=\"us\",prefix=\"g/\"} 1\n"));
+    assert!(eu.get("/metrics").text().contains("\ndkv_geo_overwritten_total{link=\"us\",prefix=\"g/\"} 1\n"));
 }
 
 #[test]
@@ -215,17 +188,17 @@ fn links_outlast_the_leader_of_a_cluster_over_two_regions() {
         start(&scratch, name, &format!("--name {name} --region {region} --initial-cluster {cluster}"))
     }));
     let us = alone(&scratch, "us", "");
-    link(&eu[0], "us", &us.clients);
+    link(&eu[0], "us", &us.address);
     // The other cluster pulls from the first URL, so both directions fail with the leader.
-    eu.sort_by_cached_key(|member| !metrics(member).contains("\netcd_server_is_leader 1\n"));
-    link(&us, "eu", &eu.iter().map(|member| member.clients.as_str()).collect::<Vec<_>>().join(","));
+    eu.sort_by_cached_key(|member| !member.get("/metrics").text().contains("\netcd_server_is_leader 1\n"));
+    link(&us, "eu", &eu.iter().map(|member| member.address.as_str()).collect::<Vec<_>>().join(","));
     run(&us, "put g/a 1");
     run(&eu[1], "put g/b 2");
     assert_eq!(converge(&eu[2], &us), "g/a 1 g/b 2");
     eu.iter().for_each(|member| assert!(await_state(member, "streaming")["lag_ms"].is_u64()));
     awaits(&eu[1], "member list", " east ");
     let report =
-        wait(|| doctor(&eu[0]), |report| report.contains("loss of region west: it has 2 of 3 voters"));
+        wait(|| eu[0].doctor(), |report| report.contains("loss of region west: it has 2 of 3 voters"));
     assert!(!report.contains("region east"), "{report}");
 
     drop(eu.remove(0));
@@ -241,11 +214,11 @@ fn links_outlast_the_leader_of_a_cluster_over_two_regions() {
 fn a_restored_cluster_is_linked_again_and_revives_no_key() {
     let scratch = Scratch::new("links-restore");
     let [eu, us] = ["eu", "us"].map(|name| alone(&scratch, name, ""));
-    link(&eu, "us", &us.clients);
-    link(&us, "eu", &eu.clients);
+    link(&eu, "us", &us.address);
+    link(&us, "eu", &eu.address);
     run(&us, "put g/gone 0");
     assert_eq!(converge(&eu, &us), "g/gone 0");
-    let backup = scratch.0.join("backup").display().to_string();
+    let backup = scratch.join("backup").display().to_string();
     run(&us, &format!("snapshot save {backup}"));
     run(&us, "put g/later 1");
     run(&eu, "del g/gone");
@@ -255,13 +228,13 @@ fn a_restored_cluster_is_linked_again_and_revives_no_key() {
     drop(us);
     let flags = format!("--initial-cluster default=127.0.0.1:{} --initial-cluster-token new", free_port());
     let output =
-        succeed(dkv(&format!("snapshot restore {backup} {flags} --data-dir")).arg(scratch.0.join("new")));
+        succeed(dkv_line(&format!("snapshot restore {backup} {flags} --data-dir")).arg(scratch.join("new")));
     assert!(output.contains("was dropped. Create it again with `dkv geo link`"), "{output}");
     let us = start(&scratch, "new", &flags);
     awaits(&us, "geo status", "no links");
     run(&us, "put g/new 2");
-    link(&eu, "us", &us.clients);
-    link(&us, "eu", &eu.clients);
+    link(&eu, "us", &us.address);
+    link(&us, "eu", &eu.address);
     assert_eq!(converge(&eu, &us), "g/later 1 g/new 2");
 }
 
@@ -269,8 +242,8 @@ fn a_restored_cluster_is_linked_again_and_revives_no_key() {
 fn a_link_uses_tls_and_checks_both_certificates() {
     let scratch = Scratch::new("links-tls");
     let [own, foreign] = ["own", "foreign"].map(|name| {
-        succeed(dkv("cert m=127.0.0.1 --directory").arg(scratch.0.join(name)));
-        scratch.0.join(name).display().to_string()
+        succeed(dkv_line("cert m=127.0.0.1 --directory").arg(scratch.join(name)));
+        scratch.join(name).display().to_string()
     });
     let trusting = |directory| format!("--geo-trusted-ca-file {directory}/ca.crt");
     let flags = format!(
@@ -281,7 +254,7 @@ fn a_link_uses_tls_and_checks_both_certificates() {
     let client = format!("--cacert {own}/ca.crt --cert {own}/client.crt --key {own}/client.key");
     let [eu, us] = ["eu", "us"].map(|name| alone(&scratch, name, &flags));
     for (member, other) in [(&eu, &us), (&us, &eu)] {
-        assert!(!link(member, "other", &format!("{} {client}", other.clients)).contains("TLS"));
+        assert!(!link(member, "other", &format!("{} {client}", other.address)).contains("TLS"));
     }
     run(&eu, &format!("put g/key secret {client}"));
     awaits(&us, &format!("get g/key {client}"), "secret");
@@ -293,12 +266,12 @@ fn a_link_uses_tls_and_checks_both_certificates() {
     ] {
         refuses(
             &alone(&scratch, name, &flags),
-            &format!("geo link eu https://{} --prefix g/", eu.clients),
+            &format!("geo link eu https://{} --prefix g/", eu.address),
             message,
         );
     }
-    let started = Serve::start(
-        &scratch.0.join("bad"),
+    let started = Member::try_start(
+        &scratch.join("bad"),
         free_port(),
         &["--geo-trusted-ca-file", &format!("{own}/m.key")],
     );
@@ -314,35 +287,35 @@ fn links_that_cannot_work_are_refused() {
     let [eu, us, sharded, old] = clusters.map(|(name, flags)| alone(&scratch, name, flags));
     let skews = [None, Some(3600), Some(-3600)];
     let [etcd, ahead, behind] = skews.map(|skew| fakes::cluster(skew.map(AtomicI64::new).map(Arc::new)));
-    let (silent, is_cut) = fakes::proxy(&us.clients);
+    let (silent, is_cut) = fakes::proxy(&us.address);
     is_cut.store(true, SeqCst);
-    link(&eu, "us", &us.clients);
+    link(&eu, "us", &us.address);
     for (member, name, urls, prefix, message) in [
-        (&eu, "x", &eu.clients, "x/", "cannot be linked to itself"),
-        (&eu, "x", &sharded.clients, "x/", " is sharded"),
-        (&sharded, "x", &eu.clients, "x/", "this cluster is sharded"),
-        (&eu, "x", &old.clients, "x/", "needs feature level 2"),
-        (&old, "x", &eu.clients, "x/", "needs feature level 2"),
+        (&eu, "x", &eu.address, "x/", "cannot be linked to itself"),
+        (&eu, "x", &sharded.address, "x/", " is sharded"),
+        (&sharded, "x", &eu.address, "x/", "this cluster is sharded"),
+        (&eu, "x", &old.address, "x/", "needs feature level 2"),
+        (&old, "x", &eu.address, "x/", "needs feature level 2"),
         (&eu, "x", &etcd.url, "x/", "it is etcd"),
         (&eu, "x", &silent.url, "x/", "cannot reach the other cluster"),
-        (&eu, "x", &format!("{},{}", eu.clients, us.clients), "x/", "belong to different clusters"),
+        (&eu, "x", &format!("{},{}", eu.address, us.address), "x/", "belong to different clusters"),
         (&eu, "x", &ahead.url, "x/", "apart, and the limit is 5s"),
         (&eu, "x", &behind.url, "x/", "apart, and the limit is 5s"),
-        (&eu, "x", &us.clients, "x/", "already linked under the name \"us\""),
-        (&eu, "us", &us.clients, "g/sub/", "overlaps the replicated prefix \"g/\""),
-        (&us, "eu", &eu.clients, "g", "overlaps \"g/\", which the other cluster replicates"),
-        (&eu, "US", &us.clients, "x/", "a link's name must have"),
-        (&eu, "us", &format!("{}/path", us.clients), "x/", "is not a client URL"),
-        (&eu, "us", &us.clients, "", "prefixes of 1 to 256 bytes"),
+        (&eu, "x", &us.address, "x/", "already linked under the name \"us\""),
+        (&eu, "us", &us.address, "g/sub/", "overlaps the replicated prefix \"g/\""),
+        (&us, "eu", &eu.address, "g", "overlaps \"g/\", which the other cluster replicates"),
+        (&eu, "US", &us.address, "x/", "a link's name must have"),
+        (&eu, "us", &format!("{}/path", us.address), "x/", "is not a client URL"),
+        (&eu, "us", &us.address, "", "prefixes of 1 to 256 bytes"),
     ] {
         refuses(member, &format!("geo link {name} {urls} --prefix={prefix}"), message);
     }
     refuses(&eu, "geo unlink x", "no such link");
     refuses(&eu, "geo forget x/", "not replicated");
-    link(&eu, "us", &us.clients);
+    link(&eu, "us", &us.address);
     assert_eq!(json(&eu, "geo status")["links"].as_array().map(Vec::len), Some(1));
-    run(&eu, &format!("geo link us {} --prefix \"\\", us.clients));
-    assert!(metrics(&eu).contains("\ndkv_geo_tombstones{prefix=\"%22%5C\"} 0\n"));
+    run(&eu, &format!("geo link us {} --prefix \"\\", us.address));
+    assert!(eu.get("/metrics").text().contains("\ndkv_geo_tombstones{prefix=\"%22%5C\"} 0\n"));
 }
 
 #[test]
@@ -350,9 +323,9 @@ fn a_full_store_and_a_fast_clock_hold_a_link_back() {
     let scratch = Scratch::new("links-held");
     let [eu, us] = [("eu", "--quota-backend-bytes 500000"), ("us", "")]
         .map(|(name, flags)| alone(&scratch, name, flags));
-    link(&eu, "us", &us.clients);
-    link(&us, "eu", &eu.clients);
-    put_large(&us, "g/large");
+    link(&eu, "us", &us.address);
+    link(&us, "eu", &eu.address);
+    us.put_large("g/large");
     awaits(&eu, "geo status --hash", " 1 keys");
     run(&us, "put g/small 1");
     assert!(await_state(&eu, "held")["problem"].to_string().contains("--quota-backend-bytes"));

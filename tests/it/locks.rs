@@ -15,15 +15,15 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
-use crate::doctor::Cluster;
-use crate::member::Serve;
-use crate::programs::{has, program};
-use crate::watch::client::{Call, Connection, TIMEOUT, WATCHERS, assert_fails, await_metric, single_member};
+use crate::kit::connection::{Call, Connection, WATCHERS};
+use crate::kit::grpc::assert_refused;
+use crate::kit::programs::{has, program};
+use crate::kit::{Cluster, Member, TIMEOUT, single_member};
 
 const LOCK: &str = "/v3lockpb.Lock/Lock";
 
 /// Connects, and grants the leases with these ids.
-async fn connect(member: &Serve, leases: &[i64]) -> Connection {
+async fn connect(member: &Member, leases: &[i64]) -> Connection {
     let connection = Connection::to(member).await;
     connection.put("ready", "").await;
     for &id in leases {
@@ -46,8 +46,8 @@ async fn unlock(connection: &Connection, key: &str) -> Result<(), Status> {
 }
 
 /// Waits until this many calls wait at a member. Each has two watchers.
-async fn await_waiting(member: &Serve, calls: u64) {
-    await_metric(member, WATCHERS, |count| count == 2 * calls).await;
+async fn await_waiting(member: &Member, calls: u64) {
+    member.await_metric(WATCHERS, |count| count == 2 * calls).await;
 }
 
 async fn candidates(connection: &Connection) -> Vec<String> {
@@ -65,7 +65,7 @@ async fn await_candidates(connection: &Connection, count: usize) {
 #[tokio::test]
 async fn clients_of_all_members_exclude_each_other() {
     let cluster = Cluster::new("lock-exclusion");
-    let members = [0, 1, 2].map(|member| cluster.starts(member, &[0, 1, 2]));
+    let members = [0, 1, 2].map(|member| cluster.start_member(member, &[0, 1, 2]));
     let is_held = Arc::new(AtomicBool::new(false));
     let mut clients = JoinSet::new();
     for (lease, member) in (1..=6).zip(members.iter().cycle()) {
@@ -97,7 +97,7 @@ async fn a_waiter_that_fails_leaves_the_queue() {
     let [revoked, cancelled, last] = calls.try_into().ok().expect("there are three");
     let revoke = LeaseRevokeRequest { id: 2 };
     connection.call::<()>("/etcdserverpb.Lease/LeaseRevoke", revoke).await.expect("the lease exists");
-    assert_fails(revoked.reply().await, Code::Unknown, "mutex: session is expired");
+    assert_refused(revoked.reply().await, Code::Unknown, "mutex: session is expired");
     drop(cancelled);
     let late = lock(&connection.with("grpc-timeout", "300m"), 5).await.reply().await;
     assert!(late.is_err_and(|status| [Code::DeadlineExceeded, Code::Cancelled].contains(&status.code())));
@@ -128,14 +128,14 @@ async fn a_cancelled_call_leaves_the_key_of_its_retry() {
 #[tokio::test]
 async fn a_stopping_member_ends_its_waiters_and_gives_up_their_keys() {
     let cluster = Cluster::new("lock-stop");
-    let [a, b, _c] = [0, 1, 2].map(|member| cluster.starts(member, &[0, 1, 2]));
+    let [a, b, _c] = [0, 1, 2].map(|member| cluster.start_member(member, &[0, 1, 2]));
     let leaving = connect(&a, &[1]).await;
     let staying = connect(&b, &[2]).await;
     acquired(lock(&staying, 2).await).await;
     let waiter = lock(&leaving, 1).await;
     await_waiting(&a, 1).await;
     let stop = spawn_blocking(|| a.stop());
-    assert_fails(waiter.reply().await, Code::Unavailable, "etcdserver: server stopped");
+    assert_refused(waiter.reply().await, Code::Unavailable, "etcdserver: server stopped");
     stop.await.expect("the member exits with success");
     staying.put("ready", "").await;
     assert_eq!(candidates(&staying).await, ["name/2"]);
@@ -150,9 +150,9 @@ async fn etcdctl_and_the_service_exclude_each_other() {
     let connection = connect(&member, &[1]).await;
     acquired(lock(&connection, 1).await).await;
     let mut etcdctl = program("etcdctl");
-    etcdctl.args(["--endpoints", &member.clients, "lock", "name"]).stdout(Stdio::piped());
+    etcdctl.args(["--endpoints", &member.address, "lock", "name"]).stdout(Stdio::piped());
     let mut etcdctl = etcdctl.spawn().expect("etcdctl starts");
-    await_metric(&member, WATCHERS, |count| count == 1).await;
+    member.await_metric(WATCHERS, |count| count == 1).await;
     unlock(&connection, "name/1").await.expect("the lock is released");
     let mut lines = BufReader::new(etcdctl.stdout.take().expect("it is piped")).lines();
     let key = lines.next().and_then(Result::ok).expect("etcdctl prints its key");
@@ -175,10 +175,10 @@ async fn candidates_lead_in_the_order_of_their_arrival() {
         let request = ProclaimRequest { leader: leader.clone(), value: value.to_vec() };
         connection.call::<()>("/v3electionpb.Election/Proclaim", request).await
     };
-    assert_fails(leader().await, Code::Unknown, "election: no leader");
-    assert_fails(proclaim(&None, b"").await, Code::Unknown, "\"leader\" field must be provided");
+    assert_refused(leader().await, Code::Unknown, "election: no leader");
+    assert_refused(proclaim(&None, b"").await, Code::Unknown, "\"leader\" field must be provided");
     let mut observer = connection.begin::<LeaderResponse>("/v3electionpb.Election/Observe", name()).await;
-    await_metric(&member, WATCHERS, |count| count == 1).await;
+    member.await_metric(WATCHERS, |count| count == 1).await;
     let mut campaigns = Vec::new();
     for lease in [3, 1, 2] {
         let request = CampaignRequest { name: name().name, lease, value: vec![lease as u8] };
@@ -201,7 +201,7 @@ async fn candidates_lead_in_the_order_of_their_arrival() {
         }
         let resign = ResignRequest { leader: key.clone() };
         connection.call::<()>("/v3electionpb.Election/Resign", resign).await.expect("it resigns");
-        assert_fails(proclaim(&key, b"late").await, Code::Unknown, "election: not leader");
+        assert_refused(proclaim(&key, b"late").await, Code::Unknown, "election: not leader");
         assert_eq!([value(observer.next().await), value(observer.next().await)], [b"a", b"b"]);
     }
 }
@@ -210,14 +210,14 @@ async fn candidates_lead_in_the_order_of_their_arrival() {
 async fn a_lock_without_a_lease_gets_one_and_bad_requests_are_refused() {
     let (_cluster, member) = single_member("lock-requests", &[]);
     let connection = connect(&member, &[]).await;
-    assert_fails(
+    assert_refused(
         lock(&connection, 9).await.reply().await,
         Code::Unknown,
         "etcdserver: requested lease not found",
     );
-    assert_fails(unlock(&connection, "").await, Code::Unknown, "etcdserver: key is not provided");
+    assert_refused(unlock(&connection, "").await, Code::Unknown, "etcdserver: key is not provided");
     let long = LockRequest { name: vec![b'n'; 4097], lease: 0 };
-    assert_fails(connection.call::<()>(LOCK, long).await, Code::InvalidArgument, "the limit is 4096");
+    assert_refused(connection.call::<()>(LOCK, long).await, Code::InvalidArgument, "the limit is 4096");
     let key = acquired(lock(&connection, 0).await).await;
     let id = i64::from_str_radix(&key["name/".len()..], 16).expect("the key ends with the lease");
     let request = LeaseTimeToLiveRequest { id, keys: true };
@@ -230,6 +230,6 @@ async fn a_lock_without_a_lease_gets_one_and_bad_requests_are_refused() {
 async fn level_1_has_no_locks() {
     let (_cluster, member) = single_member("lock-level-1", &["--max-level=1"]);
     let connection = connect(&member, &[]).await;
-    assert_fails(lock(&connection, 0).await.reply().await, Code::Unimplemented, "needs feature level 2");
-    assert_fails(unlock(&connection, "name/1").await, Code::Unimplemented, "needs feature level 2");
+    assert_refused(lock(&connection, 0).await.reply().await, Code::Unimplemented, "needs feature level 2");
+    assert_refused(unlock(&connection, "name/1").await, Code::Unimplemented, "needs feature level 2");
 }

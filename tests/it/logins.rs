@@ -7,24 +7,24 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::applications::process::{Process, command, eventually, run};
-use crate::directory::Scratch;
-use crate::programs::has;
-use crate::server::{cluster_ports, free_port};
+use crate::kit::programs::has;
+use crate::kit::{DKV, Process, Scratch, cluster_ports, eventually, free_address, isolated, run};
 
 /// The password of all users. No output may contain it.
 const PASSWORD: &str = "hunter:2";
 
 /// A working directory for servers and clients.
-struct Shell(Scratch);
+struct Shell {
+    scratch: Scratch,
+}
 
 impl Shell {
     fn new(name: &str) -> Option<Shell> {
-        has("etcdctl").then(|| Shell(Scratch::new(&format!("logins-{name}"))))
+        has("etcdctl").then(|| Shell { scratch: Scratch::new(&format!("logins-{name}")) })
     }
 
     fn dkv(&self, line: &str) -> Command {
-        let mut dkv = command(env!("CARGO_BIN_EXE_dkv"), &self.0.0);
+        let mut dkv = isolated(DKV, self.scratch.path());
         dkv.args(line.split(' ')).env("DKV_PASSWORD", PASSWORD);
         dkv
     }
@@ -46,7 +46,7 @@ impl Shell {
 
     /// Starts a cluster of one member, and returns its address.
     fn serve(&self, name: &str, flags: &str) -> (Process, String) {
-        let [client, peer] = [(); 2].map(|()| format!("127.0.0.1:{}", free_port()));
+        let [client, peer] = [(); 2].map(|()| free_address());
         let line = format!(
             "serve --name {name} --data-dir {name} --initial-cluster {name}={peer} --listen-client-urls {client} {flags}"
         );
@@ -67,7 +67,8 @@ impl Shell {
     }
 
     fn write_link_user(&self, password: &str) {
-        fs::write(self.0.0.join("user"), format!("root:{password}\r\n")).expect("the directory is writable");
+        fs::write(self.scratch.join("user"), format!("root:{password}\r\n"))
+            .expect("the directory is writable");
     }
 
     /// Adds `root`, and `app` with the prefix `/app/`.
@@ -87,7 +88,7 @@ impl Shell {
 
     fn etcdctl(&self, at: &str, line: &str) {
         let line = format!("--dial-timeout=60s --command-timeout=60s --endpoints {at} {line}");
-        eventually(&line, || run(command("etcdctl", &self.0.0).args(line.split(' '))));
+        eventually(&line, || run(isolated("etcdctl", self.scratch.path()).args(line.split(' '))));
     }
 }
 
@@ -138,8 +139,8 @@ fn commands_log_in_and_renew_their_tokens() {
 #[test]
 fn incomplete_credentials_are_refused_without_being_shown() {
     let Some(shell) = Shell::new("flags") else { return };
-    fs::write(shell.0.0.join("user"), "hunter\n").expect("the directory is writable");
-    let at = format!("127.0.0.1:{}", free_port());
+    fs::write(shell.scratch.join("user"), "hunter\n").expect("the directory is writable");
+    let at = free_address();
     for (line, expected) in [
         (format!("get a --endpoints {at} --user hunter"), "set DKV_PASSWORD"),
         (format!("get a --endpoints {at} --user :hunter"), "no user name"),
@@ -229,7 +230,7 @@ fn regions_are_linked_again_after_a_restart() {
 #[ignore = "slow"]
 fn the_first_login_needs_no_quorum() {
     let Some(shell) = Shell::new("quorum") else { return };
-    let [a, b, at, other] = [(); 4].map(|()| format!("127.0.0.1:{}", free_port()));
+    let [a, b, at, other] = [(); 4].map(|()| free_address());
     let [_survivor, lost] = [("a", &at), ("b", &other)].map(|(name, client)| {
         let flags = format!("--initial-cluster a={a},b={b} --listen-client-urls {client}");
         Process::start(name, &mut shell.dkv(&format!("serve --name {name} --data-dir {name} {flags}")))

@@ -5,9 +5,7 @@ mod applications;
 mod apply_loop;
 mod authentication;
 mod bench;
-mod browser;
 mod cables;
-mod cases;
 mod checkpoints;
 mod clients;
 mod codec;
@@ -63,7 +61,6 @@ mod shard_changes;
 mod shard_commands;
 mod shards;
 mod sim_command;
-mod small_disk;
 mod store_values;
 mod tidy;
 mod tls_flags;
@@ -73,4 +70,9 @@ mod tutorial;
 mod values;
 mod watch;
 
+// `release` never changes, and imports from these two paths. Other tests use `crate::kit`.
 use self::kit::programs;
+mod browser {
+    pub(crate) use crate::kit::Guard as Guest;
+    pub(crate) use crate::kit::browser::PATIENCE;
+}

@@ -1,14 +1,11 @@
 //! Tests maintenance requests with `etcdctl` and `dkv`, and reads that require a minimum revision.
 
 use std::fs;
-use std::process::Command;
 
 use serde_json::Value;
 
-use crate::directory::Scratch;
-use crate::programs::{has, program};
-use crate::release::program::wait_while;
-use crate::server::{Up, succeed};
+use crate::kit::programs::{has, program};
+use crate::kit::{Scratch, Up, dkv, succeed, wait_while};
 
 #[test]
 fn etcdctl_looks_after_members() {
@@ -39,7 +36,7 @@ fn etcdctl_looks_after_members() {
     says(&["compaction", "4"]);
     // A linearizable read waits until that member has applied the compaction.
     for endpoint in &up.endpoints {
-        succeed(Command::new(env!("CARGO_BIN_EXE_dkv")).args(["get", "none", "--endpoints", endpoint]));
+        succeed(&mut dkv(&["get", "none", "--endpoints", endpoint]));
     }
     says(&["endpoint", "hashkv", "--rev=4"]);
     let refused = up.etcdctl(&["endpoint", "hashkv", "--rev=3"]);
@@ -49,7 +46,7 @@ fn etcdctl_looks_after_members() {
     assert_eq!(says(&["alarm", "disarm"]), "");
     assert_eq!(says(&["defrag"]).matches("Finished defragmenting").count(), 3);
 
-    let file = scratch.0.join("backup");
+    let file = scratch.join("backup");
     let path = file.to_str().expect("it is text");
     let mut etcdctl = program("etcdctl");
     let saved =
@@ -57,8 +54,7 @@ fn etcdctl_looks_after_members() {
     let saved = saved.output().expect("it runs");
     assert!(saved.status.success(), "{saved:?}");
     let verify = |file: &str| {
-        let output =
-            Command::new(env!("CARGO_BIN_EXE_dkv")).args(["snapshot", "verify", file, "--json"]).output();
+        let output = dkv(&["snapshot", "verify", file, "--json"]).output();
         let output = output.expect("it runs");
         let told: Value = serde_json::from_slice(&output.stdout).expect("it is JSON");
         (output.status.code(), told)
@@ -80,9 +76,7 @@ fn etcdctl_looks_after_members() {
 fn a_read_names_what_it_has_to_see() {
     let up = Up::start("levels");
     let get = |endpoint: &str, arguments: &[&str]| {
-        let mut dkv = Command::new(env!("CARGO_BIN_EXE_dkv"));
-        let output =
-            dkv.args(["get", "key", "--endpoints", endpoint]).args(arguments).output().expect("it runs");
+        let output = dkv(&["get", "key", "--endpoints", endpoint]).args(arguments).output().expect("it runs");
         let said = [output.stdout, output.stderr].concat();
         (output.status.code(), String::from_utf8_lossy(&said).into_owned())
     };

@@ -4,20 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::{env, fs};
 
-use crate::browser::request;
-use crate::directory::Scratch;
-use crate::formats::read;
-use crate::member::Serve;
-use crate::release::program::eventually;
-use crate::server::free_port;
-
-/// Fails if a generated page is stale. With `UPDATE_GOLDENS` set, rewrites the page instead.
-pub(crate) fn assert_generated(path: &str, page: &str) {
-    if env::var_os("UPDATE_GOLDENS").is_some() {
-        fs::write(Path::new(env!("CARGO_MANIFEST_DIR")).join(path), page).expect("the page is writable");
-    }
-    assert!(read(path) == page, "{path} is stale: its first line has the command that rewrites it");
-}
+use crate::kit::documents::{assert_generated, read};
+use crate::kit::{Member, Scratch, eventually};
 
 /// The text of a page between a `##` heading and the next one.
 fn section(page: &str, heading: &str) -> String {
@@ -63,13 +51,9 @@ fn assert_same_names<'a>(
 /// The type and the help of each metric of a single member that leads.
 fn metrics(name: &str, flags: &[&str]) -> BTreeMap<String, (String, String)> {
     let scratch = Scratch::new(name);
-    let port = free_port();
-    let cluster = format!("default=127.0.0.1:{}", free_port());
-    let member =
-        Serve::start(&scratch.0.join("member"), port, &[&["--initial-cluster", &cluster], flags].concat());
-    let member = member.unwrap_or_else(|(status, log)| panic!("{status}: {log}"));
-    eventually("a write", || member.asked(&["put", "key", "value"]).0.then_some(()));
-    let (_, body) = request(port, "1.0", "GET", "/metrics", "").expect("the member serves its metrics");
+    let member = Member::alone(&scratch.join("member"), flags);
+    eventually("a write", || member.succeeds(&["put", "key", "value"]));
+    let body = member.get("/metrics").text();
     let lines = |prefix| body.lines().filter_map(move |line| line.strip_prefix(prefix)?.split_once(' '));
     let both = lines("# TYPE ").zip(lines("# HELP "));
     both.map(|((name, kind), (_, help))| (name.to_owned(), (kind.to_owned(), help.to_owned()))).collect()

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error as _;
-use std::process::{Command, Output, Stdio};
+use std::process::{Output, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread;
@@ -12,13 +12,9 @@ use dkv::api::messages::{PutRequest, PutResponse};
 use serde_json::Value;
 use tonic::transport::Endpoint;
 
-use crate::directory::Scratch;
-use crate::etcd::call;
-use crate::member::Serve;
-use crate::programs::{has, program};
-use crate::release::program::{eventually, wait_while};
-use crate::server::free_port;
-use crate::server::succeed;
+use crate::kit::grpc::call_kv;
+use crate::kit::programs::{has, program};
+use crate::kit::{Member, Scratch, dkv, eventually, free_address, free_port, succeed, wait_while};
 
 const WRITERS: usize = 8;
 
@@ -31,7 +27,7 @@ struct Cluster {
     founders: String,
     /// By name the line that starts each member, and where it serves clients then.
     lines: BTreeMap<String, (String, String)>,
-    running: BTreeMap<String, Serve>,
+    running: BTreeMap<String, Member>,
 }
 
 impl Cluster {
@@ -44,7 +40,7 @@ impl Cluster {
         let mut cluster = Cluster { scratch, founders, lines, running };
         for name in ["a", "b", "c"] {
             let founders = &cluster.founders;
-            let clients = format!("127.0.0.1:{}", free_port());
+            let clients = free_address();
             let line = format!(
                 "dkv serve --name {name} --initial-cluster {founders} --listen-client-urls {clients} --snapshot-count 1000"
             );
@@ -59,31 +55,31 @@ impl Cluster {
         let (line, clients) = &self.lines[name];
         let mut words = line.split(' ');
         assert_eq!(words.next(), Some("dkv"));
-        let mut serve = Command::new(env!("CARGO_BIN_EXE_dkv"));
-        let member = Serve::begin(serve.args(words).current_dir(&self.scratch.0), clients.clone());
+        let mut serve = dkv(&[]);
+        let member = Member::try_launch(serve.args(words).current_dir(self.scratch.path()), clients.clone());
         self.running.insert(name.to_owned(), member.unwrap_or_else(|(_, said)| panic!("{name}: {said}")));
     }
 
     /// Starts a member with the variables that `etcdctl member add` has printed.
-    fn serve_as_told(&self, added: &str, clients: u16) -> Serve {
-        let mut serve = Command::new(env!("CARGO_BIN_EXE_dkv"));
+    fn serve_as_told(&self, added: &str, clients: u16) -> Member {
+        let mut serve = dkv(&[]);
         for line in added.lines().filter(|line| line.starts_with("ETCD_")) {
             let (setting, value) = line.split_once('=').expect("it is a setting");
             serve.env(setting, value.trim_matches('"'));
         }
         let clients = format!("127.0.0.1:{clients}");
-        serve.args(["serve", "--listen-client-urls", &clients]).current_dir(&self.scratch.0);
-        Serve::begin(&mut serve, clients).unwrap_or_else(|(_, said)| panic!("{said}"))
+        serve.args(["serve", "--listen-client-urls", &clients]).current_dir(self.scratch.path());
+        Member::launch(&mut serve, clients)
     }
 
     fn endpoints(&self) -> String {
-        self.running.values().map(|member| member.clients.as_str()).collect::<Vec<_>>().join(",")
+        self.running.values().map(|member| member.address.as_str()).collect::<Vec<_>>().join(",")
     }
 
     /// What `dkv` prints as JSON, once it succeeds: whoever leads may have been stopped.
     fn dkv(&self, arguments: &[&str]) -> Value {
-        let mut dkv = Command::new(env!("CARGO_BIN_EXE_dkv"));
-        dkv.args(arguments).args(["--json", "--endpoints", &self.endpoints()]);
+        let mut dkv = dkv(arguments);
+        dkv.args(["--json", "--endpoints", &self.endpoints()]);
         let output = dkv.output().unwrap_or_else(|error| panic!("{error}"));
         let said = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{arguments:?}: {said}");
@@ -92,7 +88,7 @@ impl Cluster {
 
     /// Adds a member, starts it with the very line that was printed for that, and waits until it votes.
     fn join(&mut self, name: &str, address: &str) {
-        let clients = format!("127.0.0.1:{}", free_port());
+        let clients = free_address();
         let added = self.dkv(&["member", "add", name, address, "--clients", &clients]);
         let line = added["start"].as_str().expect("it is a line").to_owned();
         self.lines.insert(name.to_owned(), (line, clients));
@@ -102,8 +98,8 @@ impl Cluster {
 
     /// What `dkv wal` says of what a member keeps.
     fn log(&self, name: &str) -> Value {
-        let mut wal = Command::new(env!("CARGO_BIN_EXE_dkv"));
-        wal.args(["wal", "verify", "--json"]).arg(self.scratch.0.join(format!("{name}.dkv")));
+        let mut wal = dkv(&["wal", "verify", "--json"]);
+        wal.arg(self.scratch.join(format!("{name}.dkv")));
         serde_json::from_str(&succeed(&mut wal)).unwrap_or_else(|error| panic!("{name}: {error}"))
     }
 
@@ -119,7 +115,7 @@ impl Cluster {
     fn leave(&mut self, name: &str) {
         let leaves = self.running.remove(name).expect("it runs");
         self.dkv(&["member", "remove", name]);
-        let (status, said) = leaves.ended();
+        let (status, said) = leaves.await_exit();
         assert!(
             status.code() == Some(1) && said.contains("this member was removed from the cluster"),
             "{status}: {said}"
@@ -157,7 +153,7 @@ async fn write(writer: usize, members: Arc<Mutex<Vec<String>>>) -> (Vec<String>,
                 value: b"here".to_vec(),
                 ..PutRequest::default()
             };
-            if let Err(status) = call::<_, PutResponse>(channel.clone(), "Put", put).await {
+            if let Err(status) = call_kv::<_, PutResponse>(channel.clone(), "Put", put).await {
                 // Only the connection to a member that was removed may end.
                 let is_gone = || !members.lock().expect("nobody panics with it").contains(&place);
                 assert!(
@@ -196,7 +192,7 @@ fn load(members: Arc<Mutex<Vec<String>>>) -> (Vec<String>, Vec<String>) {
 #[ignore = "slow"]
 fn all_members_are_replaced_one_by_one_under_load() {
     let mut cluster = Cluster::start("replaced");
-    let places = |cluster: &Cluster| cluster.running.values().map(|member| member.clients.clone()).collect();
+    let places = |cluster: &Cluster| cluster.running.values().map(|member| member.address.clone()).collect();
     let members: Arc<Mutex<Vec<String>>> = Arc::new(Mutex::new(places(&cluster)));
     let to_members = Arc::clone(&members);
     let load = thread::spawn(|| load(to_members));
@@ -207,28 +203,27 @@ fn all_members_are_replaced_one_by_one_under_load() {
         wait_while(|| ACKNOWLEDGED.load(Ordering::Relaxed) < 500 * steps);
     }
     for (old, new) in [("a", "d"), ("b", "e"), ("c", "f")] {
-        cluster.join(new, &format!("127.0.0.1:{}", free_port()));
+        cluster.join(new, &free_address());
         assert!(cluster.log(new)["snapshot"]["index"].as_u64() > Some(0), "it began with a snapshot");
         let left = cluster.running.iter().filter(|(name, _)| *name != old);
         *members.lock().expect("nobody panics with it") =
-            left.map(|(_, member)| member.clients.clone()).collect();
+            left.map(|(_, member)| member.address.clone()).collect();
         cluster.leave(old);
     }
     assert_eq!(cluster.names(), ["d", "e", "f"]);
     members.lock().expect("nobody panics with it").clear();
     let (written, failures) = load.join().expect("it does not panic");
     println!("{} keys were written, and these requests were not: {failures:#?}", written.len());
-    let mut dump = Command::new(env!("CARGO_BIN_EXE_dkv"));
-    let log = succeed(dump.args(["wal", "dump"]).arg(cluster.scratch.0.join("f.dkv")));
+    let log = succeed(dkv(&["wal", "dump"]).arg(cluster.scratch.join("f.dkv")));
     let notes = log.matches("metadata of member").count();
     assert!(notes < 60, "members published their metadata {notes} times");
     // None of them was there in the beginning, and each is told of others that are gone when it starts.
     let names: Vec<_> = std::mem::take(&mut cluster.running).into_keys().collect();
     names.iter().for_each(|name| cluster.run(name));
-    wait_while(|| !cluster.running["d"].asked(&["get", "0"]).0);
+    wait_while(|| !cluster.running["d"].succeeds(&["get", "0"]));
     for member in cluster.running.values() {
         let of_writer = |writer: usize| {
-            let (is_answered, found) = member.asked(&["get", &format!("{writer}-"), "--prefix"]);
+            let (is_answered, found) = member.run(&["get", &format!("{writer}-"), "--prefix"]);
             assert!(is_answered, "{found}");
             found
         };
@@ -244,8 +239,8 @@ fn a_member_whose_directory_is_lost_is_replaced() {
     let mut cluster = Cluster::start("lost-and-replaced");
     let address = cluster.founders.rsplit('=').next().expect("it is c's").to_owned();
     drop(cluster.running.remove("c"));
-    let place = cluster.scratch.0.join("c.dkv");
-    let kept = cluster.scratch.0.join("kept");
+    let place = cluster.scratch.join("c.dkv");
+    let kept = cluster.scratch.join("kept");
     std::fs::rename(&place, &kept).expect("it is there");
     cluster.dkv(&["member", "remove", "c"]);
     cluster.join("c", &address);
@@ -255,8 +250,9 @@ fn a_member_whose_directory_is_lost_is_replaced() {
     // Whoever was not added is told what to do.
     let others = format!("{},x=127.0.0.1:{}", cluster.founders, free_port());
     let arguments = ["--name", "x", "--initial-cluster-state", "existing", "--initial-cluster", &others];
-    let (status, said) =
-        Serve::start(&cluster.scratch.0.join("x"), free_port(), &arguments).err().expect("nobody knows it");
+    let (status, said) = Member::try_start(&cluster.scratch.join("x"), free_port(), &arguments)
+        .err()
+        .expect("nobody knows it");
     assert!(
         status.code() == Some(1) && said.contains("add it first, with `dkv member add`"),
         "{status}: {said}"
@@ -265,7 +261,8 @@ fn a_member_whose_directory_is_lost_is_replaced() {
     // The old one turns up again.
     let arguments =
         ["--name", "c", "--initial-cluster", &cluster.founders, "--listen-peer-urls", "127.0.0.1:0"];
-    let (status, said) = Serve::start(&kept, free_port(), &arguments).err().expect("it must not take part");
+    let (status, said) =
+        Member::try_start(&kept, free_port(), &arguments).err().expect("it must not take part");
     assert!(
         status.code() == Some(1) && said.contains("this member was removed from the cluster"),
         "{status}: {said}"
@@ -330,7 +327,7 @@ fn etcdctl_changes_the_members() {
     assert_eq!(cluster.list()[3]["peer_urls"][0], url.as_str());
     let removed = cluster.running.remove("d").expect("it runs");
     assert!(says(&cluster, &["member", "remove", "4"]).contains(" 4 removed from cluster "));
-    let (_, said) = removed.ended();
+    let (_, said) = removed.await_exit();
     assert!(said.contains("this member was removed from the cluster"), "{said}");
     assert_eq!(cluster.names(), ["a", "b", "c"]);
 
@@ -351,18 +348,17 @@ fn members_of_etcd_are_changed_as_well() {
         return;
     }
     let scratch = Scratch::new("members-of-etcd");
-    let clients = format!("127.0.0.1:{}", free_port());
+    let clients = free_address();
     let client_url = format!("http://{clients}");
     let peer_url = format!("http://127.0.0.1:{}", free_port());
     let mut etcd = program("etcd");
-    etcd.args(["--name=one", &format!("--initial-cluster=one={peer_url}"), "--data-dir"]).arg(&scratch.0);
+    etcd.args(["--name=one", &format!("--initial-cluster=one={peer_url}"), "--data-dir"]).arg(scratch.path());
     etcd.args(["--listen-client-urls", &client_url, "--advertise-client-urls", &client_url]);
     etcd.args(["--listen-peer-urls", &peer_url, "--initial-advertise-peer-urls", &peer_url]);
     let program = etcd.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
     let mut program = program.unwrap_or_else(|error| panic!("etcd: {error}"));
     let dkv = |arguments: &[&str]| -> Option<Value> {
-        let mut dkv = Command::new(env!("CARGO_BIN_EXE_dkv"));
-        let output = dkv.args(arguments).args(["--json", "--endpoints", &clients]).output();
+        let output = dkv(arguments).args(["--json", "--endpoints", &clients]).output();
         serde_json::from_slice(&output.unwrap_or_else(|error| panic!("{error}")).stdout).ok()
     };
     // It answers before it leads.
@@ -388,15 +384,15 @@ fn a_member_moves_to_another_address() {
     let mut cluster = Cluster::start("moved");
     wait_while(|| cluster.names() != ["a", "b", "c"]);
     drop(cluster.running.remove("c"));
-    let address = format!("127.0.0.1:{}", free_port());
+    let address = free_address();
     let update = ["member", "update", "c", &address];
     // It may have led.
-    wait_while(|| !cluster.running["a"].asked(&update).0);
+    wait_while(|| !cluster.running["a"].succeeds(&update));
     let (line, clients) = &cluster.lines["c"];
     let moved = (format!("{line} --listen-peer-urls {address}"), clients.clone());
     cluster.lines.insert("c".to_owned(), moved);
     cluster.run("c");
     // It can only answer once whoever leads has found it.
-    wait_while(|| !cluster.running["c"].asked(&["put", "moved", "yes"]).0);
+    wait_while(|| !cluster.running["c"].succeeds(&["put", "moved", "yes"]));
     assert_eq!(cluster.list()[2]["peer_urls"][0], format!("http://{address}"));
 }

@@ -1,23 +1,18 @@
 //! Runs servers in this process, each with its own disk and threads, over a faulty network.
 
-use std::collections::BTreeMap;
 use std::future::pending;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{env, fs, process};
 
 use dkv::api::messages::{RangeRequest, RangeResponse};
 use dkv::api::{self, Api, Port};
-use dkv::kv::{Command, Op, Put, View};
-use dkv::node::Pace;
+use dkv::kv::View;
 use dkv::node::client::Client;
-use dkv::node::member::Identity;
-use dkv::node::notes::Note;
-use dkv::node::server::{Server, Settings};
+use dkv::node::server::Server;
 use dkv::node::transport::{Faults, Faulty, Hub, Transport};
 use dkv::raft::NodeId;
-use dkv::replica::{Failure, SnapshotPolicy};
+use dkv::replica::Failure;
 use http::uri::PathAndQuery;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -26,52 +21,18 @@ use tonic::client::Grpc;
 use tonic::transport::Endpoint;
 use tonic_prost::ProstCodec;
 
-pub(crate) const MEMBERS: u64 = 3;
-const HEARTBEAT: Duration = Duration::from_millis(20);
-/// Whoever gets no answer soon asks for something else.
-pub(crate) const IMPATIENT: Duration = Duration::from_millis(500);
-
-struct Directory(PathBuf);
-
-impl Drop for Directory {
-    fn drop(&mut self) {
-        drop(fs::remove_dir_all(&self.0));
-    }
-}
-
-/// Those of one of several founders, whose requests wait so long.
-pub(crate) fn settings(id: u64, patience: Duration, directory: PathBuf, addresses: &[String]) -> Settings {
-    let found_at = |address: &String| Note {
-        told: address.clone(),
-        peer_urls: vec![address.clone()],
-        ..Note::default()
-    };
-    Settings {
-        identity: Identity { cluster: 7, member: NodeId(id) },
-        members: (0..).map(NodeId).zip(addresses.iter().map(found_at)).collect(),
-        is_founder: true,
-        note: found_at(&addresses[id as usize]),
-        addresses: BTreeMap::new(),
-        directory,
-        pace: Pace { patience, ..Pace::new(HEARTBEAT, 10 * HEARTBEAT) },
-        // So that members which were cut off need snapshots.
-        snapshots: SnapshotPolicy { every_entries: 50, keep_entries: 5, ..SnapshotPolicy::default() },
-        // So that there are several.
-        segment_bytes: 16 << 10,
-        quota_bytes: u64::MAX,
-        recording: None,
-    }
-}
+use crate::kit::Scratch;
+use crate::kit::in_process::{IMPATIENT, MEMBERS, put, settings};
 
 /// Starts a member whose requests wait so long, and has it run in the background.
 async fn start(
     id: u64,
     patience: Duration,
-    directory: &Directory,
+    directory: &Scratch,
     addresses: &[String],
     transport: impl Transport,
 ) -> Client {
-    let settings = settings(id, patience, directory.0.join(id.to_string()), addresses);
+    let settings = settings(id, patience, directory.join(id.to_string()), addresses);
     fs::create_dir_all(&settings.directory).expect("a directory can be made");
     let server = Server::start(&settings, transport).await.expect("it starts");
     let client = server.client.clone();
@@ -82,13 +43,9 @@ async fn start(
     client
 }
 
-pub(crate) fn put(key: &str) -> Command {
-    Command::new(Op::Put(Put::new(key, "here")))
-}
-
 /// Three members, all there, whose requests wait so long.
-async fn on_a_hub(name: &str, patience: Duration) -> (Directory, Faults, Vec<Client>) {
-    let directory = Directory(env::temp_dir().join(format!("dkv-{name}-{}", process::id())));
+async fn on_a_hub(name: &str, patience: Duration) -> (Scratch, Faults, Vec<Client>) {
+    let directory = Scratch::new(name);
     let hub = Hub::default();
     let faults = Faults::default();
     let nowhere = vec![String::new(); MEMBERS as usize];
@@ -117,7 +74,7 @@ async fn cut_off_the_leader(faults: &Faults, clients: &[Client]) -> Vec<NodeId> 
 /// Nobody leads, so that it takes a while to be told that.
 #[tokio::test]
 async fn whoever_has_asked_is_answered_before_a_server_stops() {
-    let directory = Directory(env::temp_dir().join(format!("dkv-closing-{}", process::id())));
+    let directory = Scratch(env::temp_dir().join(format!("dkv-closing-{}", process::id())));
     let nowhere = vec![String::new(); MEMBERS as usize];
     let client = start(0, IMPATIENT, &directory, &nowhere, Hub::default()).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("there is a free port");

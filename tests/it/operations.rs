@@ -2,24 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
-use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 
-use serde_json::Value;
-
-use crate::etcd::servers::{new_directory, wait_for, wait_for_line};
-use crate::programs::{has, program};
-use crate::server::free_port;
-use crate::server::{Up, succeed};
-
-fn dkv(arguments: &[&str]) -> Command {
-    let mut dkv = Command::new(env!("CARGO_BIN_EXE_dkv"));
-    dkv.args(arguments);
-    dkv
-}
+use crate::kit::programs::{has, program};
+use crate::kit::{Member, Scratch, Up, dkv, free_port, http, parse, port_of, succeed};
 
 /// Fails, and says this.
 fn refused(command: &mut Command, why: &str) {
@@ -28,46 +16,19 @@ fn refused(command: &mut Command, why: &str) {
     assert!(!output.status.success() && said.contains(why), "{command:?}: {said}");
 }
 
-/// The status and the body of what is read over plain HTTP.
+/// The status of a plain HTTP/1.1 response, and its text with the headers.
 fn get(address: &str, path: &str, headers: &str) -> (u16, String) {
-    let mut stream = TcpStream::connect(address).unwrap_or_else(|error| panic!("{address}: {error}"));
-    let request = format!("GET {path} HTTP/1.1\r\nhost: {address}\r\n{headers}connection: close\r\n\r\n");
-    stream.write_all(request.as_bytes()).unwrap_or_else(|error| panic!("{address}: {error}"));
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap_or_else(|error| panic!("{address}: {error}"));
-    let status = answer.split(' ').nth(1).and_then(|status| status.parse().ok());
-    (status.unwrap_or_else(|| panic!("{path}: {answer}")), answer)
+    let response = http(port_of(address), &format!("GET {path} HTTP/1.1"), headers, "");
+    let status = response.status;
+    let head = response.head.clone();
+    (status, format!("{head}\r\n{}", response.text()))
 }
 
-/// One member of several, until it is dropped.
-struct Member {
-    program: Child,
-    directory: PathBuf,
-}
-
-impl Member {
-    /// Starts it, with `arguments` beside its name and its directory.
-    fn start(name: &str, arguments: &[String]) -> Member {
-        let directory = new_directory(name);
-        let mut serve = dkv(&["serve", "--name", name, "--data-dir"]);
-        serve.arg(&directory).args(arguments).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let program = serve.spawn().unwrap_or_else(|error| panic!("{serve:?}: {error}"));
-        Member { program, directory }
-    }
-
-    /// Waits until it has said this on standard output.
-    fn serves(mut self) -> Member {
-        wait_for("serves clients on", self.program.stdout.take().expect("it is piped"));
-        self
-    }
-}
-
-impl Drop for Member {
-    fn drop(&mut self) {
-        drop(self.program.kill());
-        drop(self.program.wait());
-        drop(fs::remove_dir_all(&self.directory));
-    }
+/// Starts the member `name`, whose flags make it serve clients on `address`. It does not wait for the member.
+fn spawn_member(name: &str, address: &str, flags: &[String]) -> Member {
+    let directory = Scratch::in_memory(name);
+    let mut serve = dkv(&["serve", "--name", name, "--data-dir"]);
+    Member::spawn(serve.arg(directory.path()).args(flags), address).owning(directory)
 }
 
 #[test]
@@ -107,7 +68,7 @@ fn a_cluster_speaks_tls_with_clients_that_have_a_certificate() {
 
 #[test]
 fn nobody_joins_without_a_certificate_of_the_members() {
-    let certificates = new_directory("certificates");
+    let certificates = Scratch::in_memory("certificates");
     let [ours, theirs] = ["ours", "theirs"].map(|name| certificates.join(name).display().to_string());
     let here = ["a=127.0.0.1", "b=127.0.0.1", "c=127.0.0.1"];
     for directory in [&ours, &theirs] {
@@ -132,9 +93,11 @@ fn nobody_joins_without_a_certificate_of_the_members() {
                 "--peer-client-cert-auth".to_owned(),
             ]
         }));
-        Member::start(names[at], &arguments)
+        let mut member = spawn_member(names[at], &format!("127.0.0.1:{}", clients[at]), &arguments);
+        member.process.await_output("serves clients on").expect("the member starts");
+        member
     };
-    let _members = [0, 1].map(|at| start(at, Some(format!("{ours}/{}", names[at]))).serves());
+    let _members = [0, 1].map(|at| start(at, Some(format!("{ours}/{}", names[at]))));
     let [first, stranger] = [clients[0], clients[2]].map(|port| format!("127.0.0.1:{port}"));
     assert_eq!(succeed(&mut dkv(&["put", "a", "1", "--endpoints", &first])), "OK\n");
     for (certificate, why) in [
@@ -143,13 +106,7 @@ fn nobody_joins_without_a_certificate_of_the_members() {
         (None, "members there speak TLS"),
     ] {
         let mut member = start(2, certificate);
-        let said = member.program.stderr.take().expect("it is piped");
-        let _member = member.serves();
-        wait_for_line(
-            why,
-            |line| line.contains("cannot connect to peer ") && line.contains(&format!(": {why}")),
-            said,
-        );
+        member.await_log_parts(&["cannot connect to peer ", &format!(": {why}")]);
         let (status, told) = get(&stranger, "/readyz", "");
         assert!(
             status == 503 && told.contains("[-]linearizable_read failed: etcdserver: no leader"),
@@ -157,15 +114,14 @@ fn nobody_joins_without_a_certificate_of_the_members() {
         );
         assert_eq!(get(&stranger, "/livez", "").0, 200);
     }
-    drop(fs::remove_dir_all(certificates));
 }
 
 /// Somebody who is paused takes connections, and never ends a handshake.
 #[test]
 #[ignore = "slow"]
 fn who_never_ends_a_handshake_holds_up_nobody() {
-    let certificates = new_directory("handshakes");
-    let directory = certificates.display().to_string();
+    let certificates = Scratch::in_memory("handshakes");
+    let directory = certificates.path().display().to_string();
     succeed(&mut dkv(&["cert", "--directory", &directory, "a=127.0.0.1"]));
     let silent = TcpListener::bind("127.0.0.1:0").expect("there are free ports");
     let silent = silent.local_addr().expect("it is bound").to_string();
@@ -179,27 +135,25 @@ fn who_never_ends_a_handshake_holds_up_nobody() {
         assert_eq!(output.status.code(), Some(1), "{told}");
         assert!(format!("{told}{text}").contains("(timed out)"), "{told}{text}");
     }
-    drop(fs::remove_dir_all(certificates));
 }
 
 #[test]
 fn nobody_founds_a_member_among_other_things() {
-    let directory = new_directory("strange");
+    let directory = Scratch::in_memory("strange");
     fs::write(directory.join("letters.txt"), "dear").expect("there is room");
-    let place = directory.to_str().expect("it is text");
+    let place = directory.path().to_str().expect("it is text");
     let mut serve = dkv(&["serve", "--data-dir", place, "--listen-client-urls=127.0.0.1:0"]);
     refused(
         serve.arg("--initial-cluster=default=127.0.0.1:0"),
         "is not a dkv data directory (it contains \"letters.txt\")",
     );
-    assert_eq!(fs::read_dir(&directory).expect("it is there").count(), 1, "nothing was added");
-    drop(fs::remove_dir_all(directory));
+    assert_eq!(fs::read_dir(directory.path()).expect("it is there").count(), 1, "nothing was added");
 }
 
 #[test]
 fn certificates_are_made_once() {
-    let directory = new_directory("once");
-    let place = directory.to_str().expect("it is text");
+    let directory = Scratch::in_memory("once");
+    let place = directory.path().to_str().expect("it is text");
     let cert = |members: &[&str]| {
         let mut cert = dkv(&["cert", "--directory", place]);
         cert.args(members);
@@ -228,7 +182,6 @@ fn certificates_are_made_once() {
         assert_eq!(output.status.code(), Some(2), "{member}");
         assert!(String::from_utf8_lossy(&output.stderr).contains(why), "{output:?}");
     }
-    drop(fs::remove_dir_all(directory));
 }
 
 /// The values of a page for Prometheus, by name and labels. Each must have a kind.
@@ -315,8 +268,9 @@ fn metrics_count_what_happens() {
 fn a_member_tells_how_it_is_and_names_each_request() {
     let [clients, peers, watchers] =
         [free_port(), free_port(), free_port()].map(|port| format!("127.0.0.1:{port}"));
-    let mut member = Member::start(
+    let mut member = spawn_member(
         "alone",
+        &clients,
         &[
             format!("--initial-cluster=alone={peers}"),
             format!("--listen-client-urls={clients}"),
@@ -325,13 +279,7 @@ fn a_member_tells_how_it_is_and_names_each_request() {
             "--log-format=json".to_owned(),
         ],
     );
-    let mut lines = BufReader::new(member.program.stderr.take().expect("it is piped")).lines();
-    let mut next = |words: &str| {
-        let mut lines = lines.by_ref().map(|line| line.expect("it is text"));
-        let line =
-            lines.find(|line| line.contains(words)).unwrap_or_else(|| panic!("it ended before {words:?}"));
-        serde_json::from_str::<Value>(&line).unwrap_or_else(|error| panic!("{line}: {error}"))
-    };
+    let mut next = |words: &str| parse(&member.await_log(words));
     assert_eq!(next("serves clients on")["level"], "info");
     assert_eq!(next("became leader in term")["level"], "info");
     assert_eq!(succeed(&mut dkv(&["put", "a", "1", "--endpoints", &clients])), "OK\n");

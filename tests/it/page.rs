@@ -2,17 +2,16 @@
 //!
 //! `DKV_SCREENSHOT=docs/examples/page.png cargo it page` takes the README's screenshot.
 
+use std::env;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::process::Stdio;
-use std::{env, fs};
 
 use serde_json::{Value, json};
 
-use crate::browser::{Browser, Guest, request};
-use crate::programs::{has, program};
-use crate::release::program::{Program, eventually, http, initial_cluster};
-use crate::server::{Up, free_port};
+use crate::kit::browser::Browser;
+use crate::kit::programs::{has, program};
+use crate::kit::{Dkv, Guard, Up, eventually, free_port, http, initial_cluster};
 
 /// The elements of all members, for scripts.
 const MEMBERS: &str = "[...document.querySelectorAll('.member')]";
@@ -30,21 +29,6 @@ fn resize(browser: &Browser, width: u32, height: u32) {
     let screen = json!({ "width": width, "height": height, "deviceScaleFactor": 1.5, "mobile": false });
     let command = json!({ "cmd": "Emulation.setDeviceMetricsOverride", "params": screen });
     browser.call("POST", "goog/cdp/execute", &command);
-}
-
-/// Keeps what the browser shows, if this environment variable says where.
-pub(crate) fn take_picture(browser: &Browser, variable: &str) {
-    let Some(path) = env::var_os(variable) else { return };
-    browser.run("document.documentElement.style.scrollbarWidth = 'none'");
-    browser.await_true("document.getAnimations().length === 0");
-    let picture = browser.call("GET", "screenshot", &Value::Null);
-    let file = fs::File::create(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
-    let decoder = program("base64").arg("--decode").stdin(Stdio::piped()).stdout(file).spawn();
-    let mut decoder = decoder.unwrap_or_else(|error| panic!("base64: {error}"));
-    let mut input = decoder.stdin.take().expect("it is piped");
-    input.write_all(picture.as_str().expect("it is text").as_bytes()).expect("it is read");
-    drop(input);
-    assert!(decoder.wait().is_ok_and(|status| status.success()));
 }
 
 #[test]
@@ -72,7 +56,7 @@ fn a_person_sees_a_minority_starve_and_all_become_equal() {
             .every((member) => ({COMMITTED})(member) > ({COMMITTED})(document.querySelector('.apart')) + 8)"
     ));
     browser.click(&button("Keep writing"));
-    take_picture(&browser, "DKV_SCREENSHOT");
+    browser.take_picture("DKV_SCREENSHOT");
 
     browser.click(&button("Heal"));
     browser.await_true("document.querySelectorAll('.apart').length === 0");
@@ -121,7 +105,7 @@ const OVERLAPS: &str = "[...document.querySelectorAll('.member h2, #usage th .fi
 #[ignore = "slow"]
 fn the_page_shows_sizes_earlier_requests_and_alarms_beside_long_names() {
     let Some(browser) = Browser::start() else { return };
-    let dkv = Program::current("page-usage");
+    let dkv = Dkv::new("page-usage");
     let names = ["a", "b", "<i>c"].map(|start| format!("{start:w<60}"));
     let cluster = initial_cluster(&names.each_ref().map(|name| (name.as_str(), free_port())));
     let flags = format!("{cluster} --quota-backend-bytes 65536");
@@ -129,23 +113,23 @@ fn the_page_shows_sizes_earlier_requests_and_alarms_beside_long_names() {
     let [name_a, name_b, name_c] = &names;
 
     dkv.retry(&a, "lease grant 3600");
-    let mut watch = http(a.port, "POST /v3/watch", "", r#"{"create_request": {"key": "eA=="}}"#).body;
+    let mut watch = http(a.port(), "POST /v3/watch", "", r#"{"create_request": {"key": "eA=="}}"#).lines();
     assert!(watch.next().is_some_and(|line| line.contains("created")));
-    let put = format!("put secret-key {} --endpoints {}", "v".repeat(70_000), a.endpoint());
+    let put = format!("put secret-key {} --endpoints {}", "v".repeat(70_000), a.address);
     eventually("a put that the quota refuses", || {
-        String::from_utf8_lossy(&dkv.run(&put).stderr).contains("database space exceeded").then_some(())
+        String::from_utf8_lossy(&dkv.run(&put).stderr).contains("database space exceeded")
     });
     dkv.retry(&a, "get secret-key");
     // The page opens only after the member has sampled the requests.
     let status = eventually("a sample of the requests", || {
-        let status: String = http(a.port, "GET /status", "", "").body.collect();
+        let status: String = a.get("/status").lines().collect();
         let requests = &serde_json::from_str::<Value>(&status).ok()?["requests"];
         let has_any = |column| requests[column].as_array().into_iter().flatten().any(|count| *count != 0);
         ["reads", "writes", "failed"].into_iter().all(has_any).then_some(status)
     });
     assert!(!status.contains("secret-key"), "{status}");
 
-    browser.open(&format!("http://{}/", a.endpoint()));
+    browser.open(&format!("http://{}/", a.address));
     for name in &names {
         await_cell(&browser, name, "th", concat!("dkv ", env!("CARGO_PKG_VERSION"), ", level"));
         await_cell(&browser, name, ".size", r"^68\.\d KiB of 64 KiB1 key68");
@@ -188,14 +172,14 @@ fn the_page_shows_sizes_earlier_requests_and_alarms_beside_long_names() {
 #[test]
 fn a_sharded_member_shows_the_sum_of_its_replicas() {
     let Some(browser) = Browser::start() else { return };
-    let dkv = Program::current("page-shards");
+    let dkv = Dkv::new("page-shards");
     let flags =
         format!("{} --shards 2 --quota-backend-bytes 8388608", initial_cluster(&[("a", free_port())]));
     let member = dkv.serve("a", &flags, &[]);
     for key in 0..10 {
         dkv.retry(&member, &format!("put key{key} value"));
     }
-    browser.open(&format!("http://{}/", member.endpoint()));
+    browser.open(&format!("http://{}/", member.address));
     browser.await_true("document.querySelectorAll('#groups tbody tr').length === 2");
     await_cell(&browser, "a", ".size", "of 8 MiB10 keys");
     browser.await_true(&format!("{}?.querySelector('rect.writes')", row("a")));
@@ -239,7 +223,9 @@ fn nobody_else_breaks_the_cluster() {
     // Any page may have a browser send that.
     let simple = "Host: x\r\nContent-Type: text/plain\r\n";
     assert_eq!(status(member, "POST /etcdserverpb.KV/Put", simple), 405, "this is no call");
-    let (status, body) = request(member, "1.1", "GET", "/status", "").expect("the member answers");
+    let response = http(member, "GET /status HTTP/1.1", "", "");
+    let status = response.status;
+    let body = response.text();
     let told: Value = serde_json::from_str(&body).expect("JSON");
     assert_eq!((status, &told["id"], &told["has_room"]), (200, &json!(1), &json!(true)), "{body}");
 }
@@ -254,7 +240,7 @@ fn one_member_tells_of_all_over_tls() {
     assert!(up.page.starts_with("https://"), "{}", up.page);
     let mut curl = program("curl");
     curl.args(["--silent", "--no-buffer"]).arg(format!("{}events", up.page)).args(&up.credentials);
-    let mut curl = Guest(curl.stdout(Stdio::piped()).spawn().expect("it starts"));
+    let mut curl = Guard::spawn(curl.stdout(Stdio::piped()));
     let events = BufReader::new(curl.0.stdout.take().expect("it is piped"));
     let mut missing = vec!["n1", "n2", "n3"];
     for line in events.lines() {

@@ -9,7 +9,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::{env, fs};
 
-use crate::programs::{has, has_all, program, skip};
+use crate::kit::dkv;
+use crate::kit::programs::{has, has_all, program, skip};
 
 #[test]
 fn go_leaves_the_same_bytes() {
@@ -106,7 +107,7 @@ impl Workload {
 
 fn compare_with(port: &Path, build: &Path) {
     let programs =
-        || [(dkv_workload(), build.join("dkv.snapshot")), (program(port), build.join("port.snapshot"))];
+        || [(dkv(&["workload"]), build.join("dkv.snapshot")), (program(port), build.join("port.snapshot"))];
     for workload in workloads() {
         let arguments = workload.arguments();
         let [ours, theirs] = programs().map(|(mut command, file)| {
@@ -133,12 +134,6 @@ fn compare_with(port: &Path, build: &Path) {
             );
         }
     }
-}
-
-fn dkv_workload() -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_dkv"));
-    command.arg("workload");
-    command
 }
 
 fn sources(port: &str) -> PathBuf {

@@ -18,7 +18,8 @@ use dkv::node::transport::Hub;
 use dkv::raft::Raft;
 use dkv::replica::SnapshotPolicy;
 
-use crate::release::program::wait_while;
+use crate::kit::in_process;
+use crate::kit::wait_while;
 
 /// Several snapshots' worth.
 const WRITES: usize = 12;
@@ -30,7 +31,7 @@ fn live<T>(disk: &Arc<SimulatedDisk>, usage: impl AsyncFnOnce(Client) -> T) -> s
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("there is room");
     let settings = Settings {
         snapshots: SnapshotPolicy { every_entries: 4, keep_entries: 1, ..SnapshotPolicy::default() },
-        ..crate::network::settings(0, PATIENCE, PathBuf::new(), &[String::new()])
+        ..in_process::settings(0, PATIENCE, PathBuf::new(), &[String::new()])
     };
     let outcome = runtime.block_on(async {
         let server = Server::<Raft>::start_on(Arc::clone(disk), &settings, Hub::default()).await?;

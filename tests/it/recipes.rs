@@ -3,107 +3,24 @@
 //! A recipe is a block that follows `<!-- recipe: NAME -->`. The tests change only its addresses, which become loopback
 //! addresses, and its paths, which move into a scratch directory.
 
-use std::env;
 use std::fs::{self, File};
-use std::path::{Path, PathBuf};
-use std::process::{Command, ExitStatus};
+use std::path::PathBuf;
+use std::process::ExitStatus;
 
-use crate::directory::{Scratch, copy};
-use crate::formats::read;
-use crate::member::Serve;
-use crate::programs::program;
-use crate::release::program::eventually;
-use crate::server::{free_port, succeed};
-
-/// The lines of a recipe, without the indentation that it has in a list.
-pub(crate) fn recipe(name: &str) -> String {
-    let pages = ["deploy", "members", "backups", "recovery", "kubernetes"];
-    let text = pages.map(|page| read(&format!("docs/operate/{page}.md"))).concat();
-    let (_, rest) =
-        text.split_once(&format!("<!-- recipe: {name} -->\n")).expect("the manual has the recipe");
-    let indentation = rest.len() - rest.trim_start().len();
-    let lines = rest.lines().skip(1).map(|line| &line[indentation..]);
-    Vec::from_iter(lines.take_while(|line| *line != "```")).join("\n")
-}
-
-/// A value of `PATH` in which `dkv` is the program under test.
-pub(crate) fn path_with_dkv() -> String {
-    let programs = Path::new(env!("CARGO_BIN_EXE_dkv")).parent().expect("the program is in a directory");
-    format!("{}:{}", programs.display(), env::var("PATH").unwrap_or_default())
-}
-
-/// The member on each machine.
-const NAMES: [&str; 4] = ["a", "b", "c", "d"];
-
-/// Machines with loopback addresses. They share a directory, with `NAME.toml` and `NAME.dkv` for each member.
-pub(crate) struct Machines {
-    pub(crate) scratch: Scratch,
-    pub(crate) client_port: u16,
-    pub(crate) peer_port: u16,
-    engine: String,
-}
+use crate::kit::documents::recipe;
+use crate::kit::machines::{Machines, NAMES};
+use crate::kit::{Member, copy_files, dkv, eventually, succeed};
 
 impl Machines {
-    /// Creates the certificates and the configuration files of three members.
-    pub(crate) fn configure(name: &str, engine: &str) -> Machines {
-        Machines::configure_with_ports(name, engine, free_port(), free_port())
-    }
-
-    pub(crate) fn configure_with_ports(
-        name: &str,
-        engine: &str,
-        client_port: u16,
-        peer_port: u16,
-    ) -> Machines {
-        let machines =
-            Machines { scratch: Scratch::new(name), client_port, peer_port, engine: engine.to_owned() };
-        machines.run("certificates", 0);
-        for machine in 0..3 {
-            machines.run("configure", machine);
-        }
-        machines
-    }
-
-    /// A text of the manual, with the addresses and paths of these machines.
-    fn localize(&self, text: &str) -> String {
-        text.replace("10.0.0.", "127.0.0.")
-            .replace(":2379", &format!(":{}", self.client_port))
-            .replace(":2380", &format!(":{}", self.peer_port))
-            .replace("/var/lib/dkv", "$NAME.dkv")
-            .replace("/etc/dkv.toml", "$NAME.toml")
-            .replace("/etc/dkv/", "certs/")
-            .replace("/etc/kubernetes/pki/dkv/", "certs/")
-    }
-
-    fn shell(&self, script: &str, machine: usize) -> Command {
-        let mut shell = program("sh");
-        shell.args(["-e", "-c", &self.localize(script)]).current_dir(&self.scratch.0);
-        shell.env("PATH", path_with_dkv());
-        shell.env("NAME", NAMES[machine]).env("ADDRESS", format!("127.0.0.{}", machine + 1));
-        shell.env("ENGINE", &self.engine);
-        shell
-    }
-
-    /// Runs a recipe on a member's machine.
-    pub(crate) fn run(&self, name: &str, machine: usize) -> String {
-        succeed(&mut self.shell(&recipe(name), machine))
-    }
-
-    /// The arguments of a recipe that is one command, for a member's machine.
-    pub(crate) fn arguments(&self, name: &str, machine: usize) -> Vec<String> {
-        let line = self.localize(&recipe(name)).replace("$NAME", NAMES[machine]);
-        line.split_whitespace().skip(1).filter(|word| *word != "\\").map(str::to_owned).collect()
-    }
-
-    fn start(&self, machine: usize) -> Serve {
+    fn start(&self, machine: usize) -> Member {
         self.start_with(&self.arguments("start", machine), machine).unwrap_or_else(|(_, log)| panic!("{log}"))
     }
 
-    fn start_with(&self, arguments: &[String], machine: usize) -> Result<Serve, (ExitStatus, String)> {
-        let mut dkv = Command::new(env!("CARGO_BIN_EXE_dkv"));
-        dkv.args(arguments).current_dir(&self.scratch.0);
+    fn start_with(&self, arguments: &[String], machine: usize) -> Result<Member, (ExitStatus, String)> {
+        let mut dkv = dkv(&[]);
+        dkv.args(arguments).current_dir(self.scratch.path());
         let clients = format!("127.0.0.{}:{}", machine + 1, self.client_port);
-        Serve::begin(&mut dkv, clients)
+        Member::try_launch(&mut dkv, clients)
     }
 
     /// Runs a script on the operator's machine. Returns whether it succeeded, and all its output.
@@ -132,11 +49,11 @@ impl Machines {
     }
 
     fn data(&self, machine: usize) -> PathBuf {
-        self.scratch.0.join(format!("{}.dkv", NAMES[machine]))
+        self.scratch.join(format!("{}.dkv", NAMES[machine]))
     }
 
     /// Follows "Add a member" for `d`, as the fourth voter.
-    fn add_member(&self) -> Serve {
+    fn add_member(&self) -> Member {
         let (succeeded, output) = self.operate(&recipe("add"));
         assert!(succeeded, "{output}");
         let configure = recipe("configure").replace("3:2380\"", "3:2380,d=https://10.0.0.4:2380\"");
@@ -172,7 +89,7 @@ fn a_cluster_is_deployed_and_a_lost_member_is_replaced() {
     let d = machines.add_member();
     let (succeeded, output) = machines.operate(&recipe("remove"));
     assert!(succeeded, "{output}");
-    let (status, log) = d.ended();
+    let (status, log) = d.await_exit();
     assert!(status.code() == Some(1) && log.contains("this member was removed from the cluster"), "{log}");
 }
 
@@ -204,9 +121,9 @@ fn a_cluster_is_backed_up_restored_and_recovered_from_one_member() {
     let (succeeded, output) = machines.operate(&recipe("doctor"));
     assert!(!succeeded && output.contains("lost quorum"), "{output}");
     drop(a);
-    let before = machines.scratch.0.join("before");
-    let answer = machines.scratch.0.join("answer");
-    copy(&machines.data(2), &before);
+    let before = machines.scratch.join("before");
+    let answer = machines.scratch.join("answer");
+    copy_files(&machines.data(2), &before);
     fs::write(&answer, "yes\n").expect("there is space");
     succeed(machines.shell(&recipe("recover"), 2).stdin(File::open(answer).expect("the file exists")));
     let _c = machines.start(2);

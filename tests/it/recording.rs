@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::fs::{self, File};
 use std::io::Read;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output, Stdio};
+use std::process::{Output, Stdio};
 use std::sync::Arc;
 
 use dkv::kv::{Outcome, Response, Revision};
@@ -24,11 +24,9 @@ use dkv::recording::replay::{Difference, Replay};
 use dkv::recording::together::Together;
 use dkv::replica::{self, Replica, Request, SnapshotPolicy};
 
-use crate::directory::Scratch;
-use crate::formats::{self, dump};
-use crate::programs::kill;
-use crate::release::program::wait_while;
-use crate::server::{Up, succeed};
+use crate::kit::documents::{self, dump};
+use crate::kit::programs::kill;
+use crate::kit::{Scratch, Up, dkv, succeed, wait_while};
 
 // --- a recording of a few steps, in memory ------------------------------------------------------------
 
@@ -191,23 +189,22 @@ fn the_dump_of_a_step_is_what_the_code_writes() {
     let output = Some(output::Output::of(&effects, &mut Vec::new()));
     let mut frame = Vec::new();
     put_steps(1, &mut [(1_766_000_000_000_000, &heartbeat, output)].into_iter(), &mut frame);
-    assert_eq!(dump(&formats::read("docs/internals/formats.md"), "recorded step"), frame);
+    assert_eq!(dump(&documents::read("docs/internals/formats.md"), "recorded step"), frame);
 }
 
 // --- the command ------------------------------------------------------------------------------------------
 
-fn dkv(arguments: &[&str], file: &Path) -> Output {
-    let mut dkv = Command::new(env!("CARGO_BIN_EXE_dkv"));
-    dkv.args(arguments).arg(file).output().unwrap_or_else(|error| panic!("dkv: {error}"))
+fn dkv_on(arguments: &[&str], file: &Path) -> Output {
+    dkv(arguments).arg(file).output().unwrap_or_else(|error| panic!("dkv: {error}"))
 }
 
 #[test]
 fn the_command_refuses_what_is_no_recording_and_survives_what_makes_no_sense() {
     let scratch = Scratch::new("recordings");
-    let place = scratch.0.join("it.rec");
+    let place = scratch.join("it.rec");
     let says = |bytes: &[u8]| {
         fs::write(&place, bytes).expect("there is room");
-        let output = dkv(&["replay"], &place);
+        let output = dkv_on(&["replay"], &place);
         let text = [output.stdout, output.stderr].concat();
         (output.status.code(), String::from_utf8_lossy(&text).into_owned())
     };
@@ -224,7 +221,7 @@ fn the_command_refuses_what_is_no_recording_and_survives_what_makes_no_sense() {
     // As after a panic: the last step has no output.
     let (status, said) = says(&small(&[Input::Persisted(7)]).0);
     assert!(status == Some(1) && said.contains("the replica panicked at step "), "{said}");
-    assert_eq!(dkv(&["replay"], &scratch.0.join("nothing")).status.code(), Some(1));
+    assert_eq!(dkv_on(&["replay"], &scratch.join("nothing")).status.code(), Some(1));
 }
 
 // --- real members -----------------------------------------------------------------------------------------
@@ -273,14 +270,14 @@ impl replica::Rules for SpeaksBeforeItWrites {}
 #[test]
 fn members_that_were_killed_under_load_are_replayed_and_other_rules_are_told() {
     let recordings = Scratch::new("recorded");
-    let place = |name: &str| -> PathBuf { recordings.0.join(name) };
+    let place = |name: &str| -> PathBuf { recordings.join(name) };
     let file = |name: &str| File::open(place(name)).unwrap_or_else(|error| panic!("{name}: {error}"));
-    let records = ["--record", recordings.0.to_str().expect("it is text")];
+    let records = ["--record", recordings.path().to_str().expect("it is text")];
     let mut up = Up::start_with("recorded-cluster", &records);
     assert_eq!(up.dkv(&["put", "before", "it"]), "OK\n");
     // Requests to a member that is killed fail, and so does the command then.
-    let mut load = Command::new(env!("CARGO_BIN_EXE_dkv"));
-    load.args(["bench", "put", "--clients", "16", "--seconds", "1", "--endpoints", &up.endpoints.join(",")]);
+    let mut load =
+        dkv(&["bench", "put", "--clients", "16", "--seconds", "1", "--endpoints", &up.endpoints.join(",")]);
     let mut load = load.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("it was there before");
     // On a slow machine the benchmark may end before the recording has that size.
     wait_while(|| {
@@ -299,7 +296,7 @@ fn members_that_were_killed_under_load_are_replayed_and_other_rules_are_told() {
         let (member, _) =
             replay::<Raft>(file(name)).unwrap_or_else(|difference| panic!("{name}: {difference}"));
         assert!(member.steps() > 0 && member.replica().node().term() > Term::ZERO, "{name}");
-        let output = dkv(&["replay", "--json"], &place(name));
+        let output = dkv_on(&["replay", "--json"], &place(name));
         assert!(output.status.success(), "{name}: {output:?}");
         let json: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
         assert_eq!(json["steps"].as_u64(), Some(member.steps()), "{json}");
@@ -312,16 +309,15 @@ fn members_that_were_killed_under_load_are_replayed_and_other_rules_are_told() {
 
     // All together, as the cluster that they were.
     let places = names.map(place);
-    let mut together = Command::new(env!("CARGO_BIN_EXE_dkv"));
-    let said = succeed(together.args(["replay", "--json"]).args(&places));
+    let said = succeed(dkv(&["replay", "--json"]).args(&places));
     let json: serde_json::Value = serde_json::from_str(&said).expect("JSON");
     assert!(json["holds"] == true && json["restarts"] == 1 && json["commit"].as_u64() > Some(2), "{json}");
     assert!(json["left_out"].as_array().is_some_and(Vec::is_empty), "{json}");
     let judged = run_together::<Raft>(&places).unwrap_or_else(|violation| panic!("{violation}"));
     assert!(judged > 100 && json["judged_together"] == judged, "{json}");
     run_together::<SpeaksBeforeItWrites>(&places).expect_err("the judge sees what leaves too early");
-    let mut twice = Command::new(env!("CARGO_BIN_EXE_dkv"));
-    let twice = twice.arg("replay").args([&places[2], &places[3], &places[2]]).output().expect("it starts");
+    let mut twice = dkv(&["replay"]);
+    let twice = twice.args([&places[2], &places[3], &places[2]]).output().expect("it starts");
     let said = String::from_utf8_lossy(&twice.stderr);
     assert!(
         twice.status.code() == Some(1) && said.contains("the recording duplicates another one"),

@@ -3,17 +3,16 @@
 use dkv::host::critical_regions;
 use serde_json::Value;
 
-use crate::joining::{Process, seeds, spawn};
-use crate::release::program::{Program, eventually};
-use crate::server::free_port;
+use crate::kit::peers::{Peer, seeds, spawn};
+use crate::kit::{Dkv, eventually, free_port};
 
 /// Starts the member `name`. Its name begins with that of its region.
-fn start(dkv: &Program, name: &'static str, peer: u16, flags: &str) -> Process {
+fn start(dkv: &Dkv, name: &'static str, peer: u16, flags: &str) -> Peer {
     spawn(dkv, name, peer, &format!("--name {name} --region {} {flags}", &name[..2]))
 }
 
 /// Bootstraps a cluster. Returns its members, and the flags that restart one.
-fn cluster(dkv: &Program, names: &[&'static str], flags: &str) -> (Vec<Process>, String) {
+fn cluster(dkv: &Dkv, names: &[&'static str], flags: &str) -> (Vec<Peer>, String) {
     let ports: Vec<u16> = names.iter().map(|_| free_port()).collect();
     let flags = format!("--bootstrap-expect {} {} {flags}", names.len(), seeds(&ports));
     let members: Vec<_> =
@@ -24,9 +23,9 @@ fn cluster(dkv: &Program, names: &[&'static str], flags: &str) -> (Vec<Process>,
     (members, flags)
 }
 
-fn await_leader_in<'a>(members: &'a [Process], region: &str) -> &'a Process {
+fn await_leader_in<'a>(members: &'a [Peer], region: &str) -> &'a Peer {
     let leads =
-        |member: &&Process| member.name.starts_with(region) && member.metric("etcd_server_is_leader") == 1;
+        |member: &&Peer| member.name.starts_with(region) && member.metric("etcd_server_is_leader") == 1;
     eventually(&format!("the leader is in {region}"), || members.iter().find(leads))
 }
 
@@ -43,16 +42,16 @@ fn a_region_is_critical_if_it_has_half_of_the_voters() {
 #[test]
 #[ignore = "slow"]
 fn five_voters_in_three_regions_survive_the_loss_of_each_region_with_its_leader() {
-    let dkv = Program::current("regions-loss");
+    let dkv = Dkv::new("regions-loss");
     let (mut members, flags) = cluster(&dkv, &["eu1", "eu2", "us1", "us2", "ap1"], "");
     members[0].ask(&dkv, "config set read-lease 400ms");
     for region in ["eu", "us", "ap"] {
         members[0].ask(&dkv, &format!("config set leader-region {region}"));
         await_leader_in(&members, region).ask(&dkv, "get key");
         let killed = members.extract_if(.., |member| member.name.starts_with(region));
-        let lost: Vec<_> = killed.map(|member| (member.name, member.peer)).collect();
+        let lost: Vec<_> = killed.map(|member| (member.name, member.peer_port)).collect();
         members[0].ask(&dkv, &format!("put key {region}"));
-        let check = |member: &Process| assert_eq!(member.ask(&dkv, "get key"), format!("key\n{region}\n"));
+        let check = |member: &Peer| assert_eq!(member.ask(&dkv, "get key"), format!("key\n{region}\n"));
         members.iter().for_each(check);
         members.extend(lost.into_iter().map(|(name, peer)| start(&dkv, name, peer, &flags)).inspect(check));
     }
@@ -60,10 +59,10 @@ fn five_voters_in_three_regions_survive_the_loss_of_each_region_with_its_leader(
 
 #[test]
 fn a_distant_learner_serves_local_reads_without_the_voters() {
-    let dkv = Program::current("regions-learner");
+    let dkv = Dkv::new("regions-learner");
     let (voters, _) = cluster(&dkv, &["eu1"], "");
     voters[0].ask(&dkv, "config set open-join on");
-    let learner = start(&dkv, "ap1", free_port(), &format!("{} --learner", seeds(&[voters[0].peer])));
+    let learner = start(&dkv, "ap1", free_port(), &format!("{} --learner", seeds(&[voters[0].peer_port])));
     let written: Value =
         serde_json::from_str(&voters[0].ask(&dkv, "put key second --json")).expect("it is JSON");
     let read = format!("get key --at-least {}", written["revision"]);
@@ -74,12 +73,12 @@ fn a_distant_learner_serves_local_reads_without_the_voters() {
 
 #[test]
 fn a_spare_of_the_same_region_replaces_a_dead_voter() {
-    let dkv = Program::current("regions-spares");
+    let dkv = Dkv::new("regions-spares");
     let (mut members, _) = cluster(&dkv, &["eu1", "us1", "ap1"], "");
     members[0].ask(&dkv, "config set open-join on");
     // The spare in a fourth region has the lower id, and would keep the placement too.
     let _spares = ["sa1", "ap2"].map(|name| {
-        let spare = start(&dkv, name, free_port(), &format!("{} --spare", seeds(&[members[0].peer])));
+        let spare = start(&dkv, name, free_port(), &format!("{} --spare", seeds(&[members[0].peer_port])));
         let has_region = |member: &Value| member["name"] == name && member["region"] == name[..2];
         eventually("it has announced itself", || spare.members(&dkv).into_iter().find(has_region));
         spare
@@ -94,7 +93,7 @@ fn a_spare_of_the_same_region_replaces_a_dead_voter() {
 
 #[test]
 fn the_leader_reads_from_its_lease_only_while_the_setting_is_on() {
-    let dkv = Program::current("regions-lease");
+    let dkv = Dkv::new("regions-lease");
     let (members, _) = cluster(&dkv, &["eu1", "us1", "ap1"], "");
     let counts = || {
         ["dkv_lease_reads_total", "dkv_quorum_reads_total"]
@@ -114,7 +113,7 @@ fn the_leader_reads_from_its_lease_only_while_the_setting_is_on() {
     };
     assert_eq!(read_everywhere().0, 0);
     members[0].ask(&dkv, "config set read-lease 2s");
-    eventually("only the leader uses the lease", || (read_everywhere() == (1, 2)).then_some(()));
+    eventually("only the leader uses the lease", || read_everywhere() == (1, 2));
     members[0].ask(&dkv, "config set read-lease off");
     assert_eq!(read_everywhere().0, 0);
 }
@@ -133,12 +132,12 @@ fn settings_that_are_invalid_or_without_effect_are_explained() {
     let sharded =
         [("read-lease 500ms", false, "sharded cluster"), ("leader-region eu", false, "sharded cluster")];
     for (flags, cases) in [("", &plain[..]), ("--shards 1", &sharded[..])] {
-        let dkv = Program::current(&format!("regions-settings-{}", flags.len()));
+        let dkv = Dkv::new(&format!("regions-settings-{}", flags.len()));
         let (members, _) = cluster(&dkv, &["eu1"], flags);
         members[0].ask(&dkv, "config set read-lease off");
         for (setting, is_accepted, text) in cases {
             let output =
-                dkv.run(&format!("config set {setting} --endpoints 127.0.0.1:{}", members[0].client));
+                dkv.run(&format!("config set {setting} --endpoints 127.0.0.1:{}", members[0].port()));
             let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
             assert!(
                 output.status.success() == *is_accepted && printed.contains(text),

@@ -1,32 +1,17 @@
 //! What an operator sees of gossip, spares and QUIC: `dkv config`, `dkv member list`, `dkv doctor` and `dkv up`.
 
-use std::process::Command;
-use std::thread::sleep;
-use std::time::{Duration, Instant};
-
 use serde_json::{Value, json};
 
-use crate::browser::{Browser, request};
-use crate::directory::Scratch;
-use crate::member::Serve;
-use crate::programs::kill;
-use crate::server::{Up, free_port, succeed};
+use crate::kit::browser::Browser;
+use crate::kit::programs::kill;
+use crate::kit::{Member, Scratch, Up, dkv, eventually, get, output, parse, port_of, succeed};
 
 /// Repeats `look` until it returns `expected`.
 fn await_value(expected: &Value, look: impl Fn() -> Value) {
-    let deadline = Instant::now() + Duration::from_secs(120);
-    loop {
+    eventually(&expected.to_string(), || {
         let seen = look();
-        if seen == *expected {
-            return;
-        }
-        assert!(Instant::now() < deadline, "expected {expected}, but found {seen}");
-        sleep(Duration::from_millis(200));
-    }
-}
-
-fn parse(text: &str) -> Value {
-    serde_json::from_str(text).unwrap_or_else(|error| panic!("{error}: {text}"))
+        if seen == *expected { Ok(()) } else { Err(format!("found {seen}")) }
+    });
 }
 
 /// The name, the liveness and the spare flag of each of a document's `members`, ordered by name.
@@ -36,23 +21,14 @@ fn states(document: &str) -> Value {
     members.iter().map(|member| json!([member["name"], member["liveness"], member["spare"]])).collect()
 }
 
-fn get(endpoint: &str, path: &str) -> String {
-    let port = endpoint.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).expect("it has a port");
-    request(port, "1.0", "GET", path, "").expect("the member answers").1
-}
-
 fn problems(endpoint: &str) -> Value {
-    let doctor = Command::new(env!("CARGO_BIN_EXE_dkv")).args(["doctor", "--json", endpoint]).output();
-    let report = parse(&String::from_utf8_lossy(&doctor.expect("it runs").stdout));
+    let report = parse(&output(&mut dkv(&["doctor", "--json", endpoint])).stdout);
     report["findings"].as_array().expect("it has findings").iter().map(|one| one["problem"].clone()).collect()
 }
 
-fn alone(scratch: &Scratch, arguments: &[&str]) -> Serve {
-    let cluster = format!("default=127.0.0.1:{}", free_port());
-    let arguments = [&["--initial-cluster", &cluster], arguments].concat();
-    let member = Serve::start(&scratch.0.join("member"), free_port(), &arguments);
-    let member = member.unwrap_or_else(|(status, log)| panic!("{status}: {log}"));
-    await_value(&json!(true), || json!(member.asked(&["config", "get"]).0));
+fn alone(scratch: &Scratch, arguments: &[&str]) -> Member {
+    let member = Member::alone(&scratch.join("member"), arguments);
+    await_value(&json!(true), || json!(member.succeeds(&["config", "get"])));
     member
 }
 
@@ -62,7 +38,7 @@ fn a_duration_that_overflows_is_refused() {
     let member = alone(&scratch, &[]);
     for setting in ["dead-after", "read-lease"] {
         let is_refused = || {
-            let (is_done, output) = member.asked(&["config", "set", setting, "18446744073709551615s1000ms"]);
+            let (is_done, output) = member.run(&["config", "set", setting, "18446744073709551615s1000ms"]);
             json!(!is_done && output.contains("invalid value"))
         };
         await_value(&json!(true), is_refused);
@@ -77,7 +53,7 @@ fn settings_are_validated_and_stored() {
         let scratch = Scratch::new(&format!("settings-{}", flags.len()));
         let member = alone(&scratch, flags);
         let config =
-            |line: &str| member.asked(&[&["config"], &line.split(' ').collect::<Vec<_>>()[..]].concat());
+            |line: &str| member.run(&[&["config"], &line.split(' ').collect::<Vec<_>>()[..]].concat());
         assert_eq!(
             config("get").1,
             "auto-replace   off\ndead-after     5m\nleader-region  none\nopen-join      off\nread-lease     off\n"
@@ -98,10 +74,10 @@ fn settings_are_validated_and_stored() {
         let (is_done, output) = config("set auto-replace on");
         assert!(is_done && output.contains("the cluster has no spare"), "{output}");
         assert_eq!(parse(&config("set open-join on --json").1), json!({ "open-join": "on" }));
-        await_value(&json!(["no-spare", "open-join"]), || problems(&member.clients));
+        await_value(&json!(["no-spare", "open-join"]), || problems(&member.address));
 
         member.stop();
-        let stored = alone(&scratch, flags).asked(&["config", "get", "--json"]).1;
+        let stored = alone(&scratch, flags).prints(&["config", "get", "--json"]);
         assert_eq!(
             parse(&stored),
             json!({
@@ -115,8 +91,7 @@ fn settings_are_validated_and_stored() {
 #[test]
 fn a_setting_needs_feature_level_2() {
     let scratch = Scratch::new("settings-level");
-    let (is_done, output) =
-        alone(&scratch, &["--max-level", "1"]).asked(&["config", "set", "open-join", "on"]);
+    let (is_done, output) = alone(&scratch, &["--max-level", "1"]).run(&["config", "set", "open-join", "on"]);
     assert!(!is_done && output.contains("needs feature level 2"), "{output}");
 }
 
@@ -135,14 +110,18 @@ fn a_local_cluster_on_quic_replaces_a_member_and_restarts() {
     let alive = |name, is_spare| json!([name, "alive", is_spare]);
     let all = json!([alive("n1", false), alive("n2", false), alive("n3", false), alive("n4", true)]);
     await_value(&all, || list(&up));
-    await_value(&all, || states(&get(&up.endpoints[3], "/status")));
+    await_value(&all, || states(&get(port_of(&up.endpoints[3]), "/status").text()));
     await_value(&json!([]), || problems(&up.endpoints[0]));
     let table = up.dkv(&["member", "list"]);
     let spare: Vec<_> =
         table.lines().find(|line| line.contains(" n4 ")).expect("it is listed").split_whitespace().collect();
     assert!(spare[2] == "spare" && spare[3].starts_with("https://"), "{table}");
     await_value(&json!(true), || {
-        json!(get(&up.endpoints[0], "/metrics").contains("\ndkv_gossip_members{state=\"alive\"} 4\n"))
+        json!(
+            get(port_of(&up.endpoints[0]), "/metrics")
+                .text()
+                .contains("\ndkv_gossip_members{state=\"alive\"} 4\n")
+        )
     });
     up.dkv(&["put", "key", "value"]);
 
@@ -180,5 +159,5 @@ fn the_demo_shows_a_spare_taking_the_vote_of_a_killed_member() {
     shows(1, "liveness", "removed");
     shows(3, "role", "follower|leader");
     browser.await_text("All 3 members have the same state.");
-    crate::page::take_picture(&browser, "DKV_REPLACEMENT_SCREENSHOT");
+    browser.take_picture("DKV_REPLACEMENT_SCREENSHOT");
 }

@@ -39,15 +39,18 @@ struct Host {
 impl Host {
     fn new(id: NodeId, members: &[NodeId], snapshots: SnapshotPolicy) -> Host {
         let genesis = Durable::genesis(N0, Configuration::of_voters(members.iter().copied()));
-        Host::around(Replica::bootstrap(id, Limits::default(), snapshots, &genesis))
+        let (replica, effects) = Replica::bootstrap(id, Limits::default(), snapshots, &genesis);
+        Host::around(replica, effects)
     }
 
     /// A member that joins, with nothing on its disk.
     fn joining(id: NodeId, snapshots: SnapshotPolicy) -> Host {
-        Host::around(Replica::restore(id, Limits::default(), snapshots, &Durable::empty(), Index::ZERO))
+        let (replica, effects) =
+            Replica::restore(id, Limits::default(), snapshots, &Durable::empty(), Index::ZERO);
+        Host::around(replica, effects)
     }
 
-    fn around((replica, effects): (Replica<u8, u8>, Effects<u8, u8>)) -> Host {
+    fn around(replica: Replica<u8, u8>, effects: Effects<u8, u8>) -> Host {
         let mut host = Host {
             replica,
             answers: Vec::new(),
@@ -70,7 +73,8 @@ impl Host {
         let remembered_forwards_max = forwards.try_into().expect("few are remembered");
         let limits = Limits { remembered_forwards_max, ..Limits::default() };
         let genesis = Durable::genesis(N0, Configuration::of_voters([N0]));
-        Host::around(Replica::bootstrap(N0, limits, SnapshotPolicy::default(), &genesis))
+        let (replica, effects) = Replica::bootstrap(N0, limits, SnapshotPolicy::default(), &genesis);
+        Host::around(replica, effects)
     }
 
     fn step(&mut self, input: Input<u8, u8>) {

@@ -8,23 +8,19 @@ mod malformed;
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 
 use dkv::cluster::scenario::Scenario;
 use proptest::prelude::*;
 use proptest::sample::select;
 
 use self::catalogue::scenario;
-use crate::cases::{config, size};
+use crate::kit::cases::{config, size};
+use crate::kit::dkv;
 
 // --- the command -------------------------------------------------------------------------------------
 
-fn dkv(arguments: &[&str]) -> (Option<i32>, String, String) {
-    let output = Command::new(env!("CARGO_BIN_EXE_dkv"))
-        .arg("scenario")
-        .args(arguments)
-        .output()
-        .expect("the program starts");
+fn run_scenario(arguments: &[&str]) -> (Option<i32>, String, String) {
+    let output = dkv(&["scenario"]).args(arguments).output().expect("the program starts");
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).expect("output is text");
     (output.status.code(), text(output.stdout), text(output.stderr))
 }
@@ -43,35 +39,35 @@ fn the_command_tells_by_its_status() {
     let none = file("none.scn", b"# It is none.\ncluster nodes=3\nexpect leader 7\n");
     let bytes = file("bytes.scn", b"# No text.\ncluster nodes=3\n \xFF\n");
 
-    let (status, stdout, stderr) = dkv(&[&good]);
+    let (status, stdout, stderr) = run_scenario(&[&good]);
     assert_eq!((status, stderr.as_str()), (Some(0), ""));
     assert!(stdout.contains("\n> propose put a=1\n  r0: applied 1@1 revision=2 put\n"), "{stdout}");
 
-    let (status, _, stderr) = dkv(&[&bad, &good]);
+    let (status, _, stderr) = run_scenario(&[&bad, &good]);
     assert_eq!(status, Some(1));
     let expected =
         format!("dkv: {bad}: line 3: expect leader 1\n  expected leader n1\n  found    leader n0\n");
     assert!(stderr.starts_with(&expected), "{stderr}");
 
     // Nothing runs unless everything can be read.
-    let (status, stdout, stderr) = dkv(&[&good, &none]);
+    let (status, stdout, stderr) = run_scenario(&[&good, &none]);
     let expected = format!("dkv: {none}: line 3, column 15: there is no member 7\n");
     assert_eq!((status, stdout.as_str(), stderr), (Some(2), "", expected));
-    let (status, _, stderr) = dkv(&[&bytes]);
+    let (status, _, stderr) = run_scenario(&[&bytes]);
     assert_eq!((status, stderr), (Some(2), format!("dkv: {bytes}: line 3, column 2: not UTF-8\n")));
-    let (status, _, stderr) = dkv(&["no/such/file.scn"]);
+    let (status, _, stderr) = run_scenario(&["no/such/file.scn"]);
     assert_eq!(status, Some(2), "{stderr}");
-    assert_eq!(dkv(&[]).0, Some(2));
+    assert_eq!(run_scenario(&[]).0, Some(2));
 }
 
 #[test]
 fn the_command_traces_and_speaks_json() {
     let good = file("traced.scn", b"# \"Quoted\".\ncluster nodes=1\npropose put a=1\n");
-    let (status, stdout, _) = dkv(&["--trace", &good]);
+    let (status, stdout, _) = run_scenario(&["--trace", &good]);
     assert_eq!(status, Some(0));
     assert!(stdout.contains("request"), "{stdout}");
 
-    let (status, stdout, _) = dkv(&["--json", &good]);
+    let (status, stdout, _) = run_scenario(&["--json", &good]);
     assert_eq!(status, Some(0));
     let expected = format!("{{\"file\":\"{good}\",\"shows\":\"\\\"Quoted\\\".\",\"held\":true,\"steps\":");
     assert!(
@@ -80,7 +76,7 @@ fn the_command_traces_and_speaks_json() {
     );
 
     let bad = file("traced-bad.scn", b"# It does not.\ncluster nodes=1\nexpect leader none\n");
-    let (status, stdout, _) = dkv(&["--json", &bad]);
+    let (status, stdout, _) = run_scenario(&["--json", &bad]);
     assert_eq!(status, Some(1));
     let expected = "\"held\":false,\"steps\":1,\"time_ms\":0,";
     assert!(stdout.contains(expected), "{stdout}");

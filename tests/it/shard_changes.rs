@@ -7,38 +7,35 @@ use std::{fs, thread};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
 
-use crate::browser::Guest;
-use crate::leases::Cluster;
-use crate::release::items;
-use crate::release::program::{Member, Program, eventually, http, initial_cluster};
-use crate::server::free_port;
+use crate::kit::releases::items;
+use crate::kit::{Cluster, Dkv, Guard, Member, eventually, free_port, http, initial_cluster};
 
 /// Of two groups, group 1 has the slot of the tag `a`, and group 2 that of `x`.
 const MOVE_A: &str = "shard move --slots 816 --to 2";
 
-fn text(dkv: &Program, member: &Member, line: &str) -> String {
+fn text(dkv: &Dkv, member: &Member, line: &str) -> String {
     String::from_utf8(dkv.retry(member, line)).expect("the output is text")
 }
 
-fn await_line(dkv: &Program, member: &Member, wanted: &str) {
-    eventually(wanted, || text(dkv, member, "shard list").contains(wanted).then_some(()));
+fn await_line(dkv: &Dkv, member: &Member, wanted: &str) {
+    eventually(wanted, || text(dkv, member, "shard list").contains(wanted));
 }
 
-fn error(dkv: &Program, member: &Member, line: &str) -> String {
-    let output = dkv.run(&format!("{line} --endpoints {}", member.endpoint()));
+fn error(dkv: &Dkv, member: &Member, line: &str) -> String {
+    let output = dkv.run(&format!("{line} --endpoints {}", member.address));
     assert_eq!(output.status.code(), Some(1), "{line}: {output:?}");
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
 /// The reports of all replicas that run.
-fn replicas(dkv: &Program, member: &Member) -> Vec<Value> {
+fn replicas(dkv: &Dkv, member: &Member) -> Vec<Value> {
     let list: Value = serde_json::from_slice(&dkv.retry(member, "shard list --json")).expect("it is JSON");
     let groups = list["groups"].as_array().into_iter().flatten();
     let all = groups.flat_map(|group| group["replicas"].as_array().expect("it is a list"));
     all.filter(|replica| replica["state"].is_object()).cloned().collect()
 }
 
-fn voters_on(dkv: &Program, member: &Member, name: &str) -> usize {
+fn voters_on(dkv: &Dkv, member: &Member, name: &str) -> usize {
     // A busy member may miss the time limit of one report.
     let own = eventually("the member's report", || {
         let list: Value =
@@ -51,16 +48,16 @@ fn voters_on(dkv: &Program, member: &Member, name: &str) -> usize {
 }
 
 fn await_ready(member: &Member) {
-    eventually("readiness", || (http(member.port, "GET /readyz", "", "").status == "200").then_some(()));
+    eventually("readiness", || member.get("/readyz").status == 200);
 }
 
 fn await_level_3(member: &Member) {
-    let metrics = || http(member.port, "GET /metrics", "", "").body;
+    let metrics = || member.get("/metrics").lines();
     eventually("level 3", || metrics().find(|line| line == r#"dkv_feature_level{group="0"} 3"#));
 }
 
 /// Puts so many values of 100 KB under a tag.
-fn fill(dkv: &Program, member: &Member, tag: &str, count: usize) {
+fn fill(dkv: &Dkv, member: &Member, tag: &str, count: usize) {
     (0..count).for_each(|number| {
         drop(dkv.retry(member, &format!("put {{{tag}}}{number} {}", "v".repeat(100_000))))
     });
@@ -77,14 +74,12 @@ fn five_members(more: &str) -> String {
 #[test]
 #[ignore = "slow"]
 fn a_group_waits_for_its_late_founders() {
-    let dkv = Program::current("shards-late");
+    let dkv = Dkv::new("shards-late");
     let flags = five_members("");
     let early = ["a", "b", "c"].map(|name| dkv.serve(name, &flags, &[]));
     await_line(&dkv, &early[0], "group 2 waits for a quorum: no replica runs on d, e");
     eventually("the refusal", || {
-        error(&dkv, &early[0], "shard rebalance --without d,e")
-            .contains("start that member first")
-            .then_some(())
+        error(&dkv, &early[0], "shard rebalance --without d,e").contains("start that member first")
     });
     assert!(error(&dkv, &early[0], "member remove d").contains("has no quorum without member d"));
     let _late = ["d", "e"].map(|name| dkv.serve(name, &flags, &[]));
@@ -94,7 +89,7 @@ fn a_group_waits_for_its_late_founders() {
 #[test]
 #[ignore = "slow"]
 fn a_move_is_refused_cancelled_and_undone() {
-    let dkv = Program::current("shards-cancel");
+    let dkv = Dkv::new("shards-cancel");
     let flags = five_members("--quota-backend-bytes 2000000");
     let [a, _b, _c, d, e] = ["a", "b", "c", "d", "e"].map(|name| dkv.serve(name, &flags, &[]));
     await_level_3(&a);
@@ -119,7 +114,7 @@ fn a_move_is_refused_cancelled_and_undone() {
         assert!(moving.join().expect("it ends").contains("group 2 had no space"));
         dkv.retry(&a, "put x 1");
         eventually("six keys in each replica", || {
-            replicas(&dkv, &a).iter().all(|it| it["state"]["keys"] == 6).then_some(())
+            replicas(&dkv, &a).iter().all(|it| it["state"]["keys"] == 6)
         });
     });
 }
@@ -127,7 +122,7 @@ fn a_move_is_refused_cancelled_and_undone() {
 #[test]
 #[ignore = "slow"]
 fn one_of_three_members_is_replaced_at_its_address() {
-    let dkv = Program::current("shards-replace");
+    let dkv = Dkv::new("shards-replace");
     let peers = ["a", "b", "c"].map(|name| (name, free_port()));
     let serve = |name, flags: &str| dkv.serve(name, &format!("{} {flags}", initial_cluster(&peers)), &[]);
     let [a, b, mut c] = ["a", "b", "c"].map(|name| serve(name, "--shards 2"));
@@ -156,7 +151,7 @@ fn one_of_three_members_is_replaced_at_its_address() {
 #[test]
 #[ignore = "slow"]
 fn a_vacancy_waits_for_a_member_with_space() {
-    let dkv = Program::current("shards-crowded");
+    let dkv = Dkv::new("shards-crowded");
     let peers = ["a", "b", "c", "d"].map(|name| (name, free_port()));
     let flags = format!("{} --quota-backend-bytes 1350000", initial_cluster(&peers));
     let [a, _b, _c, d] =
@@ -177,14 +172,14 @@ fn a_vacancy_waits_for_a_member_with_space() {
     dkv.retry(&a, &format!("member add d 127.0.0.1:{}", peers[3].1));
     let _d = dkv.serve("d", &format!("{flags} --initial-cluster-state existing"), &[]);
     eventually("three voters on each member", || {
-        peers.iter().all(|(name, _)| voters_on(&dkv, &a, name) == 3).then_some(())
+        peers.iter().all(|(name, _)| voters_on(&dkv, &a, name) == 3)
     });
 }
 
 #[test]
 #[ignore = "slow"]
 fn a_command_fails_if_its_move_of_a_replica_is_cancelled() {
-    let dkv = Program::current("shards-cancel-replica");
+    let dkv = Dkv::new("shards-cancel-replica");
     let flags = five_members("");
     let [a, _b, _c, d, e] = ["a", "b", "c", "d", "e"].map(|name| dkv.serve(name, &flags, &[]));
     await_level_3(&a);
@@ -193,8 +188,8 @@ fn a_command_fails_if_its_move_of_a_replica_is_cancelled() {
     thread::scope(|scope| {
         let moving = scope.spawn(|| error(&dkv, &a, "shard move --group 1 --from b --to e"));
         await_line(&dkv, &a, "waiting for the replica on e to start");
-        let mut command = dkv.command(&format!("member remove b --endpoints {}", a.endpoint()));
-        let mut removal = Guest(command.stderr(Stdio::piped()).spawn().expect("the binary starts"));
+        let mut command = dkv.command(&format!("member remove b --endpoints {}", a.address));
+        let mut removal = Guard::spawn(command.stderr(Stdio::piped()));
         let mut lines =
             BufReader::new(removal.0.stderr.take().expect("it is piped")).lines().map_while(Result::ok);
         assert_eq!(lines.next().as_deref(), Some("b is giving up its replicas"));
@@ -226,7 +221,7 @@ fn leaders_quota_and_cache_follow_the_replicas() {
         dkv.retry(member, "shard rebalance");
         let leaders =
             Vec::from_iter(replicas(dkv, member).into_iter().filter(|it| it["state"]["is_leader"] == true));
-        ["a", "b", "c"].iter().all(|name| leaders.iter().any(|it| it["name"] == *name)).then_some(())
+        ["a", "b", "c"].iter().all(|name| leaders.iter().any(|it| it["name"] == *name))
     });
 }
 
@@ -239,13 +234,13 @@ fn transactions_on_a_hot_key_take_turns() {
     await_level_3(cluster.member(0));
     cluster.json(0, "get hot --prefix");
     let before = cluster.metric(0, "dkv_shard_retries_total");
-    let port = cluster.member(0).port;
+    let port = cluster.member(0).port();
     let put = |key: &str| json!({"request_put": {"key": BASE64_STANDARD.encode(key)}});
     thread::scope(|scope| {
         for client in 0..CLIENTS {
             let txn = json!({"success": [put("hot"), put(&format!("hot/{client}"))]}).to_string();
             scope.spawn(move || {
-                (0..ROUNDS).for_each(|_| assert_eq!(http(port, "POST /v3/kv/txn", "", &txn).status, "200"))
+                (0..ROUNDS).for_each(|_| assert_eq!(http(port, "POST /v3/kv/txn", "", &txn).status, 200))
             });
         }
     });

@@ -5,10 +5,7 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use crate::history_commands::Running;
-use crate::leases::Cluster;
-use crate::release::program::{Program, eventually, http, initial_cluster, start};
-use crate::server::free_port;
+use crate::kit::{Cluster, Dkv, Guard, Running, eventually, free_port, initial_cluster, parse};
 
 const KEYS: usize = 12;
 
@@ -17,17 +14,13 @@ fn put_all(value: &str) -> String {
     (0..KEYS).fold("txn then".to_owned(), |line, key| format!("{line} 'put k{key} {value}'"))
 }
 
-fn parse(output: &[u8]) -> Value {
-    serde_json::from_slice(output).expect("the output is JSON")
-}
-
 /// One field of each element of a list.
 fn column(list: &Value, pointer: &str) -> Value {
     list.as_array().expect("it is a list").iter().map(|row| row.pointer(pointer).cloned()).collect()
 }
 
 /// The error of a command that must exit with this status.
-fn refusal(dkv: &Program, line: &str, status: i32) -> String {
+fn refusal(dkv: &Dkv, line: &str, status: i32) -> String {
     let output = dkv.run(line);
     assert_eq!(output.status.code(), Some(status), "{line}: {output:?}");
     String::from_utf8_lossy(&output.stderr).into_owned()
@@ -64,14 +57,14 @@ fn groups_are_changed_watched_and_diagnosed() {
     cluster.json(0, &put_all("two"));
     assert_eq!(groups_of_events(&watch, "two"), [1, 2, 3]);
 
-    let healthy = parse(&cluster.dkv.succeed(&format!("doctor {} a b --json", cluster.member(0).endpoint())));
+    let healthy = parse(&cluster.dkv.succeed(&format!("doctor {} a b --json", cluster.member(0).address)));
     assert_eq!(column(&healthy["directories"], "/group"), json!([0, 1, 2, 3, 0, 1, 2, 3]));
     assert_eq!(column(&cluster.json(2, "status")[0]["groups"], "/group"), json!([1, 2, 3]));
     let keys = (1..=3)
         .map(|group| cluster.metric(0, &format!("etcd_debugging_mvcc_keys_total{{group=\"{group}\"}}")));
     assert_eq!(keys.sum::<u64>(), KEYS as u64);
     for route in ["/readyz", "/health", "/shards", "/groups.js"] {
-        assert_eq!(http(cluster.member(0).port, &format!("GET {route}"), "", "").status, "200", "{route}");
+        assert_eq!(cluster.member(0).get(route).status, 200, "{route}");
     }
 
     // The command and the watch both use the first endpoint, and outlive it.
@@ -164,10 +157,10 @@ fn a_backup_is_restored_into_groups() {
 
 #[test]
 fn a_local_cluster_keeps_its_shards() {
-    let dkv = Program::current("shard-up");
+    let dkv = Dkv::new("shard-up");
     assert!(refusal(&dkv, "up --data data --shards 65", 2).contains("too large"));
     let mut up = dkv.command(&format!("up --data data --nodes 1 --shards 3 --ports {}", free_port()));
-    let (process, line) = start(&mut up, "dkv get hello").expect("the cluster starts");
+    let (process, line) = Guard::spawn_until(&mut up, "dkv get hello").expect("the cluster starts");
     let endpoints = line.split_once("hello ").expect("the flags follow").1;
     let groups = parse(&dkv.succeed(&format!("shard list --json {endpoints}")));
     assert_eq!(column(&groups["groups"], "/replicas/0/state/is_leader"), json!([true, true, true]));

@@ -10,16 +10,13 @@ use dkv::api::messages::{PutRequest, Request, RequestOp, TxnRequest, TxnResponse
 use serde_json::Value;
 use tonic::transport::Endpoint;
 
-use crate::browser::Guest;
-use crate::etcd::call;
-use crate::leases::Cluster;
-use crate::programs::{has, program};
-use crate::release::program::{Member, Program, eventually, initial_cluster};
-use crate::server::free_port;
+use crate::kit::grpc::call_kv;
+use crate::kit::programs::{has, program};
+use crate::kit::{Cluster, Dkv, Guard, Member, eventually, free_port, initial_cluster};
 
 fn etcdctl(member: &Member, line: &str) -> Command {
     let mut command = program("etcdctl");
-    command.env("ETCDCTL_API", "3").args(["--endpoints", &member.endpoint(), "--command-timeout=60s"]);
+    command.env("ETCDCTL_API", "3").args(["--endpoints", &member.address, "--command-timeout=60s"]);
     command.args(line.split(' ')).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     command
 }
@@ -71,8 +68,7 @@ fn etcdctl_works_across_groups_and_is_told_what_does_not() {
 
     // A watch of one tag is complete until its slot moves.
     run("put {t}/1 first").expect("it commits");
-    let mut watch =
-        Guest(etcdctl(cluster.member(0), "watch {t}/ --prefix --rev 1").spawn().expect("it runs"));
+    let mut watch = Guard::spawn(&mut etcdctl(cluster.member(0), "watch {t}/ --prefix --rev 1"));
     let mut lines = BufReader::new(watch.0.stdout.take().expect("it is piped")).lines().map_while(Result::ok);
     run("del {t}/ --prefix").expect("it commits");
     assert_eq!(Vec::from_iter(lines.by_ref().take(6)).join(" "), "PUT {t}/1 first DELETE {t}/1 ");
@@ -87,7 +83,7 @@ fn etcdctl_works_across_groups_and_is_told_what_does_not() {
 }
 
 /// Puts two keys in each transaction until `stop`. Returns the numbers of the acknowledged transactions.
-fn write_pairs(endpoint: String, stop: &AtomicBool, acknowledged: &AtomicU64) -> Vec<u64> {
+fn write_pairs(endpoint: &str, stop: &AtomicBool, acknowledged: &AtomicU64) -> Vec<u64> {
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().expect("it can be built");
     runtime.block_on(async {
@@ -100,7 +96,7 @@ fn write_pairs(endpoint: String, stop: &AtomicBool, acknowledged: &AtomicU64) ->
                 RequestOp { request: Some(Request::Put(put)) }
             };
             let txn = TxnRequest { success: vec![put("left"), put("right")], ..TxnRequest::default() };
-            if call::<_, TxnResponse>(channel.clone(), "Txn", txn).await.is_ok() {
+            if call_kv::<_, TxnResponse>(channel.clone(), "Txn", txn).await.is_ok() {
                 written.push(number);
                 acknowledged.fetch_add(1, Ordering::Relaxed);
             }
@@ -123,7 +119,7 @@ impl Drop for Stop<'_> {
 #[test]
 #[ignore = "slow"]
 fn a_cluster_grows_to_six_members_and_shrinks_again_under_load() {
-    let dkv = Program::current("shards-growth");
+    let dkv = Dkv::new("shards-growth");
     let peers = ["a", "b", "c", "d", "e", "f"].map(|name| (name, free_port()));
     let serve = |at: usize, flags: &str| {
         let engine = ["memory", "redb", "fjall"][at % 3];
@@ -141,19 +137,19 @@ fn a_cluster_grows_to_six_members_and_shrinks_again_under_load() {
     let acknowledged = AtomicU64::new(0);
     let written = thread::scope(|scope| {
         let _stop = Stop(&stop);
-        let load = scope.spawn(|| write_pairs(router.endpoint(), &stop, &acknowledged));
+        let load = scope.spawn(|| write_pairs(&router.address, &stop, &acknowledged));
         let change = |line: &str| {
             let before = acknowledged.load(Ordering::Relaxed);
-            eventually("writes", || (acknowledged.load(Ordering::Relaxed) > before + 20).then_some(()));
+            eventually("writes", || acknowledged.load(Ordering::Relaxed) > before + 20);
             dkv.retry(router, line);
         };
         change("shard rebalance");
-        eventually("one replica each", || peers.iter().all(|(name, _)| replicas(name) == 1).then_some(()));
+        eventually("one replica each", || peers.iter().all(|(name, _)| replicas(name) == 1));
         change("shard add");
         change("member remove a");
         change("shard rebalance --without b,c");
         change("shard remove 1");
-        eventually("empty members", || ["b", "c"].iter().all(|name| replicas(name) == 0).then_some(()));
+        eventually("empty members", || ["b", "c"].iter().all(|name| replicas(name) == 0));
         ["b", "c"].iter().for_each(|name| change(&format!("member remove {name}")));
         stop.store(true, Ordering::Relaxed);
         load.join().expect("the load does not fail")
@@ -175,12 +171,12 @@ fn a_cluster_grows_to_six_members_and_shrinks_again_under_load() {
 #[test]
 #[ignore = "slow"]
 fn a_lost_replica_is_replaced_and_a_lost_majority_does_not_start_again() {
-    let dkv = Program::current("shards-lost");
+    let dkv = Dkv::new("shards-lost");
     let flags = format!("{} --shards 1", initial_cluster(&["a", "b", "c"].map(|name| (name, free_port()))));
     let serve = |name| dkv.serve(name, &flags, &[]);
     let lose = |name| fs::remove_dir_all(dkv.path(name).join("groups/1")).expect("it has a replica");
     let error = |member: &Member, line: &str| {
-        let output = dkv.run(&format!("{line} --endpoints {}", member.endpoint()));
+        let output = dkv.run(&format!("{line} --endpoints {}", member.address));
         assert!(!output.status.success(), "{line}: {output:?}");
         String::from_utf8_lossy(&output.stderr).into_owned()
     };
@@ -198,7 +194,7 @@ fn a_lost_replica_is_replaced_and_a_lost_majority_does_not_start_again() {
     await_three_copies(&a);
 
     drop(c);
-    eventually("the refusal", || error(&a, "shard add").contains("needs 3 running members").then_some(()));
+    eventually("the refusal", || error(&a, "shard add").contains("needs 3 running members"));
     lose("c");
     let c = serve("c");
     await_three_copies(&c);
@@ -213,7 +209,7 @@ fn a_lost_replica_is_replaced_and_a_lost_majority_does_not_start_again() {
 
 #[test]
 fn sharding_is_chosen_at_the_first_start() {
-    let dkv = Program::current("shards-flags");
+    let dkv = Dkv::new("shards-flags");
     let flags = initial_cluster(&[("a", free_port())]);
     let error = |name: &str, more: &str, status| {
         let line = format!("serve --name a --data-dir {name} --listen-client-urls 127.0.0.1:{}", free_port());

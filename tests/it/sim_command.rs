@@ -1,12 +1,12 @@
 //! Tests the output and argument checks of `dkv sim`, and that the numbers of threads and shards do not affect its
 //! results. The `coverage` module tests what the simulation reaches.
 
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use serde_json::Value;
 
 use self::report::{Report, merge};
-use crate::directory::Scratch;
+use crate::kit::{Scratch, dkv};
 
 /// The merge of `cargo model merge`, whose binary these tests cannot run.
 #[path = "../../models/src/cli/report.rs"]
@@ -14,8 +14,7 @@ mod report;
 
 /// Exit status, standard output, standard error.
 fn sim(arguments: &[&str]) -> (Option<i32>, String, String) {
-    let output = Command::new(env!("CARGO_BIN_EXE_dkv"))
-        .arg("sim")
+    let output = dkv(&["sim"])
         .args(arguments)
         .stdin(Stdio::null())
         .output()
@@ -97,7 +96,7 @@ fn neither_time_nor_threads_change_the_object() {
 fn four_shards_equal_the_whole() {
     let scratch = Scratch::new("sim-shards");
     let run = |seed: &str, shard: &str| {
-        let file = scratch.0.join(shard.replace('/', "-of-")).display().to_string();
+        let file = scratch.join(shard.replace('/', "-of-")).display().to_string();
         let options = ["--seed", seed, "--seeds", "22", "--steps", "100", "--coverage"];
         let (status, _, err) = sim(&[&options[..], &["--shard", shard, "--report", &file]].concat());
         assert_eq!(status, Some(0), "{err}");

@@ -12,14 +12,13 @@ use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::version::{TLS12, TLS13};
 use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, SupportedProtocolVersion};
 
-use crate::joining::{Process, spawn};
-use crate::release::program::{Member, Program, connect, eventually, http, initial_cluster};
-use crate::server::free_port;
+use crate::kit::peers::{spawn, three_ports, trio};
+use crate::kit::{Dkv, Member, connect, eventually, free_address, free_port, get, initial_cluster};
 
 const SELF_SIGNED: &str = "a/.auto-tls/client.crt";
 
-fn with_certificates(name: &str) -> Program {
-    let dkv = Program::current(name);
+fn with_certificates(name: &str) -> Dkv {
+    let dkv = Dkv::new(name);
     dkv.succeed("cert a=127.0.0.1,a.test b=127.0.0.1,b.test c=127.0.0.1,c.test");
     dkv
 }
@@ -30,36 +29,20 @@ fn files(port: &str, name: &str) -> String {
     )
 }
 
-fn alone(dkv: &Program, flags: &str) -> Member {
+fn alone(dkv: &Dkv, flags: &str) -> Member {
     dkv.serve("a", &format!("{} {flags}", initial_cluster(&[("a", free_port())])), &[])
-}
-
-/// Starts the members `a`, `b` and `c` with the flags for each name.
-pub(crate) fn trio(dkv: &Program, ports: [u16; 3], flags: impl Fn(&str) -> String) -> [Process; 3] {
-    let members = [("a", ports[0]), ("b", ports[1]), ("c", ports[2])];
-    let cluster = initial_cluster(&members);
-    members.map(|(name, port)| spawn(dkv, name, port, &format!("--name {name} {cluster} {}", flags(name))))
-}
-
-pub(crate) fn ports() -> [u16; 3] {
-    [(); 3].map(|()| free_port())
-}
-
-pub(crate) fn await_log(dkv: &Program, name: &str, text: &str) {
-    let path = dkv.path(&format!("{name}.log"));
-    eventually(text, || fs::read_to_string(&path).ok().filter(|log| log.contains(text)));
 }
 
 fn read_as(name: &str) -> String {
     format!("get key --serializable --cacert certs/ca.crt --cert certs/{name}.crt --key certs/{name}.key")
 }
 
-fn is_refused(dkv: &Program, member: &Member, name: &str) -> bool {
-    !dkv.run(&format!("{} --endpoints {}", read_as(name), member.endpoint())).status.success()
+fn is_refused(dkv: &Dkv, member: &Member, name: &str) -> bool {
+    !dkv.run(&format!("{} --endpoints {}", read_as(name), member.address)).status.success()
 }
 
 /// A revocation list with the certificate of `name`.
-fn revoking(dkv: &Program, name: &str) -> rcgen::CertificateRevocationList {
+fn revoking(dkv: &Dkv, name: &str) -> rcgen::CertificateRevocationList {
     let der = CertificateDer::from_pem_file(dkv.path(&format!("certs/{name}.crt"))).expect("it was issued");
     let serial = x509_parser::parse_x509_certificate(&der).expect("it is valid").1.raw_serial().to_vec();
     let key = fs::read_to_string(dkv.path("certs/ca.key")).expect("it was issued");
@@ -83,11 +66,7 @@ fn revoking(dkv: &Program, name: &str) -> rcgen::CertificateRevocationList {
 }
 
 /// The suite on which a client with this version and a member with a self-signed certificate agree.
-fn negotiate(
-    dkv: &Program,
-    member: &Member,
-    version: &'static SupportedProtocolVersion,
-) -> Option<&'static str> {
+fn negotiate(dkv: &Dkv, member: &Member, version: &'static SupportedProtocolVersion) -> Option<&'static str> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(CertificateDer::from_pem_file(dkv.path(SELF_SIGNED)));
     #[expect(deprecated, reason = "it selects ring, as the server does")]
@@ -95,14 +74,14 @@ fn negotiate(
     let host = "localhost".try_into().expect("it is a name");
     let mut client =
         ClientConnection::new(Arc::new(config.with_no_client_auth()), host).expect("it is valid");
-    client.complete_io(&mut connect(member.port)).ok()?;
+    client.complete_io(&mut connect(member.port())).ok()?;
     client.negotiated_cipher_suite()?.suite().as_str()
 }
 
 #[test]
 fn versions_and_suites_are_limited() {
     const CHACHA: &str = "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256";
-    let dkv = Program::current("tls-suites");
+    let dkv = Dkv::new("tls-suites");
     let best = Some("TLS13_AES_256_GCM_SHA384");
     for (flags, expected) in [
         ("--tls-min-version TLS1.3", [None, best]),
@@ -120,7 +99,7 @@ fn versions_and_suites_are_limited() {
 
 #[test]
 fn a_self_signed_certificate_lasts_until_the_hosts_change() {
-    let dkv = Program::current("tls-auto");
+    let dkv = Dkv::new("tls-auto");
     let [first, second, third] =
         ["", "--cipher-suites= --tls-max-version=", "--advertise-client-urls https://127.0.0.2:1"].map(
             |flags| {
@@ -134,13 +113,14 @@ fn a_self_signed_certificate_lasts_until_the_hosts_change() {
 
 #[test]
 fn self_signed_peers_form_a_cluster_but_admit_no_newcomer() {
-    let dkv = Program::current("tls-auto-peers");
+    let dkv = Dkv::new("tls-auto-peers");
     let transport = |name: &str| if name == "c" { "tcp" } else { "quic" };
-    let members = trio(&dkv, ports(), |name| format!("--peer-auto-tls --peer-transport {}", transport(name)));
+    let members =
+        trio(&dkv, three_ports(), |name| format!("--peer-auto-tls --peer-transport {}", transport(name)));
     members.iter().for_each(|member| drop(member.ask(&dkv, "put key value")));
     let _newcomer =
-        spawn(&dkv, "d", free_port(), &format!("--peer-auto-tls --join 127.0.0.1:{}", members[0].peer));
-    await_log(&dkv, "d", "dkv config set open-join on");
+        spawn(&dkv, "d", free_port(), &format!("--peer-auto-tls --join 127.0.0.1:{}", members[0].peer_port));
+    dkv.await_log("d", "dkv config set open-join on");
 }
 
 #[test]
@@ -154,12 +134,12 @@ fn a_client_needs_an_allowed_name_and_a_changed_revocation_list_takes_effect() {
     );
     dkv.retry(&member, &read_as("b"));
     assert!(is_refused(&dkv, &member, "a") && is_refused(&dkv, &member, "c"));
-    await_log(&dkv, "a", "has no allowed name");
+    dkv.await_log("a", "has no allowed name");
 
     write(revoking(&dkv, "b").pem().expect("it is valid").as_bytes());
     dkv.retry(&member, &read_as("a"));
     write(b"");
-    await_log(&dkv, "a", "the previous files stay in use");
+    dkv.await_log("a", "the previous files stay in use");
     assert!(is_refused(&dkv, &member, "b"));
 }
 
@@ -173,15 +153,19 @@ fn a_peer_is_refused_over_both_transports() {
     ] {
         let dkv = with_certificates(&format!("tls-peers-{case}"));
         fs::write(dkv.path("crl"), revoking(&dkv, "c").der()).expect("there is space");
-        let [a, _b, c] = trio(&dkv, ports(), |name| {
+        let [a, _b, c] = trio(&dkv, three_ports(), |name| {
             format!("{} {restriction} --peer-transport quic", files("peer-", name))
         });
         a.ask(&dkv, "put key value");
-        await_log(&dkv, "a", "QUIC handshake failed");
+        dkv.await_log("a", "QUIC handshake failed");
         drop(c);
-        let _over_tcp =
-            spawn(&dkv, "d", free_port(), &format!("{} --join 127.0.0.1:{}", files("peer-", "c"), a.peer));
-        await_log(&dkv, "a", reason);
+        let _over_tcp = spawn(
+            &dkv,
+            "d",
+            free_port(),
+            &format!("{} --join 127.0.0.1:{}", files("peer-", "c"), a.peer_port),
+        );
+        dkv.await_log("a", reason);
         assert_eq!(a.members(&dkv).len(), 3);
     }
 }
@@ -193,7 +177,7 @@ fn peers_connect_with_their_client_certificate() {
     {
         let dkv = with_certificates("tls-client-pair");
         let pair = "--peer-client-cert-file certs/client.crt --peer-client-key-file certs/client.key";
-        let members = trio(&dkv, ports(), |name| {
+        let members = trio(&dkv, three_ports(), |name| {
             format!("{} {pair} {names} --peer-transport {transport}", files("peer-", name))
         });
         members[0].ask(&dkv, "put key value");
@@ -266,7 +250,7 @@ fn the_log_and_the_metrics_follow_the_expiry_of_the_files_in_use() {
     let _member = alone(&dkv, &format!("{flags} --peer-crl-file crl --listen-metrics-urls 127.0.0.1:{port}"));
     let expiry = |file: &str, kind: &str| {
         let name = format!("dkv_tls_expiry_timestamp_seconds{{file=\"{file}\",kind=\"{kind}\"}} ");
-        http(port, "GET /metrics", "", "").body.find_map(|line| line.strip_prefix(&name)?.parse::<u64>().ok())
+        get(port, "/metrics").lines().find_map(|line| line.strip_prefix(&name)?.parse::<u64>().ok())
     };
     assert_eq!(expiry("crl", "crl"), Some(4_733_510_400));
     let replace = |name: &str, key: &str, end| {
@@ -282,43 +266,43 @@ fn the_log_and_the_metrics_follow_the_expiry_of_the_files_in_use() {
     let files = [("a", "certificate"), ("b", "certificate"), ("c", "certificate"), ("ca", "ca")];
     files.iter().for_each(|(name, _)| replace(name, name, end));
     for (name, kind) in files {
-        await_log(&dkv, "a", &format!("certs/{name}.crt: CN={name} expired on"));
+        dkv.await_log("a", &format!("certs/{name}.crt: CN={name} expired on"));
         assert_eq!(expiry(&format!("certs/{name}.crt"), kind), Some(end));
     }
     let later = end + 86_400;
     replace("a", "b", later);
-    await_log(&dkv, "a", "cannot use certificate certs/a.crt");
+    dkv.await_log("a", "cannot use certificate certs/a.crt");
     assert_eq!(expiry("certs/a.crt", "certificate"), Some(end));
     replace("a", "a", later);
     eventually("the new date", || expiry("certs/a.crt", "certificate").filter(|date| *date == later));
-    await_log(&dkv, "a", "certs/a.crt: CN=a expires on");
+    dkv.await_log("a", "certs/a.crt: CN=a expires on");
 }
 
 #[test]
 fn peers_without_a_ca_trust_that_of_the_system_and_admit_no_newcomer() {
     let dkv = with_certificates("tls-system-ca");
-    let [a, b, c] = ports();
+    let [a, b, c] = three_ports();
     let pair = "--peer-cert-file certs/a.crt --peer-key-file certs/a.key";
     let flags = format!("{pair} {}", initial_cluster(&[("a", a), ("b", b)]));
     let members = ["a", "b"].map(|name| dkv.serve(name, &flags, &[("SSL_CERT_FILE", "certs/ca.crt")]));
     dkv.retry(&members[0], "put key value");
-    await_log(&dkv, "a", "the peer port authenticates no peer");
+    dkv.await_log("a", "the peer port authenticates no peer");
     let _trusting = spawn(&dkv, "c", c, &format!("{} --join 127.0.0.1:{a}", files("peer-", "c")));
-    await_log(&dkv, "c", "dkv config set open-join on");
+    dkv.await_log("c", "dkv config set open-join on");
     let _distrusting = spawn(&dkv, "d", free_port(), &format!("{pair} --join 127.0.0.1:{a}"));
-    await_log(&dkv, "d", "UnknownIssuer");
+    dkv.await_log("d", "UnknownIssuer");
 }
 
 #[test]
 fn only_an_address_with_both_schemes_serves_both() {
     let dkv = with_certificates("tls-both-schemes");
-    let both = format!("127.0.0.1:{}", free_port());
+    let both = free_address();
     let member =
         alone(&dkv, &format!("{} --listen-client-urls http://{both},https://{both}", files("", "a")));
     let serves =
         |line: &str, address: &str| dkv.run(&format!("{line} --endpoints {address}")).status.success();
     let plain = "get key --serializable";
     assert!(serves(plain, &both) && serves(&read_as("b"), &both));
-    assert!(!serves(plain, &member.endpoint()) && !serves(&format!("{plain} --cacert certs/ca.crt"), &both));
-    await_log(&dkv, "a", "serves clients in plain text");
+    assert!(!serves(plain, &member.address) && !serves(&format!("{plain} --cacert certs/ca.crt"), &both));
+    dkv.await_log("a", "serves clients in plain text");
 }

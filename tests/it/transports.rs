@@ -3,7 +3,6 @@
 
 use std::net::{Ipv4Addr, UdpSocket};
 use std::path::Path;
-use std::process;
 use std::sync::mpsc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
@@ -21,10 +20,9 @@ use dkv::raft::NodeId;
 use dkv::tls::{Credentials, Files};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep};
 
-use crate::directory::Scratch;
-use crate::network::{IMPATIENT, MEMBERS, put, settings};
+use crate::kit::in_process::{IMPATIENT, MEMBERS, put, settings};
+use crate::kit::{Scratch, dkv, eventually_async};
 
 const UNRELIABLE: LinkProfile =
     LinkProfile { loss: 10, doubling: 100, delay: 200, delay_max: Duration::from_millis(40) };
@@ -68,18 +66,6 @@ struct Cluster {
     scratch: Scratch,
 }
 
-/// Repeats `attempt` until it returns a value. The limit only keeps a broken test from hanging.
-async fn eventually<T>(what: &str, mut attempt: impl AsyncFnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + Duration::from_secs(120);
-    loop {
-        if let Some(value) = attempt().await {
-            return value;
-        }
-        assert!(Instant::now() < deadline, "timed out until {what}");
-        sleep(Duration::from_millis(10)).await;
-    }
-}
-
 /// Reserves a TCP port whose UDP twin is free.
 fn reserve() -> (TcpSocket, String) {
     loop {
@@ -112,8 +98,8 @@ impl Cluster {
     /// Prepares a cluster, and starts no member.
     fn new(name: &str) -> Cluster {
         let scratch = Scratch::new(&format!("transports-{name}"));
-        let mut cert = process::Command::new(env!("CARGO_BIN_EXE_dkv"));
-        cert.args(["cert", "peer=127.0.0.1", "--directory"]).arg(&scratch.0);
+        let mut cert = dkv(&["cert", "peer=127.0.0.1", "--directory"]);
+        cert.arg(scratch.path());
         assert!(cert.output().expect("the program starts").status.success());
         let (_reserved, addresses) = (0..=MEMBERS).map(|_| reserve()).unzip();
         let members = (0..MEMBERS).map(|_| None).collect();
@@ -129,18 +115,19 @@ impl Cluster {
     }
 
     fn start(&mut self, id: u64, kind: Kind) {
-        let directory = self.scratch.0.join(id.to_string());
+        let directory = self.scratch.join(id.to_string());
         std::fs::create_dir_all(&directory).expect("a directory can be made");
         let mut settings = settings(id, IMPATIENT, directory, &self.addresses[..MEMBERS as usize]);
         settings.pace = self.timeouts.unwrap_or(settings.pace);
         let hub = self.hub.clone();
         let faults = self.faults.clone();
-        let certificates = self.scratch.0.clone();
+        let certificates = self.scratch.path().to_owned();
         let (started, client) = mpsc::channel();
         let (stop, stopped) = oneshot::channel();
         let run = move || async move {
             // The worker threads of an earlier start hold the directory for a moment.
-            eventually("the directory is free", async || Directory::take(&settings.directory).ok()).await;
+            eventually_async("the directory is free", async || Directory::take(&settings.directory).ok())
+                .await;
             let server = if kind == Kind::Hub {
                 Server::start(&settings, Faulty { transport: hub, faults, seed: id }).await
             } else {
@@ -173,22 +160,24 @@ impl Cluster {
             let status = client.standing();
             status.leader.is_some_and(|leader| (leader == status.id) == is_leader)
         };
-        eventually("there is a leader", async || self.clients().find(fits)).await
+        eventually_async("there is a leader", async || self.clients().find(fits)).await
     }
 
     /// Writes keys through a follower, which forwards them. Returns the keys.
     async fn write(&self, prefix: &str, count: u64) -> Vec<String> {
         let keys: Vec<_> = (0..count).map(|number| format!("{prefix}-{number}")).collect();
         for key in &keys {
-            eventually("a write succeeds", async || self.member(false).await.propose(&put(key)).await.ok())
-                .await;
+            eventually_async("a write succeeds", async || {
+                self.member(false).await.propose(&put(key)).await.ok()
+            })
+            .await;
         }
         keys
     }
 
     /// Asserts that every running member has these keys, and that the members become equal.
     async fn assert_replicated(&self, keys: &[String]) {
-        eventually("the members are equal", async || {
+        eventually_async("the members are equal", async || {
             let mut contents = Vec::new();
             for client in self.clients() {
                 let view = client.read().await.ok()?;
@@ -212,7 +201,7 @@ async fn a_late_member_gets_a_snapshot(cluster: &mut Cluster, kind: Kind) {
     cluster.start(1, kind);
     let keys = cluster.write("early", 60).await;
     for client in cluster.clients() {
-        eventually("the log is purged", async || {
+        eventually_async("the log is purged", async || {
             client.status().await.filter(|status| status.snapshot.0 > 0)
         })
         .await;
@@ -236,7 +225,7 @@ async fn a_membership_change_is_forwarded(cluster: &Cluster, kind: Kind) {
     let urls = vec![cluster.addresses[MEMBERS as usize].clone()];
     // The outcome of a request may be unknown, so only the member list counts.
     for should_exist in [true, false] {
-        eventually("the member list shows the change", async || {
+        eventually_async("the member list shows the change", async || {
             let client = cluster.member(kind == Kind::Hub).await;
             let listed = client.confirmed_members().await.ok()?;
             match (listed.iter().find(|member| member.note.peer_urls == urls), should_exist) {
@@ -302,7 +291,7 @@ async fn large_values_pass_in_both_directions(cluster: &mut Cluster, kind: Kind)
     (0..MEMBERS).for_each(|id| cluster.start(id, kind));
     let value: Vec<_> = (0..LARGE_BYTES).map(|at| (at % 251) as u8).collect();
     let command = Command::new(Op::Put(Put { prev_kv: true, ..Put::new("large", value.clone()) }));
-    eventually("a large reply arrives", async || {
+    eventually_async("a large reply arrives", async || {
         let (_, response) = cluster.member(false).await.propose(&command).await.ok()?;
         (response.size_bytes() > LARGE_BYTES as u64).then_some(())
     })

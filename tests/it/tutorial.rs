@@ -6,11 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::applications::process::{Process, command, eventually};
-use crate::directory::Scratch;
-use crate::formats::read;
-use crate::recipes::path_with_dkv;
-use crate::server::{cluster_ports, free_port};
+use crate::kit::documents::read;
+use crate::kit::{Process, Scratch, cluster_ports, eventually, free_port, isolated, path_with_dkv};
 
 /// The values that differ in each run: the page's example, the start of the line that has it, and its position there.
 const EXAMPLES: [(&str, &str, usize); 2] = [("4101", "n1 serves ", 9), ("41e24da835aad88b", "lease ", 1)];
@@ -105,7 +102,7 @@ impl Session {
                 // shell, as `kill` is, and `exec` would look for a program instead.
                 let prefix = if terminal.is_long { "exec " } else { "" };
                 let script = format!("{}{prefix}{line}", terminal.exports);
-                let mut shell = command("sh", &self.scratch.0);
+                let mut shell = isolated("sh", self.scratch.path());
                 shell.args(["-c", &script]).env("PATH", path_with_dkv());
                 // On a busy machine, the default would cause elections that the page does not have.
                 shell.env("DKV_ELECTION_TIMEOUT", "2500");

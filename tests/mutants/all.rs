@@ -58,8 +58,15 @@ pub mod sim;
 #[path = "../../src/state_machine/mod.rs"]
 pub mod state_machine;
 
-#[path = "../it/cases.rs"]
-mod cases;
+/// The parts of the tests' kit that start no process.
+#[path = "../it/kit"]
+mod kit {
+    pub(crate) mod cases;
+    pub(crate) mod documents;
+}
+// The models' tests import it from here.
+use self::kit::cases;
+
 #[path = "../it/scenarios/catalogue.rs"]
 mod catalogue;
 #[path = "../it/formats.rs"]

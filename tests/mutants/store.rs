@@ -21,8 +21,13 @@ pub mod raft;
 #[path = "../../src/replica/mod.rs"]
 pub mod replica;
 
-#[path = "../it/cases.rs"]
-mod cases;
+#[path = "../it/kit"]
+mod kit {
+    pub(crate) mod cases;
+}
+// The models' tests import it from here.
+use self::kit::cases;
+
 #[path = "../it/store_values.rs"]
 mod store_values;
 #[path = "../../models/tests/it/tree.rs"]

@@ -19,7 +19,9 @@ use dkv_models::properties::{CONVERGENCE, STEPWISE};
 use dkv_models::suite::auxiliary;
 use serde_json::Value;
 
-use crate::browser::{Browser, Guest, PATIENCE, request};
+use crate::kit::browser::{Browser, PATIENCE};
+use crate::kit::guard::Guard;
+use crate::kit::http::http;
 
 /// A bug, the configuration that shows it, and the property that it breaks.
 const BUG: &str = "vote-not-written";
@@ -51,41 +53,43 @@ fn await_some<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
 }
 
 fn get(port: u16, path: &str) -> Value {
-    let (status, body) = request(port, "1.0", "GET", path, "").expect("the Explorer answers");
+    let response = http(port, &format!("GET {path}"), "", "");
+    let status = response.status;
+    let body = response.text();
     assert_eq!(status, 200, "{path}: {body}");
     serde_json::from_str(&body).unwrap_or_else(|error| panic!("{path}: {error} in {body}"))
 }
 
 /// An Explorer of the bug at a port that it chooses, that port, and the choices that lead to the violation.
-fn explore() -> (Guest, u16, Vec<String>) {
+fn explore() -> (Guard, u16, Vec<String>) {
     explore_with(&[CONFIGURATION, "--bug", BUG], BUG)
 }
 
 /// The same with other arguments, and the link that is printed for a bug.
-fn explore_with(arguments: &[&str], bug: &str) -> (Guest, u16, Vec<String>) {
-    let (guest, port, link) =
+fn explore_with(arguments: &[&str], bug: &str) -> (Guard, u16, Vec<String>) {
+    let (process, port, link) =
         serve(arguments, |line| line.starts_with(&format!("{bug} ")) || line.contains(" saved trace"));
     let (_, choices) = link.split_once("/#/steps/").expect("it leads to a step");
     let choices: Vec<String> = choices.split('/').map(str::to_owned).collect();
     assert!(choices.len() > 5, "{link}");
-    (guest, port, choices)
+    (process, port, choices)
 }
 
 /// An Explorer that listens, its port, and the line in which it said so.
-fn serve(arguments: &[&str], is_link: impl Fn(&String) -> bool) -> (Guest, u16, String) {
+fn serve(arguments: &[&str], is_link: impl Fn(&String) -> bool) -> (Guard, u16, String) {
     let mut child = Command::new(env!("CARGO_BIN_EXE_dkv-models"))
         .args([&["explore", "--address", "localhost:0"], arguments].concat())
         .stdout(Stdio::piped())
         .spawn()
         .expect("the program starts");
     let output = BufReader::new(child.stdout.take().expect("it is piped"));
-    let guest = Guest(child);
+    let process = Guard(child);
     let link =
         output.lines().map(|line| line.expect("it prints text")).find(is_link).expect("it says where it is");
     let port = link.rsplit(':').next().and_then(|rest| rest.split('/').next()?.parse().ok());
     let port: u16 = port.filter(|port| *port > 0).unwrap_or_else(|| panic!("no port in {link}"));
     await_some("the Explorer listens", || TcpStream::connect(("localhost", port)).ok());
-    (guest, port, link)
+    (process, port, link)
 }
 
 #[test]
@@ -96,8 +100,8 @@ fn it_serves_on_when_nobody_reads_what_it_prints() {
         .args(["explore", "quick", "--address", &format!("127.0.0.1:{port}")])
         .stdout(Stdio::piped())
         .spawn();
-    let mut guest = Guest(child.expect("the program starts"));
-    drop(guest.0.stdout.take());
+    let mut process = Guard(child.expect("the program starts"));
+    drop(process.0.stdout.take());
     await_some("the Explorer listens", || TcpStream::connect(("127.0.0.1", port)).ok());
 }
 
@@ -193,11 +197,11 @@ fn it_speaks_http() {
         assert!(text.contains(&format!("VIOLATED {PROPERTY}")), "{field}: {text}");
     }
 
-    let (status, _) = request(port, "1.0", "GET", "/.states/0/999", "").expect("it still answers");
+    let status = http(port, "GET /.states/0/999", "", "").status;
     assert_eq!(status, 404, "there is no such step");
 
     // Left to search by itself, it lists the same property as violated, whatever else it finds.
-    let (status, _) = request(port, "1.0", "POST", "/.runtocompletion", "").expect("it still answers");
+    let status = http(port, "POST /.runtocompletion", "", "").status;
     assert_eq!(status, 200);
     await_some("the violation is found", || {
         let status = get(port, "/.status");

@@ -4,11 +4,7 @@
 
 mod all_models;
 mod bounds;
-#[path = "../../../tests/it/browser.rs"]
-mod browser;
 mod bugs;
-#[path = "../../../tests/it/cases.rs"]
-mod cases;
 mod convictions;
 mod cycles;
 mod difference;
@@ -27,8 +23,6 @@ mod memo;
 mod mistakes;
 mod old_paths;
 mod paths;
-#[path = "../../../tests/it/kit/programs.rs"]
-mod programs;
 mod quorum;
 mod recorded;
 mod reference;
@@ -44,6 +38,20 @@ mod symmetry;
 mod trace_format;
 mod traces;
 mod tree;
+
+/// The parts of the root package's test kit that do not need its binary.
+#[path = "../../../tests/it/kit"]
+#[allow(dead_code, reason = "these tests need only a part of each file")]
+mod kit {
+    pub(crate) mod browser;
+    pub(crate) mod cases;
+    pub(crate) mod guard;
+    pub(crate) mod http;
+    pub(crate) mod programs;
+    pub(crate) mod wait;
+}
+
+use self::kit::{cases, programs};
 
 /// The tests search with the allocator of the checker's binary, which is faster than the system's.
 #[global_allocator]

@@ -4,10 +4,8 @@ use std::path::Path;
 use std::process::Command;
 use std::{env, fs};
 
-use serde_json::Value;
-
-use super::process::{Process, command, eventually, run};
-use crate::recipes::Machines;
+use crate::kit::machines::Machines;
+use crate::kit::{DKV, Process, eventually, isolated, parse, run};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
@@ -78,7 +76,7 @@ impl Cluster {
                 address(member),
                 self.machines.peer_port
             );
-            run(command("etcdutl", self.directory()).args(line.split(' '))).expect("etcdutl restores it");
+            run(isolated("etcdutl", self.directory()).args(line.split(' '))).expect("etcdutl restores it");
         }
         self.start_members(Cluster::spawn_etcd);
     }
@@ -101,12 +99,12 @@ impl Cluster {
              --cert-file certs/{name}.crt --key-file certs/{name}.key --trusted-ca-file certs/ca.crt",
             self.initial_cluster("http")
         );
-        Process::start(&format!("etcd {name}"), command("etcd", self.directory()).args(flags.split(' ')))
+        Process::start(&format!("etcd {name}"), isolated("etcd", self.directory()).args(flags.split(' ')))
     }
 
     /// The working directory of the members and their clients. It contains `certs`.
     pub(super) fn directory(&self) -> &Path {
-        &self.machines.scratch.0
+        self.machines.scratch.path()
     }
 
     pub(super) fn endpoint(&self, member: usize) -> String {
@@ -119,7 +117,7 @@ impl Cluster {
     }
 
     fn dkv(&self) -> Command {
-        command(env!("CARGO_BIN_EXE_dkv"), self.directory())
+        isolated(DKV, self.directory())
     }
 
     fn spawn(&self, member: usize) -> Process {
@@ -159,7 +157,7 @@ impl Cluster {
 
     /// `etcdctl` for one member. Spaces separate the arguments.
     pub(super) fn etcdctl_at(&self, member: usize, arguments: &str) -> Command {
-        let mut etcdctl = command("etcdctl", self.directory());
+        let mut etcdctl = isolated("etcdctl", self.directory());
         etcdctl.env("ETCDCTL_API", "3").args(["--endpoints", &self.endpoint(member)]);
         etcdctl.args(["--cacert=certs/ca.crt", "--cert=certs/client.crt", "--key=certs/client.key"]);
         etcdctl.args(["--dial-timeout=30s", "--command-timeout=30s"]).args(arguments.split(' '));
@@ -169,9 +167,4 @@ impl Cluster {
 
 fn address(member: usize) -> String {
     format!("127.0.0.{}", member + 1)
-}
-
-#[track_caller]
-pub(super) fn parse(json: &str) -> Value {
-    serde_json::from_str(json).unwrap_or_else(|error| panic!("{error}: {json}"))
 }

@@ -7,9 +7,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::cluster::{Cluster, parse};
-use super::process::{Process, command, eventually, run};
-use crate::server::free_port;
+use super::cluster::Cluster;
+use crate::kit::{Process, eventually, free_port, isolated, parse, run};
 
 pub(super) const EVENT_TTL: Duration = Duration::from_secs(5);
 
@@ -75,7 +74,7 @@ impl ControlPlane {
         write("kubeconfig.json", kubeconfig.to_string());
         write("tokens.csv", format!("{TOKEN},admin,admin,system:masters\n"));
 
-        let mut server = command(bin.join("kube-apiserver"), directory);
+        let mut server = isolated(bin.join("kube-apiserver"), directory);
         server.args(cluster.recipe("apiserver")).args(API_SERVER_FLAGS).args(flags);
         server.args([format!("--secure-port={port}"), format!("--event-ttl={}s", EVENT_TTL.as_secs())]);
         let mut server = Process::start("kube-apiserver", &mut server);
@@ -87,7 +86,7 @@ impl ControlPlane {
     }
 
     pub(super) fn start_controllers(bin: &Path, cluster: &Cluster) -> Process {
-        let mut controllers = command(bin.join("kube-controller-manager"), cluster.directory());
+        let mut controllers = isolated(bin.join("kube-controller-manager"), cluster.directory());
         Process::start("kube-controller-manager", controllers.args(CONTROLLER_MANAGER_FLAGS))
     }
 }
@@ -100,7 +99,7 @@ pub(super) struct Api {
 
 impl Api {
     fn curl(&self, path: &str) -> Command {
-        let mut curl = command("curl", &self.directory);
+        let mut curl = isolated("curl", &self.directory);
         curl.args(["--disable", "--silent", "--show-error", "--fail-with-body", "--cacert", "certs/ca.crt"]);
         curl.args(["--oauth2-bearer", TOKEN]).arg(format!("{}{path}", self.url));
         curl

@@ -5,24 +5,20 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use super::cluster::parse;
-use super::process::{command, run};
-use crate::formats::read;
-use crate::programs::installed;
-use crate::release::program::{Program, eventually, http, initial_cluster};
-use crate::server::free_port;
+use crate::kit::documents::read;
+use crate::kit::programs::installed;
+use crate::kit::{Dkv, eventually, free_port, initial_cluster, isolated, parse, run};
 
 /// The labels that Prometheus adds to every series.
 const TARGET: &str = r#"job="dkv",instance="a""#;
 
 /// The series that the leader of two members exports, as Prometheus stores them.
-fn scrape(dkv: &Program, flags: &str) -> Vec<String> {
+fn scrape(dkv: &Dkv, flags: &str) -> Vec<String> {
     let flags = format!("{} {flags}", initial_cluster(&[("a", free_port()), ("b", free_port())]));
     let members = ["a", "b"].map(|name| dkv.serve(name, &flags, &[]));
     dkv.retry(&members[0], "put key value");
     let lines = eventually("a leader", || {
-        let mut bodies =
-            members.iter().map(|member| Vec::from_iter(http(member.port, "GET /metrics", "", "").body));
+        let mut bodies = members.iter().map(|member| Vec::from_iter(member.get("/metrics").lines()));
         bodies.find(|lines| lines.iter().any(|line| line.starts_with("dkv_peer_answers{")))
     });
     let samples = lines.iter().filter(|line| !line.starts_with('#')).filter_map(|line| line.rsplit_once(' '));
@@ -82,7 +78,7 @@ fn unknown_names<'a>(query: &'a str, legend: &'a str, series: &[String]) -> Vec<
 }
 
 /// Evaluates the queries on these series, which all rise steadily. Fails if one is malformed or has no result.
-fn evaluate(dkv: &Program, queries: &[(String, &str)], series: &[String]) -> Option<Result<String, String>> {
+fn evaluate(dkv: &Dkv, queries: &[(String, &str)], series: &[String]) -> Option<Result<String, String>> {
     let promtool = installed("promtool")?.join("bin/promtool");
     let inputs = series.iter().map(|series| json!({ "series": series, "values": "1+1x5" }));
     let checks = queries.iter().map(|(query, _)| {
@@ -92,7 +88,7 @@ fn evaluate(dkv: &Program, queries: &[(String, &str)], series: &[String]) -> Opt
     let test = json!({ "interval": "1m", "input_series": Vec::from_iter(inputs), "promql_expr_test": Vec::from_iter(checks) });
     fs::write(dkv.path("queries.json"), json!({ "tests": [test] }).to_string())
         .expect("the directory is writable");
-    Some(run(command(promtool, &dkv.path("")).args(["test", "rules", "queries.json"])))
+    Some(run(isolated(promtool, &dkv.path("")).args(["test", "rules", "queries.json"])))
 }
 
 #[test]
@@ -103,7 +99,7 @@ fn every_query_has_a_result_with_and_without_shards() {
     assert_eq!(dashboard["templating"]["list"][1]["query"], "label_values(dkv_build_info, job)");
     assert!(queries.iter().any(|(query, _)| query.contains("dkv_build_info{")));
     for (name, flags) in [("dashboard", ""), ("dashboard-shards", "--shards 2")] {
-        let dkv = Program::current(name);
+        let dkv = Dkv::new(name);
         let series = scrape(&dkv, flags);
         for (query, legend) in &queries {
             assert!(query.contains("{job=\"dkv\""), "{query}");
@@ -117,7 +113,7 @@ fn every_query_has_a_result_with_and_without_shards() {
 
 #[test]
 fn the_checks_find_wrong_names_values_and_syntax() {
-    let dkv = Program::current("dashboard-checks");
+    let dkv = Dkv::new("dashboard-checks");
     let series = [r#"calls{job="dkv",code="OK"}"#.to_owned()];
     let query = r#"sum by (job, zone) (calls{job="dkv",kind!="OK"}) / sum(cals{job="dkv"})"#;
     assert_eq!(unknown_names(query, "{{code}} {{host}}", &series), ["kind", "zone", "host", "cals"]);

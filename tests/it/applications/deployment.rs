@@ -8,13 +8,9 @@ use yaml_rust2::{Yaml, YamlLoader};
 
 use super::cluster::Cluster;
 use super::control_plane::ControlPlane;
-use super::process::{Process, command, eventually, run};
-use crate::directory::Scratch;
-use crate::formats::read;
-use crate::programs::{has, installed};
-use crate::server::free_port;
-
-const DKV: &str = env!("CARGO_BIN_EXE_dkv");
+use crate::kit::documents::read;
+use crate::kit::programs::{has, installed};
+use crate::kit::{DKV, Process, Scratch, eventually, free_port, isolated, run};
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -50,8 +46,8 @@ fn systemd_accepts_the_unit() {
     }
     let scratch = Scratch::new("deployment-unit");
     let complaints = |unit: &str| {
-        fs::write(scratch.0.join("dkv.service"), unit).expect("the directory is writable");
-        let output = command("systemd-analyze", &scratch.0)
+        fs::write(scratch.join("dkv.service"), unit).expect("the directory is writable");
+        let output = isolated("systemd-analyze", scratch.path())
             .args(["verify", "./dkv.service"])
             .output()
             .expect("it starts");
@@ -122,7 +118,8 @@ fn members_with_the_pods_arguments_pass_the_probes_and_export_the_alerts_metrics
     let page = resolve(read("docs/deploy/README.md"));
     let names =
         page.lines().find_map(|line| line.strip_prefix("dkv cert ")).expect("the page has the command");
-    run(command(DKV, &scratch.0).arg("cert").args(names.split(' '))).expect("dkv creates the certificates");
+    run(isolated(DKV, scratch.path()).arg("cert").args(names.split(' ')))
+        .expect("dkv creates the certificates");
 
     let set = documents("kubernetes.yaml").pop().expect("the StatefulSet is last");
     let container = &set["spec"]["template"]["spec"]["containers"][0];
@@ -138,11 +135,11 @@ fn members_with_the_pods_arguments_pass_the_probes_and_export_the_alerts_metrics
                 None => argument,
             }
         });
-        Process::start(&format!("dkv-{pod}"), command(DKV, &scratch.0).args(arguments))
+        Process::start(&format!("dkv-{pod}"), isolated(DKV, scratch.path()).args(arguments))
     });
     let get = |pod, path: &str| {
         let url = format!("http://{}:{}{path}", address(pod), ports[2]);
-        run(command("curl", &scratch.0).args([
+        run(isolated("curl", scratch.path()).args([
             "--disable",
             "-sS",
             "--fail-with-body",
@@ -178,7 +175,7 @@ fn members_with_the_pods_arguments_pass_the_probes_and_export_the_alerts_metrics
 #[test]
 fn the_alerts_fire_only_for_a_failing_member() {
     let Some(tools) = installed("promtool") else { return };
-    let promtool = |arguments| run(command(tools.join("bin/promtool"), root()).args(arguments));
+    let promtool = |arguments| run(isolated(tools.join("bin/promtool"), root()).args(arguments));
     let checked = promtool(["check", "rules", "docs/deploy/alerts.yaml"]).expect("the rules are valid");
     assert!(checked.contains(" 16 rules found"), "alerts_test.yaml expects 16 rules: {checked}");
     promtool(["test", "rules", "tests/it/applications/alerts_test.yaml"]).expect("the alerts fire");
@@ -194,11 +191,11 @@ fn bash_completes_commands_and_flags() {
     for (typed, expected) in
         [("snap", "snapshot"), ("member pro", "promote"), ("serve --data-d", "--data-dir")]
     {
-        let completed = run(command("bash", root()).args(["-c", script, DKV]).args(typed.split(' ')));
+        let completed = run(isolated("bash", root()).args(["-c", script, DKV]).args(typed.split(' ')));
         assert_eq!(completed.as_deref(), Ok(expected));
     }
     for shell in ["zsh", "fish", "elvish", "powershell"] {
-        let script = run(command(DKV, root()).args(["completions", shell])).expect("the shell is known");
+        let script = run(isolated(DKV, root()).args(["completions", shell])).expect("the shell is known");
         assert!(script.contains("listen-client-urls"), "{shell}");
     }
 }

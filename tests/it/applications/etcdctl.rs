@@ -4,9 +4,9 @@
 
 use std::time::{Duration, Instant};
 
-use super::cluster::{Cluster, parse};
-use super::process::{Process, eventually, run};
-use crate::programs::has;
+use super::cluster::Cluster;
+use crate::kit::programs::has;
+use crate::kit::{Process, eventually, parse, run};
 
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 const FUTURE: &str = "etcdserver: mvcc: required revision is a future revision";

@@ -8,10 +8,10 @@ use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 use std::process::Command;
 
-use super::process::{Process, command, eventually, run};
-use crate::directory::Scratch;
-use crate::programs::{has, has_all, installed, skip_even_in_ci};
-use crate::recipes::{Machines, recipe};
+use crate::kit::documents::recipe;
+use crate::kit::machines::Machines;
+use crate::kit::programs::{has, has_all, installed, skip_even_in_ci};
+use crate::kit::{DKV, Process, Scratch, eventually, isolated, run};
 
 /// An address that is reserved for documentation.
 const ADDRESS: &str = "192.0.2.1";
@@ -32,19 +32,19 @@ impl Node {
         }
         let scratch = Scratch::new(name);
         let network = format!("ip link set lo up && ip address add {ADDRESS}/32 dev lo");
-        if let Err(error) = run(command("unshare", &scratch.0).args(["-rn", "sh", "-c", &network])) {
+        if let Err(error) = run(isolated("unshare", scratch.path()).args(["-rn", "sh", "-c", &network])) {
             skip_even_in_ci(&format!("needs a network namespace: {error}"));
             return None;
         }
         let hold = format!("{network} && echo $$ && exec sleep 900");
         let mut holder =
-            Process::start("namespace", command("unshare", &scratch.0).args(["-rn", "sh", "-c", &hold]));
+            Process::start("namespace", isolated("unshare", scratch.path()).args(["-rn", "sh", "-c", &hold]));
         holder.wait_for_lines(1);
         Some(Node { holder, scratch, kubeadm })
     }
 
     fn command(&self, program: impl AsRef<OsStr>) -> Command {
-        let mut enter = command("nsenter", &self.scratch.0);
+        let mut enter = isolated("nsenter", self.scratch.path());
         enter
             .args(["--preserve-credentials", "--user", "--net", "--target", &self.holder.lines()[0]])
             .arg(program);
@@ -60,7 +60,7 @@ impl Node {
 
     /// Writes `kubeadm.yaml` with this `ClusterConfiguration`, and with all that kubeadm would otherwise look up.
     fn configure(&self, cluster: &str) {
-        let place = self.scratch.0.display();
+        let place = self.scratch.path().display();
         let version = run(&mut self.kubeadm("version --output=short")).expect("kubeadm runs");
         let configuration = format!(
             "apiVersion: kubeadm.k8s.io/v1beta4\nkind: InitConfiguration\n\
@@ -68,7 +68,7 @@ impl Node {
              nodeRegistration: {{name: localhost, criSocket: 'unix://{place}/unused.sock'}}\n---\n\
              {cluster}\nkubernetesVersion: {version}\ncertificatesDir: '{place}/pki'\n"
         );
-        fs::write(self.scratch.0.join("kubeadm.yaml"), configuration).expect("there is space");
+        fs::write(self.scratch.join("kubeadm.yaml"), configuration).expect("there is space");
     }
 }
 
@@ -78,14 +78,14 @@ fn the_preflight_accepts_dkv_as_an_external_etcd() {
     let Some(node) = Node::start("kubeadm-external") else { return };
     let machines = Machines::configure_with_ports("kubeadm-members", "memory", 2379, 2380);
     let mut members = [0, 1, 2].map(|machine| {
-        let mut dkv = node.command(env!("CARGO_BIN_EXE_dkv"));
-        dkv.args(machines.arguments("start", machine)).current_dir(&machines.scratch.0);
+        let mut dkv = node.command(DKV);
+        dkv.args(machines.arguments("start", machine)).current_dir(machines.scratch.path());
         Process::start(&format!("member {machine}"), &mut dkv)
     });
     for member in &mut members {
         member.wait_for_lines(1);
     }
-    let certificates = machines.scratch.0.join("certs");
+    let certificates = machines.scratch.join("certs");
     let configuration = recipe("kubeadm").replace("10.0.0.", "127.0.0.");
     node.configure(&configuration.replace("/etc/kubernetes/pki/dkv", &certificates.to_string_lossy()));
 
@@ -108,7 +108,7 @@ fn the_preflight_accepts_dkv_as_an_external_etcd() {
 #[test]
 fn dkv_starts_with_the_command_line_of_kubeadm() {
     let Some(node) = Node::start("kubeadm").filter(|_| has("etcdctl")) else { return };
-    let root = &node.scratch.0;
+    let root = node.scratch.path();
     node.configure(&format!(
         "apiVersion: kubeadm.k8s.io/v1beta4\nkind: ClusterConfiguration\netcd: {{local: {{dataDir: '{}/data'}}}}",
         root.display()
@@ -126,7 +126,7 @@ fn dkv_starts_with_the_command_line_of_kubeadm() {
     let mut line = line.iter().map(|word| word.as_str().expect("it is text"));
 
     let program = root.join(line.next().expect("the command is not empty"));
-    symlink(env!("CARGO_BIN_EXE_dkv"), &program).expect("the directory is writable");
+    symlink(DKV, &program).expect("the directory is writable");
     let mut member = Process::start("dkv", node.command(&program).args(line));
     eventually("the ready line", || {
         member.assert_running();

@@ -8,13 +8,11 @@ use serde_json::{Value, json};
 
 use super::cluster::Cluster;
 use super::control_plane::{Api, ControlPlane, EVENT_TTL, Watch, revision};
-use super::process::{Process, TIMEOUT, eventually, run};
-use crate::programs::{has, installed};
+use super::objects::{CONFIG_MAPS, Version, a_deployment_gets_its_pods, create, version, versions};
+use crate::kit::programs::{has, installed};
+use crate::kit::{Process, TIMEOUT, eventually, run};
 
-pub(super) const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
-const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 const EVENTS: &str = "/api/v1/namespaces/default/events";
-const PODS: &str = "/api/v1/namespaces/default/pods";
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 
 #[test]
@@ -40,26 +38,9 @@ fn kubernetes_runs_on_three_members() {
     control_plane.processes.iter_mut().for_each(Process::assert_running);
 }
 
-/// An object's name and revision.
-type Version = (String, u64);
-
-fn version(object: &Value) -> Version {
-    (object["metadata"]["name"].as_str().expect("an object has a name").to_owned(), revision(object))
-}
-
-fn versions(list: &Value) -> Vec<Version> {
-    list["items"].as_array().expect("a list has items").iter().map(version).collect()
-}
-
 /// A ConfigMap or a Secret that the label selector `group` selects.
 fn labelled(group: &str, number: usize) -> Value {
     json!({ "metadata": { "name": format!("{group}-{number:05}"), "labels": { group: "" } } })
-}
-
-/// Creates an object. If an attempt fails but takes effect, the object is read instead.
-pub(super) fn create(api: &Api, collection: &str, object: &Value) -> Value {
-    let path = format!("{collection}/{}", object["metadata"]["name"].as_str().expect("it has a name"));
-    eventually(&path, || api.create(collection, object).or_else(|error| api.get(&path).or(Err(error))))
 }
 
 /// These have their own namespace, because a list with a selector has no count of the remaining objects.
@@ -135,27 +116,6 @@ fn an_event_expires(api: &Api) {
     assert_eq!(change["type"], "DELETED", "{change}");
     assert!(before_create.elapsed() >= EVENT_TTL, "the event expired early");
     assert!(api.get(&format!("{EVENTS}/brief")).is_err_and(|error| error.contains("NotFound")));
-}
-
-/// No kubelet runs, so the Pods stay pending and no image is pulled.
-pub(super) fn a_deployment_gets_its_pods(api: &Api, name: &str) {
-    let deployment = json!({
-        "metadata": { "name": name },
-        "spec": {
-            "replicas": 3,
-            "selector": { "matchLabels": { "app": name } },
-            "template": {
-                "metadata": { "labels": { "app": name } },
-                "spec": { "containers": [{ "name": "main", "image": "unused" }] },
-            },
-        },
-    });
-    create(api, DEPLOYMENTS, &deployment);
-    eventually("three Pods", || {
-        let pods = versions(&api.get(&format!("{PODS}?labelSelector=app={name}"))?);
-        let status = &api.get(&format!("{DEPLOYMENTS}/{name}"))?["status"];
-        if pods.len() == 3 && status["replicas"] == 3 { Ok(()) } else { Err(format!("{pods:?}, {status}")) }
-    });
 }
 
 /// Creates ConfigMaps and Secrets in turn, and reports after each pair whether both were acknowledged.

@@ -4,8 +4,8 @@ use std::path::Path;
 use std::process::Command;
 
 use super::cluster::Cluster;
-use super::process::{Process, command};
-use crate::programs::{has, installed};
+use crate::kit::programs::{has, installed};
+use crate::kit::{Process, isolated};
 
 /// Runs a program against a follower, which has to forward its writes and keep-alives.
 fn passes_all_checks(cluster: &Cluster, interpreter: &mut Command, program: &str) {
@@ -22,7 +22,7 @@ fn passes_all_checks(cluster: &Cluster, interpreter: &mut Command, program: &str
 fn a_python_library_works() {
     let Some(python) = installed("python").filter(|_| has("etcdctl")) else { return };
     let cluster = Cluster::start("python");
-    let mut python = command(python.join("bin/python"), cluster.directory());
+    let mut python = isolated(python.join("bin/python"), cluster.directory());
     passes_all_checks(&cluster, &mut python, "pyetcd_client.py");
 }
 
@@ -33,6 +33,6 @@ fn a_node_library_works() {
         return;
     };
     let cluster = Cluster::start("node");
-    let mut node = command("node", cluster.directory());
+    let mut node = isolated("node", cluster.directory());
     passes_all_checks(&cluster, node.env("NODE_PATH", packages.join("node_modules")), "etcd3_client.js");
 }

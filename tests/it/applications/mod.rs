@@ -12,4 +12,4 @@ mod kubeadm;
 mod kubernetes;
 mod libraries;
 mod migration;
-pub(crate) mod process;
+mod objects;

@@ -14,9 +14,9 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::{damage, damaged, harmless, lossless};
-use crate::cases::config;
-use crate::machine::commands::command;
-use crate::machine::{apply, raise};
+use crate::kit::cases::config;
+use crate::kit::engines::{apply, raise};
+use crate::kit::random_commands::command;
 
 const IN_MEMORY: &str = "an engine in memory does not fail";
 

@@ -3,36 +3,19 @@
 use std::io;
 
 use dkv::cluster::random::Random;
-use dkv::kv::{EngineError, KeyRange, LeaseId, Put, Revision, View};
+use dkv::kv::{KeyRange, LeaseId, Put, Revision, View};
 use dkv::machine::{Command, Machine, Tables, count_at, range_at};
-use dkv::node::{EngineKind, SharedEngine, backup};
-use dkv::raft::{Bytes, Configuration};
+use dkv::node::EngineKind;
+use dkv::raft::Bytes;
 
-use super::{KINDS, Place, Stored, WORKS, content, delete, options, put, scratch};
-use crate::machine::{apply, raise};
-use crate::programs::skip;
+use super::{KINDS, assert_same_backups, delete, put};
+use crate::kit::engines::{Place, SMALL_CACHE_BYTES, Stored, WORKS, apply, content, options, raise, scratch};
+use crate::kit::programs::skip;
 
 /// Engines that apply the same log as the reference engine.
 struct Engines {
     reference: Machine,
     all: Vec<Stored>,
-}
-
-fn backup_of(view: &SharedEngine) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    let take = |chunk: &[u8]| {
-        bytes.extend_from_slice(chunk);
-        Ok::<(), EngineError>(())
-    };
-    backup::write(view, 7, &Configuration::default(), take).expect(WORKS);
-    bytes
-}
-
-/// Asserts that these views have equal hashes and backups.
-pub(super) fn assert_same_backups(views: &[SharedEngine]) {
-    let found: Vec<_> =
-        views.iter().map(|view| (backup::hash(view).expect(WORKS), backup_of(view))).collect();
-    assert!(found.iter().all(|other| *other == found[0]), "the hashes or the backups differ");
 }
 
 impl Engines {
@@ -153,12 +136,12 @@ fn values_of_all_sizes(mut engines: Engines) {
 
 #[test]
 fn values_may_be_empty_or_large() {
-    values_of_all_sizes(Engines::new(super::SMALL_CACHE_BYTES));
+    values_of_all_sizes(Engines::new(SMALL_CACHE_BYTES));
 }
 
 #[test]
 fn redb_works_with_direct_io() {
-    let mut options = options(EngineKind::Redb, super::SMALL_CACHE_BYTES);
+    let mut options = options(EngineKind::Redb, SMALL_CACHE_BYTES);
     options.direct_io = true;
     match Stored::at(Place::Real(scratch()), options) {
         Err(error)
@@ -192,7 +175,7 @@ fn counts_survive_splits_merges_and_reopens() {
 /// There are enough flushes for redb to reuse pages, and for fjall to compact tables.
 #[test]
 fn a_view_outlives_flushes_and_compactions() {
-    let mut engines = Engines::new(super::SMALL_CACHE_BYTES);
+    let mut engines = Engines::new(SMALL_CACHE_BYTES);
     let mut pinned = Vec::new();
     for round in 0..8 {
         (0..10).for_each(|key| engines.apply(put(vec![key], vec![round; 3000])));

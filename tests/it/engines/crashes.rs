@@ -13,9 +13,10 @@ use dkv::node::disk::simulated::{Fault, SimulatedDisk};
 use dkv::raft::{EntryId, Index, Refusal};
 use dkv::replica::Failure;
 
-use super::running::{Running, alone, assert_has, disk_with_keys, eventually, extras};
-use super::{SMALL_CACHE_BYTES, WORKS, delete, duplicate, names, options, put, read_file, store_name};
-use crate::machine::{TERM, apply, raise, raise_to_3};
+use super::running::{Running, alone, assert_has, disk_with_keys, extras};
+use super::{delete, duplicate, names, put, read_file, store_name};
+use crate::kit::engines::{SMALL_CACHE_BYTES, TERM, WORKS, apply, options, raise, raise_to_3};
+use crate::kit::{OFTEN, poll};
 
 const FAULTS: [Fault; 2] = [Fault::PowerLoss, Fault::Broken];
 
@@ -150,7 +151,7 @@ fn a_store_of_level_2_moves_its_values_apart_after_any_fault() {
     let before = disk_with_keys(&extras(Redb).max_level(2), 6);
     sweep_server(&before, 6, 6, Redb, &[Redb]);
     let server = Running::start(&before, &alone(4), &extras(Redb)).expect(WORKS);
-    eventually("the store is converted", || {
+    poll(OFTEN, "the store is converted", || {
         let view = server.read();
         Meta::of(&view).expect(WORKS).level == Level::QUEUES && !view.awaits_conversion()
     });
@@ -183,7 +184,7 @@ fn a_store_behind_the_checkpoint_is_refused() {
     let older = read_file(&disk, &name);
     let server = Running::start(&disk, &alone(4), &extras(Redb)).expect(WORKS);
     let applied = server.client.standing().last;
-    eventually("there is a later checkpoint", || server.try_put(0).is_ok() && server.snapshot() > applied);
+    poll(OFTEN, "there is a later checkpoint", || server.try_put(0).is_ok() && server.snapshot() > applied);
     server.try_put(0).expect(WORKS);
     server.stop();
     disk.damage(&name, |bytes| *bytes = older);
@@ -208,15 +209,15 @@ fn a_full_disk_refuses_writes_serves_reads_and_loses_nothing() {
     let start = || Running::start(&disk, &settings, &extras(Redb).cache_bytes(16 << 20)).expect(WORKS);
     let server = start();
     server.read();
-    eventually("the log has a spare segment", || names(&disk, "spare") == ["spare"]);
+    poll(OFTEN, "the log has a spare segment", || names(&disk, "spare") == ["spare"]);
     disk.fail_at(disk.operations() + 1, Fault::Full);
     block_on(server.client.propose(&put("large", vec![1; 2 << 20]))).expect("the log takes it");
-    eventually("the flush finds the disk full", || !server.client.has_room());
+    poll(OFTEN, "the flush finds the disk full", || !server.client.has_room());
     assert_eq!(server.try_put(100), Err(Failure::Refused(Refusal::NoRoom)));
     assert_has(&server.read(), 100);
 
     disk.free();
-    eventually("writes are taken again", || server.try_put(100).is_ok());
+    poll(OFTEN, "writes are taken again", || server.try_put(100).is_ok());
     let expected = dkv::node::backup::hash(&server.read());
     server.stop();
     disk.crash(&mut Random::new(0));

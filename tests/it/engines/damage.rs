@@ -10,10 +10,11 @@ use dkv::node::EngineKind::{self, Fjall, Memory, Redb};
 use dkv::node::disk::simulated::SimulatedDisk;
 use dkv::node::disk::{Directory, Disk};
 
-use super::running::{Running, alone, disk_with_keys, eventually, extras, key, value};
-use super::{Place, Stored, WORKS, content, delete, duplicate, options, put, read_file, scratch, store_name};
-use crate::cases::{caught, config};
-use crate::machine::raise;
+use super::running::{Running, alone, disk_with_keys, extras, key, value};
+use super::{delete, duplicate, put, read_file, store_name};
+use crate::kit::cases::{caught, config};
+use crate::kit::engines::{Place, Stored, WORKS, apply, content, options, raise, scratch};
+use crate::kit::{OFTEN, poll};
 
 const KEYS: usize = 60;
 
@@ -29,7 +30,7 @@ fn filled(kind: EngineKind) -> (Place, Machine) {
     let changes = [put(key(3).as_str(), "changed"), delete(KeyRange::One(key(5).as_str().into()))];
     for command in [raise()].into_iter().chain(puts.chain(changes).map(Into::into)) {
         stored.apply(&command);
-        crate::machine::apply(&mut reference, &command);
+        apply(&mut reference, &command);
     }
     stored.flush();
     (stored.place, reference)
@@ -121,7 +122,7 @@ fn read_tree(root: &Path, below: &Path, items: &mut Vec<Item>) {
 fn write_tree(items: &[Item]) -> Place {
     let scratch = scratch();
     for (path, file) in items {
-        let path = scratch.0.join(path);
+        let path = scratch.join(path);
         match file {
             None => fs::create_dir(path),
             Some((bytes, length)) => fs::write(&path, bytes)
@@ -137,9 +138,9 @@ fn write_tree(items: &[Item]) -> Place {
 #[ignore = "slow"]
 fn no_damaged_file_of_fjall_gives_a_wrong_answer() {
     let (Place::Real(scratch), reference) = filled(Fjall) else { unreachable!("fjall needs a directory") };
-    let name = store_name(&Directory::look_at(&scratch.0).expect(WORKS));
+    let name = store_name(&Directory::look_at(scratch.path()).expect(WORKS));
     let mut items = Vec::new();
-    read_tree(&scratch.0, Path::new(""), &mut items);
+    read_tree(scratch.path(), Path::new(""), &mut items);
     assert_eq!(reports_damage(&write_tree(&items), Fjall, &name, &reference), Ok(false));
     let flips = config(12).cases as usize;
     let mut outcomes = Vec::new();
@@ -174,7 +175,7 @@ fn a_server_stops_at_a_damaged_block_and_does_not_start_again() {
     let view = server.read();
     flip_every_block(&disk, &name);
     let error = content(&view).expect_err("the cache is smaller than the store").reason;
-    eventually("the server stops", || server.has_ended());
+    poll(OFTEN, "the server stops", || server.has_ended());
     let refusal = start().err().expect("the store is damaged").to_string();
     for message in [error, server.end().expect("it failed"), refusal] {
         assert!(message.contains(&name) && message.contains("checksum mismatch"), "{message}");

@@ -6,7 +6,8 @@ use dkv::kv::{self, KeyRange, View};
 use dkv::raft::Bytes;
 use sha2::{Digest, Sha256};
 
-use super::{KINDS, Stored, WORKS, delete, put};
+use super::{KINDS, delete, put};
+use crate::kit::engines::{Stored, WORKS};
 
 const EXAMS: [(u64, u64, u64, Scenario, &str); 4] = [
     (42, 500, 32, Scenario::Default, "1febc1252f87f873c315526e9d9c78a622131d700dccca84a6e089244930252b"),

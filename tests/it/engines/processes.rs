@@ -3,33 +3,30 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use dkv::node::EngineKind::{self, Fjall, Memory, Redb};
 use dkv::node::disk::Directory;
 
-use super::running::eventually;
-use super::servers::CONVERSIONS;
-use super::{WORKS, names, scratch, store_name};
-use crate::faults::lost_directory::serve;
-use crate::faults::snapshots::{defragment, put_large};
-use crate::member::Serve;
-use crate::programs::has;
-use crate::server::free_port;
+use super::{CONVERSIONS, names, store_name};
+use crate::kit::engines::{WORKS, scratch};
+use crate::kit::etcd::defragment;
+use crate::kit::programs::has;
+use crate::kit::{Member, OFTEN, dkv, free_port, poll};
 
 fn flags(kind: EngineKind) -> [String; 3] {
     [format!("--engine={kind}"), "--cache-bytes=8388608".to_owned(), "--snapshot-count=2".to_owned()]
 }
 
-fn start(directory: &Path, kind: EngineKind) -> Serve {
-    serve(directory, &flags(kind).each_ref().map(String::as_str))
+fn start(directory: &Path, kind: EngineKind) -> Member {
+    Member::try_alone(directory, &flags(kind).each_ref().map(String::as_str))
         .unwrap_or_else(|log| panic!("{kind}: {log}"))
 }
 
-fn get(member: &Serve, prefix: &str) -> String {
+fn get(member: &Member, prefix: &str) -> String {
     let mut answer = (false, String::new());
-    eventually("a read succeeds", || {
-        answer = member.asked(&["get", prefix, "--prefix"]);
+    poll(OFTEN, "a read succeeds", || {
+        answer = member.run(&["get", prefix, "--prefix"]);
         answer.0
     });
     answer.1
@@ -40,22 +37,22 @@ fn get(member: &Serve, prefix: &str) -> String {
 #[ignore = "slow"]
 fn a_member_that_is_killed_during_a_conversion_loses_nothing() {
     let scratch = scratch();
-    let member = start(&scratch.0, Memory);
-    (0..3).for_each(|number| put_large(&member, &format!("large/{number}")));
+    let member = start(scratch.path(), Memory);
+    (0..3).for_each(|number| member.put_large(&format!("large/{number}")));
     let expected = get(&member, "large/");
-    let disk = Directory::look_at(&scratch.0).expect(WORKS);
+    let disk = Directory::look_at(scratch.path()).expect(WORKS);
     assert!(expected.len() > 3_000_000);
-    eventually("there is a snapshot", || !names(&disk, "snapshot-0").is_empty());
+    poll(OFTEN, "there is a snapshot", || !names(&disk, "snapshot-0").is_empty());
     drop(member);
     for kind in CONVERSIONS.into_iter().skip(1) {
-        let mut serve = Command::new(env!("CARGO_BIN_EXE_dkv"));
-        serve.args(["serve", &format!("--listen-client-urls=127.0.0.1:{}", free_port())]).args(flags(kind));
+        let mut serve = dkv(&["serve", &format!("--listen-client-urls=127.0.0.1:{}", free_port())]);
+        serve.args(flags(kind));
         serve
             .arg(format!("--initial-cluster=default=127.0.0.1:{}", free_port()))
             .arg("--data-dir")
-            .arg(&scratch.0);
+            .arg(scratch.path());
         let mut killed = serve.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("it runs");
-        eventually("the conversion begins", || {
+        poll(OFTEN, "the conversion begins", || {
             let is_new = |name: &String| match kind {
                 Memory => name.starts_with("image-") || name.starts_with("snapshot-0"),
                 _ => name.ends_with(&kind.to_string()),
@@ -64,10 +61,10 @@ fn a_member_that_is_killed_during_a_conversion_loses_nothing() {
         });
         killed.kill().and_then(|()| killed.wait()).expect("it was started");
 
-        let member = start(&scratch.0, kind);
+        let member = start(scratch.path(), kind);
         assert!(get(&member, "large/") == expected, "{kind}");
-        eventually("the snapshot suits the engine", || {
-            member.asked(&["put", "small", "value"]).0
+        poll(OFTEN, "the snapshot suits the engine", || {
+            member.succeeds(&["put", "small", "value"])
                 && names(&disk, "snapshot-0").is_empty() != (kind == Memory)
         });
     }
@@ -87,23 +84,23 @@ fn defragmenting_shrinks_a_store_after_deletes() {
     }
     for kind in [Redb, Fjall] {
         let scratch = scratch();
-        let member = start(&scratch.0, kind);
-        let disk = Directory::look_at(&scratch.0).expect(WORKS);
-        (0..8).for_each(|number| put_large(&member, &format!("large/{number}")));
+        let member = start(scratch.path(), kind);
+        let disk = Directory::look_at(scratch.path()).expect(WORKS);
+        (0..8).for_each(|number| member.put_large(&format!("large/{number}")));
         for request in [&["del", "large/", "--prefix"][..], &["put", "kept", "value"]] {
-            assert!(member.asked(request).0, "{request:?}");
+            assert!(member.succeeds(request), "{request:?}");
         }
-        let response = member.asked(&["txn", "--json", "then", "get none"]).1;
+        let response = member.prints(&["txn", "--json", "then", "get none"]);
         let response: serde_json::Value = serde_json::from_str(&response).expect("it is JSON");
-        assert!(member.asked(&["compact", &response["revision"].to_string()]).0);
+        assert!(member.succeeds(&["compact", &response["revision"].to_string()]));
         let old = store_name(&disk);
 
         let output = defragment(&member);
         assert!(output.status.success(), "{kind}: {output:?}");
-        eventually("the old store is removed", || !names(&disk, "store-").contains(&old));
-        let size_bytes = allocated_bytes(&scratch.0.join(store_name(&disk)));
+        poll(OFTEN, "the old store is removed", || !names(&disk, "store-").contains(&old));
+        let size_bytes = allocated_bytes(&scratch.join(store_name(&disk)));
         assert!(size_bytes < 2 << 20, "{kind} takes {size_bytes} bytes");
         drop(member);
-        assert_eq!(get(&start(&scratch.0, kind), "kept"), "kept\nvalue\n");
+        assert_eq!(get(&start(scratch.path(), kind), "kept"), "kept\nvalue\n");
     }
 }

@@ -4,30 +4,25 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use super::running::eventually;
-use super::{WORKS, scratch};
-use crate::doctor::Cluster;
-use crate::engine_tools::metric;
-use crate::faults::limits::connect_http2;
-use crate::faults::snapshots::{defragment, put_large};
-use crate::member::Serve;
-use crate::programs::{has, program};
-use crate::server::free_port;
-use crate::small_disk::SmallDisk;
+use crate::kit::engines::{WORKS, scratch};
+use crate::kit::etcd::defragment;
+use crate::kit::http2::connect_http2;
+use crate::kit::programs::{has, program};
+use crate::kit::{Cluster, DKV, Member, OFTEN, SmallDisk, dkv, free_address, free_port, poll};
 
 /// The command `dkv` under an open-file limit.
 fn limited(open_files: u32) -> Command {
     let mut dkv = program("sh");
-    dkv.args(["-c", &format!("ulimit -n {open_files} && exec \"$@\""), "sh", env!("CARGO_BIN_EXE_dkv")]);
+    dkv.args(["-c", &format!("ulimit -n {open_files} && exec \"$@\""), "sh", DKV]);
     dkv
 }
 
-fn start(open_files: u32, directory: &Path, flags: &[&str]) -> Result<Serve, String> {
+fn start(open_files: u32, directory: &Path, flags: &[&str]) -> Result<Member, String> {
     let mut dkv = limited(open_files);
-    let clients = format!("127.0.0.1:{}", free_port());
+    let clients = free_address();
     dkv.args(["serve", "--threads=1", "--cache-bytes=1MiB", "--listen-client-urls", &clients]).args(flags);
     dkv.arg(format!("--initial-cluster=default=127.0.0.1:{}", free_port())).arg("--data-dir").arg(directory);
-    Serve::begin(&mut dkv, clients).map_err(|(_, log)| log)
+    Member::try_launch(&mut dkv, clients).map_err(|(_, log)| log)
 }
 
 #[test]
@@ -38,13 +33,13 @@ fn fjall_may_have_more_tables_than_the_process_may_open() {
     }
     let scratch = scratch();
     let value = "v".repeat(70_000);
-    let member = start(96, &scratch.0, &["--engine=fjall"]).expect(WORKS);
+    let member = start(96, scratch.path(), &["--engine=fjall"]).expect(WORKS);
     for number in 0..100 {
-        eventually("a put succeeds", || member.asked(&["put", &format!("k{number}"), &value]).0);
+        poll(OFTEN, "a put succeeds", || member.succeeds(&["put", &format!("k{number}"), &value]));
     }
     // With this cache, the rewrite puts each value in a table of its own.
     assert!(defragment(&member).status.success());
-    assert!(member.asked(&["get", "k", "--prefix"]).1.len() > 100 * value.len());
+    assert!(member.prints(&["get", "k", "--prefix"]).len() > 100 * value.len());
     member.stop();
 }
 
@@ -52,11 +47,11 @@ fn fjall_may_have_more_tables_than_the_process_may_open() {
 fn clients_leave_descriptors_for_every_group() {
     for (flags, expected) in [(&["--engine=fjall"][..], 142), (&["--engine=redb", "--shards=3"], 128)] {
         let scratch = scratch();
-        let mut member = start(400, &scratch.0, flags).expect(WORKS);
-        eventually("a put succeeds", || member.asked(&["put", "key", "value"]).0);
-        let clients: Vec<_> = (0..201).filter_map(|_| connect_http2(&member.clients)).collect();
+        let mut member = start(400, scratch.path(), flags).expect(WORKS);
+        poll(OFTEN, "a put succeeds", || member.succeeds(&["put", "key", "value"]));
+        let clients: Vec<_> = (0..201).filter_map(|_| connect_http2(&member.address)).collect();
         assert!(clients.len() <= expected, "{flags:?}: {}", clients.len());
-        member.complains_of(&format!("limit of {expected} client connections"));
+        member.await_log(&format!("limit of {expected} client connections"));
     }
 }
 
@@ -69,18 +64,19 @@ fn a_lack_of_descriptors_is_not_taken_for_damage() {
         let flags = [engine, "--snapshot-count=2"];
         let verify = |open_files| {
             let output =
-                limited(open_files).args(["wal", "verify"]).arg(&scratch.0).output().expect("it runs");
+                limited(open_files).args(["wal", "verify"]).arg(scratch.path()).output().expect("it runs");
             let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
             if output.status.success() { Ok(text) } else { Err(text) }
         };
-        let member = start(400, &scratch.0, &flags).expect(WORKS);
-        eventually("there is a checkpoint", || {
-            member.asked(&["put", "key", "value"]).0
+        let member = start(400, scratch.path(), &flags).expect(WORKS);
+        poll(OFTEN, "there is a checkpoint", || {
+            member.succeeds(&["put", "key", "value"])
                 && verify(400).is_ok_and(|text| text.contains("a checkpoint"))
         });
         member.stop();
         let of_tool: String = (4..100).map_while(|limit| verify(limit).err()).collect();
-        let of_member: String = (16..100).map_while(|limit| start(limit, &scratch.0, &flags).err()).collect();
+        let of_member: String =
+            (16..100).map_while(|limit| start(limit, scratch.path(), &flags).err()).collect();
         for errors in [of_tool, of_member] {
             assert!(errors.contains("store-") && errors.contains("raise the open-file limit"), "{errors}");
             assert!(!errors.contains("damaged") && !errors.contains("empty data directory"), "{errors}");
@@ -95,40 +91,40 @@ fn a_transfer_waits_for_space(engine: &str) {
     };
     let cluster = Cluster::new(&format!("no-space-{engine}"));
     let flags = ["--engine", engine, "--snapshot-count=2"];
-    let start = |member| cluster.start(member, &[0, 1, 2], &flags).expect(WORKS);
-    let directory = disk.0.0.join("member");
-    let ballast = disk.0.0.join("ballast");
+    let start = |member| cluster.try_start_member(member, &[0, 1, 2], &flags).expect(WORKS);
+    let directory = disk.join("member");
+    let ballast = disk.join("ballast");
     fs::create_dir(&directory).expect(WORKS);
     std::os::unix::fs::symlink(directory, cluster.directory(2)).expect(WORKS);
     // The log takes 32 MiB, so 3 MiB remain.
     fs::write(&ballast, vec![1; 45 << 20]).expect(WORKS);
     let [first, second, late] = [0, 1, 2].map(start);
-    eventually("the level rises", || metric(&late, "dkv_feature_level") > 1);
+    poll(OFTEN, "the level rises", || late.metric("dkv_feature_level") > 1);
     late.stop();
     // A member on disk keeps 32 MiB of its log.
     let rounds = if engine == "memory" { 9 } else { 36 };
-    (0..rounds).for_each(|round| put_large(&first, &format!("key{}", round % 4)));
-    let revision = metric(&first, "etcd_debugging_mvcc_current_revision").to_string();
-    assert!(first.asked(&["compact", &revision]).0);
+    (0..rounds).for_each(|round| first.put_large(&format!("key{}", round % 4)));
+    let revision = first.metric("etcd_debugging_mvcc_current_revision").to_string();
+    assert!(first.succeeds(&["compact", &revision]));
     for member in [&first, &second] {
-        eventually("the compaction arrives", || member.asked(&["get", "none"]).0);
+        poll(OFTEN, "the compaction arrives", || member.succeeds(&["get", "none"]));
         assert!(defragment(member).status.success());
     }
     // The restart drops the entries that are queued for the late member.
-    [first, second].into_iter().for_each(Serve::stop);
+    [first, second].into_iter().for_each(Member::stop);
     let _majority = [0, 1].map(start);
 
     let mut late = start(2);
-    late.complains_of("MiB are needed");
-    let copied_bytes = metric(&late, "dkv_engine_copied_bytes_total");
+    late.await_log("MiB are needed");
+    let copied_bytes = late.metric("dkv_engine_copied_bytes_total");
     assert_eq!(copied_bytes > 0, engine != "memory");
-    late.complains_of("MiB are needed");
-    assert_eq!(metric(&late, "dkv_engine_copied_bytes_total"), copied_bytes);
-    assert_eq!(metric(&late, "dkv_disk_has_room"), 0);
+    late.await_log("MiB are needed");
+    assert_eq!(late.metric("dkv_engine_copied_bytes_total"), copied_bytes);
+    assert_eq!(late.metric("dkv_disk_has_room"), 0);
 
     fs::remove_file(ballast).expect(WORKS);
-    late.complains_of("the snapshot transfer has succeeded");
-    eventually("the disk has space", || metric(&late, "dkv_disk_has_room") == 1);
+    late.await_log("the snapshot transfer has succeeded");
+    poll(OFTEN, "the disk has space", || late.metric("dkv_disk_has_room") == 1);
 }
 
 #[test]
@@ -150,29 +146,28 @@ fn a_conversion_waits_for_space_and_the_member_keeps_serving() {
     let Some(disk) = SmallDisk::new(700).filter(|_| has("etcdctl")) else {
         return;
     };
-    let directory = disk.0.0.join("member");
-    let ballast = disk.0.0.join("ballast");
+    let directory = disk.join("member");
+    let ballast = disk.join("ballast");
     let start = |level| {
         let flags = ["--engine=redb", "--cache-bytes=16MiB", "--max-level", level];
-        crate::faults::lost_directory::serve(&directory, &flags).expect(WORKS)
+        Member::alone(&directory, &flags)
     };
     let old = start("2");
-    (0..70).for_each(|number| put_large(&old, &format!("large/{number}")));
+    (0..70).for_each(|number| old.put_large(&format!("large/{number}")));
     old.stop();
     fs::write(&ballast, vec![1; 400 << 20]).expect(WORKS);
 
     let mut member = start("3");
-    member.complains_of("its conversion needs");
-    assert_eq!(metric(&member, "dkv_engine_converting"), 1);
-    let mut doctor = Command::new(env!("CARGO_BIN_EXE_dkv"));
-    let report = doctor.args(["doctor", &member.clients]).output().expect("it runs").stdout;
+    member.await_log("its conversion needs");
+    assert_eq!(member.metric("dkv_engine_converting"), 1);
+    let report = dkv(&["doctor", &member.address]).output().expect("it runs").stdout;
     assert!(String::from_utf8_lossy(&report).contains("paused conversion"));
-    assert!(!member.asked(&["del", "large/", "--prefix"]).0);
-    assert!(member.asked(&["del", "large/0"]).0);
+    assert!(!member.succeeds(&["del", "large/", "--prefix"]));
+    assert!(member.succeeds(&["del", "large/0"]));
 
     fs::remove_file(ballast).expect(WORKS);
     // The delete may have to wait for the rest of the conversion.
-    eventually("the delete succeeds", || member.asked(&["del", "large/", "--prefix"]).0);
-    member.complains_of("converted the store");
-    assert_eq!(member.asked(&["get", "", "--prefix"]).1, "");
+    poll(OFTEN, "the delete succeeds", || member.succeeds(&["del", "large/", "--prefix"]));
+    member.await_log("converted the store");
+    assert_eq!(member.prints(&["get", "", "--prefix"]), "");
 }

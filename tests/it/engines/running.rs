@@ -24,21 +24,17 @@ use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
-use super::{SMALL_CACHE_BYTES, WORKS, put};
+use super::put;
+use crate::kit::engines::{SMALL_CACHE_BYTES, WORKS};
+use crate::kit::in_process;
+use crate::kit::{OFTEN, poll};
 
 const PATIENCE: Duration = Duration::from_secs(60);
-
-/// Waits for a condition. The limit only keeps a broken test from hanging.
-#[track_caller]
-pub(super) fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let attempt = |_| holds() || (thread::sleep(Duration::from_millis(5)), false).1;
-    assert!((0..20_000).any(attempt), "{what}");
-}
 
 /// The settings of a member that takes a snapshot after so many entries.
 pub(super) fn settings(id: u64, addresses: &[String], directory: PathBuf, every_entries: u64) -> Settings {
     let snapshots = SnapshotPolicy { every_entries, keep_entries: 1, ..SnapshotPolicy::default() };
-    Settings { snapshots, ..crate::network::settings(id, PATIENCE, directory, addresses) }
+    Settings { snapshots, ..in_process::settings(id, PATIENCE, directory, addresses) }
 }
 
 /// The same for the only member, on a simulated disk.
@@ -109,7 +105,7 @@ impl Running {
                 Ok(server.run(|_, _| (), async { drop(stopped.await) }).await)
             });
             drop(runtime);
-            eventually("the worker threads end", || match &site {
+            poll(OFTEN, "the worker threads end", || match &site {
                 Site::Simulated(disk) => Arc::strong_count(disk) == 1,
                 Site::Real(_) => Directory::take(&settings.directory).is_ok(),
             });
@@ -160,7 +156,7 @@ impl Running {
     /// A linearizable read.
     pub(super) fn read(&self) -> SharedEngine {
         let mut view = None;
-        eventually("a read succeeds", || {
+        poll(OFTEN, "a read succeeds", || {
             assert!(!self.has_ended(), "the server has stopped");
             view = block_on(self.client.read()).ok();
             view.is_some()
@@ -169,7 +165,7 @@ impl Running {
     }
 
     pub(super) fn await_level_2(&self) {
-        eventually("the level rises", || Meta::of(&self.read()).expect(WORKS).level >= Level::HISTORY);
+        poll(OFTEN, "the level rises", || Meta::of(&self.read()).expect(WORKS).level >= Level::HISTORY);
     }
 
     /// The last entry of the latest snapshot or checkpoint.
@@ -185,7 +181,7 @@ pub(super) fn disk_with_keys(extras: &Extras, count: usize) -> SimulatedDisk {
     server.await_level_2();
     server.put_all(0..count);
     let applied = server.read().position().applied.index;
-    eventually("the log is purged", || server.try_put(0).is_ok() && server.snapshot() >= applied);
+    poll(OFTEN, "the log is purged", || server.try_put(0).is_ok() && server.snapshot() >= applied);
     server.try_put(0).expect("the record of the snapshot is synced before this entry");
     server.stop();
     disk

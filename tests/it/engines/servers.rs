@@ -15,15 +15,11 @@ use dkv::node::transport::Faults;
 use dkv::node::{Timeouts, backup};
 use dkv::raft::NodeId;
 
-use super::conformance::assert_same_backups;
-use super::running::{Running, Site, alone, assert_has, eventually, extras, settings};
-use super::{WORKS, names, scratch};
-use crate::cases::size;
-use crate::directory::Scratch;
-use crate::server::free_port;
-
-/// From each kind to each other kind.
-pub(super) const CONVERSIONS: [EngineKind; 7] = [Memory, Redb, Fjall, Memory, Fjall, Redb, Memory];
+use super::running::{Running, Site, alone, assert_has, extras, settings};
+use super::{CONVERSIONS, assert_same_backups, names};
+use crate::kit::cases::size;
+use crate::kit::engines::{WORKS, scratch};
+use crate::kit::{OFTEN, Scratch, free_address, poll};
 
 const SNAPSHOT_ENTRIES: u64 = 20;
 
@@ -37,14 +33,14 @@ struct Cluster {
 impl Cluster {
     fn new(members: usize) -> Cluster {
         Cluster {
-            addresses: (0..members).map(|_| format!("127.0.0.1:{}", free_port())).collect(),
+            addresses: (0..members).map(|_| free_address()).collect(),
             faults: Faults::default(),
             scratch: scratch(),
         }
     }
 
     fn start(&self, id: usize, extras: &Extras) -> Running {
-        let directory = self.scratch.0.join(id.to_string());
+        let directory = self.scratch.join(id.to_string());
         let mut settings = settings(id as u64, &self.addresses, directory, SNAPSHOT_ENTRIES);
         // A busy machine must not change the leader.
         let pace = Timeouts::new(Duration::from_millis(50), Duration::from_secs(2));
@@ -54,14 +50,14 @@ impl Cluster {
     }
 
     fn names(&self, id: usize, prefix: &str) -> Vec<String> {
-        names(&Directory::look_at(&self.scratch.0.join(id.to_string())).expect(WORKS), prefix)
+        names(&Directory::look_at(&self.scratch.join(id.to_string())).expect(WORKS), prefix)
     }
 }
 
 fn make_leader(members: &[Option<Running>], id: usize) {
     let wanted = NodeId(id as u64);
     let running = || members.iter().flatten();
-    eventually("leadership is transferred", || {
+    poll(OFTEN, "leadership is transferred", || {
         for member in
             running().filter(|member| member.client.standing().leader == Some(member.client.standing().id))
         {
@@ -95,7 +91,7 @@ fn followers_catch_up(kinds: [EngineKind; 3], pairs: &[(usize, usize)]) {
         cluster.faults.cut(NodeId(leader as u64), NodeId(follower as u64));
         let old_store = cluster.names(follower, "store-");
         let missed = member(&members, leader).client.standing().last;
-        eventually("the leader purges what the follower lacks", || {
+        poll(OFTEN, "the leader purges what the follower lacks", || {
             put(member(&members, leader), 30);
             member(&members, leader).snapshot().0 > missed.0 + 2 * SNAPSHOT_ENTRIES
         });
@@ -103,7 +99,7 @@ fn followers_catch_up(kinds: [EngineKind; 3], pairs: &[(usize, usize)]) {
         cluster.faults.heal();
         members[follower] = start(follower);
         let goal = member(&members, leader).client.standing().last;
-        eventually("the follower catches up", || {
+        poll(OFTEN, "the follower catches up", || {
             put(member(&members, leader), 2);
             thread::sleep(Duration::from_millis(20));
             assert!(
@@ -114,7 +110,7 @@ fn followers_catch_up(kinds: [EngineKind; 3], pairs: &[(usize, usize)]) {
             member(&members, follower).client.view().position().applied.index > goal
         });
         member(&members, follower).read();
-        eventually("the old store is removed", || {
+        poll(OFTEN, "the old store is removed", || {
             let stores = cluster.names(follower, "store-");
             stores.len() == old_store.len() && stores.iter().all(|store| !old_store.contains(store))
         });
@@ -124,7 +120,7 @@ fn followers_catch_up(kinds: [EngineKind; 3], pairs: &[(usize, usize)]) {
         make_leader(&members, follower);
         let count = put(member(&members, follower), 5);
         let mut views = Vec::new();
-        eventually("all members are at one entry", || {
+        poll(OFTEN, "all members are at one entry", || {
             views = members.iter().flatten().map(Running::read).collect();
             views.iter().all(|view| view.position() == views[0].position())
         });
@@ -171,10 +167,10 @@ fn a_follower_catches_up_from_the_archive(kinds: [EngineKind; 3]) {
     };
     let read = |at: &Option<Running>| at.as_ref().expect("it runs").read();
     make_leader(&members, 0);
-    eventually("the level rises", || Meta::of(&read(&members[2])).expect(WORKS).level >= Level::QUEUES);
+    poll(OFTEN, "the level rises", || Meta::of(&read(&members[2])).expect(WORKS).level >= Level::QUEUES);
     put(&members[0], 100);
     for (missed_batches, copies) in [(30, false), (150, true)] {
-        eventually("the leader has an archive", || {
+        poll(OFTEN, "the leader has an archive", || {
             put(&members[0], 1) > 0 && !cluster.names(0, "archive-").is_empty()
         });
         let last = read(&members[2]).position().applied.index;
@@ -196,7 +192,7 @@ fn a_follower_catches_up_from_the_archive(kinds: [EngineKind; 3]) {
         );
         let archived = cluster.names(0, "archive-").into_iter();
         let size =
-            |name| std::fs::metadata(cluster.scratch.0.join("0").join(name)).map_or(0, |file| file.len());
+            |name| std::fs::metadata(cluster.scratch.join("0").join(name)).map_or(0, |file| file.len());
         assert!((1..=ARCHIVE_BYTES).contains(&archived.map(size).sum()));
 
         members[2] = start(2);
@@ -204,7 +200,7 @@ fn a_follower_catches_up_from_the_archive(kinds: [EngineKind; 3]) {
         let mut has_copied = false;
         // The writes that go on must fit into the archive, however long the follower takes.
         let mut batches = 0..10;
-        eventually("the follower catches up", || {
+        poll(OFTEN, "the follower catches up", || {
             put(&members[0], usize::from(batches.next().is_some()));
             has_copied |= stores() != old_stores;
             members[2].as_ref().expect("it runs").client.view().position().applied.index >= goal
@@ -212,7 +208,7 @@ fn a_follower_catches_up_from_the_archive(kinds: [EngineKind; 3]) {
         assert_eq!(has_copied || stores() != old_stores, copies);
         let count = put(&members[0], 1);
         let mut views = Vec::new();
-        eventually("all members are at one entry", || {
+        poll(OFTEN, "all members are at one entry", || {
             views = members.iter().map(read).collect();
             views.iter().all(|view| view.position() == views[0].position())
         });
@@ -256,7 +252,7 @@ fn restarts_convert_the_store(level: u8) {
                 server.put_all(count..count + more);
                 count += more;
                 let has_files = kind == Memory || level == 1;
-                eventually("the directory has only what this engine needs", || {
+                poll(OFTEN, "the directory has only what this engine needs", || {
                     server.try_put(0).is_ok()
                         && server.snapshot() > before
                         && cluster.names(0, "snapshot-").is_empty() != has_files
@@ -326,7 +322,7 @@ fn many_puts_share_their_syncs_and_a_checkpoint_writes_no_file() {
     server.await_level_2();
     let before = disk.operations();
     server.put_all(0..PUTS);
-    eventually("there is a checkpoint", || server.snapshot().0 >= 500);
+    poll(OFTEN, "there is a checkpoint", || server.snapshot().0 >= 500);
     let (_, log_syncs) = server.client.metrics().log_syncs.counts().last().expect("it has buckets");
     assert!(log_syncs < PUTS as u64 / 10, "{log_syncs} syncs of the log");
     let operations = disk.operations() - before;

@@ -7,11 +7,11 @@ use dkv::node::EngineKind::Fjall;
 use dkv::node::disk::Directory;
 use dkv::node::transport::Faults;
 
-use super::running::{Running, Site, assert_has, eventually, extras, key, settings};
-use super::{Stored, WORKS, delete, names, put, scratch, store_name};
-use crate::machine::raise;
-use crate::programs::skip;
-use crate::server::free_port;
+use super::running::{Running, Site, assert_has, extras, key, settings};
+use super::{delete, names, put, store_name};
+use crate::kit::engines::{Stored, WORKS, raise, scratch};
+use crate::kit::programs::skip;
+use crate::kit::{OFTEN, free_address, poll};
 
 /// How many system calls this thread has made to read.
 fn reads() -> Option<u64> {
@@ -63,18 +63,18 @@ fn a_read_passes_no_tombstones_outside_its_range() {
 fn an_idle_member_drops_its_tombstones() {
     const KEYS: usize = 10_100;
     let scratch = scratch();
-    let addresses = [format!("127.0.0.1:{}", free_port())];
-    let settings = settings(0, &addresses, scratch.0.clone(), KEYS as u64 + 50);
+    let addresses = [free_address()];
+    let settings = settings(0, &addresses, scratch.path().to_owned(), KEYS as u64 + 50);
     let extras = extras(Fjall).cache_bytes(256 << 20).max_level(1);
     let server = Running::start_at(Site::Real(Faults::default()), settings, extras).expect(WORKS);
-    let disk = Directory::look_at(&scratch.0).expect(WORKS);
+    let disk = Directory::look_at(scratch.path()).expect(WORKS);
     let old = store_name(&disk);
     server.read();
     (0..KEYS).step_by(100).for_each(|first| server.put_all(first..first + 100));
     block_on(server.client.propose(&delete(KeyRange::From(key(50).as_str().into())))).expect(WORKS);
     // The snapshot after these entries is the only flush.
     server.put_all(0..50);
-    eventually("the store is rewritten", || !names(&disk, "store-").contains(&old));
+    poll(OFTEN, "the store is rewritten", || !names(&disk, "store-").contains(&old));
     assert_has(&server.read(), 50);
     server.stop();
 }

@@ -9,8 +9,10 @@ use dkv::machine::watch::{Body, Create, Watchers};
 use dkv::machine::{Command, Machine, Meta, Op, Outcome, Tables, Txn};
 use dkv::node::EngineKind::{Fjall, Redb};
 
-use super::{Place, SMALL_CACHE_BYTES, Stored, WORKS, content, delete, options, put, scratch};
-use crate::machine::{apply, raise, raise_to_3};
+use super::{delete, put};
+use crate::kit::engines::{
+    Place, SMALL_CACHE_BYTES, Stored, WORKS, apply, content, options, raise, raise_to_3, scratch,
+};
 
 fn txn(compares: Vec<Compare>, then: Vec<Op>) -> Command {
     Command::Txn(Txn { compares, then, otherwise: Vec::new() })

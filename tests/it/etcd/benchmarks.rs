@@ -4,17 +4,17 @@ use std::fs;
 
 use serde_json::Value;
 
-use super::etcd_version;
-use super::servers::new_directory;
-use crate::programs::program;
-use crate::server::succeed;
+use crate::kit::etcd::etcd_version;
+use crate::kit::programs::program;
+use crate::kit::releases::assert_keys_remain;
+use crate::kit::{DKV, Scratch, succeed};
 
 /// Runs a benchmark, checks that it leaves no data, and returns its output.
 fn bench(arguments: &str) -> String {
-    let data = new_directory("bench");
-    let mut dkv = program(env!("CARGO_BIN_EXE_dkv"));
-    let output = succeed(dkv.arg("bench").args(arguments.split(' ')).arg("--data").arg(&data));
-    fs::remove_dir(&data).unwrap_or_else(|error| panic!("{}: {error}", data.display()));
+    let data = Scratch::in_memory("bench");
+    let mut dkv = program(DKV);
+    let output = succeed(dkv.arg("bench").args(arguments.split(' ')).arg("--data").arg(data.path()));
+    fs::remove_dir(data.path()).unwrap_or_else(|error| panic!("{}: {error}", data.path().display()));
     output
 }
 
@@ -22,7 +22,7 @@ fn bench(arguments: &str) -> String {
 fn figures(arguments: &str, name: &str) -> [f64; 2] {
     let report: Value = serde_json::from_str(&bench(&format!("{arguments} --json"))).expect("it is JSON");
     let command = arguments.split(' ').next().unwrap_or_default();
-    crate::release::assert_keys_remain(&format!("bench-{command}"), &report);
+    assert_keys_remain(&format!("bench-{command}"), &report);
     ["dkv", "etcd"]
         .map(|system| report[system][name].as_f64().unwrap_or_else(|| panic!("no {name} in {report}")))
 }
@@ -50,7 +50,7 @@ fn each_workload_is_measured_on_both_systems() {
 fn each_load_is_measured_with_and_without_authentication() {
     let report: Value =
         serde_json::from_str(&bench("auth --rounds 1 --seconds 1 --json")).expect("it is JSON");
-    crate::release::assert_keys_remain("bench-auth", &report);
+    assert_keys_remain("bench-auth", &report);
     for row in [0, 1, 2].map(|load| &report["loads"][load]) {
         let [on, off, ratio, cpu] =
             [&row["on"]["per_second"], &row["off"]["per_second"], &row["ratio"], &row["on"]["cpu_micros"]]

@@ -15,9 +15,10 @@ use tonic::{Code, Status};
 
 use super::answers::{Answer, ShallowTxn, anonymize, text};
 use super::requests::{Revisions, resolve};
-use super::servers::{Server, next, responses, unary};
+use super::servers::Server;
 use super::steps::{Candidate, Claim, Step};
 use super::watches::{Watches, kv};
+use crate::kit::grpc::{next, responses, unary};
 
 /// A step that takes longer fails the test.
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);

@@ -9,9 +9,10 @@ use dkv::api::proto::{WatchCreateRequest, WatchRequest, WatchResponse};
 use serde_json::Value;
 use tonic::Code;
 
-use super::gateway::{dkv, post};
-use super::servers::{Server, next, open, unary};
-use super::{REFERENCE, Version, comparable_etcd};
+use super::json::{post, start_dkv};
+use super::servers::Server;
+use crate::kit::etcd::{REFERENCE, Version, comparable_etcd};
+use crate::kit::grpc::{next, open, unary};
 
 const STORE: &str = r#"kv/put {"key":"YQ=="}
 # A negative revision means the current one, even in a transaction.
@@ -81,7 +82,7 @@ fn assert_difference(case: &str, etcd: Version, actual: &[String], expected: [&s
 
 async fn run(script: &str) -> Option<(Version, [Server; 2])> {
     let version = comparable_etcd()?;
-    let servers = [Server::etcd(&[]), dkv(&[]).await];
+    let servers = [Server::etcd(&[]), start_dkv(&[]).await];
     let mut tokens = [None::<String>, None];
     for line in script.lines().filter(|line| !line.starts_with('#')) {
         let (call, pointer, expected) = match Vec::from_iter(line.split(" | "))[..] {

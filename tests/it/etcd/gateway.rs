@@ -4,86 +4,19 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use http::{HeaderMap, Request};
 use http_body_util::BodyExt;
 use http_body_util::channel::Channel;
-use hyper::body::{Bytes, Incoming};
-use hyper_util::rt::TokioIo;
+use hyper::body::Bytes;
 use serde_json::{Value, json};
-use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tonic::body::Body;
 
-use super::comparable_etcd;
+use super::json::{post, send, start_dkv};
 use super::servers::Server;
+use crate::kit::TIMEOUT;
+use crate::kit::etcd::comparable_etcd;
 
-const TIMEOUT: Duration = Duration::from_secs(120);
 const KEY: &str = r#"{"key":"YQ=="}"#;
-
-type Headers<'a> = &'a [(&'static str, &'a str)];
-
-pub(super) struct Answer {
-    status: u16,
-    headers: HeaderMap,
-    body: Incoming,
-    unread: Vec<u8>,
-}
-
-impl Answer {
-    /// The next line of the body, or its rest.
-    async fn line(&mut self) -> String {
-        while !self.unread.contains(&b'\n') {
-            let Some(frame) = timeout(TIMEOUT, self.body.frame()).await.expect("the server answers") else {
-                break;
-            };
-            self.unread
-                .extend_from_slice(&frame.expect("the body is intact").into_data().unwrap_or_default());
-        }
-        let length =
-            self.unread.iter().position(|&byte| byte == b'\n').map_or(self.unread.len(), |end| end + 1);
-        String::from_utf8(self.unread.drain(..length).collect()).expect("the body is text")
-    }
-
-    pub(super) async fn json(&mut self) -> Value {
-        let line = self.line().await;
-        serde_json::from_str(&line).unwrap_or_else(|error| panic!("{error}: {line:.300}"))
-    }
-}
-
-async fn send(server: &Server, method: &str, path: &str, headers: Headers<'_>, body: Body) -> Answer {
-    let stream = TcpStream::connect(("127.0.0.1", server.port)).await.expect("the server listens");
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.expect("it connects");
-    tokio::spawn(connection);
-    let mut request = Request::builder()
-        .method(method)
-        .uri(path)
-        .header("host", "127.0.0.1")
-        .body(body)
-        .expect("it is valid");
-    for &(name, value) in headers {
-        request.headers_mut().insert(name, value.parse().expect("it is valid"));
-    }
-    let response = timeout(TIMEOUT, sender.send_request(request)).await.expect("the server answers");
-    let (head, body) = response.expect("the response is HTTP").into_parts();
-    Answer { status: head.status.as_u16(), headers: head.headers, body, unread: Vec::new() }
-}
-
-pub(super) async fn post(server: &Server, path: &str, headers: Headers<'_>, body: &str) -> Answer {
-    send(server, "POST", &format!("/v3/{path}"), headers, Body::new(body.to_owned())).await
-}
-
-/// Starts dkv, and waits for the feature level that has leases.
-pub(super) async fn dkv(flags: &[&str]) -> Server {
-    let server = Server::dkv(flags);
-    let ready = async {
-        while post(&server, "lease/leases", &[], "").await.status != 200 {
-            sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(TIMEOUT, ready).await.expect("dkv serves leases");
-    server
-}
 
 /// Replaces the values that differ between clusters by whether they are strings.
 fn mask(value: &mut Value) {
@@ -186,7 +119,7 @@ async fn outcome(server: &Server, line: &str) -> Value {
 async fn compare(script: &str) -> Option<[Server; 2]> {
     comparable_etcd()?;
     let etcd = Server::etcd(&[]);
-    let dkv = dkv(&[]).await;
+    let dkv = start_dkv(&[]).await;
     let mut differences = String::new();
     for line in script.lines() {
         let expected = outcome(&etcd, line).await;
@@ -241,7 +174,7 @@ async fn has_metric(server: &Server, parts: &[&str]) -> bool {
 
 #[tokio::test]
 async fn a_watch_takes_requests_while_it_runs_and_ends_with_its_client() {
-    let server = dkv(&[]).await;
+    let server = start_dkv(&[]).await;
     let (mut requests, body) = Channel::<Bytes>::new(4);
     let mut write =
         |text: &'static str| requests.try_send(hyper::body::Frame::data(text.into())).expect("it has space");
@@ -271,7 +204,7 @@ async fn a_watch_takes_requests_while_it_runs_and_ends_with_its_client() {
 
 #[tokio::test]
 async fn large_values_pass_and_the_limits_hold() {
-    let server = dkv(&[]).await;
+    let server = start_dkv(&[]).await;
     let put = |bytes: usize| json!({ "key": "YQ==", "value": STANDARD.encode((0..=250).cycle().take(bytes).collect::<Vec<u8>>()) });
     let largest = put((3 << 19) - 100);
     assert_eq!(post(&server, "kv/put", &[], &largest.to_string()).await.status, 200);
@@ -301,7 +234,7 @@ async fn large_values_pass_and_the_limits_hold() {
 
 #[tokio::test]
 async fn a_web_page_cannot_write_by_default() {
-    let server = dkv(&[]).await;
+    let server = start_dkv(&[]).await;
     // After DNS rebinding, the origin agrees with the host, and the page may send any content type.
     for origin in ["https://other.example", "null", "http://127.0.0.1"] {
         assert_eq!(post(&server, "kv/put", &[("origin", origin)], KEY).await.status, 403);
@@ -317,7 +250,8 @@ async fn a_web_page_cannot_write_by_default() {
 
 #[tokio::test]
 async fn flags_choose_the_origins_and_hosts_or_turn_the_gateway_off() {
-    let server = dkv(&["--cors=https://app.example", "--host-whitelist=127.0.0.1,::1,db.example"]).await;
+    let server =
+        start_dkv(&["--cors=https://app.example", "--host-whitelist=127.0.0.1,::1,db.example"]).await;
     for (header, status) in [
         (("origin", "https://app.example"), 200),
         (("origin", "https://app.example.other.example"), 403),

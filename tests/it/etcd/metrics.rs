@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use super::gateway::{dkv, post};
+use super::json::{post, start_dkv};
 use super::servers::Server;
-use super::{REFERENCE, comparable_etcd};
-use crate::release::program::{http, wait_while};
+use crate::kit::etcd::{REFERENCE, comparable_etcd};
+use crate::kit::{get, wait_while};
 
 /// The prefixes of the metrics that dkv lacks.
 const MISSING: &[&str] = &[
@@ -33,13 +33,13 @@ const MISSING: &[&str] = &[
 ];
 
 fn scrape(server: &Server) -> BTreeSet<String> {
-    http(server.port, "GET /metrics", "", "").body.collect()
+    get(server.port, "/metrics").lines().collect()
 }
 
 #[tokio::test]
 async fn the_metrics_of_etcd_exist_and_count_alike() {
     let Some(version) = comparable_etcd() else { return };
-    let servers = [Server::etcd(&["--metrics=extensive"]), dkv(&[]).await];
+    let servers = [Server::etcd(&["--metrics=extensive"]), start_dkv(&[]).await];
     for server in &servers {
         for (path, body) in [
             ("kv/put", r#"{"key":"YQ==","value":"YWJj"}"#),
@@ -50,7 +50,7 @@ async fn the_metrics_of_etcd_exist_and_count_alike() {
         ] {
             post(server, path, &[], body).await.json().await;
         }
-        http(server.port, "GET /livez", "", "");
+        get(server.port, "/livez");
         for (start, method, end) in [
             ("etcd_mvcc_put_total", "", " 3"),
             ("etcd_mvcc_delete_total", "", " 1"),

@@ -19,9 +19,10 @@ mod benchmarks;
 mod client;
 mod differences;
 mod gateway;
+mod json;
 mod metrics;
 mod requests;
-pub(crate) mod servers;
+mod servers;
 mod sharded;
 mod steps;
 mod watches;
@@ -38,10 +39,9 @@ use tonic::Status;
 
 use self::client::{Client, System};
 use self::requests::{COMPACTED, NEGATIVE};
-pub(crate) use self::servers::call;
 use self::steps::{Step, case};
-use crate::cases::{config, size};
-use crate::programs::{has, program, skip};
+use crate::kit::cases::{config, size};
+use crate::kit::etcd::comparable_etcd;
 
 /// The steps of a long run. `.ci/nightly` runs 200,000.
 const OPERATIONS: usize = 20_000;
@@ -51,35 +51,6 @@ const PAIRS: usize = 4;
 
 /// Enough for the deepest transactions in an unoptimised build.
 const STACK_BYTES: usize = 32 << 20;
-
-/// The version of etcd: major, minor and patch.
-type Version = [u32; 3];
-
-/// The release whose differences from dkv the tests assert. A later patch release may have fewer.
-pub(crate) const REFERENCE: Version = [3, 5, 30];
-
-/// The version of the installed etcd. Skips the test if there is none.
-pub(crate) fn etcd_version() -> Option<Version> {
-    if !has("etcd") {
-        return None;
-    }
-    let output = program("etcd").arg("--version").output().expect("etcd runs");
-    let text = String::from_utf8_lossy(&output.stdout);
-    let mut numbers = text.split(|c: char| !c.is_ascii_digit()).filter_map(|number| number.parse().ok());
-    Some([(); 3].map(|()| numbers.next().unwrap_or_else(|| panic!("no version in {text:?}"))))
-}
-
-/// Like [`etcd_version`], and also skips the test unless etcd is the [`REFERENCE`] or a later patch release.
-pub(crate) fn comparable_etcd() -> Option<Version> {
-    let version = etcd_version()?;
-    if version >= REFERENCE && version[..2] == REFERENCE[..2] {
-        return Some(version);
-    }
-    let [found, needed] =
-        [version, REFERENCE].map(|[major, minor, patch]| format!("{major}.{minor}.{patch}"));
-    skip(&format!("needs etcd {needed} or a later patch, not {found}: run .ci/install"));
-    None
-}
 
 /// How many steps of one kind had equal responses, had equal errors, and were skipped.
 #[derive(Clone, Copy, Debug, Default)]

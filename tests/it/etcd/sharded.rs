@@ -13,10 +13,11 @@ use proptest::test_runner::TestRunner;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use super::servers::{Server, call};
+use super::servers::Server;
 use super::{STACK_BYTES, requests, runtime};
-use crate::cases::{config, size};
-use crate::release::program::Program;
+use crate::kit::Dkv;
+use crate::kit::cases::{config, size};
+use crate::kit::grpc::call_kv;
 
 /// `.ci/nightly` runs 50,000.
 const OPERATIONS: usize = 4_000;
@@ -70,12 +71,14 @@ fn anonymize(response: &mut Response) {
 async fn send(channel: &Channel, request: &Request) -> Result<Response, (Code, String)> {
     let channel = channel.clone();
     let response = match request.clone() {
-        Request::Range(range) => call::<_, RangeResponse>(channel, "Range", range).await.map(Response::Range),
-        Request::Put(put) => call::<_, PutResponse>(channel, "Put", put).await.map(Response::Put),
-        Request::DeleteRange(delete) => {
-            call::<_, DeleteRangeResponse>(channel, "DeleteRange", delete).await.map(Response::DeleteRange)
+        Request::Range(range) => {
+            call_kv::<_, RangeResponse>(channel, "Range", range).await.map(Response::Range)
         }
-        Request::Txn(txn) => call::<_, TxnResponse>(channel, "Txn", txn).await.map(Response::Txn),
+        Request::Put(put) => call_kv::<_, PutResponse>(channel, "Put", put).await.map(Response::Put),
+        Request::DeleteRange(delete) => {
+            call_kv::<_, DeleteRangeResponse>(channel, "DeleteRange", delete).await.map(Response::DeleteRange)
+        }
+        Request::Txn(txn) => call_kv::<_, TxnResponse>(channel, "Txn", txn).await.map(Response::Txn),
     };
     let mut response = response.map_err(|status: Status| (status.code(), status.message().to_owned()))?;
     anonymize(&mut response);
@@ -85,7 +88,7 @@ async fn send(channel: &Channel, request: &Request) -> Result<Response, (Code, S
 async fn compare(operations: usize) {
     let whole = Server::dkv(&[]);
     let sharded = Server::dkv(&["--shards", "4"]);
-    let dkv = Program::current("sharded");
+    let dkv = Dkv::new("sharded");
     let shard = |line: &str| dkv.run(&format!("shard {line} --endpoints 127.0.0.1:{}", sharded.port));
     let mut runner = TestRunner::new(config(1));
     let strategy = requests::request();

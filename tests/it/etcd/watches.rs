@@ -15,7 +15,7 @@ use tonic::{Status, Streaming};
 
 use super::answers::anonymize;
 use super::requests::Revisions;
-use super::servers::{next, open, responses};
+use crate::kit::grpc::{next, open, responses};
 
 const PATH: &str = "/etcdserverpb.Watch/Watch";
 

@@ -1,8 +1,6 @@
 //! Equivalent spellings of an address compare equal, and a member refuses to start with an unusable peer URL.
 
-use crate::directory::Scratch;
-use crate::member::Serve;
-use crate::server::free_port;
+use crate::kit::{Member, Scratch, free_port};
 
 #[test]
 fn invalid_peer_urls_are_explained() {
@@ -15,7 +13,8 @@ fn invalid_peer_urls_are_explained() {
         ("--listen-peer-urls=unix://peers:0".to_owned(), "only clients can use Unix sockets"),
         (format!("--listen-peer-urls=https://127.0.0.1:{port}"), "needs --peer-cert-file"),
     ] {
-        let (status, said) = Serve::start(&scratch.0, free_port(), &["--name=a", &flag]).err().expect(&flag);
+        let (status, said) =
+            Member::try_start(scratch.path(), free_port(), &["--name=a", &flag]).err().expect(&flag);
         assert!(status.code() == Some(2) && said.contains(expected), "{flag}: {said}");
     }
 }
@@ -26,18 +25,19 @@ fn a_member_is_added_once_and_joins_under_another_spelling() {
     let a = free_port();
     let b = free_port();
     let start = |name: &str, flags: [&str; 2]| {
-        let started = Serve::start(&scratch.0.join(name), free_port(), &["--name", name, flags[0], flags[1]]);
+        let started =
+            Member::try_start(&scratch.join(name), free_port(), &["--name", name, flags[0], flags[1]]);
         started.unwrap_or_else(|(_, said)| panic!("{said}"))
     };
     let cluster = format!("--initial-cluster=a=127.0.0.1:{a}");
     let first = start("a", [&cluster, &format!("--initial-advertise-peer-urls=http://127.0.0.1:0{a}/")]);
-    assert!((0..50).any(|_| first.asked(&["put", "key", "value"]).0));
-    let (is_added, said) = first.asked(&["member", "add", "b", &format!("LOCALHOST:{a}")]);
+    first.put("key", "value");
+    let (is_added, said) = first.run(&["member", "add", "b", &format!("LOCALHOST:{a}")]);
     assert!(!is_added && said.contains("already"), "{said}");
-    let (is_added, said) = first.asked(&["member", "add", "b", &format!("127.0.0.1:0{b}")]);
+    let (is_added, said) = first.run(&["member", "add", "b", &format!("127.0.0.1:0{b}")]);
     assert!(is_added, "{said}");
     let second = start("b", [&format!("{cluster},b=127.0.0.1:{b}"), "--initial-cluster-state=existing"]);
-    assert!((0..50).any(|_| second.asked(&["get", "key"]) == (true, "key\nvalue\n".to_owned())));
+    assert!((0..50).any(|_| second.run(&["get", "key"]) == (true, "key\nvalue\n".to_owned())));
 }
 
 #[test]
@@ -51,7 +51,7 @@ fn a_clash_among_the_addresses_of_one_member_is_named() {
         ("client-http", "127.0.0.1", "HTTP clients"),
     ] {
         let flag = format!("--listen-{kind}-urls={host}:{port}");
-        let (_, log) = Serve::start(&scratch.0, port, &[&peers, &flag]).err().expect(&flag);
+        let (_, log) = Member::try_start(scratch.path(), port, &[&peers, &flag]).err().expect(&flag);
         assert!(
             log.contains("own addresses overlap") && log.contains(&format!("{port} for {purpose}")),
             "{log}"

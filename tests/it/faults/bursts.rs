@@ -3,14 +3,14 @@
 use dkv::api::messages::{PutRequest, PutResponse};
 use tokio::task::JoinSet;
 
-use crate::doctor::Cluster;
-use crate::watch::client::Connection;
+use crate::kit::Cluster;
+use crate::kit::connection::Connection;
 
 /// Sends `count` concurrent puts of one key on each of `connections` connections to each of three members.
 async fn every_put_succeeds_once(name: &str, connections: usize, count: usize, put: PutRequest) {
     let cluster = Cluster::new(name);
     // A busy machine must not cause an election, which would fail some writes.
-    let start = |member| cluster.start(member, &[0, 1, 2], &["--election-timeout=5000"]);
+    let start = |member| cluster.try_start_member(member, &[0, 1, 2], &["--election-timeout=5000"]);
     let members = [0, 1, 2].map(|member| start(member).expect("the member starts"));
     let mut clients = Vec::new();
     let mut before = 0;

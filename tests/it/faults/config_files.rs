@@ -4,22 +4,18 @@ use std::fs;
 
 use serde_json::Value;
 
-use super::settings::{free_address, serve};
-use crate::directory::Scratch;
-use crate::member::Serve;
-use crate::release::program::Program;
-use crate::tls_flags::await_log;
+use crate::kit::{Dkv, Member, Scratch, free_address, serve_command};
 
 #[test]
 fn harmless_settings_get_a_notice_in_the_log_format_of_etcd() {
-    let dkv = Program::current("harmless-settings");
+    let dkv = Dkv::new("harmless-settings");
     let text = "Logger: zap # “a”\u{a0}\n\u{feff}enable-v2: true\nexperimental-snapshot-catch-up-entries: 9\n\
                 feature-gates: FastLeaseKeepAlive=true,PriorityRequest=false\nexperimental-later: a\u{a0}b\n\
                 self-signed-cert-validity: 0\ninitial-cluster-token: \"\\\"\u{a0}\"\nlog-level: INFO";
     fs::write(dkv.path("file"), text).expect("there is space");
     let member =
         dkv.serve("a", &format!("--config-file file --initial-advertise-peer-urls {}", free_address()), &[]);
-    await_log(&dkv, "a", "serves clients on");
+    dkv.await_log("a", "serves clients on");
     drop(member);
     let mut notices = 0;
     for line in fs::read_to_string(dkv.path("a.log")).expect("it exists").lines() {
@@ -57,20 +53,21 @@ fn an_error_has_its_line_and_its_cause() {
         ("log-outputs: [missing/log]", "cannot start the logger"),
         ("data-dir: file/below", "Not a directory"),
     ] {
-        fs::write(scratch.0.join("file"), format!("# A comment\r\n{text}")).expect("there is space");
-        let mut command = serve(&scratch.0, &clients, &peers);
-        let (_, log) = Serve::begin(command.arg("--config-file=file"), String::new()).err().expect(text);
+        fs::write(scratch.join("file"), format!("# A comment\r\n{text}")).expect("there is space");
+        let mut command = serve_command(scratch.path(), &clients, &peers);
+        let (_, log) =
+            Member::try_launch(command.arg("--config-file=file"), String::new()).err().expect(text);
         assert!(log.contains("file, line 2") && log.contains(cause), "{text}: {log}");
     }
 }
 
 #[test]
 fn an_empty_file_gets_a_warning() {
-    let dkv = Program::current("empty-settings");
+    let dkv = Dkv::new("empty-settings");
     let _member = dkv.serve(
         "a",
         &format!("--config-file /dev/null --initial-advertise-peer-urls {}", free_address()),
         &[],
     );
-    await_log(&dkv, "a", "/dev/null has no settings");
+    dkv.await_log("a", "/dev/null has no settings");
 }

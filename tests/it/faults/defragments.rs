@@ -9,21 +9,19 @@ use tokio::time::timeout;
 use tonic::Status;
 use tonic::transport::Channel;
 
-use super::replies::Member;
-use super::settings::dkv;
-use crate::etcd::call;
-use crate::etcd::servers::unary;
+use crate::kit::grpc::{call_kv, unary};
+use crate::kit::{Member, dkv};
 
 /// Each value is larger than a flush of the member's small cache.
 async fn put(channel: &Channel, key: u8) -> Result<PutResponse, Status> {
     let put = PutRequest { key: vec![b'k', key], value: vec![key; 140_000], ..PutRequest::default() };
-    call(channel.clone(), "Put", put).await
+    call_kv(channel.clone(), "Put", put).await
 }
 
 async fn defragments_under_writes(engine: &str) {
-    let mut command = dkv();
-    command.args(["serve", "--engine", engine, "--cache-bytes=1MiB"]).stderr(Stdio::null());
-    let mut member = Member::spawn(command, "");
+    let mut command = dkv(&["serve", "--engine", engine, "--cache-bytes=1MiB"]);
+    command.stderr(Stdio::null());
+    let mut member = Member::launch_in_memory(&mut command, "");
     let channel = member.connect().await;
     put(&channel, 0).await.expect("the member takes writes");
     for round in 1..=6 {
@@ -43,7 +41,7 @@ async fn defragments_under_writes(engine: &str) {
         writers.join_all().await;
     }
     put(&channel, 0).await.expect("the member still takes writes");
-    assert_eq!(member.process.try_wait().expect("it is a child"), None);
+    assert_eq!(member.process.status(), None);
 }
 
 #[tokio::test]

@@ -5,10 +5,8 @@ use std::process::Stdio;
 
 use serde_json::Value;
 
-use super::settings::free_address;
-use crate::programs::{has, program};
-use crate::release::program::{Program, eventually};
-use crate::server::succeed;
+use crate::kit::programs::{has, program};
+use crate::kit::{DKV, Dkv, eventually, free_address, succeed};
 
 const TEXT: &str = "é\nforged\u{1b}[2J\u{9b}\u{202e}\u{2028}";
 const ESCAPED: &str = r"é\nforged\u001b[2J\u009b\u202e\u2028";
@@ -22,7 +20,7 @@ fn assert_escaped(output: &[u8]) {
 
 #[test]
 fn names_paths_and_errors_are_escaped() {
-    let dkv = Program::current("escaped-names");
+    let dkv = Dkv::new("escaped-names");
     let flags = format!("--name '{TEXT}' --initial-advertise-peer-urls {}", free_address());
     for format in ["text", "json"] {
         let member = dkv.serve(format, &flags, &[("DKV_LOG_FORMAT", format)]);
@@ -33,9 +31,7 @@ fn names_paths_and_errors_are_escaped() {
         assert_eq!(serde_json::from_slice::<Value>(&json).expect("it is JSON")["members"][0]["name"], TEXT);
         let added = dkv.retry(&member, &format!("member add b {} --learner", free_address()));
         assert!(String::from_utf8_lossy(&added).contains(&format!("--initial-cluster '{ESCAPED}=")));
-        assert_escaped(
-            &dkv.run(&format!("member remove 'x{TEXT}' --endpoints {}", member.endpoint())).stderr,
-        );
+        assert_escaped(&dkv.run(&format!("member remove 'x{TEXT}' --endpoints {}", member.address)).stderr);
         let log = dkv.path(&format!("{format}.log"));
         assert_escaped(&eventually("a log line", || fs::read(&log).ok().filter(|log| !log.is_empty())));
     }
@@ -45,14 +41,14 @@ fn names_paths_and_errors_are_escaped() {
 
 #[test]
 fn keys_and_values_are_exact_in_a_pipe_and_escaped_on_a_terminal() {
-    let dkv = Program::current("escaped-values");
+    let dkv = Dkv::new("escaped-values");
     let member = dkv.serve("a", &format!("--initial-advertise-peer-urls {}", free_address()), &[]);
     dkv.retry(&member, &format!("put '{TEXT}' 'one\ntwo\u{7}'"));
     assert_eq!(dkv.retry(&member, "get é --prefix"), format!("{TEXT}\none\ntwo\u{7}\n").as_bytes());
     if !has("script") {
         return;
     }
-    let get = format!("'{}' get é --prefix --endpoints {}", env!("CARGO_BIN_EXE_dkv"), member.endpoint());
+    let get = format!("'{}' get é --prefix --endpoints {}", DKV, member.address);
     let shown = succeed(program("script").args(["-qec", &get, "/dev/null"]).stdin(Stdio::null()));
     assert_eq!(Vec::from_iter(shown.lines()), [ESCAPED, "one", r"two\u0007"]);
 }

@@ -14,16 +14,15 @@ use tonic::Code;
 use tonic::transport::Endpoint;
 
 use self::table::{FLAGS, GATES, Treatment, stable, treatment};
-use super::replies::{ask, assert_refused, prefix, put, txn};
-use super::settings::{dkv, free_address, make_certificates, serve, start};
-use crate::browser::request;
-use crate::directory::Scratch;
-use crate::etcd::{REFERENCE, etcd_version};
-use crate::formats::read;
-use crate::manual::assert_generated;
-use crate::member::Serve;
-use crate::programs::{has, program};
-use crate::server::{free_port, succeed};
+use crate::kit::documents::{assert_generated, read};
+use crate::kit::etcd::{REFERENCE, etcd_version};
+use crate::kit::grpc::{ask, assert_refused};
+use crate::kit::programs::{has, program};
+use crate::kit::requests::{prefix, put, txn};
+use crate::kit::{
+    DKV, Member, Scratch, dkv, free_address, free_port, make_certificates, port_of, serve_command, succeed,
+    try_http,
+};
 
 fn flags_in(help: &str) -> Vec<&str> {
     help.lines().filter_map(|line| line.trim().strip_prefix("--")?.split([' ', '[']).next()).collect()
@@ -33,7 +32,7 @@ fn flags_in(help: &str) -> Vec<&str> {
 fn as_etcd(directory: &Path) -> Command {
     let link = directory.join("etcd");
     if !link.exists() {
-        symlink(env!("CARGO_BIN_EXE_dkv"), &link).expect("the directory is writable");
+        symlink(DKV, &link).expect("the directory is writable");
     }
     let mut command = program(link);
     // Cargo passes a `DKV_*` variable of the build script to tests, and a member logs unknown ones.
@@ -43,16 +42,16 @@ fn as_etcd(directory: &Path) -> Command {
 
 #[track_caller]
 fn assert_stops(command: &mut Command, code: i32, expected: &str) {
-    let (status, log) = Serve::begin(command, String::new()).err().expect(expected);
+    let (status, log) = Member::try_launch(command, String::new()).err().expect(expected);
     assert!(status.code() == Some(code) && log.contains(expected), "{command:?}: {status}: {log}");
 }
 
 /// Repeats a command while the cluster has no leader, and returns its output.
 #[track_caller]
-fn answer(member: &Serve, line: &str) -> String {
+fn answer(member: &Member, line: &str) -> String {
     let arguments = Vec::from_iter(line.split(' '));
     let (is_ok, output) =
-        (0..20).map(|_| member.asked(&arguments)).find(|it| it.0).unwrap_or_else(|| member.asked(&arguments));
+        (0..20).map(|_| member.run(&arguments)).find(|it| it.0).unwrap_or_else(|| member.run(&arguments));
     assert!(is_ok, "{line}: {output}");
     output
 }
@@ -79,7 +78,7 @@ fn the_table_has_every_flag_of_etcd_and_ignores_none_about_security() {
 
 #[test]
 fn the_table_agrees_with_the_help_and_the_manual() {
-    let help = succeed(dkv().args(["serve", "--help"]));
+    let help = succeed(&mut dkv(&["serve", "--help"]));
     let mut own = Vec::from_iter(flags_in(&help).into_iter().map(stable));
     assert_eq!(own[..3], ["name", "data-dir", "listen-client-urls"]);
     own.push("feature-gates");
@@ -138,7 +137,7 @@ fn a_refusal_is_the_same_for_a_flag_a_variable_and_a_key() {
     let scratch = Scratch::new("refused-flags");
     let clients = free_address();
     let peers = free_address();
-    let member = || serve(&scratch.0, &clients, &peers);
+    let member = || serve_command(scratch.path(), &clients, &peers);
     for (names, treatment) in FLAGS {
         let Treatment::Refused { advice, .. } = treatment else { continue };
         for name in names.split(' ') {
@@ -148,7 +147,7 @@ fn a_refusal_is_the_same_for_a_flag_a_variable_and_a_key() {
                 2,
                 advice,
             );
-            fs::write(scratch.0.join("file"), format!("{name}: x")).expect("there is space");
+            fs::write(scratch.join("file"), format!("{name}: x")).expect("there is space");
             assert_stops(member().arg("--config-file=file"), 2, advice);
         }
     }
@@ -171,7 +170,7 @@ fn a_refusal_is_the_same_for_a_flag_a_variable_and_a_key() {
         ("name: a\n---\nname: b", "line 3: expected one document"),
         ("name: {a: b}", "line 1: name: the value must be"),
     ] {
-        fs::write(scratch.0.join("file"), text).expect("there is space");
+        fs::write(scratch.join("file"), text).expect("there is space");
         assert_stops(member().arg("--config-file=file"), 2, expected);
     }
 }
@@ -186,15 +185,17 @@ fn the_sample_file_starts_a_member_however_it_was_saved() {
     let utf16 = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
     for bytes in [[b"# caf\xe9\n", text.as_bytes()].concat(), text.into_bytes(), windows.into_bytes(), utf16]
     {
-        fs::write(scratch.0.join("etcd.conf"), bytes).expect("there is space");
-        let member =
-            start(as_etcd(&scratch.0).args(["--config-file", "etcd.conf", "--log-format=text"]), &clients);
+        fs::write(scratch.join("etcd.conf"), bytes).expect("there is space");
+        let member = Member::launch(
+            as_etcd(scratch.path()).args(["--config-file", "etcd.conf", "--log-format=text"]),
+            &clients,
+        );
         assert_eq!(answer(&member, "put k v"), "OK\n");
         member.signal("-TERM");
-        let (_, log) = member.ended();
+        let (_, log) = member.await_exit();
         assert_eq!(log.matches("ignoring etcd.conf").count(), 11, "{log}");
     }
-    assert!(scratch.0.join("default.etcd").is_dir());
+    assert!(scratch.join("default.etcd").is_dir());
 }
 
 #[test]
@@ -202,7 +203,7 @@ fn a_link_named_etcd_takes_the_spellings_of_etcd() {
     let scratch = Scratch::new("etcd-link");
     let clients = free_address();
     let peers = free_address();
-    assert!(succeed(as_etcd(&scratch.0).arg("--version")).starts_with("etcd Version: 3.5."));
+    assert!(succeed(as_etcd(scratch.path()).arg("--version")).starts_with("etcd Version: 3.5."));
     let replaced = free_port();
     let http = free_port();
     let line = format!(
@@ -210,15 +211,15 @@ fn a_link_named_etcd_takes_the_spellings_of_etcd() {
          --listen-client-http-urls http://127.0.0.1:{http} -initial-advertise-peer-urls {peers} -enable-pprof \
          --enable-pprof=true --proxy=F --cert-file= --log-outputs log,stderr"
     );
-    let mut command = as_etcd(&scratch.0);
+    let mut command = as_etcd(scratch.path());
     command.args(line.split(' ')).envs([("ETCD_ENABLE_PPROF", "1"), ("ETCD_ELECTION_TIMEOUT", "500\r")]);
-    let mut member = start(&mut command, &clients);
-    member.complains_of("a: ready to serve client requests");
+    let mut member = Member::launch(&mut command, &clients);
+    member.await_log("a: ready to serve client requests");
     assert_eq!(answer(&member, "put k v"), "OK\n");
-    let grpc = clients.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).expect("it has a port");
-    let codes = [replaced, grpc, http].map(|port| request(port, "1.0", "GET", "/version", "").map(|it| it.0));
+    let grpc = port_of(&clients);
+    let codes = [replaced, grpc, http].map(|port| try_http(port, "GET /version", "", "").map(|it| it.status));
     assert_eq!(codes, [None, Some(404), Some(200)]);
-    let log = fs::read_to_string(scratch.0.join("log")).expect("the member writes it");
+    let log = fs::read_to_string(scratch.join("log")).expect("the member writes it");
     assert_eq!(log.matches("ignoring").count(), 1, "{log}");
 }
 
@@ -229,23 +230,27 @@ fn clients_connect_over_unix_sockets() {
     }
     let scratch = Scratch::new("unix-sockets");
     let peers = free_address();
-    make_certificates(&scratch.0);
-    let mut command = serve(&scratch.0, "unix://plain:0,unixs://127.0.0.1:0", &peers);
+    make_certificates(scratch.path());
+    let mut command = serve_command(scratch.path(), "unix://plain:0,unixs://127.0.0.1:0", &peers);
     command.args(["--cert-file=certs/a.crt", "--key-file=certs/a.key", "--engine=disk"]);
     // A member that is killed leaves its sockets behind.
-    drop(start(&mut command, ""));
-    let member = start(&mut command, "");
+    drop(Member::launch(&mut command, ""));
+    let member = Member::launch(&mut command, "");
     for path in ["plain:0", "certs/ca.crt"] {
-        assert_stops(&mut serve(&scratch.0, &format!("unix://{path}"), &free_address()), 1, "already in use");
+        assert_stops(
+            &mut serve_command(scratch.path(), &format!("unix://{path}"), &free_address()),
+            1,
+            "already in use",
+        );
     }
     let etcdctl = |line: &str| {
         let patient = ["--dial-timeout=60s", "--command-timeout=60s"];
-        succeed(program("etcdctl").args(patient).args(line.split(' ')).current_dir(&scratch.0))
+        succeed(program("etcdctl").args(patient).args(line.split(' ')).current_dir(scratch.path()))
     };
     assert_eq!(etcdctl("--endpoints=unix://plain:0 put k v"), "OK\n");
     assert_eq!(etcdctl("--endpoints=unixs://127.0.0.1:0 --cacert=certs/ca.crt get k"), "k\nv\n");
     member.stop();
-    assert!(!scratch.0.join("plain:0").exists());
+    assert!(!scratch.join("plain:0").exists());
 }
 
 /// Member `b` keeps the default limits. It reaches `a` at the second of its peer listeners.
@@ -258,11 +263,14 @@ async fn a_member_applies_what_another_accepted_under_raised_limits() {
         format!("--name=a --listen-peer-urls={unused},{a} --max-request-bytes=10485760 --max-txn-ops=500");
     let members = [(format!("{unused},{a}"), &*raised), (b, "--name=b")].map(|(peers, flags)| {
         let clients = free_address();
-        start(serve(&scratch.0, &clients, &peers).arg(&cluster).args(flags.split(' ')), &clients)
+        Member::launch(
+            serve_command(scratch.path(), &clients, &peers).arg(&cluster).args(flags.split(' ')),
+            &clients,
+        )
     });
     // A lease shows that the cluster has feature level 2.
     answer(&members[0], "lease grant 60");
-    let connect = |member: &Serve| Endpoint::from_shared(format!("http://{}", member.clients));
+    let connect = |member: &Member| Endpoint::from_shared(format!("http://{}", member.address));
     let [a, b] = members.each_ref().map(|member| connect(member).expect("the URL is valid").connect_lazy());
     let wide = |count| txn((0..count).map(|at| Request::Put(put(&format!("k{at}"), 1))));
     for (channel, ops, bytes) in [(&a, 501, 10 << 20), (&b, 129, 3 << 19)] {
@@ -291,8 +299,10 @@ fn the_limit_on_streams_reaches_the_client() {
     let clients = free_address();
     let peers = free_address();
     for (flag, expected) in [("7", 7_u32), ("4294967295", 8192)] {
-        let _member =
-            start(serve(&scratch.0, &clients, &peers).args(["--max-concurrent-streams", flag]), &clients);
+        let _member = Member::launch(
+            serve_command(scratch.path(), &clients, &peers).args(["--max-concurrent-streams", flag]),
+            &clients,
+        );
         let mut stream = std::net::TcpStream::connect(&clients).expect("the member listens");
         stream.set_read_timeout(Some(std::time::Duration::from_secs(60))).expect("it is connected");
         stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").expect("it is connected");
@@ -312,11 +322,11 @@ fn a_new_cluster_is_forced_once_even_if_the_flag_stays() {
     let [a, b, c] = [(); 3].map(|()| free_address());
     let member = |peers: &str, flags: &str| {
         let clients = free_address();
-        start(serve(&scratch.0, &clients, peers).args(flags.split(' ')), &clients)
+        Member::launch(serve_command(scratch.path(), &clients, peers).args(flags.split(' ')), &clients)
     };
     let plain = format!("--initial-cluster=a={a},b={b} --name=b");
     let forced = format!("{plain} --force-new-cluster");
-    let peers = |member: &Serve| {
+    let peers = |member: &Member| {
         assert_eq!(answer(member, "get k"), "k\nv\n");
         let list = answer(member, "member list");
         [&a, &b, &c].map(|address| list.contains(address))
@@ -335,6 +345,6 @@ fn a_new_cluster_is_forced_once_even_if_the_flag_stays() {
     assert_eq!(peers(&joined), [false, true, true]);
     drop(survivor);
     let mut survivor = member(&b, &forced);
-    survivor.complains_of("ignoring --force-new-cluster");
+    survivor.await_log("ignoring --force-new-cluster");
     assert_eq!(peers(&survivor), [false, true, true]);
 }

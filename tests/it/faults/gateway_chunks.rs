@@ -4,8 +4,8 @@ use std::io::{BufRead, BufReader, Read, Write};
 
 use serde_json::{Value, json};
 
-use crate::release::program::connect;
-use crate::watch::client::{Connection, single_member};
+use crate::kit::connection::Connection;
+use crate::kit::{connect, single_member};
 
 fn chunks(port: u16, path: &str, body: &str) -> impl Iterator<Item = Value> + use<> {
     let mut stream = connect(port);
@@ -27,7 +27,7 @@ fn chunks(port: u16, path: &str, body: &str) -> impl Iterator<Item = Value> + us
 async fn each_response_is_one_chunk() {
     let (cluster, member) = single_member("gateway-chunks", &[]);
     let connection = Connection::to(&member).await;
-    let port = cluster.ports[0].0;
+    let port = cluster.ports[0].client;
     for bytes in [0, 200, 30_000, 100_000, 1 << 20, 1] {
         connection.put("a", vec![7; bytes]).await;
     }

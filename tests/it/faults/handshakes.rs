@@ -7,24 +7,23 @@ use std::net::TcpStream;
 use dkv::tls::{Credentials, Files};
 use tokio::io::AsyncReadExt;
 
-use super::settings::{free_address, make_certificates, serve, start};
-use crate::directory::Scratch;
+use crate::kit::{Member, Scratch, free_address, make_certificates, serve_command};
 
 #[tokio::test]
 async fn refused_handshakes_are_logged_with_a_remedy() {
     let scratch = Scratch::new("handshakes");
     let clients = free_address();
     let peers = free_address();
-    let other = scratch.0.join("other");
+    let other = scratch.join("other");
     fs::create_dir(&other).expect("there is room");
-    make_certificates(&scratch.0);
+    make_certificates(scratch.path());
     make_certificates(&other);
-    let mut command = serve(&scratch.0, &clients, &peers);
+    let mut command = serve_command(scratch.path(), &clients, &peers);
     for prefix in ["", "peer-"] {
         let flags = ["cert-file=certs/a.crt", "key-file=certs/a.key", "trusted-ca-file=certs/ca.crt"];
         command.args(flags.map(|flag| format!("--{prefix}{flag}")));
     }
-    let mut member = start(&mut command, &clients);
+    let mut member = Member::launch(&mut command, &clients);
 
     for address in [&clients, &peers] {
         for (own, authority, remedy) in [
@@ -32,17 +31,17 @@ async fn refused_handshakes_are_logged_with_a_remedy() {
             ("certs/ca", "certs/ca.crt", "A CA certificate cannot identify a member or client"),
             ("certs/a", "other/certs/ca.crt", "The other end refused this member's certificate"),
         ] {
-            let [certificate, key] = ["crt", "key"].map(|kind| scratch.0.join(format!("{own}.{kind}")));
-            let files = Files { certificate, key, authorities: Some(scratch.0.join(authority)) };
+            let [certificate, key] = ["crt", "key"].map(|kind| scratch.join(format!("{own}.{kind}")));
+            let files = Files { certificate, key, authorities: Some(scratch.join(authority)) };
             let credentials = Credentials::load(files, &[]).expect("the files are valid");
             let stream = tokio::net::TcpStream::connect(address).await.expect("the member listens");
             let exchange = async { credentials.connect(address, stream).await?.read_u8().await };
             assert!(exchange.await.is_err(), "{own} is accepted");
-            member.complains_of(remedy);
+            member.await_log(remedy);
         }
         let mut plain = TcpStream::connect(address).expect("the member listens");
         plain.write_all(b"GET / HTTP/1.1\r\n\r\n").expect("the connection is open");
         let port = address.rsplit(':').next().expect("the address has a port");
-        member.complains_of(&format!("on port {port}: the remote end uses plain text"));
+        member.await_log(&format!("on port {port}: the remote end uses plain text"));
     }
 }

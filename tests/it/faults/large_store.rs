@@ -1,19 +1,15 @@
 //! A store on disk is larger than any request may hold in memory. Each request on it streams or is refused.
 
-use std::fs;
-use std::process::{Command, Stdio};
-use std::thread::sleep;
-use std::time::Duration;
+use std::process::Stdio;
 
 use dkv::api::messages::{DeleteRangeRequest, PutRequest, RangeRequest, Request, SortOrder};
 use dkv::api::proto::{LeaseGrantRequest, LeaseRevokeRequest};
 use tonic::Code;
 use tonic::transport::Channel;
 
-use super::replies::{Member, ask, assert_refused, prefix, put, txn};
-use crate::directory::Scratch;
-use crate::member::Serve;
-use crate::server::{free_port, succeed};
+use crate::kit::grpc::{ask, assert_refused};
+use crate::kit::requests::{prefix, put, txn};
+use crate::kit::{Member, Scratch, dkv, dkv_line, free_port, peak_bytes, succeed};
 
 const MIB: usize = 1 << 20;
 
@@ -24,17 +20,7 @@ const ENGINE: [&str; 2] = ["--engine=redb", "--cache-bytes=4194304"];
 
 /// Runs a command of `dkv`, and checks that its memory stays well below the size of the store.
 fn streams(scratch: &Scratch, line: &str) {
-    let mut dkv = Command::new(env!("CARGO_BIN_EXE_dkv"));
-    let mut child =
-        dkv.args(line.split(' ')).current_dir(&scratch.0).stdout(Stdio::null()).spawn().expect("it starts");
-    let mut peak_kib = 0;
-    while child.try_wait().expect("it is a child").is_none() {
-        let status = fs::read_to_string(format!("/proc/{}/status", child.id())).unwrap_or_default();
-        let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.trim().strip_suffix(" kB"));
-        peak_kib = peak.and_then(|kib| kib.parse().ok()).unwrap_or(peak_kib);
-        sleep(Duration::from_millis(5));
-    }
-    assert!(child.wait().expect("it has ended").success(), "{line}");
+    let peak_kib = peak_bytes(dkv_line(line).current_dir(scratch.path())) as usize >> 10;
     assert!((1..(KEYS << 10) * 2 / 3).contains(&peak_kib), "{line}: {peak_kib} KiB");
 }
 
@@ -44,9 +30,9 @@ fn key(at: usize) -> String {
 
 /// A member at this feature level, whose keys all have the lease 7.
 async fn filled(level: &str) -> (Member, Channel) {
-    let mut serve = Command::new(env!("CARGO_BIN_EXE_dkv"));
-    serve.args(["serve", "--max-level", level]).args(ENGINE).stderr(Stdio::null());
-    let member = Member::spawn(serve, "");
+    let mut serve = dkv(&["serve", "--max-level", level]);
+    serve.args(ENGINE).stderr(Stdio::null());
+    let member = Member::launch_in_memory(&mut serve, "");
     let channel = member.connect().await;
     ask(&channel, "Lease/LeaseGrant", &LeaseGrantRequest { ttl: 3600, id: 7 }).await.expect("it is granted");
     for at in 0..KEYS {
@@ -117,8 +103,7 @@ async fn requests_on_a_large_store_stream_or_are_refused() {
     streams(&scratch, "snapshot restore backup --data-dir restored --initial-cluster-token new");
     let cluster = format!("--initial-cluster=default=127.0.0.1:{}", free_port());
     let arguments = [&ENGINE[..], &["--initial-cluster-token=new", &cluster]].concat();
-    let restored = Serve::start(&scratch.0.join("restored"), free_port(), &arguments).expect("it starts");
-    let mut get = Command::new(env!("CARGO_BIN_EXE_dkv"));
-    let last = succeed(get.args(["get", &key(KEYS - 1), "--endpoints", &restored.clients]));
+    let restored = Member::start(&scratch.join("restored"), free_port(), &arguments);
+    let last = succeed(&mut dkv(&["get", &key(KEYS - 1), "--endpoints", &restored.address]));
     assert!(last == format!("{}\n{}\n", key(KEYS - 1), "v".repeat(MIB)));
 }

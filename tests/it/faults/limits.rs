@@ -2,7 +2,6 @@
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::time::Duration;
 
 use dkv::api::messages::{
@@ -15,10 +14,11 @@ use prost::bytes::Bytes;
 use tonic::Code;
 use tonic::body::Body;
 
-use super::replies::{Member, ask, assert_refused, begin, drain, fill, http_request, prefix, put, txn};
-use crate::etcd::servers::new_directory;
-use crate::programs::program;
-use crate::server::free_port;
+use crate::kit::grpc::{ask, assert_refused, begin, drain, http_request};
+use crate::kit::http2::{await_frame, connect_http2, frame};
+use crate::kit::programs::program;
+use crate::kit::requests::{fill, prefix, put, txn};
+use crate::kit::{DKV, Member, Scratch, connect, free_address, free_port, port_of};
 
 fn count(name: &str) -> Request {
     Request::Range(RangeRequest { count_only: true, ..prefix(name) })
@@ -36,11 +36,11 @@ fn with_put(steps: Vec<Request>) -> TxnRequest {
 #[tokio::test]
 #[ignore = "slow"]
 async fn a_write_that_visits_keys_too_often_is_not_proposed() {
-    let member = Member::start("");
+    let member = Member::in_memory("");
     let channel = member.connect().await;
     fill(&channel, "k", 10_000, 1).await;
     let send = async |request: TxnRequest| ask(&channel, "KV/Txn", &request).await;
-    let applied_index = || member.metric(&["etcd_server_proposals_applied_total"]);
+    let applied_index = || member.metric_sum(&["etcd_server_proposals_applied_total"]);
     let before = applied_index();
 
     let RangeRequest { key, range_end, .. } = prefix("k");
@@ -70,17 +70,18 @@ async fn a_write_that_visits_keys_too_often_is_not_proposed() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn a_long_read_only_transaction_blocks_no_other_request() {
-    let member = Member::start("");
+    let member = Member::in_memory("");
     let channel = member.connect().await;
     fill(&channel, "k", 30_000, 1).await;
-    let calls = |metric| member.metric(&[metric, "\"Txn\""]).expect("the keys were written in transactions");
+    let calls =
+        |metric| member.metric_sum(&[metric, "\"Txn\""]).expect("the keys were written in transactions");
     let before = calls("grpc_server_handled_total");
     // The compare holds for every key, so it walks the whole range.
     let RangeRequest { key, range_end, .. } = prefix("k");
     let exists = Compare { key, range_end, result: CompareResult::Greater.into(), ..Compare::default() };
     let compares = Request::Txn(TxnRequest { compare: vec![exists; 64], ..TxnRequest::default() });
     let _long = tokio::spawn(begin(channel.clone(), http_request("KV/Txn", &txn(vec![compares; 63]))));
-    member.wait_for_metric(&["grpc_server_started_total", "\"Txn\""], |started| started > before).await;
+    member.await_metric_sum(&["grpc_server_started_total", "\"Txn\""], |started| started > before).await;
     for _ in 0..5 {
         ask(&channel, "KV/Put", &put("x", 1)).await.expect("it writes");
         ask(&channel, "KV/Range", &prefix("x")).await.expect("it reads");
@@ -97,7 +98,7 @@ fn field(number: u8, content: &[u8]) -> Vec<u8> {
 
 #[tokio::test]
 async fn long_lists_are_refused_before_they_are_decoded() {
-    let member = Member::start("");
+    let member = Member::in_memory("");
     let channel = member.connect().await;
     ask(&channel, "KV/Put", &put("k", 1)).await.expect("it writes");
     let send = async |encoded: Vec<u8>| {
@@ -143,60 +144,23 @@ async fn long_lists_are_refused_before_they_are_decoded() {
     send(full(Request::Txn(full(read))).encode_to_vec()).await.expect("the largest transaction is valid");
 }
 
-fn connect(address: &str) -> TcpStream {
-    let stream = TcpStream::connect(address).expect("it listens");
-    stream.set_read_timeout(Some(Duration::from_secs(60))).expect("the socket is open");
-    stream
-}
-
 /// Sends `request`, and returns what arrives until the connection ends.
 fn exchange(address: &str, request: &[u8]) -> String {
-    let mut stream = connect(address);
+    let mut stream = connect(port_of(address));
     let mut response = String::new();
     drop(stream.write_all(request).and_then(|()| stream.read_to_string(&mut response)));
     response
 }
 
-/// Encodes an HTTP/2 frame.
-fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
-    let length = u32::try_from(payload.len()).expect("the payload is short").to_be_bytes();
-    [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
-}
-
-/// Reads frames until one of `kind` arrives, and returns its stream and its payload.
-fn await_frame(connection: &mut TcpStream, kind: u8) -> std::io::Result<(u32, Vec<u8>)> {
-    loop {
-        let mut header = [0; 9];
-        connection.read_exact(&mut header)?;
-        let [l0, l1, l2, found, _flags, stream @ ..] = header;
-        let mut payload = vec![0; u32::from_be_bytes([0, l0, l1, l2]) as usize];
-        connection.read_exact(&mut payload)?;
-        if found == kind {
-            return Ok((u32::from_be_bytes(stream), payload));
-        }
-    }
-}
-
-/// Opens an HTTP/2 connection, unless the member closes it.
-pub(crate) fn connect_http2(address: &str) -> Option<TcpStream> {
-    const SETTINGS: u8 = 4;
-    let mut connection = connect(address);
-    connection
-        .write_all(&[&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &frame(SETTINGS, 0, 0, &[])].concat())
-        .ok()?;
-    await_frame(&mut connection, SETTINGS).ok().map(|_| connection)
-}
-
 #[test]
 fn metrics_ports_have_their_own_connection_limit_and_refusals_are_logged() {
-    let logs = new_directory("limits");
-    let metrics = format!("127.0.0.1:{}", free_port());
-    fs::create_dir_all(&logs).expect("the directory is created");
+    let logs = Scratch::in_memory("limits");
+    let metrics = free_address();
     let mut dkv = program("sh");
-    dkv.args(["-c", "ulimit -n 400 && exec \"$@\"", "sh", env!("CARGO_BIN_EXE_dkv"), "serve"]);
+    dkv.args(["-c", "ulimit -n 400 && exec \"$@\"", "sh", DKV, "serve"]);
     dkv.arg(format!("--listen-metrics-urls=http://{metrics}"));
     dkv.stderr(File::create(logs.join("stderr")).expect("the file is created"));
-    let member = Member::spawn(dkv, "");
+    let member = Member::launch_in_memory(&mut dkv, "");
     let open_all = |address| (0..220).filter_map(|_| connect_http2(address)).collect::<Vec<_>>();
 
     let clients = open_all(&member.address);
@@ -214,7 +178,6 @@ fn metrics_ports_have_their_own_connection_limit_and_refusals_are_logged() {
     };
     assert!((0..1000).any(retry), "probes are served, and both limits are logged");
     assert!(texts.iter().all(|text| logged(text) < 20), "not every refusal is logged");
-    drop(fs::remove_dir_all(&logs));
 }
 
 #[test]
@@ -223,7 +186,7 @@ fn a_connection_has_at_most_2304_streams() {
     const END_HEADERS: u8 = 4;
     const RST_STREAM: u8 = 3;
     const REFUSED_STREAM: [u8; 4] = [0, 0, 0, 7];
-    let member = Member::start("");
+    let member = Member::in_memory("");
     let mut connection = connect_http2(&member.address).expect("it accepts");
     // HPACK for the method POST, the scheme http, the path and the content type. No call sends its message.
     let headers = b"\x83\x86\x04\x14/etcdserverpb.KV/Put\x0f\x10\x10application/grpc";
@@ -236,7 +199,7 @@ fn a_connection_has_at_most_2304_streams() {
 
 #[tokio::test]
 async fn headers_have_at_most_16_kib() {
-    let member = Member::start("");
+    let member = Member::in_memory("");
     let channel = member.connect().await;
     for (kib, status) in [(15, 200), (17, 431)] {
         let mut request = http_request("KV/Put", &put("k", 1));

@@ -6,31 +6,19 @@ use std::path::Path;
 use std::thread::sleep;
 use std::time::Duration;
 
-use crate::directory::{Scratch, copy};
-use crate::member::Serve;
-use crate::programs::{has_all, program, skip};
-use crate::server::free_port;
+use crate::kit::programs::{has_all, program, skip};
+use crate::kit::{Member, Scratch, copy_files};
 
 const SEGMENT: &str = "log-00000000000000000001";
 
-/// Starts a single member in `directory`.
-pub(crate) fn serve(directory: &Path, flags: &[&str]) -> Result<Serve, String> {
-    let cluster = format!("--initial-cluster=default=127.0.0.1:{}", free_port());
-    Serve::start(directory, free_port(), &[&[cluster.as_str()], flags].concat()).map_err(|(_, log)| log)
-}
-
-pub(super) fn put(member: &Serve, value: &str) {
-    assert!((0..50).any(|_| member.asked(&["put", "key", value]).0), "the put of {value} fails");
-}
-
 /// Waits until the idle member fails, and returns its log.
-fn failure(member: Serve) -> String {
+fn failure(member: Member) -> String {
     let has_stopped = (0..600).any(|_| {
         sleep(Duration::from_millis(100));
-        TcpStream::connect(&member.clients).is_err()
+        TcpStream::connect(&member.address).is_err()
     });
     assert!(has_stopped, "the member keeps running");
-    let (status, log) = member.ended();
+    let (status, log) = member.await_exit();
     assert_eq!(status.code(), Some(1), "{log}");
     log
 }
@@ -38,9 +26,9 @@ fn failure(member: Serve) -> String {
 /// Applies `fault` to the directory of a running member, whose log must then contain `expected`.
 fn stops(name: &str, fault: fn(&Path), expected: &str) {
     let scratch = Scratch::new(&format!("lost-{name}"));
-    let directory = scratch.0.join("data");
-    let member = serve(&directory, &[]).expect("the member starts");
-    put(&member, "value");
+    let directory = scratch.join("data");
+    let member = Member::alone(&directory, &[]);
+    member.put("key", "value");
     fault(&directory);
     let log = failure(member);
     assert!(log.contains(expected) && log.contains("would not survive a restart"), "{log}");
@@ -78,10 +66,10 @@ fn a_replaced_file_stops_the_member() {
 #[test]
 fn an_older_copy_written_over_the_segment_stops_the_member() {
     let scratch = Scratch::new("lost-overwritten");
-    let member = serve(&scratch.0, &[]).expect("the member starts");
-    let segment = scratch.0.join(SEGMENT);
+    let member = Member::alone(scratch.path(), &[]);
+    let segment = scratch.join(SEGMENT);
     let older = fs::read(&segment).expect("the segment exists");
-    put(&member, "value");
+    member.put("key", "value");
     let mut file = fs::OpenOptions::new().write(true).open(&segment).expect("the segment exists");
     std::io::Write::write_all(&mut file, &older).expect("the segment is writable");
     let log = failure(member);
@@ -91,11 +79,11 @@ fn an_older_copy_written_over_the_segment_stops_the_member() {
 #[test]
 fn a_link_that_now_leads_to_a_copy_stops_the_member() {
     let scratch = Scratch::new("lost-link");
-    let [link, new_link, first, second] = ["data", "new", "first", "second"].map(|name| scratch.0.join(name));
-    drop(serve(&first, &[]).expect("the member starts"));
-    copy(&first, &second);
+    let [link, new_link, first, second] = ["data", "new", "first", "second"].map(|name| scratch.join(name));
+    drop(Member::alone(&first, &[]));
+    copy_files(&first, &second);
     std::os::unix::fs::symlink(&first, &link).expect("the directory is writable");
-    let member = serve(&link, &[]).expect("the member starts");
+    let member = Member::alone(&link, &[]);
     std::os::unix::fs::symlink(&second, &new_link).expect("the directory is writable");
     fs::rename(&new_link, &link).expect("the link exists");
     let log = failure(member);
@@ -114,12 +102,13 @@ fn a_mount_over_the_directory_stops_the_member() {
         return;
     }
     let scratch = Scratch::new("lost-mount");
-    let member = serve(&scratch.0, &[]).expect("the member starts");
-    let mount = program("mount").args(["-t", "tmpfs", "-o", "size=1m", "dkv-test"]).arg(&scratch.0).output();
+    let member = Member::alone(scratch.path(), &[]);
+    let mount =
+        program("mount").args(["-t", "tmpfs", "-o", "size=1m", "dkv-test"]).arg(scratch.path()).output();
     if !mount.is_ok_and(|output| output.status.success()) {
         return skip("needs root, to mount over a data directory");
     }
-    let _unmount = Unmount(&scratch.0);
+    let _unmount = Unmount(scratch.path());
     let log = failure(member);
     assert!(log.contains("was replaced or mounted over"), "{log}");
 }

@@ -20,9 +20,7 @@ use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 
-use super::settings::{dkv, free_address, make_certificates};
-use crate::directory::Scratch;
-use crate::server::succeed;
+use crate::kit::{Scratch, dkv, free_address, make_certificates, succeed};
 
 const LIMIT: Duration = Duration::from_secs(120);
 
@@ -169,9 +167,9 @@ fn serve_exits_when_any_worker_panics() {
     victims.extend(["stderr", "signals"].map(at_its_start));
     let Some((clients, peers, number)) = set_up_own_process() else {
         let scratch = Scratch::new("panics-serve");
-        make_certificates(&scratch.0);
+        make_certificates(scratch.path());
         for (number, victim) in victims.iter().enumerate() {
-            let output = run_in_own_process(&scratch.0, number);
+            let output = run_in_own_process(scratch.path(), number);
             let is_reported = |line: &str| line.contains("stopping: thread '") && line.contains(INJECTED);
             assert!(output.lines().any(is_reported), "{victim:?}: {output}");
         }
@@ -201,15 +199,15 @@ async fn failure(builder: &Builder, clients: &str) -> Error {
 }
 
 fn put(url: &str) {
-    assert_eq!(succeed(dkv().args(["put", "k", "v", "--endpoints", url])), "OK\n");
+    assert_eq!(succeed(&mut dkv(&["put", "k", "v", "--endpoints", url])), "OK\n");
 }
 
 #[tokio::test]
 async fn an_embedded_member_reports_any_panic_and_spares_its_process() {
     let Some((clients, peers, _)) = set_up_own_process() else {
         let scratch = Scratch::new("panics-embed");
-        make_certificates(&scratch.0);
-        run_in_own_process(&scratch.0, 0);
+        make_certificates(scratch.path());
+        run_in_own_process(scratch.path(), 0);
         return;
     };
     let bystander = Builder::new("bystander").start().await.expect("it starts");

@@ -12,12 +12,10 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tonic::{Code, Status};
 
-use super::replies::{begin, drain, http_request};
-use crate::authentication::{PASSWORD, call, change, denies, enable, key, login, stream};
-use crate::browser::Guest;
-use crate::release::program::eventually;
-use crate::watch::client::{Connection, assert_reset, await_metric, single_member};
-use crate::{doctor, leases};
+use crate::kit::connection::{Connection, assert_reset};
+use crate::kit::gateway::{PASSWORD, call, change, denies, enable, key, login, stream};
+use crate::kit::grpc::{begin, drain, http_request};
+use crate::kit::{Cluster, Guard, eventually, single_member};
 
 const LOGIN: &str = "/etcdserverpb.Auth/Authenticate";
 
@@ -36,8 +34,8 @@ async fn watch(connection: &Connection) -> Result<WatchResponse, Status> {
 #[tokio::test]
 #[ignore = "slow"]
 async fn a_watch_outlasts_the_start_of_a_cluster() {
-    let cluster = doctor::Cluster::new("passing-start");
-    let a = cluster.starts(0, &[0, 1, 2]);
+    let cluster = Cluster::new("passing-start");
+    let a = cluster.start_member(0, &[0, 1, 2]);
     let lenient = Connection::to(&a).await;
     let strict = lenient.with("hasleader", "true");
     let local = RangeRequest { key: b"a".to_vec(), serializable: true, ..RangeRequest::default() };
@@ -47,12 +45,12 @@ async fn a_watch_outlasts_the_start_of_a_cluster() {
     assert_retried(second);
     assert_retried(login);
 
-    let _b = cluster.starts(1, &[0, 1, 2]);
+    let _b = cluster.start_member(1, &[0, 1, 2]);
     lenient.put("a", "").await;
     let waiting = watch(&lenient).await.expect_err("the level cannot rise without the third member");
     assert_eq!(waiting.code(), Code::Unavailable, "{waiting}");
-    let _c = cluster.starts(2, &[0, 1, 2]);
-    await_metric(&a, "dkv_feature_level", |level| level >= 2).await;
+    let _c = cluster.start_member(2, &[0, 1, 2]);
+    a.await_metric("dkv_feature_level", |level| level >= 2).await;
     assert!(watch(&lenient).await.expect("the cluster is complete").created);
 }
 
@@ -65,7 +63,7 @@ async fn a_stream_over_the_limit_is_retried() {
     for _ in 0..2048 {
         streams.push(connection.watch().await);
     }
-    await_metric(&member, "etcd_debugging_mvcc_watch_stream_total", |count| count == 2048).await;
+    member.await_metric("etcd_debugging_mvcc_watch_stream_total", |count| count == 2048).await;
     assert_retried(watch(&connection).await);
 }
 
@@ -77,7 +75,7 @@ async fn a_deadline_inside_a_message_resets_the_stream() {
     for key in 0..8 {
         connection.put(&format!("a{key}"), vec![7; 1 << 20]).await;
     }
-    let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{}", member.clients));
+    let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{}", member.address));
     let endpoint = endpoint.expect("the URL is valid").initial_stream_window_size(64 << 10);
     let channel = endpoint.connect().await.expect("the member listens");
     let mut calls = JoinSet::new();
@@ -98,7 +96,7 @@ async fn a_deadline_inside_a_message_resets_the_stream() {
 
 #[test]
 fn only_new_guesses_count_against_a_user() {
-    let cluster = leases::Cluster::start("passing-guesses", 1, "");
+    let cluster = Cluster::start("passing-guesses", 1, "");
     let member = cluster.member(0);
     let [root, _] = enable(member);
     let attempt = |password: &str| {
@@ -118,7 +116,7 @@ fn only_new_guesses_count_against_a_user() {
 }
 
 fn a_revoked_token_ends_only_the_stream(name: &str, flags: &str) {
-    let cluster = leases::Cluster::start(name, 1, flags);
+    let cluster = Cluster::start(name, 1, flags);
     let member = cluster.member(0);
     let create = json!({ "create_request": key("a") });
     let open = |token: &str| {
@@ -129,7 +127,7 @@ fn a_revoked_token_ends_only_the_stream(name: &str, flags: &str) {
     let mut anonymous = eventually("a watch", || open(""));
     let command = format!("watch a --rev 1 --user app:{PASSWORD} {}", cluster.endpoints());
     let follower = cluster.dkv.command(&command).stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
-    let mut follower = Guest(follower.expect("dkv starts"));
+    let mut follower = Guard(follower.expect("dkv starts"));
     let lines = BufReader::new(follower.0.stdout.take().expect("it is piped")).lines();
     let mut puts = lines.map_while(Result::ok).filter(|line| line == "PUT");
     let mut put = |token: &str| {

@@ -9,9 +9,8 @@ use dkv::sim::servers::{Action, Call, Settings};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::timers::Servers;
-use crate::release::program::{Program, eventually, initial_cluster};
-use crate::server::free_port;
+use super::simulated::Servers;
+use crate::kit::{Dkv, eventually, free_port, initial_cluster};
 
 const LEADER: NodeId = NodeId(1);
 const FOLLOWER: NodeId = NodeId(2);
@@ -72,14 +71,14 @@ async fn a_write_whose_forward_is_lost_with_its_connection_succeeds() {
         }
     });
     let test = tokio::task::spawn_blocking(move || {
-        let dkv = Program::current("lost-forward");
+        let dkv = Dkv::new("lost-forward");
         let flags = initial_cluster(&[("a", proxy), ("b", b)]);
         let leader = dkv.serve("a", &format!("{flags} --listen-peer-urls 127.0.0.1:{a}"), &[]);
         let follower = dkv.serve("b", &flags, &[]);
         eventually("a write across a broken connection", || {
             dkv.retry(&leader, "move-leader a");
             is_armed.store(true, Ordering::SeqCst);
-            let put = dkv.run(&format!("put key {MARKER} --endpoints {}", follower.endpoint()));
+            let put = dkv.run(&format!("put key {MARKER} --endpoints {}", follower.address));
             (put.status.success() && !is_armed.load(Ordering::SeqCst)).then_some(())
         });
     });

@@ -11,13 +11,13 @@ use dkv::node::transport::Hub;
 use dkv::raft::{Limits, Raft};
 use tokio::task::{JoinHandle, JoinSet};
 
-use crate::directory::Scratch;
-use crate::network::settings;
+use crate::kit::Scratch;
+use crate::kit::in_process::settings;
 
 /// Starts member 0 as the only voter, or member 1 as its learner, so that the term never changes.
 async fn start(id: u64, scratch: &Scratch, hub: &Hub) -> (Client, JoinHandle<Option<String>>) {
     let addresses = ["a", "b"].map(str::to_owned);
-    let path = scratch.0.join(id.to_string());
+    let path = scratch.join(id.to_string());
     let mut settings = settings(id, Duration::from_secs(60), path.clone(), &addresses[..=id as usize]);
     settings.is_founder = id == 0;
     settings.snapshots.every_entries = 0;

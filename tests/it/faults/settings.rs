@@ -1,58 +1,30 @@
 //! A member honours etcd's variables and values, or says why it cannot.
 
 use std::io::{BufRead, BufReader};
-use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
-use crate::directory::Scratch;
-use crate::member::Serve;
-use crate::programs::kill;
-use crate::server::{free_port, succeed};
-
-pub(super) fn dkv() -> Command {
-    Command::new(env!("CARGO_BIN_EXE_dkv"))
-}
-
-pub(super) fn free_address() -> String {
-    format!("127.0.0.1:{}", free_port())
-}
-
-/// The command for a single member that runs in `directory`.
-pub(super) fn serve(directory: &Path, clients: &str, peers: &str) -> Command {
-    let mut serve = dkv();
-    serve.args(["serve", "--listen-client-urls", clients, "--initial-advertise-peer-urls", peers]);
-    serve.current_dir(directory);
-    serve
-}
-
-pub(super) fn start(serve: &mut Command, clients: &str) -> Serve {
-    Serve::begin(serve, clients.to_owned()).unwrap_or_else(|(status, log)| panic!("{status}: {log}"))
-}
-
-/// Writes the certificates `ca`, `a` and `client` to `directory/certs`.
-pub(super) fn make_certificates(directory: &Path) {
-    succeed(dkv().args(["cert", "a=127.0.0.1"]).current_dir(directory));
-}
+use crate::kit::programs::kill;
+use crate::kit::{Member, Scratch, dkv, free_address, free_port, make_certificates, serve_command, succeed};
 
 #[test]
 fn etcd_variables_turn_on_tls_and_client_certificates() {
     let scratch = Scratch::new("etcd-variables");
     let clients = free_address();
     let plain = free_address();
-    make_certificates(&scratch.0);
-    let mut command = serve(&scratch.0, &format!("{clients},http://{plain}"), &free_address());
+    make_certificates(scratch.path());
+    let mut command = serve_command(scratch.path(), &format!("{clients},http://{plain}"), &free_address());
     command.envs([
         ("ETCD_CERT_FILE", "certs/a.crt"),
         ("ETCD_KEY_FILE", "certs/a.key"),
         ("ETCD_TRUSTED_CA_FILE", "certs/ca.crt"),
         ("ETCD_CLIENT_CERT_AUTH", "1"),
     ]);
-    let mut member = start(&mut command, &clients);
-    member.complains_of(&format!("http://{plain} serves clients in plain text"));
-    let (is_ok, reply) = member.asked(&["put", "k", "v"]);
+    let mut member = Member::launch(&mut command, &clients);
+    member.await_log(&format!("http://{plain} serves clients in plain text"));
+    let (is_ok, reply) = member.run(&["put", "k", "v"]);
     assert!(!is_ok && reply.contains("this port requires TLS"), "{reply}");
-    let mut put = dkv();
-    put.args(["put", "k", "v", "--endpoints", &clients, "--cacert", "certs/ca.crt"]).current_dir(&scratch.0);
+    let mut put = dkv(&["put", "k", "v", "--endpoints", &clients, "--cacert", "certs/ca.crt"]);
+    put.current_dir(scratch.path());
     assert!(!put.output().expect("dkv runs").status.success());
     assert_eq!(succeed(put.args(["--cert", "certs/client.crt", "--key", "certs/client.key"])), "OK\n");
 }
@@ -70,32 +42,33 @@ fn what_cannot_be_honoured_stops_the_start() {
         ("ETCD_HEARTBEAT_INTERVAL", "soon", "ETCD_HEARTBEAT_INTERVAL: invalid value"),
         ("ETCD_LISTEN_METRICS_URLS", "unixs://localhost:1", "needs --cert-file"),
     ] {
-        let mut command = serve(&scratch.0, &free_address(), &free_address());
-        let (status, log) = Serve::begin(command.env(variable, value), String::new()).err().expect(variable);
+        let mut command = serve_command(scratch.path(), &free_address(), &free_address());
+        let (status, log) =
+            Member::try_launch(command.env(variable, value), String::new()).err().expect(variable);
         assert!(status.code() == Some(2) && log.contains(expected), "{variable}: {status}: {log}");
     }
-    assert!(!scratch.0.join("default.dkv").exists());
+    assert!(!scratch.join("default.dkv").exists());
 }
 
 #[test]
 fn etcd_values_are_accepted_and_unknown_variables_get_a_warning() {
     let scratch = Scratch::new("etcd-values");
     let clients = free_address();
-    let mut command = serve(&scratch.0, &clients, &free_address());
+    let mut command = serve_command(scratch.path(), &clients, &free_address());
     command.args(["--log-format=console", "--quota-backend-bytes", "-1", "--listen-metrics-urls="]);
     command.envs([("ETCD_AUTO_TLS", "false"), ("ETCD_TLS_MIN_VERSION", "TLS1.2")]);
     command.envs([("DKV_CERTFILE", "a.crt"), ("ETCD_MAX_WALS", "5")]);
-    let mut member = start(&mut command, &clients);
-    member.complains_of("ignoring DKV_CERTFILE");
-    member.complains_of("ignoring ETCD_MAX_WALS");
-    assert_eq!(member.asked(&["put", "k", "v"]), (true, "OK\n".to_owned()));
+    let mut member = Member::launch(&mut command, &clients);
+    member.await_log("ignoring DKV_CERTFILE");
+    member.await_log("ignoring ETCD_MAX_WALS");
+    assert_eq!(member.run(&["put", "k", "v"]), (true, "OK\n".to_owned()));
 }
 
 #[test]
 fn members_of_a_local_cluster_ignore_the_variables_of_another_server() {
     let scratch = Scratch::new("up-variables");
-    let mut up = dkv();
-    up.args(["up", "--nodes", "1", "--ports", &free_port().to_string(), "--data"]).arg(&scratch.0);
+    let mut up = dkv(&["up", "--nodes", "1", "--ports", &free_port().to_string(), "--data"]);
+    up.arg(scratch.path());
     up.envs([
         ("ETCD_AUTO_TLS", "true"),
         ("ETCD_CERT_FILE", "none"),
@@ -114,7 +87,7 @@ fn client_variables_stand_in_for_flags_and_those_of_etcdctl_get_a_warning() {
     let scratch = Scratch::new("client-variables");
     let clients = free_address();
     let unused = free_address();
-    make_certificates(&scratch.0);
+    make_certificates(scratch.path());
     let shared = [
         ("DKV_CERT_FILE", "certs/a.crt"),
         ("DKV_KEY_FILE", "certs/a.key"),
@@ -127,12 +100,15 @@ fn client_variables_stand_in_for_flags_and_those_of_etcdctl_get_a_warning() {
         ("ETCDCTL_API", "3"),
         ("ETCDCTL_ENDPOINTS", &clients),
     ];
-    let member = start(serve(&scratch.0, &clients, &free_address()).env_clear().envs(shared), &clients);
+    let member = Member::launch(
+        serve_command(scratch.path(), &clients, &free_address()).env_clear().envs(shared),
+        &clients,
+    );
     let run = |line: &str, more: &[(&str, &str)]| {
-        let mut command = dkv();
+        let mut command = dkv(&[]);
         command
             .args(line.split(' '))
-            .current_dir(&scratch.0)
+            .current_dir(scratch.path())
             .env_clear()
             .envs(shared)
             .envs(more.iter().copied());
@@ -158,6 +134,6 @@ fn client_variables_stand_in_for_flags_and_those_of_etcdctl_get_a_warning() {
         (Some(0), warnings.to_owned())
     );
     member.signal("-TERM");
-    let (_, log) = member.ended();
+    let (_, log) = member.await_exit();
     assert!(!log.contains("ignoring"), "{log}");
 }

@@ -3,34 +3,31 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
-use std::process::Command;
 
 use dkv::api::messages::{AlarmMember, AlarmRequest, AlarmResponse, AlarmType};
 use serde_json::Value;
 use tonic::Status;
 
-use super::etcd_clients::{call, put};
-use crate::doctor::Cluster;
-use crate::member::Serve;
-use crate::server::succeed;
+use crate::kit::{Cluster, Member, dkv, succeed};
 
-async fn alarms(member: &Serve) -> Result<Vec<AlarmMember>, Status> {
-    let response = call(member, "/etcdserverpb.Maintenance/Alarm", AlarmRequest::default()).await;
+async fn alarms(member: &Member) -> Result<Vec<AlarmMember>, Status> {
+    let response = member.call("/etcdserverpb.Maintenance/Alarm", AlarmRequest::default()).await;
     response.map(|response: AlarmResponse| response.alarms)
 }
 
 #[tokio::test]
 async fn alarms_and_the_page_do_not_depend_on_the_client_port() {
     let cluster = Cluster::new("silent-alarms");
-    let certificates = cluster.scratch.0.join("certificates").display().to_string();
-    let mut cert = Command::new(env!("CARGO_BIN_EXE_dkv"));
-    succeed(cert.args(["cert", "--directory", &certificates, "c=127.0.0.1"]));
-    let [a, _b] = [0, 1].map(|member| cluster.starts(member, &[0, 1, 2]));
+    let certificates = cluster.dkv.path("certificates").display().to_string();
+    succeed(&mut dkv(&["cert", "--directory", &certificates, "c=127.0.0.1"]));
+    let [a, _b] = [0, 1].map(|member| cluster.start_member(member, &[0, 1, 2]));
     // The others have no certificate, so they cannot use this member's client port.
     let cert = format!("--cert-file={certificates}/c.crt");
     let key = format!("--key-file={certificates}/c.key");
-    put(&a, "large", &"v".repeat(110_000));
-    let c = cluster.start(2, &[0, 1, 2], &[&cert, &key, "--quota-backend-bytes=100000"]).expect("it starts");
+    a.put("large", &"v".repeat(110_000));
+    let c = cluster
+        .try_start_member(2, &[0, 1, 2], &[&cert, &key, "--quota-backend-bytes=100000"])
+        .expect("it starts");
     let full = [AlarmMember { member_id: 3, alarm: AlarmType::Nospace.into() }];
     let mut attempts = 0..500;
     while alarms(&a).await.ok().is_none_or(|alarms| alarms != full) {
@@ -38,7 +35,7 @@ async fn alarms_and_the_page_do_not_depend_on_the_client_port() {
         tokio::time::sleep(std::time::Duration::from_millis(50)).await;
     }
 
-    let mut page = TcpStream::connect(&a.clients).expect("it listens");
+    let mut page = TcpStream::connect(&a.address).expect("it listens");
     page.write_all(b"GET /events HTTP/1.0\r\n\r\n").expect("it reads");
     let mut events = BufReader::new(page)
         .lines()
@@ -54,21 +51,21 @@ async fn alarms_and_the_page_do_not_depend_on_the_client_port() {
 #[test]
 fn the_member_list_marks_members_that_do_not_answer() {
     let cluster = Cluster::new("silent-list");
-    let [a, _b, c] = [0, 1, 2].map(|member| cluster.starts(member, &[0, 1, 2]));
+    let [a, _b, c] = [0, 1, 2].map(|member| cluster.start_member(member, &[0, 1, 2]));
     let lists = |expected: [bool; 3]| {
         (0..20).any(|_| {
             let list: Value =
-                serde_json::from_str(&a.asked(&["member", "list", "--json"]).1).expect("it is JSON");
+                serde_json::from_str(&a.prints(&["member", "list", "--json"])).expect("it is JSON");
             (0..3).all(|member| list["members"][member]["answers"] == expected[member])
         })
     };
-    put(&c, "key", "value");
+    c.put("key", "value");
     assert!(lists([true; 3]));
-    assert!((0..50).any(|_| a.asked(&["move-leader", "a"]).0));
+    a.retry(&["move-leader", "a"]);
     c.signal("-STOP");
     assert!(lists([true, true, false]), "a paused member still accepts connections");
     drop(c);
-    let (succeeds, table) = a.asked(&["member", "list"]);
+    let (succeeds, table) = a.run(&["member", "list"]);
     let row = |id| table.lines().find(|row| row.starts_with(id)).expect("it is listed");
     assert!(succeeds && row("3 ").ends_with("(does not answer)") && !row("1 ").contains("answer"), "{table}");
 }

@@ -1,66 +1,19 @@
 //! A snapshot that cannot be read, written or received is reported, and the member recovers by itself.
 
 use std::fs::{self, OpenOptions};
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output, Stdio};
-use std::thread::sleep;
-use std::time::Duration;
 
-use crate::directory::Scratch;
-use crate::doctor::Cluster;
-use crate::member::Serve;
-use crate::programs::{has, program};
-use crate::server::free_port;
+use crate::kit::etcd::defragment;
+use crate::kit::programs::has;
+use crate::kit::{Cluster, Member, SELDOM, Scratch, poll};
 
 const ALL: [usize; 3] = [0, 1, 2];
 
-pub(super) fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let attempt = |_| holds() || (sleep(Duration::from_millis(100)), false).1;
-    assert!((0..1200).any(attempt), "{what}");
-}
-
-pub(crate) fn defragment(member: &Serve) -> Output {
-    let arguments = ["--command-timeout=120s", "--endpoints", &member.clients, "defrag"];
-    program("etcdctl").env("ETCDCTL_API", "3").args(arguments).output().expect("it runs")
-}
-
-/// Puts a value of one megabyte.
-pub(crate) fn put_large(member: &Serve, key: &str) {
-    eventually("a put succeeds", || {
-        let mut dkv = Command::new(env!("CARGO_BIN_EXE_dkv"));
-        dkv.args(["put", key, "--endpoints", &member.clients]).stdin(Stdio::piped()).stdout(Stdio::null());
-        let mut put = dkv.spawn().expect("it runs");
-        put.stdin.take().expect("it is piped").write_all(&vec![b'v'; 1_000_000]).expect("it reads");
-        put.wait().expect("it ends").success()
-    });
-}
-
-pub(super) fn single_member(directory: &Path) -> Serve {
-    let cluster = format!("a=127.0.0.1:{}", free_port());
-    let started = Serve::start(directory, free_port(), &["--name", "a", "--initial-cluster", &cluster]);
-    started.unwrap_or_else(|(_, said)| panic!("{said}"))
-}
-
-fn get(member: &Serve, path: &str) -> String {
-    let mut stream = TcpStream::connect(&member.clients).expect("it listens");
-    write!(stream, "GET {path} HTTP/1.0\r\n\r\n").expect("it reads");
-    let mut response = String::new();
-    stream.read_to_string(&mut response).expect("it answers");
-    response
-}
-
-fn failures(member: &Serve, operation: &str) -> u64 {
-    let metrics = get(member, "/metrics");
+fn failures(member: &Member, operation: &str) -> u64 {
+    let metrics = member.get("/metrics").text();
     let name = format!("dkv_snapshot_failures_total{{operation=\"{operation}\"}} ");
     metrics.lines().find_map(|line| line.strip_prefix(&name)?.parse().ok()).expect("the metric exists")
-}
-
-fn doctor(member: &Serve) -> String {
-    let output = Command::new(env!("CARGO_BIN_EXE_dkv")).args(["doctor", &member.clients]).output();
-    String::from_utf8_lossy(&output.expect("it runs").stdout).into_owned()
 }
 
 fn snapshot_file(directory: &Path) -> PathBuf {
@@ -70,9 +23,9 @@ fn snapshot_file(directory: &Path) -> PathBuf {
 }
 
 /// Two members of three, whose snapshots have several chunks and whose logs are purged.
-fn purged_majority(cluster: &Cluster) -> [Serve; 2] {
-    let members = [0, 1].map(|member| cluster.starts(member, &ALL));
-    (0..7).for_each(|round| put_large(&members[0], &format!("key {}", round % 3)));
+fn purged_majority(cluster: &Cluster) -> [Member; 2] {
+    let members = [0, 1].map(|member| cluster.start_member(member, &ALL));
+    (0..7).for_each(|round| members[0].put_large(&format!("key {}", round % 3)));
     for member in &members {
         let output = defragment(member);
         assert!(output.status.success(), "{output:?}");
@@ -80,8 +33,8 @@ fn purged_majority(cluster: &Cluster) -> [Serve; 2] {
     members
 }
 
-fn has_caught_up(member: &Serve) -> bool {
-    let (succeeded, said) = member.asked(&["get", "key 2", "--serializable"]);
+fn has_caught_up(member: &Member) -> bool {
+    let (succeeded, said) = member.run(&["get", "key 2", "--serializable"]);
     succeeded && said.len() > 1_000_000
 }
 
@@ -93,13 +46,13 @@ fn a_leader_replaces_its_snapshot(name: &str, damage: fn(&Path), reason: &str) {
     let cluster = Cluster::new(name);
     let mut members = purged_majority(&cluster);
     (0..2).for_each(|member| damage(&snapshot_file(&cluster.directory(member))));
-    let late = cluster.starts(2, &ALL);
-    eventually("the third member catches up", || has_caught_up(&late));
+    let late = cluster.start_member(2, &ALL);
+    poll(SELDOM, "the third member catches up", || has_caught_up(&late));
     let leader =
         members.iter_mut().find(|member| failures(member, "read") > 0).expect("the failure is counted");
-    leader.complains_of(reason);
-    leader.complains_of("a new snapshot has replaced the damaged one");
-    assert!(get(leader, "/readyz/snapshot_transfer").contains(" 200 "));
+    leader.await_log(reason);
+    leader.await_log("a new snapshot has replaced the damaged one");
+    assert_eq!(leader.get("/readyz/snapshot_transfer").status, 200);
 }
 
 #[test]
@@ -137,9 +90,9 @@ fn a_lost_snapshot_is_written_again_before_any_peer_needs_it() {
         return;
     }
     let scratch = Scratch::new("snapshot-lost");
-    let directory = scratch.0.join("a");
-    let mut member = single_member(&directory);
-    put_large(&member, "key 2");
+    let directory = scratch.join("a");
+    let mut member = Member::alone(&directory, &[]);
+    member.put_large("key 2");
     assert!(defragment(&member).status.success());
     let path = snapshot_file(&directory);
     let bytes = fs::read(&path).expect("it exists");
@@ -147,12 +100,12 @@ fn a_lost_snapshot_is_written_again_before_any_peer_needs_it() {
         [|path| fs::remove_file(path), |path| fs::write(path, "")];
     for lose in losses {
         lose(&path).expect("it exists");
-        eventually("the file is back", || fs::read(&path).is_ok_and(|found| found == bytes));
+        poll(SELDOM, "the file is back", || fs::read(&path).is_ok_and(|found| found == bytes));
     }
-    member.complains_of("is missing");
+    member.await_log("is missing");
     drop(member);
-    let member = single_member(&directory);
-    eventually("the key is there after a restart", || has_caught_up(&member));
+    let member = Member::alone(&directory, &[]);
+    poll(SELDOM, "the key is there after a restart", || has_caught_up(&member));
 }
 
 #[test]
@@ -164,21 +117,21 @@ fn a_member_that_cannot_store_a_snapshot_says_so_and_recovers() {
     let cluster = Cluster::new("snapshot-unstorable");
     let obstacle = cluster.directory(2).join("arriving");
     // The member makes its directory while it has nobody to receive from.
-    let mut late = cluster.starts(2, &ALL);
+    let mut late = cluster.start_member(2, &ALL);
     fs::create_dir(&obstacle).expect("the directory exists");
     drop(late);
     let members = purged_majority(&cluster);
-    late = cluster.starts(2, &ALL);
-    late.complains_of("cannot receive the leader's snapshot");
+    late = cluster.start_member(2, &ALL);
+    late.await_log("cannot receive the leader's snapshot");
     assert!(failures(&late, "receive") > 0);
-    assert!(get(&late, "/readyz").contains("[-]snapshot_transfer failed: cannot receive"));
-    eventually("the leader counts it", || members.iter().any(|member| failures(member, "send") > 0));
+    assert!(late.get("/readyz").text().contains("[-]snapshot_transfer failed: cannot receive"));
+    poll(SELDOM, "the leader counts it", || members.iter().any(|member| failures(member, "send") > 0));
     // The member may not have published its client URL yet, so the doctor is given its address.
-    eventually("the doctor finds it", || doctor(&late).contains("failed snapshot"));
+    poll(SELDOM, "the doctor finds it", || late.doctor().contains("failed snapshot"));
 
     fs::remove_dir(&obstacle).expect("it exists");
-    eventually("the member catches up", || has_caught_up(&late));
-    late.complains_of("the snapshot transfer has succeeded");
+    poll(SELDOM, "the member catches up", || has_caught_up(&late));
+    late.await_log("the snapshot transfer has succeeded");
 }
 
 #[test]
@@ -187,21 +140,21 @@ fn a_member_that_cannot_write_a_snapshot_says_so_and_recovers() {
         return;
     }
     let scratch = Scratch::new("snapshot-unwritable");
-    let directory = scratch.0.join("a");
-    let mut member = single_member(&directory);
+    let directory = scratch.join("a");
+    let mut member = Member::alone(&directory, &[]);
     let obstacle = directory.join("snapshot-writing");
-    put_large(&member, "key");
+    member.put_large("key");
     fs::create_dir(&obstacle).expect("the directory exists");
     let refused = defragment(&member);
     assert!(String::from_utf8_lossy(&refused.stderr).contains("cannot write a snapshot"), "{refused:?}");
-    member.complains_of("cannot write a snapshot");
+    member.await_log("cannot write a snapshot");
     assert!(failures(&member, "write") > 0);
-    assert!(get(&member, "/health").contains("ALARM SNAPSHOT"));
-    assert!(!get(&member, "/health?serializable=true").contains("ALARM"));
-    eventually("the doctor finds it", || doctor(&member).contains("failed snapshot"));
-    put_large(&member, "key");
+    assert!(member.get("/health").text().contains("ALARM SNAPSHOT"));
+    assert!(!member.get("/health?serializable=true").text().contains("ALARM"));
+    poll(SELDOM, "the doctor finds it", || member.doctor().contains("failed snapshot"));
+    member.put_large("key");
 
     fs::remove_dir(&obstacle).expect("it exists");
-    member.complains_of("snapshots can be written again");
-    assert!(snapshot_file(&directory).exists() && !get(&member, "/health").contains("ALARM"));
+    member.await_log("snapshots can be written again");
+    assert!(snapshot_file(&directory).exists() && !member.get("/health").text().contains("ALARM"));
 }

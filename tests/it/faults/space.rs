@@ -5,11 +5,9 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use super::lost_directory::serve;
-use super::snapshots::{defragment, eventually, put_large, single_member};
-use crate::directory::Scratch;
-use crate::member::Serve;
-use crate::programs::has;
+use crate::kit::etcd::defragment;
+use crate::kit::programs::has;
+use crate::kit::{Member, SELDOM, Scratch, poll};
 
 /// Two log segments, a spare one, and a small snapshot.
 const SMALL_BYTES: u64 = 52 << 20;
@@ -23,10 +21,10 @@ fn disk_bytes(directory: &Path) -> u64 {
 }
 
 /// Discards all history.
-fn compact(member: &Serve) {
-    let (_, output) = member.asked(&["txn", "--json", "then", "get none"]);
+fn compact(member: &Member) {
+    let (_, output) = member.run(&["txn", "--json", "then", "get none"]);
     let response: Value = serde_json::from_str(&output).expect("it is JSON");
-    let (succeeded, output) = member.asked(&["compact", &response["revision"].to_string()]);
+    let (succeeded, output) = member.run(&["compact", &response["revision"].to_string()]);
     assert!(succeeded, "{output}");
 }
 
@@ -42,21 +40,21 @@ fn the_disk_follows_a_store_without_history() {
     the_disk_follows("space-shrinks", &["--max-level=1"], |_| {});
 }
 
-fn the_disk_follows(name: &str, flags: &[&str], after_delete: fn(&Serve)) {
+fn the_disk_follows(name: &str, flags: &[&str], after_delete: fn(&Member)) {
     let scratch = Scratch::new(name);
-    let directory = scratch.0.join("a");
-    let start = || serve(&directory, flags).expect("the member starts");
+    let directory = scratch.join("a");
+    let start = || Member::alone(&directory, flags);
     let member = start();
-    (0..PUTS).for_each(|number| put_large(&member, &format!("large/{number}")));
-    put_large(&member, "kept");
+    (0..PUTS).for_each(|number| member.put_large(&format!("large/{number}")));
+    member.put_large("kept");
     assert!(disk_bytes(&directory) > SMALL_BYTES);
-    eventually("the keys are deleted", || member.asked(&["del", "large/", "--prefix"]).0);
+    poll(SELDOM, "the keys are deleted", || member.succeeds(&["del", "large/", "--prefix"]));
     after_delete(&member);
-    eventually("the space is free", || disk_bytes(&directory) < SMALL_BYTES);
+    poll(SELDOM, "the space is free", || disk_bytes(&directory) < SMALL_BYTES);
 
     drop(member);
     let member = start();
-    eventually("the other key survives a restart", || member.asked(&["get", "kept"]).1.len() > 1_000_000);
+    poll(SELDOM, "the other key survives a restart", || member.prints(&["get", "kept"]).len() > 1_000_000);
 }
 
 /// The store is compacted so often that it never shrinks by much, so only the request frees the log.
@@ -67,18 +65,18 @@ fn defragmenting_returns_when_the_space_is_free() {
         return;
     }
     let scratch = Scratch::new("space-defragment");
-    let directory = scratch.0.join("a");
-    let member = single_member(&directory);
+    let directory = scratch.join("a");
+    let member = Member::alone(&directory, &[]);
     for _ in 0..PUTS / 4 {
-        (0..4).for_each(|_| put_large(&member, "key"));
+        (0..4).for_each(|_| member.put_large("key"));
         compact(&member);
     }
     assert!(disk_bytes(&directory) > SMALL_BYTES);
-    let before = member.asked(&["get", "key", "--json"]);
+    let before = member.run(&["get", "key", "--json"]);
     for _ in 0..2 {
         let output = defragment(&member);
         assert!(output.status.success(), "{output:?}");
         assert!(disk_bytes(&directory) < SMALL_BYTES);
     }
-    assert!(member.asked(&["get", "key", "--json"]) == before, "the key and the revision are unchanged");
+    assert!(member.run(&["get", "key", "--json"]) == before, "the key and the revision are unchanged");
 }

@@ -19,9 +19,10 @@ use dkv::raft::{Raft, Refusal};
 use dkv::replica::Failure;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
-use crate::network::settings;
+use crate::kit::eventually_async;
+use crate::kit::in_process::settings;
 
 /// What happens to writes to files whose names begin with a prefix.
 #[derive(Clone, Copy, PartialEq)]
@@ -148,15 +149,6 @@ impl Member {
     }
 }
 
-async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let wait = async {
-        while !holds().await {
-            sleep(Duration::from_millis(5)).await;
-        }
-    };
-    timeout(Duration::from_secs(120), wait).await.unwrap_or_else(|_| panic!("never: {what}"));
-}
-
 /// Three members, the leader first.
 async fn cluster() -> [Member; 3] {
     let hub = Hub::default();
@@ -165,7 +157,7 @@ async fn cluster() -> [Member; 3] {
         Member::start(1, hub.clone()).await,
         Member::start(2, hub).await,
     ];
-    eventually("a first write", async || members[0].put().await.is_ok()).await;
+    eventually_async("a first write", async || members[0].put().await.is_ok()).await;
     members.sort_by_key(|member| !member.leads());
     members
 }
@@ -177,19 +169,21 @@ async fn a_leader_with_a_stalled_thread_resigns_and_fails_its_probes_until_it_re
         let [stalled, other, _] = &cluster().await;
         stalled.switch.set(Some(Fault::Hang(files)));
         let message = format!("the {thread} thread has made no progress");
-        eventually(&message, async || {
+        eventually_async(&message, async || {
             other.put().await.ok();
             stalled.get("/livez").await.contains(&message)
         })
         .await;
-        eventually("a write under a new leader", async || !stalled.leads() && other.put().await.is_ok())
-            .await;
+        eventually_async("a write under a new leader", async || {
+            !stalled.leads() && other.put().await.is_ok()
+        })
+        .await;
         for probe in ["/livez", "/readyz", "/health"] {
             assert!(stalled.get(probe).await.starts_with("HTTP/1.0 503"), "{probe}");
         }
         assert!(stalled.log.lock().expect("it is not poisoned").contains(&message));
         stalled.switch.set(None);
-        eventually("recovery", async || {
+        eventually_async("recovery", async || {
             stalled.get("/livez").await.ends_with("ok\n") && stalled.put().await.is_ok()
         })
         .await;
@@ -215,7 +209,7 @@ async fn writes_to_other_files_do_not_hide_a_hung_log() {
     let (addresses, mut transports) = tcp().await;
     let mut start = |id| Member::start_at(id, &addresses, transports.remove(0));
     let mut members: [Member; 3] = tokio::join!(start(0), start(1), start(2)).into();
-    eventually("a first write", async || members[0].put().await.is_ok()).await;
+    eventually_async("a first write", async || members[0].put().await.is_ok()).await;
     members.sort_by_key(|member| !member.leads());
     let [hung, other, _] = &members;
     hung.switch.set(Some(Fault::HangExcept("told")));
@@ -225,10 +219,10 @@ async fn writes_to_other_files_do_not_hide_a_hung_log() {
         log.rfind("the log thread has made no progress")
             > log.rfind("the log thread is making progress again")
     };
-    eventually("a reported stall", is_reported).await;
+    eventually_async("a reported stall", is_reported).await;
     // A stall from before the fault may have ended meanwhile.
     sleep(Duration::from_secs(2)).await;
-    eventually("a lasting stall", is_reported).await;
+    eventually_async("a lasting stall", is_reported).await;
     for _ in 0..30 {
         sleep(Duration::from_millis(100)).await;
         assert!(is_reported().await, "the log still hangs");
@@ -242,11 +236,12 @@ async fn an_idle_member_notices_a_hung_disk_when_a_peer_starts() {
     let (addresses, mut transports) = tcp().await;
     let mut start = |id| Member::start_at(id, &addresses, transports.remove(0));
     let (hung, other) = tokio::join!(start(0), start(1));
-    eventually("a first write", async || other.put().await.is_ok()).await;
+    eventually_async("a first write", async || other.put().await.is_ok()).await;
     hung.switch.set(Some(Fault::Hang("member")));
     let late = start(2).await;
-    eventually("a failed probe", async || hung.get("/livez").await.contains("has made no progress")).await;
-    eventually("a write at the new member", async || late.put().await.is_ok()).await;
+    eventually_async("a failed probe", async || hung.get("/livez").await.contains("has made no progress"))
+        .await;
+    eventually_async("a write at the new member", async || late.put().await.is_ok()).await;
     hung.switch.set(None);
 }
 
@@ -256,7 +251,7 @@ async fn a_healthy_voter_cannot_be_removed_while_another_cannot_append() {
     for fault in [Fault::Hang(""), Fault::Full("spare")] {
         let [leader, healthy, faulty] = &cluster().await;
         faulty.switch.set(Some(fault));
-        eventually("the fault shows", async || {
+        eventually_async("the fault shows", async || {
             leader.put().await.is_ok() && faulty.get("/health").await.starts_with("HTTP/1.0 503")
         })
         .await;
@@ -264,17 +259,17 @@ async fn a_healthy_voter_cannot_be_removed_while_another_cannot_append() {
         sleep(Duration::from_secs(1)).await;
         let remove = async |member: &Member| leader.client.remove_member(member.client.standing().id).await;
         let mut outcome = Ok(());
-        eventually("a decision", async || {
+        eventually_async("a decision", async || {
             outcome = remove(healthy).await;
             !matches!(outcome, Err(MembershipError::Failed(_)))
         })
         .await;
         assert_eq!(outcome, Err(MembershipError::TooFewStarted));
-        eventually("the faulty voter is removed", async || {
+        eventually_async("the faulty voter is removed", async || {
             matches!(remove(faulty).await, Ok(()) | Err(MembershipError::NotFound))
         })
         .await;
-        eventually("a write", async || leader.put().await.is_ok()).await;
+        eventually_async("a write", async || leader.put().await.is_ok()).await;
         faulty.switch.set(None);
     }
 }
@@ -284,8 +279,8 @@ async fn writes_are_refused_while_most_disks_are_full() {
     let members = &cluster().await;
     members[1..].iter().for_each(|member| member.switch.set(Some(Fault::Full("spare"))));
     let refused = Err(Failure::Refused(Refusal::NoRoom));
-    eventually("a refusal", async || members[0].put().await == refused).await;
+    eventually_async("a refusal", async || members[0].put().await == refused).await;
     assert!(members[0].client.has_room());
     members[1].switch.set(None);
-    eventually("a write with two free disks", async || members[0].put().await.is_ok()).await;
+    eventually_async("a write with two free disks", async || members[0].put().await.is_ok()).await;
 }

@@ -3,16 +3,11 @@
 use std::io::{Read, Write};
 use std::net::TcpListener;
 
-use crate::doctor::Cluster;
-use crate::member::Serve;
+use crate::kit::{Cluster, Member};
 
-fn put(member: &Serve, value: &str) {
-    assert!((0..50).any(|_| member.asked(&["put", "owner", value]).0), "{value}");
-}
-
-fn start_all(cluster: &Cluster, value: &str) -> [Serve; 3] {
-    let members = [0, 1, 2].map(|member| cluster.starts(member, &[0, 1, 2]));
-    members.iter().for_each(|member| put(member, value));
+fn start_all(cluster: &Cluster, value: &str) -> [Member; 3] {
+    let members = [0, 1, 2].map(|member| cluster.start_member(member, &[0, 1, 2]));
+    members.iter().for_each(|member| member.put("owner", value));
     members
 }
 
@@ -23,17 +18,17 @@ fn a_recycled_address_stops_no_member_of_either_cluster() {
     let mut second = Cluster::new("crossed-second");
     let [mut a, b, c] = start_all(&first, "first");
     let [_other_a, _other_b, other_c] = start_all(&second, "second");
-    assert!((0..50).any(|_| a.asked(&["move-leader", "a"]).0));
+    a.retry(&["move-leader", "a"]);
     c.stop();
     other_c.stop();
-    second.ports[2].1 = first.ports[2].1;
-    let other_c = second.starts(2, &[0, 1, 2]);
-    a.complains_of("a member of another cluster is there");
+    second.ports[2].peer = first.ports[2].peer;
+    let other_c = second.start_member(2, &[0, 1, 2]);
+    a.await_log("a member of another cluster is there");
     // A start asks the stranger too.
     b.stop();
-    let b = first.starts(1, &[0, 1, 2]);
+    let b = first.start_member(1, &[0, 1, 2]);
     for (member, owner) in [(&a, "first"), (&b, "first"), (&other_c, "second")] {
-        assert!((0..50).any(|_| member.asked(&["get", "owner"]) == (true, format!("owner\n{owner}\n"))));
+        assert!((0..50).any(|_| member.run(&["get", "owner"]) == (true, format!("owner\n{owner}\n"))));
     }
 }
 
@@ -43,12 +38,12 @@ fn refusals_of_an_older_stranger_stop_no_member_that_has_a_quorum() {
     let cluster = Cluster::new("old-stranger");
     let [a, b, c] = start_all(&cluster, "before");
     c.stop();
-    let listener = TcpListener::bind(("127.0.0.1", cluster.ports[2].1)).expect("the port is free again");
+    let listener = TcpListener::bind(("127.0.0.1", cluster.ports[2].peer)).expect("the port is free again");
     for (kind, stream) in [2, 3].repeat(4).into_iter().zip(listener.incoming()) {
         let mut stream = stream.expect("a member connects");
         assert!(stream.read(&mut [0; 4096]).expect("it sends a handshake") > 0);
         stream.write_all(&[kind, 0, 0, 0, 0]).expect("it waits for the verdict");
     }
-    put(&a, "after");
-    put(&b, "after");
+    a.put("owner", "after");
+    b.put("owner", "after");
 }

@@ -8,11 +8,9 @@ use tokio::task::JoinSet;
 use tonic::body::Body;
 use tonic::client::GrpcService;
 
-use super::replies::Member;
-use super::settings::{dkv, free_address, serve};
-use crate::directory::Scratch;
-use crate::etcd::call;
-use crate::programs::program;
+use crate::kit::grpc::call_kv;
+use crate::kit::programs::program;
+use crate::kit::{Member, Scratch, dkv, free_address, serve_command};
 
 const WORKERS: usize = 5;
 
@@ -28,9 +26,9 @@ fn sleeps(member: &Member, prefix: &str) -> Vec<u64> {
 
 #[tokio::test]
 async fn a_write_on_one_worker_is_visible_on_every_other() {
-    let mut command = dkv();
-    command.args(["serve", &format!("--threads={WORKERS}")]).stderr(Stdio::null());
-    let member = Member::spawn(command, "");
+    let mut command = dkv(&["serve", &format!("--threads={WORKERS}")]);
+    command.stderr(Stdio::null());
+    let member = Member::launch_in_memory(&mut command, "");
     let mut channels = Vec::new();
     let mut clients = JoinSet::new();
     for _ in 0..2 * WORKERS {
@@ -43,11 +41,11 @@ async fn a_write_on_one_worker_is_visible_on_every_other() {
             for round in 0..100 {
                 let put = PutRequest { key: key.clone(), value: vec![round], ..PutRequest::default() };
                 let _: PutResponse =
-                    call(channels[client].clone(), "Put", put).await.expect("the put succeeds");
+                    call_kv(channels[client].clone(), "Put", put).await.expect("the put succeeds");
                 let get =
                     RangeRequest { key: key.clone(), serializable: round >= 50, ..RangeRequest::default() };
                 let other = channels[usize::from(round) % channels.len()].clone();
-                let found: RangeResponse = call(other, "Range", get).await.expect("the read succeeds");
+                let found: RangeResponse = call_kv(other, "Range", get).await.expect("the read succeeds");
                 assert_eq!(found.kvs[0].value, [round]);
             }
         });
@@ -63,7 +61,7 @@ async fn a_write_on_one_worker_is_visible_on_every_other() {
 /// `dkv doctor` silently skips its comparison of clocks without this header.
 #[tokio::test]
 async fn a_grpc_response_has_a_date() {
-    let member = Member::start("");
+    let member = Member::in_memory("");
     let mut channel = member.connect().await;
     std::future::poll_fn(|context| channel.poll_ready(context)).await.expect("the member listens");
     let request =
@@ -77,15 +75,16 @@ fn impossible_thread_counts_are_refused_before_anything_is_written() {
     let scratch = Scratch::new("thread-counts");
     for (threads, code, reason) in [("0", 2, "1..=256"), ("257", 2, "1..=256"), ("17", 1, "limit allows 16")]
     {
-        let member = serve(&scratch.0, &free_address(), &free_address());
+        let member = serve_command(scratch.path(), &free_address(), &free_address());
         let mut shell = program("sh");
         shell
             .args(["-c", "ulimit -n 256 && exec \"$@\"", "sh"])
             .arg(member.get_program())
             .args(member.get_args());
-        let output = shell.args(["--threads", threads]).current_dir(&scratch.0).output().expect("dkv runs");
+        let output =
+            shell.args(["--threads", threads]).current_dir(scratch.path()).output().expect("dkv runs");
         let log = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.code() == Some(code) && log.contains(reason), "{}: {log}", output.status);
     }
-    assert_eq!(fs::read_dir(&scratch.0).expect("it exists").count(), 0);
+    assert_eq!(fs::read_dir(scratch.path()).expect("it exists").count(), 0);
 }

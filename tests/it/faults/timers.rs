@@ -2,44 +2,15 @@
 
 use std::time::{Duration, Instant};
 
-use dkv::host::Shipped;
-use dkv::machine::ReferenceEngine;
 use dkv::raft::NodeId;
-use dkv::sim::servers::{Action, Call, Cluster, Release, Settings};
+use dkv::sim::servers::{Action, Call, Settings};
 
-use crate::release::program::{Program, eventually, initial_cluster};
-use crate::server::free_port;
+use super::simulated::Servers;
+use crate::kit::{Dkv, eventually, free_port, initial_cluster};
 
-const STEP: Duration = Duration::from_millis(100);
 const LEASE: u64 = 1000;
 
-/// Simulated servers at the latest feature level. Member 1 leads at first.
-pub(super) struct Servers(pub(super) Cluster<ReferenceEngine, Shipped>);
-
 impl Servers {
-    pub(super) fn start(mut settings: Settings) -> Servers {
-        settings.release = Release::Latest;
-        let mut servers = Servers(Cluster::new(settings, ReferenceEngine::default(), 1));
-        servers.pass(15);
-        servers
-    }
-
-    /// Performs an action, and all work that follows from it.
-    pub(super) fn perform(&mut self, action: Action) {
-        self.0.perform(action);
-        while self.0.next_in_order().is_some_and(|next| self.0.perform(next)) {}
-        assert_eq!(self.0.violation(), None);
-    }
-
-    /// Lets tenths of a second pass.
-    pub(super) fn pass(&mut self, steps: u64) {
-        (0..steps).for_each(|_| self.on_all(|id| Action::Elapse(id, STEP)));
-    }
-
-    fn on_all(&mut self, action: impl Fn(NodeId) -> Action) {
-        Vec::from_iter(self.0.members()).into_iter().for_each(|id| self.perform(action(id)));
-    }
-
     fn with_lease(members: u64) -> Servers {
         let mut servers = Servers::start(Settings::new(members));
         servers.perform(Action::Call(NodeId(1), LEASE, Call::Grant(10)));
@@ -96,7 +67,7 @@ fn a_lease_ends_while_leadership_keeps_moving() {
 #[test]
 #[ignore = "slow"]
 fn a_member_that_is_killed_again_and_again_compacts_and_advances_the_lease_clock() {
-    let dkv = Program::current("saved-timers");
+    let dkv = Dkv::new("saved-timers");
     let flags = format!("{} --auto-compaction-retention 4s", initial_cluster(&[("a", free_port())]));
     let member = dkv.serve("a", &flags, &[]);
     let begun = Instant::now();
@@ -108,7 +79,7 @@ fn a_member_that_is_killed_again_and_again_compacts_and_advances_the_lease_clock
         let member = dkv.serve("a", &flags, &[]);
         // The length of a run is the fault: it is shorter than both timers.
         std::thread::sleep(Duration::from_millis(1500));
-        let read = dkv.run(&format!("get key --rev 2 --endpoints {}", member.endpoint()));
+        let read = dkv.run(&format!("get key --rev 2 --endpoints {}", member.address));
         let is_compacted = String::from_utf8_lossy(&read.stderr).contains("compacted");
         let has_ticked =
             String::from_utf8_lossy(&dkv.run("wal dump a").stdout).contains("lease clock from 0");

@@ -17,8 +17,8 @@ fn delete(key: &str) -> Call {
     Call::Write { compares: vec![], then: vec![Step::Delete(key.into())], otherwise: vec![] }
 }
 
-fn put_if(compared: (&str, Option<&str>), key: &str, value: &str) -> Call {
-    let compares = vec![(compared.0.into(), compared.1.map(Bytes::from))];
+fn put_if(compared: &str, expected: Option<&str>, key: &str, value: &str) -> Call {
+    let compares = vec![(compared.into(), expected.map(Bytes::from))];
     Call::Write { compares, then: vec![Step::Put(key.into(), value.into())], otherwise: vec![] }
 }
 
@@ -116,8 +116,8 @@ fn a_lost_update() {
     let history = |expected| {
         vec![
             wrote(1, 2, put("a", "x"), 2),
-            wrote(3, 5, put_if(("a", Some("x")), "a", "y"), 3),
-            wrote(4, 6, put_if(("a", Some(expected)), "a", "z"), 4),
+            wrote(3, 5, put_if("a", Some("x"), "a", "y"), 3),
+            wrote(4, 6, put_if("a", Some(expected), "a", "z"), 4),
         ]
     };
     assert_right(&history("y"));
@@ -147,8 +147,8 @@ fn write_skew() {
         vec![
             wrote(1, 2, put("a", "x"), 2),
             wrote(3, 4, put("b", "y"), 3),
-            wrote(5, 7, put_if(("a", Some("x")), "b", "yy"), 4),
-            wrote(6, 8, put_if(("b", Some(second)), "a", "xx"), 5),
+            wrote(5, 7, put_if("a", Some("x"), "b", "yy"), 4),
+            wrote(6, 8, put_if("b", Some(second), "a", "xx"), 5),
         ]
     };
     assert_right(&history("yy"));
@@ -316,7 +316,7 @@ fn a_version_that_began_anew() {
 #[test]
 fn a_compare_that_failed_for_nothing() {
     let history =
-        |value| vec![wrote(1, 2, put("a", "x"), 2), failed(wrote(3, 4, put_if(("a", value), "a", "y"), 2))];
+        |value| vec![wrote(1, 2, put("a", "x"), 2), failed(wrote(3, 4, put_if("a", value, "a", "y"), 2))];
     assert_right(&history(None));
     assert_right(&history(Some("z")));
     assert_wrong_either_way(&history(Some("x")));

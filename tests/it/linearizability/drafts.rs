@@ -12,7 +12,7 @@ use proptest::collection::vec;
 use proptest::prelude::{Strategy, any, prop_oneof};
 use proptest::strategy::Just;
 
-use super::store::Store;
+use crate::kit::sequential_store::Store;
 
 /// What a client learns.
 #[derive(Clone, Copy, Debug)]

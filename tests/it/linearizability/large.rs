@@ -8,20 +8,19 @@
 //! effect can then be ordered at the end. Porcupine has a time limit only on histories of real members. The
 //! generated histories are chosen so that it terminates.
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use dkv::cluster::random::Random;
 use dkv::raft::Bytes;
-use dkv::sim::history::{Call, Doing, Found, Operation, Return};
+use dkv::sim::history::{Call, Found, Operation, Return};
 use dkv::sim::linearizable::{Start, check, check_revisions, check_values};
-use porcupine_rs::{CheckResult, Model, check_operations, check_operations_timeout};
+use porcupine_rs::check_operations;
 
 use super::drafts::call;
-use super::store::{Store, values_fit};
 use super::{STEPS_MAX, is_convicted};
-use crate::cases::size;
+use crate::kit::cases::size;
+use crate::kit::porcupine::{Stores, Values, for_porcupine};
+use crate::kit::sequential_store::Store;
 
 /// Which histories.
 #[derive(Clone, Copy, Debug)]
@@ -113,142 +112,6 @@ fn spoil(history: &mut [Operation], random: &mut Random) {
             return;
         }
     }
-}
-
-/// A key and its value, as Porcupine's state.
-#[derive(Clone)]
-struct Values;
-
-/// The store with its revisions.
-#[derive(Clone)]
-struct Stores;
-
-type Asked = (Call, Option<Return>);
-
-fn fits(store: &Store, (call, told): &Asked, fits: impl Fn(&Return, &Return) -> bool) -> (bool, Store) {
-    let mut next = store.clone();
-    let would = next.apply(call, told.as_ref().is_some_and(|told| told.revision.is_none()));
-    (told.as_ref().is_none_or(|told| fits(told, &would)), next)
-}
-
-impl Model for Values {
-    type State = Store;
-    type Op = Asked;
-    type Metadata = ();
-
-    fn partition_operations(
-        history: &[porcupine_rs::Operation<Values>],
-    ) -> Vec<Vec<porcupine_rs::Operation<Values>>> {
-        let mut by_key = std::collections::BTreeMap::<Bytes, Vec<_>>::new();
-        for operation in history {
-            let key = operation.op.0.keys().next().expect("a call has a key").clone();
-            by_key.entry(key).or_default().push(operation.clone());
-        }
-        by_key.into_values().collect()
-    }
-
-    fn init() -> Store {
-        Store::default()
-    }
-
-    fn step(store: &Store, asked: &Asked) -> (bool, Store) {
-        let (fits, mut next) = fits(store, asked, values_fit);
-        // Values alone: states that differ in revisions are one.
-        next.revision = 1;
-        next.keys.values_mut().for_each(|record| *record = (record.0.clone(), 1, 1, 1));
-        (fits, next)
-    }
-}
-
-impl Model for Stores {
-    type State = Store;
-    type Op = Asked;
-    type Metadata = ();
-
-    fn init() -> Store {
-        Store::default()
-    }
-
-    fn step(store: &Store, asked: &Asked) -> (bool, Store) {
-        fits(store, asked, |told, would| told == would)
-    }
-}
-
-fn for_porcupine<M: Model<Op = Asked>>(history: &[Operation]) -> Vec<porcupine_rs::Operation<M>> {
-    let last =
-        history.iter().filter_map(|operation| operation.returned.as_ref()).map(|(time, _)| *time).max();
-    let last = last.unwrap_or(0).max(history.last().map_or(0, |operation| operation.invoked));
-    let operations = history.iter().enumerate().map(|(at, operation)| {
-        let (time, told) = match &operation.returned {
-            Some((time, told)) => (*time, Some(told.clone())),
-            None => (last + 1 + at as u64, None),
-        };
-        porcupine_rs::Operation {
-            client_id: None,
-            call_time: operation.invoked as i64,
-            return_time: time as i64,
-            op: (operation.call.clone(), told),
-            metadata: None,
-        }
-    });
-    operations.collect()
-}
-
-/// A history in which every answer tells the revision, so that it is known which are left to operations of unknown outcome.
-/// Without that Porcupine would try every set of these at every moment.
-#[derive(Clone)]
-struct Numbered;
-
-impl Model for Numbered {
-    type State = Store;
-    /// With the revisions that nobody is known to own, and the last one of all.
-    type Op = (Asked, Arc<(BTreeSet<u64>, u64)>);
-    type Metadata = ();
-
-    fn init() -> Store {
-        Store::default()
-    }
-
-    fn step(store: &Store, (asked, left): &Self::Op) -> (bool, Store) {
-        if asked.1.is_none() && !left.0.contains(&(store.revision + 1)) {
-            // It takes no effect, and is put at the end.
-            return (store.revision == left.1, store.clone());
-        }
-        let (fits, next) = fits(store, asked, |told, would| told == would);
-        (fits && (asked.1.is_some() || next.revision > store.revision), next)
-    }
-}
-
-/// So long Porcupine may search: operations of unknown outcome can double the orders that it has to try.
-const PATIENCE: Duration = Duration::from_secs(30);
-
-/// Whether Porcupine finds that no order of these operations explains all that clients were told, revisions included. Every
-/// answer has one, and a step that deletes comes after one that looks whether there is something to delete.
-pub(crate) fn porcupine_refuses(history: &[Operation]) -> bool {
-    let told =
-        || history.iter().filter_map(|operation| Some((&operation.call, &operation.returned.as_ref()?.1)));
-    let changes = |(call, told): &(&Call, &Return)| {
-        call.steps(told.succeeded).any(|step| match step {
-            Doing::Put(..) => true,
-            Doing::Delete(key) => told.found.iter().any(|(of, found)| of == key && found.is_some()),
-            Doing::Get(_) => false,
-        })
-    };
-    let owned: BTreeSet<_> = told().filter(changes).filter_map(|(_, told)| told.revision).collect();
-    let last = told().filter_map(|(_, told)| told.revision).max().unwrap_or(1);
-    let left = Arc::new(((2..=last).filter(|revision| !owned.contains(revision)).collect(), last));
-    let operations = for_porcupine::<Stores>(history).into_iter().map(|operation| porcupine_rs::Operation {
-        client_id: None,
-        call_time: operation.call_time,
-        return_time: operation.return_time,
-        op: (operation.op, Arc::clone(&left)),
-        metadata: None,
-    });
-    let found = check_operations_timeout::<Numbered>(&operations.collect::<Vec<_>>(), PATIENCE);
-    if found == CheckResult::Unknown {
-        eprintln!("Porcupine has neither found an order nor shown that there is none, in {PATIENCE:?}");
-    }
-    found == CheckResult::Illegal
 }
 
 /// Calls about single keys: the search and Porcupine say the same of the values.

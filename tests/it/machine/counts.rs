@@ -10,8 +10,9 @@ use proptest::collection::{btree_set, vec};
 use proptest::prelude::*;
 
 use super::reference::IN_MEMORY;
-use super::{apply, put, raise, server, snapshot_of};
-use crate::cases::config;
+use super::{put, server, snapshot_of};
+use crate::kit::cases::config;
+use crate::kit::engines::{apply, raise};
 
 fn key() -> impl Strategy<Value = Bytes> {
     vec(0..4u8, 0..4).prop_map(Bytes::from)

@@ -11,8 +11,10 @@ use dkv::{geo, shard};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-use super::{TERM, commands, put, raise};
-use crate::cases::{config, size};
+use super::put;
+use crate::kit::cases::{config, size};
+use crate::kit::engines::{TERM, raise};
+use crate::kit::random_commands;
 
 fn try_apply(state: &mut StateMachine, bytes: Vec<u8>) -> Result<Option<Response>, ApplyError> {
     let id = EntryId::new(TERM, state.applied().index.next());
@@ -36,8 +38,8 @@ proptest! {
     /// puts in between attach keys, which both must detach.
     #[test]
     fn the_machine_and_the_store_agree_on_puts_and_deletes(steps in vec((
-        proptest::option::of(commands::put()),
-        prop_oneof![3 => commands::put().prop_map(kv::Op::Put), 1 => commands::delete().prop_map(kv::Op::Del)],
+        proptest::option::of(random_commands::put()),
+        prop_oneof![3 => random_commands::put().prop_map(kv::Op::Put), 1 => random_commands::delete().prop_map(kv::Op::Del)],
     ), 1..40)) {
         let mut machine = at_level_2();
         apply(&mut machine, &Command::Grant { id: LeaseId(1), ttl_seconds: 5 });

@@ -12,12 +12,13 @@ use dkv::raft::EntryId;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-use super::commands::{aim, command};
+use super::inputs::{aim, request};
 use super::reference::{IN_MEMORY, Reference};
+use super::server;
 use super::subscriber::{Phase, Subscriber};
-use super::watch::request;
-use super::{TERM, apply, raise, server};
-use crate::cases::{config, size};
+use crate::kit::cases::{config, size};
+use crate::kit::engines::{TERM, apply, raise};
+use crate::kit::random_commands::command;
 
 /// More watchers than a stream has turns. A watcher follows the group with the parity of its id.
 const IDS: WatchId = 12;
@@ -159,9 +160,16 @@ proptest! {
     #[test]
     #[ignore = "slow"]
     fn every_fed_watcher_gets_the_events_of_its_group(credit in 1..1000usize, steps in vec(step(), 0..400)) {
-        let (watchers, watches, fetches, unsent, overdrawn, now) = Default::default();
-        let groups = [Group::new(), Group::new()];
-        let mut run = Run { groups, watchers, watches, fetches, unsent, credit, overdrawn, now };
+        let mut run = Run {
+            groups: [Group::new(), Group::new()],
+            watchers: Watchers::default(),
+            watches: BTreeMap::new(),
+            fetches: Vec::new(),
+            unsent: VecDeque::new(),
+            credit,
+            overdrawn: 0,
+            now: Duration::ZERO,
+        };
         run.watchers.open_fed(0, credit);
         steps.into_iter().for_each(|step| run.perform(step));
         for _ in 0..run.fetches.len() + 4 * IDS as usize {

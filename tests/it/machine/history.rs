@@ -14,11 +14,12 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::audit::audit;
-use super::commands::{aim, command, keys, level_1_txn};
+use super::inputs::aim;
 use super::reference::{IN_MEMORY, Reference};
-use super::{TERM, apply, on_every_engine, put, raise, server, snapshot_of};
-use crate::cases::config;
-use crate::engines::{Stored, content};
+use super::{on_every_engine, put, server, snapshot_of};
+use crate::kit::cases::config;
+use crate::kit::engines::{Stored, TERM, apply, content, raise};
+use crate::kit::random_commands::{command, keys, level_1_txn};
 
 #[derive(Clone, Debug)]
 enum Step {

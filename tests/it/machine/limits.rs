@@ -3,8 +3,9 @@
 use dkv::kv::{self, Delete, KeyRange, LeaseId, Put, Range, SimpleOp};
 use dkv::machine::{Command, Lease, Machine, Op, Outcome, ReferenceEngine, Refusal, Sizes, Tables, Txn};
 
+use super::put;
 use super::reference::IN_MEMORY;
-use super::{TERM, apply, put, raise, raise_to_3};
+use crate::kit::engines::{TERM, apply, raise, raise_to_3};
 
 /// At level 2, with the leases 1 and 2. Its limits are three keys, and the bytes of two keys.
 fn machine() -> Machine {

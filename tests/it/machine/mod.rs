@@ -3,11 +3,11 @@
 
 #[path = "../../../models/src/machine/audit.rs"]
 mod audit;
-pub(crate) mod commands;
 mod counts;
 mod entries;
 mod feed;
 mod history;
+mod inputs;
 mod limits;
 #[path = "../../../models/src/machine/reference.rs"]
 mod reference;
@@ -15,19 +15,15 @@ mod reference;
 mod subscriber;
 mod watch;
 
-use dkv::codec::to_bytes;
 use dkv::kv::{self, Put, SESSION_TTL_ENTRIES};
-use dkv::machine::{Command, Level, Machine, Response, Snapshot, TableEngine, members_digest};
+use dkv::machine::{Command, Machine, Snapshot, TableEngine};
 use dkv::node::{EngineKind, SharedEngine};
-use dkv::raft::{EntryId, Term};
 use proptest::strategy::Strategy;
 use proptest::test_runner::TestRunner;
 
 use self::reference::IN_MEMORY;
-use crate::cases::{config, size};
-use crate::engines::{SMALL_CACHE_BYTES, Stored};
-
-pub(crate) const TERM: Term = Term(2);
+use crate::kit::cases::{config, size};
+use crate::kit::engines::{SMALL_CACHE_BYTES, Stored};
 
 /// The state machine of a server, at level 1.
 fn server() -> Machine<SharedEngine> {
@@ -45,22 +41,8 @@ fn on_every_engine<S: Strategy>(inputs: &S, check: impl Fn(Stored, S::Value)) {
     }
 }
 
-pub(crate) fn raise() -> Command {
-    Command::Raise { level: Level::HISTORY, digest: members_digest(&kv::Members::default()) }
-}
-
-pub(crate) fn raise_to_3() -> Command {
-    Command::Raise { level: Level::QUEUES, digest: members_digest(&kv::Members::default()) }
-}
-
 fn put(key: &str) -> Command {
     kv::Command::new(kv::Op::Put(Put::new(key, "value"))).into()
-}
-
-/// Applies a command as the next entry.
-pub(crate) fn apply(machine: &mut Machine<impl TableEngine>, command: &Command) -> Response {
-    let id = EntryId::new(TERM, machine.applied().index.next());
-    machine.apply(id, &to_bytes(command).into()).expect("the command is valid")
 }
 
 fn snapshot_of(machine: &Machine<impl TableEngine>) -> Snapshot {

@@ -10,14 +10,14 @@ use dkv::machine::{Command, Machine, Meta, Row, Sizes, Table, Tables, Usage};
 use dkv::node::{SharedEngine, StoredEngine};
 use dkv::raft::{Bytes, EntryId};
 use proptest::collection::vec;
-use proptest::option;
 use proptest::prelude::*;
 
-use super::commands::{aim, command, keys};
+use super::inputs::{aim, request};
 use super::reference::{IN_MEMORY, Reference};
 use super::subscriber::{Phase, Subscriber};
-use super::{TERM, apply, on_every_engine, put, raise, server, snapshot_of};
-use crate::engines::Stored;
+use super::{on_every_engine, put, server, snapshot_of};
+use crate::kit::engines::{Stored, TERM, apply, raise};
+use crate::kit::random_commands::command;
 
 /// More streams than one `advance` serves.
 const STREAMS: usize = 6;
@@ -93,20 +93,6 @@ enum Step {
     Reconnect(usize),
 }
 
-pub(super) fn request() -> impl Strategy<Value = Create> {
-    (keys(), option::of(0..20u64), 0..8u8, any::<[bool; 3]>()).prop_map(|(keys, start, filter, flags)| {
-        let mut create = Create::new(match keys {
-            KeyRange::Between(from, until) if from >= until => KeyRange::From(until),
-            keys => keys,
-        });
-        create.selector.no_put = filter == 0;
-        create.selector.no_delete = filter == 1;
-        [create.selector.prev_kv, create.progress_notify, create.fragment] = flags;
-        create.start = start.map(Revision);
-        create
-    })
-}
-
 fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         20 => command().prop_map(Step::Apply),
@@ -162,8 +148,8 @@ impl Run {
             Step::Create(client, mut create) => {
                 let Client { stream, watches, .. } = &mut clients[client];
                 let id = watches.len() as WatchId;
-                (create.id, create.start) =
-                    (Some(id), create.start.map(|age| Revision((now.0 + 3).saturating_sub(age.0))));
+                create.id = Some(id);
+                create.start = create.start.map(|age| Revision((now.0 + 3).saturating_sub(age.0)));
                 let request = watches.entry(id).or_insert(Subscriber::new(create)).request(now);
                 watchers.create(*stream, request, machine.engine(), now, &mut out).expect(IN_MEMORY);
             }

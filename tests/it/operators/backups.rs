@@ -4,9 +4,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-use super::{Node, dkv, parse, words};
-use crate::applications::process::{eventually, run};
-use crate::directory::{Scratch, change};
+use super::{Node, await_backup, dkv, words};
+use crate::kit::{Scratch, change_file, eventually, parse, run};
 
 const LAST_SUCCESS: &str = "dkv_backup_last_success_timestamp_seconds";
 
@@ -24,25 +23,12 @@ fn await_files(directory: &Path, is_done: impl Fn(&BTreeSet<String>) -> bool) ->
     })
 }
 
-/// Waits for a backup of this revision, and returns its path or URL.
-pub(super) fn await_backup(node: &Node, location: &str, revision: u64, variables: &[(&str, &str)]) -> String {
-    node.logs(&["saved and verified", &format!("-r{revision}-")]);
-    let listed = run(dkv(&node.directory)
-        .args(["snapshot", "list", location, "--json"])
-        .envs(variables.iter().copied()));
-    let listed = parse(&listed.expect("the location is readable"));
-    let latest = listed["backups"].as_array().and_then(|all| all.iter().rfind(|it| it["verified"] == true));
-    let latest = latest.expect("there is a backup");
-    assert_eq!(latest["revision"], revision);
-    latest["file"].as_str().expect("it is text").to_owned()
-}
-
 #[test]
 fn a_mistaken_delete_is_undone_from_a_scheduled_backup() {
     let scratch = Scratch::new("backups-undo");
     let flags =
         "--engine redb --backup-to backups --backup-interval 1s --backup-keep 1000 --audit-log audit.json";
-    let mut node = Node::start(&scratch.0, "data", flags, &[]);
+    let mut node = Node::start(scratch.path(), "data", flags, &[]);
     for line in ["put /app/a 1", "put /app/b 2", "del /app/ --prefix", "put later 3"] {
         node.dkv(line);
     }
@@ -50,14 +36,14 @@ fn a_mistaken_delete_is_undone_from_a_scheduled_backup() {
     assert!(node.metric(LAST_SUCCESS) > 1e9 && node.metric("dkv_backup_interval_seconds") == 1.0);
     node.process.kill();
 
-    let audit = fs::read_to_string(scratch.0.join("audit.json")).expect("it exists");
+    let audit = fs::read_to_string(scratch.join("audit.json")).expect("it exists");
     let delete = parse(audit.lines().find(|line| line.contains("KV/DeleteRange")).expect("it was logged"));
     let before = delete["revision"].as_u64().expect("it is a number") - 1;
     let line = format!(
         "snapshot restore {backup} --revision {before} --data-dir restored --initial-cluster-token new"
     );
-    run(dkv(&scratch.0).args(words(&line))).expect("the backup has that revision");
-    let restored = Node::start(&scratch.0, "restored", "--initial-cluster-token new", &[]);
+    run(dkv(scratch.path()).args(words(&line))).expect("the backup has that revision");
+    let restored = Node::start(scratch.path(), "restored", "--initial-cluster-token new", &[]);
     assert_eq!(restored.dkv("get / --from-key"), "/app/a\n1\n/app/b\n2\n");
 }
 
@@ -65,32 +51,32 @@ fn a_mistaken_delete_is_undone_from_a_scheduled_backup() {
 #[ignore = "slow"]
 fn one_member_takes_each_backup_and_a_new_leader_continues_the_schedule() {
     let scratch = Scratch::new("backups-leader");
-    let mut nodes = Node::cluster(&scratch.0, "--backup-to backups");
-    let first = await_files(&scratch.0, |files| files.iter().any(|name| name.ends_with(".backup")));
+    let mut nodes = Node::cluster(scratch.path(), "--backup-to backups");
+    let first = await_files(scratch.path(), |files| files.iter().any(|name| name.ends_with(".backup")));
     let find =
         |nodes: &[Node]| nodes.iter().position(|node| node.metric(LAST_SUCCESS) > 0.0).ok_or(String::new());
     let leader = eventually("the first backup", || find(&nodes));
     let time = nodes.remove(leader).metric(LAST_SUCCESS);
     let next = eventually("the new leader's check", || find(&nodes));
-    assert_eq!((nodes[next].metric(LAST_SUCCESS), files(&scratch.0)), (time, first));
+    assert_eq!((nodes[next].metric(LAST_SUCCESS), files(scratch.path())), (time, first));
 }
 
 #[test]
 fn only_older_backups_of_the_same_cluster_are_pruned() {
     let scratch = Scratch::new("backups-pruning");
     // Both clusters have the default names and token, and so the same id.
-    let twin = Node::start(&scratch.0, "twin", "--backup-to backups", &[]);
+    let twin = Node::start(scratch.path(), "twin", "--backup-to backups", &[]);
     let foreign = await_backup(&twin, "backups", 1, &[]);
     let copy = format!("{foreign}.keep");
-    fs::copy(scratch.0.join(&foreign), scratch.0.join(&copy)).expect("it exists");
-    let others = files(&scratch.0);
+    fs::copy(scratch.join(&foreign), scratch.join(&copy)).expect("it exists");
+    let others = files(scratch.path());
 
     let mut node =
-        Node::start(&scratch.0, "data", "--backup-to backups --backup-interval 1s --backup-keep 2", &[]);
+        Node::start(scratch.path(), "data", "--backup-to backups --backup-interval 1s --backup-keep 2", &[]);
     node.dkv("put k 1");
     let old = await_backup(&node, "backups", 2, &[]);
     node.process.kill();
-    fs::write(scratch.0.join(format!("{}.part", old.replace("-r2-", "-r9-"))), "killed")
+    fs::write(scratch.join(format!("{}.part", old.replace("-r2-", "-r9-"))), "killed")
         .expect("it is writable");
     node.restart();
     node.dkv("put k 2");
@@ -98,16 +84,16 @@ fn only_older_backups_of_the_same_cluster_are_pruned() {
     let is_pruned = |own: Vec<String>| {
         own.len() == 2 && own.iter().all(|it| it.contains("-r3-") && it.ends_with("backup"))
     };
-    assert!(await_files(&scratch.0, |files| is_pruned(own(files))).is_superset(&others));
+    assert!(await_files(scratch.path(), |files| is_pruned(own(files))).is_superset(&others));
 }
 
 #[test]
 fn a_damaged_backup_does_not_count_as_the_latest() {
     let scratch = Scratch::new("backups-damaged");
-    let mut node = Node::start(&scratch.0, "data", "--backup-to backups", &[]);
+    let mut node = Node::start(scratch.path(), "data", "--backup-to backups", &[]);
     let first = await_backup(&node, "backups", 1, &[]);
     node.dkv("put k v");
-    change(&scratch.0.join(first), |bytes| bytes[20] ^= 1);
+    change_file(&scratch.join(first), |bytes| bytes[20] ^= 1);
     node.restart();
     node.logs(&["cannot verify the backup", "SHA-256 mismatch"]);
     await_backup(&node, "backups", 2, &[]);
@@ -116,34 +102,34 @@ fn a_damaged_backup_does_not_count_as_the_latest() {
 #[test]
 fn unverified_backups_displace_no_good_one() {
     let scratch = Scratch::new("backups-unverified");
-    let mut node = Node::start(&scratch.0, "data", "--backup-to backups --backup-keep 2", &[]);
+    let mut node = Node::start(scratch.path(), "data", "--backup-to backups --backup-keep 2", &[]);
     let good = await_backup(&node, "backups", 1, &[]);
     node.dkv("put k v");
     // The good backup is old, and two later uploads were interrupted before their checks.
     let dated =
-        |year: u32| scratch.0.join(format!("backups/{year}-01-01{}", &good["backups/YYYY-MM-DD".len()..]));
-    fs::rename(scratch.0.join(&good), dated(2001)).expect("it exists");
-    fs::rename(scratch.0.join(format!("{good}.verified")), dated(2001).with_extension("backup.verified"))
+        |year: u32| scratch.join(format!("backups/{year}-01-01{}", &good["backups/YYYY-MM-DD".len()..]));
+    fs::rename(scratch.join(&good), dated(2001)).expect("it exists");
+    fs::rename(scratch.join(format!("{good}.verified")), dated(2001).with_extension("backup.verified"))
         .expect("it exists");
     for year in [2000, 2002, 2003] {
         fs::write(dated(year), "damaged").expect("it is writable");
     }
     node.restart();
     await_backup(&node, "backups", 2, &[]);
-    await_files(&scratch.0, |_| !dated(2000).exists());
+    await_files(scratch.path(), |_| !dated(2000).exists());
     assert!(dated(2001).exists());
 }
 
 #[test]
 fn a_failing_target_is_reported_until_it_works() {
     let scratch = Scratch::new("backups-failing");
-    let node = Node::start(&scratch.0, "data", "--backup-to volume/backups --backup-interval 1s", &[]);
+    let node = Node::start(scratch.path(), "data", "--backup-to volume/backups --backup-interval 1s", &[]);
     node.logs(&["WARN", "the backup to volume/backups failed: No such file or directory"]);
     assert!(node.metric("dkv_backup_failures_total") > 0.0 && node.metric(LAST_SUCCESS) == 0.0);
-    let doctor = || run(dkv(&scratch.0).arg("doctor").arg(format!("127.0.0.1:{}", node.port)));
+    let doctor = || run(dkv(scratch.path()).arg("doctor").arg(format!("127.0.0.1:{}", node.port)));
     assert!(doctor().is_err_and(|findings| findings.contains("failed backup")));
     node.dkv("put k v");
-    fs::create_dir(scratch.0.join("volume")).expect("it is writable");
+    fs::create_dir(scratch.join("volume")).expect("it is writable");
     await_backup(&node, "volume/backups", 2, &[]);
     eventually("a healthy member", doctor);
 }
@@ -151,14 +137,15 @@ fn a_failing_target_is_reported_until_it_works() {
 #[test]
 fn a_sharded_cluster_with_authentication_takes_backups() {
     let scratch = Scratch::new("backups-shards");
-    let node = Node::start(&scratch.0, "data", "--shards 2 --backup-to backups --backup-interval 1s", &[]);
+    let node =
+        Node::start(scratch.path(), "data", "--shards 2 --backup-to backups --backup-interval 1s", &[]);
     for line in ["put a 1", "put b 2", "put c 3", "user add root:r", "auth enable"] {
         node.insist(line);
     }
     eventually("a backup with the keys and the user", || {
         let latest =
-            files(&scratch.0).into_iter().rfind(|name| name.ends_with(".backup")).unwrap_or_default();
-        let found = parse(&run(dkv(&scratch.0).args([
+            files(scratch.path()).into_iter().rfind(|name| name.ends_with(".backup")).unwrap_or_default();
+        let found = parse(&run(dkv(scratch.path()).args([
             "snapshot",
             "verify",
             "--json",

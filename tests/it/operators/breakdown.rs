@@ -6,13 +6,11 @@ use std::thread;
 use serde_json::{Value, json};
 
 use super::Node;
-use crate::applications::process::{Process, eventually};
-use crate::browser::request;
-use crate::directory::Scratch;
+use crate::kit::{JSON, Process, Scratch, eventually, parse, try_http};
 
 /// The rows of `dkv du` as `[prefix, keys, bytes, versions, history_bytes]`, with the total first.
 fn du(node: &Node, flags: &str) -> Value {
-    let found = super::parse(&node.insist(&format!("du --json {flags}")));
+    let found = parse(&node.insist(&format!("du --json {flags}")));
     let rows = [&found["total"]].into_iter().chain(found["prefixes"].as_array().expect("it is a list"));
     rows.map(|row| json!(["prefix", "keys", "bytes", "versions", "history_bytes"].map(|name| &row[name])))
         .collect()
@@ -22,7 +20,7 @@ fn du(node: &Node, flags: &str) -> Value {
 fn du_shows_the_same_for_every_engine_and_for_a_backup() {
     for engine in ["memory", "redb", "fjall"] {
         let scratch = Scratch::new(&format!("du-{engine}"));
-        let node = Node::start(&scratch.0, "data", &format!("--engine {engine}"), &[]);
+        let node = Node::start(scratch.path(), "data", &format!("--engine {engine}"), &[]);
         let large = "v".repeat(1000);
         for line in [
             "put /a/x/1 old",
@@ -65,7 +63,7 @@ fn du_shows_the_same_for_every_engine_and_for_a_backup() {
 fn du_counts_each_group_of_a_sharded_cluster_once() {
     let scratch = Scratch::new("du-shards");
     // With four members, each lacks some group.
-    let nodes = Node::cluster_of(&scratch.0, &["a", "b", "c", "d"], "--shards 4");
+    let nodes = Node::cluster_of(scratch.path(), &["a", "b", "c", "d"], "--shards 4");
     (10..40).for_each(|number| drop(nodes[0].insist(&format!("put /k/{number} v"))));
     for node in &nodes {
         let row = &du(node, "")[1];
@@ -76,7 +74,7 @@ fn du_counts_each_group_of_a_sharded_cluster_once() {
 #[test]
 fn top_finds_the_noisy_client_at_any_member() {
     let scratch = Scratch::new("top");
-    let nodes = Node::cluster(&scratch.0, "");
+    let nodes = Node::cluster(scratch.path(), "");
     let watch = Process::start("watch", &mut nodes[1].command("watch /noisy/ --prefix"));
     let is_done = AtomicBool::new(false);
     let port = nodes[2].port;
@@ -84,13 +82,14 @@ fn top_finds_the_noisy_client_at_any_member() {
         scope.spawn(|| {
             // The key is /noisy/a/k.
             while !is_done.load(Ordering::Relaxed) {
-                request(port, "1.0", "POST", "/v3/kv/put", r#"{"key":"L25vaXN5L2Evaw==","value":"dg=="}"#);
+                let put = r#"{"key":"L25vaXN5L2Evaw==","value":"dg=="}"#;
+                drop(try_http(port, "POST /v3/kv/put", JSON, put).map(|response| response.text()));
             }
         });
         let found = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             eventually("a sample with puts and events", || {
                 let found =
-                    super::parse(&nodes[0].attempt("top --json --interval 500ms --sort bytes --limit 1000")?);
+                    parse(&nodes[0].attempt("top --json --interval 500ms --sort bytes --limit 1000")?);
                 let is_watcher =
                     |row: &Value| row["example"] == "Watch/Watch" && row["sent_bytes"].as_u64() > Some(0);
                 let has_watcher =
@@ -120,7 +119,7 @@ fn top_finds_the_noisy_client_at_any_member() {
 #[test]
 fn top_and_du_need_root() {
     let scratch = Scratch::new("top-root");
-    let node = Node::start(&scratch.0, "data", "", &[]);
+    let node = Node::start(scratch.path(), "data", "", &[]);
     for line in ["user add root:r", "user add app:a", "auth enable"] {
         node.dkv(line);
     }

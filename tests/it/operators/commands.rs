@@ -3,13 +3,12 @@
 use serde_json::json;
 
 use super::{Node, dkv, words};
-use crate::applications::process::{eventually, run};
-use crate::directory::Scratch;
+use crate::kit::{Scratch, eventually, parse, run};
 
 #[test]
 fn get_reads_ranges_and_parts_of_keys() {
     let scratch = Scratch::new("get-ranges");
-    let node = Node::start(&scratch.0, "data", "", &[]);
+    let node = Node::start(scratch.path(), "data", "", &[]);
     ["a 1", "b 2", "c 3"].into_iter().for_each(|pair| drop(node.dkv(&format!("put {pair}"))));
     for (flags, output) in [
         ("a c", "a\n1\nb\n2\n"),
@@ -31,9 +30,9 @@ fn get_reads_ranges_and_parts_of_keys() {
 #[test]
 fn connection_flags_may_stand_anywhere() {
     let scratch = Scratch::new("leading-flags");
-    let node = Node::start(&scratch.0, "data", "", &[]);
+    let node = Node::start(scratch.path(), "data", "", &[]);
     let attempt =
-        |line: String| run(dkv(&scratch.0).args(words(&line)).env("DKV_ENDPOINTS", "not an address"));
+        |line: String| run(dkv(scratch.path()).args(words(&line)).env("DKV_ENDPOINTS", "not an address"));
     let at = format!("--endpoints 127.0.0.1:{}", node.port);
     for line in [
         format!("{at} --json lease list"),
@@ -58,7 +57,7 @@ fn connection_flags_may_stand_anywhere() {
 #[ignore = "slow"]
 fn users_and_roles_can_be_managed_from_start_to_end() {
     let scratch = Scratch::new("accounts");
-    let node = Node::start(&scratch.0, "data", "", &[]);
+    let node = Node::start(scratch.path(), "data", "", &[]);
     node.refuses("auth enable", "root user does not exist");
     node.refuses("user add app", "the password must be a line");
     assert!(node.pipe("user add root --interactive=false", b"r:1\r\n"));
@@ -103,10 +102,10 @@ fn users_and_roles_can_be_managed_from_start_to_end() {
 #[test]
 fn one_endpoint_leads_to_the_status_and_the_defragmentation_of_all_members() {
     let scratch = Scratch::new("status-cluster");
-    let mut nodes = Node::cluster(&scratch.0, "--quota-backend-bytes 1048576");
+    let mut nodes = Node::cluster(scratch.path(), "--quota-backend-bytes 1048576");
     nodes[0].insist("put k v");
     let all = eventually("three members", || {
-        let all = super::parse(&nodes[0].attempt("status --cluster --json")?);
+        let all = parse(&nodes[0].attempt("status --cluster --json")?);
         if all[2]["size_bytes"].as_u64() > Some(0) { Ok(all) } else { Err(all.to_string()) }
     });
     assert_eq!([0, 1, 2].map(|at| &all[at]["name"]), ["a", "b", "c"]);
@@ -122,7 +121,7 @@ fn one_endpoint_leads_to_the_status_and_the_defragmentation_of_all_members() {
 #[test]
 fn an_alarm_is_listed_until_its_cause_is_gone() {
     let scratch = Scratch::new("alarms");
-    let node = Node::start(&scratch.0, "data", "--quota-backend-bytes 20000", &[]);
+    let node = Node::start(scratch.path(), "data", "--quota-backend-bytes 20000", &[]);
     assert_eq!((node.dkv("alarm list"), node.dkv("alarm disarm")), (String::new(), String::new()));
     let value = "v".repeat(5000);
     assert!((0..20).any(|number| node.attempt(&format!("put k{number} {value}")).is_err()));

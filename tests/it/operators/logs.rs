@@ -5,11 +5,8 @@ use std::os::unix::fs::PermissionsExt;
 
 use serde_json::{Value, json};
 
-use super::{Node, dkv, parse};
-use crate::applications::process::{command, eventually, run};
-use crate::browser::request;
-use crate::directory::Scratch;
-use crate::server::free_port;
+use super::{Node, dkv};
+use crate::kit::{JSON, Process, Scratch, eventually, free_port, get, http, isolated, parse, run};
 
 const ROOT: &str = "--user root:s3cret-1";
 
@@ -29,13 +26,13 @@ fn audit_until(node: &Node, method: &str) -> Vec<Value> {
 #[ignore = "slow"]
 fn slow_requests_are_logged_with_their_key_and_within_a_limit() {
     let scratch = Scratch::new("slow-requests");
-    let node = Node::start(&scratch.0, "data", "--experimental-warning-unary-request-duration 1ns", &[]);
+    let node = Node::start(scratch.path(), "data", "--experimental-warning-unary-request-duration 1ns", &[]);
     assert!(node.attempt("put a\nWARN\u{1b} s3cret").is_ok());
     let line = node.logs(&[" WARN dkv: default: slow request ", "KV/Put", "address=\"127.0.0.1:"]);
     assert!(line.contains(r#"key="a\nWARN\u{1b}""#) && !line.contains("s3cret"), "{line}");
 
     for _ in 0..50 {
-        request(node.port, "1.0", "POST", "/v3/kv/range", r#"{"key":"YQ=="}"#).expect("the member answers");
+        http(node.port, "POST /v3/kv/range", JSON, r#"{"key":"YQ=="}"#).text();
     }
     // Each request has a line, or is counted when its window ends.
     eventually("the count of the skipped lines", || {
@@ -55,7 +52,7 @@ fn slow_requests_are_logged_with_their_key_and_within_a_limit() {
 #[ignore = "slow"]
 fn security_events_are_logged_by_default_without_passwords() {
     let scratch = Scratch::new("security-events");
-    let node = Node::start(&scratch.0, "data", "", &[]);
+    let node = Node::start(scratch.path(), "data", "", &[]);
     for line in ["user add root:s3cret-1", "user add app:s3cret-2", "auth enable"] {
         node.dkv(line);
     }
@@ -77,7 +74,7 @@ fn security_events_are_logged_by_default_without_passwords() {
     }
     // A flood of one event hides no other.
     for _ in 0..30 {
-        request(node.port, "1.0", "POST", "/v3/auth/disable", "{}").expect("the member answers");
+        http(node.port, "POST /v3/auth/disable", JSON, "{}").text();
     }
     node.dkv(&format!("auth disable {ROOT}"));
 
@@ -95,7 +92,7 @@ fn security_events_are_logged_by_default_without_passwords() {
 #[test]
 fn the_audit_log_has_each_change_with_its_keys_and_no_secret() {
     let scratch = Scratch::new("audit-changes");
-    let node = Node::start(&scratch.0, "data", "--audit-log audit.json", &[]);
+    let node = Node::start(scratch.path(), "data", "--audit-log audit.json", &[]);
     for line in ["user add root:s3cret-1", "auth enable"] {
         node.dkv(line);
     }
@@ -127,16 +124,16 @@ fn the_audit_log_has_each_change_with_its_keys_and_no_secret() {
     assert_eq!(put["request_bytes"], 5 + 6 + 10);
     assert!(put["response_bytes"].as_u64() > Some(5) && put["micros"].as_u64() > Some(0), "{put}");
     assert_eq!((&lines[0]["method"], &lines[0]["detail"]), (&json!("Auth/UserAdd"), &json!("user root")));
-    let mode = fs::metadata(scratch.0.join("audit.json")).expect("it exists").permissions().mode();
+    let mode = fs::metadata(scratch.join("audit.json")).expect("it exists").permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
 }
 
 #[test]
 fn the_audit_log_can_have_reads_and_watches_too() {
     let scratch = Scratch::new("audit-all");
-    let node = Node::start(&scratch.0, "data", "--audit-log audit.json --audit-requests all", &[]);
-    request(node.port, "1.0", "POST", "/v3/kv/range", r#"{"key":"/w=="}"#).expect("the member answers");
-    let _watch = crate::applications::process::Process::start("watch", &mut node.command("watch w"));
+    let node = Node::start(scratch.path(), "data", "--audit-log audit.json --audit-requests all", &[]);
+    http(node.port, "POST /v3/kv/range", JSON, r#"{"key":"/w=="}"#).text();
+    let _watch = Process::start("watch", &mut node.command("watch w"));
     let lines = audit_until(&node, "Watch/Watch");
     let of = |method: &str| lines.iter().find(|line| line["method"] == method).expect(method);
     assert_eq!(of("KV/Range")["key"], json!([255]));
@@ -147,13 +144,13 @@ fn the_audit_log_can_have_reads_and_watches_too() {
 #[ignore = "slow"]
 fn a_full_or_blocked_audit_log_stops_no_request() {
     let scratch = Scratch::new("audit-full");
-    let node = Node::start(&scratch.0, "full", "--audit-log /dev/full", &[]);
+    let node = Node::start(scratch.path(), "full", "--audit-log /dev/full", &[]);
     node.dkv("put k v");
     node.logs(&["cannot write the audit log"]);
     assert_eq!(node.metric("dkv_audit_lines_dropped_total"), 1.0);
 
-    run(command("mkfifo", &scratch.0).arg("fifo")).expect("the directory is writable");
-    let mut node = Node::start(&scratch.0, "blocked", "--audit-log fifo", &[]);
+    run(isolated("mkfifo", scratch.path()).arg("fifo")).expect("the directory is writable");
+    let mut node = Node::start(scratch.path(), "blocked", "--audit-log fifo", &[]);
     // Each line has 128 keys of 1 KiB.
     let deletes = Vec::from_iter((0..128).map(|number| format!("del {number:01024}\n"))).concat();
     while node.metric("dkv_audit_lines_dropped_total") == 0.0 {
@@ -166,10 +163,10 @@ fn a_full_or_blocked_audit_log_stops_no_request() {
 #[test]
 fn a_call_that_is_refused_unread_is_counted_and_logged() {
     let scratch = Scratch::new("audit-unread");
-    let node = Node::start(&scratch.0, "data", "--shards 1 --audit-log audit.json", &[]);
+    let node = Node::start(scratch.path(), "data", "--shards 1 --audit-log audit.json", &[]);
     node.refuses("lease grant 10", "sharded");
     assert_eq!(audit_until(&node, "Lease/LeaseGrant")[0]["outcome"], "Unimplemented");
-    let (_, metrics) = request(node.port, "1.0", "GET", "/metrics", "").expect("the member answers");
+    let metrics = get(node.port, "/metrics").text();
     assert!(metrics.contains("grpc_method=\"LeaseGrant\",grpc_code=\"Unimplemented\"} 1\n"), "{metrics}");
 }
 
@@ -178,7 +175,7 @@ fn a_member_refuses_to_record_into_its_data_directory() {
     let scratch = Scratch::new("record-inside");
     for flag in ["--audit-log", "--backup-to"] {
         let error =
-            run(dkv(&scratch.0).args(["serve", "--data-dir", "data", flag, "./data/x"])).expect_err(flag);
+            run(dkv(scratch.path()).args(["serve", "--data-dir", "data", flag, "./data/x"])).expect_err(flag);
         assert!(error.contains(&format!("{flag} must be outside the data directory")), "{error}");
     }
 }

@@ -12,20 +12,14 @@ use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
-use crate::applications::process::{Process, command, eventually, run};
-use crate::browser::request;
-use crate::server::free_port;
+use crate::kit::{DKV, Process, eventually, free_port, get, isolated, parse, run, try_http};
 
 fn dkv(directory: &Path) -> Command {
-    command(env!("CARGO_BIN_EXE_dkv"), directory)
+    isolated(DKV, directory)
 }
 
 fn words(line: &str) -> impl Iterator<Item = &str> {
     line.split(' ').filter(|word| !word.is_empty())
-}
-
-fn parse(json: &str) -> Value {
-    serde_json::from_str(json).unwrap_or_else(|error| panic!("{error}: {json}"))
 }
 
 /// A member that logs to a file.
@@ -71,9 +65,11 @@ impl Node {
 
     /// Waits until the member serves reads, and has left feature level 1.
     fn await_ready(&self) {
-        eventually("a ready member", || match request(self.port, "1.0", "GET", "/readyz", "") {
-            Some((200, _)) if self.metric("dkv_feature_level") >= 3.0 => Ok(()),
-            answer => Err(format!("{answer:?}: {}", self.process.errors())),
+        eventually("a ready member", || {
+            match try_http(self.port, "GET /readyz", "", "").map(|it| (it.status, it.text())) {
+                Some((200, _)) if self.metric("dkv_feature_level") >= 3.0 => Ok(()),
+                answer => Err(format!("{answer:?}: {}", self.process.errors())),
+            }
         });
     }
 
@@ -125,7 +121,7 @@ impl Node {
 
     /// The first sample of a metric.
     fn metric(&self, name: &str) -> f64 {
-        let (_, body) = request(self.port, "1.0", "GET", "/metrics", "").expect("the member answers");
+        let body = get(self.port, "/metrics").text();
         let sample = body.lines().find(|line| line.split([' ', '{']).next() == Some(name));
         sample.and_then(|line| line.rsplit(' ').next()?.parse().ok()).unwrap_or_else(|| panic!("no {name}"))
     }
@@ -139,4 +135,17 @@ impl Node {
             found.map(str::to_owned).ok_or(log.clone())
         })
     }
+}
+
+/// Waits for a backup of this revision, and returns its path or URL.
+fn await_backup(node: &Node, location: &str, revision: u64, variables: &[(&str, &str)]) -> String {
+    node.logs(&["saved and verified", &format!("-r{revision}-")]);
+    let listed = run(dkv(&node.directory)
+        .args(["snapshot", "list", location, "--json"])
+        .envs(variables.iter().copied()));
+    let listed = parse(&listed.expect("the location is readable"));
+    let latest = listed["backups"].as_array().and_then(|all| all.iter().rfind(|it| it["verified"] == true));
+    let latest = latest.expect("there is a backup");
+    assert_eq!(latest["revision"], revision);
+    latest["file"].as_str().expect("it is text").to_owned()
 }

@@ -1,20 +1,15 @@
 //! Scheduled backups to SeaweedFS, which the tests start on loopback.
 
-use std::fs;
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
+use std::{fs, thread};
 
-use super::backups::await_backup;
-use super::{Node, dkv, parse, words};
-use crate::applications::process::{Process, command, eventually, run};
-use crate::browser::request;
-use crate::directory::Scratch;
-use crate::programs::{has, installed};
-use crate::server::cluster_ports;
+use super::{Node, await_backup, dkv, words};
+use crate::kit::programs::{has, installed};
+use crate::kit::{Process, Scratch, cluster_ports, eventually, free_port, isolated, parse, run, try_http};
 
 const SECRET: &str = "s3cret+/key";
 
@@ -44,12 +39,12 @@ impl Seaweed {
         let ports = "s3.port s3.port.https filer.port s3.port.grpc filer.port.grpc master.port master.port.grpc \
                      volume.port volume.port.grpc";
         let ports = words(ports).zip(first..).map(|(flag, port)| format!("-{flag}={port}"));
-        let mut weed = command(tool.join("bin/weed"), directory);
+        let mut weed = isolated(tool.join("bin/weed"), directory);
         let mut process = Process::start("SeaweedFS", weed.args(words(flags)).args(ports));
         eventually("SeaweedFS", || {
             process.assert_running();
-            request(first, "1.1", "GET", "/", "").ok_or("S3 does not answer")?;
-            let mut curl = command("curl", directory);
+            try_http(first, "GET / HTTP/1.1", "", "").ok_or("S3 does not answer")?;
+            let mut curl = isolated("curl", directory);
             run(curl.args(["-fsS", "-X", "POST", &format!("http://127.0.0.1:{}/buckets/bucket/", first + 2)]))
         });
         Some(Seaweed { _process: process, http: first, https: first + 1 })
@@ -70,10 +65,10 @@ fn fill(node: &Node) {
 #[test]
 fn backups_go_to_a_bucket_over_tls_and_come_back() {
     let scratch = Scratch::new("s3-tls");
-    let Some(store) = Seaweed::start(&scratch.0) else { return };
+    let Some(store) = Seaweed::start(scratch.path()) else { return };
     let file =
         format!("[default]\r\n[backups]\r\naws_access_key_id = key\r\naws_secret_access_key = {SECRET}\r\n");
-    fs::write(scratch.0.join("credentials"), file).expect("the directory is writable");
+    fs::write(scratch.join("credentials"), file).expect("the directory is writable");
     let endpoint = format!("https://127.0.0.1:{}", store.https);
     let variables = [
         ("AWS_ENDPOINT_URL", &*endpoint),
@@ -83,9 +78,10 @@ fn backups_go_to_a_bucket_over_tls_and_come_back() {
     ];
     let location = "s3://bucket/a+b/ü";
     let flags = format!("--backup-to {location} --backup-interval 3s --backup-keep 1");
-    let mut node = Node::start(&scratch.0, "data", &flags, &variables);
-    let offline =
-        |line: &str, count| run(dkv(&scratch.0).args(words(line)).envs(variables[..count].iter().copied()));
+    let mut node = Node::start(scratch.path(), "data", &flags, &variables);
+    let offline = |line: &str, count| {
+        run(dkv(scratch.path()).args(words(line)).envs(variables[..count].iter().copied()))
+    };
     await_backup(&node, location, 1, &variables);
     fill(&node);
     eventually("the pruning of older backups", || {
@@ -100,7 +96,7 @@ fn backups_go_to_a_bucket_over_tls_and_come_back() {
     assert!(offline(&format!("du --file {backup}"), 4).is_ok_and(|table| table.contains("10.00 MiB")));
     offline(&format!("snapshot restore {backup} --data-dir restored --initial-cluster-token new"), 4)
         .expect("it is valid");
-    let restored = Node::start(&scratch.0, "restored", "--initial-cluster-token new", &[]);
+    let restored = Node::start(scratch.path(), "restored", "--initial-cluster-token new", &[]);
     assert_eq!(restored.dkv("get /k/ --prefix --count-only"), "10\n");
 
     for (line, count, reason) in [
@@ -142,7 +138,7 @@ fn proxy(port: u16, stalls: Arc<AtomicBool>, has_stalled: Arc<AtomicBool>) -> u1
 #[ignore = "slow"]
 fn wrong_credentials_a_stalled_store_and_a_kill_cost_no_backup_and_no_request() {
     let scratch = Scratch::new("s3-faults");
-    let Some(store) = Seaweed::start(&scratch.0) else { return };
+    let Some(store) = Seaweed::start(scratch.path()) else { return };
     let stalls = Arc::<AtomicBool>::default();
     let has_stalled = Arc::<AtomicBool>::default();
     let direct = format!("http://127.0.0.1:{}", store.http);
@@ -151,26 +147,26 @@ fn wrong_credentials_a_stalled_store_and_a_kill_cost_no_backup_and_no_request() 
     let flags = "--backup-to s3://bucket --backup-interval 1s --backup-keep 1";
     let variables = with_keys(&direct, SECRET);
 
-    let refused = Node::start(&scratch.0, "refused", flags, &with_keys(&direct, "s3cret-wrong"));
+    let refused = Node::start(scratch.path(), "refused", flags, &with_keys(&direct, "s3cret-wrong"));
     refused.logs(&["the backup to s3://bucket/ failed", "403", "Check the credentials"]);
     assert!(!refused.process.errors().contains("s3cret") && !refused.process.errors().contains("X-Amz"));
-    let nowhere = format!("http://127.0.0.1:{}", crate::server::free_port());
-    Node::start(&scratch.0, "unreachable", flags, &with_keys(&nowhere, SECRET))
+    let nowhere = format!("http://127.0.0.1:{}", free_port());
+    Node::start(scratch.path(), "unreachable", flags, &with_keys(&nowhere, SECRET))
         .logs(&["failed", "Connection refused"]);
     let variables_without_keys = [variables[0], ("AWS_SHARED_CREDENTIALS_FILE", "missing")];
-    Node::start(&scratch.0, "anonymous", flags, &variables_without_keys)
+    Node::start(scratch.path(), "anonymous", flags, &variables_without_keys)
         .logs(&["will fail: no credentials for S3"]);
     drop(refused);
 
     stalls.store(true, Ordering::Relaxed);
-    let mut node = Node::start(&scratch.0, "data", flags, &with_keys(&proxied, SECRET));
+    let mut node = Node::start(scratch.path(), "data", flags, &with_keys(&proxied, SECRET));
     node.logs(&["saved and verified"]);
     fill(&node);
     eventually("a stalled upload", || has_stalled.load(Ordering::Relaxed).then_some(()).ok_or(String::new()));
     node.dkv("put k v");
     node.process.kill();
     let earlier = await_backup(&node, "s3://bucket", 1, &variables);
-    run(dkv(&scratch.0).args(["snapshot", "verify", &earlier]).envs(variables)).expect("it is intact");
+    run(dkv(scratch.path()).args(["snapshot", "verify", &earlier]).envs(variables)).expect("it is intact");
 
     stalls.store(false, Ordering::Relaxed);
     node.restart();

@@ -8,9 +8,10 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 use std::{env, fs};
 
-use super::kit::*;
-use crate::cases::root;
 use dkv::raft::{Envelope, Input, Message, Node, RequestId, Role, SnapshotMeta, Timer};
+
+use super::kit::*;
+use crate::kit::cases::root;
 
 const THREE: &[u64] = &[1, 2, 3];
 const TERM: u64 = 4;

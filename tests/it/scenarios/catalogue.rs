@@ -8,7 +8,7 @@ use std::{env, fs};
 
 use dkv::cluster::scenario::Scenario;
 
-use crate::cases::root;
+use crate::kit::cases::root;
 
 #[test]
 fn every_scenario_holds_and_ends_in_its_golden() {

@@ -17,7 +17,7 @@ use dkv::node::disk::{Directory, Disk, DiskFile};
 use dkv::raft::Raft;
 
 use super::bugs::{Bug, Injected, inject_everywhere};
-use crate::programs;
+use crate::kit::programs;
 
 /// The mistake, and the arguments of a member that is to have it.
 const MISTAKE: &str = "PLANTED_MISTAKE";

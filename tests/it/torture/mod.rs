@@ -10,22 +10,21 @@ mod history;
 mod mistaken;
 mod regions;
 
-use std::fs;
 use std::path::Path;
-use std::process::Command;
-use std::thread;
+use std::{fs, thread};
 
 use serde_json::Value;
 
 use self::mistaken::{program_with, script};
-use crate::directory::Scratch;
-use crate::linearizability::porcupine_refuses;
-use crate::programs::skip;
+use crate::kit::porcupine::porcupine_refuses;
+use crate::kit::programs::skip;
+use crate::kit::releases::assert_keys_remain;
+use crate::kit::{DKV, Scratch, dkv};
 
 /// Tortures a cluster, and returns the status and what was printed.
 fn torture(out: &Path, arguments: &[&str]) -> (Option<i32>, Value) {
-    let mut torture = Command::new(env!("CARGO_BIN_EXE_dkv"));
-    torture.args(["torture", "--json", "--out"]).arg(out).args(arguments);
+    let mut torture = dkv(&["torture", "--json", "--out"]);
+    torture.arg(out).args(arguments);
     let output = torture.output().unwrap_or_else(|error| panic!("{error}"));
     let said = String::from_utf8_lossy(&output.stderr);
     println!("{torture:?}: {}\n{said}", output.status);
@@ -37,7 +36,7 @@ fn torture(out: &Path, arguments: &[&str]) -> (Option<i32>, Value) {
 #[ignore = "slow"]
 fn what_ships_keeps_its_promises() {
     let scratch = Scratch::new("torture");
-    let out = scratch.0.join("out");
+    let out = scratch.join("out");
     let (status, summary) = torture(&out, &["--seed", "1", "--minutes", "0.15"]);
     assert_eq!((status, &summary["findings"]), (Some(0), &Value::Array(Vec::new())), "{summary}");
     assert_eq!((&summary["seed"], &summary["members"]), (&1.into(), &3.into()));
@@ -65,10 +64,10 @@ fn what_ships_keeps_its_promises() {
 #[ignore = "slow"]
 fn a_sharded_run_checks_transactions_while_slots_move() {
     let scratch = Scratch::new("torture-shards");
-    let out = scratch.0.join("out");
+    let out = scratch.join("out");
     let arguments = "--seed 1 --minutes 0.1 --clients 2 --nodes 4 --shards 2 --faults kill,isolate";
     let (status, summary) = torture(&out, &arguments.split(' ').collect::<Vec<_>>());
-    crate::release::assert_keys_remain("torture-shards", &summary);
+    assert_keys_remain("torture-shards", &summary);
     // How much happens in that time depends on the machine.
     let count = |name: &str| summary["shards"][name].as_u64().expect("it is a number");
     if ["cross_group_commits", "slot_moves", "audits"].into_iter().all(|name| count(name) > 0) {
@@ -92,7 +91,7 @@ fn a_sharded_run_fails_if_it_ends_before_a_move_can_complete() {
     let arguments = "--seed 1 --minutes 0.01 --clients 1 --nodes 1 --shards 2 --faults slow"
         .split(' ')
         .collect::<Vec<_>>();
-    let (status, summary) = torture(&scratch.0.join("out"), &arguments);
+    let (status, summary) = torture(&scratch.join("out"), &arguments);
     assert_eq!(
         (status, &summary["findings"][0]["what"]),
         (Some(1), &"too little was done".into()),
@@ -106,13 +105,13 @@ fn storage_and_address_faults_are_injected_and_survived() {
     let run = |fault: &str| {
         let scratch = Scratch::new(fault);
         let arguments = ["--seed", "1", "--minutes", "0.1", "--clients", "2", "--faults", fault];
-        let (status, summary) = torture(&scratch.0.join("out"), &arguments);
+        let (status, summary) = torture(&scratch.join("out"), &arguments);
         assert_eq!(status, Some(0), "{summary}");
         match summary["skipped"].as_str() {
             Some(reason) => skip(&format!("needs all its faults: {reason}")),
             None => assert!(summary["faults"][fault].as_u64() > Some(0), "{summary}"),
         }
-        let history = fs::read_to_string(scratch.0.join("out/history.jsonl")).expect("there is a history");
+        let history = fs::read_to_string(scratch.join("out/history.jsonl")).expect("there is a history");
         assert!(!history.contains("could not be stopped"));
     };
     thread::scope(|scope| {
@@ -125,13 +124,13 @@ fn storage_and_address_faults_are_injected_and_survived() {
 #[test]
 fn members_on_disk_write_checkpoints_and_survive_kills() {
     let scratch = Scratch::new("torture-engines");
-    let out = scratch.0.join("out");
+    let out = scratch.join("out");
     let arguments =
         "--seed 1 --minutes 0.1 --clients 2 --faults kill --snapshot-count 10 --engine memory,redb,fjall";
     let (status, summary) = torture(&out, &arguments.split(' ').collect::<Vec<_>>());
     assert_eq!(status, Some(0), "{summary}");
     assert_eq!(summary["engines"], serde_json::json!(["memory", "redb", "fjall"]));
-    crate::release::assert_keys_remain("torture-stores", &summary);
+    assert_keys_remain("torture-stores", &summary);
     assert!(summary["stores"]["checkpoints"].as_u64() > Some(0), "{summary}");
     assert!(!out.join("n3").exists(), "the directory of fjall is removed too");
 }
@@ -140,12 +139,12 @@ fn members_on_disk_write_checkpoints_and_survive_kills() {
 #[ignore = "slow"]
 fn spares_replace_every_voter_over_lossy_quic() {
     let scratch = Scratch::new("torture-spares");
-    let out = scratch.0.join("out");
+    let out = scratch.join("out");
     let arguments = "--seed 1 --minutes 0.05 --clients 5 --spares 1 --dead-after 3 --faults lose-voters \
                      --peer-transport quic --loss 5";
     let (status, summary) = torture(&out, &arguments.split(' ').collect::<Vec<_>>());
     assert_eq!((status, &summary["faults"]["lose-voters"]), (Some(0), &1.into()), "{summary}");
-    crate::release::assert_keys_remain("torture-datagrams", &summary);
+    assert_keys_remain("torture-datagrams", &summary);
     assert!(summary["datagrams"]["lost"].as_u64() > Some(0), "{summary}");
     let history = fs::read_to_string(out.join("history.jsonl")).expect("there is a history");
     assert!(history.contains("n1, n2, n3 are killed for good"));
@@ -158,14 +157,11 @@ fn spares_replace_every_voter_over_lossy_quic() {
 fn an_upgrade_ends_with_watches_and_leases() {
     let scratch = Scratch::new("upgrade");
     let version = "[ \"$1\" = --version ] && exec echo dkv 0.1.0";
-    let old = script(
-        &scratch.0.join("old"),
-        &format!("{version}\nexec '{}' \"$@\" --max-level 1", env!("CARGO_BIN_EXE_dkv")),
-    );
+    let old = script(&scratch.join("old"), &format!("{version}\nexec '{}' \"$@\" --max-level 1", DKV));
     let old = old.to_str().expect("it is text");
     // With this seed the first fault switches a release, so even a slow machine gets to one.
     let arguments = ["--upgrade-from", old, "--seed", "5", "--minutes", "0.15", "--faults", "kill"];
-    let (status, summary) = torture(&scratch.0.join("out"), &arguments);
+    let (status, summary) = torture(&scratch.join("out"), &arguments);
     assert_eq!(status, Some(0), "{summary}");
     assert!(summary["faults"]["switch-release"].as_u64() > Some(1), "{summary}");
     assert!(summary["checked"]["watches"].as_u64() > Some(0), "{summary}");
@@ -188,10 +184,10 @@ const ATTEMPTS: u64 = 12;
 fn planted_mistakes_are_convicted() {
     let convict = |(mistake, faults)| {
         let scratch = Scratch::new(mistake);
-        let program = program_with(mistake, &scratch.0);
+        let program = program_with(mistake, scratch.path());
         let program = program.to_str().expect("it is text");
         let found = (0..ATTEMPTS).find_map(|seed| {
-            let out = scratch.0.join(seed.to_string());
+            let out = scratch.join(seed.to_string());
             let seed = seed.to_string();
             let arguments = ["--server", program, "--faults", faults, "--minutes", "0.25", "--seed", &seed];
             let (status, summary) = torture(&out, &arguments);
@@ -212,8 +208,7 @@ fn planted_mistakes_are_convicted() {
 fn a_harness_that_fails_says_so() {
     let scratch = Scratch::new("harness");
     let run = |arguments: &[&str]| {
-        let mut torture = Command::new(env!("CARGO_BIN_EXE_dkv"));
-        let output = torture.args(["torture", "--out"]).arg(scratch.0.join("out")).args(arguments).output();
+        let output = dkv(&["torture", "--out"]).arg(scratch.join("out")).args(arguments).output();
         let output = output.unwrap_or_else(|error| panic!("{error}"));
         (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
     };
@@ -235,8 +230,8 @@ fn a_harness_that_fails_says_so() {
         let (status, said) = run(&arguments.split(' ').collect::<Vec<_>>());
         assert!(status == Some(2) && said.contains(expected), "{said}");
     }
-    fs::remove_dir_all(scratch.0.join("out")).expect("it was made");
-    fs::create_dir_all(scratch.0.join("out/mine")).expect("there is room");
+    fs::remove_dir_all(scratch.join("out")).expect("it was made");
+    fs::create_dir_all(scratch.join("out/mine")).expect("there is room");
     let (status, said) = run(&[]);
     assert!(status == Some(2) && said.contains("is not empty and holds no earlier run"), "{said}");
 }

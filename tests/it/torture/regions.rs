@@ -1,16 +1,16 @@
 //! `dkv torture` with linked clusters, with lease reads, and with one cluster over regions.
 
 use std::fs;
-use std::process::Command;
 
 use serde_json::Value;
 
 use super::torture;
-use crate::directory::Scratch;
+use crate::kit::releases::assert_keys_remain;
+use crate::kit::{Scratch, dkv};
 
 /// Returns the exit status, the summary and the history.
 fn run(scratch: &Scratch, arguments: &str) -> (Option<i32>, Value, String) {
-    let out = scratch.0.join("out");
+    let out = scratch.join("out");
     let (status, summary) = torture(&out, &arguments.split(' ').collect::<Vec<_>>());
     (status, summary, fs::read_to_string(out.join("history.jsonl")).expect("there is a history"))
 }
@@ -23,13 +23,13 @@ fn linked_clusters_converge_after_cuts() {
     let (status, summary, history) = run(&scratch, arguments);
     assert_eq!((status, &summary["members"]), (Some(0), &3.into()), "{summary}");
     assert!(summary["faults"]["cut-region"].as_u64() > Some(0), "{summary}");
-    crate::release::assert_keys_remain("torture-links", &summary);
+    assert_keys_remain("torture-links", &summary);
     assert!(summary["links"]["checks"].as_u64() > Some(0), "{summary}");
     for region in ["eu", "us", "ap"] {
         assert!(summary["links"]["writes"][region].as_u64() > Some(0), "{summary}");
     }
     assert!(history.contains("\"stamp\":"));
-    assert!(!scratch.0.join("out/clusters").exists(), "the data of all clusters is removed");
+    assert!(!scratch.join("out/clusters").exists(), "the data of all clusters is removed");
 }
 
 #[test]
@@ -38,7 +38,7 @@ fn lease_reads_are_linearizable_and_counted() {
     let scratch = Scratch::new("torture-read-lease");
     let (status, summary, _) =
         run(&scratch, "--seed 1 --minutes 0.1 --clients 7 --read-lease 500ms --faults pause,transfer");
-    crate::release::assert_keys_remain("torture-leader-reads", &summary);
+    assert_keys_remain("torture-leader-reads", &summary);
     let count = |name: &str| summary["leader_reads"][name].as_u64().expect("it is a number");
     // On a slow machine a lease may expire before it is committed.
     let expected = if count("lease") > count("quorum") {
@@ -79,8 +79,8 @@ fn invalid_regions_and_leases_are_refused() {
         ("--links eu,us --faults full-disk", "cannot be used with --links"),
         ("--read-lease 1h", "from 50ms to 5s"),
     ] {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_dkv"));
-        command.args(["torture", "--out"]).arg(scratch.0.join("out")).args(arguments.split(' '));
+        let mut command = dkv(&["torture", "--out"]);
+        command.arg(scratch.join("out")).args(arguments.split(' '));
         let output = command.output().expect("dkv starts");
         let message = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.code() == Some(2) && message.contains(expected), "{arguments}: {message}");

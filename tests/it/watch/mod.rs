@@ -1,6 +1,5 @@
 //! Tests the `Watch` service on real servers.
 
-pub(crate) mod client;
 mod sharded;
 
 use std::collections::BTreeMap;
@@ -16,8 +15,9 @@ use dkv::api::proto::{
 use prost::Message;
 use tonic::Code;
 
-use self::client::{Call, Connection, WATCHERS, assert_fails, await_metric, metric, single_member};
-use crate::doctor::Cluster;
+use crate::kit::connection::{Call, Connection, WATCHERS, assert_reset};
+use crate::kit::grpc::assert_refused;
+use crate::kit::{Cluster, single_member};
 
 const MIB: usize = 1 << 20;
 
@@ -132,8 +132,8 @@ async fn requests_are_answered_in_order_with_etcds_texts() {
     }
     expect_revisions(&mut stream, 4..=4).await;
     drop(stream);
-    await_metric(&member, WATCHERS, |count| count == 0).await;
-    await_metric(&member, STREAMS, |count| count == 0).await;
+    member.await_metric(WATCHERS, |count| count == 0).await;
+    member.await_metric(STREAMS, |count| count == 0).await;
 }
 
 #[tokio::test]
@@ -158,7 +158,7 @@ async fn a_thousand_watchers_on_a_stream_get_every_event() {
         seen.entry(response.watch_id).or_default().extend(revisions(&response));
     }
     assert_eq!(seen, (0..1000).map(|id| (id, (2..=51).collect())).collect());
-    assert_eq!(metric(&member, "etcd_debugging_mvcc_events_total"), 50_000);
+    assert_eq!(member.metric("etcd_debugging_mvcc_events_total"), 50_000);
 }
 
 #[tokio::test]
@@ -177,7 +177,7 @@ async fn a_hundred_thousand_watchers_fit_in_256_mib() {
     }
     connection.put("/registry/pods/namespace-54/pod-321", "").await;
     assert_eq!(stream.next().await.watch_id, 54_321);
-    let memory = metric(&member, MEMORY);
+    let memory = member.metric(MEMORY);
     assert!(memory < 256 * MIB as u64, "the member has {memory} bytes");
 }
 
@@ -194,13 +194,13 @@ async fn a_stalled_stream_loses_nothing_and_blocks_nothing() {
         stalled.create(WatchCreateRequest { range_end: format!("z{at}").into(), ..key("k/") }).await;
     }
     other.create(prefix(0)).await;
-    let before = metric(&member, MEMORY);
+    let before = member.metric(MEMORY);
     for revision in 2..=129 {
         connection.put("k/a", vec![7; 64 << 10]).await;
         expect_revisions(&mut other, revision..=revision).await;
     }
-    assert_eq!(metric(&member, SLOW_WATCHERS), WATCHERS as u64);
-    let growth = metric(&member, MEMORY).saturating_sub(before);
+    assert_eq!(member.metric(SLOW_WATCHERS), WATCHERS as u64);
+    let growth = member.metric(MEMORY).saturating_sub(before);
     assert!(growth < 100 * MIB as u64, "the member grew by {growth} bytes");
     // The report waits for the watchers that are behind.
     stalled.request(ProgressRequest(WatchProgressRequest {})).await;
@@ -223,13 +223,13 @@ async fn the_requests_of_a_stalled_stream_wait() {
     let mut other = connection.watch().await;
     connection.put("k/a", vec![7; MIB]).await;
     stalled.create(prefix(2)).await;
-    await_metric(&member, "etcd_debugging_mvcc_events_total", |count| count == 1).await;
+    member.await_metric("etcd_debugging_mvcc_events_total", |count| count == 1).await;
     for _ in 0..1000 {
         stalled.request(CreateRequest(key("a"))).await;
     }
-    await_metric(&member, WATCHERS, |count| count > 200).await;
+    member.await_metric(WATCHERS, |count| count > 200).await;
     other.create(key("b")).await;
-    assert!(metric(&member, WATCHERS) <= 256 + 2);
+    assert!(member.metric(WATCHERS) <= 256 + 2);
     expect_revisions(&mut stalled, 2..=2).await;
     for id in 1..=1000 {
         assert_eq!(stalled.next().await.watch_id, id);
@@ -246,7 +246,7 @@ async fn stalled_streams_end_when_they_fill_the_backlog() {
     }
     delete_prefix(&connection).await;
     // Each stream reads the history by itself and holds 16 MiB, which makes 1 GiB.
-    let before = metric(&member, MEMORY);
+    let before = member.metric(MEMORY);
     let mut streams = Vec::new();
     for _ in 0..64 {
         let mut stream = connection.watch().await;
@@ -254,15 +254,15 @@ async fn stalled_streams_end_when_they_fill_the_backlog() {
         streams.push(stream);
         // Requests of different streams arrive in any order, and the first stream must stall before the backlog fills.
         if streams.len() == 1 {
-            await_metric(&member, "etcd_debugging_mvcc_events_total", |count| count == 16).await;
+            member.await_metric("etcd_debugging_mvcc_events_total", |count| count == 16).await;
         }
     }
-    await_metric(&member, "etcd_debugging_mvcc_events_total", |count| count > 16 * 48).await;
-    let growth = metric(&member, MEMORY).saturating_sub(before);
+    member.await_metric("etcd_debugging_mvcc_events_total", |count| count > 16 * 48).await;
+    let growth = member.metric(MEMORY).saturating_sub(before);
     assert!(growth < 600 * MIB as u64, "the member grew by {growth} bytes");
     assert!(streams[0].next().await.created);
     // The stream has half a message, so it is reset.
-    client::assert_reset(streams[0].try_next().await, h2::Reason::INTERNAL_ERROR);
+    assert_reset(streams[0].try_next().await, h2::Reason::INTERNAL_ERROR);
     let mut resumed = connection.watch().await;
     resumed.create(prefix(18)).await;
     assert_eq!(resumed.next().await.events.len(), 16);
@@ -331,7 +331,7 @@ async fn a_watcher_before_the_compacted_revision_ends() {
 #[tokio::test]
 async fn a_client_resumes_at_another_member_until_the_quorum_is_lost() {
     let cluster = Cluster::new("watch-resume");
-    let [a, b, c] = [0, 1, 2].map(|member| cluster.starts(member, &[0, 1, 2]));
+    let [a, b, c] = [0, 1, 2].map(|member| cluster.start_member(member, &[0, 1, 2]));
     let writer = Connection::to(&b).await;
     writer.put("first", "").await;
     let mut stream = Connection::to(&a).await.watch().await;
@@ -350,7 +350,7 @@ async fn a_client_resumes_at_another_member_until_the_quorum_is_lost() {
         expect_revisions(stream, received + 1..=last).await;
     }
     drop(b);
-    assert_fails(strict.try_next().await, Code::Unavailable, "etcdserver: no leader");
+    assert_refused(strict.try_next().await, Code::Unavailable, "etcdserver: no leader");
     lenient.request(ProgressRequest(WatchProgressRequest {})).await;
     assert_eq!(revision(&lenient.next().await), last);
 }
@@ -365,7 +365,7 @@ async fn a_member_with_open_streams_stops_gracefully() {
     stalled.create(prefix(0)).await;
     connection.put("k/a", vec![7; MIB]).await;
     let stop = tokio::task::spawn_blocking(|| member.stop());
-    assert_fails(idle.try_next().await, Code::Unavailable, "etcdserver: server stopped");
+    assert_refused(idle.try_next().await, Code::Unavailable, "etcdserver: server stopped");
     stop.await.expect("the member exits with success");
 }
 
@@ -374,5 +374,5 @@ async fn level_1_has_no_watches() {
     let (_cluster, member) = single_member("watch-level-1", &["--max-level=1"]);
     let mut stream = Connection::to(&member).await.watch().await;
     stream.request(CreateRequest(key("a"))).await;
-    assert_fails(stream.try_next().await, Code::Unimplemented, "Watch needs feature level 2");
+    assert_refused(stream.try_next().await, Code::Unimplemented, "Watch needs feature level 2");
 }

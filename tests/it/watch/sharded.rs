@@ -27,7 +27,7 @@ async fn a_stream_has_no_revision_of_its_own() {
     let last = stream.next().await;
     assert_eq!((last.canceled, last.watch_id, revision(&last)), (true, 7, 0));
     let mut pinned = connection.with("dkv-shard", "9").watch().await;
-    assert_fails(pinned.try_next().await, Code::NotFound, "no data group 9");
+    assert_refused(pinned.try_next().await, Code::NotFound, "no data group 9");
 }
 
 #[tokio::test]
@@ -50,5 +50,5 @@ async fn watchers_up_to_the_limit_get_more_than_their_credit() {
     }
     assert!(seen.len() == COUNT && seen.values().all(|revisions| *revisions == [written]));
     drop(stream);
-    await_metric(&member, WATCHERS, |count| count == 0).await;
+    member.await_metric(WATCHERS, |count| count == 0).await;
 }

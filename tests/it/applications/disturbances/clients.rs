@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use self::Client::*;
 use super::members::Members;
-use crate::applications::process::{Process, eventually};
+use crate::kit::{Process, eventually};
 
 /// The seconds that a lease lasts. `etcdctl elect` has no flag for it.
 pub(super) const LEASE_TTL: u64 = 60;

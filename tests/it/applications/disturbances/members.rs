@@ -5,9 +5,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::applications::process::{Process, command, eventually, run};
-use crate::directory::Scratch;
-use crate::server::free_port;
+use crate::kit::{DKV, Process, Scratch, eventually, free_port, isolated, run};
 
 /// The seconds after which an unused token expires.
 pub(super) const TOKEN_TTL: u32 = 8;
@@ -75,7 +73,7 @@ impl Members {
     fn spawn(&self, member: usize) -> Process {
         let (program, own) = match self.system {
             System::Etcd => ("etcd", "--bcrypt-cost=4"),
-            System::Dkv => (env!("CARGO_BIN_EXE_dkv"), "serve"),
+            System::Dkv => (DKV, "serve"),
         };
         let peers =
             self.ports.iter().enumerate().map(|(member, ports)| format!("m{member}={}", url(ports[1])));
@@ -87,7 +85,7 @@ impl Members {
             Vec::from_iter(peers).join(",")
         );
         let name = format!("{:?} m{member}", self.system);
-        Process::start(&name, command(program, &self.scratch.0).args(line.split(' ')))
+        Process::start(&name, isolated(program, self.scratch.path()).args(line.split(' ')))
     }
 
     /// Starts members again, as soon as all of them have exited.
@@ -101,7 +99,7 @@ impl Members {
     }
 
     fn etcdctl_as(&self, user: &str, line: &str) -> Command {
-        let mut etcdctl = command("etcdctl", &self.scratch.0);
+        let mut etcdctl = isolated("etcdctl", self.scratch.path());
         etcdctl.args(["--endpoints", &url(self.ports[0][0]), "--dial-timeout=60s", "--command-timeout=60s"]);
         etcdctl.args(self.has_users.then(|| format!("--user={user}"))).args(line.split(' '));
         etcdctl
@@ -117,7 +115,7 @@ impl Members {
     }
 
     pub(super) fn set_password(&self) {
-        let file = self.scratch.0.join("password");
+        let file = self.scratch.join("password");
         fs::write(&file, "secret\n").expect("there is space");
         let mut passwd = self.etcdctl_as("root:secret", "user passwd app --interactive=false");
         eventually("the password", || run(passwd.stdin(File::open(&file).expect("the file exists"))));
@@ -128,7 +126,7 @@ impl Members {
     }
 
     pub(super) fn etcd3gw(&self, line: &str) -> Process {
-        let mut python = command(&self.python, &self.scratch.0);
+        let mut python = isolated(&self.python, self.scratch.path());
         python.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clients/etcd3gw_client.py"));
         python.arg(self.ports[0][0].to_string()).arg(if self.has_users { USER } else { "" });
         Process::start(&format!("`etcd3gw {line}` on {:?}", self.system), python.args(line.split(' ')))

@@ -13,9 +13,9 @@ use std::{env, thread};
 use self::Step::*;
 use self::clients::{Client, Clients, KEY, LEASE_TTL, Losses};
 use self::members::{Members, Setup, System, TOKEN_TTL};
-use super::process::Process;
-use crate::etcd::comparable_etcd;
-use crate::programs::{has, installed};
+use crate::kit::Process;
+use crate::kit::etcd::comparable_etcd;
+use crate::kit::programs::{has, installed};
 
 /// The clients that one race can cost etcd: a leader, its successor and their observer.
 const MAX_LOSSES_OF_ETCD: usize = 3;

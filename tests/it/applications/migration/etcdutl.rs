@@ -5,14 +5,14 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Command;
 
-use super::{Server, dkv, fails, parse, program, scratch, succeeds};
-use crate::server::free_port;
+use super::{Server, dkv, fails, program, scratch, succeeds};
+use crate::kit::{DKV, free_port, parse};
 
 /// Runs dkv through a link of this name.
 fn link(name: &str, directory: &Path, line: &str) -> Command {
     let path = directory.join(name);
     if !path.exists() {
-        symlink(env!("CARGO_BIN_EXE_dkv"), &path).expect("the directory is writable");
+        symlink(DKV, &path).expect("the directory is writable");
     }
     program(&path.to_string_lossy(), directory, line)
 }
@@ -25,8 +25,8 @@ fn in_ascii(text: &str) -> String {
 #[test]
 fn status_prints_what_the_real_program_prints() {
     let Some(scratch) = scratch("etcdutl-status") else { return };
-    let directory = &scratch.0;
-    let mut etcd = Server::etcd(&scratch.0, "first");
+    let directory = scratch.path();
+    let mut etcd = Server::etcd(scratch.path(), "first");
     etcd.run("snapshot save empty.db");
     etcd.fill("key/");
     etcd.grant(3000);
@@ -66,7 +66,7 @@ fn status_prints_what_the_real_program_prints() {
 #[ignore = "slow"]
 fn a_backup_job_checks_and_restores_a_backup_of_dkv() {
     let Some(scratch) = scratch("etcdutl-job") else { return };
-    let directory = &scratch.0;
+    let directory = scratch.path();
     let [address, peer] = [free_port(), free_port()].map(|port| format!("127.0.0.1:{port}"));
     let member =
         format!("--name a --initial-cluster a=http://{peer} --initial-advertise-peer-urls http://{peer}");

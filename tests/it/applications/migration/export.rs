@@ -6,12 +6,9 @@ use std::path::Path;
 
 use dkv::cluster::random::Random;
 
-use super::snapshots::peak_bytes;
-use super::{
-    Server, dkv, events, eventually, fails, has_temporary_store, parse, program, restore, run, scratch,
-    succeeds,
-};
-use crate::programs::{has, kill};
+use super::{Server, dkv, events, fails, has_temporary_store, program, restore, scratch, succeeds};
+use crate::kit::programs::{has, kill};
+use crate::kit::{eventually, parse, peak_bytes, run};
 
 /// Exports a backup of `source` to `NAME.db`, and starts etcd from it. Also returns what the export has printed.
 fn move_to_etcd<'a>(source: &Server<'a>, name: &str, flags: &str) -> (Server<'a>, String) {
@@ -82,8 +79,8 @@ fn has_two_branch_levels(snapshot: &Path) -> bool {
 #[ignore = "slow"]
 fn etcd_gets_the_revisions_history_and_leases_of_a_random_workload() {
     let Some(scratch) = scratch("export") else { return };
-    let directory = &scratch.0;
-    let source = Server::new_dkv(&scratch.0, "dkv");
+    let directory = scratch.path();
+    let source = Server::new_dkv(scratch.path(), "dkv");
     let random = &mut Random::new(63);
     write_randomly(&source, random, 25);
     let compacted = source.revision();
@@ -132,7 +129,7 @@ fn etcd_gets_the_revisions_history_and_leases_of_a_random_workload() {
 #[test]
 fn etcd_continues_from_a_latest_revision_that_has_left_no_put() {
     let Some(scratch) = scratch("export-edges") else { return };
-    let directory = &scratch.0;
+    let directory = scratch.path();
     let check = |source: &Server, name: &str| {
         let latest = source.revision();
         let (mut etcd, _) = move_to_etcd(source, name, "");
@@ -168,8 +165,8 @@ fn etcd_continues_from_a_latest_revision_that_has_left_no_put() {
 #[ignore = "slow"]
 fn users_get_new_passwords_or_are_locked() {
     let Some(scratch) = scratch("export-accounts") else { return };
-    let directory = &scratch.0;
-    let first = Server::etcd(&scratch.0, "first");
+    let directory = scratch.path();
+    let first = Server::etcd(scratch.path(), "first");
     first.run("user add veteran:bcrypt");
     first.run("snapshot save first.db");
     succeeds(restore(directory, "first.db", "dkv"));
@@ -240,8 +237,8 @@ fn users_get_new_passwords_or_are_locked() {
 #[test]
 fn the_output_is_private_and_replaces_only_a_regular_file() {
     let Some(scratch) = scratch("export-output") else { return };
-    let directory = &scratch.0;
-    let source = Server::new_dkv(&scratch.0, "dkv");
+    let directory = scratch.path();
+    let source = Server::new_dkv(scratch.path(), "dkv");
     source.run("snapshot save dkv.backup");
     let export = |output: &str| dkv(directory, &format!("snapshot export dkv.backup {output}"));
     fs::write(directory.join("old.db"), "old").expect("the directory is writable");
@@ -267,8 +264,8 @@ fn the_output_is_private_and_replaces_only_a_regular_file() {
 #[test]
 fn the_backup_of_a_sharded_cluster_is_refused() {
     let Some(scratch) = scratch("export-shards") else { return };
-    let directory = &scratch.0;
-    let sharded = Server::dkv_with(&scratch.0, "sharded", "--shards 2", "");
+    let directory = scratch.path();
+    let sharded = Server::dkv_with(scratch.path(), "sharded", "--shards 2", "");
     for keys in [0, 5] {
         (0..keys).for_each(|key| drop(sharded.run(&format!("put {key} value"))));
         sharded.run("snapshot save sharded.backup");
@@ -285,8 +282,8 @@ fn the_backup_of_a_sharded_cluster_is_refused() {
 #[ignore = "slow"]
 fn a_larger_backup_needs_no_more_memory_and_an_interrupt_leaves_nothing() {
     let Some(scratch) = scratch("export-memory") else { return };
-    let directory = &scratch.0;
-    let source = Server::new_dkv(&scratch.0, "dkv");
+    let directory = scratch.path();
+    let source = Server::new_dkv(scratch.path(), "dkv");
     let value = "v".repeat(50_000);
     let [small, large] = [("small", 0..24), ("large", 24..96)].map(|(name, rounds)| {
         for round in rounds {
@@ -298,8 +295,8 @@ fn a_larger_backup_needs_no_more_memory_and_an_interrupt_leaves_nothing() {
         source.run(&format!("snapshot save {name}.backup"));
         let input = format!("{name}.backup --cache-bytes 4MiB");
         [
-            peak_bytes(dkv(directory, &format!("snapshot export {input} {name}.db"))),
-            peak_bytes(restore(directory, &format!("{input} --revision {earlier}"), name)),
+            peak_bytes(&mut dkv(directory, &format!("snapshot export {input} {name}.db"))),
+            peak_bytes(&mut restore(directory, &format!("{input} --revision {earlier}"), name)),
         ]
     });
     // The larger backup has 72 MB more.

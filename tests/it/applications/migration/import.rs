@@ -2,8 +2,8 @@
 
 use std::process::Command;
 
-use super::{Process, Server, dkv, eventually, fails, parse, scratch, succeeds};
-use crate::release::program::http;
+use super::{Server, dkv, fails, scratch, succeeds};
+use crate::kit::{Process, eventually, http, parse};
 
 fn import(source: &Server, target: &Server, flags: &str) -> Command {
     let from = source.credentials.replace("--", "--from-");
@@ -38,12 +38,12 @@ fn assert_equal(source: &Server, target: &Server) {
 #[ignore = "slow"]
 fn an_import_follows_through_restarts_and_leads_back_to_etcd() {
     let Some(scratch) = scratch("follow") else { return };
-    succeeds(dkv(&scratch.0, "cert a=127.0.0.1"));
+    succeeds(dkv(scratch.path(), "cert a=127.0.0.1"));
     let flags =
         "--data-dir etcd --cert-file certs/a.crt --key-file certs/a.key --trusted-ca-file certs/ca.crt";
     let credentials = "--cacert certs/ca.crt --cert certs/client.crt --key certs/client.key";
-    let mut target = Server::dkv(&scratch.0, "dkv", "");
-    let mut etcd = Server::etcd_with(&scratch.0, "https", flags, credentials);
+    let mut target = Server::dkv(scratch.path(), "dkv", "");
+    let mut etcd = Server::etcd_with(scratch.path(), "https", flags, credentials);
     etcd.enable_auth();
     ["a/", "b/1/", "b/2/"].into_iter().for_each(|prefix| etcd.fill(prefix));
     for key in ["b/large1", "b/large2"] {
@@ -71,7 +71,7 @@ fn an_import_follows_through_restarts_and_leads_back_to_etcd() {
     assert!(target.run(&format!("lease timetolive {lease}")).contains("TTL(5000s)"));
 
     target.run("put after switch");
-    let back = Server::etcd(&scratch.0, "back");
+    let back = Server::etcd(scratch.path(), "back");
     assert!(succeeds(import(&target, &back, "--once")).contains("with 202 keys and 2 leases"));
     assert_equal(&target, &back);
 }
@@ -79,8 +79,8 @@ fn an_import_follows_through_restarts_and_leads_back_to_etcd() {
 #[test]
 fn an_import_destroys_data_only_when_told_to() {
     let Some(scratch) = scratch("refusals") else { return };
-    let target = Server::dkv(&scratch.0, "dkv", "");
-    let etcd = Server::etcd(&scratch.0, "etcd");
+    let target = Server::dkv(scratch.path(), "dkv", "");
+    let etcd = Server::etcd(scratch.path(), "etcd");
     etcd.run("put shared old");
     target.run("put own 1");
     fails(import(&etcd, &target, "--once"), "the target has 1 keys");
@@ -100,8 +100,8 @@ fn an_import_destroys_data_only_when_told_to() {
 #[test]
 fn an_import_recovers_from_a_compaction() {
     let Some(scratch) = scratch("compaction") else { return };
-    let mut target = Server::dkv(&scratch.0, "dkv", "");
-    let etcd = Server::etcd(&scratch.0, "etcd");
+    let mut target = Server::dkv(scratch.path(), "dkv", "");
+    let etcd = Server::etcd(scratch.path(), "etcd");
     etcd.fill("key/");
     let mut running = Process::start("the import", &mut import(&etcd, &target, "--json"));
     wait_until_caught_up(&mut running, &etcd);
@@ -128,15 +128,15 @@ fn an_import_recovers_from_a_compaction() {
 fn grant_with_id(server: &Server, id: u8, ttl_seconds: u32) {
     let port = server.address.rsplit(':').next().and_then(|port| port.parse().ok()).expect("it has a port");
     let body = format!(r#"{{"ID":{id},"TTL":{ttl_seconds}}}"#);
-    assert_eq!(http(port, "POST /v3/lease/grant", "", &body).status, "200");
+    assert_eq!(http(port, "POST /v3/lease/grant", "", &body).status, 200);
 }
 
 #[test]
 #[ignore = "slow"]
 fn an_import_compares_the_leases_themselves() {
     let Some(scratch) = scratch("leases") else { return };
-    let target = Server::dkv(&scratch.0, "dkv", "");
-    let etcd = Server::etcd(&scratch.0, "etcd");
+    let target = Server::dkv(scratch.path(), "dkv", "");
+    let etcd = Server::etcd(scratch.path(), "etcd");
     (1..=4).for_each(|id| grant_with_id(&etcd, id, 1000));
     etcd.run("put first value --lease 1");
     grant_with_id(&target, 1, 2000);

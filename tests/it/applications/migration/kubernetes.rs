@@ -8,9 +8,10 @@ use serde_json::{Value, json};
 
 use super::super::cluster::Cluster;
 use super::super::control_plane::{Api, ControlPlane, revision};
-use super::super::kubernetes::{CONFIG_MAPS, a_deployment_gets_its_pods, create};
-use super::{eventually, parse, succeeds};
-use crate::programs::{has_all, installed};
+use super::super::objects::{CONFIG_MAPS, a_deployment_gets_its_pods, create};
+use super::succeeds;
+use crate::kit::programs::{has_all, installed};
+use crate::kit::{eventually, parse};
 
 fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()

@@ -13,11 +13,8 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use super::cluster::parse;
-use super::process::{Process, command, eventually, run};
-use crate::directory::Scratch;
-use crate::programs::has_all;
-use crate::server::free_port;
+use crate::kit::programs::has_all;
+use crate::kit::{DKV, Process, Scratch, eventually, free_port, isolated, parse, run};
 
 /// A working directory, unless etcd is missing.
 fn scratch(name: &str) -> Option<Scratch> {
@@ -25,13 +22,13 @@ fn scratch(name: &str) -> Option<Scratch> {
 }
 
 fn program(name: &str, directory: &Path, line: &str) -> Command {
-    let mut program = command(name, directory);
+    let mut program = isolated(name, directory);
     program.args(line.split_whitespace());
     program
 }
 
 fn dkv(directory: &Path, line: &str) -> Command {
-    program(env!("CARGO_BIN_EXE_dkv"), directory, line)
+    program(DKV, directory, line)
 }
 
 #[track_caller]

@@ -3,7 +3,8 @@
 use std::fs;
 use std::path::Path;
 
-use super::{Server, dkv, eventually, fails, has_temporary_store, parse, restore, scratch, succeeds};
+use super::{Server, dkv, fails, has_temporary_store, restore, scratch, succeeds};
+use crate::kit::{eventually, parse};
 
 /// The bytes of the store in a restored directory.
 fn stored_bytes(data_dir: &Path) -> Vec<u8> {
@@ -90,21 +91,21 @@ fn undoes_a_delete(mut source: Server) {
 #[ignore = "slow"]
 fn an_earlier_revision_of_a_backup_undoes_a_delete() {
     let Some(scratch) = scratch("rewind-dkv") else { return };
-    undoes_a_delete(Server::new_dkv(&scratch.0, "source"));
+    undoes_a_delete(Server::new_dkv(scratch.path(), "source"));
 }
 
 #[test]
 #[ignore = "slow"]
 fn an_earlier_revision_of_an_etcd_snapshot_undoes_a_delete() {
     let Some(scratch) = scratch("rewind-etcd") else { return };
-    undoes_a_delete(Server::etcd(&scratch.0, "source"));
+    undoes_a_delete(Server::etcd(scratch.path(), "source"));
 }
 
 #[test]
 #[ignore = "slow"]
 fn a_rewound_cluster_keeps_its_settings_and_converges_with_a_linked_one() {
     let Some(scratch) = scratch("rewind-links") else { return };
-    let directory = &scratch.0;
+    let directory = scratch.path();
     let [east, west] = ["east", "west"].map(|name| Server::new_dkv(directory, name));
     let link_and_converge = |east: &Server| {
         east.run_dkv(&format!("geo link west http://{} --prefix both/", west.address));

@@ -1,19 +1,16 @@
 //! `dkv snapshot restore` and `verify` with etcd's files.
 
 use std::fs;
-use std::process::{Command, Stdio};
-use std::thread::sleep;
-use std::time::Duration;
 
-use super::{Server, dkv, events, eventually, fails, has_temporary_store, parse, restore, scratch, succeeds};
-use crate::applications::process::run;
-use crate::programs::kill;
+use super::{Server, dkv, events, fails, has_temporary_store, restore, scratch, succeeds};
+use crate::kit::programs::kill;
+use crate::kit::{eventually, parse, peak_bytes, run};
 
 #[test]
 fn a_restore_keeps_revisions_history_and_leases() {
     let Some(scratch) = scratch("history") else { return };
-    let directory = &scratch.0;
-    let etcd = Server::etcd(&scratch.0, "etcd");
+    let directory = scratch.path();
+    let etcd = Server::etcd(scratch.path(), "etcd");
     let [lease, revoked, _without_keys] = [3000, 4000, 5000].map(|ttl| etcd.grant(ttl));
     etcd.fill("old/");
     etcd.run(&format!("put moved 1 --lease {revoked}"));
@@ -62,8 +59,8 @@ fn a_restore_keeps_revisions_history_and_leases() {
 #[ignore = "slow"]
 fn a_restore_keeps_users_roles_and_passwords() {
     let Some(scratch) = scratch("accounts") else { return };
-    let directory = &scratch.0;
-    let mut etcd = Server::etcd(&scratch.0, "etcd");
+    let directory = scratch.path();
+    let mut etcd = Server::etcd(scratch.path(), "etcd");
     etcd.fill("app/");
     for line in [
         "user add reader:word",
@@ -107,8 +104,8 @@ fn a_restore_keeps_users_roles_and_passwords() {
 #[ignore = "slow"]
 fn a_damaged_file_is_refused() {
     let Some(scratch) = scratch("damage") else { return };
-    let directory = &scratch.0;
-    let mut etcd = Server::etcd(&scratch.0, "etcd");
+    let directory = scratch.path();
+    let mut etcd = Server::etcd(scratch.path(), "etcd");
     etcd.fill("key/");
     etcd.run("snapshot save etcd.db");
     etcd.process.kill();
@@ -142,7 +139,7 @@ fn a_damaged_file_is_refused() {
     // Each field of every page's header and first element. Free pages may hold anything.
     for at in pages().flat_map(|page| [0, 8, 10, 12, 14, 20, 24, 26, 28, 30].map(|field| page + field)) {
         damage(at, &[0xFF; 2]);
-        match super::run(&mut unchecked()) {
+        match run(&mut unchecked()) {
             Ok(output) => assert!(output.contains("100 keys"), "byte {at}: {output}"),
             Err(error) => assert!(error.contains("the etcd database is corrupt"), "byte {at}: {error}"),
         }
@@ -150,29 +147,13 @@ fn a_damaged_file_is_refused() {
     assert!(!has_temporary_store(directory));
 }
 
-/// Runs a command that must succeed, and returns the peak of its resident memory.
-pub(super) fn peak_bytes(mut command: Command) -> u64 {
-    let mut child = command.stdout(Stdio::null()).spawn().expect("it starts");
-    let mut peak_kib = 0;
-    loop {
-        let status = fs::read_to_string(format!("/proc/{}/status", child.id())).unwrap_or_default();
-        let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.split_whitespace().next());
-        peak_kib = peak.map_or(peak_kib, |kib| kib.parse().expect("it is a number"));
-        if let Some(status) = child.try_wait().expect("it is a child") {
-            assert!(status.success() && peak_kib > 0, "{command:?}: {status}");
-            return peak_kib << 10;
-        }
-        sleep(Duration::from_millis(2));
-    }
-}
-
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "reads the peak memory from /proc")]
 #[ignore = "slow"]
 fn a_larger_snapshot_needs_no_more_memory_and_leaves_no_temporary_store() {
     let Some(scratch) = scratch("memory") else { return };
-    let directory = &scratch.0;
-    let etcd = Server::etcd(&scratch.0, "etcd");
+    let directory = scratch.path();
+    let etcd = Server::etcd(scratch.path(), "etcd");
     let value = "v".repeat(10_000);
     let [small, large] = [("small.db", 0..24), ("large.db", 24..96)].map(|(file, rounds)| {
         for round in rounds {
@@ -182,7 +163,7 @@ fn a_larger_snapshot_needs_no_more_memory_and_leaves_no_temporary_store() {
         etcd.run(&format!("snapshot save {file}"));
         ["", "--shards 1"].map(|flags| {
             let name = format!("{file}-{}", flags.len());
-            peak_bytes(restore(directory, &format!("{file} --cache-bytes 4MiB {flags}"), &name))
+            peak_bytes(&mut restore(directory, &format!("{file} --cache-bytes 4MiB {flags}"), &name))
         })
     });
     // The larger snapshot has 72 MB more.
@@ -202,8 +183,8 @@ fn a_larger_snapshot_needs_no_more_memory_and_leaves_no_temporary_store() {
 #[ignore = "slow"]
 fn a_restore_attaches_many_keys_to_their_lease() {
     let Some(scratch) = scratch("attached") else { return };
-    let directory = &scratch.0;
-    let etcd = Server::etcd(&scratch.0, "etcd");
+    let directory = scratch.path();
+    let etcd = Server::etcd(scratch.path(), "etcd");
     let lease = etcd.grant(3000);
     // More keys than the conversion attaches in one step.
     for round in 0..21 {

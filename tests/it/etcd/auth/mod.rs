@@ -21,9 +21,10 @@ use tonic::Code;
 use self::calls::{Calls, METHODS, PASSWORD, ROLES, USERS, add_role, add_user, grant_role, log_in};
 use self::ranges::{open_watch_as_read, with_first_keys};
 use self::wire::{Answer, Call};
+use super::runtime;
 use super::servers::Server;
-use super::{comparable_etcd, runtime};
-use crate::cases::size;
+use crate::kit::cases::size;
+use crate::kit::etcd::comparable_etcd;
 
 /// The calls of a long run. `.ci/nightly` runs 20,000.
 const OPERATIONS: u64 = 2000;

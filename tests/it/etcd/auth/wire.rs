@@ -11,7 +11,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Request};
 use tonic_prost::ProstCodec;
 
-use crate::etcd::servers::{next, prepare};
+use crate::kit::grpc::{next, prepare};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 

@@ -1,4 +1,4 @@
-//! Shared test support: configures random test cases, silences expected panics and locates input files.
+//! Configures random test cases, silences expected panics and locates input files.
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -18,7 +18,7 @@ pub(crate) fn size<T>(short: T, long: T) -> T {
     if std::env::var("DKV_LONG_TESTS").is_ok_and(|value| value == "1") { long } else { short }
 }
 
-/// So many cases, the same ones every time, unless `PROPTEST_CASES` and `PROPTEST_RNG_SEED` choose others.
+/// A configuration for `cases` cases with a fixed seed. `PROPTEST_CASES` and `PROPTEST_RNG_SEED` override the two.
 pub(crate) fn config(cases: u32) -> Config {
     let mut config = Config::default();
     if std::env::var_os("PROPTEST_CASES").is_none() {
@@ -35,7 +35,7 @@ thread_local! {
     static IS_QUIET: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Runs `body` without the messages of panics, which are caught and reported by who expects them.
+/// Runs `body`, and suppresses the messages of panics on this thread. The caller catches and reports those panics.
 #[allow(dead_code, reason = "not every package expects panics")]
 pub(crate) fn quietly<T>(body: impl FnOnce() -> T) -> T {
     static HOOK: std::sync::Once = std::sync::Once::new();
@@ -53,10 +53,7 @@ pub(crate) fn quietly<T>(body: impl FnOnce() -> T) -> T {
     result
 }
 
-/// What `body` returns, or the message of its panic.
-///
-/// # Errors
-/// The message.
+/// Returns the result of `body`, or the message of its panic.
 pub(crate) fn caught<T>(body: impl FnOnce() -> T) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(body)).map_err(|panic| {
         let text = panic.downcast_ref::<String>().cloned();

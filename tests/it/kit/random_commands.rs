@@ -1,18 +1,15 @@
-//! Random commands on a few keys and leases, so that they meet each other.
+//! Random commands on a few keys and leases, so that they often conflict.
 
 use dkv::kv::{
     self, ClientId, Compare, Delete, KeyRange, LeaseId, MemberNote, Put, Range, Relation, Revision, SimpleOp,
     Target, TxnOp,
 };
-use dkv::machine::{Command, Level, Op, TTL_SECONDS_MAX, Txn, members_digest};
+use dkv::machine::{Command, Level, Op, TTL_SECONDS_MAX};
 use dkv::raft::{Bytes, Index, NodeId, Term};
 use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
 use proptest::sample::select;
-
-use super::TERM;
-use super::reference::Reference;
 
 /// Prefixes of each other, with the bytes that the history's escaping uses.
 const KEYS: &[&[u8]] = &[b"", b"\0", b"a", b"a\0", b"a\0\0", b"a\0\xff", b"a\x01", b"ab", b"b", b"\xff\xff"];
@@ -22,7 +19,7 @@ fn key() -> impl Strategy<Value = Bytes> {
     prop_oneof![1 => Just(&b"a"[..]), 2 => select(KEYS)].prop_map(Bytes::from)
 }
 
-pub(super) fn keys() -> impl Strategy<Value = KeyRange> {
+pub(crate) fn keys() -> impl Strategy<Value = KeyRange> {
     prop_oneof![
         3 => key().prop_map(KeyRange::One),
         2 => (key(), key()).prop_map(|(from, until)| KeyRange::Between(from, until)),
@@ -39,7 +36,7 @@ fn value() -> impl Strategy<Value = Bytes> {
     vec(0..3u8, 0..3).prop_map(Bytes::from)
 }
 
-pub(super) fn put() -> impl Strategy<Value = Put> {
+pub(crate) fn put() -> impl Strategy<Value = Put> {
     (key(), value(), option::of(lease()), 0..32u8, any::<bool>()).prop_map(
         |(key, value, lease, rare, prev_kv)| Put {
             key,
@@ -52,7 +49,7 @@ pub(super) fn put() -> impl Strategy<Value = Put> {
     )
 }
 
-pub(super) fn delete() -> impl Strategy<Value = Delete> {
+pub(crate) fn delete() -> impl Strategy<Value = Delete> {
     (keys(), any::<bool>()).prop_map(|(keys, prev_kv)| Delete { keys, prev_kv })
 }
 
@@ -65,7 +62,7 @@ fn range() -> impl Strategy<Value = Range> {
     })
 }
 
-/// A distance from the next revision, which [`aim`] resolves.
+/// A distance from the next revision, which `aim` in the tests of `machine` resolves.
 fn age() -> impl Strategy<Value = Revision> {
     prop_oneof![4 => 0..6u64, 1 => 0..60u64].prop_map(Revision)
 }
@@ -85,7 +82,7 @@ fn txn<O: std::fmt::Debug>(op: impl Strategy<Value = O> + Clone) -> impl Strateg
         .prop_map(|(compares, then, otherwise)| kv::Txn { compares, then, otherwise })
 }
 
-pub(super) fn level_1_txn() -> impl Strategy<Value = kv::Txn> {
+pub(crate) fn level_1_txn() -> impl Strategy<Value = kv::Txn> {
     let simple = prop_oneof![
         range().prop_map(SimpleOp::Range),
         put().prop_map(SimpleOp::Put),
@@ -115,7 +112,7 @@ fn level_1() -> impl Strategy<Value = kv::Command> {
     })
 }
 
-/// Any command. Pass it through [`aim`] to make it fit a state.
+/// Any command. The tests of `machine` pass it through `aim` to make it fit a state.
 pub(crate) fn command() -> impl Strategy<Value = Command> {
     let simple = prop_oneof![
         2 => (range(), option::of(age())).prop_map(|(range, age)| Op::Range(range, age)),
@@ -138,33 +135,4 @@ pub(crate) fn command() -> impl Strategy<Value = Command> {
         2 => (is_stale(), expired).prop_map(|(term, leases)| Command::Expire { term: Term(term), leases }),
         1 => is_stale().prop_map(Command::Tick),
     ]
-}
-
-/// Reads the revisions, digests, terms, indexes and ticks of a command as distances from their current values.
-pub(super) fn aim(mut command: Command, state: &Reference) -> Command {
-    let next = state.revision().next();
-    match &mut command {
-        Command::Raise { digest, .. } => *digest ^= members_digest(state.store.members()),
-        Command::Txn(txn) => aim_reads(txn, next),
-        Command::Compact(revision) => revision.0 = next.0.saturating_sub(revision.0),
-        Command::Expire { term, leases } => {
-            term.0 = TERM.0 - term.0;
-            for (id, renewed) in leases {
-                renewed.0 = state.leases.get(id).map_or(0, |lease| lease.1.0 - renewed.0);
-            }
-        }
-        Command::Tick(count) => *count = state.ticks.saturating_sub(*count),
-        _ => {}
-    }
-    command
-}
-
-fn aim_reads(txn: &mut Txn, next: Revision) {
-    for op in txn.then.iter_mut().chain(&mut txn.otherwise) {
-        match op {
-            Op::Range(_, Some(revision)) => revision.0 = next.0.saturating_sub(revision.0),
-            Op::Txn(nested) => aim_reads(nested, next),
-            _ => {}
-        }
-    }
 }

@@ -1,12 +1,13 @@
 //! A file system that a test can fill.
 
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use crate::directory::Scratch;
-use crate::programs::{has_all, program, skip};
+use super::Scratch;
+use super::programs::{has_all, program, skip};
 
-/// A small file system in memory, unmounted when this goes.
-pub(crate) struct SmallDisk(pub(crate) Scratch);
+/// A small file system in memory. Dropping it unmounts it.
+pub(crate) struct SmallDisk(Scratch);
 
 impl SmallDisk {
     /// Skips the test if it may not mount one.
@@ -19,17 +20,25 @@ impl SmallDisk {
         let place = Scratch::new(&format!("small-{}", NUMBER.fetch_add(1, Ordering::Relaxed)));
         let size = format!("size={megabytes}m");
         let mut mount = program("mount");
-        let mounted = mount.args(["-t", "tmpfs", "-o", &size, "dkv-test"]).arg(&place.0).output();
+        let mounted = mount.args(["-t", "tmpfs", "-o", &size, "dkv-test"]).arg(place.path()).output();
         if !mounted.expect("mount runs").status.success() {
             skip("needs root, to mount a small disk");
             return None;
         }
         Some(SmallDisk(place))
     }
+
+    pub(crate) fn path(&self) -> &Path {
+        self.0.path()
+    }
+
+    pub(crate) fn join(&self, name: &str) -> PathBuf {
+        self.0.join(name)
+    }
 }
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        drop(program("umount").arg("--lazy").arg(&self.0.0).status());
+        drop(program("umount").arg("--lazy").arg(self.path()).status());
     }
 }

@@ -13,49 +13,14 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::body::Body;
 use tonic::client::GrpcService;
 use tonic::codec::Codec;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 use tonic_prost::ProstCodec;
 
-use crate::browser::request;
-use crate::doctor::Cluster;
-use crate::member::Serve;
+use super::{Member, TIMEOUT};
 
-/// Only a test that fails waits this long.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
-
+/// The metric that counts a member's watchers.
 pub(crate) const WATCHERS: &str = "etcd_debugging_mvcc_watcher_total";
-
-/// Starts a cluster of one member. The member must be dropped first.
-pub(crate) fn single_member(name: &str, flags: &[&str]) -> (Cluster, Serve) {
-    let cluster = Cluster::new(name);
-    let (clients, peers) = cluster.ports[0];
-    let peers = format!("a=127.0.0.1:{peers}");
-    let flags = [&["--name", "a", "--initial-cluster", &peers], flags].concat();
-    let member = Serve::start(&cluster.directory(0), clients, &flags);
-    (cluster, member.unwrap_or_else(|(_, said)| panic!("{said}")))
-}
-
-pub(crate) fn metric(member: &Serve, name: &str) -> u64 {
-    let port = member.clients.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).expect("it has one");
-    let (_, page) = request(port, "1.1", "GET", "/metrics", "").expect("it answers");
-    let value = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok());
-    value.unwrap_or_else(|| panic!("there is no metric {name}"))
-}
-
-pub(crate) async fn await_metric(member: &Serve, name: &str, is_reached: impl Fn(u64) -> bool) {
-    let deadline = Instant::now() + TIMEOUT;
-    while !is_reached(metric(member, name)) {
-        assert!(Instant::now() < deadline, "{name} stays at {}", metric(member, name));
-        sleep(Duration::from_millis(20)).await;
-    }
-}
-
-#[track_caller]
-pub(crate) fn assert_fails<T>(outcome: Result<T, Status>, code: Code, text: &str) {
-    let status = outcome.err().expect("the call fails");
-    assert!(status.code() == code && status.message().contains(text), "{status}");
-}
 
 /// Expects that the member has reset the stream with this code of HTTP/2.
 #[track_caller]
@@ -77,10 +42,8 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    pub(crate) async fn to(member: &Serve) -> Connection {
-        let endpoint = Endpoint::from_shared(format!("http://{}", member.clients)).expect("the URL is valid");
-        let endpoint = endpoint.initial_stream_window_size(64 << 10).initial_connection_window_size(1 << 30);
-        Connection { channel: endpoint.connect().await.expect("the member listens"), metadata: Vec::new() }
+    pub(crate) async fn to(member: &Member) -> Connection {
+        Connection { channel: member.connect().await, metadata: Vec::new() }
     }
 
     /// The same connection, whose calls carry this metadata.
@@ -142,6 +105,7 @@ impl Connection {
 
 type Response = std::pin::Pin<Box<<Channel as GrpcService<Body>>::Future>>;
 
+/// A call in progress, whose replies have the type `O`.
 pub(crate) struct Call<O> {
     requests: Option<channel::Sender<Bytes>>,
     response: Option<Response>,

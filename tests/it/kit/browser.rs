@@ -1,81 +1,22 @@
 //! Drives headless Chromium over the WebDriver protocol. The tests of the models' Explorer use it too.
 
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
-use std::process::{Child, Stdio};
+use std::io::{BufRead, BufReader, Write};
+use std::process::Stdio;
 use std::time::Duration;
+use std::{env, fs};
 
 use serde_json::{Value, json};
 
-use crate::programs::{has, program};
+use super::guard::Guard;
+use super::http::{JSON, try_http};
+use super::programs::{has, program};
 
-/// How long anything is waited for; nothing takes so long.
+/// How long a page may take to reach a state.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A process that ends with the test.
-pub(crate) struct Guest(pub(crate) Child);
-
-impl Drop for Guest {
-    fn drop(&mut self) {
-        // It may have ended by itself.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-/// One request, and its status and body. The driver speaks no older HTTP than 1.1, and the Explorer sends
-/// pieces to whoever speaks that.
-pub(crate) fn request(
-    port: u16,
-    version: &str,
-    method: &str,
-    path: &str,
-    body: &str,
-) -> Option<(u16, String)> {
-    let mut stream = TcpStream::connect(("localhost", port)).ok()?;
-    // Whoever is asked may be patient too.
-    stream.set_read_timeout(Some(2 * PATIENCE)).expect("it is no zero");
-    let length = body.len();
-    write!(
-        stream,
-        "{method} {path} HTTP/{version}\r\nConnection: close\r\nHost: 127.0.0.1:{port}\r\nContent-Type: application/json\r\nContent-Length: {length}\r\n\r\n{body}"
-    )
-    .ok()?;
-    let mut answer = Vec::new();
-    let mut chunk = [0; 4096];
-    // A server may keep the connection open beyond what it announced.
-    loop {
-        if let Some((head, rest)) = split(&answer)
-            && announced(&head).is_some_and(|length| rest.len() >= length)
-        {
-            break;
-        }
-        match stream.read(&mut chunk) {
-            Ok(0) | Err(_) => break,
-            Ok(count) => answer.extend_from_slice(&chunk[..count]),
-        }
-    }
-    let (head, rest) = split(&answer)?;
-    let status = head.split_whitespace().nth(1)?.parse().ok()?;
-    Some((status, String::from_utf8_lossy(rest).into_owned()))
-}
-
-fn split(answer: &[u8]) -> Option<(String, &[u8])> {
-    let end = answer.windows(4).position(|window| window == b"\r\n\r\n")?;
-    Some((String::from_utf8_lossy(&answer[..end]).into_owned(), &answer[end + 4..]))
-}
-
-fn announced(head: &str) -> Option<usize> {
-    let field = head.lines().find_map(|line| {
-        let (name, value) = line.split_once(':')?;
-        name.eq_ignore_ascii_case("content-length").then_some(value)
-    });
-    field?.trim().parse().ok()
-}
-
-/// A browser with one page. It ends with the test.
+/// A browser with one page. Dropping it ends the browser and its driver.
 pub(crate) struct Browser {
-    _driver: Guest,
+    _driver: Guard,
     port: u16,
     session: String,
 }
@@ -86,8 +27,7 @@ impl Browser {
         if !has("chromedriver") {
             return None;
         }
-        let driver = program("chromedriver").arg("--port=0").stdout(Stdio::piped()).spawn();
-        let mut driver = Guest(driver.expect("the driver starts"));
+        let mut driver = Guard::spawn(program("chromedriver").arg("--port=0").stdout(Stdio::piped()));
         let output = BufReader::new(driver.0.stdout.take().expect("it is piped"));
         // "ChromeDriver was started successfully on port 40001."
         let port = output.lines().map_while(Result::ok).find_map(|line| {
@@ -97,7 +37,7 @@ impl Browser {
         let port = port.expect("the driver says where it listens");
         let arguments = [
             "--headless",
-            // What moves is not where it was when it is clicked.
+            // A click could miss an element that is moving.
             "--force-prefers-reduced-motion",
             "--no-sandbox",
             "--disable-gpu",
@@ -112,8 +52,7 @@ impl Browser {
             "goog:chromeOptions": { "args": arguments },
             "timeouts": { "script": PATIENCE.as_millis() },
         } } });
-        let (status, body) =
-            request(port, "1.1", "POST", "/session", &wanted.to_string()).expect("it answers");
+        let (status, body) = ask_driver(port, "POST /session", &wanted.to_string()).expect("it answers");
         assert_eq!(status, 200, "{body}");
         let answer: Value = serde_json::from_str(&body).expect("JSON");
         let session = answer["value"]["sessionId"].as_str().expect("a session").to_owned();
@@ -123,14 +62,15 @@ impl Browser {
     fn ask(&self, method: &str, what: &str, body: &Value) -> Result<Value, String> {
         let path = format!("/session/{}/{what}", self.session);
         let body = if method == "GET" { String::new() } else { body.to_string() };
-        let (status, answer) = request(self.port, "1.1", method, &path, &body).expect("the driver answers");
+        let (status, answer) =
+            ask_driver(self.port, &format!("{method} {path}"), &body).expect("the driver answers");
         if status != 200 {
             return Err(format!("{what}: {answer}"));
         }
         Ok(serde_json::from_str::<Value>(&answer).expect("JSON")["value"].take())
     }
 
-    /// A command of the protocol, and what it returns.
+    /// Sends a WebDriver command that must succeed, and returns its value.
     pub(crate) fn call(&self, method: &str, what: &str, body: &Value) -> Value {
         self.ask(method, what, body).unwrap_or_else(|error| panic!("{error}"))
     }
@@ -139,12 +79,12 @@ impl Browser {
         self.call("POST", "url", &json!({ "url": url }));
     }
 
-    /// What a script of the page returns.
+    /// Runs a script in the page, and returns its value.
     pub(crate) fn run(&self, script: &str) -> Value {
         self.call("POST", "execute/sync", &json!({ "script": script, "args": [] }))
     }
 
-    /// Waits until an expression is true, which is looked at whenever the page changes.
+    /// Waits until an expression is true. The page evaluates it after every change.
     pub(crate) fn await_true(&self, expression: &str) {
         let script = format!(
             "const done = arguments[0];
@@ -160,22 +100,44 @@ impl Browser {
         }
     }
 
+    /// Waits until the page shows this text.
     pub(crate) fn await_text(&self, wanted: &str) {
         self.await_true(&format!("document.body?.innerText.includes({})", json!(wanted)));
     }
 
-    /// Clicks on what an XPath finds first.
+    /// Clicks the first element that an XPath selects.
     pub(crate) fn click(&self, xpath: &str) {
         let found = self.call("POST", "element", &json!({ "using": "xpath", "value": xpath }));
         let element =
             found.as_object().and_then(|object| object.values().next()?.as_str()).expect("an element");
         self.call("POST", &format!("element/{element}/click"), &json!({}));
     }
+
+    /// Saves a screenshot, if this environment variable names a file for it.
+    pub(crate) fn take_picture(&self, variable: &str) {
+        let Some(path) = env::var_os(variable) else { return };
+        self.run("document.documentElement.style.scrollbarWidth = 'none'");
+        self.await_true("document.getAnimations().length === 0");
+        let picture = self.call("GET", "screenshot", &Value::Null);
+        let file = fs::File::create(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
+        let decoder = program("base64").arg("--decode").stdin(Stdio::piped()).stdout(file).spawn();
+        let mut decoder = decoder.unwrap_or_else(|error| panic!("base64: {error}"));
+        let mut input = decoder.stdin.take().expect("it is piped");
+        input.write_all(picture.as_str().expect("it is text").as_bytes()).expect("it is read");
+        drop(input);
+        assert!(decoder.wait().is_ok_and(|status| status.success()));
+    }
 }
 
 impl Drop for Browser {
     fn drop(&mut self) {
-        // The driver's own end would leave the browser behind.
-        let _ = request(self.port, "1.1", "DELETE", &format!("/session/{}", self.session), "");
+        // Killing only the driver would leave the browser running.
+        let _ = ask_driver(self.port, &format!("DELETE /session/{}", self.session), "");
     }
+}
+
+/// Returns the status and the body of the driver's response. The driver needs HTTP/1.1.
+fn ask_driver(port: u16, request: &str, body: &str) -> Option<(u16, String)> {
+    let response = try_http(port, &format!("{request} HTTP/1.1"), JSON, body)?;
+    Some((response.status, response.text()))
 }

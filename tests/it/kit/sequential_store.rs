@@ -10,9 +10,9 @@ use dkv::sim::linearizable::Start;
 type Record = (Bytes, u64, u64, u64);
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) struct Store {
-    pub(super) revision: u64,
-    pub(super) keys: BTreeMap<Bytes, Record>,
+pub(crate) struct Store {
+    pub(crate) revision: u64,
+    pub(crate) keys: BTreeMap<Bytes, Record>,
 }
 
 impl Default for Store {
@@ -31,18 +31,18 @@ impl From<&Start> for Store {
 }
 
 impl Store {
-    pub(super) fn start(&self) -> Start {
+    pub(crate) fn start(&self) -> Start {
         let keys = self.keys.keys().map(|key| (key.clone(), self.found(key).expect("it is there"))).collect();
         Start { revision: self.revision, keys }
     }
 
-    pub(super) fn found(&self, key: &Bytes) -> Option<Found> {
+    pub(crate) fn found(&self, key: &Bytes) -> Option<Found> {
         let (value, create_revision, mod_revision, version) = self.keys.get(key)?.clone();
         Some(Found { value, create_revision, mod_revision, version })
     }
 
-    /// Does what `call` asks and says what its client would be told; without a revision if `is_past_log`.
-    pub(super) fn apply(&mut self, call: &Call, is_past_log: bool) -> Return {
+    /// Applies a call, and returns its response. If `is_past_log`, the response has no revision.
+    pub(crate) fn apply(&mut self, call: &Call, is_past_log: bool) -> Return {
         let holds = |(key, value): &(Bytes, Option<Bytes>)| {
             self.keys.get(key).map(|record| &record.0) == value.as_ref()
         };
@@ -67,17 +67,17 @@ impl Store {
     }
 }
 
-/// Whether what a client was told agrees with what it would have been told, revisions aside.
-pub(super) fn values_fit(told: &Return, would: &Return) -> bool {
+/// Whether a recorded response equals the store's, apart from revisions.
+pub(crate) fn values_fit(told: &Return, would: &Return) -> bool {
     let values = |answer: &Return| -> Vec<Option<Bytes>> {
         answer.found.iter().map(|(_, found)| found.as_ref().map(|found| found.value.clone())).collect()
     };
     told.succeeded == would.succeeded && values(told) == values(would)
 }
 
-/// Whether some order of the operations that returned, and of any that did not, explains what clients were
-/// told, in the eyes of `fits`.
-pub(super) fn is_explained(
+/// Whether some order explains the responses, as `fits` compares them. The order has every operation that returned, and
+/// any of the others.
+pub(crate) fn is_explained(
     history: &[Operation],
     store: &Store,
     fits: impl Fn(&Return, &Return) -> bool + Copy,

@@ -1,0 +1,50 @@
+//! Settings and commands for members that run in the test's own process.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use dkv::kv::{Command, Op, Put};
+use dkv::node::Pace;
+use dkv::node::member::Identity;
+use dkv::node::notes::Note;
+use dkv::node::server::Settings;
+use dkv::raft::NodeId;
+use dkv::replica::SnapshotPolicy;
+
+/// The size of a cluster.
+pub(crate) const MEMBERS: u64 = 3;
+
+const HEARTBEAT: Duration = Duration::from_millis(20);
+
+/// A short timeout for requests, after which a test sends the next one.
+pub(crate) const IMPATIENT: Duration = Duration::from_millis(500);
+
+/// The settings of the founder `id`, whose requests time out after `patience`.
+pub(crate) fn settings(id: u64, patience: Duration, directory: PathBuf, addresses: &[String]) -> Settings {
+    let found_at = |address: &String| Note {
+        told: address.clone(),
+        peer_urls: vec![address.clone()],
+        ..Note::default()
+    };
+    Settings {
+        identity: Identity { cluster: 7, member: NodeId(id) },
+        members: (0..).map(NodeId).zip(addresses.iter().map(found_at)).collect(),
+        is_founder: true,
+        note: found_at(&addresses[id as usize]),
+        addresses: BTreeMap::new(),
+        directory,
+        pace: Pace { patience, ..Pace::new(HEARTBEAT, 10 * HEARTBEAT) },
+        // The log is short, so a member that was cut off needs a snapshot.
+        snapshots: SnapshotPolicy { every_entries: 50, keep_entries: 5, ..SnapshotPolicy::default() },
+        // Segments are small, so a log has several.
+        segment_bytes: 16 << 10,
+        quota_bytes: u64::MAX,
+        recording: None,
+    }
+}
+
+/// A put of this key.
+pub(crate) fn put(key: &str) -> Command {
+    Command::new(Op::Put(Put::new(key, "here")))
+}

@@ -1,0 +1,91 @@
+//! Members that look for each other, for tests of joining and of the peer port.
+
+use std::ops::Deref;
+use std::process::Stdio;
+
+use serde_json::Value;
+
+use super::{Dkv, Guard, Member, eventually, free_address, free_port, initial_cluster, parse};
+
+/// Flags that make elections quick.
+pub(crate) const SHORT_TIMEOUTS: &str = "--heartbeat-interval 50 --election-timeout 500";
+
+/// A [`Member`] that may still be waiting for its cluster.
+pub(crate) struct Peer {
+    member: Member,
+    /// The name of its data directory and of its log.
+    pub(crate) name: &'static str,
+    pub(crate) peer_port: u16,
+}
+
+impl Deref for Peer {
+    type Target = Member;
+
+    fn deref(&self) -> &Member {
+        &self.member
+    }
+}
+
+/// Starts a member with short timeouts, and does not wait for it.
+pub(crate) fn spawn(dkv: &Dkv, name: &'static str, peer_port: u16, flags: &str) -> Peer {
+    let address = free_address();
+    let flags = format!("--listen-peer-urls 127.0.0.1:{peer_port} {SHORT_TIMEOUTS} {flags}");
+    let mut command = dkv.serve_command(name, &address, &flags);
+    let process = Guard::spawn(command.stdin(Stdio::piped()).stdout(Stdio::null()));
+    Peer { member: Member::new(process, address), name, peer_port }
+}
+
+/// Free peer ports for a [`trio`].
+pub(crate) fn three_ports() -> [u16; 3] {
+    [(); 3].map(|()| free_port())
+}
+
+/// Starts the founders `a`, `b` and `c` with the flags for each name.
+pub(crate) fn trio(dkv: &Dkv, ports: [u16; 3], flags: impl Fn(&str) -> String) -> [Peer; 3] {
+    let members = [("a", ports[0]), ("b", ports[1]), ("c", ports[2])];
+    let cluster = initial_cluster(&members);
+    members.map(|(name, port)| spawn(dkv, name, port, &format!("--name {name} {cluster} {}", flags(name))))
+}
+
+/// The flag `--join` for these peer ports.
+pub(crate) fn seeds(ports: &[u16]) -> String {
+    let addresses: Vec<_> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
+    format!("--join {}", addresses.join(","))
+}
+
+impl Peer {
+    /// Repeats a client command until it succeeds, and returns its output.
+    #[track_caller]
+    pub(crate) fn ask(&self, dkv: &Dkv, line: &str) -> String {
+        String::from_utf8_lossy(&dkv.retry(self, line)).into_owned()
+    }
+
+    /// The entries of `dkv member list`.
+    pub(crate) fn members(&self, dkv: &Dkv) -> Vec<Value> {
+        parse(&self.ask(dkv, "member list --json"))["members"].as_array().expect("it lists members").clone()
+    }
+
+    /// Waits until the members have these roles and states, in alphabetical order.
+    pub(crate) fn await_members(&self, dkv: &Dkv, expected: &str) {
+        let describe = |member: &Value| {
+            let role = ["spare", "learner"].into_iter().find(|role| member[role] == true).unwrap_or("voter");
+            format!("{role} {}", member["liveness"].as_str().unwrap_or_default())
+        };
+        eventually(expected, || {
+            let mut found: Vec<_> = self.members(dkv).iter().map(describe).collect();
+            found.sort();
+            found.join(", ") == expected
+        });
+    }
+
+    /// Waits until the member's log contains this text.
+    pub(crate) fn await_log(&self, dkv: &Dkv, text: &str) {
+        dkv.await_log(self.name, text);
+    }
+
+    /// Waits until the member logs this text and exits with status 1.
+    pub(crate) fn await_failure(mut self, dkv: &Dkv, text: &str) {
+        dkv.await_log(self.name, text);
+        assert_eq!(self.member.process.0.wait().expect("the process is a child").code(), Some(1));
+    }
+}

@@ -1,0 +1,45 @@
+//! Ports on loopback that no other test uses.
+
+use std::net::TcpStream;
+use std::ops::Range;
+use std::process;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+/// The ports of tests. The benchmarks use ports above them, and outgoing connections those from 32768 on.
+const PORTS: Range<u32> = 10_000..22_000;
+
+/// The first of `count` ports that are unused, and that no other test of this process gets.
+fn free_ports(count: u32) -> u16 {
+    static GIVEN: AtomicU32 = AtomicU32::new(0);
+    // A listener would be the wrong probe: a process that another test is starting could inherit it for a moment.
+    let is_free = |port: u32| port < PORTS.end && TcpStream::connect(("127.0.0.1", port as u16)).is_err();
+    loop {
+        // Processes with adjacent ids start far apart.
+        let offset = process::id() * 997 + GIVEN.fetch_add(count, Ordering::Relaxed);
+        let first = PORTS.start + offset % (PORTS.end - PORTS.start);
+        if (first..first + count).all(is_free) {
+            return first as u16;
+        }
+    }
+}
+
+/// A free port. The next three are free too.
+pub(crate) fn free_port() -> u16 {
+    free_ports(4)
+}
+
+/// A value for `dkv up --ports`, with room for ten members.
+pub(crate) fn cluster_ports() -> u16 {
+    free_ports(100)
+}
+
+/// A [free port](free_port), as `127.0.0.1:PORT`.
+pub(crate) fn free_address() -> String {
+    format!("127.0.0.1:{}", free_port())
+}
+
+/// The port of `HOST:PORT`.
+pub(crate) fn port_of(address: &str) -> u16 {
+    let port = address.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
+    port.unwrap_or_else(|| panic!("{address:?} has no port"))
+}
