@@ -18,7 +18,8 @@ pub(super) async fn members(given: &Endpoints) -> Result<Vec<Reached>, ClientErr
     let MemberListResponse { header, mut members } =
         submit(given, method::cluster::MEMBER_LIST, request).await?;
     let probes = given.endpoints.iter().map(|address| {
-        let (address, member) = (address.clone(), given.only(address));
+        let member = given.only(address);
+        let address = address.clone();
         async move {
             let status: StatusResponse =
                 submit(&member, method::maintenance::STATUS, StatusRequest {}).await.ok()?;

@@ -93,7 +93,8 @@ fn quota(status: &StatusResponse) -> Option<i64> {
 fn member_table(names: &[String], answers: &[(&String, Result<StatusResponse, ClientError>)]) -> String {
     let rows = names.iter().zip(answers).map(|(name, (address, answer))| {
         let mut cells: [String; 11] = std::array::from_fn(|_| "-".to_owned());
-        (cells[0], cells[1]) = (name.clone(), (*address).clone());
+        cells[0].clone_from(name);
+        cells[1].clone_from(address);
         let status = match answer {
             Ok(status) => status,
             Err(error) => {

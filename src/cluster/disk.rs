@@ -194,7 +194,8 @@ impl<C: Command> Disk<C> {
         self.snapshots.keys().next().copied()
     }
 
-    pub(crate) fn keep_snapshot(&mut self, (last, bytes): SnapshotFile) {
+    pub(crate) fn keep_snapshot(&mut self, file: SnapshotFile) {
+        let (last, bytes) = file;
         self.snapshots.insert(last, bytes);
     }
 

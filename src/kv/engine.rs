@@ -233,11 +233,11 @@ impl BTreeEngine {
 
 impl View for BTreeEngine {
     fn get(&self, key: &[u8]) -> Result<Option<KeyValue>, EngineError> {
-        Ok(self.keys.get_key_value(key).map(key_value))
+        Ok(self.keys.get_key_value(key).map(|(key, record)| key_value(key, record)))
     }
 
     fn range(&self, keys: &KeyRange) -> impl Iterator<Item = Result<KeyValue, EngineError>> {
-        self.keys.range(keys.bounds()).map(|entry| Ok(key_value(entry)))
+        self.keys.range(keys.bounds()).map(|(key, record)| Ok(key_value(key, record)))
     }
 
     fn sessions(&self) -> &Sessions {
@@ -253,7 +253,7 @@ impl View for BTreeEngine {
     }
 }
 
-fn key_value((key, record): (&Key, &Record)) -> KeyValue {
+fn key_value(key: &Key, record: &Record) -> KeyValue {
     KeyValue { key: key.clone(), record: record.clone() }
 }
 

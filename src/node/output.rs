@@ -54,8 +54,14 @@ impl Output {
         buffer_bytes: usize,
         dropped: &'static AtomicU64,
     ) -> io::Result<Arc<Output>> {
-        let (buffer, filled, drained) = Default::default();
-        let output = Arc::new(Output { name, buffer, buffer_bytes, filled, drained, dropped });
+        let output = Arc::new(Output {
+            name,
+            buffer: Default::default(),
+            buffer_bytes,
+            filled: Default::default(),
+            drained: Default::default(),
+            dropped,
+        });
         let writer = Arc::clone(&output);
         threads::spawn(thread, move || writer.drain(sink))?;
         Ok(output)
@@ -95,7 +101,8 @@ impl Output {
     fn take(&self) -> Vec<Vec<u8>> {
         let filled = self.filled.wait_while(self.lock(), |it| it.lines.is_empty() && !it.is_closed);
         let mut buffer = filled.expect("the lock is not poisoned");
-        (buffer.bytes, buffer.is_writing) = (0, !buffer.lines.is_empty());
+        buffer.bytes = 0;
+        buffer.is_writing = !buffer.lines.is_empty();
         mem::take(&mut buffer.lines)
     }
 

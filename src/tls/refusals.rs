@@ -37,7 +37,8 @@ struct Limiter(BTreeMap<(u16, &'static str), (Instant, u64)>);
 
 impl Limiter {
     /// Returns how many refusals went unlogged before this one, or `None` if this one must not be logged either.
-    fn admit(&mut self, key: (u16, &'static str), now: Instant) -> Option<u64> {
+    fn admit(&mut self, port: u16, remedy: &'static str, now: Instant) -> Option<u64> {
+        let key = (port, remedy);
         if let Some((logged, skipped)) = self.0.get_mut(&key)
             && now.duration_since(*logged) < INTERVAL
         {
@@ -52,7 +53,7 @@ impl Limiter {
 pub(crate) fn log(ends: Option<Ends>, cause: &dyn std::fmt::Display, remedy: &'static str) {
     static LIMITER: Mutex<Limiter> = Mutex::new(Limiter(BTreeMap::new()));
     let Some(Ends { remote, port }) = ends else { return };
-    let admitted = LIMITER.lock().expect("the lock is not poisoned").admit((port, remedy), Instant::now());
+    let admitted = LIMITER.lock().expect("the lock is not poisoned").admit(port, remedy, Instant::now());
     let more = match admitted {
         None => return,
         Some(0) => String::new(),
@@ -155,12 +156,12 @@ mod tests {
     fn each_cause_and_port_has_its_own_limit() {
         let mut limiter = Limiter(BTreeMap::new());
         let start = Instant::now();
-        assert_eq!(limiter.admit((1, "a"), start), Some(0));
-        assert_eq!(limiter.admit((1, "a"), start), None);
-        assert_eq!(limiter.admit((1, "a"), start + INTERVAL / 2), None);
-        assert_eq!(limiter.admit((1, "b"), start), Some(0));
-        assert_eq!(limiter.admit((2, "a"), start), Some(0));
-        assert_eq!(limiter.admit((1, "a"), start + INTERVAL), Some(2));
-        assert_eq!(limiter.admit((1, "a"), start + 2 * INTERVAL), Some(0));
+        assert_eq!(limiter.admit(1, "a", start), Some(0));
+        assert_eq!(limiter.admit(1, "a", start), None);
+        assert_eq!(limiter.admit(1, "a", start + INTERVAL / 2), None);
+        assert_eq!(limiter.admit(1, "b", start), Some(0));
+        assert_eq!(limiter.admit(2, "a", start), Some(0));
+        assert_eq!(limiter.admit(1, "a", start + INTERVAL), Some(2));
+        assert_eq!(limiter.admit(1, "a", start + 2 * INTERVAL), Some(0));
     }
 }

@@ -59,9 +59,15 @@ impl Default for Method {
 
 impl Method {
     fn new(path: &str) -> Method {
-        let (started, handled, received, sent) = Default::default();
         let durations = Histogram::new(Duration::from_micros(625), 15);
-        Method { path: path.to_owned(), started, handled, received, sent, durations }
+        Method {
+            path: path.to_owned(),
+            started: Default::default(),
+            handled: Default::default(),
+            received: Default::default(),
+            sent: Default::default(),
+            durations,
+        }
     }
 
     /// Counts the end of a call.

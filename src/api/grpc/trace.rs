@@ -25,9 +25,15 @@ pub(crate) struct Trace {
 impl Trace {
     /// Counts the start of a call.
     pub(super) fn begin(calls: &Arc<Calls>, path: &str, origin: Origin, is_unary: bool) -> Trace {
-        let (subject, received_bytes, sent_bytes) = Default::default();
-        let (calls, method) = (Arc::clone(calls), calls.began(path));
-        Trace { calls, method, origin, is_unary, subject, received_bytes, sent_bytes }
+        Trace {
+            calls: Arc::clone(calls),
+            method: calls.began(path),
+            origin,
+            is_unary,
+            subject: Default::default(),
+            received_bytes: Default::default(),
+            sent_bytes: Default::default(),
+        }
     }
 
     pub(super) fn is_audited(&self) -> bool {

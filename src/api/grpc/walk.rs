@@ -172,7 +172,11 @@ impl Tables for Walk<'_> {
     }
 }
 
-fn index_bytes((key, row): &(Key, IndexRow)) -> usize {
+/// A key with its row of the index.
+type IndexEntry = (Key, IndexRow);
+
+fn index_bytes(entry: &IndexEntry) -> usize {
+    let (key, row) = entry;
     key.len() + row.inline_bytes()
 }
 

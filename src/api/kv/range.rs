@@ -50,7 +50,8 @@ impl Tally {
                 if tally.passed <= shape.limit { shape.field.encoded_len_of(&key, &row) } else { 0 };
             if view.is_on_disk() {
                 let bytes = key.len() + if shape.needs_values() { row.value_bytes() } else { 0 };
-                (tally.copied, tally.largest) = (tally.copied + bytes, tally.largest.max(bytes));
+                tally.copied += bytes;
+                tally.largest = tally.largest.max(bytes);
                 // The rest of the range may take seconds to read.
                 if shape.order.is_some() && tally.list_bytes() > CONNECTION_RESERVED_BYTES {
                     return Err(errors::list_too_large());

@@ -108,7 +108,8 @@ fn simulate(
         let plan = plan(seed);
         let mut show = |line| printed = printed.and_then(|()| print(&format!("{line}\n")));
         show(format!("-- seed {seed} has the features {}", plan.features));
-        totals.add(servers::run_plan(&plan, length, Some(&mut show)));
+        let (report, failure) = servers::run_plan(&plan, length, Some(&mut show));
+        totals.add(report, failure);
     } else {
         let campaign =
             Campaign { first_seed: seed, seeds, steps: 0, threads: threads.unwrap_or_else(super::cores) };

@@ -52,8 +52,16 @@ impl Backups {
         keep: usize,
         data_directory: PathBuf,
     ) -> Backups {
-        let (is_stopping, last_good, failure, failures) = Default::default();
-        Backups { location, interval, keep, data_directory, is_stopping, last_good, failure, failures }
+        Backups {
+            location,
+            interval,
+            keep,
+            data_directory,
+            is_stopping: Default::default(),
+            last_good: Default::default(),
+            failure: Default::default(),
+            failures: Default::default(),
+        }
     }
 
     pub(crate) fn last_good(&self) -> Option<SystemTime> {

@@ -323,7 +323,8 @@ impl DiskFile for Object<'_> {
         let (start, window) = &mut *self.window.borrow_mut();
         while !bytes.is_empty() {
             if offset < self.length_bytes && !(*start..*start + window.len() as u64).contains(&offset) {
-                (*start, *window) = (offset, self.store.get(&self.key, offset)?.into_body());
+                *window = self.store.get(&self.key, offset)?.into_body();
+                *start = offset;
             }
             let available = window.get(offset.saturating_sub(*start) as usize..).unwrap_or_default();
             let count = available.len().min(bytes.len());

@@ -232,7 +232,8 @@ impl Shards {
         replies
     }
 
-    async fn call_owned(self: Arc<Self>, (group, request): Call, caller: Option<Arc<Caller>>) -> Reply {
+    async fn call_owned(self: Arc<Self>, call: Call, caller: Option<Arc<Caller>>) -> Reply {
+        let (group, request) = call;
         self.call_as(group, &request, caller.as_deref()).await
     }
 }

@@ -168,7 +168,10 @@ impl Caller {
         let mut has_pinged = false;
         loop {
             match timeout(silence, frames.fill()).await {
-                Ok(filled) => (has_pinged, ()) = (false, filled?),
+                Ok(filled) => {
+                    filled?;
+                    has_pinged = false;
+                }
                 Err(elapsed) if has_pinged => return Err(elapsed.into()),
                 Err(_) => has_pinged = self.requests.send((PING, Vec::new(), None)).is_ok(),
             }

@@ -59,9 +59,9 @@ impl Faults {
     }
 
     /// The fault rates of a link, or nothing if it is cut.
-    fn on(&self, link: (NodeId, NodeId)) -> Option<LinkProfile> {
+    fn on(&self, from: NodeId, to: NodeId) -> Option<LinkProfile> {
         let network = self.network();
-        (!network.cuts.contains(&link)).then_some(network.profile)
+        (!network.cuts.contains(&(from, to))).then_some(network.profile)
     }
 }
 
@@ -89,7 +89,7 @@ impl<T: Transport> Transport for Faulty<T> {
         tokio::spawn(for_each(all, move |Outgoing { to, lane, packets }| {
             let (through, rest) = queue(WAITING_PACKETS_MAX);
             seed += 1;
-            tokio::spawn(disturb((from, to), packets, through, faults.clone(), Random::new(seed)));
+            tokio::spawn(disturb(from, to, packets, through, faults.clone(), Random::new(seed)));
             drop(disturbed.push(Outgoing { to, lane, packets: rest }));
         }));
         self.transport.try_connect(member).await
@@ -97,14 +97,17 @@ impl<T: Transport> Transport for Faulty<T> {
 }
 
 async fn disturb(
-    link: (NodeId, NodeId),
+    from: NodeId,
+    to: NodeId,
     packets: Receiver<Packet>,
     through: Sender<Packet>,
     faults: Faults,
     mut random: Random,
 ) {
     for_each(packets, |packet| {
-        let Some(profile) = faults.on(link).filter(|profile| !random.chance(profile.loss)) else { return };
+        let Some(profile) = faults.on(from, to).filter(|profile| !random.chance(profile.loss)) else {
+            return;
+        };
         let copy = random.chance(profile.doubling).then(|| packet.clone());
         for packet in copy.into_iter().chain([packet]) {
             if random.chance(profile.delay) {

@@ -130,8 +130,14 @@ impl Pager {
 impl Requester for Pager {
     async fn request(&mut self) -> Result<(), Status> {
         let Pager { list: List { keys, page_keys, .. }, first, revision, key, keys_only, .. } = *self;
-        let (key, range_end, limit) = (key(first.into()), key(keys.into()), page_keys.into());
-        let range = RangeRequest { key, range_end, limit, revision, keys_only, ..RangeRequest::default() };
+        let range = RangeRequest {
+            key: key(first.into()),
+            range_end: key(keys.into()),
+            limit: page_keys.into(),
+            revision,
+            keys_only,
+            ..RangeRequest::default()
+        };
         let page: CountedKeys = call(self.channel.clone(), method::kv::RANGE, range).await?;
         let remaining = u64::from(keys - first);
         for (what, expected, actual) in [

@@ -68,7 +68,8 @@ fn listed<T>(items: &[T], word: impl Fn(&T) -> String) -> String {
     items.iter().map(word).collect::<Vec<_>>().join(" ")
 }
 
-fn arrow((from, to): &Link) -> String {
+fn arrow(link: &Link) -> String {
+    let (from, to) = link;
     format!("{from}→{to}")
 }
 

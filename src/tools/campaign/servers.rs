@@ -123,7 +123,7 @@ impl Failure {
     }
 }
 
-fn pair_name((a, b): (Feature, Feature)) -> String {
+fn pair_name(a: Feature, b: Feature) -> String {
     format!("{}+{}", a.name(), b.name())
 }
 
@@ -147,7 +147,7 @@ impl Totals {
         for (number, feature) in (1..).zip(Feature::ALL) {
             _ = write!(text, "\n{number:>2} {:11}", feature.name());
             for other in &Feature::ALL[..number - 1] {
-                let count = self.pairs.get(&pair_name((*other, *feature)));
+                let count = self.pairs.get(&pair_name(*other, *feature));
                 _ = write!(text, " {:>6}", count.map_or("-".into(), u64::to_string));
             }
         }
@@ -159,7 +159,7 @@ impl Totals {
         unreached.into_iter().fold(text + "\n", |text, (title, names)| text + &format!("{title}: {names}\n"))
     }
 
-    pub(crate) fn add(&mut self, (report, failure): (Report, Option<Failure>)) {
+    pub(crate) fn add(&mut self, report: Report, failure: Option<Failure>) {
         self.seeds += 1;
         self.steps += report.steps;
         self.rounds += report.rounds;
@@ -172,8 +172,8 @@ impl Totals {
         for command in COMMANDS {
             *self.commands.entry(command).or_default() += report.commands.get(command).unwrap_or(&0);
         }
-        for pair in Feature::pairs() {
-            *self.pairs.entry(pair_name(pair)).or_default() += u64::from(report.pairs.contains(&pair));
+        for (a, b) in Feature::pairs() {
+            *self.pairs.entry(pair_name(a, b)).or_default() += u64::from(report.pairs.contains(&(a, b)));
         }
         self.failure = self.failure.take().into_iter().chain(failure).min_by_key(|failure| failure.seed);
     }
@@ -195,7 +195,8 @@ pub(crate) fn run(
 ) -> Totals {
     let mut totals = Totals::default();
     let add = |outcome| {
-        totals.add(outcome);
+        let (report, failure) = outcome;
+        totals.add(report, failure);
         if totals.failure.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(totals.steps) }
     };
     seeds::run_all(campaign, may_draw, |seed| run_plan(&plan(seed), length, None), add);

@@ -188,7 +188,8 @@ impl Finding {
 
     fn json(&self) -> FindingJson<'_> {
         let Finding { place, problem, reason, remedy } = self;
-        let (problem, harmless) = (problem.to_string().replace(' ', "-"), problem.is_harmless());
+        let harmless = problem.is_harmless();
+        let problem = problem.to_string().replace(' ', "-");
         FindingJson { place, problem, harmless, reason, remedy }
     }
 }

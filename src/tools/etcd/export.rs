@@ -71,7 +71,9 @@ fn sort_survivors(
     sorter: &mut StoredEngine,
     progress: Progress<'_>,
 ) -> io::Result<()> {
-    let (Some(compacted), all, mut done_bytes) = (meta.compacted, KeyRange::all(), 0) else { return Ok(()) };
+    let Some(compacted) = meta.compacted else { return Ok(()) };
+    let all = KeyRange::all();
+    let mut done_bytes = 0;
     for found in index_at(store, &all, compacted) {
         let (key, row) = found?;
         if row.mod_revision() < meta.first_event {

@@ -157,7 +157,13 @@ mod tests {
     use super::*;
     use crate::sim::history::{Call, Return, Step};
 
-    fn entry(times: (u64, u64), member: usize, serializable: Option<Option<u64>>, revision: u64) -> Entry {
+    fn entry(
+        invoked: u64,
+        returned: u64,
+        member: usize,
+        serializable: Option<Option<u64>>,
+        revision: u64,
+    ) -> Entry {
         let key = Bytes::from("k");
         let put = |revision: u64| Found {
             value: Bytes::from(revision.to_string().into_bytes()),
@@ -174,7 +180,7 @@ mod tests {
         };
         let answer = Return { succeeded: true, revision: Some(revision), found };
         Entry {
-            operation: Operation { call, invoked: times.0, returned: Some((times.1, answer)) },
+            operation: Operation { call, invoked, returned: Some((returned, answer)) },
             invoked: Duration::ZERO,
             took: Duration::ZERO,
             client: 0,
@@ -187,17 +193,17 @@ mod tests {
     fn a_member_may_lag_but_not_regress() {
         let own = Some(Some(1));
         let mut entries = vec![
-            entry((1, 2), 0, None, 2),
-            entry((3, 4), 0, None, 3),
-            entry((5, 6), 1, own, 1),
-            entry((7, 8), 1, own, 2),
-            entry((9, 10), 0, own, 3),
+            entry(1, 2, 0, None, 2),
+            entry(3, 4, 0, None, 3),
+            entry(5, 6, 1, own, 1),
+            entry(7, 8, 1, own, 2),
+            entry(9, 10, 0, own, 3),
             // A read from a new member in the slot, and one during a replacement.
-            entry((11, 12), 1, Some(Some(3)), 1),
-            entry((13, 14), 0, Some(None), 2),
+            entry(11, 12, 1, Some(Some(3)), 1),
+            entry(13, 14, 0, Some(None), 2),
         ];
         assert!(check(&entries).0.is_empty(), "{:?}", check(&entries));
-        entries.push(entry((15, 16), 0, own, 2));
+        entries.push(entry(15, 16, 0, own, 2));
         let (findings, _) = check(&entries);
         assert_eq!(findings.len(), 1);
         assert_eq!(findings[0].entries, [4, 7]);
@@ -205,7 +211,7 @@ mod tests {
 
     #[test]
     fn a_serializable_read_must_return_an_earlier_state() {
-        let early = vec![entry((1, 2), 0, Some(Some(1)), 2), entry((3, 4), 0, None, 2)];
+        let early = vec![entry(1, 2, 0, Some(Some(1)), 2), entry(3, 4, 0, None, 2)];
         assert_eq!(check(&early).0[0].what, "a serializable read returned a state that never existed");
     }
 

@@ -36,7 +36,8 @@ impl SmallDisk {
 
     /// Uses up the free space.
     pub(super) fn fill(&self) {
-        let (Ok(mut ballast), chunk) = (File::create(self.ballast()), vec![1; CHUNK_BYTES]) else { return };
+        let Ok(mut ballast) = File::create(self.ballast()) else { return };
+        let chunk = vec![1; CHUNK_BYTES];
         // A write is meant to fail, when the disk is full.
         (0..CAPACITY_WITH_STORE_BYTES).step_by(CHUNK_BYTES).try_for_each(|_| ballast.write_all(&chunk)).ok();
     }

@@ -81,7 +81,7 @@ fn step(step: &Step) -> RequestOp {
 }
 
 /// A comparison that a key has this value, or does not exist.
-fn compare((key, value): &(Bytes, Option<Bytes>)) -> Compare {
+fn compare(key: &Bytes, value: Option<&Bytes>) -> Compare {
     let (target, union) = match value {
         Some(value) => (CompareTarget::Value, TargetUnion::Value(value.to_vec())),
         None => (CompareTarget::Create, TargetUnion::CreateRevision(0)),
@@ -166,7 +166,7 @@ pub(super) async fn execute_stamped(
             ),
         },
     };
-    let compare = compares.iter().map(compare).collect();
+    let compare = compares.iter().map(|(key, value)| compare(key, value.as_ref())).collect();
     let txn = TxnRequest { compare, success: then, failure: otherwise };
     let answer: TxnResponse = take_stamp(call_with_metadata(channel, method::kv::TXN, txn).await?, stamp);
     let gets =

@@ -125,7 +125,8 @@ fn cpu_seconds() -> f64 {
     fields.skip(11).take(2).filter_map(|ticks| ticks.parse::<f64>().ok()).sum::<f64>() / 100.0
 }
 
-fn finish((verdict, detail): Outcome) -> ! {
+fn finish(outcome: Outcome) -> ! {
+    let (verdict, detail) = outcome;
     println!("{verdict} {:.2} {}", cpu_seconds(), detail.replace('\n', " "));
     process::exit(i32::from(verdict != "passed"))
 }

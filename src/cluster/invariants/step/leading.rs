@@ -142,7 +142,8 @@ impl Leading {
     }
 
     fn judge_transfer<C: Command, R: Rules>(&self, node: &Node<C, R>, sent: &[Envelope<C>]) -> Verdict {
-        let (id, Some(heir)) = (node.id(), node.transferee()) else { return Ok(()) };
+        let Some(heir) = node.transferee() else { return Ok(()) };
+        let id = node.id();
         ensure(self.transferee.is_none_or(|before| before == heir), Invariant::LeaderStability, || {
             format!("{id} changed its transfer target while a transfer was in progress")
         })?;

@@ -489,7 +489,8 @@ impl Flushable for SharedEngine {
         Flush { layer: self.layers.freeze(checkpoint, durable), head: self.head.clone() }
     }
 
-    fn flushed(&mut self, (base, id): (Base, FlushId), durable: &mut Vec<EntryId>) {
+    fn flushed(&mut self, flushed: Self::Base, durable: &mut Vec<EntryId>) {
+        let (base, id) = flushed;
         self.layers.flushed(base, id, durable);
     }
 }

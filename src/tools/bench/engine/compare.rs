@@ -126,7 +126,8 @@ fn rate(lab: &Lab, reads: impl Iterator<Item = Result<bool, Error>>, expected: u
     let mut actual = 0;
     for is_found in reads {
         lab.check_running()?;
-        (count, actual) = (count + 1.0, actual + u64::from(is_found?));
+        actual += u64::from(is_found?);
+        count += 1.0;
     }
     let rate = count / start.elapsed().as_secs_f64() / 1e3;
     if actual == expected { Ok(rate) } else { Err(Error::Count { what: "keys", expected, actual }) }

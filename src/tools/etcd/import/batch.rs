@@ -25,7 +25,8 @@ pub(super) struct Batch {
 }
 
 /// The key is sent twice, because of its compare.
-fn size_bytes((key, content): &Write) -> usize {
+fn size_bytes(write: &Write) -> usize {
+    let (key, content) = write;
     2 * key.len() + content.as_ref().map_or(0, |(value, _)| value.len())
 }
 

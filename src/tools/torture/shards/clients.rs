@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use super::lines::TransactionLine;
+use super::lines::{Timing, TransactionLine};
 use super::{Load, RECOVERY_TIMEOUT, lock};
 use crate::client::call;
 use crate::cluster::random::Random;
@@ -106,11 +106,11 @@ impl Client {
         };
         let (seen, took) = {
             let mut workload = lock(&self.load.workload);
-            let times = (at, recorder.now() - at, workload.clock() + 1);
+            let timing = Timing { at, took: recorder.now() - at, returned: workload.clock() + 1 };
             let line =
-                TransactionLine::new((self.number, member), times, &operation, &outcome, error.as_ref());
+                TransactionLine::new(self.number, member, timing, &operation, &outcome, error.as_ref());
             recorder.write(&line);
-            (workload.complete(operation, outcome.clone()), times.1)
+            (workload.complete(operation, outcome.clone()), timing.took)
         };
         recorder.count(|second| match outcome {
             Outcome::Answered { .. } => second.add_latency(took),

@@ -9,6 +9,16 @@ use crate::kv::{Compare, KeyRange, KeyValue, Target};
 use crate::machine::Op;
 use crate::sim::isolation::workload::{Operation, Outcome};
 
+/// When a transaction ran.
+#[derive(Clone, Copy)]
+pub(super) struct Timing {
+    /// When it was sent, since the start of the run.
+    pub(super) at: Duration,
+    pub(super) took: Duration,
+    /// When it returned, by the workload's logical clock.
+    pub(super) returned: u64,
+}
+
 #[derive(Serialize)]
 pub(super) struct TransactionLine<'a> {
     client: usize,
@@ -69,8 +79,9 @@ fn step(op: &Op) -> String {
 
 impl<'a> TransactionLine<'a> {
     pub(super) fn new(
-        (client, member): (usize, usize),
-        (at, took, returned): (Duration, Duration, u64),
+        client: usize,
+        member: usize,
+        Timing { at, took, returned }: Timing,
         Operation { txn, invoked, .. }: &Operation,
         outcome: &Outcome,
         error: Option<&'a Status>,

@@ -61,8 +61,14 @@ impl Run {
             let answer = Return { succeeded: true, revision: Some(revision), found: Vec::new() };
             let operation =
                 Operation { call, invoked: 2 * revision, returned: Some((2 * revision + 1, answer)) };
-            let (invoked, took) = Default::default();
-            entries.push(Entry { operation, invoked, took, client: 0, member: 0, serializable: None });
+            entries.push(Entry {
+                operation,
+                invoked: Duration::ZERO,
+                took: Duration::ZERO,
+                client: 0,
+                member: 0,
+                serializable: None,
+            });
         }
         let watch = |watcher, prefix: &'static str| {
             let selected = log.iter().filter(|events| events[0].key.starts_with(prefix.as_bytes()));
@@ -216,7 +222,8 @@ fn a_lease_lasts_unless_it_is_revoked() {
     assert_finds(&[EARLY], |run| run.lease().renewed = seconds(8));
     for (revoked, expected) in [(5, &[][..]), (7, &[EARLY])] {
         assert_finds(expected, |run| {
-            (run.lease().ended, run.lease().revoked) = (Some(seconds(6)), Some(seconds(revoked)));
+            run.lease().ended = Some(seconds(6));
+            run.lease().revoked = Some(seconds(revoked));
         });
     }
 }
