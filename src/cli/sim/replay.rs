@@ -8,7 +8,6 @@ use crate::kv;
 use crate::raft::NodeId;
 use crate::replica::StateMachine;
 use crate::sim::BriefSessions;
-use crate::sim::world::StoreOf;
 use crate::tools::campaign::observed::{Observed, Outcomes};
 use crate::tools::campaign::trial::{SLICE_STEPS, Trial};
 use crate::tools::campaign::{Total, format, interrupt, summary};
@@ -37,10 +36,7 @@ impl Replay {
         }
     }
 
-    fn play<P: Policies, K: kv::Rules>(&self) -> Result<ExitCode, ExitCode>
-    where
-        StoreOf<K>: Default,
-    {
+    fn play<P: Policies, K: kv::Rules>(&self) -> Result<ExitCode, ExitCode> {
         let mut trial: Trial<P, K> = if self.with_trace {
             Trial::recorded(self.seed, self.steps)
         } else {
@@ -83,13 +79,10 @@ impl Replay {
     }
 
     /// The members as they are, what happened until then, and the failure.
-    fn ending<P: Policies, K: kv::Rules>(&self, trial: &Trial<P, K>) -> String
-    where
-        StoreOf<K>: Default,
-    {
+    fn ending<P: Policies, K: kv::Rules>(&self, trial: &Trial<P, K>) -> String {
         let mut text = format!("after step {}:\n", trial.steps());
         if let Some(run) = trial.run() {
-            for (id, of) in run.world().cluster().members() {
+            for (id, of) in run.system().cluster().members() {
                 text.push_str(&format!("  {}\n", member(*id, of)));
             }
         }

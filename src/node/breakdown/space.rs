@@ -1,7 +1,7 @@
 //! The keys and the history of a store or a backup, by prefix.
 
 use super::tally::{Figures, Tally};
-use crate::kv::{EngineError, KeyRange, after_prefix};
+use crate::kv::{EngineError, KeyRange};
 use crate::machine::{Item, Table, Tables, key_of_past, old_versions};
 use crate::proto::dkv::{Grouping, SpaceResponse, SpaceRow};
 
@@ -31,10 +31,7 @@ impl Space {
     /// Adds a store. It reads no value that is stored apart from its key.
     pub(crate) fn add_store(&mut self, view: &impl Tables) -> Result<(), EngineError> {
         let base = self.grouping.base.clone();
-        let keys = match after_prefix(&base) {
-            Some(end) => KeyRange::of_pair(base[..].into(), end[..].into()),
-            None => KeyRange::From(base[..].into()),
-        };
+        let keys = KeyRange::prefix(&base);
         for found in view.index_range(&keys) {
             let (key, row) = found?;
             self.add(&key, row.value_bytes(), false);

@@ -12,7 +12,7 @@ use serde::Serialize;
 use super::format::grouped;
 use super::stopwatch::{self, Stopwatch};
 use super::trial::{SLICE_STEPS, Trial};
-use crate::sim::world::Failure;
+use crate::sim::system::Failure;
 use crate::tools::json;
 
 /// The seed of the long run, which begins with five members.

@@ -39,8 +39,8 @@ impl CoverageReport<'_> {
         self.coverage.faults().map(|(fault, n)| (format!("{fault:?}"), n))
     }
 
-    fn shapes(&self) -> impl Iterator<Item = (String, u64)> {
-        self.coverage.shapes().map(|(shape, n)| (format!("{shape:?}"), n))
+    fn points(&self) -> impl Iterator<Item = (String, u64)> {
+        self.coverage.points().map(|(point, n)| (format!("{point:?}"), n))
     }
 
     fn rules(&self) -> impl Iterator<Item = Count> {
@@ -53,7 +53,7 @@ impl CoverageReport<'_> {
 
     /// Names of what did not occur and could have.
     pub(crate) fn never(&self) -> Vec<String> {
-        let single = self.faults().chain(self.shapes()).filter(|(_, n)| *n == 0).map(|(name, _)| name);
+        let single = self.faults().chain(self.points()).filter(|(_, n)| *n == 0).map(|(name, _)| name);
         let forwards = (self.coverage.forwards() == 0).then(|| "forwarded".to_string());
         let pairs = self.pairs().filter(Count::is_missing).map(|count| count.to_string());
         single.chain(forwards).chain(pairs).collect()
@@ -67,7 +67,7 @@ impl CoverageReport<'_> {
     pub(super) fn json(&self) -> CoverageJson {
         CoverageJson {
             faults: self.faults().collect(),
-            shapes: self.shapes().collect(),
+            shapes: self.points().collect(),
             taken: nested(observed::taken(self.coverage)),
             forwards: self.coverage.forwards(),
             rules: self.rules.map(|rules| nested(rules.counts())),
@@ -81,7 +81,7 @@ impl CoverageReport<'_> {
     pub(crate) fn tables(&self) -> String {
         let mut text = String::new();
         for (title, counts) in
-            [("faults", self.faults().collect()), ("coverage points", self.shapes().collect::<Vec<_>>())]
+            [("faults", self.faults().collect()), ("coverage points", self.points().collect::<Vec<_>>())]
         {
             let _ = writeln!(text, "\n{title}");
             for (name, n) in counts {

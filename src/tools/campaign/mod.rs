@@ -35,7 +35,7 @@ use crate::kv;
 use crate::sim::Report;
 use crate::sim::coverage::Coverage;
 use crate::sim::split::Shard;
-use crate::sim::world::{Failure, StoreOf, Work};
+use crate::sim::system::{Failure, Work};
 
 /// After so many failures the rest would say the same again.
 pub(crate) const FAILURES_MAX: usize = 10;
@@ -176,10 +176,7 @@ impl Campaign {
     ///
     /// # Errors
     /// Not even one thread could be started.
-    pub(crate) fn run<P: Policies, K: kv::Rules>(&self, may_draw: bool) -> io::Result<Total>
-    where
-        StoreOf<K>: Default,
-    {
+    pub(crate) fn run<P: Policies, K: kv::Rules>(&self, may_draw: bool) -> io::Result<Total> {
         self.add_up::<P, K>(Total::default(), may_draw)
     }
 
@@ -194,10 +191,7 @@ impl Campaign {
         )
     }
 
-    fn add_up<P: Policies, K: kv::Rules>(&self, mut total: Total, may_draw: bool) -> io::Result<Total>
-    where
-        StoreOf<K>: Default,
-    {
+    fn add_up<P: Policies, K: kv::Rules>(&self, mut total: Total, may_draw: bool) -> io::Result<Total> {
         let started = Instant::now();
         let shared = Shared::default();
         let mut progress = Progress::new(self.seeds.saturating_mul(self.steps), may_draw);
@@ -273,10 +267,7 @@ impl Campaign {
     }
 
     /// What each thread does: one seed after the other, as long as there are any.
-    fn work<P: Policies, K: kv::Rules>(&self, shared: &Shared, endings: &Sender<SeedResult>)
-    where
-        StoreOf<K>: Default,
-    {
+    fn work<P: Policies, K: kv::Rules>(&self, shared: &Shared, endings: &Sender<SeedResult>) {
         let mut stopwatch = Stopwatch::start();
         while !shared.is_ending() {
             let place = shared.next_place.fetch_add(1, Ordering::Relaxed);
@@ -291,17 +282,14 @@ impl Campaign {
         }
     }
 
-    fn try_seed<P: Policies, K: kv::Rules>(&self, place: u64, shared: &Shared) -> SeedResult
-    where
-        StoreOf<K>: Default,
-    {
+    fn try_seed<P: Policies, K: kv::Rules>(&self, place: u64, shared: &Shared) -> SeedResult {
         let mut trial = Trial::<P, K>::new(self.seed(place), self.steps);
         let mut before: u64 = 0;
         let is_complete = loop {
             let is_more = trial.advance(SLICE_STEPS);
             let now = trial.steps();
             shared.steps.fetch_add(now - before, Ordering::Relaxed);
-            // A world that ends early or late has done what was wanted of it.
+            // A run that ends early or late has done what was wanted of it.
             let until = if is_more { now.min(self.steps) } else { self.steps };
             shared.worked.fetch_add(until.saturating_sub(before.min(self.steps)), Ordering::Relaxed);
             before = now;

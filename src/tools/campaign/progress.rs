@@ -16,9 +16,9 @@ pub(crate) struct ProgressReport {
     /// Seeds that are done.
     pub(crate) seeds: u64,
     pub(crate) seeds_wanted: u64,
-    /// Steps of all worlds, those in the middle of their run too.
+    /// Steps of all runs, those in the middle of their run too.
     pub(crate) steps: u64,
-    /// How much of what is wanted is done, in steps: worlds do some more than they are asked for.
+    /// How much of what is wanted is done, in steps: runs do some more than they are asked for.
     pub(crate) worked: u64,
     pub(crate) failures: usize,
 }

@@ -84,7 +84,7 @@ fn flatten(prefix: &str, object: &Value, sums: &mut BTreeMap<String, u64>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sim::world::Failure;
+    use crate::sim::system::Failure;
     use crate::tools::campaign::scenario_file::NoScenario;
 
     #[test]

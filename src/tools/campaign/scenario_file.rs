@@ -26,7 +26,7 @@ use crate::sim::plan::Plan;
 use crate::sim::replay::{replay, reproduce};
 use crate::sim::script::script;
 use crate::sim::shrink::{Shrunk, Step, shrink};
-use crate::sim::world::{Failure, StoreOf};
+use crate::sim::system::Failure;
 
 /// How long a failure is shrunk: so long,
 const SHRINKING: Duration = Duration::from_secs(20);
@@ -35,7 +35,7 @@ const SHRINKING_RUNS: u32 = 50;
 /// but no longer than that.
 const SHRINKING_MAX: Duration = Duration::from_secs(300);
 
-/// A failure after more steps is looked for in other worlds,
+/// A failure after more steps is looked for in other runs,
 const LONG_STEPS: u64 = 20_000;
 /// each of so many steps,
 const SHORT_STEPS: u64 = 2_000;
@@ -75,10 +75,7 @@ pub(crate) fn write_scenario<P: Policies, K: kv::Rules>(
     failure: &Failure,
     out: &Path,
     may_draw: bool,
-) -> Result<ScenarioFile, NoScenario>
-where
-    StoreOf<K>: Default,
-{
+) -> Result<ScenarioFile, NoScenario> {
     let script = shortest_script::<P, K>(seed, steps, failure, may_draw)?;
     let path = out.join(format!("seed-{seed}.scn"));
     match fs::write(&path, &script) {
@@ -93,10 +90,7 @@ fn shortest_script<P: Policies, K: kv::Rules>(
     steps: u64,
     failure: &Failure,
     may_draw: bool,
-) -> Result<String, NoScenario>
-where
-    StoreOf<K>: Default,
-{
+) -> Result<String, NoScenario> {
     if failure.step > LONG_STEPS
         && let Some((seed, failure)) = short_run::<P, K>(seed, failure.name)
         && let Ok(script) = shrunk_script::<P, K>(seed, SHORT_STEPS, &failure, may_draw)
@@ -106,11 +100,8 @@ where
     shrunk_script::<P, K>(seed, steps, failure, may_draw)
 }
 
-/// The next seed whose short world breaks the same promise.
-fn short_run<P: Policies, K: kv::Rules>(seed: u64, name: &str) -> Option<(u64, Failure)>
-where
-    StoreOf<K>: Default,
-{
+/// The next seed whose short run breaks the same promise.
+fn short_run<P: Policies, K: kv::Rules>(seed: u64, name: &str) -> Option<(u64, Failure)> {
     let begun = Instant::now();
     let may_go_on = |_: &u64| !interrupt::is_requested() && begun.elapsed() < SEARCH_MAX;
     let seeds = (1..).map(|more| seed.wrapping_add(more)).take_while(may_go_on);
@@ -127,10 +118,7 @@ fn shrunk_script<P: Policies, K: kv::Rules>(
     steps: u64,
     failure: &Failure,
     may_draw: bool,
-) -> Result<String, NoScenario>
-where
-    StoreOf<K>: Default,
-{
+) -> Result<String, NoScenario> {
     let begun = Instant::now();
     let mut trial = Trial::<P, K>::remembered(seed, steps);
     while !interrupt::is_requested() && trial.advance(SLICE_STEPS) {}

@@ -9,8 +9,8 @@ use super::format::{duration, grouped};
 use super::scenario_file::{NoScenario, ScenarioFile};
 use super::stopwatch;
 use super::{Campaign, Total, servers};
-use crate::sim::world::Failure;
-use crate::sim::{CALM_MS_MAX, CALM_STEPS_MAX};
+use crate::sim::system::Failure;
+use crate::sim::{RECOVERY_MS_MAX, RECOVERY_STEPS_MAX};
 use crate::tools::json;
 
 /// A failure, with the means to reproduce it.
@@ -127,9 +127,9 @@ pub(crate) fn json(
         reads: total.work.reads,
         undecided: total.work.undecided,
         longest_calm_ms: total.longest_calm_ms,
-        calm_ms_max: CALM_MS_MAX,
+        calm_ms_max: RECOVERY_MS_MAX,
         longest_calm_steps: total.longest_calm_steps,
-        calm_steps_max: CALM_STEPS_MAX,
+        calm_steps_max: RECOVERY_STEPS_MAX,
         trace_hash: format!("{:016x}", total.trace_hash),
         coverage: seen.json(),
         never_seen: seen.never(),
@@ -200,9 +200,9 @@ pub(crate) fn activity(total: &Total) -> String {
     let mut text = String::new();
     line(&mut text, "virtual time", duration(total.time_ms));
     line(&mut text, "rounds", format!("{} (faults, then recovery)", grouped(total.rounds)));
-    let calm = format!("{} ms (limit {} ms)", grouped(total.longest_calm_ms), grouped(CALM_MS_MAX));
+    let calm = format!("{} ms (limit {} ms)", grouped(total.longest_calm_ms), grouped(RECOVERY_MS_MAX));
     let steps = grouped(total.longest_calm_steps);
-    let most = grouped(CALM_STEPS_MAX);
+    let most = grouped(RECOVERY_STEPS_MAX);
     line(&mut text, "max recovery", format!("{calm}; {steps} steps (limit {most})"));
     line(&mut text, "committed", format!("{} entries", grouped(total.committed)));
     line(&mut text, "terms", format!("{} with a leader", grouped(total.terms)));

@@ -8,7 +8,7 @@ use std::sync::Once;
 use crate::cluster::{Policies, Shipped};
 use crate::kv;
 use crate::sim::action::Action;
-use crate::sim::world::{Failure, StoreOf};
+use crate::sim::system::Failure;
 use crate::sim::{BriefSessions, Report, Run};
 
 /// How many steps are done at once when nobody wants to see each. Far below a second even on a slow
@@ -18,29 +18,23 @@ pub(crate) const SLICE_STEPS: u64 = 10_000;
 /// The name of the failure that is a panic.
 pub(crate) const NO_PANIC: &str = "no_panic";
 
-/// A world, unless its making panicked already.
-pub(crate) struct Trial<P: Policies = Shipped, K: kv::Rules = BriefSessions>
-where
-    StoreOf<K>: Default,
-{
+/// A run, unless creating it panicked.
+pub(crate) struct Trial<P: Policies = Shipped, K: kv::Rules = BriefSessions> {
     run: Option<Run<P, K>>,
     panicked: Option<Failure>,
 }
 
-impl<P: Policies, K: kv::Rules> Trial<P, K>
-where
-    StoreOf<K>: Default,
-{
+impl<P: Policies, K: kv::Rules> Trial<P, K> {
     pub(crate) fn new(seed: u64, steps: u64) -> Self {
         Trial::prepare(|| Run::new(seed, steps))
     }
 
-    /// The same world, which keeps what it does for [`take_lines`](Trial::take_lines).
+    /// The same run, which keeps what it does for [`take_lines`](Trial::take_lines).
     pub(crate) fn recorded(seed: u64, steps: u64) -> Self {
         Trial::prepare(|| Run::recorded(seed, steps))
     }
 
-    /// The same world, which keeps what is done to it for [`take_rounds`](Trial::take_rounds), but no lines.
+    /// The same run, which keeps what is done to it for [`take_rounds`](Trial::take_rounds), but no lines.
     pub(crate) fn remembered(seed: u64, steps: u64) -> Self {
         Trial::prepare(|| Run::remembered(seed, steps))
     }
@@ -70,23 +64,23 @@ where
 
     /// How many steps there were.
     pub(crate) fn steps(&self) -> u64 {
-        self.run.as_ref().map_or(0, |run| run.world().steps())
+        self.run.as_ref().map_or(0, |run| run.system().steps())
     }
 
-    /// The run; nothing if there is no world.
+    /// The run, unless creating it panicked.
     pub(crate) fn run(&self) -> Option<&Run<P, K>> {
         self.run.as_ref()
     }
 
-    /// What happened so far; nothing if there is no world.
+    /// What happened so far, unless creating the run panicked.
     pub(crate) fn report(&self) -> Option<Report> {
         self.run.as_ref().map(Run::report)
     }
 
     /// The first promise that did not hold.
     pub(crate) fn failure(&self) -> Option<Failure> {
-        let of_world = self.run.as_ref().and_then(|run| run.world().failure());
-        of_world.or(self.panicked.as_ref()).cloned()
+        let of_system = self.run.as_ref().and_then(|run| run.system().failure());
+        of_system.or(self.panicked.as_ref()).cloned()
     }
 
     /// What was done since the last call and the lines of what it led to, if the trial is recorded.
@@ -131,7 +125,7 @@ pub(crate) fn catch<T>(work: impl FnOnce() -> T) -> Result<T, Panic> {
         }));
     });
     IS_CATCHING.set(true);
-    // A world whose step panicked is looked at and never moved again.
+    // A run whose step panicked is looked at and never moved again.
     let result = panic::catch_unwind(AssertUnwindSafe(work));
     IS_CATCHING.set(false);
     result.map_err(|_| Panic(CAUGHT.take().unwrap_or_else(|| "a panic without a message".into())))

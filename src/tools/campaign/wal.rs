@@ -18,15 +18,15 @@ use crate::node::storage::wal::{AppendError, OpenError, Wal};
 use crate::raft::{Bytes, Durable, EntryId, NodeId, Write};
 use crate::sim::BriefSessions;
 use crate::sim::action::Action;
-use crate::sim::world::{Failure, StoreOf, World};
+use crate::sim::system::{Failure, StoreOf, System};
 
-/// Small, so that a world fills many.
+/// Small, so that a run fills many.
 const SEGMENT_BYTES: usize = 8 << 10;
 
 /// The operations of a batch that does not need another segment: it is written, and synced.
 const OPERATIONS_OF_A_BATCH: u64 = 2;
 
-type Simulated = World<Shipped, BriefSessions>;
+type Simulated = System<Shipped, BriefSessions>;
 
 /// Why a seed failed.
 #[derive(Debug, thiserror::Error)]
@@ -57,7 +57,7 @@ pub(crate) struct Tally {
 }
 
 impl Tally {
-    /// Runs one seed, does the same with logs, and counts it. Returns whether it came to its end; a world that somebody
+    /// Runs one seed, does the same with logs, and counts it. Returns whether it came to its end; a run that somebody
     /// ended before counts for nothing.
     pub(crate) fn add(
         &mut self,
@@ -77,23 +77,23 @@ impl Tally {
             return Ok(false);
         };
         let (actions, _) = trial.take_lines();
-        let mut world = Simulated::new(plan.members, plan.clients, plan.options);
+        let mut system = Simulated::new(plan.members, plan.clients, plan.options);
         let mut tally = Tally { seeds: self.seeds + 1, ..*self };
         let mut logs = Logs { logs: BTreeMap::new(), random: Random::new(seed), tally: &mut tally };
-        logs.add_new_members(&world)?;
+        logs.add_new_members(&system)?;
         for action in &actions {
             if is_interrupted() {
                 return Ok(false);
             }
-            logs.before(&world, action)?;
-            world.perform(action);
-            logs.after(&world, action)?;
+            logs.before(&system, action)?;
+            system.perform(action);
+            logs.after(&system, action)?;
         }
         // In the end the power fails everywhere.
-        let ids: Vec<NodeId> = world.cluster().members().keys().copied().collect();
+        let ids: Vec<NodeId> = system.cluster().members().keys().copied().collect();
         for id in ids {
-            logs.lose_power(&world, id, 0)?;
-            logs.recover(&world, id)?;
+            logs.lose_power(&system, id, 0)?;
+            logs.recover(&system, id)?;
         }
         *self = tally;
         Ok(true)
@@ -115,8 +115,8 @@ struct Logs<'a> {
     tally: &'a mut Tally,
 }
 
-fn member(world: &Simulated, id: NodeId) -> Option<&Member<StoreOf<BriefSessions>, Shipped>> {
-    world.cluster().members().get(&id)
+fn member(system: &Simulated, id: NodeId) -> Option<&Member<StoreOf<BriefSessions>, Shipped>> {
+    system.cluster().members().get(&id)
 }
 
 impl Log {
@@ -136,8 +136,8 @@ impl Log {
 
 impl Logs<'_> {
     /// Members that have just come get a log with what they begin with.
-    fn add_new_members(&mut self, world: &Simulated) -> Result<(), WalCheckError> {
-        for (id, member) in world.cluster().members() {
+    fn add_new_members(&mut self, system: &Simulated) -> Result<(), WalCheckError> {
+        for (id, member) in system.cluster().members() {
             if !self.logs.contains_key(id) {
                 self.logs.insert(*id, Log::new(*id, member.disk().synced(), &mut self.random)?);
             }
@@ -146,10 +146,10 @@ impl Logs<'_> {
     }
 
     /// What the action will sync is written to the log first; what it stops loses its power.
-    fn before(&mut self, world: &Simulated, action: &Action) -> Result<(), WalCheckError> {
+    fn before(&mut self, system: &Simulated, action: &Action) -> Result<(), WalCheckError> {
         match action {
             Action::Sync { id, count } => {
-                let writes = unsynced(world, *id, *count as usize);
+                let writes = unsynced(system, *id, *count as usize);
                 self.append(*id, &writes)?;
                 // As a server does when nothing else waits.
                 if self.random.chance(500)
@@ -158,20 +158,20 @@ impl Logs<'_> {
                     wal.mark_end().map_err(WalCheckError::Disk)?;
                 }
             }
-            Action::Crash { id, keep } => self.lose_power(world, *id, *keep as usize)?,
-            Action::LoseDisk(id) | Action::RollBackDisk(id) => self.lose_power(world, *id, 0)?,
+            Action::Crash { id, keep } => self.lose_power(system, *id, *keep as usize)?,
+            Action::LoseDisk(id) | Action::RollBackDisk(id) => self.lose_power(system, *id, 0)?,
             _ => {}
         }
         Ok(())
     }
 
-    fn after(&mut self, world: &Simulated, action: &Action) -> Result<(), WalCheckError> {
+    fn after(&mut self, system: &Simulated, action: &Action) -> Result<(), WalCheckError> {
         match action {
             Action::Restart(id) | Action::RollBackDisk(id) => {
-                let is_up = member(world, *id).is_some_and(|member| member.replica().is_some());
-                if is_up { self.recover(world, *id) } else { Ok(()) }
+                let is_up = member(system, *id).is_some_and(|member| member.replica().is_some());
+                if is_up { self.recover(system, *id) } else { Ok(()) }
             }
-            Action::Join(_) => self.add_new_members(world),
+            Action::Join(_) => self.add_new_members(system),
             Action::Retire(id) => {
                 self.logs.remove(id);
                 Ok(())
@@ -190,11 +190,11 @@ impl Logs<'_> {
     }
 
     /// The oldest `keep` unsynced writes survive as a batch, and the others are interrupted in the middle of one.
-    fn lose_power(&mut self, world: &Simulated, id: NodeId, keep: usize) -> Result<(), WalCheckError> {
-        if member(world, id).is_none_or(|member| member.replica().is_none()) {
+    fn lose_power(&mut self, system: &Simulated, id: NodeId, keep: usize) -> Result<(), WalCheckError> {
+        if member(system, id).is_none_or(|member| member.replica().is_none()) {
             return Ok(());
         }
-        let mut kept = unsynced(world, id, usize::MAX);
+        let mut kept = unsynced(system, id, usize::MAX);
         let interrupted = kept.split_off(keep.min(kept.len()));
         self.append(id, &kept)?;
         let Some(log) = self.logs.get_mut(&id) else { return Ok(()) };
@@ -213,8 +213,8 @@ impl Logs<'_> {
     }
 
     /// Opens the log of a member that starts again: it holds what the simulated disk does.
-    fn recover(&mut self, world: &Simulated, id: NodeId) -> Result<(), WalCheckError> {
-        let Some(synced) = member(world, id).map(|member| member.disk().synced()) else { return Ok(()) };
+    fn recover(&mut self, system: &Simulated, id: NodeId) -> Result<(), WalCheckError> {
+        let Some(synced) = member(system, id).map(|member| member.disk().synced()) else { return Ok(()) };
         let Some(log) = self.logs.get_mut(&id).filter(|log| log.wal.is_none()) else { return Ok(()) };
         let (wal, found) = Wal::open(log.disk.clone(), SEGMENT_BYTES)
             .map_err(|source| WalCheckError::Open { member: id, source })?;
@@ -231,15 +231,15 @@ impl Logs<'_> {
         if found != with_it {
             return Err(WalCheckError::Mismatch { member: id, synced: synced.last(), found: found.last() });
         }
-        // In this world it did not.
+        // In this run it did not.
         *log = Log::new(id, synced, &mut self.random)?;
         Ok(())
     }
 }
 
 /// The oldest writes that a member has not synced, at most so many.
-fn unsynced(world: &Simulated, id: NodeId, count: usize) -> Vec<Write<Bytes>> {
-    let member = member(world, id).filter(|member| member.replica().is_some());
+fn unsynced(system: &Simulated, id: NodeId, count: usize) -> Vec<Write<Bytes>> {
+    let member = member(system, id).filter(|member| member.replica().is_some());
     member.map_or_else(Vec::new, |member| member.disk().unsynced().take(count).cloned().collect())
 }
 
@@ -263,7 +263,7 @@ mod tests {
 
     #[test]
     fn a_world_that_is_ended_early_counts_for_nothing() {
-        // In the middle of the world itself, and while it is done once more.
+        // In the middle of the run itself, and while it is done once more.
         for questions in [0, 1, 2, 50] {
             let mut tally = Tally::default();
             let asked = Cell::new(0);
