@@ -40,6 +40,7 @@
 mod changes;
 mod compaction;
 mod effects;
+mod forwards;
 mod machine;
 mod rules;
 mod store;
@@ -50,6 +51,7 @@ use alloc::vec::Vec;
 pub use self::changes::Objection;
 use self::compaction::Growth;
 pub use self::effects::{Answer, Effects, Failure, Forward, Input, Packet, Reply, Request, SnapshotPolicy};
+use self::forwards::{Taken, TakenForwards};
 pub use self::machine::StateMachine;
 pub use self::rules::Rules;
 use crate::raft::{
@@ -61,42 +63,6 @@ use crate::raft::{
 struct Waiting {
     origin: NodeId,
     request: RequestId,
-}
-
-/// The forwarded requests that a leader has taken in one term, so that a doubled packet is known for one.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-struct TakenForwards {
-    term: Term,
-    /// By origin: the latest requests, and the largest that was forgotten.
-    by_origin: BTreeMap<NodeId, (BTreeSet<RequestId>, Option<RequestId>)>,
-}
-
-/// What is known of a forwarded request.
-enum Taken {
-    New,
-    Before,
-    Forgotten,
-}
-
-impl TakenForwards {
-    /// Takes one, and remembers `most` of each origin.
-    fn take<R: Rules>(&mut self, term: Term, origin: NodeId, request: RequestId, most: u32) -> Taken {
-        if self.term != term {
-            *self = TakenForwards { term, by_origin: BTreeMap::new() };
-        }
-        let (taken, forgotten) = self.by_origin.entry(origin).or_default();
-        if forgotten.is_some_and(|forgotten| request <= forgotten) {
-            return Taken::Forgotten;
-        }
-        if !R::is_new_forward(taken, request) {
-            return Taken::Before;
-        }
-        taken.insert(request);
-        if taken.len() > most as usize {
-            *forgotten = taken.pop_first();
-        }
-        Taken::New
-    }
 }
 
 /// A Raft node with its pending client requests and its snapshot policy. `C` is the command type and `A` is

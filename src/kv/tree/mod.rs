@@ -34,19 +34,16 @@
 //! There is no reverse or mutable iteration. Equality, order and hash depend on the sorted pairs, not on the
 //! tree's shape. The vectors do not shrink when keys are removed, but their space is reused.
 
+mod node;
+
 use alloc::vec::Vec;
 use core::cmp::Ordering;
 use core::fmt;
 use core::hash::{Hash, Hasher};
-use core::ops::{Bound, Range};
+use core::ops::Bound;
 
+use self::node::{FULL, Node, common, head};
 use super::key::Key;
-
-/// The most entries of a node.
-const FULL: usize = 64;
-
-/// How many heads lie in one line of memory.
-const LINE: usize = 8;
 
 /// Up to this many entries a node looks for a neighbour that can take them.
 const SPARSE: usize = FULL / 4;
@@ -67,119 +64,6 @@ pub struct Tree<V> {
     root: u32,
     /// How far the leaves are below the root.
     height: u32,
-}
-
-/// At the height 0 a leaf, whose entries are pairs; above an inner node, whose entries are children.
-#[derive(Clone)]
-struct Node {
-    low: Key,
-    /// How many bytes of `low` begin every key below this node.
-    prefix: u32,
-    len: u32,
-    /// The leaf to the right.
-    next: u32,
-    /// Of the keys of the pairs, or the `low` of the children. Ascending.
-    heads: [u64; FULL],
-    /// Which pair or child each head belongs to.
-    places: [u32; FULL],
-}
-
-/// The eight bytes of a key after its first `prefix`, as a number.
-#[inline]
-fn head(key: &[u8], prefix: usize) -> u64 {
-    let rest = &key[prefix..];
-    if let Some(eight) = rest.first_chunk() {
-        return u64::from_be_bytes(*eight);
-    }
-    let mut padded = [0; 8];
-    padded[..rest.len()].copy_from_slice(rest);
-    u64::from_be_bytes(padded)
-}
-
-/// How many bytes two keys have in common at their beginning.
-fn common(a: &[u8], b: &[u8]) -> usize {
-    a.iter().zip(b).take_while(|(a, b)| a == b).count()
-}
-
-impl Node {
-    fn new(low: Key, next: u32) -> Node {
-        let prefix = low.len() as u32;
-        Node { low, prefix, len: 0, next, heads: [0; FULL], places: [0; FULL] }
-    }
-
-    fn len(&self) -> usize {
-        self.len as usize
-    }
-
-    fn is_full(&self) -> bool {
-        self.len() == FULL
-    }
-
-    /// The entries with the head that the key would have: those before them are less than the key, those
-    /// after them are greater.
-    #[inline]
-    fn alike(&self, key: &[u8]) -> Range<usize> {
-        let heads = &self.heads[..self.len()];
-        let prefix = &self.low[..self.prefix as usize];
-        if !key.starts_with(prefix) {
-            let at = if key < prefix { 0 } else { heads.len() };
-            return at..at;
-        }
-        let head = head(key, prefix.len());
-        let line = LINE * heads.chunks_exact(LINE).filter(|line| line[LINE - 1] < head).count();
-        let from = line + heads[line..].iter().take(LINE).filter(|other| **other < head).count();
-        let count = heads[from..].iter().take_while(|other| **other == head).count();
-        from..from + count
-    }
-
-    /// Shortens the prefix to at most `prefix` bytes. What leaves it enters the heads.
-    fn widen(&mut self, prefix: usize) {
-        let Some(grown) = (self.prefix as usize).checked_sub(prefix).filter(|grown| *grown > 0) else {
-            return;
-        };
-        let front = head(&self.low[..self.prefix as usize], prefix);
-        for head in &mut self.heads[..self.len as usize] {
-            *head = if grown < 8 { front | *head >> (8 * grown) } else { front };
-        }
-        self.prefix = prefix as u32;
-    }
-
-    /// Puts an entry at a position of a node that is not full.
-    fn insert(&mut self, at: usize, key: &[u8], place: u32) {
-        self.widen(common(&self.low, key));
-        let len = self.len();
-        self.heads.copy_within(at..len, at + 1);
-        self.places.copy_within(at..len, at + 1);
-        self.heads[at] = head(key, self.prefix as usize);
-        self.places[at] = place;
-        self.len += 1;
-    }
-
-    fn remove(&mut self, at: usize) {
-        let len = self.len();
-        self.heads.copy_within(at + 1..len, at);
-        self.places.copy_within(at + 1..len, at);
-        self.len -= 1;
-    }
-
-    /// Moves the entries from `at` on into a new node that lies right of this one. Heads and prefix stay.
-    fn split_off(&mut self, at: usize, low: Key) -> Node {
-        let mut right = Node { low, len: 0, ..*self };
-        right.append(self, at);
-        self.len = at as u32;
-        right
-    }
-}
-
-impl Node {
-    /// Copies the entries of `other` from `from` on to the end. Both have the same prefix.
-    fn append(&mut self, other: &Node, from: usize) {
-        let len = self.len();
-        let count = other.len() - from;
-        self.heads[len..len + count].copy_from_slice(&other.heads[from..other.len()]);
-        self.places[len..len + count].copy_from_slice(&other.places[from..other.len()]);
-        self.len += count as u32;
-    }
 }
 
 impl<V> Default for Tree<V> {
