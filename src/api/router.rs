@@ -156,7 +156,35 @@ impl Router {
         routing: Routing,
         request: Request<RequestBody>,
     ) -> Response<Body> {
-        let Router { intake, streams, lease, locks, cluster, maintenance, .. } = self;
+        // The path of a method is the prefix of its service, which ends with a slash, and then its name.
+        let service = method.trim_end_matches(|character| character != '/');
+        match service {
+            method::kv::PREFIX => self.route_kv(method, routing, request).await,
+            method::watch::PREFIX => self.route_watch(method, routing, request).await,
+            method::lease::PREFIX => self.route_lease(method, request).await,
+            method::lock::PREFIX | method::election::PREFIX => self.route_locks(method, request).await,
+            method::cluster::PREFIX => self.route_cluster(method, request).await,
+            method::maintenance::PREFIX => self.route_maintenance(method, routing, request).await,
+            method::health::PREFIX => self.route_health(method, request).await,
+            method::shards::PREFIX | method::settings::PREFIX | method::diagnostics::PREFIX => {
+                self.route_admin(method, request).await
+            }
+            method::geo::PREFIX => self.route_geo(method, request).await,
+            _ if AuthService::serves(method) => {
+                self.intake.unary(request, |message| self.auth.call(method, message)).await
+            }
+            _ => unknown_method(method),
+        }
+    }
+
+    /// Serves the KV service, except the methods that [`route`](Router::route) serves itself.
+    async fn route_kv(
+        &self,
+        method: &str,
+        routing: Routing,
+        request: Request<RequestBody>,
+    ) -> Response<Body> {
+        let Router { intake, streams, .. } = self;
         match method {
             method::kv::COMPACT => intake.unary(request, |message| self.kv.compact(message, routing)).await,
             method::kv::RANGE_STREAM => {
@@ -165,12 +193,32 @@ impl Router {
                 };
                 streams.server(request, &self.kv, serve).await
             }
+            _ => unknown_method(method),
+        }
+    }
+
+    /// Serves the Watch service.
+    async fn route_watch(
+        &self,
+        method: &str,
+        routing: Routing,
+        request: Request<RequestBody>,
+    ) -> Response<Body> {
+        let Router { streams, .. } = self;
+        match method {
             method::watch::WATCH => {
                 streams
                     .bidi(request, &self.watch, |watch, reader, writer| watch.serve(routing, reader, writer))
                     .await
             }
+            _ => unknown_method(method),
+        }
+    }
 
+    /// Serves the Lease service.
+    async fn route_lease(&self, method: &str, request: Request<RequestBody>) -> Response<Body> {
+        let Router { intake, streams, lease, .. } = self;
+        match method {
             method::lease::LEASE_GRANT => intake.unary(request, |message| lease.grant(message)).await,
             method::lease::LEASE_REVOKE => {
                 intake.reply(request, |message, share| lease.revoke(message, share)).await
@@ -180,7 +228,14 @@ impl Router {
                 intake.reply(request, |message, share| lease.time_to_live(message, share)).await
             }
             method::lease::LEASE_LEASES => intake.reply(request, |(), share| lease.leases(share)).await,
+            _ => unknown_method(method),
+        }
+    }
 
+    /// Serves the Lock and Election services.
+    async fn route_locks(&self, method: &str, request: Request<RequestBody>) -> Response<Body> {
+        let Router { intake, streams, locks, .. } = self;
+        match method {
             method::lock::LOCK => streams.server(request, locks, LockService::lock).await,
             method::lock::UNLOCK => intake.unary(request, |message| locks.unlock(message)).await,
             method::election::CAMPAIGN => streams.server(request, locks, LockService::campaign).await,
@@ -190,7 +245,14 @@ impl Router {
                 intake.reply(request, |message, share| locks.leader(message, share)).await
             }
             method::election::OBSERVE => streams.server(request, locks, LockService::observe).await,
+            _ => unknown_method(method),
+        }
+    }
 
+    /// Serves the Cluster service.
+    async fn route_cluster(&self, method: &str, request: Request<RequestBody>) -> Response<Body> {
+        let Router { intake, cluster, .. } = self;
+        match method {
             method::cluster::MEMBER_LIST => {
                 intake.unary(request, |message| cluster.member_list(message)).await
             }
@@ -204,7 +266,19 @@ impl Router {
             method::cluster::MEMBER_PROMOTE => {
                 intake.unary(request, |message| cluster.member_promote(message)).await
             }
+            _ => unknown_method(method),
+        }
+    }
 
+    /// Serves the Maintenance service.
+    async fn route_maintenance(
+        &self,
+        method: &str,
+        routing: Routing,
+        request: Request<RequestBody>,
+    ) -> Response<Body> {
+        let Router { intake, maintenance, .. } = self;
+        match method {
             method::maintenance::MOVE_LEADER => {
                 intake.unary(request, |message| maintenance.move_leader(message)).await
             }
@@ -220,14 +294,28 @@ impl Router {
             method::maintenance::SNAPSHOT => {
                 intake.stream(request, |message| maintenance.snapshot(message)).await
             }
+            _ => unknown_method(method),
+        }
+    }
 
+    /// Serves gRPC's Health service.
+    async fn route_health(&self, method: &str, request: Request<RequestBody>) -> Response<Body> {
+        let Router { intake, streams, .. } = self;
+        match method {
             method::health::CHECK => intake.unary(request, health::check).await,
             method::health::WATCH => {
                 streams
                     .server(request, &self.member, |_, message, _, writer| health::watch(message, writer))
                     .await
             }
+            _ => unknown_method(method),
+        }
+    }
 
+    /// Serves dkv's own Shards, Settings and Diagnostics services.
+    async fn route_admin(&self, method: &str, request: Request<RequestBody>) -> Response<Body> {
+        let Router { intake, streams, .. } = self;
+        match method {
             method::shards::LIST => intake.unary(request, |()| self.shards.list()).await,
             method::shards::CHANGE => intake.unary(request, |message| self.shards.change(message)).await,
             method::settings::LIST => intake.unary(request, |()| self.settings.list()).await,
@@ -240,23 +328,27 @@ impl Router {
             method::diagnostics::SPACE => {
                 intake.stream(request, |message| breakdown::space(&self.member, &self.backend, message)).await
             }
-
-            method::geo::LINK => intake.unary(request, |message| self.geo.link(message)).await,
-            method::geo::UNLINK => intake.unary(request, |message| self.geo.unlink(message)).await,
-            method::geo::FORGET => intake.unary(request, |message| self.geo.forget(message)).await,
-            method::geo::HELLO => intake.unary(request, |()| self.geo.hello()).await,
-            method::geo::STATUS => {
-                intake.reply(request, |message, share| self.geo.status(message, share)).await
-            }
-            method::geo::STAMPS => {
-                intake.reply(request, |message, share| self.geo.stamps(message, share)).await
-            }
-            method::geo::PULL => streams.server(request, &self.geo, GeoService::pull).await,
-
-            _ if AuthService::serves(method) => {
-                intake.unary(request, |message| self.auth.call(method, message)).await
-            }
-            _ => Status::unimplemented(format!("dkv does not implement {method}")).into_http(),
+            _ => unknown_method(method),
         }
     }
+
+    /// Serves dkv's own Geo service.
+    async fn route_geo(&self, method: &str, request: Request<RequestBody>) -> Response<Body> {
+        let Router { intake, streams, geo, .. } = self;
+        match method {
+            method::geo::LINK => intake.unary(request, |message| geo.link(message)).await,
+            method::geo::UNLINK => intake.unary(request, |message| geo.unlink(message)).await,
+            method::geo::FORGET => intake.unary(request, |message| geo.forget(message)).await,
+            method::geo::HELLO => intake.unary(request, |()| geo.hello()).await,
+            method::geo::STATUS => intake.reply(request, |message, share| geo.status(message, share)).await,
+            method::geo::STAMPS => intake.reply(request, |message, share| geo.stamps(message, share)).await,
+            method::geo::PULL => streams.server(request, geo, GeoService::pull).await,
+            _ => unknown_method(method),
+        }
+    }
+}
+
+/// The response to a method that no service has.
+fn unknown_method(method: &str) -> Response<Body> {
+    Status::unimplemented(format!("dkv does not implement {method}")).into_http()
 }

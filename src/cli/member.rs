@@ -241,11 +241,12 @@ fn name(member: &Member) -> String {
     if member.name.is_empty() { hex_id(member) } else { escape::line(&member.name) }
 }
 
+/// Lists the members, with what the asked member knows about each and whether each answers.
 async fn list(cluster: &Cluster) -> Result<Vec<u8>, MemberCommandError> {
     let status: Result<StatusResponse, _> =
         submit(&cluster.endpoints, method::maintenance::STATUS, StatusRequest {}).await;
     let leader = status.map_or(0, |status| status.leader);
-    // Whoever sees no leader would wait for one first.
+    // A member without a leader would wait for one before it answers a linearizable request.
     let confirmed = if leader == 0 { None } else { cluster.list(true).await.ok() };
     let is_confirmed = confirmed.is_some();
     let MemberListResponse { header, members } = match confirmed {
@@ -253,7 +254,7 @@ async fn list(cluster: &Cluster) -> Result<Vec<u8>, MemberCommandError> {
         None => cluster.list(false).await?,
     };
     let header = header.unwrap_or_default();
-    let seen_by = (!is_confirmed).then_some(header.member_id);
+
     let (answering, problems) = tokio::join!(
         cluster.answering(header.cluster_id, &members),
         submit::<_, Problems>(&cluster.endpoints, method::diagnostics::PROBLEMS, ())
@@ -261,19 +262,33 @@ async fn list(cluster: &Cluster) -> Result<Vec<u8>, MemberCommandError> {
     // etcd and release 0.1.0 lack the method.
     let states = problems.unwrap_or_default().members;
     let unknown = Liveness::Unknown.to_string();
-    let liveness =
-        |member: &Member| states.get(&member.id).map_or(&unknown, |state| &state.liveness).as_str();
-    let is_spare =
-        |member: &Member| member.is_learner && states.get(&member.id).is_some_and(|state| state.is_spare);
-    let answers = |member: &Member| member.id == header.member_id || answering.contains(&member.id);
-    let role = |member: &Member| match member {
-        member if member.id == leader => "leader",
-        member if is_spare(member) => "spare",
-        member if member.is_learner => "learner",
-        _ => "voter",
-    };
-    let region = |member: &Member| states.get(&member.id)?.region.as_deref();
-    let has_regions = members.iter().any(|member| region(member).is_some());
+    let listed = members.iter().map(|member| {
+        let state = states.get(&member.id);
+        ListedJson {
+            member: describe(member),
+            // The member that sent the list has answered, even if no probe reached it.
+            answers: member.id == header.member_id || answering.contains(&member.id),
+            liveness: state.map_or(&unknown, |state| &state.liveness),
+            spare: member.is_learner && state.is_some_and(|state| state.is_spare),
+            region: state.and_then(|state| state.region.as_deref()),
+        }
+    });
+    let listed: Vec<_> = listed.collect();
+
+    let mut table = member_table(&members, &listed, leader);
+    if !is_confirmed {
+        let member = header.member_id;
+        table.push_str(&format!(
+            "\nNot confirmed by a quorum: this is the local view of member {member:x} and may be stale"
+        ));
+    }
+    let object = OutputJson::List { leader: leader_id(leader), members: listed, confirmed: is_confirmed };
+    Ok(cluster.output(&object, table.trim_end()))
+}
+
+/// The table of `member list`. `listed` has an element for each of `members`.
+fn member_table(members: &[Member], listed: &[ListedJson<'_>], leader: u64) -> String {
+    let has_regions = listed.iter().any(|listed| listed.region.is_some());
     let column = |region: &str| if has_regions { format!("{region:<10} ") } else { String::new() };
     let mut table = format!(
         "{:<16} {:<10} {:<8} {:<24} {:<24} {}liveness\n",
@@ -284,38 +299,27 @@ async fn list(cluster: &Cluster) -> Result<Vec<u8>, MemberCommandError> {
         "clients",
         column("region")
     );
-    for member in &members {
-        let unstarted = if member.name.is_empty() { "unstarted" } else { &member.name };
+    for (member, listed) in members.iter().zip(listed) {
         let id = hex_id(member);
-        let role = role(member);
-        let liveness = liveness(member);
+        let name = if member.name.is_empty() { "unstarted" } else { &member.name };
+        let role = match member {
+            member if member.id == leader => "leader",
+            _ if listed.spare => "spare",
+            member if member.is_learner => "learner",
+            _ => "voter",
+        };
         let peers = member.peer_urls.join(",");
         let clients = member.client_urls.join(",");
-        let region = column(region(member).unwrap_or("-"));
-        let [unstarted, peers, clients, region, liveness] =
-            [unstarted, &peers, &clients, &region, liveness].map(escape::line);
-        let remark = if answers(member) { "" } else { "  (does not answer)" };
+        let region = column(listed.region.unwrap_or("-"));
+        // These texts come from the cluster, and may contain control characters.
+        let [name, peers, clients, region, liveness] =
+            [name, &peers, &clients, &region, listed.liveness].map(escape::line);
+        let remark = if listed.answers { "" } else { "  (does not answer)" };
         table.push_str(&format!(
-            "{id:<16} {unstarted:<10} {role:<8} {peers:<24} {clients:<24} {region}{liveness}{remark}\n"
+            "{id:<16} {name:<10} {role:<8} {peers:<24} {clients:<24} {region}{liveness}{remark}\n"
         ));
     }
-    if let Some(member) = seen_by {
-        table.push_str(&format!(
-            "\nNot confirmed by a quorum: this is the local view of member {member:x} and may be stale"
-        ));
-    }
-    let objects: Vec<_> = members
-        .iter()
-        .map(|member| ListedJson {
-            member: describe(member),
-            answers: answers(member),
-            liveness: liveness(member),
-            spare: is_spare(member),
-            region: region(member),
-        })
-        .collect();
-    let object = OutputJson::List { leader: leader_id(leader), members: objects, confirmed: is_confirmed };
-    Ok(cluster.output(&object, table.trim_end()))
+    table
 }
 
 async fn add(Add { name, address, clients, learner, cluster }: &Add) -> Result<Vec<u8>, MemberCommandError> {

@@ -13,7 +13,7 @@ use super::table::{size, table};
 use super::{FAILED, cluster, geo, warn};
 use crate::client::{ClientError, Endpoints, submit};
 use crate::proto::dkv::{ClusterReport, GeoStatus, LinkStatus, ReplicaState};
-use crate::proto::{StatusRequest, StatusResponse, method};
+use crate::proto::{ResponseHeader, StatusRequest, StatusResponse, method};
 use crate::tools::escape;
 use crate::tools::shards::list;
 
@@ -68,13 +68,19 @@ enum StatusJson<'a> {
     },
 }
 
+/// An endpoint, and its status or the reason why it gave none.
+type Answer<'a> = (&'a String, Result<StatusResponse, ClientError>);
+
+/// The links to other clusters, by the endpoint that reported them.
+type Linked<'a> = BTreeMap<&'a String, GeoStatus>;
+
 fn replicas_of(report: &ClusterReport, member: u64) -> Vec<&ReplicaState> {
     let running = report.groups.iter().flat_map(|group| group.running());
     running.filter(|(replica, _)| replica.member_id == member).map(|(_, state)| state).collect()
 }
 
 /// One table for each cluster, from a member that has reached its leader if there is one.
-fn link_tables(linked: &BTreeMap<&String, GeoStatus>) -> String {
+fn link_tables(linked: &Linked<'_>) -> String {
     let mut answers = Vec::from_iter(linked);
     answers.sort_by_key(|(_, geo)| (&geo.id, geo.links.iter().any(|link| link.state == "unknown")));
     answers.dedup_by_key(|(_, geo)| &geo.id);
@@ -90,7 +96,7 @@ fn quota(status: &StatusResponse) -> Option<i64> {
 }
 
 /// The table of `--cluster`.
-fn member_table(names: &[String], answers: &[(&String, Result<StatusResponse, ClientError>)]) -> String {
+fn member_table(names: &[String], answers: &[Answer<'_>]) -> String {
     let rows = names.iter().zip(answers).map(|(name, (address, answer))| {
         let mut cells: [String; 11] = std::array::from_fn(|_| "-".to_owned());
         cells[0].clone_from(name);
@@ -130,102 +136,146 @@ fn member_table(names: &[String], answers: &[(&String, Result<StatusResponse, Cl
     table(header, rows)
 }
 
+/// The table without `--cluster`.
+fn endpoint_table(answers: &[Answer<'_>]) -> String {
+    let mut lines =
+        String::from("endpoint               member   leader   term   applied  revision cluster\n");
+    for (address, answer) in answers {
+        let cells = match answer {
+            Ok(status) => {
+                let StatusResponse { leader, raft_term: term, raft_applied_index: applied, .. } = *status;
+                let ResponseHeader { member_id, cluster_id, revision, .. } =
+                    status.header.clone().unwrap_or_default();
+                let leader = leader_id(leader).unwrap_or_else(|| "none".to_owned());
+                format!("{member_id:<8x} {leader:<8} {term:<6} {applied:<8} {revision:<8} {cluster_id:016x}")
+            }
+            Err(error) => escape::line(error),
+        };
+        lines.push_str(&format!("{address:<22} {cells}\n"));
+    }
+    lines
+}
+
+/// One endpoint's element of the `--json` output.
+fn to_json<'a>(
+    answer: &'a Answer<'_>,
+    name: Option<&'a String>,
+    linked: &'a Linked<'_>,
+    report: Option<&'a ClusterReport>,
+) -> StatusJson<'a> {
+    let (endpoint, result) = answer;
+    let status = match result {
+        Ok(status) => status,
+        Err(error) => return StatusJson::Failed { endpoint, name, error: error.to_string() },
+    };
+    let header = status.header.clone().unwrap_or_default();
+    StatusJson::Answered {
+        endpoint,
+        member: format!("{:x}", header.member_id),
+        leader: leader_id(status.leader),
+        term: status.raft_term,
+        applied: status.raft_applied_index,
+        revision: header.revision,
+        cluster: format!("{:016x}", header.cluster_id),
+        name,
+        learner: status.is_learner,
+        size_bytes: status.db_size,
+        size_in_use_bytes: status.db_size_in_use,
+        quota_bytes: quota(status),
+        problems: &status.errors,
+        links: linked.get(endpoint).map(|geo| &geo.links),
+        groups: report.map(|report| replicas_of(report, header.member_id)),
+    }
+}
+
+/// Asks all endpoints concurrently for their status and their links. The answers keep the order of the endpoints.
+async fn query_all(members: &Endpoints) -> Result<(Vec<Answer<'_>>, Linked<'_>), JoinError> {
+    let tasks = members.endpoints.iter().map(|address| {
+        let member = members.only(address);
+        tokio::spawn(async move {
+            let status = submit(&member, method::maintenance::STATUS, StatusRequest {}).await;
+            // etcd and release 0.1.0 lack the method.
+            let geo = if status.is_ok() { geo::fetch(&member, false).await.ok() } else { None };
+            (status, geo.filter(|geo| !geo.links.is_empty()))
+        })
+    });
+    // All tasks must be spawned before the first is awaited.
+    let tasks: Vec<_> = tasks.collect();
+
+    let mut answers = Vec::new();
+    let mut linked = Linked::new();
+    for (address, task) in members.endpoints.iter().zip(tasks) {
+        let (status, geo) = task.await?;
+        answers.push((address, status));
+        if let Some(geo) = geo {
+            linked.insert(address, geo);
+        }
+    }
+    Ok((answers, linked))
+}
+
+/// Lists the data groups. Returns `None` if the cluster is not sharded, or if no member has answered.
+async fn list_groups(
+    members: &Endpoints,
+    answers: &[Answer<'_>],
+) -> Result<Option<ClusterReport>, ClientError> {
+    // The member that has applied the most has the latest map.
+    let answered = answers.iter().filter_map(|(address, answer)| Some((address, answer.as_ref().ok()?)));
+    match answered.max_by_key(|(_, status)| status.raft_applied_index) {
+        Some((address, _)) => list(&members.only(address)).await,
+        None => Ok(None),
+    }
+}
+
+/// Adds the sizes of each member's replicas to its status, which describes only the meta group.
+fn add_replica_sizes(answers: &mut [Answer<'_>], report: &ClusterReport) {
+    for status in answers.iter_mut().filter_map(|(_, answer)| answer.as_mut().ok()) {
+        let member = status.header.as_ref().map_or(0, |header| header.member_id);
+        for replica in replicas_of(report, member) {
+            status.db_size += replica.size_bytes.cast_signed();
+            status.db_size_in_use += replica.size_bytes.cast_signed();
+        }
+    }
+}
+
 /// Queries all endpoints concurrently. The command fails if any of them does not answer.
 pub(super) fn status(Arguments { cluster: asks_all, options }: &Arguments) -> ExitCode {
     let mut has_failed = false;
     let printed = run(async {
-        let mut endpoints = options.endpoints.endpoints.clone();
-        let mut names = Vec::new();
-        if *asks_all {
+        let (endpoints, names) = if *asks_all {
             let members = cluster::members(&options.endpoints).await?;
-            (endpoints, names) = members.into_iter().map(|member| (member.address, member.name)).unzip();
-        }
-        let members = &Endpoints { endpoints, ..options.endpoints.only("") };
-        let mut lines =
-            String::from("endpoint               member   leader   term   applied  revision cluster\n");
-        let tasks = members.endpoints.iter().map(|address| {
-            let member = members.only(address);
-            tokio::spawn(async move {
-                let status = submit(&member, method::maintenance::STATUS, StatusRequest {}).await;
-                // etcd and release 0.1.0 lack the method.
-                let geo = if status.is_ok() { geo::fetch(&member, false).await.ok() } else { None };
-                (status, geo.filter(|geo| !geo.links.is_empty()))
-            })
-        });
-        let mut answers = Vec::new();
-        let mut linked = BTreeMap::new();
-        for (address, task) in members.endpoints.iter().zip(tasks.collect::<Vec<_>>()) {
-            let (status, geo) = task.await?;
-            answers.push((address, status));
-            linked.extend(geo.map(|geo| (address, geo)));
-        }
-        // The member that has applied the most has the latest map.
-        let answered = answers.iter().filter_map(|(address, answer)| Some((address, answer.as_ref().ok()?)));
-        let latest = answered.max_by_key(|(_, status): &(_, &StatusResponse)| status.raft_applied_index);
-        let listed = match latest {
-            Some((address, _)) => list(&members.only(address)).await,
-            None => Ok(None),
+            members.into_iter().map(|member| (member.address, member.name)).unzip()
+        } else {
+            (options.endpoints.endpoints.clone(), Vec::new())
         };
-        let report = listed.as_ref().ok().and_then(Option::as_ref);
-        let mut objects = Vec::new();
-        for status in answers.iter_mut().filter_map(|(_, answer)| answer.as_mut().ok()) {
-            let member = status.header.as_ref().map_or(0, |header| header.member_id);
-            for replica in report.into_iter().flat_map(|report| replicas_of(report, member)) {
-                status.db_size += replica.size_bytes.cast_signed();
-                status.db_size_in_use += replica.size_bytes.cast_signed();
+        let members = &Endpoints { endpoints, ..options.endpoints.only("") };
+        let (mut answers, linked) = query_all(members).await?;
+        has_failed = answers.iter().any(|(_, answer)| answer.is_err());
+
+        let report = match list_groups(members, &answers).await {
+            Ok(report) => report,
+            // A user who may not list the groups still gets the status.
+            Err(error) if error.is_denied() => None,
+            Err(error) => {
+                has_failed = true;
+                warn(&format_args!("cannot list the data groups: {error}"));
+                None
             }
+        };
+        if let Some(report) = &report {
+            add_replica_sizes(&mut answers, report);
         }
-        for (position, (address, answer)) in answers.iter().enumerate() {
-            let name = names.get(position);
-            match answer {
-                Ok(status) => {
-                    let StatusResponse { leader, raft_term: term, raft_applied_index: applied, .. } = *status;
-                    let header = status.header.clone().unwrap_or_default();
-                    let member = format!("{:x}", header.member_id);
-                    let leader = leader_id(leader);
-                    let revision = header.revision;
-                    let leads = leader.as_deref().unwrap_or("none");
-                    let cluster = format!("{:016x}", header.cluster_id);
-                    lines.push_str(&format!(
-                        "{address:<22} {member:<8} {leads:<8} {term:<6} {applied:<8} {revision:<8} {cluster}\n"
-                    ));
-                    objects.push(StatusJson::Answered {
-                        endpoint: address,
-                        member,
-                        leader,
-                        term,
-                        applied,
-                        revision,
-                        cluster,
-                        name,
-                        learner: status.is_learner,
-                        size_bytes: status.db_size,
-                        size_in_use_bytes: status.db_size_in_use,
-                        quota_bytes: quota(status),
-                        problems: &status.errors,
-                        links: linked.get(address).map(|geo| &geo.links),
-                        groups: report.map(|report| replicas_of(report, header.member_id)),
-                    });
-                }
-                Err(error) => {
-                    has_failed = true;
-                    lines.push_str(&format!("{address:<22} {}\n", escape::line(error)));
-                    objects.push(StatusJson::Failed { endpoint: address, name, error: error.to_string() });
-                }
-            }
-        }
-        if *asks_all {
-            lines = member_table(&names, &answers);
-        }
+
+        let mut lines = if *asks_all { member_table(&names, &answers) } else { endpoint_table(&answers) };
         lines.push_str(&link_tables(&linked));
-        if let Some(report) = report {
+        if let Some(report) = &report {
             lines = format!("Meta group:\n{lines}\nData groups:\n{report}");
-        } else if let Err(error) = &listed
-            && !error.is_denied()
-        {
-            has_failed = true;
-            warn(&format_args!("cannot list the data groups: {error}"));
         }
+        let objects: Vec<_> = answers
+            .iter()
+            .enumerate()
+            .map(|(position, answer)| to_json(answer, names.get(position), &linked, report.as_ref()))
+            .collect();
         Ok::<_, StatusError>(options.output(&objects, lines))
     });
     if has_failed { ExitCode::from(FAILED) } else { printed }

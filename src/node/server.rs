@@ -116,19 +116,24 @@ impl<R: Rules> Server<R> {
     where
         D: Disk<File: Send> + Send + Sync + 'static,
     {
+        // Open the directory and begin an incarnation.
         let identity = settings.identity;
         let directory = Arc::new(disk);
         bootstrap::finish(&directory)?;
         let admission_pulse = Arc::<Pulse>::default();
         let watched = Pulsing(Arc::clone(&directory), Arc::clone(&admission_pulse));
         let found = member_file::open(&watched)?;
-        found.as_ref().map_or(Ok(()), |found| identity.owns(&found.record))?;
+        // Another member's directory is refused before its log is opened.
+        if let Some(found) = &found {
+            identity.owns(&found.record)?;
+        }
         let (wal, durable) = group::open_log(&directory, settings, found.is_none())?;
         let position = LogPosition::by(&durable);
         let (files, incarnation) = AdmissionFiles::begin(&watched, identity, found, random)?;
         let restored = Restored::<D, R>::new(directory, wal, durable, settings, extras).await?;
         let peers = peer_addresses(restored.node(), restored.roster(), settings)?;
 
+        // Start the threads. The transport needs the admission's thread for its handshakes.
         let (report, events) = queue(usize::MAX);
         let process = Process { events: report, metrics: Arc::default() };
         let (admission, commands) = queue(usize::MAX);
@@ -140,6 +145,7 @@ impl<R: Rules> Server<R> {
         process
             .spawn("admission", move || Ok(files.run(commands, &roster, &reporter, publish_refusals)?))?;
 
+        // Ask the peers for admission. The group starts only after that, so a member that is refused here never votes.
         let (withdrawals, asked_withdrawals) = queue(1);
         let context = Context {
             identity,
@@ -157,17 +163,7 @@ impl<R: Rules> Server<R> {
         transport.try_connect(context).await?;
         admission::ask(&admission, Command::Confirm).await.ok_or(ServerError::WorkerEnded)?;
 
-        let mut config =
-            host::Config::new(settings.pace, incarnation.generation, random()?, settings.note.clone());
-        config.initial_members = BTreeMap::clone(&client.config.initial_members);
-        config.max_level = extras.max_level;
-        config.retention = extras.retention(settings.quota_bytes);
-        config.is_on_disk = extras.engine.is_on_disk();
-        config.is_spare = extras.is_spare;
-        config.is_sharded = extras.is_sharded;
-        config.archive_bytes = extras.archive_bytes;
-        config.commit_delay = COMMIT_DELAY;
-        config.region.clone_from(&extras.region);
+        let config = host_config(settings, extras, &client, incarnation.generation)?;
         let group = standby.start(config, &process);
         Ok(Server {
             client,
@@ -245,6 +241,26 @@ impl<R: Rules> Server<R> {
         }
         ended
     }
+}
+
+/// The configuration of the host for this generation of the member.
+fn host_config(
+    settings: &Settings,
+    extras: &Extras,
+    client: &Client,
+    generation: u64,
+) -> io::Result<host::Config> {
+    let mut config = host::Config::new(settings.pace, generation, random()?, settings.note.clone());
+    config.initial_members = BTreeMap::clone(&client.config.initial_members);
+    config.max_level = extras.max_level;
+    config.retention = extras.retention(settings.quota_bytes);
+    config.is_on_disk = extras.engine.is_on_disk();
+    config.is_spare = extras.is_spare;
+    config.is_sharded = extras.is_sharded;
+    config.archive_bytes = extras.archive_bytes;
+    config.commit_delay = COMMIT_DELAY;
+    config.region.clone_from(&extras.region);
+    Ok(config)
 }
 
 /// Handles events until one stops the server.

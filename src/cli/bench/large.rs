@@ -180,6 +180,7 @@ fn heading(system: System, settings: &Settings) -> String {
     )
 }
 
+/// The text that is printed when an event arrives.
 fn describe(event: &Event<'_>, settings: &Settings) -> String {
     match event {
         Event::Started(system) => heading(*system, settings),
@@ -192,62 +193,60 @@ fn describe(event: &Event<'_>, settings: &Settings) -> String {
         Event::Step(Step { phase, error, .. }) => {
             format!("{phase} FAILED: {}\n", escape::line(error.as_deref().unwrap_or_default()))
         }
-        Event::Point(Point {
-            data_bytes,
-            disk_bytes,
-            fill_bytes_per_second,
-            retries,
-            peak_memory_bytes,
-            restart_s,
-        }) => {
-            let [data, disk, rate, memory] =
-                [*data_bytes, *disk_bytes, *fill_bytes_per_second as u64, *peak_memory_bytes].map(mib);
-            let restart = restart_s.map_or("-".to_owned(), |seconds| format!("{seconds:.2}"));
-            format!("{data:>10.0}{disk:>10.0}{rate:>12.1}{retries:>9}{memory:>17.0}{restart:>11}\n")
-        }
-        Event::Joined(Joined {
-            seconds,
-            data_bytes,
-            file_copy_s,
-            over_file_copy,
-            puts,
-            revision,
-            hash,
-            peak_memory_bytes,
-        }) => {
-            let [leader, new] = peak_memory_bytes.map(mib);
-            format!(
-                "\nan empty member caught up in {seconds:.1} s\n  \
+        Event::Point(point) => point_row(point),
+        Event::Joined(joined) => describe_catch_up(joined),
+        Event::Shrunk(shrunk) => describe_shrink(shrunk),
+    }
+}
+
+/// A row of the growth curve, below the [`heading`].
+fn point_row(point: &Point) -> String {
+    let Point { data_bytes, disk_bytes, fill_bytes_per_second, retries, peak_memory_bytes, restart_s } =
+        point;
+    let [data, disk, rate, memory] =
+        [*data_bytes, *disk_bytes, *fill_bytes_per_second as u64, *peak_memory_bytes].map(mib);
+    let restart = restart_s.map_or("-".to_owned(), |seconds| format!("{seconds:.2}"));
+    format!("{data:>10.0}{disk:>10.0}{rate:>12.1}{retries:>9}{memory:>17.0}{restart:>11}\n")
+}
+
+/// The result of the phase catch-up.
+fn describe_catch_up(joined: &Joined) -> String {
+    let Joined { seconds, data_bytes, file_copy_s, over_file_copy, puts, revision, hash, peak_memory_bytes } =
+        joined;
+    let [leader, new] = peak_memory_bytes.map(mib);
+    format!(
+        "\nan empty member caught up in {seconds:.1} s\n  \
                  a synced file copy of {:.0} MiB took {file_copy_s:.2} s; the catch-up took {over_file_copy:.1} times as long\n  \
                  {:.0} puts per second meanwhile, and {} failed: p50 {:.1} ms, p99 {:.1} ms, max {:.0} ms\n  \
                  both members have the hash {hash} at revision {revision}\n  \
                  peak memory: {leader:.0} MiB on the leader, {new:.0} MiB on the new member\n",
-                mib(*data_bytes),
-                puts.per_second,
-                puts.failed,
-                puts.p50_ms,
-                puts.p99_ms,
-                puts.max_ms,
-            )
-        }
-        Event::Shrunk(Shrunk { live_bytes, delete_s, settle_s, probes, members }) => {
-            let mut text = format!(
-                "\ndeleted three quarters of the keys in {delete_s:.1} s; {:.0} MiB are left\n  \
+        mib(*data_bytes),
+        puts.per_second,
+        puts.failed,
+        puts.p50_ms,
+        puts.p99_ms,
+        puts.max_ms,
+    )
+}
+
+/// The result of the phase shrink.
+fn describe_shrink(shrunk: &Shrunk) -> String {
+    let Shrunk { live_bytes, delete_s, settle_s, probes, members } = shrunk;
+    let mut text = format!(
+        "\ndeleted three quarters of the keys in {delete_s:.1} s; {:.0} MiB are left\n  \
                  the disk space settled {settle_s:.1} s after the compaction\n  \
                  longest pause of service: {:.0} ms\n",
-                mib(*live_bytes),
-                probes.max_ms,
-            );
-            for member in members {
-                text += &format!(
-                    "  {}: {:.0} MiB on disk, {:.2} times the live data; peak memory {:.0} MiB\n",
-                    member.name,
-                    mib(member.disk_bytes),
-                    member.disk_over_live,
-                    mib(member.peak_memory_bytes),
-                );
-            }
-            text
-        }
+        mib(*live_bytes),
+        probes.max_ms,
+    );
+    for member in members {
+        text += &format!(
+            "  {}: {:.0} MiB on disk, {:.2} times the live data; peak memory {:.0} MiB\n",
+            member.name,
+            mib(member.disk_bytes),
+            member.disk_over_live,
+            mib(member.peak_memory_bytes),
+        );
     }
+    text
 }

@@ -7,7 +7,7 @@ use sha2::{Digest, Sha256};
 
 use super::error::{SnapshotError, io_error};
 use super::input::{Input, describe_accounts, describe_size, nearest_directory};
-use super::rewind::rewind;
+use super::rewind::{Rewound, rewind};
 use crate::auth::{ACCOUNTS_BYTES_MAX, Accounts};
 use crate::cli::revision_bump::RevisionBump;
 use crate::cli::snapshot_file::{SnapshotFile, progress};
@@ -93,10 +93,10 @@ fn beginning_with(identity: Identity, file: &SnapshotFile, store: &Summary, argu
     Identity { cluster: u64::from_be_bytes(std::array::from_fn(|at| digest[at])).max(1), ..identity }
 }
 
+/// Verifies the file and creates the member from it. Returns the text for the operator.
 pub(super) fn restore(arguments: &Restore) -> Result<String, SnapshotError> {
-    let Restore {
-        input, name, initial_cluster, initial_cluster_token: token, data_dir, shards, bump, ..
-    } = arguments;
+    let Restore { input, name, initial_cluster, initial_cluster_token: token, data_dir, shards, .. } =
+        arguments;
     let alone = initial_cluster::alone(name, None);
     let initial_cluster = if initial_cluster.is_empty() { &alone } else { initial_cluster };
     let speak_tls = initial_cluster.iter().any(|member| member.contains("=https://"));
@@ -105,40 +105,26 @@ pub(super) fn restore(arguments: &Restore) -> Result<String, SnapshotError> {
     let ids = initial_cluster::ids(&members);
     let layout = shards.map(|groups| Layout::new(groups, &ids)).transpose()?;
     let directory = data_dir.clone().unwrap_or_else(|| format!("{name}.dkv").into());
+
     // Before the verification, which may take minutes.
     if missing_directories(&directory).is_empty() {
         require_empty(&Directory::look_at(&directory).map_err(io_error(&directory))?, &directory)?;
     }
     let (file, mut store) = input.open(nearest_directory(&directory))?;
-    let has_same_token = matches!(&file, SnapshotFile::Backup(_, frame) if frame.cluster == identity.cluster);
-    if has_same_token && !arguments.allows_same_token {
-        return Err(SnapshotError::SameClusterId);
-    } else if layout.is_some() && store.leases > 0 {
+    require_new_identity(&file, identity, arguments)?;
+    if layout.is_some() && store.leases > 0 {
         return Err(SnapshotError::HasLeases(store.leases));
     }
+
     let mut notes = notes(&file, &store)?;
-    let bumped = bump.apply(&store.head)?;
-    let options = input.options(nearest_directory(&directory));
-    let rewound =
-        arguments.revision.map(|revision| rewind(input, &file, &store, Revision(revision), &options));
-    let rewound = rewound.transpose()?;
-    store.head = match &rewound {
-        Some(rewound) => {
-            notes += &rewound.notes;
-            // The backup's own revision had other keys, so the new cluster must start above it.
-            bump.apply_at_least(&rewound.head, 1)?
-        }
-        None => bumped,
+    // It may own a temporary store that the new head reads, so it must live until the member is written.
+    let rewound = set_new_head(&mut store, &file, &directory, arguments)?;
+    if let Some(rewound) = &rewound {
+        notes += &rewound.notes;
     }
-    .for_new_cluster();
-    let accounts = Accounts::of(&store.head)?;
-    let accounts_bytes = to_bytes(&accounts).len();
-    if layout.is_some() && accounts_bytes > ACCOUNTS_BYTES_MAX {
-        return Err(SnapshotError::AccountsTooLarge(accounts_bytes));
-    }
-    let layout = layout.map(|layout| layout.with_accounts(&accounts));
+    let layout = with_accounts(layout, &store)?;
+
     let identity = beginning_with(identity, &file, &store, arguments);
-    let place = directory.display();
     let founding = NewMember {
         identity,
         members: ids,
@@ -156,14 +142,72 @@ pub(super) fn restore(arguments: &Restore) -> Result<String, SnapshotError> {
         }
         None => file.rewrite(&store, report, put),
     })?;
+    Ok(next_steps(arguments, initial_cluster, &directory, revision, &notes))
+}
+
+/// Refuses the id of the backed-up cluster, which the same names and token would give.
+fn require_new_identity(
+    file: &SnapshotFile,
+    identity: Identity,
+    arguments: &Restore,
+) -> Result<(), SnapshotError> {
+    let has_same_token = matches!(file, SnapshotFile::Backup(_, frame) if frame.cluster == identity.cluster);
+    if has_same_token && !arguments.allows_same_token {
+        return Err(SnapshotError::SameClusterId);
+    }
+    Ok(())
+}
+
+/// Replaces the head of `store` with the new cluster's: rewound if `--revision` is given, and then bumped.
+fn set_new_head(
+    store: &mut Summary,
+    file: &SnapshotFile,
+    directory: &Path,
+    arguments: &Restore,
+) -> Result<Option<Rewound>, SnapshotError> {
+    let Restore { input, revision, bump, .. } = arguments;
+    // An invalid bump fails here, before the work of rewinding.
+    let bumped = bump.apply(&store.head)?;
+    let Some(revision) = *revision else {
+        store.head = bumped.for_new_cluster();
+        return Ok(None);
+    };
+    let options = input.options(nearest_directory(directory));
+    let rewound = rewind(input, file, store, Revision(revision), &options)?;
+    // The backup's own revision had other keys, so the new cluster must start above it.
+    store.head = bump.apply_at_least(&rewound.head, 1)?.for_new_cluster();
+    Ok(Some(rewound))
+}
+
+/// Gives the store's accounts to the layout of a sharded cluster, which limits their size.
+fn with_accounts(layout: Option<Layout>, store: &Summary) -> Result<Option<Layout>, SnapshotError> {
+    let accounts = Accounts::of(&store.head)?;
+    let Some(layout) = layout else { return Ok(None) };
+    let accounts_bytes = to_bytes(&accounts).len();
+    if accounts_bytes > ACCOUNTS_BYTES_MAX {
+        return Err(SnapshotError::AccountsTooLarge(accounts_bytes));
+    }
+    Ok(Some(layout.with_accounts(&accounts)))
+}
+
+/// Says what was restored, and how to start the member.
+fn next_steps(
+    arguments: &Restore,
+    initial_cluster: &[String],
+    directory: &Path,
+    revision: Revision,
+    notes: &str,
+) -> String {
+    let Restore { name, initial_cluster_token: token, shards, .. } = arguments;
+    let place = directory.display();
     let revision = revision.0;
     let groups = shards.map(|count| format!(" with {count} shards")).unwrap_or_default();
-    Ok(format!(
+    format!(
         "Restored member {name} of a new cluster{groups} into {place}, at revision {revision}.\n{notes}Restore the other \
          members, if any. Then start this one, adding your --listen-client-urls and TLS flags:\n  dkv serve --name {name} --data-dir {place} \
          --initial-cluster {} --initial-cluster-token {token}\n",
         initial_cluster.join(",")
-    ))
+    )
 }
 
 fn require_empty(disk: &Directory, path: &Path) -> Result<(), SnapshotError> {

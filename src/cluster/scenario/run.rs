@@ -11,7 +11,7 @@ use super::expect::{Expectation, all_keys, inflight};
 use super::fold;
 use super::parse::LATEST;
 use super::{Failure, Line, OUTPUT_BYTES_MAX, Report, Scenario, StoreOf, print};
-use crate::cluster::{Cluster, Member, Outcome, Policies, exams};
+use crate::cluster::{Cluster, Member, Outcome, Policies, Worker, exams};
 use crate::codec::to_bytes;
 use crate::kv::{self, ClientId, Op, Range};
 use crate::raft::invariants::{election_safety, log_matching, state_machine_safety};
@@ -164,6 +164,13 @@ impl<'a, P: Policies, K: kv::Rules> Run<'a, P, K> {
         self.print(lines);
     }
 
+    /// Prints the state of these members, or of all if none is named.
+    fn print_status(&mut self, ids: &[NodeId]) {
+        let all = self.cluster.members().iter().filter(|(id, _)| ids.is_empty() || ids.contains(id));
+        let lines: Vec<String> = all.map(|(id, member)| print::member(*id, member)).collect();
+        self.print(lines);
+    }
+
     // --- commands ------------------------------------------------------------------------------
 
     fn carry_out_or_pass(&mut self, command: &Command) -> Checked {
@@ -178,16 +185,12 @@ impl<'a, P: Policies, K: kv::Rules> Run<'a, P, K> {
         }
     }
 
+    /// Runs one command. It fails if a precondition of the command or an expectation does not hold.
     fn carry_out(&mut self, command: &Command) -> Checked {
         let cluster = &mut self.cluster;
         match command {
-            Command::Ask(request, asking) => return self.ask(request, asking),
-            Command::Cancel(name) => {
-                let asked = self.asked_as(name)?;
-                let at = asked.at;
-                let request = asked.request;
-                self.cluster.cancel(at, request);
-            }
+            Command::Ask(request, asking) => self.ask(request, asking)?,
+            Command::Cancel(name) => self.cancel(name)?,
             Command::Partition(ids) => cluster.partition(ids.iter().copied()),
             Command::Cut(from, to) => cluster.cut(*from, *to),
             Command::Restore(from, to) => cluster.restore_link(*from, *to),
@@ -196,14 +199,7 @@ impl<'a, P: Policies, K: kv::Rules> Run<'a, P, K> {
                 self.must_be_up(*id)?;
                 self.cluster.crash_keeping(*id, *keep);
             }
-            Command::Restart(id) => {
-                self.must_be_down(*id)?;
-                self.cluster.restart(*id);
-                if self.cluster.replica(*id).is_none() {
-                    let refused = print::member(*id, self.member(*id)?);
-                    self.print([refused]);
-                }
-            }
+            Command::Restart(id) => self.restart(*id)?,
             Command::Join(id) => cluster.join(*id),
             Command::Retire(id) => {
                 self.must_be_down(*id)?;
@@ -214,72 +210,103 @@ impl<'a, P: Policies, K: kv::Rules> Run<'a, P, K> {
                 self.member(*id)?;
                 self.cluster.lose_disk(*id);
             }
-            Command::RollBackDisk(id) => {
-                self.member(*id)?;
-                if !self.cluster.roll_back_disk(*id) {
-                    return mismatch(format_args!("a backup from before the latest start of {id}"), "none");
-                }
-            }
+            Command::RollBackDisk(id) => self.roll_back_disk(*id)?,
             Command::HoldDisk(id) => cluster.hold_disk(*id, true),
             Command::ReleaseDisk(id) => cluster.hold_disk(*id, false),
-            Command::Sync(id, count) => {
-                self.must_be_up(*id)?;
-                let pending = self.member(*id)?.disk().pending();
-                if pending < count.unwrap_or(1) {
-                    let expected = format!("{} unsynced writes at {id}", count.unwrap_or(1));
-                    return mismatch(expected, pending);
-                }
-                self.cluster.sync(*id, count.unwrap_or(usize::MAX));
-            }
-            Command::Work(id, worker) => {
-                self.must_be_up(*id)?;
-                if !self.cluster.work(*id, *worker) {
-                    return mismatch(format_args!("a job for the {} worker of {id}", worker.name()), "none");
-                }
-            }
+            Command::Sync(id, count) => self.sync(*id, *count)?,
+            Command::Work(id, worker) => self.work(*id, *worker)?,
             Command::Compact(id) => {
                 self.must_be_up(*id)?;
                 self.cluster.compact(*id);
             }
             Command::Deliver => cluster.deliver(),
             Command::Stabilize => cluster.stabilize(),
-            Command::DeliverOn(messages) => return self.on_link(messages, Cluster::deliver_message_at),
-            Command::Drop(messages) => return self.on_link(messages, Cluster::drop_message_at),
-            Command::Duplicate(messages) => return self.on_link(messages, Cluster::duplicate_message_at),
+            Command::DeliverOn(messages) => self.on_link(messages, Cluster::deliver_message_at)?,
+            Command::Drop(messages) => self.on_link(messages, Cluster::drop_message_at)?,
+            Command::Duplicate(messages) => self.on_link(messages, Cluster::duplicate_message_at)?,
             Command::Delay(from, to) => {
                 let oldest = Messages { from: *from, to: *to, count: 1, skip: 0 };
                 return self.on_link(&oldest, |cluster, from, to, _| cluster.delay_message(from, to));
             }
-            Command::Timeout(id, timer) => {
-                self.must_be_up(*id)?;
-                let timers =
-                    self.cluster.replica(*id).map(|replica| replica.node().timers()).unwrap_or_default();
-                if !timers.contains(*timer) {
-                    return mismatch(
-                        format_args!("the timer {timer:?} to be set at {id}"),
-                        format_args!("{timers:?}"),
-                    );
-                }
-                self.cluster.timeout(*id, *timer);
-            }
-            Command::Campaign(id) => return self.campaign(*id),
+            Command::Timeout(id, timer) => self.timeout(*id, *timer)?,
+            Command::Campaign(id) => self.campaign(*id)?,
             Command::Elapse(duration_ms) => cluster.elapse(*duration_ms),
             Command::AwaitLeader(timeouts) => {
                 if cluster.await_leader(*timeouts).is_none() {
                     return mismatch("a leader that has committed in its term", "none");
                 }
             }
-            Command::Status(ids) => {
-                let all = cluster.members().iter().filter(|(id, _)| ids.is_empty() || ids.contains(id));
-                let lines: Vec<String> = all.map(|(id, member)| print::member(*id, member)).collect();
-                self.print(lines);
-            }
+            Command::Status(ids) => self.print_status(ids),
             Command::Log(id) => self.print(print::log(self.member(*id)?)),
             Command::Store(id) => self.print(print::store(self.member(*id)?.machine())),
             Command::Links => self.print(print::links(&self.cluster)),
             Command::Trace(on) => self.trace = *on,
-            Command::Expect(expectation) => return self.expect(expectation),
+            Command::Expect(expectation) => self.expect(expectation)?,
         }
+        Ok(())
+    }
+
+    /// Cancels the latest request of this name, at the member that received it.
+    fn cancel(&mut self, name: &str) -> Checked {
+        let asked = self.asked_as(name)?;
+        let at = asked.at;
+        let request = asked.request;
+        self.cluster.cancel(at, request);
+        Ok(())
+    }
+
+    /// Restarts a member that is down. If it stays down, prints its state.
+    fn restart(&mut self, id: NodeId) -> Checked {
+        self.must_be_down(id)?;
+        self.cluster.restart(id);
+        if self.cluster.replica(id).is_none() {
+            let refused = print::member(id, self.member(id)?);
+            self.print([refused]);
+        }
+        Ok(())
+    }
+
+    /// Replaces a member's disk with its backup, which must exist.
+    fn roll_back_disk(&mut self, id: NodeId) -> Checked {
+        self.member(id)?;
+        if !self.cluster.roll_back_disk(id) {
+            return mismatch(format_args!("a backup from before the latest start of {id}"), "none");
+        }
+        Ok(())
+    }
+
+    /// Syncs `count` writes, which must be pending. Without a count it syncs all, and one must be pending.
+    fn sync(&mut self, id: NodeId, count: Option<usize>) -> Checked {
+        self.must_be_up(id)?;
+        let pending = self.member(id)?.disk().pending();
+        if pending < count.unwrap_or(1) {
+            let expected = format!("{} unsynced writes at {id}", count.unwrap_or(1));
+            return mismatch(expected, pending);
+        }
+        self.cluster.sync(id, count.unwrap_or(usize::MAX));
+        Ok(())
+    }
+
+    /// Lets a worker do a job, which it must have.
+    fn work(&mut self, id: NodeId, worker: Worker) -> Checked {
+        self.must_be_up(id)?;
+        if !self.cluster.work(id, worker) {
+            return mismatch(format_args!("a job for the {} worker of {id}", worker.name()), "none");
+        }
+        Ok(())
+    }
+
+    /// Fires a timer, which must be set.
+    fn timeout(&mut self, id: NodeId, timer: Timer) -> Checked {
+        self.must_be_up(id)?;
+        let timers = self.cluster.replica(id).map(|replica| replica.node().timers()).unwrap_or_default();
+        if !timers.contains(timer) {
+            return mismatch(
+                format_args!("the timer {timer:?} to be set at {id}"),
+                format_args!("{timers:?}"),
+            );
+        }
+        self.cluster.timeout(id, timer);
         Ok(())
     }
 
@@ -327,7 +354,7 @@ impl<'a, P: Policies, K: kv::Rules> Run<'a, P, K> {
         for other in up {
             self.cluster.timeout(other, Timer::LeaderFresh);
         }
-        self.carry_out(&Command::Timeout(id, Timer::Election))?;
+        self.timeout(id, Timer::Election)?;
         self.cluster.deliver();
         Ok(())
     }

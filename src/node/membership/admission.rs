@@ -197,90 +197,140 @@ impl<F: DiskFile> AdmissionFiles<F> {
         mut commands: Receiver<Command>,
         roster: &Watch<Index, Roster>,
         process: &Process,
-        mut publisher: Publisher<u64, Refusals>,
+        publisher: Publisher<u64, Refusals>,
     ) -> io::Result<()> {
         let mut batch = Vec::new();
-        let mut refusals = Refusals::new();
-        let mut version = 0;
-        let mut note = |peer: NodeId, refusal: Option<PeerRefusal>, clears: fn(&PeerRefusal) -> bool| {
-            let known = refusals.get(&peer).copied();
-            // A refused peer may be started again and again.
-            if known == refusal || (refusal.is_none() && !known.as_ref().is_some_and(clears)) {
-                return;
-            }
-            refusals.remove(&peer);
-            refusals.extend(refusal.map(|refusal| (peer, refusal)));
-            version += 1;
-            publisher.publish(version, refusals.clone());
-            if let Some(PeerRefusal::Admission(reason)) = refusal {
-                process.report(Event::Warning(format!("member {peer:x} may not take part: {reason}")));
-            }
-        };
+        let mut refused = RefusedPeers { refusals: Refusals::new(), version: 0, publisher, process };
         while block_on(commands.take(&mut batch)).is_ok() {
             for command in batch.drain(..) {
-                match command {
-                    Command::Claim(incarnation, position, responder) => {
-                        responder.answer(self.admission.claim(incarnation, position));
-                    }
-                    Command::Answer(claim, responder) => {
-                        let roster = roster.latest().value;
-                        let from = claim.from;
-                        self.connections.retain(|peer, _| !roster.has_lost(*peer));
-                        self.admission.make_room_for(from, &roster);
-                        let answer =
-                            self.change(|admission| admission.answer(&claim, roster.has_lost(from)))?;
-                        match answer {
-                            Answer::Accepted(_) => note(from, None, |_| true),
-                            Answer::Refused { refusal, .. } => {
-                                note(from, Some(PeerRefusal::Admission(refusal)), |_| true)
-                            }
-                            Answer::Stranger | Answer::WrongReceiver | Answer::Removed { .. } => {}
-                        }
-                        responder.answer(answer);
-                    }
-                    Command::Enter(claim, permit, acknowledged, responder) => {
-                        let has_entered = self.change(|admission| admission.enter(&claim, permit))?;
-                        self.connections
-                            .extend(acknowledged.filter(|_| has_entered).map(|watch| (claim.from, watch)));
-                        responder.answer(has_entered);
-                    }
-                    Command::HasAdvanced(claim, responder) => {
-                        responder.answer(self.change(|admission| admission.has_advanced(&claim))?);
-                    }
-                    Command::TakeBack(claim, done) => {
-                        if self.change(|admission| admission.take_back(&claim))? {
-                            self.connections.remove(&claim.from);
-                            self.save_positions();
-                        }
-                        done.answer(());
-                    }
-                    Command::HearAcceptance(peer) => self.admission.hear_acceptance(peer),
-                    Command::Hear { peer, is_proven, must_stop } => {
-                        must_stop.answer(self.admission.hear(
-                            peer,
-                            is_proven,
-                            &roster.latest().value.configuration,
-                        ));
-                    }
-                    Command::Confirm(done) => self.change(Admission::confirm).map(|()| done.answer(()))?,
-                    Command::Withdraw(done) => self.change(Admission::withdraw).map(|()| done.answer(()))?,
-                    Command::Reserve(generation, done) => {
-                        self.change(|admission| admission.reserve(generation)).map(|()| done.answer(()))?;
-                    }
-                    Command::Raise(level) => self.save(level)?,
-                    Command::SavePositions(done) => {
-                        self.change(|_| ())?;
-                        self.save_positions();
-                        done.answer(());
-                    }
-                    Command::OtherCluster(peer, is_there) => {
-                        let refusal = is_there.then_some(PeerRefusal::OtherCluster);
-                        note(peer, refusal, |known| *known == PeerRefusal::OtherCluster);
-                    }
-                }
+                self.serve(command, roster, &mut refused)?;
             }
         }
         Ok(())
+    }
+
+    /// Carries out one command. If the disk fails, the command gets no answer.
+    fn serve(
+        &mut self,
+        command: Command,
+        roster: &Watch<Index, Roster>,
+        refused: &mut RefusedPeers<'_>,
+    ) -> io::Result<()> {
+        match command {
+            Command::Claim(incarnation, position, responder) => {
+                responder.answer(self.admission.claim(incarnation, position));
+            }
+            Command::Answer(claim, responder) => {
+                responder.answer(self.answer_claim(&claim, &roster.latest().value, refused)?);
+            }
+            Command::Enter(claim, permit, acknowledged, responder) => {
+                let has_entered = self.change(|admission| admission.enter(&claim, permit))?;
+                if has_entered && let Some(acknowledged) = acknowledged {
+                    self.connections.insert(claim.from, acknowledged);
+                }
+                responder.answer(has_entered);
+            }
+            Command::HasAdvanced(claim, responder) => {
+                responder.answer(self.change(|admission| admission.has_advanced(&claim))?);
+            }
+            Command::TakeBack(claim, done) => {
+                if self.change(|admission| admission.take_back(&claim))? {
+                    self.connections.remove(&claim.from);
+                    self.save_positions();
+                }
+                done.answer(());
+            }
+            Command::HearAcceptance(peer) => self.admission.hear_acceptance(peer),
+            Command::Hear { peer, is_proven, must_stop } => {
+                let roster = roster.latest().value;
+                must_stop.answer(self.admission.hear(peer, is_proven, &roster.configuration));
+            }
+            Command::Confirm(done) => {
+                self.change(Admission::confirm)?;
+                done.answer(());
+            }
+            Command::Withdraw(done) => {
+                self.change(Admission::withdraw)?;
+                done.answer(());
+            }
+            Command::Reserve(generation, done) => {
+                self.change(|admission| admission.reserve(generation))?;
+                done.answer(());
+            }
+            Command::Raise(level) => self.save(level)?,
+            Command::SavePositions(done) => {
+                // The empty change takes in what the peers have acknowledged since the last one.
+                self.change(|_| ())?;
+                self.save_positions();
+                done.answer(());
+            }
+            Command::OtherCluster(peer, true) => refused.insert(peer, PeerRefusal::OtherCluster),
+            Command::OtherCluster(peer, false) => refused.remove_other_cluster(peer),
+        }
+        Ok(())
+    }
+
+    /// Decides on a peer's claim, and publishes whether the peer is refused.
+    fn answer_claim(
+        &mut self,
+        claim: &Claim,
+        roster: &Roster,
+        refused: &mut RefusedPeers<'_>,
+    ) -> io::Result<Answer> {
+        let from = claim.from;
+        // What a removed peer has acknowledged no longer matters.
+        self.connections.retain(|peer, _| !roster.has_lost(*peer));
+        self.admission.make_room_for(from, roster);
+
+        let answer = self.change(|admission| admission.answer(claim, roster.has_lost(from)))?;
+        match answer {
+            Answer::Accepted(_) => refused.remove(from),
+            Answer::Refused { refusal, .. } => refused.insert(from, PeerRefusal::Admission(refusal)),
+            Answer::Stranger | Answer::WrongReceiver | Answer::Removed { .. } => {}
+        }
+        Ok(answer)
+    }
+}
+
+/// The peers that this member refuses. It publishes each change.
+struct RefusedPeers<'a> {
+    refusals: Refusals,
+    version: u64,
+    publisher: Publisher<u64, Refusals>,
+    process: &'a Process,
+}
+
+impl RefusedPeers<'_> {
+    /// Records why a peer is refused, and logs a refused admission.
+    fn insert(&mut self, peer: NodeId, refusal: PeerRefusal) {
+        let known = self.refusals.insert(peer, refusal);
+        // A refused peer may be started again and again.
+        if known == Some(refusal) {
+            return;
+        }
+        self.publish();
+        if let PeerRefusal::Admission(reason) = refusal {
+            self.process.report(Event::Warning(format!("member {peer:x} may not take part: {reason}")));
+        }
+    }
+
+    /// Forgets any refusal of a peer.
+    fn remove(&mut self, peer: NodeId) {
+        if self.refusals.remove(&peer).is_some() {
+            self.publish();
+        }
+    }
+
+    /// Forgets that another cluster answers at a peer's address. A refused admission stays until the peer is accepted.
+    fn remove_other_cluster(&mut self, peer: NodeId) {
+        if self.refusals.get(&peer) == Some(&PeerRefusal::OtherCluster) {
+            self.remove(peer);
+        }
+    }
+
+    fn publish(&mut self) {
+        self.version += 1;
+        self.publisher.publish(self.version, self.refusals.clone());
     }
 }
 

@@ -70,6 +70,20 @@ fn joined<T>(result: Result<T, JoinError>) -> Option<T> {
     result.map_err(|error| error.try_into_panic().map(std::panic::resume_unwind)).ok()
 }
 
+/// Work that is already done.
+fn ready(outcome: Outcome) -> Running {
+    Box::pin(async move { Some(Finished::With(outcome)) })
+}
+
+/// Reads the current map's version, and then lets this member's replica of `group` catch up, if a group is given.
+async fn sync(shards: Arc<Shards>, group: Option<GroupId>) -> Option<Finished> {
+    let version = shards.current_map().await.ok()??.version;
+    if let Some(group) = group {
+        shards.replica(group)?.catch_up().await.ok()?;
+    }
+    Some(Finished::With(Outcome::Synced(version)))
+}
+
 impl Shards {
     /// Runs this member's replicas until it stops. `calls` yields the connections that carry routed requests.
     ///
@@ -244,29 +258,14 @@ impl Steward {
     fn begin(&mut self, work: Work<Shipped>) -> Option<Running> {
         let shards = Arc::clone(&self.shards);
         let launcher = Arc::clone(&self.launcher);
-        let ready = |outcome: Outcome| -> Running { Box::pin(async move { Some(Finished::With(outcome)) }) };
         Some(match work {
             Work::Run(task) => Box::pin(async move { Some(Finished::With(shards.run_task(task).await)) }),
-            Work::Sync(group) => Box::pin(async move {
-                let version = shards.current_map().await.ok()??.version;
-                if let Some(group) = group {
-                    shards.replica(group)?.catch_up().await.ok()?;
-                }
-                Some(Finished::With(Outcome::Synced(version)))
-            }),
+            Work::Sync(group) => Box::pin(sync(shards, group)),
             Work::Survey => Box::pin(async move { Some(Finished::Surveyed(shards.survey().await)) }),
             Work::Identify(group) => {
                 Box::pin(async move { Some(Finished::Identified(group, shards.identify(group).await?)) })
             }
-            Work::Open { group, id, founders, share } => {
-                let held = self.held.entry(group).or_default();
-                held.share = Some(share);
-                held.cache_share = launcher.extras.engine.is_on_disk().then_some(share.replicas);
-                let (settings, extras) = launcher.settings(&shards, group, id, &founders, held);
-                Box::pin(async move {
-                    Some(Finished::Opened(group, id, launcher.open(settings, extras).await.map(Box::new)))
-                })
-            }
+            Work::Open { group, id, founders, share } => self.begin_open(group, id, &founders, share),
             Work::Serve(group) => {
                 self.servers.spawn(self.held.get_mut(&group)?.serve(shards, launcher, group)?);
                 ready(Outcome::Serving)
@@ -278,38 +277,18 @@ impl Steward {
                 })
             }
             Work::SetShare(group, share) => {
-                launcher.set_share(&*shards.replica(group)?, share).then_some(())?;
+                if !launcher.set_share(&*shards.replica(group)?, share) {
+                    return None;
+                }
                 self.held.get_mut(&group)?.share = Some(share);
                 ready(Outcome::Done)
             }
-            Work::ResizeCache(group) => {
-                let client = shards.replica(group)?;
-                let Share { replicas, .. } = self.held.get(&group)?.share?;
-                Box::pin(async move {
-                    if client
-                        .resize_cache(launcher.extras.engine.shared_among(replicas).cache_bytes)
-                        .await
-                        .is_ok()
-                    {
-                        return Some(Finished::CacheResized(group, replicas));
-                    }
-                    tokio::select! {
-                        () = sleep(REWRITE_PAUSE) => None,
-                        () = client.stopped() => None,
-                    }
-                })
-            }
+            Work::ResizeCache(group) => self.begin_resize_cache(group)?,
             Work::CopyAccounts(group) => Box::pin(async move {
                 shards.copy_accounts(group).await;
                 Some(Finished::With(Outcome::AccountsCopied))
             }),
-            Work::AddReplica(group, member) => {
-                let listed = shards.meta.members().into_iter().find(|listed| listed.id == member)?;
-                let urls = Some(listed.note.peer_urls).filter(|urls| !urls.is_empty())?;
-                Box::pin(
-                    async move { shards.replica(group)?.add_member(urls, false).await.ok().map(|_| DONE) },
-                )
-            }
+            Work::AddReplica(group, member) => self.begin_add_replica(group, member)?,
             Work::RemoveReplica(group, id) => {
                 Box::pin(async move { shards.replica(group)?.remove_member(id).await.ok().map(|()| DONE) })
             }
@@ -317,10 +296,55 @@ impl Steward {
                 Box::pin(async move { shards.replica(group)?.move_leader(id).await.ok().map(|()| DONE) })
             }
             Work::Release(members) => {
-                self.released = Some(members).filter(|members| shards.meta.release(members.clone()))?;
+                if !shards.meta.release(members.clone()) {
+                    return None;
+                }
+                self.released = members;
                 ready(Outcome::Done)
             }
         })
+    }
+
+    /// Opens this member's replica of a group, with this share of the member's resources.
+    fn begin_open(&mut self, group: GroupId, id: NodeId, founders: &[NodeId], share: Share) -> Running {
+        let launcher = Arc::clone(&self.launcher);
+        let held = self.held.entry(group).or_default();
+        held.share = Some(share);
+        // Only a store on disk has a cache.
+        held.cache_share = launcher.extras.engine.is_on_disk().then_some(share.replicas);
+        let (settings, extras) = launcher.settings(&self.shards, group, id, founders, held);
+        Box::pin(async move {
+            Some(Finished::Opened(group, id, launcher.open(settings, extras).await.map(Box::new)))
+        })
+    }
+
+    /// Gives a replica's store the cache that its current share allows.
+    fn begin_resize_cache(&self, group: GroupId) -> Option<Running> {
+        let launcher = Arc::clone(&self.launcher);
+        let client = self.shards.replica(group)?;
+        let Share { replicas, .. } = self.held.get(&group)?.share?;
+        Some(Box::pin(async move {
+            let cache_bytes = launcher.extras.engine.shared_among(replicas).cache_bytes;
+            if client.resize_cache(cache_bytes).await.is_ok() {
+                return Some(Finished::CacheResized(group, replicas));
+            }
+            // Each attempt rewrites the store, so the job lasts through a pause before it can be tried again.
+            tokio::select! {
+                () = sleep(REWRITE_PAUSE) => None,
+                () = client.stopped() => None,
+            }
+        }))
+    }
+
+    /// Adds a replica on `member` to a group. It cannot begin until the meta group lists a peer URL of the member.
+    fn begin_add_replica(&self, group: GroupId, member: NodeId) -> Option<Running> {
+        let shards = Arc::clone(&self.shards);
+        let listed = shards.meta.members().into_iter().find(|listed| listed.id == member)?;
+        let urls = listed.note.peer_urls;
+        if urls.is_empty() {
+            return None;
+        }
+        Some(Box::pin(async move { shards.replica(group)?.add_member(urls, false).await.ok().map(|_| DONE) }))
     }
 
     fn keep(&mut self, finished: Finished) -> Result<Outcome, GroupError> {

@@ -19,9 +19,9 @@ use crate::node::membership::admission::saved_positions;
 use crate::node::storage::bootstrap::is_unused;
 use crate::node::storage::contents::{Contents, contents};
 use crate::node::storage::corruption::{Corruption, Kind, REPLACE, system_remedy};
-use crate::node::storage::wal::{OpenError, SEGMENT_BYTES};
+use crate::node::storage::wal::{OpenError, SEGMENT_BYTES, Summary};
 use crate::raft::{Bytes, Configuration, Durable, Entry, EntryId, NodeId, Payload};
-use crate::tools::inspect::{self, Content, StoreState, read, retry_until_stable};
+use crate::tools::inspect::{self, Content, StoreDamage, StoreState, read, retry_until_stable};
 use crate::tools::json::EntryJson;
 
 /// How far a file's modification time may be in the future. A file server has its own clock.
@@ -136,99 +136,139 @@ pub(super) fn examine(place: &str, findings: &mut Vec<Finding>) -> io::Result<Op
     }
     let disk = Directory::look_at(Path::new(place))?;
     let record = Record::read(&disk);
-    let mut find = |problem, reason: String, remedy: &str| {
-        findings.push(Finding::new(place, problem, reason, remedy));
-    };
-    // Check twice, because the member may be writing the file.
-    if Record::may_be_older(&disk) && Record::may_be_older(&disk) {
-        let reason = "one of the two slots in the file `member` is corrupt, from a power failure during a \
-                      write or from disk corruption; the other slot may be out of date";
-        let remedy = "Start the member; it rewrites the file. If its peers reject it as stale, replace the \
-                      member";
-        find(Problem::DamagedBytes, reason.to_owned(), remedy);
-    }
+    findings.extend(damaged_slot(place, &disk));
+
     let mut snapshot_bytes = 0;
     let mut found = None;
     let mut store = None;
     let content = retry_until_stable(|| read(&disk));
     match content.and_then(|content| Ok((inspect::verify_store(Path::new(place), &content)?, content))) {
         Ok((verdict, Content { log, durable, committed, .. })) => {
-            match verdict {
-                Ok(state) => store = Some(state),
+            store = match verdict {
+                Ok(state) => Some(state),
                 Err(damage) => {
-                    store = (!damage.is_needed).then_some(StoreState::None);
-                    let problem =
-                        if damage.is_missing { Problem::MissingSegment } else { Problem::DamagedBytes };
-                    find(problem, damage.reason.clone(), damage.remedy());
+                    findings.push(damaged_store(place, &damage));
+                    // The member can do without a store whose content is also in the log and the snapshot file.
+                    (!damage.is_needed).then_some(StoreState::None)
                 }
-            }
+            };
             snapshot_bytes = durable.snapshot.size_bytes;
             found = Some((durable, committed));
+            // Only a directory that was never used may lack the member file.
             if matches!(record, Ok(None)) && !is_unused(&disk)? {
-                find(Problem::DamagedBytes, member::GONE.to_owned(), REPLACE);
+                findings.push(Finding::new(place, Problem::DamagedBytes, member::GONE, REPLACE));
             }
-            if log.is_torn {
-                let reason = format!(
-                    "batch {} in {} is incomplete (after a crash, or still being written) and was never \
-                     acknowledged",
-                    log.next_batch,
-                    log.last_file()
-                );
-                find(Problem::TornTail, reason, "Nothing. The member ignores the batch at startup");
-            }
+            findings.extend(torn_tail(place, &log));
         }
-        Err(OpenError::Damaged(Corruption { kind, file, offset_bytes, reason, remedy })) => {
-            let problem = match kind {
-                Kind::Altered => Problem::DamagedBytes,
-                Kind::Missing => Problem::MissingSegment,
-                Kind::Foreign => Problem::ForeignDirectory,
-                Kind::OtherVersion => Problem::VersionMismatch,
-            };
-            find(problem, format!("{file}, byte {offset_bytes}: {reason}"), remedy);
-        }
-        Err(OpenError::Disk(error)) => {
-            let reason = format!("cannot read a file: {error}");
-            match system_remedy(&reason) {
-                Some(remedy) => find(Problem::NoAccess, reason.replace(&format!(". {remedy}"), ""), remedy),
-                None => find(
-                    Problem::DamagedBytes,
-                    reason,
-                    "Check the disk, and the owner and permissions of the files",
-                ),
-            }
-        }
+        Err(OpenError::Damaged(corruption)) => findings.push(corrupt_file(place, corruption)),
+        Err(OpenError::Disk(error)) => findings.push(unreadable_file(place, &error)),
         Err(OpenError::Missing) => {
-            if let Ok(Some(_)) = record {
-                find(Problem::MissingSegment, "the write-ahead log is missing".to_owned(), REPLACE);
-            } else {
-                let reason = "not a dkv data directory".to_owned();
-                find(Problem::ForeignDirectory, reason, "Pass the member's --data-dir");
-            }
+            findings.push(missing_log(place, matches!(record, Ok(Some(_)))));
+            // No member can run here, so the free space and the clock do not matter.
             return Ok(summarize(place, &disk, record, None, None));
         }
     }
-    let available = free_bytes(place)?;
+
+    let available_bytes = free_bytes(place)?;
     let names = disk.names()?;
-    let needed = snapshot_bytes.max(SEGMENT_BYTES as u64);
-    if available < needed {
-        let reason = format!(
-            "{} MiB are free, but the next log segment or snapshot needs {} MiB; the member will reject writes",
-            available >> 20,
-            needed.div_ceil(1 << 20)
-        );
-        let remedy = "Free space on the disk. The member then accepts writes again without a restart";
-        find(Problem::FullDisk, reason, remedy);
-    }
-    if let Some((name, ahead)) = written_ahead(Path::new(place), &names) {
-        let reason = format!(
-            "the modification time of {name} is {} seconds ahead of this machine's clock",
-            ahead.as_secs()
-        );
-        let remedy = "Synchronize the clock with a time server. Data is not at risk, because dkv does not \
-                      order writes by time, but certificate checks need a correct clock";
-        find(Problem::ClockStep, reason, remedy);
-    }
+    findings.extend(lack_of_space(place, available_bytes, snapshot_bytes));
+    findings.extend(clock_step(place, &names));
     Ok(summarize(place, &disk, record, found, store))
+}
+
+/// The finding for a member file with one corrupt slot.
+fn damaged_slot(place: &str, disk: &Directory) -> Option<Finding> {
+    // Check twice, because the member may be writing the file.
+    let is_damaged = Record::may_be_older(disk) && Record::may_be_older(disk);
+    let reason = "one of the two slots in the file `member` is corrupt, from a power failure during a \
+                      write or from disk corruption; the other slot may be out of date";
+    let remedy = "Start the member; it rewrites the file. If its peers reject it as stale, replace the \
+                      member";
+    is_damaged.then(|| Finding::new(place, Problem::DamagedBytes, reason, remedy))
+}
+
+/// The finding for a store that is missing or corrupt.
+fn damaged_store(place: &str, damage: &StoreDamage) -> Finding {
+    let problem = if damage.is_missing { Problem::MissingSegment } else { Problem::DamagedBytes };
+    Finding::new(place, problem, &damage.reason, damage.remedy())
+}
+
+/// The finding for a log that ends with an incomplete batch.
+fn torn_tail(place: &str, log: &Summary) -> Option<Finding> {
+    if !log.is_torn {
+        return None;
+    }
+    let reason = format!(
+        "batch {} in {} is incomplete (after a crash, or still being written) and was never \
+                     acknowledged",
+        log.next_batch,
+        log.last_file()
+    );
+    Some(Finding::new(place, Problem::TornTail, reason, "Nothing. The member ignores the batch at startup"))
+}
+
+/// The finding for a file that the member would refuse at startup.
+fn corrupt_file(place: &str, corruption: Corruption) -> Finding {
+    let Corruption { kind, file, offset_bytes, reason, remedy } = corruption;
+    let problem = match kind {
+        Kind::Altered => Problem::DamagedBytes,
+        Kind::Missing => Problem::MissingSegment,
+        Kind::Foreign => Problem::ForeignDirectory,
+        Kind::OtherVersion => Problem::VersionMismatch,
+    };
+    Finding::new(place, problem, format!("{file}, byte {offset_bytes}: {reason}"), remedy)
+}
+
+/// The finding for a file that cannot be read.
+fn unreadable_file(place: &str, error: &io::Error) -> Finding {
+    let reason = format!("cannot read a file: {error}");
+    let Some(remedy) = system_remedy(&reason) else {
+        let remedy = "Check the disk, and the owner and permissions of the files";
+        return Finding::new(place, Problem::DamagedBytes, reason, remedy);
+    };
+    // The error's text may contain the remedy, which would then be printed twice.
+    Finding::new(place, Problem::NoAccess, reason.replace(&format!(". {remedy}"), ""), remedy)
+}
+
+/// The finding for a directory without a log. Only a member file shows that it once had one.
+fn missing_log(place: &str, has_member_file: bool) -> Finding {
+    if has_member_file {
+        Finding::new(place, Problem::MissingSegment, "the write-ahead log is missing", REPLACE)
+    } else {
+        Finding::new(
+            place,
+            Problem::ForeignDirectory,
+            "not a dkv data directory",
+            "Pass the member's --data-dir",
+        )
+    }
+}
+
+/// The finding for a disk that has no space for the next log segment, or for another snapshot of this size.
+fn lack_of_space(place: &str, available_bytes: u64, snapshot_bytes: u64) -> Option<Finding> {
+    let needed_bytes = snapshot_bytes.max(SEGMENT_BYTES as u64);
+    if available_bytes >= needed_bytes {
+        return None;
+    }
+    let reason = format!(
+        "{} MiB are free, but the next log segment or snapshot needs {} MiB; the member will reject writes",
+        available_bytes >> 20,
+        needed_bytes.div_ceil(1 << 20)
+    );
+    let remedy = "Free space on the disk. The member then accepts writes again without a restart";
+    Some(Finding::new(place, Problem::FullDisk, reason, remedy))
+}
+
+/// The finding for a file that was modified in the future of this machine's clock.
+fn clock_step(place: &str, names: &[String]) -> Option<Finding> {
+    let (name, ahead) = written_ahead(Path::new(place), names)?;
+    let reason = format!(
+        "the modification time of {name} is {} seconds ahead of this machine's clock",
+        ahead.as_secs()
+    );
+    let remedy = "Synchronize the clock with a time server. Data is not at risk, because dkv does not \
+                      order writes by time, but certificate checks need a correct clock";
+    Some(Finding::new(place, Problem::ClockStep, reason, remedy))
 }
 
 /// As [`examine`], for a data group. A replica that has not joined its group yet has an empty directory.

@@ -8,6 +8,8 @@
 //!   history ──► checker ──► report
 //! ```
 //!
+//! [`single`] has the steps of a run against one cluster.
+//!
 //! Beside the clients run watchers, lease clients and a compactor, which are in [`streams`] with their checks.
 //!
 //! A sharded cluster gets another load and other checks, which are in [`shards`].
@@ -37,6 +39,7 @@ mod regions;
 mod report;
 mod requests;
 mod shards;
+mod single;
 mod snapshots;
 mod spares;
 mod stores;
@@ -56,28 +59,22 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use self::checker::Finding;
-use self::clients::Client;
 use self::disk::SmallDisk;
-use self::error::{Error, HarnessError, OutputError};
+use self::error::{HarnessError, OutputError};
 use self::history::{History, Recorder};
 pub(crate) use self::kind::Kind;
-use self::lease_reads::{LeaderReads, Sampler};
+use self::lease_reads::LeaderReads;
 use self::lines::Header;
 use self::linked::LinkActivity;
-use self::members::Members;
-use self::nemesis::Nemesis;
 pub(crate) use self::regions::Layout;
 use self::shards::ShardActivity;
 pub(crate) use self::spares::Spares;
 use self::stores::StoreActivity;
-use self::streams::{Checked, Streams};
+use self::streams::Checked;
 pub(crate) use self::summary::Summary;
 use self::upgrade::OldRelease;
-use super::proxy::Proxy;
 use super::proxy::udp::DatagramCounts;
 use super::supervisor::{self, Engines};
-use crate::cluster::random::Random;
-use crate::node::EngineKind;
 
 /// The exit status after Ctrl-C.
 pub(crate) const INTERRUPTED: u8 = 130;
@@ -87,8 +84,6 @@ pub(crate) const CACHE_BYTES: u64 = 1 << 20;
 
 /// How long a client may take to finish its last operation.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(30);
-
-const NO_STREAMS: &str = "watches and leases: the server does not offer them";
 
 /// The files of a run, in its output directory.
 const HISTORY: &str = "history.jsonl";
@@ -234,7 +229,7 @@ pub(crate) fn prepare_output(given: Option<PathBuf>, seed: u64) -> Result<PathBu
 pub(crate) fn run(options: &Options) -> Result<Summary, HarnessError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let run = runtime.map_err(HarnessError::Runtime)?.block_on(async {
-        if options.links.is_empty() { torture(options).await } else { linked::torture(options).await }
+        if options.links.is_empty() { single::torture(options).await } else { linked::torture(options).await }
     })?;
     let summary = Summary::new(options, &run);
     let report = options.out.join(REPORT);
@@ -243,194 +238,6 @@ pub(crate) fn run(options: &Options) -> Result<Summary, HarnessError> {
         members::clear(&options.out);
     }
     Ok(summary)
-}
-
-async fn torture(options: &Options) -> Result<Run, HarnessError> {
-    let Options { seed, nodes, shards, spares, clients, duration, ref out, .. } = *options;
-    let old_release = match &options.upgrade_from {
-        Some(program) => Some(OldRelease::identify(program).await?),
-        None => None,
-    };
-    let is_upgrade = old_release.is_some();
-    let mut random = Random::new(seed);
-    let mut kinds = options.kinds(old_release.as_ref());
-    let progress = Progress::new(options);
-    progress.log(&format!("seed {seed}, {nodes} members, output in {}", out.display()));
-    if let Some(old) = &old_release {
-        progress.log(&format!("the members start on release {}", old.version));
-    }
-
-    let needs_disk = kinds.contains(&Kind::FullDisk);
-    let disk = needs_disk
-        .then(|| SmallDisk::mount(&out.join("n1"), options.engines.of(0) != EngineKind::Memory))
-        .flatten();
-    let mut skipped = Vec::new();
-    if needs_disk && disk.is_none() {
-        skipped.push((Kind::FullDisk, "full-disk: a small disk cannot be mounted here"));
-    }
-    if kinds.contains(&Kind::Stall) && !thread::can_stop() {
-        skipped.push((Kind::Stall, "stall: ptrace is not available here"));
-    }
-    for (skipped, reason) in &skipped {
-        kinds.retain(|kind| kind != skipped);
-        progress.log(&format!("SKIPPED {reason}"));
-    }
-    let mut skipped: Vec<_> = skipped.into_iter().map(|(_, reason)| reason).collect();
-    let all_kinds: Vec<_> = kinds.iter().copied().chain(is_upgrade.then_some(Kind::SwitchRelease)).collect();
-    let recorder = options.recorder(&all_kinds)?;
-    // Without spares, the extra slot is for a joining member.
-    let slots = nodes + spares.map_or(1, |spares| spares.count);
-    let proxy = match (shards, spares) {
-        (None, None) => Proxy::new(slots, random.next_u64(), false),
-        _ => Proxy::learning(slots, random.next_u64()),
-    };
-    let settings = members::Settings { old_release, ..options.member_settings()? };
-    let mut members = Members::new(settings, &proxy).await?;
-    members.revive().await.map_err(|error| HarnessError::Bootstrap(Box::new(error)))?;
-
-    let addresses: Vec<_> = members.slots.iter().map(|slot| slot.client_address.clone()).collect();
-    let stop_clients = watch::Sender::new(false);
-    let stop_nemesis = watch::Sender::new(false);
-    let mut tasks = JoinSet::new();
-    let sharded = shards.map(|groups| {
-        let reachable = if spares.is_some() { slots } else { nodes };
-        let addresses = addresses[..reachable].to_vec();
-        shards::Load::start(
-            addresses,
-            groups,
-            clients,
-            recorder.clone(),
-            &mut random,
-            &mut tasks,
-            &stop_clients,
-        )
-    });
-    for number in (0..usize::from(clients)).filter(|_| sharded.is_none()) {
-        let random = Random::new(random.next_u64());
-        let client =
-            Client::new(number, addresses.clone(), members.generations.clone(), recorder.clone(), random);
-        tasks.spawn(client.run(stop_clients.subscribe()));
-    }
-    let log = |what: &str| progress.log_at(recorder.now(), what);
-    let mut nemesis = Nemesis {
-        members: &mut members,
-        proxy: &proxy,
-        disk: disk.as_ref(),
-        kinds,
-        spares,
-        upgrade_at: is_upgrade.then(|| recorder.now() + duration * 2 / 3),
-        random: Random::new(random.next_u64()),
-        recorder: recorder.clone(),
-        log: &log,
-        stop: stop_nemesis.subscribe(),
-    };
-    configure(&mut nemesis, options).await.map_err(|error| HarnessError::Bootstrap(Box::new(error)))?;
-    let sampler = options.read_lease.map(|_| Sampler::start(&addresses));
-    let end = recorder.now() + duration;
-    let streams = sharded
-        .is_none()
-        .then(|| Streams::start(addresses.clone(), recorder.clone(), random, &mut tasks, &stop_clients, end));
-    let (result, is_interrupted) =
-        inject_faults(nemesis.run(), &stop_nemesis, duration, &progress, &recorder, disk.as_ref()).await;
-    let elapsed = recorder.now();
-    let leader_reads = sampler.map(Sampler::finish);
-    let mut findings = match result {
-        Ok(()) => Vec::new(),
-        Err(Error::Cluster(error)) => vec![Finding::new(error.what(), error.to_string())],
-        Err(Error::Harness(error)) => return Err(error),
-    };
-    stop_clients.send_replace(true);
-    join_clients(tasks).await?;
-    proxy.heal();
-    // Renewals of the lease would change the members' snapshots while they are compared.
-    if options.read_lease.is_some()
-        && findings.is_empty()
-        && let Err(error) = nemesis.configure("read-lease", "off").await
-    {
-        findings.push(Finding::new("the cluster does not recover", error.to_string()));
-    }
-    if let Some(load) = sharded.as_ref().filter(|_| findings.is_empty()) {
-        log("all faults are healed; comparing the replicas");
-        findings = load.check_recovery(&members.client_addresses()).await;
-    }
-    if let Some(streams) = streams.as_ref().filter(|_| findings.is_empty()) {
-        log("all faults are healed; comparing the members");
-        let addresses: Vec<_> = members.occupied().iter().map(|slot| addresses[*slot].clone()).collect();
-        let may_be_old = options.server.is_some() && !is_upgrade;
-        match check_recovery(&addresses, &recorder, streams, may_be_old).await {
-            Ok(true) => {}
-            Ok(false) => {
-                progress.log(&format!("SKIPPED {NO_STREAMS}"));
-                skipped.push(NO_STREAMS);
-            }
-            Err(finding) => findings.push(finding),
-        }
-    }
-    if let Some(streams) = streams {
-        streams.finish();
-    }
-    progress.finish();
-    members.kill_all().await;
-    let datagrams = members.datagrams();
-    let stores = options.engines.any_on_disk().then(|| StoreActivity::of(members.logs()));
-    let answered = recorder.answered();
-    let history = recorder.finish()?;
-    let count = if sharded.is_some() { answered } else { history.entries.len() };
-    progress.log(&format!("checking {count} operations"));
-    let (violations, is_undecided) = checker::check(&history.entries);
-    let (stream_violations, checked) = streams::check(&history.entries, &history.observed);
-    findings.extend(violations.into_iter().chain(stream_violations));
-    let (anomalies, shards) = sharded.map(|load| load.check()).unzip();
-    findings.extend(anomalies.into_iter().flatten());
-    if findings.is_empty() && !is_interrupted {
-        findings.extend(shards.and_then(|activity| activity.check_enough()));
-        findings.extend(leader_reads.and_then(|reads| reads.check_enough()));
-    }
-    if is_undecided && findings.is_empty() {
-        return Err(HarnessError::Undecided);
-    }
-    let skipped = (!skipped.is_empty()).then(|| skipped.join("; "));
-    Ok(Run {
-        kinds: all_kinds,
-        skipped,
-        history,
-        findings,
-        checked,
-        shards,
-        links: None,
-        leader_reads,
-        stores,
-        datagrams,
-        is_interrupted,
-        elapsed,
-    })
-}
-
-/// Changes the settings of a new cluster as the options require.
-async fn configure(nemesis: &mut Nemesis<'_>, options: &Options) -> Result<(), Error> {
-    if let Some(lease) = options.read_lease {
-        nemesis.configure("read-lease", &format!("{}ms", lease.as_millis())).await?;
-    }
-    if let Some(region) = nemesis.members.regions().first().cloned() {
-        nemesis.configure("leader-region", &region).await?;
-    }
-    nemesis.start_spares().await
-}
-
-/// Checks that the leases end, the members converge and the watchers catch up. Returns whether the members have watches
-/// and leases, which they may lack only if `may_be_old`.
-async fn check_recovery(
-    addresses: &[String],
-    recorder: &Recorder,
-    streams: &Streams,
-    may_be_old: bool,
-) -> Result<bool, Finding> {
-    let has_streams = streams.wait_for_leases(addresses, may_be_old).await?;
-    convergence::check(addresses, recorder).await.map_or(Ok(()), Err)?;
-    if has_streams {
-        streams.wait_for_watchers(&addresses[0]).await?;
-    }
-    Ok(has_streams)
 }
 
 /// Runs the nemesis for `duration` or until Ctrl-C, and lets it finish its current fault. Also returns whether Ctrl-C came.

@@ -174,68 +174,14 @@ impl Nemesis<'_> {
     /// Injects a fault, lets it last and returns its description. The caller heals it.
     async fn inject(&mut self, kind: Kind) -> Result<String, Error> {
         match kind {
-            Kind::Kill => {
-                let (victim, name) = self.victim().await;
-                let down = self.between(0, 1500);
-                let what =
-                    self.announce(format!("{name} is killed and restarted after {} ms", down.as_millis()));
-                self.members.process(victim).kill().await;
-                self.wait(down).await?;
-                Ok(what)
-            }
-            Kind::PowerCut => {
-                let what = self.announce("all members are killed at once".to_owned());
-                self.members.kill_all().await;
-                Ok(what)
-            }
+            Kind::Kill => self.kill().await,
+            Kind::PowerCut => self.cut_power().await,
             Kind::Pause => self.pause().await,
             Kind::Isolate => self.isolate().await,
-            Kind::Split => {
-                let occupied = self.members.occupied();
-                let group = loop {
-                    let group: Vec<bool> =
-                        self.members.slots.iter().map(|_| self.random.chance(500)).collect();
-                    // Neither side is empty, unless there is only one member.
-                    if occupied.len() < 2
-                        || occupied.iter().any(|member| group[*member] != group[occupied[0]])
-                    {
-                        break group;
-                    }
-                };
-                let names = |side| {
-                    let occupied =
-                        self.members.occupied().into_iter().filter(|member| group[*member] == side);
-                    occupied.map(|member| self.name(member)).collect::<Vec<_>>().join(" ")
-                };
-                let what = self.announce(format!("[{}] and [{}] are partitioned", names(true), names(false)));
-                self.proxy.set(|from, to| (group[from] != group[to]).then_some(CUT));
-                self.wait_for_elections().await?;
-                Ok(what)
-            }
-            Kind::Slow => {
-                let delay = self.random.between(10, 300);
-                let what = self.announce(format!("packets are delayed by up to {delay} ms"));
-                self.proxy.set(|_, _| Some(slow(delay)));
-                self.wait_for_elections().await?;
-                Ok(what)
-            }
-            Kind::Lossy => {
-                let what =
-                    self.announce("packets are dropped and duplicated, and connections are reset".to_owned());
-                self.proxy.set(|_, _| Some(LOSSY));
-                self.wait_for_elections().await?;
-                Ok(what)
-            }
-            Kind::Hold => {
-                let held_links: Vec<bool> =
-                    (0..self.members.slots.len().pow(2)).map(|_| self.random.chance(300)).collect();
-                let what = self.announce("some links hold their packets".to_owned());
-                let members = self.members.slots.len();
-                let held = LinkFaults { is_held: true, ..LinkFaults::default() };
-                self.proxy.set(|from, to| held_links[from * members + to].then_some(held));
-                self.wait_for_elections().await?;
-                Ok(what)
-            }
+            Kind::Split => self.split().await,
+            Kind::Slow => self.delay_packets().await,
+            Kind::Lossy => self.lose_packets().await,
+            Kind::Hold => self.hold_packets().await,
             Kind::HuntLeaders => self.attack_leaders().await,
             Kind::RestlessVotes => self.restart_voters().await,
             Kind::ReplaceMember => self.replace_member().await,
@@ -251,40 +197,9 @@ impl Nemesis<'_> {
             Kind::Transfer => self.transfer().await,
             Kind::CutRegion => self.cut_regions().await,
             Kind::CutPair => unreachable!("`linked` cuts the links between clusters"),
-            Kind::CrossAddresses => {
-                let (one, _) = self.victim().await;
-                let others: Vec<_> =
-                    self.members.occupied().into_iter().filter(|slot| *slot != one).collect();
-                // A single member swaps with the free slot.
-                let other = if others.is_empty() { 1 - one } else { *self.random.pick(&others) };
-                let what =
-                    self.announce(format!("{} and {} swap addresses", self.name(one), self.name(other)));
-                self.proxy.cross([one, other]);
-                self.wait_for_elections().await?;
-                Ok(what)
-            }
-            Kind::RollingRestart => {
-                let what = self.announce("the members are restarted one at a time".to_owned());
-                for member in self.members.occupied() {
-                    self.members.stop(member).await;
-                    self.members.start(member).await?;
-                }
-                Ok(what)
-            }
-            Kind::FullDisk => {
-                let (Some(disk), full) = (self.disk, self.between(1000, 6000)) else {
-                    return Ok(String::new());
-                };
-                let what = self.announce(format!(
-                    "the disk of {} is full for {} ms",
-                    self.name(0),
-                    full.as_millis()
-                ));
-                disk.fill();
-                let waited = self.wait(full).await;
-                disk.free();
-                waited.map(|()| what)
-            }
+            Kind::CrossAddresses => self.cross_addresses().await,
+            Kind::RollingRestart => self.restart_in_turn().await,
+            Kind::FullDisk => self.fill_disk().await,
         }
     }
 
@@ -292,6 +207,107 @@ impl Nemesis<'_> {
     pub(super) async fn wait_for_elections(&mut self) -> Result<(), Error> {
         let duration = self.between(ELECTION_MS, 8 * ELECTION_MS);
         self.wait(duration).await
+    }
+
+    /// Kills a member and leaves it down for a while.
+    async fn kill(&mut self) -> Result<String, Error> {
+        let (victim, name) = self.victim().await;
+        let down = self.between(0, 1500);
+        let what = self.announce(format!("{name} is killed and restarted after {} ms", down.as_millis()));
+        self.members.process(victim).kill().await;
+        self.wait(down).await?;
+        Ok(what)
+    }
+
+    /// Kills all members at once.
+    async fn cut_power(&mut self) -> Result<String, Error> {
+        let what = self.announce("all members are killed at once".to_owned());
+        self.members.kill_all().await;
+        Ok(what)
+    }
+
+    /// Partitions the members into two random sides.
+    async fn split(&mut self) -> Result<String, Error> {
+        let occupied = self.members.occupied();
+        let group = loop {
+            let group: Vec<bool> = self.members.slots.iter().map(|_| self.random.chance(500)).collect();
+            // Neither side is empty, unless there is only one member.
+            if occupied.len() < 2 || occupied.iter().any(|member| group[*member] != group[occupied[0]]) {
+                break group;
+            }
+        };
+        let names = |side| {
+            let occupied = self.members.occupied().into_iter().filter(|member| group[*member] == side);
+            occupied.map(|member| self.name(member)).collect::<Vec<_>>().join(" ")
+        };
+        let what = self.announce(format!("[{}] and [{}] are partitioned", names(true), names(false)));
+        self.proxy.set(|from, to| (group[from] != group[to]).then_some(CUT));
+        self.wait_for_elections().await?;
+        Ok(what)
+    }
+
+    /// Delays the packets on all links.
+    async fn delay_packets(&mut self) -> Result<String, Error> {
+        let delay = self.random.between(10, 300);
+        let what = self.announce(format!("packets are delayed by up to {delay} ms"));
+        self.proxy.set(|_, _| Some(slow(delay)));
+        self.wait_for_elections().await?;
+        Ok(what)
+    }
+
+    /// Drops and duplicates packets on all links, and resets connections.
+    async fn lose_packets(&mut self) -> Result<String, Error> {
+        let what = self.announce("packets are dropped and duplicated, and connections are reset".to_owned());
+        self.proxy.set(|_, _| Some(LOSSY));
+        self.wait_for_elections().await?;
+        Ok(what)
+    }
+
+    /// Makes about three links in ten hold their packets.
+    async fn hold_packets(&mut self) -> Result<String, Error> {
+        let held_links: Vec<bool> =
+            (0..self.members.slots.len().pow(2)).map(|_| self.random.chance(300)).collect();
+        let what = self.announce("some links hold their packets".to_owned());
+        let members = self.members.slots.len();
+        let held = LinkFaults { is_held: true, ..LinkFaults::default() };
+        self.proxy.set(|from, to| held_links[from * members + to].then_some(held));
+        self.wait_for_elections().await?;
+        Ok(what)
+    }
+
+    /// Swaps the peer addresses of two slots, so that the peers that dial one reach the other.
+    async fn cross_addresses(&mut self) -> Result<String, Error> {
+        let (one, _) = self.victim().await;
+        let others: Vec<_> = self.members.occupied().into_iter().filter(|slot| *slot != one).collect();
+        // A single member swaps with the free slot.
+        let other = if others.is_empty() { 1 - one } else { *self.random.pick(&others) };
+        let what = self.announce(format!("{} and {} swap addresses", self.name(one), self.name(other)));
+        self.proxy.cross([one, other]);
+        self.wait_for_elections().await?;
+        Ok(what)
+    }
+
+    /// Stops and starts each member in turn.
+    async fn restart_in_turn(&mut self) -> Result<String, Error> {
+        let what = self.announce("the members are restarted one at a time".to_owned());
+        for member in self.members.occupied() {
+            self.members.stop(member).await;
+            self.members.start(member).await?;
+        }
+        Ok(what)
+    }
+
+    /// Fills the first member's disk for a while.
+    async fn fill_disk(&mut self) -> Result<String, Error> {
+        let full = self.between(1000, 6000);
+        let Some(disk) = self.disk else { return Ok(String::new()) };
+        let what = self.announce(format!("the disk of {} is full for {} ms", self.name(0), full.as_millis()));
+
+        // The space is freed even if a member exits meanwhile.
+        disk.fill();
+        let waited = self.wait(full).await;
+        disk.free();
+        waited.map(|()| what)
     }
 
     /// Pauses a member. Half of the time the member is also isolated, so after resuming it does not learn at once that it

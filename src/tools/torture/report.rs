@@ -23,6 +23,10 @@ const STYLE: &str = "body{font:15px/1.5 system-ui,sans-serif;max-width:1080px;ma
 const LEFT: f64 = 110.0;
 const WIDTH: f64 = 940.0;
 
+/// The heights of a row of faults and of a chart in the timeline.
+const FAULT_ROW: f64 = 16.0;
+const CHART: f64 = 120.0;
+
 fn escape(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
@@ -73,23 +77,43 @@ pub(super) fn html(run: &Run, summary: &Summary) -> String {
     page
 }
 
+/// The horizontal axis of the timeline.
+#[derive(Clone, Copy)]
+struct TimeAxis {
+    length_s: f64,
+}
+
+impl TimeAxis {
+    fn x(self, second: f64) -> f64 {
+        LEFT + WIDTH * second / self.length_s
+    }
+}
+
 /// Draws a row for each kind of fault, above the throughput and the latencies of each second.
 fn timeline(run: &Run) -> String {
-    const ROW: f64 = 16.0;
-    const CHART: f64 = 120.0;
     let seconds = &run.history.seconds;
-    let length = run.elapsed.as_secs_f64().max(seconds.len() as f64).max(1.0);
-    let x = |second: f64| LEFT + WIDTH * second / length;
-    let rows = run.kinds.len() as f64 * ROW;
-    let rates = rows + 20.0 + CHART;
-    let latencies = rows + 60.0 + 2.0 * CHART;
-    let mut drawing = format!("<svg viewBox=\"0 0 {} {}\">", LEFT + WIDTH + 10.0, latencies + 20.0);
+    let axis = TimeAxis { length_s: run.elapsed.as_secs_f64().max(seconds.len() as f64).max(1.0) };
+    let faults_bottom = run.kinds.len() as f64 * FAULT_ROW;
+    let rates_bottom = faults_bottom + 20.0 + CHART;
+    let latencies_bottom = faults_bottom + 60.0 + 2.0 * CHART;
+
+    let mut drawing = format!("<svg viewBox=\"0 0 {} {}\">", LEFT + WIDTH + 10.0, latencies_bottom + 20.0);
+    draw_faults(&mut drawing, run, axis);
+    draw_rates(&mut drawing, seconds, axis, rates_bottom);
+    draw_latencies(&mut drawing, seconds, axis, latencies_bottom);
+    draw_ticks(&mut drawing, axis, latencies_bottom);
+    drawing + "</svg>"
+}
+
+/// Draws each fault as a bar in the row of its kind.
+fn draw_faults(drawing: &mut String, run: &Run, axis: TimeAxis) {
     for (row, kind) in run.kinds.iter().enumerate() {
-        let y = row as f64 * ROW;
+        let y = row as f64 * FAULT_ROW;
         let _ = write!(drawing, "<text x=0 y={}>{kind}</text>", y + 12.0);
         for fault in run.history.faults.iter().filter(|fault| fault.kind == kind.name()) {
-            let from = x(fault.from.as_secs_f64());
-            let to = x(fault.to.as_secs_f64());
+            let from = axis.x(fault.from.as_secs_f64());
+            let to = axis.x(fault.to.as_secs_f64());
+            // A short fault must stay visible.
             let width = (to - from).max(1.5);
             let what = escape(&fault.what);
             let _ = write!(
@@ -99,30 +123,38 @@ fn timeline(run: &Run) -> String {
             );
         }
     }
+}
+
+/// Draws a bar for the operations that were answered in each second.
+fn draw_rates(drawing: &mut String, seconds: &[Second], axis: TimeAxis, bottom: f64) {
     let most = seconds.iter().map(|second| second.latencies.len()).max().unwrap_or(0).max(1);
     let _ = write!(
         drawing,
         "<text x=0 y={}>answered per s</text><text x=0 y={}>up to {most}</text>",
-        rates - CHART + 10.0,
-        rates - CHART + 24.0
+        bottom - CHART + 10.0,
+        bottom - CHART + 24.0
     );
     for (at, second) in seconds.iter().enumerate() {
         let height = CHART * second.latencies.len() as f64 / most as f64;
-        let from = x(at as f64);
-        let to = x(at as f64 + 1.0);
+        let from = axis.x(at as f64);
+        let to = axis.x(at as f64 + 1.0);
         let _ = write!(
             drawing,
             "<rect class=rate x={from:.1} y={:.1} width={:.1} height={height:.1}><title>{at} s: {} answered, {} refused, {} \
              unknown</title></rect>",
-            rates - height,
+            bottom - height,
             (to - from - 0.3).max(0.3),
             second.latencies.len(),
             second.refused,
             second.unknown
         );
     }
+}
+
+/// Draws the median and the 99th percentile of each second's latencies.
+fn draw_latencies(drawing: &mut String, seconds: &[Second], axis: TimeAxis, bottom: f64) {
     // A logarithmic axis from 0.1 ms to 10 s.
-    let y = |milliseconds: f64| latencies - CHART * ((milliseconds.clamp(0.1, 10_000.0).log10() + 1.0) / 5.0);
+    let y = |milliseconds: f64| bottom - CHART * ((milliseconds.clamp(0.1, 10_000.0).log10() + 1.0) / 5.0);
     for decade in [1.0, 10.0, 100.0, 1000.0] {
         let at = y(decade);
         let _ = write!(
@@ -137,17 +169,21 @@ fn timeline(run: &Run) -> String {
         let points = points.map(|(at, Second { latencies, .. })| {
             let mut sorted = latencies.clone();
             sorted.sort_unstable();
-            format!("{:.1},{:.1}", x(at as f64 + 0.5), y(percentile_ms(&sorted, permille)))
+            format!("{:.1},{:.1}", axis.x(at as f64 + 0.5), y(percentile_ms(&sorted, permille)))
         });
         let points = points.collect::<Vec<_>>().join(" ");
         let _ = write!(drawing, "<polyline class={class} points=\"{points}\" />");
     }
-    let _ = write!(drawing, "<text x=0 y={}>p50, p99</text>", latencies - CHART + 10.0);
+    let _ = write!(drawing, "<text x=0 y={}>p50, p99</text>", bottom - CHART + 10.0);
+}
+
+/// Labels the time axis below `bottom`.
+fn draw_ticks(drawing: &mut String, axis: TimeAxis, bottom: f64) {
     for tick in 0..=10 {
-        let second = length * f64::from(tick) / 10.0;
-        let _ = write!(drawing, "<text x={:.1} y={}>{second:.0} s</text>", x(second) - 8.0, latencies + 16.0);
+        let second = axis.length_s * f64::from(tick) / 10.0;
+        let _ =
+            write!(drawing, "<text x={:.1} y={}>{second:.0} s</text>", axis.x(second) - 8.0, bottom + 16.0);
     }
-    drawing + "</svg>"
 }
 
 /// Draws the operations in `proof` and the concurrent ones on their keys, with a row for each client.

@@ -20,8 +20,10 @@ pub(crate) use self::port::PeerPort;
 use super::addresses::{Addresses, Advertised};
 use super::gossip::{self, Gossip};
 use super::links::Links;
+use super::peers::Outgoing;
 use super::{Context, FetchCall, ForwardedChange, GroupQueues, Transport, for_each, rpc};
-use crate::handoff::{Receiver, watch};
+use crate::handoff::{Publisher, Receiver, Responder, watch};
+use crate::host::address::Address;
 use crate::host::admission::{Identity, LogPosition};
 use crate::node::client::Client;
 use crate::node::error::ServerError;
@@ -56,6 +58,7 @@ impl Transport for Tcp {
         let bootstraps = incarnation.generation == 1
             && position == LogPosition::default()
             && !client.config.initial_members.is_empty();
+
         let (publish_advertised, advertised) = watch(0, Advertised::default());
         let (publish_gossiped, gossiped) = watch(0, Advertised::default());
         let addresses = Addresses {
@@ -68,8 +71,8 @@ impl Transport for Tcp {
         // The first group speaks for the process. The data groups of a sharded cluster do not gossip.
         let gossips = self.port.first_addresses.set(Arc::new(addresses.clone())).is_ok();
         let (gossip, heard) = mpsc::channel(gossip::INCOMING_MAX);
+
         // Members that start together probe each other, so each must answer first.
-        let metrics = Arc::clone(&process.metrics);
         let acceptor = Acceptor {
             own,
             client: client.clone(),
@@ -79,7 +82,7 @@ impl Transport for Tcp {
             gossip,
             is_sharded: self.port.calls.is_some(),
             links: links.clone(),
-            metrics,
+            metrics: Arc::clone(&process.metrics),
             reporter: OnceLock::new(),
         };
         spawn_for(&client, acceptor.run(self.port.register(own.cluster), publish_advertised));
@@ -97,61 +100,84 @@ impl Transport for Tcp {
             leader_position,
             process,
         });
-        if let Err(error) = dialer.probe_all(connect_timeout, bootstraps).await {
-            // An earlier attempt with this incarnation may have run for a moment.
-            if matches!(error, ServerError::Refused { .. }) {
-                dialer.withdraw().await;
-            }
-            return Err(error);
-        }
-        // No peer may record a new directory before it is confirmed, because the next start would replace it.
-        ask(&dialer.admission, Command::Confirm).await.ok_or(ServerError::WorkerEnded)?;
-        for peer in dialer.addresses.initial.keys() {
-            spawn_for(&dialer.client, Arc::clone(&dialer).introduce(*peer));
-        }
+        seek_admission(&dialer, connect_timeout, bootstraps).await?;
+
         if gossips {
-            let sender = Arc::clone(&dialer);
-            let seeds = self.port.seeds;
-            let connect = move |outbox| {
-                spawn_for(&sender.client, Arc::clone(&sender).send_gossip(outbox, seeds.clone()))
-            };
-            spawn_for(
-                &dialer.client,
-                Gossip::new(
-                    dialer.client.clone(),
-                    incarnation,
-                    &dialer.advertised,
-                    publish_gossiped,
-                    connect,
-                )
-                .run(heard),
-            );
+            spawn_gossip(&dialer, self.port.seeds, publish_gossiped, heard);
         }
-        let withdrawer = Arc::clone(&dialer);
-        let mut withdrawals = member.withdrawals;
-        tokio::spawn(async move {
-            let mut waiting = Vec::new();
-            if withdrawals.take(&mut waiting).await.is_ok() {
-                withdrawer.withdraw().await;
-                waiting.into_iter().for_each(|done| done.answer(()));
-            }
-        });
-        let sender = Arc::clone(&dialer);
-        tokio::spawn(for_each(outgoing, move |queue| {
-            spawn_for(&sender.client, Arc::clone(&sender).send_all(queue))
-        }));
+        tokio::spawn(withdraw_on_request(Arc::clone(&dialer), member.withdrawals));
+        tokio::spawn(send_to_peers(Arc::clone(&dialer), outgoing));
         tokio::spawn(fetch_all(Arc::clone(&dialer), own, fetches, connect_timeout));
-        tokio::spawn(for_each(changes, move |ForwardedChange { leader, changes, responder }| {
-            let dialer = Arc::clone(&dialer);
-            tokio::spawn(async move {
-                let address = dialer.locate(leader, connect_timeout).await;
-                responder.answer(
-                    rpc::forward_change(&dialer.links, address, own.cluster, changes, connect_timeout).await,
-                );
-            });
-        }));
+        tokio::spawn(forward_changes(dialer, changes, connect_timeout));
         Ok(())
     }
+}
+
+/// Probes the peers. Unless that fails, confirms this incarnation and begins to introduce it to them.
+async fn seek_admission(
+    dialer: &Arc<Dialer>,
+    connect_timeout: Duration,
+    bootstraps: bool,
+) -> Result<(), ServerError> {
+    if let Err(error) = dialer.probe_all(connect_timeout, bootstraps).await {
+        // An earlier attempt with this incarnation may have run for a moment.
+        if matches!(error, ServerError::Refused { .. }) {
+            dialer.withdraw().await;
+        }
+        return Err(error);
+    }
+    // No peer may record a new directory before it is confirmed, because the next start would replace it.
+    ask(&dialer.admission, Command::Confirm).await.ok_or(ServerError::WorkerEnded)?;
+    for peer in dialer.addresses.initial.keys() {
+        spawn_for(&dialer.client, Arc::clone(dialer).introduce(*peer));
+    }
+    Ok(())
+}
+
+/// Starts the gossip, which takes the messages in `heard` and publishes the addresses that it learns.
+fn spawn_gossip(
+    dialer: &Arc<Dialer>,
+    seeds: Vec<Address>,
+    addresses: Publisher<u64, Advertised>,
+    heard: mpsc::Receiver<Vec<u8>>,
+) {
+    let sender = Arc::clone(dialer);
+    let connect =
+        move |outbox| spawn_for(&sender.client, Arc::clone(&sender).send_gossip(outbox, seeds.clone()));
+    let gossip =
+        Gossip::new(dialer.client.clone(), dialer.incarnation, &dialer.advertised, addresses, connect);
+    spawn_for(&dialer.client, gossip.run(heard));
+}
+
+/// Tells the peers that this start was refused, if the server asks for that. It asks after its group has stopped, so
+/// this task must outlive the group.
+async fn withdraw_on_request(dialer: Arc<Dialer>, mut requests: Receiver<Responder<()>>) {
+    let mut waiting = Vec::new();
+    if requests.take(&mut waiting).await.is_ok() {
+        dialer.withdraw().await;
+        for done in waiting {
+            done.answer(());
+        }
+    }
+}
+
+/// Spawns a sender for each peer and lane that the group begins to use.
+async fn send_to_peers(dialer: Arc<Dialer>, queues: Receiver<Outgoing>) {
+    for_each(queues, |queue| spawn_for(&dialer.client, Arc::clone(&dialer).send_all(queue))).await;
+}
+
+/// Carries each configuration change to the leader, in a task of its own.
+async fn forward_changes(dialer: Arc<Dialer>, calls: Receiver<ForwardedChange>, connect_timeout: Duration) {
+    for_each(calls, |ForwardedChange { leader, changes, responder }| {
+        let dialer = Arc::clone(&dialer);
+        tokio::spawn(async move {
+            let address = dialer.locate(leader, connect_timeout).await;
+            let outcome =
+                rpc::forward_change(&dialer.links, address, dialer.cluster, changes, connect_timeout).await;
+            responder.answer(outcome);
+        });
+    })
+    .await;
 }
 
 /// Spawns a task that ends with its group at the latest. The process may go on with other groups.
