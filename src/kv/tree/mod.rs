@@ -51,9 +51,6 @@ const SPARSE: usize = FULL / 4;
 /// No node, at the end of the leaves.
 const NONE: u32 = u32::MAX;
 
-/// The lower and the upper bound of a range of keys.
-type Bounds<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
-
 /// An ordered map from [`Key`] to `V`.
 #[derive(Clone)]
 pub struct Tree<V> {
@@ -159,7 +156,7 @@ impl<V> Tree<V> {
     }
 
     /// The pairs within the bounds, in ascending order. The lower bound must not exceed the upper bound.
-    pub fn range(&self, bounds: Bounds<'_>) -> impl Iterator<Item = (&Key, &V)> {
+    pub fn range(&self, bounds: (Bound<&[u8]>, Bound<&[u8]>)) -> impl Iterator<Item = (&Key, &V)> {
         let (from, to) = bounds;
         let (mut leaf, mut at) = match from {
             Bound::Unbounded => self.after(b"", false),

@@ -16,7 +16,7 @@ pub(crate) struct ProgressReport {
     /// Seeds that are done.
     pub(crate) seeds: u64,
     pub(crate) seeds_wanted: u64,
-    /// Steps of all runs, those in the middle of their run too.
+    /// The steps of all runs, including unfinished ones.
     pub(crate) steps: u64,
     /// How much of what is wanted is done, in steps: runs do some more than they are asked for.
     pub(crate) worked: u64,

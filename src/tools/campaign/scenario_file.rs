@@ -100,7 +100,7 @@ fn shortest_script<P: Policies, K: kv::Rules>(
     shrunk_script::<P, K>(seed, steps, failure, may_draw)
 }
 
-/// The next seed whose short run breaks the same promise.
+/// The next seed whose short run violates the same property.
 fn short_run<P: Policies, K: kv::Rules>(seed: u64, name: &str) -> Option<(u64, Failure)> {
     let begun = Instant::now();
     let may_go_on = |_: &u64| !interrupt::is_requested() && begun.elapsed() < SEARCH_MAX;

@@ -272,7 +272,7 @@ impl Harness<'_> {
             run.shards = Some(activity);
         }
 
-        // A clean run shows little if too little happened in it. A run that failed or was interrupted has a reason for that.
+        // A clean run must also have done enough to mean something, unless it was interrupted.
         if run.findings.is_empty() && !run.is_interrupted {
             run.findings.extend(run.shards.and_then(|activity| activity.check_enough()));
             run.findings.extend(run.leader_reads.and_then(|reads| reads.check_enough()));

@@ -147,7 +147,8 @@ type Numbered<'m> = (usize, &'m Mutant<'m>);
 
 /// A run that holds the lock on its folder.
 ///
-/// The file `built` describes the program `checkers`: the digest, the request, and the ids in the order of their switches.
+/// The file `built` describes the program `checkers`: the digest, the request, and the ids in the order of their
+/// switches.
 struct Run {
     options: Options,
     folder: PathBuf,
