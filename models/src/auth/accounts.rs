@@ -63,7 +63,8 @@ pub(super) struct State {
 }
 
 impl State {
-    /// Applies an entry. A refused one takes no place in the log, so that it leads to no new state.
+    /// Applies an entry, which the store must allow or refuse as the reference does. A refused one takes no place in
+    /// the log, so that it leads to no new state.
     fn apply(&mut self, command: &[u8]) -> Result<(Decision, Response), Anomaly> {
         let mut machine = self.machine.clone();
         let entry = script::entry_after(self.machine.applied(), command);
@@ -86,6 +87,8 @@ impl State {
         self.machine.restore(snapshot.expect("a snapshot decodes")).expect(IN_MEMORY);
     }
 
+    /// Applies a copy of the meta group's accounts. The group may acknowledge it only once no lock from older
+    /// accounts is held: that transaction could still commit with a permission that is gone.
     fn copy(&mut self, accounts: &Accounts) -> Result<(), Anomaly> {
         let (_, response) = self.apply(&auth::Command::Copy(accounts.clone()).to_entry())?;
         let version = self.reference.accounts().summary.version;
@@ -101,15 +104,15 @@ impl State {
         Ok(())
     }
 
+    /// Carries out a step, and compares the stored accounts with the reference. `copies` holds the accounts of the
+    /// meta group after each of its changes.
     fn perform(&mut self, step: &str, copies: &[Accounts]) -> Result<(), Anomaly> {
         let version = self.reference.accounts().summary.version;
         let audit = Audit { machine: &self.machine, reference: &self.reference };
         match Vec::from_iter(step.split(' '))[..] {
             ["store", key, ..] => {
-                self.apply_as_root(&to_bytes(&script::command(
-                    &step.replacen("store", "put", 1),
-                    &secret(key),
-                )))?;
+                let put = script::command(&step.replacen("store", "put", 1), &secret(key));
+                self.apply_as_root(&to_bytes(&put))?;
                 self.watching.writes.push((self.machine.engine().position().revision, key.to_owned()));
             }
             ["root", ..] => self.apply_as_root(&to_bytes(&script::command(&step["root ".len()..], "x")))?,
@@ -125,7 +128,8 @@ impl State {
                 self.apply_as_root(&shard::Command::Prepare { txn, part, is_read_only: true }.to_entry())?;
                 self.locks.insert(number(nonce), version);
             }
-            ["abort", nonce] if self.locks.remove(&number(nonce)).is_some() => {
+            ["abort", nonce] if self.locks.contains_key(&number(nonce)) => {
+                self.locks.remove(&number(nonce));
                 let (txn, _) = prepare(&script::txn("get a", ""), number(nonce));
                 drop(self.apply(&shard::Command::Abort(txn).to_entry())?);
             }
@@ -141,20 +145,27 @@ impl State {
                 self.shown = (!is_running).then_some("watcher_is_rejected");
             }
             ["deliver"] => self.shown = self.watching.deliver(&audit)?,
+            // The guard of the step has failed, so it has no effect in this state.
             ["prepare" | "abort" | "watch", ..] => {}
-            _ => {
-                let command = account_changes::parse(step).unwrap_or_else(|| panic!("unknown step {step:?}"));
-                self.shown = match self.apply(&command.to_entry())?.0 {
-                    Err(AuthError::InvalidChange) => Some("change_is_invalid"),
-                    Err(AuthError::TooLarge) => Some("change_is_too_large"),
-                    Err(AuthError::PermissionDenied) => Some("change_is_denied"),
-                    _ => None,
-                };
-            }
+            _ => self.change_accounts(step)?,
         }
         self.reference.check(self.machine.engine())
     }
 
+    /// Applies a step in the notation of [`account_changes`]. Each kind of refusal is a witness.
+    fn change_accounts(&mut self, step: &str) -> Result<(), Anomaly> {
+        let command = account_changes::parse(step).unwrap_or_else(|| panic!("unknown step {step:?}"));
+        let (decision, _) = self.apply(&command.to_entry())?;
+        self.shown = match decision {
+            Err(AuthError::InvalidChange) => Some("change_is_invalid"),
+            Err(AuthError::TooLarge) => Some("change_is_too_large"),
+            Err(AuthError::PermissionDenied) => Some("change_is_denied"),
+            _ => None,
+        };
+        Ok(())
+    }
+
+    /// Whether the reference gives the user `app` this access to these keys.
     fn allows(&self, access: Access, keys: &str) -> bool {
         let keys = script::keys(keys);
         let user = Caller::Certificate("app".to_owned());
@@ -191,7 +202,7 @@ impl AccountsModel {
         AccountsModel { setup, bug, counters, alphabet, requests, copies, audits }
     }
 
-    /// The state after some steps.
+    /// The state after these steps, with the first violation of the steps or of the probes that follow them.
     fn after(&self, mut state: State, steps: &[String]) -> State {
         let run = || {
             steps.iter().try_for_each(|step| state.perform(step, &self.copies))?;
@@ -229,7 +240,8 @@ impl Model for AccountsModel {
 
     fn next_state(&self, state: &State, step: usize) -> Option<State> {
         let next = self.after(State { shown: None, ..state.clone() }, &self.alphabet[step..=step]);
-        let has_effect = (&next.machine, &next.watching) != (&state.machine, &state.watching);
+        let has_effect = next.machine != state.machine || next.watching != state.watching;
+        // A step without an effect leads to a state only to report a witness or a violation. The search ends there.
         if !has_effect && next.shown.is_none() && next.violation.is_none() {
             return None;
         }

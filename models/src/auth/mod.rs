@@ -34,7 +34,8 @@ impl Scenario {
     pub fn check(&'static self, bug: Option<AuthBug>, watch: &Watch) -> Report {
         scenarios::assert_complete();
         let name = self.name;
-        let expected = Some(self.pinned.0);
+        let (states, _) = self.pinned;
+        let expected = Some(states);
         let report = match &self.bounds {
             Bounds::Races(races) => watched(name, expected, None, watch, &|| AuthModel::new(races, bug)),
             Bounds::Accounts(setup) => {

@@ -61,6 +61,12 @@ pub(super) enum Action {
     LoadSnapshot,
 }
 
+/// Takes one from a budget. Returns `None` if nothing is left.
+fn spend(left: &mut u8) -> Option<()> {
+    *left = left.checked_sub(1)?;
+    Some(())
+}
+
 impl State {
     fn apply(&mut self, command: Vec<u8>) -> Outcome {
         let id = EntryId::new(Term(1), self.machine.applied().index.next());
@@ -70,6 +76,7 @@ impl State {
         response.outcome
     }
 
+    /// Records a violation unless the user has this access to the key at this moment.
     fn require(&mut self, access: Access, key: &[u8]) {
         if !self.rights.allow(access, key) {
             let property =
@@ -79,11 +86,15 @@ impl State {
         }
     }
 
+    /// Applies the user's request. The rights at this moment must allow every key that it changes or returns,
+    /// whatever they were when it was sent.
     fn apply_request(&mut self, request: Request) {
         let records =
             |state: &State| KEYS.map(|key| state.machine.engine().get(key.as_bytes()).expect(IN_MEMORY));
         let before = records(self);
         let outcome = self.apply(self.token.wrap(&to_bytes(&request.command())));
+
+        // The request was allowed when it was sent. If it changes no key, it counts as overtaken.
         self.shown = Some("revocation_overtakes_write");
         for ((key, before), after) in KEYS.into_iter().zip(before).zip(records(self)) {
             if before != after {
@@ -102,26 +113,30 @@ impl State {
                 OpOutcome::Put(put) => Vec::from_iter(put.prev_kv),
                 _ => Vec::new(),
             };
-            returned.iter().for_each(|kv| self.require(Access::Read, &kv.key));
+            for kv in &returned {
+                self.require(Access::Read, &kv.key);
+            }
         }
     }
 
+    /// Advances the watchers. The user must have the right to read every key that an event reveals.
     fn deliver(&mut self) {
         let mut messages = Vec::new();
         self.guard.advance(&mut self.watchers, self.machine.engine(), &mut messages).expect(IN_MEMORY);
         for message in messages {
             if let Body::Events { events, .. } = message.body {
                 self.shown = Some("event_is_delivered");
-                events.iter().for_each(|event| self.require(Access::Read, &event.key));
+                for event in events.iter() {
+                    self.require(Access::Read, &event.key);
+                }
             } else if let Body::Denied(_) = message.body {
                 self.shown = Some("watcher_is_ended");
             }
         }
     }
 
-    /// Returns `None` if the action is not enabled.
+    /// Carries out an action. Returns `None` if it is not enabled.
     fn perform(&mut self, action: Action) -> Option<()> {
-        let spend = |count: &mut u8| count.checked_sub(1).map(|left| *count = left);
         let root = Caller::Certificate(ROOT.to_owned());
         match action {
             Action::Change(admin) => {
@@ -136,6 +151,8 @@ impl State {
             Action::Send(request) => {
                 spend(&mut self.budget.requests)?;
                 let entry = self.token.wrap(&to_bytes(&request.command())).into();
+
+                // A server checks a request before it proposes it. One that fails here never reaches the log.
                 authorize_entry::<Injected>(self.machine.engine(), &entry).ok()?;
                 self.pending = Some(request);
             }
@@ -152,7 +169,8 @@ impl State {
                     .expect(IN_MEMORY);
                 self.deliver();
             }
-            Action::Deliver => (self.watchers.count() > 0).then(|| self.deliver())?,
+            Action::Deliver if self.watchers.count() == 0 => return None,
+            Action::Deliver => self.deliver(),
             Action::LoadSnapshot => {
                 let snapshot = Snapshot::from_bytes(&self.machine.snapshot().expect(IN_MEMORY));
                 self.machine.restore(snapshot.expect("a snapshot decodes")).expect(IN_MEMORY);
@@ -179,20 +197,19 @@ impl Model for AuthModel {
     type Action = Action;
 
     fn init_states(&self) -> Vec<State> {
-        let (machine, watchers, guard, token) = Default::default();
-        let rights = Rights::INITIAL;
-        let budget = self.scenario.budget;
         let mut state = State {
-            machine,
-            watchers,
-            guard,
-            token,
-            rights,
+            machine: StateMachine::default(),
+            watchers: Watchers::default(),
+            guard: WatchGuard::default(),
+            token: Caller::default(),
+            rights: Rights::INITIAL,
             pending: None,
-            budget,
+            budget: self.scenario.budget,
             shown: None,
             violation: None,
         };
+
+        // Both keys exist from the start, and `b` has a lease.
         state.apply(raise().to_vec());
         state.apply(to_bytes(&Command::Grant { id: LEASE, ttl_seconds: 60 }));
         state.apply(to_bytes(&Command::Put(Put::new("a", ROOT))));
@@ -200,6 +217,8 @@ impl Model for AuthModel {
         for change in setup() {
             state.apply(auth::Command::Change(Caller::Anonymous, change).to_entry());
         }
+
+        // The user logs in, and opens a stream for watches.
         let issued = Summary::of(state.machine.engine()).expect(IN_MEMORY).version;
         state.token = Caller::Token { user: USER.to_owned(), issued };
         state.watchers.open(0, 1 << 20);

@@ -5,7 +5,7 @@ use dkv::codec::{from_bytes, to_bytes};
 use dkv::kv::{self, Batch, Delete, KeyRange, LeaseId, View};
 use dkv::machine::{self, Halt, Op, ReferenceEngine, Refusal, TableEngine, Txn};
 use dkv::raft::{Bytes, Entry, Index, Payload};
-use dkv::shard::{self, Cursor, Query, Reply, SLOTS, Slots};
+use dkv::shard::{self, Cursor, Part, Query, Reply, SLOTS, Slots, TxnId};
 use dkv::sim::isolation::Anomaly;
 use dkv::sim::permissions::{Decision, Permissions, check_decision, decision_of};
 use dkv::sim::variants::assert_all;
@@ -69,6 +69,7 @@ pub(super) fn secret(key: &str) -> String {
     format!("secret of {key}.")
 }
 
+/// The result of a permission check as the reference states it. Only a refusal can end such a check.
 fn decision(result: Result<(), Halt>) -> Decision {
     result.map_err(|halt| match halt {
         Halt::Refused(Refusal::Auth(error)) => error,
@@ -76,6 +77,7 @@ fn decision(result: Result<(), Halt>) -> Decision {
     })
 }
 
+/// Wraps a command as a cluster with links does.
 fn with_clock(command: &[u8]) -> Vec<u8> {
     geo::Command::Write { clock: 1, command: command.into() }.to_entry()
 }
@@ -97,6 +99,8 @@ impl Requests {
             Probes::Ranges => {
                 for from in EDGES {
                     requests.ranges.extend([KeyRange::One(from.into()), KeyRange::From(from.into())]);
+
+                    // `a` is also an end for later starts, which gives reversed ranges.
                     let ends = EDGES.into_iter().filter(|until| *until >= from || *until == "a");
                     requests.ranges.extend(ends.map(|until| KeyRange::Between(from.into(), until.into())));
                 }
@@ -111,6 +115,7 @@ impl Requests {
         self.entries.push((text, to_bytes(&command.into())));
     }
 
+    /// Adds every operation at every place of a transaction, in each entry and query that can carry it.
     fn add_transactions(&mut self) {
         let operations = script::expand(OPERATIONS);
         let placed = PLACES.iter().flat_map(|place| operations.iter().map(|op| place.replace('_', op)));
@@ -123,23 +128,16 @@ impl Requests {
                 self.add_machine(format!("old txn {text}"), kv::Command::new(kv::Op::Txn(old)));
             }
             self.add_machine(format!("txn {text}"), machine::Command::Txn(txn.clone()));
-            let run = shard::Command::Run { scope: part.scope.clone(), txn: txn.clone() };
-            let lock = shard::Command::Prepare { txn: id, part: part.clone(), is_read_only: false };
-            self.entries.push((format!("run {text}"), run.to_entry()));
-            self.entries.push((format!("prepare {text}"), lock.to_entry()));
-            let queued = shard::Command::Enqueue { txn: id, part: part.clone(), is_ticket: false };
-            self.entries.push((format!("enqueue {text}"), queued.to_entry()));
-            self.queries.push(Query::Turn { txn: id, index: Index(1), part: part.clone() });
-            self.queries.push(Query::Run { scope: part.scope.clone(), txn });
-            self.queries.push(Query::Probe(part.clone()));
-            self.queries.push(Query::Confirm { part, chosen: Vec::new(), since: kv::Revision(1) });
+            self.add_sharded(&text, txn, id, part);
         }
         assert_all::<Op>(&ops);
+
+        // Outside a transaction, a write has three encodings.
         for op in operations.iter().filter(|op| !op.starts_with("get")) {
-            let encodings = ["old", "session 1 1 old", "new"].map(|encoding| format!("{encoding} {op}"));
-            encodings
-                .into_iter()
-                .for_each(|text| self.add_machine(text.clone(), script::command(&text, "x")));
+            for encoding in ["old", "session 1 1 old", "new"] {
+                let text = format!("{encoding} {op}");
+                self.add_machine(text.clone(), script::command(&text, "x"));
+            }
         }
         for text in ["revoke 1", "revoke 2"] {
             self.add_machine(text.to_owned(), script::command(text, "x"));
@@ -149,81 +147,129 @@ impl Requests {
         self.queries.extend(["a", "a..c", "a.."].map(changes));
     }
 
-    fn add_commands(&mut self) {
-        let commands = Vec::from_iter(script::expand(COMMANDS).iter().map(|text| script::command(text, "x")));
-        assert_all(&commands);
-        assert_all(
-            commands
-                .iter()
-                .filter_map(|it| if let machine::Command::Store(it) = it { Some(&it.op) } else { None }),
-        );
-        commands.into_iter().for_each(|command| self.add_machine(format!("{command:?}"), command));
+    /// Adds the entries and queries that carry a transaction in a sharded cluster.
+    fn add_sharded(&mut self, text: &str, txn: Txn, id: TxnId, part: Part) {
+        let run = shard::Command::Run { scope: part.scope.clone(), txn: txn.clone() };
+        let lock = shard::Command::Prepare { txn: id, part: part.clone(), is_read_only: false };
+        let queued = shard::Command::Enqueue { txn: id, part: part.clone(), is_ticket: false };
+        for (name, command) in [("run", run), ("prepare", lock), ("enqueue", queued)] {
+            self.entries.push((format!("{name} {text}"), command.to_entry()));
+        }
 
-        let txn = script::txn("get a", "");
-        let slots = Slots::range(0..SLOTS);
-        let (id, part) = prepare(&txn, 0);
-        let export = Query::Export { epoch: 1, slots: slots.clone(), cursor: Cursor::Start };
-        let mut group = Machine::default();
-        let found = shard::Command::Found(slots.clone());
-        group.apply(&script::entry_after(group.applied(), &found.to_entry())).expect(IN_MEMORY);
-        let Ok(Reply::Page(page)) = shard::answer::<Shipped>(group.engine(), &export) else {
-            panic!("no page")
-        };
-        let vote = from_bytes(&[0; 14]).expect("these bytes are a vote");
-        let commands = {
-            use shard::Command::*;
-            let run = Run { scope: part.scope.clone(), txn: txn.clone() };
-            let of_transactions = [
-                Prepare { txn: id, part: part.clone(), is_read_only: true },
-                Decide { txn: id, record: Vec::new() },
-                Finish { txn: id, vote },
-                Abort(id),
-                Forget(id),
-                Enqueue { txn: id, part: part.clone(), is_ticket: true },
-                Renew(id),
-            ];
-            let of_moves =
-                [Receive { epoch: 1, slots: slots.clone() }, Import { epoch: 1, page }, Release(1), Purge];
-            let others = [
-                run,
-                found,
-                Map(shard::Change::Switch(1)),
-                Freeze { epoch: 1, slots: slots.clone() },
-                Suspend { epoch: 1, slots: slots.clone(), cursor: Cursor::Start },
-                Resume(1),
-                Cancel { epoch: 1, slots: slots.clone() },
-                Discard(1),
-                Compact(kv::Revision(1)),
-            ];
-            [&of_transactions[..], &of_moves, &others].concat()
-        };
-        assert_all(&commands);
-        self.entries.extend(commands.iter().map(|command| (format!("{command:?}"), command.to_entry())));
-        self.queries = vec![
-            Query::Run { scope: part.scope.clone(), txn },
-            Query::Probe(part.clone()),
-            Query::Turn { txn: id, index: Index(1), part: part.clone() },
-            Query::Measure { slots, from: "".into() },
-            Query::Confirm { part, chosen: Vec::new(), since: kv::Revision(1) },
-            Query::Changes { keys: script::keys("a"), slot: None, from: None, prev_kv: true },
-            Query::Describe,
-            export,
-        ];
-        assert_all(&self.queries);
-
-        let commands = crate::geo::one_command_of_each_kind();
-        self.entries.extend(commands.iter().map(|command| (format!("{command:?}"), command.to_entry())));
-        let root = Caller::Certificate(ROOT.to_owned());
-        let commands = [
-            auth::Command::As(root.clone(), to_bytes(&script::command("put a", "x")).into()),
-            auth::Command::Change(root, auth::Change::Disable),
-            auth::Command::TokenKey(auth::Secret::default()),
-            auth::Command::Copy(Accounts::default()),
-        ];
-        assert_all(&commands);
-        self.entries.extend(commands.iter().map(|command| (format!("{command:?}"), command.to_entry())));
-        self.entries.push(("an undecodable command".to_owned(), vec![2, 255]));
+        self.queries.push(Query::Turn { txn: id, index: Index(1), part: part.clone() });
+        self.queries.push(Query::Run { scope: part.scope.clone(), txn });
+        self.queries.push(Query::Probe(part.clone()));
+        self.queries.push(Query::Confirm { part, chosen: Vec::new(), since: kv::Revision(1) });
     }
+
+    /// Adds every kind of command and query. `assert_all` fails if a kind is missing, so a new one cannot go unchecked.
+    fn add_commands(&mut self) {
+        for command in machine_commands() {
+            self.add_machine(format!("{command:?}"), command);
+        }
+        for command in shard_commands() {
+            self.entries.push((format!("{command:?}"), command.to_entry()));
+        }
+        for command in crate::geo::one_command_of_each_kind() {
+            self.entries.push((format!("{command:?}"), command.to_entry()));
+        }
+        for command in auth_commands() {
+            self.entries.push((format!("{command:?}"), command.to_entry()));
+        }
+        self.entries.push(("an undecodable command".to_owned(), vec![2, 255]));
+        self.queries = shard_queries();
+    }
+}
+
+/// Every kind of command on keys and leases, including each operation of level 1.
+fn machine_commands() -> Vec<machine::Command> {
+    let commands = Vec::from_iter(script::expand(COMMANDS).iter().map(|text| script::command(text, "x")));
+    assert_all(&commands);
+    assert_all(commands.iter().filter_map(|command| match command {
+        machine::Command::Store(command) => Some(&command.op),
+        _ => None,
+    }));
+    commands
+}
+
+/// The query for the first page of a move of all slots.
+fn export() -> Query {
+    Query::Export { epoch: 1, slots: Slots::range(0..SLOTS), cursor: Cursor::Start }
+}
+
+/// The page that an empty data group exports.
+fn empty_page() -> shard::Page {
+    let mut group = Machine::default();
+    let found = shard::Command::Found(Slots::range(0..SLOTS));
+    group.apply(&script::entry_after(group.applied(), &found.to_entry())).expect(IN_MEMORY);
+    let Ok(Reply::Page(page)) = shard::answer::<Shipped>(group.engine(), &export()) else {
+        panic!("no page")
+    };
+    page
+}
+
+/// One command of each kind that a group of a sharded cluster applies.
+fn shard_commands() -> Vec<shard::Command> {
+    use shard::Command::*;
+    let txn = script::txn("get a", "");
+    let (id, part) = prepare(&txn, 0);
+    let slots = Slots::range(0..SLOTS);
+    let vote = from_bytes(&[0; 14]).expect("these bytes are a vote");
+    let commands = vec![
+        Prepare { txn: id, part: part.clone(), is_read_only: true },
+        Decide { txn: id, record: Vec::new() },
+        Finish { txn: id, vote },
+        Abort(id),
+        Forget(id),
+        Enqueue { txn: id, part: part.clone(), is_ticket: true },
+        Renew(id),
+        Receive { epoch: 1, slots: slots.clone() },
+        Import { epoch: 1, page: empty_page() },
+        Release(1),
+        Purge,
+        Run { scope: part.scope, txn },
+        Found(slots.clone()),
+        Map(shard::Change::Switch(1)),
+        Freeze { epoch: 1, slots: slots.clone() },
+        Suspend { epoch: 1, slots: slots.clone(), cursor: Cursor::Start },
+        Resume(1),
+        Cancel { epoch: 1, slots },
+        Discard(1),
+        Compact(kv::Revision(1)),
+    ];
+    assert_all(&commands);
+    commands
+}
+
+/// One query of each kind that a group answers.
+fn shard_queries() -> Vec<Query> {
+    let txn = script::txn("get a", "");
+    let (id, part) = prepare(&txn, 0);
+    let queries = vec![
+        Query::Run { scope: part.scope.clone(), txn },
+        Query::Probe(part.clone()),
+        Query::Turn { txn: id, index: Index(1), part: part.clone() },
+        Query::Measure { slots: Slots::range(0..SLOTS), from: "".into() },
+        Query::Confirm { part, chosen: Vec::new(), since: kv::Revision(1) },
+        Query::Changes { keys: script::keys("a"), slot: None, from: None, prev_kv: true },
+        Query::Describe,
+        export(),
+    ];
+    assert_all(&queries);
+    queries
+}
+
+/// One command of each kind that concerns the accounts.
+fn auth_commands() -> Vec<auth::Command> {
+    let root = Caller::Certificate(ROOT.to_owned());
+    let commands = vec![
+        auth::Command::As(root.clone(), to_bytes(&script::command("put a", "x")).into()),
+        auth::Command::Change(root, auth::Change::Disable),
+        auth::Command::TokenKey(auth::Secret::default()),
+        auth::Command::Copy(Accounts::default()),
+    ];
+    assert_all(&commands);
+    commands
 }
 
 /// A state, and what the reference says about it.
@@ -233,8 +279,8 @@ pub(super) struct Audit<'a> {
 }
 
 impl Audit<'_> {
-    /// A restore and an import write the accounts into an empty store as these rows.
-    fn rows(&self) -> Result<(), Anomaly> {
+    /// A restore and an import write the accounts into an empty store as rows. They must read back unchanged.
+    fn check_rows(&self) -> Result<(), Anomaly> {
         let accounts = self.reference.accounts();
         let mut store = ReferenceEngine::default();
         let batch = Batch { changes: [], sessions: Vec::new(), note: None, position: store.position() };
@@ -244,40 +290,48 @@ impl Audit<'_> {
         Ok(())
     }
 
+    /// Tries the probes of a scenario in this state. Each decision must be that of the reference.
     pub(super) fn run(&self, probes: Probes, requests: &Requests) -> Result<(), Anomaly> {
-        self.rows()?;
+        self.check_rows()?;
         let issued = self.reference.accounts().summary.version;
         let user = Caller::Token { user: "app".to_owned(), issued };
         match probes {
-            Probes::Callers => self.callers().iter().try_for_each(|caller| self.needs(caller)),
+            Probes::Callers => self.callers().iter().try_for_each(|caller| self.check_needs(caller)),
             Probes::Ranges => requests.ranges.iter().try_for_each(|keys| {
-                self.need(&user, Need::Read(keys))?;
-                self.need(&user, Need::Delete(&Delete::new(keys.clone())))
+                self.check_need(&user, Need::Read(keys))?;
+                self.check_need(&user, Need::Delete(&Delete::new(keys.clone())))
             }),
             Probes::Requests => {
-                self.needs(&user)?;
+                self.check_needs(&user)?;
                 requests.entries.iter().try_for_each(|(text, entry)| self.execute(&user, text, entry))?;
-                requests.queries.iter().try_for_each(|query| self.query(&user, query))
+                requests.queries.iter().try_for_each(|query| self.check_query(&user, query))
             }
-            Probes::Commands => {
-                let callers = self.callers();
-                assert_all(&callers);
-                for (text, bare) in &requests.entries {
-                    for (body, wrapper) in [(bare.clone(), ""), (with_clock(bare), " with a clock")] {
-                        self.entry(&body, || format!("`{text}`{wrapper}"))?;
-                        for caller in &callers {
-                            self.entry(&caller.wrap(&body), || format!("`{text}`{wrapper} of {caller:?}"))?;
-                        }
-                    }
-                }
-                callers
-                    .iter()
-                    .try_for_each(|caller| requests.queries.iter().try_for_each(|it| self.query(caller, it)))
-            }
+            Probes::Commands => self.check_commands(requests),
         }
     }
 
-    /// Each user has a certificate, and tokens from both sides of each version that may have ended one.
+    /// Checks every entry with and without a clock, both bare and from each caller, and every query from each caller.
+    fn check_commands(&self, requests: &Requests) -> Result<(), Anomaly> {
+        let callers = self.callers();
+        assert_all(&callers);
+        for (text, bare) in &requests.entries {
+            for (body, wrapper) in [(bare.clone(), ""), (with_clock(bare), " with a clock")] {
+                self.check_entry(&body, || format!("`{text}`{wrapper}"))?;
+                for caller in &callers {
+                    self.check_entry(&caller.wrap(&body), || format!("`{text}`{wrapper} of {caller:?}"))?;
+                }
+            }
+        }
+        for caller in &callers {
+            for query in &requests.queries {
+                self.check_query(caller, query)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The callers to try. Each user has a certificate, and tokens from just before and at each version that may
+    /// have ended one.
     fn callers(&self) -> Vec<Caller> {
         let Accounts { summary, users, .. } = self.reference.accounts();
         let mut callers = vec![Caller::Anonymous, Caller::InvalidToken];
@@ -293,7 +347,8 @@ impl Audit<'_> {
         callers
     }
 
-    fn needs(&self, caller: &Caller) -> Result<(), Anomaly> {
+    /// Checks one need of each kind for this caller.
+    fn check_needs(&self, caller: &Caller) -> Result<(), Anomaly> {
         let a = KeyRange::One("a".into());
         let txn = Txn { compares: vec![], then: vec![], otherwise: vec![] };
         let old = kv::Txn { compares: vec![], then: vec![], otherwise: vec![] };
@@ -316,17 +371,17 @@ impl Audit<'_> {
         ];
         static IS_COMPLETE: std::sync::Once = std::sync::Once::new();
         IS_COMPLETE.call_once(|| assert_all(&needs));
-        needs.into_iter().try_for_each(|need| self.need(caller, need))
+        needs.into_iter().try_for_each(|need| self.check_need(caller, need))
     }
 
-    fn need(&self, caller: &Caller, need: Need<'_>) -> Result<(), Anomaly> {
+    fn check_need(&self, caller: &Caller, need: Need<'_>) -> Result<(), Anomaly> {
         let view = self.machine.engine();
         let found = permits::<Injected>(view, caller, need);
         let expected = self.reference.decide(view, caller, need);
         check_decision(decision(found), expected, || format!("{need:?} of {caller:?}"))
     }
 
-    fn query(&self, caller: &Caller, query: &Query) -> Result<(), Anomaly> {
+    fn check_query(&self, caller: &Caller, query: &Query) -> Result<(), Anomaly> {
         let view = self.machine.engine();
         let found = decision(permits::<Injected>(view, caller, need_of_query(query)));
         check_decision(found, self.reference.decide_query(view, caller, query), || {
@@ -334,16 +389,19 @@ impl Audit<'_> {
         })
     }
 
-    fn entry(&self, entry: &[u8], describe: impl FnOnce() -> String) -> Result<(), Anomaly> {
+    fn check_entry(&self, entry: &[u8], describe: impl FnOnce() -> String) -> Result<(), Anomaly> {
         let view = self.machine.engine();
         let found = decision(authorize_entry::<Injected>(view, &entry.into()));
         check_decision(found, self.reference.decide_entry(view, entry), describe)
     }
 
-    /// Applies an entry to a copy. This also looks at what it changed and revealed, whatever the reference requires.
+    /// Applies an entry to a copy of the store. Beyond the decision, this checks what the entry has changed and
+    /// revealed. That finds a check which both the store and the reference lack.
     fn execute(&self, caller: &Caller, text: &str, bare: &[u8]) -> Result<(), Anomaly> {
         let view = self.machine.engine();
         let mut machine = self.machine.clone();
+
+        // Build the entry as a server does for this caller.
         let proposed = match (from_bytes::<machine::Command>(bare), shard::Command::of_entry(bare)) {
             (Ok(command), _) => command.entry(view, caller, || 0),
             (_, command) => command.expect("it is a command of a shard").entry(view, caller, || 0),

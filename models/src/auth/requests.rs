@@ -71,12 +71,14 @@ pub(super) fn setup() -> Vec<Change> {
 pub(super) struct Rights {
     a: Option<Access>,
     b: Option<Access>,
+    /// Whether the user has lost the role, or the token is from before a new password.
     has_ended: bool,
 }
 
 impl Rights {
     pub(super) const INITIAL: Rights = Rights { a: Some(Access::ReadWrite), b: None, has_ended: false };
 
+    /// Updates the rights after a change of the accounts.
     pub(super) fn follow(&mut self, admin: Admin) {
         match admin {
             Admin::GrantA(access) => self.a = Some(access),
@@ -87,8 +89,9 @@ impl Rights {
     }
 
     pub(super) fn allow(self, access: Access, key: &[u8]) -> bool {
-        !self.has_ended
-            && [Some(access), Some(Access::ReadWrite)].contains(if key == b"a" { &self.a } else { &self.b })
+        let granted = if key == b"a" { self.a } else { self.b };
+        let is_covered = granted == Some(access) || granted == Some(Access::ReadWrite);
+        is_covered && !self.has_ended
     }
 }
 

@@ -6,6 +6,7 @@ use dkv::sim::variants::assert_all;
 use super::accounts::Setup;
 use super::model::{Budget, Races};
 use super::probes::Probes;
+use crate::configurations::counts::Pinned;
 use crate::machine::{account_changes, script};
 
 #[derive(Debug)]
@@ -20,7 +21,7 @@ pub struct Scenario {
     /// Its name on the command line.
     pub name: &'static str,
     /// The numbers of states and transitions.
-    pub pinned: (usize, usize),
+    pub pinned: Pinned,
     pub(super) bounds: Bounds,
 }
 
@@ -216,7 +217,7 @@ const EARLY_WATCHERS: Setup = Setup {
     ..WATCHERS
 };
 
-const fn accounts(name: &'static str, pinned: (usize, usize), setup: Setup) -> Scenario {
+const fn accounts(name: &'static str, pinned: Pinned, setup: Setup) -> Scenario {
     Scenario { name, pinned, bounds: Bounds::Accounts(setup) }
 }
 
@@ -241,9 +242,10 @@ pub const SCENARIOS: &[Scenario] = &[
 
 /// Panics unless the alphabets have every kind of change.
 pub(super) fn assert_complete() {
-    let alphabets = SCENARIOS
-        .iter()
-        .filter_map(|it| if let Bounds::Accounts(it) = &it.bounds { Some(it.alphabet) } else { None });
+    let alphabets = SCENARIOS.iter().filter_map(|scenario| match &scenario.bounds {
+        Bounds::Accounts(setup) => Some(setup.alphabet),
+        Bounds::Races(_) => None,
+    });
     let commands =
         Vec::from_iter(alphabets.flat_map(script::expand).filter_map(|text| account_changes::parse(&text)));
     assert_all(

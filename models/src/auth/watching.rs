@@ -17,10 +17,17 @@ pub(super) struct Watching {
     watchers: Watchers,
     guard: WatchGuard<Injected>,
     callers: BTreeMap<StreamId, Caller>,
-    /// The keys of each running watcher, and the first revision that it has not had.
-    running: BTreeMap<(StreamId, WatchId), (KeyRange, Revision)>,
+    running: BTreeMap<(StreamId, WatchId), Running>,
     /// The key that each revision has changed.
     pub(super) writes: Vec<(Revision, String)>,
+}
+
+/// A watcher that has not ended.
+#[derive(Clone, Debug, PartialEq, Hash)]
+struct Running {
+    keys: KeyRange,
+    /// The first revision that its messages have not covered.
+    next: Revision,
 }
 
 impl Watching {
@@ -41,11 +48,12 @@ impl Watching {
         self.callers.contains_key(&stream)
     }
 
+    /// Whether the reference lets the caller of a stream read these keys.
     fn expected(&self, audit: &Audit<'_>, stream: StreamId, keys: &KeyRange) -> Decision {
         audit.reference.decide(audit.machine.engine(), &self.callers[&stream], Need::Read(keys))
     }
 
-    /// Returns whether the watcher runs.
+    /// Creates a watcher, which must be rejected exactly if the reference denies it. Returns whether it runs.
     pub(super) fn create(
         &mut self,
         audit: &Audit<'_>,
@@ -60,11 +68,13 @@ impl Watching {
         let found =
             if let Body::Rejected(Rejection::Denied(error)) = out[0].body { Err(error) } else { Ok(()) };
         check_decision(found, self.expected(audit, stream, &keys), || format!("a watch of {keys:?}"))?;
-        self.running.extend(out[0].watch.map(|id| ((stream, id), (keys, next))));
+        if let Some(id) = out[0].watch {
+            self.running.insert((stream, id), Running { keys, next });
+        }
         Ok(found.is_ok())
     }
 
-    /// Advances the watchers once. Returns a witness.
+    /// Advances the watchers once, and checks their messages. Returns the witness that they show, if any.
     pub(super) fn deliver(&mut self, audit: &Audit<'_>) -> Result<Option<&'static str>, Anomaly> {
         let view = audit.machine.engine();
         let mut out = Vec::new();
@@ -74,9 +84,15 @@ impl Watching {
         for message in out {
             let id = (message.stream, message.watch.expect("it is for a watcher"));
             let revision = message.revision;
-            let (keys, next) = self.running.remove(&id).expect("only a running watcher gets a message");
+            let Running { keys, next } =
+                self.running.remove(&id).expect("only a running watcher gets a message");
             let found = if let Body::Denied(error) = message.body { Err(error) } else { Ok(()) };
-            check_decision(found, self.expected(audit, id.0, &keys), || format!("the watcher of {keys:?}"))?;
+            check_decision(found, self.expected(audit, message.stream, &keys), || {
+                format!("the watcher of {keys:?}")
+            })?;
+
+            // A client resumes after the revision of its last message, even of a denial. So it must have every event
+            // up to that one.
             let is_due = |(at, key): &&(Revision, String)| {
                 (next..=revision).contains(at) && keys.contains(key.as_bytes())
             };
@@ -84,7 +100,7 @@ impl Watching {
             let is_resumable = revision.next() >= next && self.writes.iter().filter(is_due).count() == sent;
             ensure!(resumable, is_resumable, "a watcher that needs {next:?} gets {message:?}");
             if found.is_ok() {
-                self.running.insert(id, (keys, revision.next()));
+                self.running.insert(id, Running { keys, next: revision.next() });
             } else {
                 ensure!(
                     nothing_forbidden_is_allowed,
@@ -95,7 +111,9 @@ impl Watching {
                 shown = Some(if is_behind { "watcher_ends_behind" } else { "watcher_is_ended" });
             }
         }
-        for ((stream, _), (keys, _)) in &self.running {
+
+        // A watcher that has lost its permission must have ended, even if it had no event.
+        for ((stream, _), Running { keys, .. }) in &self.running {
             check_decision(Ok(()), self.expected(audit, *stream, keys), || {
                 format!("the watcher of {keys:?}")
             })?;

@@ -14,7 +14,7 @@ use dkv::raft::{Configuration, Durable, Entry, EntryId, Payload, SnapshotMeta, T
 use dkv::state_machine::StateMachine;
 
 use super::bugs::{EngineBug, Injected, is};
-use super::overlay::OverlayEngine;
+use super::overlay::{Base, Frozen, OverlayEngine};
 use super::rows::{KEYS, Layer, Log, Rows, ascending, entry, write};
 
 /// A store in the member's directory.
@@ -23,6 +23,7 @@ pub(super) struct Store {
     pub(super) rows: Rows,
     /// The last entry in it. A new store and an unfinished copy have none.
     pub(super) position: Option<u8>,
+    /// Whether the member has used it, as opposed to only copied into it.
     pub(super) was_live: bool,
 }
 
@@ -35,7 +36,8 @@ struct Flush {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Member {
-    /// The checkpoint that the durable log names. The log is purged up to it.
+    /// The checkpoint in the log's latest durable snapshot record, which is called a mark. The log is purged up to
+    /// it.
     pub(super) mark: u8,
     /// The last committed entry in the durable log.
     pub(super) end: u8,
@@ -46,12 +48,14 @@ pub(super) struct Member {
     /// The copy under way.
     pub(super) copy: Option<Store>,
     apply: Arc<ApplyLoop<OverlayEngine>>,
-    /// The latest flush that was ordered, and the latest checkpoint.
-    ordered: (FlushId, u8),
+    /// The latest flush that the apply loop has ordered.
+    last_flush: FlushId,
+    /// The entry of the latest checkpoint that was ordered or loaded. It may not be durable yet.
+    last_checkpoint: u8,
     /// The flushes that are not durable yet.
     flushes: VecDeque<Flush>,
     /// The flusher's messages to the overlay.
-    messages: VecDeque<(Rows, FlushId)>,
+    messages: VecDeque<Base>,
     /// The marks that are written to the log and not durable yet.
     marks: VecDeque<u8>,
 }
@@ -59,14 +63,17 @@ pub(super) struct Member {
 /// A step of one of the member's threads.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Work {
-    /// The next entry becomes durable in the log, unless it is, and is applied.
+    /// The next entry becomes durable in the log, if it is not yet, and is applied.
     Apply,
+    /// The overlay freezes its changes for a flush.
     Freeze,
+    /// As `Freeze`, and the flush will be reported as a checkpoint.
     Checkpoint,
     /// The oldest flush becomes durable.
     Flush,
     /// The overlay takes a message of the flusher, and skips this many earlier ones.
     Flushed(usize),
+    /// The oldest pending mark becomes durable in the log.
     SyncMark,
     /// The member begins to use an accepted copy.
     Switch,
@@ -88,7 +95,8 @@ impl Member {
             accepted: VecDeque::new(),
             copy: None,
             apply: Arc::new(ApplyLoop::new(machine, Roster::default(), 1)),
-            ordered: (id, mark),
+            last_flush: id,
+            last_checkpoint: mark,
             flushes: VecDeque::new(),
             messages: VecDeque::new(),
             marks: VecDeque::new(),
@@ -103,7 +111,8 @@ impl Member {
         &self.apply.machine().engine().overlay
     }
 
-    /// The member needs no checkpoint up to this entry.
+    /// The last entry that the member has, by applying it or in an accepted copy. It needs no checkpoint up to
+    /// there.
     pub(super) fn commit(&self) -> u8 {
         self.accepted.back().map_or(self.applied(), |(checkpoint, _)| *checkpoint)
     }
@@ -124,24 +133,31 @@ impl Member {
 
     /// The steps that the member's queues call for.
     pub(super) fn queued_work(&self) -> impl Iterator<Item = Work> {
-        let is_marked =
-            |(checkpoint, _): &(u8, _)| *checkpoint <= self.mark || is(EngineBug::SwitchBeforeMark);
-        let is_flushing = |lineage| self.flushes.iter().any(|flush| flush.id.lineage == lineage);
+        // A member may use a copy only once its mark is durable. After a crash the log would not match it otherwise.
+        let may_switch = self
+            .accepted
+            .front()
+            .is_some_and(|(checkpoint, _)| *checkpoint <= self.mark || is(EngineBug::SwitchBeforeMark));
+        // The oldest store stays while it is in use, or while the flusher still writes to it.
+        let is_flushing = |lineage: u64| self.flushes.iter().any(|flush| flush.id.lineage == lineage);
+        let may_remove =
+            self.opened.len() > 1 && self.opened.front().is_some_and(|(lineage, _)| !is_flushing(*lineage));
         let work = [
             (!self.flushes.is_empty(), Work::Flush),
             (!self.marks.is_empty(), Work::SyncMark),
-            (self.accepted.front().is_some_and(is_marked), Work::Switch),
-            (self.opened.len() > 1 && !is_flushing(self.opened[0].0), Work::RemoveOldStore),
+            (may_switch, Work::Switch),
+            (may_remove, Work::RemoveOldStore),
         ];
         enabled(work).chain((0..self.messages.len()).map(Work::Flushed))
     }
 
-    /// The steps that the member may take on its own.
+    /// The steps that the member may take on its own. It applies nothing while an accepted copy waits to replace its
+    /// store.
     pub(super) fn new_work(&self, log: &Log) -> impl Iterator<Item = Work> {
         enabled([
             (self.applied() < log.last() && self.accepted.is_empty(), Work::Apply),
             (*self.overlay().active() != Layer::default(), Work::Freeze),
-            (self.ordered.1 < self.applied(), Work::Checkpoint),
+            (self.last_checkpoint < self.applied(), Work::Checkpoint),
         ])
     }
 
@@ -155,7 +171,7 @@ impl Member {
             }
             Work::Freeze => self.run(|apply| apply.engine_mut().is_flush_due = true),
             Work::Checkpoint => {
-                self.ordered.1 = self.applied();
+                self.last_checkpoint = self.applied();
                 self.run(|apply| apply.push(entries(Vec::new(), Some(Configuration::default()))));
             }
             Work::Flush => self.write_flush(),
@@ -168,7 +184,8 @@ impl Member {
                 self.end = self.end.max(self.mark);
             }
             Work::Switch => {
-                let checkpoint = SnapshotMeta { last: entry(self.accepted[0].0), ..SnapshotMeta::default() };
+                let (index, _) = self.accepted[0];
+                let checkpoint = SnapshotMeta { last: entry(index), ..SnapshotMeta::default() };
                 self.run(|apply| apply.push(ApplyWork::Load(checkpoint)));
             }
             Work::RemoveOldStore => _ = self.opened.pop_front(),
@@ -180,23 +197,29 @@ impl Member {
         let mut apply = ApplyLoop::clone(&self.apply);
         feed(&mut apply);
         assert_eq!(apply.run(self).expect("the entries are valid"), None, "the loop never waits");
+
+        // The model ignores revisions, so they must not distinguish states.
         apply.engine_mut().revision = Revision::FIRST;
         self.apply = Arc::new(apply);
     }
 
+    /// Writes the oldest flush to its store, rows and position at once, and tells the overlay.
     fn write_flush(&mut self) {
         let Flush { id, layer, position } = self.flushes[0];
         if let Some((_, store)) = self.opened.iter_mut().find(|(lineage, _)| *lineage == id.lineage) {
             store.was_live = true;
-            if store.position.replace(position) != Some(position) && is(EngineBug::PositionOutsideBatch) {
+            let old_position = store.position.replace(position);
+            // With this bug the flush takes two steps, and a crash can fall between them.
+            if is(EngineBug::PositionOutsideBatch) && old_position != Some(position) {
                 return;
             }
             write(&mut store.rows, layer, KEYS);
-            self.messages.push_back((store.rows, id));
+            self.messages.push_back(Base { rows: store.rows, id });
         }
         self.flushes.pop_front();
     }
 
+    /// The log that a start would find. Only the ids of its entries matter.
     fn durable_log(&self) -> Durable<()> {
         let mut log = Durable::empty();
         log.snapshot.last = entry(self.mark);
@@ -208,14 +231,17 @@ impl Member {
         log
     }
 
-    /// The stores that a start would find after a crash now, with the verdict on each.
+    /// The stores that a start would find after a crash in this state, each with its fitness for the log. A store
+    /// without a position is ignored.
     pub(super) fn directory(&self) -> Vec<(Store, Fitness)> {
         let log = self.durable_log();
         let opened = self.opened.iter().map(|(_, store)| store);
         let stores = opened.chain(self.accepted.iter().map(|(_, store)| store)).chain(&self.copy);
-        let judged =
-            |store: &Store| Some(fitness::<Injected, _>(entry(store.position?), store.was_live, &log));
-        stores.filter_map(|store| Some((*store, judged(store)?))).collect()
+        let with_fitness = |store: &Store| {
+            let last = entry(store.position?);
+            Some((*store, fitness::<Injected, _>(last, store.was_live, &log)))
+        };
+        stores.filter_map(with_fitness).collect()
     }
 
     /// The stores that a start may choose from. It can create an empty one if the log names no checkpoint.
@@ -245,6 +271,7 @@ impl Member {
         Ok(())
     }
 
+    /// After a crash in this state, a start must find a usable store, and none that the log is too short for.
     pub(super) fn check_store_exists(&self) -> Result<(), String> {
         let directory = self.directory();
         if self.usable_stores().is_empty() || directory.iter().any(|(_, it)| *it == Fitness::LogIsShort) {
@@ -271,6 +298,7 @@ impl Member {
         Ok(())
     }
 
+    /// Every accepted copy holds exactly the state at its checkpoint.
     pub(super) fn check_copies(&self, log: &Log) -> Result<(), String> {
         for &(checkpoint, Store { rows, position, .. }) in &self.accepted {
             let expected = log.fold(checkpoint);
@@ -296,7 +324,7 @@ impl Member {
     /// Whether a message of an old store is under way while the new store has frozen changes.
     pub(super) fn has_late_message(&self) -> bool {
         self.overlay().is_flushing()
-            && self.messages.iter().any(|(_, id)| id.lineage != self.ordered.0.lineage)
+            && self.messages.iter().any(|base| base.id.lineage != self.last_flush.lineage)
     }
 
     pub(super) fn accepted_copies(&self) -> usize {
@@ -307,18 +335,18 @@ impl Member {
 impl Executor<OverlayEngine> for Member {
     type Error = ApplyError;
 
-    fn flush(&mut self, flush: (Layer, u8)) -> Result<(), ApplyError> {
-        let (layer, position) = flush;
-        self.ordered.0.number += 1;
-        self.flushes.push_back(Flush { id: self.ordered.0, layer, position });
+    fn flush(&mut self, Frozen { layer, position }: Frozen) -> Result<(), ApplyError> {
+        self.last_flush.number += 1;
+        self.flushes.push_back(Flush { id: self.last_flush, layer, position });
         Ok(())
     }
 
     fn load(&mut self, _: &SnapshotMeta) -> Result<OverlayEngine, ApplyError> {
         let (checkpoint, store) = self.accepted.pop_front().expect("the step is enabled");
-        let id = FlushId { lineage: self.ordered.0.lineage + 1, number: 0 };
+        let id = FlushId { lineage: self.last_flush.lineage + 1, number: 0 };
         self.opened.push_back((id.lineage, store));
-        self.ordered = (id, checkpoint);
+        self.last_flush = id;
+        self.last_checkpoint = checkpoint;
         Ok(OverlayEngine::over(store.rows, id, checkpoint))
     }
 

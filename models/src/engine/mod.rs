@@ -37,14 +37,15 @@ impl Scenario {
     #[must_use]
     pub fn check(&'static self, bug: Option<EngineBug>, watch: &Watch) -> Report {
         let name = self.name;
-        let states = Some(self.pinned.0);
+        let (states, _) = self.pinned;
+        let expected = Some(states);
         let counters = Counters::default;
         let report = match &self.kind {
             Kind::Flushes(setup) => {
-                watched(name, states, None, watch, &|| EngineModel { setup, bug, counters: counters() })
+                watched(name, expected, None, watch, &|| EngineModel { setup, bug, counters: counters() })
             }
             Kind::Values(setup) => {
-                watched(name, states, None, watch, &|| ValuesModel { setup, bug, counters: counters() })
+                watched(name, expected, None, watch, &|| ValuesModel { setup, bug, counters: counters() })
             }
         };
         report.pinned(bug.is_none().then_some(self.pinned))

@@ -1,4 +1,4 @@
-//! The states, actions and properties of the model.
+//! The model of flushes and copies: one member applies a log or copies a leader's store, and may crash at any step.
 
 use dkv::checkpoint::Fitness;
 use stateright::{Model, Property};
@@ -68,16 +68,42 @@ impl State {
     /// The actions that are neither writes nor faults, the most urgent first.
     fn fair_actions(&self) -> impl Iterator<Item = Action> {
         let mark = self.leader.as_ref().map(Leader::mark);
-        let announce = mark.filter(|mark| self.is_news(*mark)).map(Action::Announce);
+        let announce = mark.filter(|mark| self.moves_goal(*mark)).map(Action::Announce);
         let copy = self.copier.goal.map(|_| Action::Copy);
         self.member.queued_work().map(Action::Member).chain(announce).chain(copy)
     }
 
+    /// Lists the leader's own steps, and the faults that can hit a copy.
+    fn list_copy_actions(&self, leader: &Leader, kept_flushes: u64, actions: &mut Vec<Action>) {
+        let State { log, member, copier, budget, .. } = self;
+        if leader.flushed < log.last() {
+            actions.push(Action::LeaderFlush);
+        }
+        if leader.mark() < log.last() {
+            actions.push(Action::LeaderCheckpoint);
+        }
+        if budget.donor_restarts > 0 {
+            actions.push(Action::LeaderRestart(kept_flushes));
+        }
+        if budget.lost_answers > 0 && copier.is_fetching() {
+            actions.push(Action::LoseAnswer);
+        }
+        if budget.appends > 0 && member.end < log.last() {
+            actions.push(Action::Append);
+        }
+        // A delayed message may announce any earlier checkpoint of the leader.
+        if budget.stale_announcements > 0 {
+            let stale = leader.checkpoints.iter().filter(|it| **it < leader.mark() && self.moves_goal(**it));
+            actions.extend(stale.copied().map(Action::Announce));
+        }
+    }
+
     /// Whether an announcement of this checkpoint moves the goal. The host ignores any other.
-    fn is_news(&self, checkpoint: u8) -> bool {
+    fn moves_goal(&self, checkpoint: u8) -> bool {
         checkpoint > self.member.commit() && self.copier.goal != Some(checkpoint)
     }
 
+    /// Carries out an enabled action, and charges it to the budget.
     fn perform(&mut self, action: Action) {
         let State { log, member, copier, leader, budget } = self;
         match (action, leader) {
@@ -103,7 +129,9 @@ impl State {
                 leader.restart(kept_flushes);
             }
             (Action::Announce(checkpoint), Some(leader)) => {
-                budget.stale_announcements -= u8::from(checkpoint < leader.mark());
+                if checkpoint < leader.mark() {
+                    budget.stale_announcements -= 1;
+                }
                 copier.goal = Some(checkpoint);
             }
             (Action::Copy, Some(leader)) => copier.step(leader, member, log, false),
@@ -115,7 +143,8 @@ impl State {
         }
     }
 
-    /// Once writes and faults stop, the member reaches the leader's checkpoint.
+    /// Once writes and faults stop, the member must reach the leader's checkpoint. One fair run from this state
+    /// checks that.
     fn check_progress(&self) -> Result<(), String> {
         if self.leader.is_none() {
             return Ok(());
@@ -149,35 +178,27 @@ pub(super) struct EngineModel {
 
 impl EngineModel {
     fn list_actions(&self, state: &State, actions: &mut Vec<Action>) {
-        let State { log, member, copier, leader, budget } = state;
+        let State { log, member, leader, budget, .. } = state;
         actions.extend(state.fair_actions());
+
         // Without a leader, only the member's next entry matters.
-        if leader.is_some() || log.last() == member.commit() {
-            let choices = self.setup.entries.get(usize::from(log.last()) - self.setup.prefix.len());
-            actions
-                .extend(choices.copied().unwrap_or_default().iter().map(|command| Action::Commit(command)));
+        let may_commit = leader.is_some() || log.last() == member.commit();
+        let committed = usize::from(log.last()) - self.setup.prefix.len();
+        if may_commit && let Some(choices) = self.setup.entries.get(committed) {
+            actions.extend(choices.iter().map(|command| Action::Commit(command)));
         }
         if budget.crashes > 0 {
             actions.extend(member.usable_stores().into_iter().map(Action::Restart));
         }
-        let Some((leader, kept_flushes)) = leader.as_ref().zip(self.setup.kept_flushes) else {
-            actions.extend(member.new_work(log).map(Action::Member));
-            actions.extend(
-                (budget.whole_copies > 0 && member.commit() < log.last()).then_some(Action::WholeCopy),
-            );
+
+        // With a leader, the member catches up only by copying. Without one, it applies the log itself.
+        if let Some((leader, kept_flushes)) = leader.as_ref().zip(self.setup.kept_flushes) {
+            state.list_copy_actions(leader, kept_flushes, actions);
             return;
-        };
-        let optional = [
-            (leader.flushed < log.last(), Action::LeaderFlush),
-            (leader.mark() < log.last(), Action::LeaderCheckpoint),
-            (budget.donor_restarts > 0, Action::LeaderRestart(kept_flushes)),
-            (budget.lost_answers > 0 && copier.is_fetching(), Action::LoseAnswer),
-            (budget.appends > 0 && member.end < log.last(), Action::Append),
-        ];
-        actions.extend(optional.into_iter().filter_map(|(is_enabled, action)| is_enabled.then_some(action)));
-        if budget.stale_announcements > 0 {
-            let stale = leader.checkpoints.iter().filter(|it| **it < leader.mark() && state.is_news(**it));
-            actions.extend(stale.copied().map(Action::Announce));
+        }
+        actions.extend(member.new_work(log).map(Action::Member));
+        if budget.whole_copies > 0 && member.commit() < log.last() {
+            actions.push(Action::WholeCopy);
         }
     }
 }
@@ -212,7 +233,9 @@ impl Model for EngineModel {
 
     fn init_states(&self) -> Vec<State> {
         let mut log = Log::default();
-        self.setup.prefix.iter().for_each(|command| log.push(command));
+        for command in self.setup.prefix {
+            log.push(command);
+        }
         let mark = log.last().min(1);
         vec![State {
             member: Member::start(mark, mark, store_at(&log, mark, true)),

@@ -41,10 +41,23 @@ impl OverlayEngine {
     }
 }
 
+/// The changes that a flush writes.
+pub(super) struct Frozen {
+    pub(super) layer: Layer,
+    /// The last entry in them.
+    pub(super) position: u8,
+}
+
+/// The rows of a store after a flush.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Base {
+    pub(super) rows: Rows,
+    pub(super) id: FlushId,
+}
+
 impl Flushable for OverlayEngine {
-    /// The changes, and the last entry in them.
-    type Flush = (Layer, u8);
-    type Base = (Rows, FlushId);
+    type Flush = Frozen;
+    type Base = Base;
 
     fn backlog_bytes(&self) -> Option<u64> {
         Some(self.is_flush_due.into())
@@ -56,17 +69,18 @@ impl Flushable for OverlayEngine {
         false
     }
 
-    fn freeze(&mut self, is_checkpoint: bool, durable: &mut Vec<EntryId>) -> (Layer, u8) {
+    fn freeze(&mut self, is_checkpoint: bool, durable: &mut Vec<EntryId>) -> Frozen {
         self.is_flush_due = false;
-        (self.overlay.freeze(is_checkpoint.then(|| entry(self.applied)), durable), self.applied)
+        let checkpoint = is_checkpoint.then(|| entry(self.applied));
+        Frozen { layer: self.overlay.freeze(checkpoint, durable), position: self.applied }
     }
 
-    fn flushed(&mut self, (base, id): (Rows, FlushId), durable: &mut Vec<EntryId>) {
-        self.overlay.flushed(base, id, durable);
+    fn flushed(&mut self, base: Base, durable: &mut Vec<EntryId>) {
+        self.overlay.flushed(base.rows, base.id, durable);
     }
 }
 
-fn key_value((key, value): (usize, u8)) -> KeyValue {
+fn key_value(key: usize, value: u8) -> KeyValue {
     let value = Bytes::from(vec![value]);
     let first = Revision::FIRST;
     let record = Record { value, create_revision: first, mod_revision: first, version: 1, lease: LeaseId(0) };
@@ -77,12 +91,15 @@ impl View for OverlayEngine {
     fn get(&self, key: &[u8]) -> Result<Option<KeyValue>, EngineError> {
         let key = usize::from(key[0]);
         let found = self.overlay.get(|layer| layer[key], |base| Ok(base[key]));
-        found.map(|value| value.map(|value| key_value((key, value))))
+        found.map(|value| value.map(|value| key_value(key, value)))
     }
 
     fn range(&self, keys: &KeyRange) -> impl Iterator<Item = Result<KeyValue, EngineError>> {
         let rows = self.overlay.scan(|layer| ascending(layer, 0), |base| ascending(base, 0).map(Ok::<_, ()>));
-        rows.flatten().map(key_value).filter(|found| keys.contains(&found.key)).map(Ok)
+        rows.flatten()
+            .map(|(key, value)| key_value(key, value))
+            .filter(|found| keys.contains(&found.key))
+            .map(Ok)
     }
 
     fn sessions(&self) -> &Sessions {

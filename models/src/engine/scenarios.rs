@@ -4,6 +4,7 @@ use dkv::sim::servers::Write::{self, *};
 
 use super::model::{Budget, Setup};
 use super::values;
+use crate::configurations::counts::Pinned;
 
 /// The model with its bounds.
 #[derive(Debug)]
@@ -13,7 +14,7 @@ pub struct Scenario {
     /// Whether only the nightly run checks it.
     pub is_deep: bool,
     /// The distinct states and the transitions.
-    pub pinned: (usize, usize),
+    pub pinned: Pinned,
     pub(super) kind: Kind,
 }
 
@@ -35,7 +36,7 @@ const NOTHING: Budget = Budget {
 
 const TWO_KEYS: &[&str] = &["put a", "delete a", "put b", "delete b"];
 
-/// Every short log passes through the layers in every rhythm.
+/// Every short log passes through the layers with freezes and flushes at any point.
 const OVERLAY: Setup = Setup {
     prefix: &["put b"],
     entries: &[TWO_KEYS, TWO_KEYS, TWO_KEYS],
@@ -128,20 +129,15 @@ const WAITS: values::Setup = values::Setup {
     witnesses: &["conversion_waits", "half_converted"],
 };
 
-const fn of_values(
-    name: &'static str,
-    is_deep: bool,
-    pinned: (usize, usize),
-    setup: values::Setup,
-) -> Scenario {
+const fn of_values(name: &'static str, is_deep: bool, pinned: Pinned, setup: values::Setup) -> Scenario {
     Scenario { name, is_deep, pinned, kind: Kind::Values(setup) }
 }
 
-const fn quick(name: &'static str, pinned: (usize, usize), setup: Setup) -> Scenario {
+const fn quick(name: &'static str, pinned: Pinned, setup: Setup) -> Scenario {
     Scenario { name, is_deep: false, pinned, kind: Kind::Flushes(setup) }
 }
 
-const fn deep(name: &'static str, pinned: (usize, usize), setup: Setup) -> Scenario {
+const fn deep(name: &'static str, pinned: Pinned, setup: Setup) -> Scenario {
     Scenario { name, is_deep: true, pinned, kind: Kind::Flushes(setup) }
 }
 

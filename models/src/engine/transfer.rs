@@ -36,6 +36,7 @@ impl Leader {
         Leader { base: log.fold(flushed), flushed, checkpoints: vec![flushed], lineage: 0, donor }
     }
 
+    /// Its latest checkpoint.
     pub(super) fn mark(&self) -> u8 {
         self.checkpoints[self.checkpoints.len() - 1]
     }
@@ -53,11 +54,16 @@ impl Leader {
         self.checkpoints.push(self.flushed);
     }
 
+    /// A restart loses the kept flushes. The new lineage tells a recipient that its cursor is no longer valid.
     pub(super) fn restart(&mut self, kept_bytes_max: u64) {
-        self.lineage += u64::from(!is(EngineBug::LineageReused));
+        if !is(EngineBug::LineageReused) {
+            self.lineage += 1;
+        }
         self.donor = Donor::new(FlushId { lineage: self.lineage, number: 0 }, kept_bytes_max);
     }
 
+    /// The answer to a request, or `None` if the copy is up to date. An answer has at most one row, so that flushes
+    /// can fall between any two rows.
     fn answer(&mut self, cursor: Option<Cursor<usize>>) -> Option<Batch> {
         let one_row = |is_start, flush, from| {
             let mut rows = ascending(&self.base, from);
@@ -120,41 +126,56 @@ impl Copier {
     /// Takes the next step of the copy. If that is a request for rows or changes, its answer may be lost.
     pub(super) fn step(&mut self, leader: &mut Leader, member: &mut Member, log: &Log, is_lost: bool) {
         let Some(goal) = self.goal else { return };
+
+        // The host answers a report. It declines the copy if the goal has moved in the meantime.
         if let Some(reported) = self.reported.take() {
-            match member.copy.take_if(|_| reported == goal) {
-                Some(copy) => {
-                    member.accept(goal, copy);
-                    *self = Copier::default();
-                }
-                None => self.event = Some(Event::Declined),
+            if reported == goal
+                && let Some(copy) = member.copy.take()
+            {
+                member.accept(goal, copy);
+                *self = Copier::default();
+            } else {
+                self.event = Some(Event::Declined);
             }
             return;
         }
+
         match self.recipient.next(entry(goal).index) {
+            // The copy is at the goal. It becomes durable with its position, and is reported.
             None => {
                 member.copy.get_or_insert_default().position = Some(self.position);
                 self.reported = Some(goal);
             }
+            // The copy has passed the goal, and cannot go back. It needs a later checkpoint.
             Some(Fetch::Checkpoint(least)) if entry(leader.mark()).index < least => {
                 leader.checkpoint(log);
                 self.event = Some(Event::NewerCheckpoint);
             }
+            // The leader has such a checkpoint. Its announcement is an action of its own.
             Some(Fetch::Checkpoint(_)) => {}
             Some(Fetch::After(cursor)) => {
-                if let Some(batch) = leader.answer(cursor.clone()).filter(|_| !is_lost) {
-                    self.event = cursor.and_then(|before| event(&before, &batch)).or(self.event);
-                    self.write(batch, member);
+                // The donor sees the request even if its answer is lost.
+                let Some(batch) = leader.answer(cursor.clone()) else { return };
+                if is_lost {
+                    return;
                 }
+                if let Some(event) = cursor.and_then(|before| event(&before, &batch)) {
+                    self.event = Some(event);
+                }
+                self.write(batch, member);
             }
         }
     }
 
+    /// Writes an answer into the copy. Changes of keys beyond the cursor are left out, because those rows are still
+    /// to come.
     fn write(&mut self, Batch { is_start, layer, cursor }: Batch, member: &mut Member) {
         let end = cursor.rest.unwrap_or(KEYS);
         let old_rows = member.live_rows();
         self.position = cursor.applied.0 as u8;
         let copy = member.copy.get_or_insert_default();
-        if self.recipient.advance(cursor, is_start) {
+        let must_start_over = self.recipient.advance(cursor, is_start);
+        if must_start_over {
             *copy = Store::default();
             if is(EngineBug::CopyMergedIntoOldStore) {
                 copy.rows = old_rows;
@@ -168,6 +189,8 @@ impl Copier {
     }
 }
 
+/// What an answer shows about the copy. A new start within one lineage means that the donor has dropped a flush
+/// which the copy needs.
 fn event(before: &Cursor<usize>, Batch { is_start, cursor, .. }: &Batch) -> Option<Event> {
     match is_start {
         true if before.flush.lineage == cursor.flush.lineage => Some(Event::Overflow),

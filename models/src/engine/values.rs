@@ -1,6 +1,7 @@
 //! The model of values that are stored apart: no reference dangles, and no value leaks.
 //!
-//! It runs every short log over a store of level 2, with sweeps, conversions, flushes, crashes and copies in every order.
+//! It runs every short log over a store of level 2, with sweeps, conversions, flushes, crashes and copies in every
+//! order.
 
 use dkv::sim::servers::{Step, ValueStore, Write};
 use stateright::{Model, Property};
@@ -80,6 +81,7 @@ impl Model for ValuesModel {
     }
 
     fn properties(&self) -> Vec<Property<ValuesModel>> {
+        // A broken reference is reported only as `references_match`, not also as a wrong read or a missed corruption.
         let invariants = [
             Property::always("references_match", |_, state: &State| state.store.check_references().is_none()),
             Property::always("reads_match", |model: &ValuesModel, State { store, .. }: &State| {

@@ -18,33 +18,46 @@ pub(super) fn check_batch(script: &Script, target: &Region, batch: &Batch) -> Re
     let changes = &batch.changes;
     let bytes: usize =
         changes.iter().map(|it| it.key.len() + it.version.value.as_ref().map_or(0, |it| it.len())).sum();
+    // A single change may exceed the bytes, or a large value could never be sent.
     let fits = changes.len() <= sizes.keys_per_step && (changes.len() <= 1 || bytes <= sizes.batch_bytes);
     ensure!(work_is_bounded, fits, "a batch has {} keys and {bytes} bytes", changes.len());
     ensure!(work_makes_progress, batch.next.sequence <= SEQUENCE_MAX, "a feed grows without end");
+
+    // A value may return to its writer through a third region, or after a link has ended.
     if script.regions > 2 || !script.is_strict {
         return Ok(());
     }
     let own = changes
         .iter()
         .find(|it| it.version.stamp.origin == batch.pull.target_origin && it.version.value.is_some());
+    // Otherwise only a copy of the whole state may bring it back.
     ensure!(no_echo, own.is_none() || batch.copied_from.is_some(), "{own:?} returns to its writer");
-    if !changes.is_empty()
-        && target.state().pull(batch.pull.source, &batch.pull.prefix).as_ref() == Some(&batch.pull)
-    {
-        let mut outside = batch.clone();
-        let mut ahead = batch.clone();
-        outside.changes[changes.len() - 1].key = "outside".into();
-        ahead.changes[0].version.stamp.time = batch.clock + 1;
-        for malformed in [outside, ahead].map(Command::Merge) {
-            let reply = target.clone().execute::<Injected>(&malformed, &mut Writes::new())?;
-            let is_refused = reply == Some(Reply::Refused(Refusal::Malformed));
-            ensure!(malformed_batches_are_refused, is_refused, "{malformed:?} gets {reply:?}");
-        }
+    check_malformed(target, batch)
+}
+
+/// The target must refuse this batch if it has a key outside the prefix, or a stamp beyond the sender's clock.
+fn check_malformed(target: &Region, batch: &Batch) -> Result<(), Anomaly> {
+    // An empty batch has no change to corrupt, and a stale one would be refused for being stale.
+    let expected_pull = target.state().pull(batch.pull.source, &batch.pull.prefix);
+    if batch.changes.is_empty() || expected_pull.as_ref() != Some(&batch.pull) {
+        return Ok(());
+    }
+
+    let mut outside = batch.clone();
+    outside.changes[batch.changes.len() - 1].key = "outside".into();
+    let mut ahead = batch.clone();
+    ahead.changes[0].version.stamp.time = batch.clock + 1;
+
+    for malformed in [outside, ahead].map(Command::Merge) {
+        let reply = target.clone().execute::<Injected>(&malformed, &mut Writes::new())?;
+        let is_refused = reply == Some(Reply::Refused(Refusal::Malformed));
+        ensure!(malformed_batches_are_refused, is_refused, "{malformed:?} gets {reply:?}");
     }
     Ok(())
 }
 
-/// A batch acknowledges only what its source has merged of the target's present feed.
+/// A batch acknowledges only what its source has merged of the target's present feed. The target collects tombstones
+/// up to the acknowledgement, so a higher one could lose a delete.
 pub(super) fn check_source(source: &Region, Batch { pull, acknowledged, .. }: &Batch) -> Result<(), Anomaly> {
     let merged = merged(&source.state(), &pull.prefix, pull.target, pull.target_origin);
     ensure!(

@@ -1,8 +1,8 @@
 //! A stateright model of the [replication between clusters](dkv::geo): `cargo model geo`.
 //!
-//! It runs the production stamping, batches, merge and collection in up to three regions. Raft is left out: each region is one
-//! state machine. The checks are those of the [simulation](dkv::sim::links), and those in `checks`. A second model,
-//! in `links`, runs the commands of an operator.
+//! It runs the production stamping, batches, merge and collection in up to three regions. Raft is left out: each region
+//! is one state machine. The checks are those of the [simulation](dkv::sim::links), and those in `checks`. A second
+//! model, in `links`, runs the commands of an operator.
 
 pub mod bugs;
 mod checks;
@@ -26,7 +26,8 @@ impl Scenario {
     #[must_use]
     pub fn check(&'static self, bug: Option<GeoBug>, watch: &Watch) -> Report {
         let name = self.name;
-        let expected = Some(self.pinned.0);
+        let (states, _) = self.pinned;
+        let expected = Some(states);
         let report = match &self.bounds {
             Bounds::Script(script) => watched(name, expected, None, watch, &|| GeoModel::new(script, bug)),
             Bounds::Links(length) => watched(name, expected, None, watch, &|| LinksModel::new(*length)),

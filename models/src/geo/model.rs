@@ -1,4 +1,4 @@
-//! The states, actions and properties of the model.
+//! The model of replication: the steps of a script interleave with every order of merges between the regions.
 
 use std::hash::Hash;
 use std::sync::Arc;
@@ -22,12 +22,13 @@ use crate::support::interned::content_hash;
 
 const REGIONS: usize = 3;
 
-/// A set-up that takes more merges than this never ends.
+/// Replication that has not finished after this many merges is taken to run for ever.
 const SETTLE_STEPS_MAX: usize = 200;
 
 #[derive(Clone, Debug, PartialEq, Hash)]
 pub(super) struct State {
     regions: [Hashed<Region>; REGIONS],
+    /// The state of a member that has stopped applying entries, and still answers pulls.
     lagging: Option<Hashed<Region>>,
     backup: Option<Hashed<Region>>,
     /// The region that has lost writes which another has merged.
@@ -57,7 +58,8 @@ pub(super) enum Action {
     },
     /// A batch arrives at once.
     Merge(Route),
-    /// A batch enters the network. A source does not wait, so it may be the one after the next.
+    /// A batch enters the network. A source does not wait for merges, so with `skips_one` it is the batch after the
+    /// next.
     Send {
         route: Route,
         skips_one: bool,
@@ -67,20 +69,27 @@ pub(super) enum Action {
     /// This region merges a batch from the member that lags.
     MergeLagging(usize),
     Tidy(usize),
-    /// This region returns to the tombstones that it had to keep.
+    /// This region looks again at the tombstones that it could not collect before.
     Revisit(usize),
 }
 
-/// A region and all writes after a command, and whether the command was a merge that took place.
-type Executed = Result<(Hashed<Region>, Hashed<Writes>, bool), Anomaly>;
+/// The result of one step of a region.
+#[derive(Clone)]
+struct Executed {
+    region: Hashed<Region>,
+    writes: Hashed<Writes>,
+    /// Whether the step was a merge that the region accepted.
+    has_merged: bool,
+}
 
 pub(super) struct GeoModel {
     script: &'static Script,
     bug: Option<GeoBug>,
     counters: Counters,
-    news: Remembered<Option<Hashed<Batch>>>,
+    // Caches of steps and checks. Many states share the regions that they depend on.
+    batches: Remembered<Option<Hashed<Batch>>>,
     is_tidy_due: Remembered<bool>,
-    executed: Remembered<Executed>,
+    executed: Remembered<Result<Executed, Anomaly>>,
     acknowledgements: Remembered<Result<(), Anomaly>>,
     sources: Remembered<Result<(), Anomaly>>,
     ends: Remembered<Result<(), Anomaly>>,
@@ -91,6 +100,22 @@ impl State {
     fn prune_writes(&mut self) {
         let is_known = |write: &Change| self.regions.iter().any(|region| region.has_held(write));
         self.writes = self.writes.changed(|writes| writes.retain(is_known));
+    }
+
+    fn take_backup(&mut self) -> Hashed<Region> {
+        self.backup.take().expect("the script has made a backup")
+    }
+
+    /// Starts a region from the copy of its data directories.
+    fn roll_back(&mut self, at: usize) {
+        self.regions[at] = self.take_backup().changed(Region::restart);
+        self.prune_writes();
+
+        // The rollback does harm only if another region has merged a write of this one that the copy lacks.
+        let region = &self.regions[at];
+        let origin = region.state().spaces[0].origin;
+        let is_lost = |write: &Change| write.version.stamp.origin == origin && !region.has_held(write);
+        self.rolled_back = self.writes.iter().any(is_lost).then_some(at);
     }
 
     fn tombstones(&self) -> u64 {
@@ -104,7 +129,7 @@ impl GeoModel {
             script,
             bug,
             counters: Counters::default(),
-            news: Remembered::everything(),
+            batches: Remembered::everything(),
             is_tidy_due: Remembered::everything(),
             executed: Remembered::everything(),
             acknowledgements: Remembered::everything(),
@@ -113,25 +138,27 @@ impl GeoModel {
         }
     }
 
-    fn news(&self, state: &State, Route { from, to, prefix }: Route) -> Option<Hashed<Batch>> {
-        self.news_of(&state.regions[from], &state.regions[to], prefix)
+    /// The batch that the target of a route would get from its next pull, unless that has nothing new.
+    fn next_batch(&self, state: &State, Route { from, to, prefix }: Route) -> Option<Hashed<Batch>> {
+        self.batch_between(&state.regions[from], &state.regions[to], prefix)
     }
 
-    fn lagging_news(&self, state: &State, to: usize) -> Option<Hashed<Batch>> {
-        with_bug(self.bug, || self.news_of(state.lagging.as_ref()?, &state.regions[to], PREFIX))
+    /// The batch that region `to` would get from the member that lags.
+    fn lagging_batch(&self, state: &State, to: usize) -> Option<Hashed<Batch>> {
+        with_bug(self.bug, || self.batch_between(state.lagging.as_ref()?, &state.regions[to], PREFIX))
     }
 
-    fn news_of(
+    fn batch_between(
         &self,
         source: &Hashed<Region>,
         target: &Hashed<Region>,
         prefix: &str,
     ) -> Option<Hashed<Batch>> {
-        self.news
+        self.batches
             .of(&(source, target, prefix), || target.news_of::<Injected>(source, prefix).map(Hashed::from))
     }
 
-    /// The merges that have news, and the tidying that is due.
+    /// The merges that have something new, and the tidying that is due.
     fn work<'a>(&'a self, state: &'a State) -> impl Iterator<Item = Action> + 'a {
         let Script { regions, prefixes, .. } = *self.script;
         let pairs = (0..regions).flat_map(move |from| (0..regions).map(move |to| (from, to)));
@@ -139,25 +166,32 @@ impl GeoModel {
             pairs.flat_map(move |(from, to)| prefixes.iter().map(move |prefix| Route { from, to, prefix }));
         routes.filter_map(|route @ Route { from, to, prefix }| {
             if from != to {
-                return self.news(state, route).map(|_| Action::Merge(route));
+                return self.next_batch(state, route).map(|_| Action::Merge(route));
             }
+
+            // A route from a region to itself stands for its tidying. One prefix is enough, as it covers all.
             let region = &state.regions[to];
             let is_due = || self.is_tidy_due.of(region, || region.state().is_tidy_due::<Injected>());
             (prefix == PREFIX && is_due()).then_some(Action::Tidy(to))
         })
     }
 
-    /// Whether some batch that has news is such a one.
-    fn has_batch(&self, state: &State, is_such: impl Fn(usize, &Batch) -> bool) -> bool {
-        let is_found = |action| matches!(action, Action::Merge(route) if self.news(state, route).is_some_and(|it| is_such(route.to, &it)));
+    /// Whether some region's next batch satisfies `is_wanted`, which gets that region and the batch.
+    fn has_batch(&self, state: &State, is_wanted: impl Fn(usize, &Batch) -> bool) -> bool {
+        let is_found = |action| {
+            let Action::Merge(route) = action else { return false };
+            self.next_batch(state, route).is_some_and(|batch| is_wanted(route.to, &batch))
+        };
         state.violation.is_none() && with_bug(self.bug, || self.work(state).any(is_found))
     }
 
+    /// Whether the script is done, and no merge or tidying is left.
     fn has_ended(&self, state: &State) -> bool {
         state.done == self.script.steps.len() && with_bug(self.bug, || self.work(state).next().is_none())
     }
 
-    /// Runs a step of one region, which `input` identifies. Returns whether it was a merge that took place.
+    /// Runs a step of one region, and checks that region. `input` identifies the step in the cache. Returns whether it
+    /// was a merge that the region accepted.
     fn run(
         &self,
         state: &mut State,
@@ -166,18 +200,23 @@ impl GeoModel {
         step: impl FnOnce(&mut Region, &mut Writes) -> Result<Option<Reply>, Anomaly>,
     ) -> Result<bool, Anomaly> {
         let has_lost_writes = state.rolled_back == Some(at);
-        let has_merged;
-        (state.regions[at], state.writes, has_merged) =
-            self.executed.of(&(&state.regions[at], &state.writes, input, has_lost_writes), || {
-                let mut region = Region::clone(&state.regions[at]);
-                let mut writes = Writes::clone(&state.writes);
-                let reply = step(&mut region, &mut writes)?;
-                if !has_lost_writes {
-                    region.check(&writes, self.script.is_strict)?;
-                }
-                Ok((region.into(), writes.into(), matches!(reply, Some(Reply::Merged(_)))))
-            })?;
-        Ok(has_merged)
+        let execute = || {
+            let mut region = Region::clone(&state.regions[at]);
+            let mut writes = Writes::clone(&state.writes);
+            let reply = step(&mut region, &mut writes)?;
+            // A region that was rolled back lacks writes by design. `check_rollback` covers it instead.
+            if !has_lost_writes {
+                region.check(&writes, self.script.is_strict)?;
+            }
+            let has_merged = matches!(reply, Some(Reply::Merged(_)));
+            Ok(Executed { region: region.into(), writes: writes.into(), has_merged })
+        };
+        let executed =
+            self.executed.of(&(&state.regions[at], &state.writes, input, has_lost_writes), execute)?;
+
+        state.regions[at] = executed.region;
+        state.writes = executed.writes;
+        Ok(executed.has_merged)
     }
 
     fn execute(&self, state: &mut State, at: usize, command: &Command) -> Result<(), Anomaly> {
@@ -189,6 +228,7 @@ impl GeoModel {
             .map(drop)
     }
 
+    /// Region `to` gets a batch. No merge may succeed while a region has lost writes.
     fn merge(&self, state: &mut State, to: usize, batch: &Hashed<Batch>) -> Result<(), Anomaly> {
         let has_merged = self.run(state, to, batch, |region, writes| {
             check_batch(self.script, region, batch)?;
@@ -199,13 +239,17 @@ impl GeoModel {
             !has_merged || state.rolled_back.is_none(),
             "a merge ignores lost writes"
         );
-        let links_stay =
-            self.script.is_strict && !self.script.steps.iter().any(|step| matches!(step, Step::Drop(..)));
+
+        // The acknowledgements of two regions can be compared only as long as no link ends.
+        let drops_link = self.script.steps.iter().any(|step| matches!(step, Step::Drop(..)));
+        if drops_link || !self.script.is_strict {
+            return Ok(());
+        }
         let region = &state.regions[to];
-        let others = &state.regions[..self.script.regions];
-        others.iter().filter(|_| links_stay).try_for_each(|other| {
-            self.acknowledgements.of(&(region, other), || check_acknowledgements(region, other))
-        })
+        for other in &state.regions[..self.script.regions] {
+            self.acknowledgements.of(&(region, other), || check_acknowledgements(region, other))?;
+        }
+        Ok(())
     }
 
     /// Root proposes a command as a server does.
@@ -215,6 +259,8 @@ impl GeoModel {
         let before = state.writes.clone();
         let entry = command.entry(view, &Caller::Certificate(ROOT.to_owned()), || clock).expect(IN_MEMORY);
         self.execute_bytes(state, at, &entry)?;
+
+        // No new stamp may be older than the proposer's clock. The deletes of a revocation are exempt.
         let early = state.writes.difference(&before).find(|write| write.version.stamp.time < clock);
         ensure!(
             writes_get_stamps,
@@ -224,8 +270,8 @@ impl GeoModel {
         Ok(())
     }
 
+    /// Carries out a step of the script. `clock` is the time at the writer.
     fn take_step(&self, state: &mut State, step: Step, clock: u64) -> Result<(), Anomaly> {
-        let stored = |state: &mut State| state.backup.take().expect("the script has made a backup");
         match step {
             Step::Put(at, key) => {
                 let value = format!("r{at}-{}", state.writes.len());
@@ -238,76 +284,78 @@ impl GeoModel {
                 self.propose(state, at, &format!("compact {}", revision.0), 0)?;
             }
             Step::Tidy(at) => self.execute(state, at, &Command::Tidy(at as u64))?,
-            Step::Enable(at) => {
-                let user = ROOT.to_owned();
-                let role = ROOT.to_owned();
-                let add = auth::Change::AddUser { name: user.clone(), password: None };
-                for change in [add, auth::Change::GrantRole { user, role }, auth::Change::Enable] {
-                    self.execute_bytes(
-                        state,
-                        at,
-                        &auth::Command::Change(Caller::Anonymous, change).to_entry(),
-                    )?;
-                }
-            }
-            Step::Link(a, b) => {
-                [a, b]
-                    .into_iter()
-                    .try_for_each(|at| self.execute(state, at, &Command::Identify(at as u64)))?;
-                for (from, to) in [(a, b), (b, a)] {
-                    let mut link = state.regions[from].link(from);
-                    if let Command::Link { prefixes, .. } = &mut link {
-                        *prefixes = self.script.prefixes.iter().map(|prefix| (*prefix).into()).collect();
-                    }
-                    self.execute(state, to, &link)?;
-                }
-            }
+            Step::Enable(at) => self.enable_auth(state, at)?,
+            Step::Link(a, b) => self.link(state, a, b)?,
             Step::Unlink(a, b) => {
                 self.execute(state, a, &unlink(b))?;
                 self.execute(state, b, &unlink(a))?;
             }
             Step::UnlinkPrefix(a, b, prefix) => {
                 for (at, other) in [(a, b), (b, a)] {
-                    self.execute(
-                        state,
-                        at,
-                        &Command::Unlink { name: format!("r{other}"), prefix: Some(prefix.into()) },
-                    )?;
+                    let command = Command::Unlink { name: format!("r{other}"), prefix: Some(prefix.into()) };
+                    self.execute(state, at, &command)?;
                 }
             }
             Step::Drop(at, other) => self.execute(state, at, &unlink(other))?,
             Step::Forget(at, prefix) => {
                 self.execute(state, at, &Command::Forget(prefix.into()))?;
+
+                // Forgetting the prefix is how an operator recovers from a rollback.
                 state.rolled_back = None;
                 state.prune_writes();
             }
             Step::Restart(at) => state.regions[at] = state.regions[at].changed(Region::restart),
             Step::Lag(at) => state.lagging = Some(state.regions[at].clone()),
             Step::Backup(at) => state.backup = Some(state.regions[at].restored().into()),
-            Step::Restore(at) => state.regions[at] = stored(state),
+            Step::Restore(at) => state.regions[at] = state.take_backup(),
             Step::Copy(at) => state.backup = Some(state.regions[at].clone()),
-            Step::Rollback(at) => {
-                state.regions[at] = stored(state).changed(Region::restart);
-                state.prune_writes();
-                let region = &state.regions[at];
-                let origin = state.regions[at].state().spaces[0].origin;
-                let is_lost =
-                    |write: &Change| write.version.stamp.origin == origin && !region.has_held(write);
-                state.rolled_back = state.writes.iter().any(is_lost).then_some(at);
-            }
-            Step::Settle => {
-                for _ in 0..SETTLE_STEPS_MAX {
-                    let Some(action) = self.work(state).next() else { return Ok(()) };
-                    self.perform(state, action)?;
-                }
-                ensure!(healed_regions_converge, false, "merges never end");
-            }
+            Step::Rollback(at) => state.roll_back(at),
+            Step::Settle => self.settle(state)?,
         }
         Ok(())
     }
 
+    fn enable_auth(&self, state: &mut State, at: usize) -> Result<(), Anomaly> {
+        let changes = [
+            auth::Change::AddUser { name: ROOT.to_owned(), password: None },
+            auth::Change::GrantRole { user: ROOT.to_owned(), role: ROOT.to_owned() },
+            auth::Change::Enable,
+        ];
+        for change in changes {
+            self.execute_bytes(state, at, &auth::Command::Change(Caller::Anonymous, change).to_entry())?;
+        }
+        Ok(())
+    }
+
+    /// Links two regions in both directions, for all prefixes of the script.
+    fn link(&self, state: &mut State, a: usize, b: usize) -> Result<(), Anomaly> {
+        // A link names the id of the other cluster, so both need their ids first.
+        for at in [a, b] {
+            self.execute(state, at, &Command::Identify(at as u64))?;
+        }
+
+        for (from, to) in [(a, b), (b, a)] {
+            let mut link = state.regions[from].link(from);
+            if let Command::Link { prefixes, .. } = &mut link {
+                *prefixes = self.script.prefixes.iter().map(|prefix| (*prefix).into()).collect();
+            }
+            self.execute(state, to, &link)?;
+        }
+        Ok(())
+    }
+
+    /// Merges and tidies in one fixed order, until nothing is left to do.
+    fn settle(&self, state: &mut State) -> Result<(), Anomaly> {
+        for _ in 0..SETTLE_STEPS_MAX {
+            let Some(action) = self.work(state).next() else { return Ok(()) };
+            self.perform(state, action)?;
+        }
+        Err(Anomaly { name: "healed_regions_converge", witness: "merges never end".to_owned() })
+    }
+
+    /// Carries out an enabled action, with the checks that belong to it.
     fn perform(&self, state: &mut State, action: Action) -> Result<(), Anomaly> {
-        let news = |state: &State, route| self.news(state, route).expect("the action is enabled");
+        let next_batch = |state: &State, route| self.next_batch(state, route).expect("the action is enabled");
         match action {
             Action::Step { step, clock } => {
                 state.done += 1;
@@ -318,12 +366,15 @@ impl GeoModel {
                 match action {
                     Action::Merge(route) => {
                         let source = &state.regions[route.from];
-                        let batch = news(state, route);
+                        let batch = next_batch(state, route);
                         self.sources.of(&(source, &batch), || check_source(source, &batch))?;
                         self.merge(state, at, &batch)?;
                     }
                     _ => self.execute(state, at, &Command::Tidy(at as u64))?,
                 }
+
+                // Work that is due and changes nothing would repeat for ever. Only after a rollback may a merge be
+                // refused.
                 let has_effect = content_hash(&state.regions[at]) != before || state.rolled_back.is_some();
                 ensure!(work_makes_progress, has_effect, "{action:?} is due, and changes nothing");
                 Ok(())
@@ -336,22 +387,24 @@ impl GeoModel {
                 Ok(())
             }
             Action::Send { route, skips_one } => {
-                let next = news(state, route);
-                let after =
-                    skips_one.then(|| state.regions[route.from].answer::<Injected>(&next.next_pull()));
-                state.delayed.push((route.to, after.flatten().map_or(next, Hashed::from)));
+                let next = next_batch(state, route);
+                let source = &state.regions[route.from];
+                let after_next = if skips_one { source.answer::<Injected>(&next.next_pull()) } else { None };
+                state.delayed.push((route.to, after_next.map_or(next, Hashed::from)));
                 Ok(())
             }
             Action::MergeLagging(to) => {
-                self.merge(state, to, &self.lagging_news(state, to).expect("the action is enabled"))
+                self.merge(state, to, &self.lagging_batch(state, to).expect("the action is enabled"))
             }
-            Action::Deliver(place) => {
-                let (to, batch) = state.delayed[place].clone();
+            Action::Deliver(position) => {
+                // The batch stays in the network, so it can arrive again.
+                let (to, batch) = state.delayed[position].clone();
                 self.merge(state, to, &batch)
             }
         }
     }
 
+    /// The regions must have converged, and on the script's final keys if it names them.
     fn check_values(&self, state: &State) -> Result<(), Anomaly> {
         let regions = Vec::from_iter(state.regions[..self.script.regions].iter().map(|region| &**region));
         check_convergence(&regions, &state.writes, self.script.is_strict)?;
@@ -369,7 +422,7 @@ impl GeoModel {
     fn check_end(&self, mut state: State) -> Result<(), Anomaly> {
         self.check_values(&state)?;
         (0..self.script.regions).try_for_each(|at| self.perform(&mut state, Action::Revisit(at)))?;
-        self.take_step(&mut state, Step::Settle, 0)?;
+        self.settle(&mut state)?;
         self.check_values(&state)?;
         let left = state.tombstones();
         ensure!(
@@ -380,24 +433,29 @@ impl GeoModel {
         Ok(())
     }
 
-    /// A region that has lost writes finds that out from its next pull, and then serves no batch.
+    /// A region that has lost writes must find that out from its next pull, and then serve no batch.
     fn check_rollback(&self, state: &State, at: usize) -> Result<(), Anomaly> {
         let space = state.regions[at].state().spaces.remove(0);
         let other = 1 - at;
-        let [pulls, serves] =
-            [(other, at), (at, other)].map(|(from, to)| self.news(state, Route { from, to, prefix: PREFIX }));
+        let [pulls, serves] = [(other, at), (at, other)]
+            .map(|(from, to)| self.next_batch(state, Route { from, to, prefix: PREFIX }));
+
+        // Until it has noticed, a linked region must have a batch coming that tells it.
         let is_right =
             if space.is_rolled_back { serves.is_none() } else { pulls.is_some() || space.links.is_empty() };
         ensure!(rollbacks_are_refused, is_right, "region {at} ignores that it has lost writes");
         Ok(())
     }
 
-    /// The state after `change`, with its violation. Every merge advances a cursor, a frontier or an acknowledgement, so
-    /// a finite graph has no cycle of merges. It is therefore enough to check convergence where the work ends.
+    /// The state after `change`, with its violation. Every merge advances a cursor, a frontier or an
+    /// acknowledgement, so a finite graph has no cycle of merges. It is therefore enough to check convergence where
+    /// the work ends.
     fn after(&self, mut state: State, change: impl FnOnce(&mut State) -> Result<(), Anomaly>) -> State {
         let step = || {
             change(&mut state)?;
-            state.rolled_back.map_or(Ok(()), |at| self.check_rollback(&state, at))?;
+            if let Some(at) = state.rolled_back {
+                self.check_rollback(&state, at)?;
+            }
             if !self.has_ended(&state) {
                 return Ok(());
             }
@@ -434,11 +492,14 @@ impl Model for GeoModel {
         }
         let Script { regions, steps, clocks, clock_step, delayed, has_revisits, .. } = *self.script;
         if let Some(&step) = steps.get(state.done) {
+            // Only a write reads the clock, so any other step needs no choice of it.
             let clocks =
                 if let Step::Put(..) | Step::Delete(..) | Step::Run(..) = step { clocks } else { &[0] };
             let elapsed = clock_step * state.done as u64;
             actions.extend(clocks.iter().map(|clock| Action::Step { step, clock: clock + elapsed }));
         }
+
+        // While the network has space, a batch may enter it instead of arriving at once.
         for action in with_bug(self.bug, || Vec::from_iter(self.work(state))) {
             actions.push(action);
             if let Action::Merge(route) = action
@@ -452,7 +513,7 @@ impl Model for GeoModel {
         };
         actions.extend((0..regions).filter(may_revisit).map(Action::Revisit));
         actions.extend(
-            (0..regions).filter(|to| self.lagging_news(state, *to).is_some()).map(Action::MergeLagging),
+            (0..regions).filter(|to| self.lagging_batch(state, *to).is_some()).map(Action::MergeLagging),
         );
         actions.extend((0..state.delayed.len()).map(Action::Deliver));
     }
@@ -463,48 +524,52 @@ impl Model for GeoModel {
     }
 
     fn properties(&self) -> Vec<Property<GeoModel>> {
-        let all = vec![
-            Property::sometimes("ends_without_tombstones", |model: &GeoModel, state: &State| {
-                state.violation.is_none() && model.has_ended(state) && state.tombstones() == 0
-            }),
-            Property::sometimes("batch_is_stale", |_, state: &State| {
-                state.delayed.iter().any(|(to, batch)| {
-                    let pull = state.regions[*to].state().pull(batch.pull.source, PREFIX.as_bytes());
-                    pull.is_some_and(|pull| pull.cursor > batch.next)
-                })
-            }),
-            Property::sometimes("batch_has_two_keys", |model: &GeoModel, state| {
-                model.has_batch(state, |_, batch| batch.changes.len() >= 2)
-            }),
-            Property::sometimes("batch_ends_early", |model: &GeoModel, state| {
-                let is_early = |it: &Batch| {
-                    if it.copied_from.is_some() { it.next.copying.is_some() } else { !it.is_complete }
-                };
-                model.has_batch(state, |_, batch| is_early(batch))
-            }),
-            Property::sometimes("merge_is_partial", |model: &GeoModel, state| {
-                model.has_batch(state, |to, batch| {
-                    let mut region = Region::clone(&state.regions[to]);
-                    _ = region.execute::<Injected>(&Command::Merge(batch.clone()), &mut Writes::new());
-                    let pull = region.state().pull(batch.pull.source, PREFIX.as_bytes());
-                    pull.as_ref() == Some(&batch.pull) && region.values() != state.regions[to].values()
-                })
-            }),
-            Property::sometimes("rollback_is_noticed", |_, state: &State| {
-                state.regions[0].state().spaces.iter().any(|space| space.is_rolled_back)
-            }),
-            Property::sometimes("tombstone_is_revisited", |_, state: &State| {
-                state.regions.iter().any(|region| !region.revisits::<Injected>().is_empty())
-            }),
-        ];
         let invariants = invariants! {
             healed_regions_converge no_value_returns no_outranked_value no_write_lost only_clients_write
             writes_outrank_what_they_saw writes_get_stamps stamps_match_keys merges_match_events counters_match
             refusals_have_no_effect work_makes_progress work_is_bounded no_echo malformed_batches_are_refused
             acknowledgements_are_true tombstones_are_collected rollbacks_are_refused no_panic
         };
-        invariants.into_iter().chain(witnesses(all, self.script.witnesses)).collect()
+        invariants.into_iter().chain(witnesses(all_witnesses(), self.script.witnesses)).collect()
     }
+}
+
+/// The situations that a scenario can require, to show that its search is not vacuous.
+fn all_witnesses() -> Vec<Property<GeoModel>> {
+    vec![
+        Property::sometimes("ends_without_tombstones", |model: &GeoModel, state: &State| {
+            state.violation.is_none() && model.has_ended(state) && state.tombstones() == 0
+        }),
+        Property::sometimes("batch_is_stale", |_, state: &State| {
+            state.delayed.iter().any(|(to, batch)| {
+                let pull = state.regions[*to].state().pull(batch.pull.source, PREFIX.as_bytes());
+                pull.is_some_and(|pull| pull.cursor > batch.next)
+            })
+        }),
+        Property::sometimes("batch_has_two_keys", |model: &GeoModel, state| {
+            model.has_batch(state, |_, batch| batch.changes.len() >= 2)
+        }),
+        Property::sometimes("batch_ends_early", |model: &GeoModel, state| {
+            let is_early = |it: &Batch| {
+                if it.copied_from.is_some() { it.next.copying.is_some() } else { !it.is_complete }
+            };
+            model.has_batch(state, |_, batch| is_early(batch))
+        }),
+        Property::sometimes("merge_is_partial", |model: &GeoModel, state| {
+            model.has_batch(state, |to, batch| {
+                let mut region = Region::clone(&state.regions[to]);
+                _ = region.execute::<Injected>(&Command::Merge(batch.clone()), &mut Writes::new());
+                let pull = region.state().pull(batch.pull.source, PREFIX.as_bytes());
+                pull.as_ref() == Some(&batch.pull) && region.values() != state.regions[to].values()
+            })
+        }),
+        Property::sometimes("rollback_is_noticed", |_, state: &State| {
+            state.regions[0].state().spaces.iter().any(|space| space.is_rolled_back)
+        }),
+        Property::sometimes("tombstone_is_revisited", |_, state: &State| {
+            state.regions.iter().any(|region| !region.revisits::<Injected>().is_empty())
+        }),
+    ]
 }
 
 impl Explored for GeoModel {

@@ -3,6 +3,7 @@
 use dkv::machine::Sizes;
 
 use self::Step::*;
+use crate::configurations::counts::Pinned;
 
 /// What a client or an operator does. The numbers are regions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,15 +80,15 @@ pub struct Scenario {
     /// Whether only `--deep` checks it.
     pub is_deep: bool,
     /// The numbers of states and transitions.
-    pub pinned: (usize, usize),
+    pub pinned: Pinned,
     pub(super) bounds: Bounds,
 }
 
-const fn quick(name: &'static str, pinned: (usize, usize), script: Script) -> Scenario {
+const fn quick(name: &'static str, pinned: Pinned, script: Script) -> Scenario {
     Scenario { name, is_deep: false, pinned, bounds: Bounds::Script(script) }
 }
 
-const fn deep(name: &'static str, pinned: (usize, usize), script: Script) -> Scenario {
+const fn deep(name: &'static str, pinned: Pinned, script: Script) -> Scenario {
     Scenario { name, is_deep: true, pinned, bounds: Bounds::Script(script) }
 }
 

@@ -93,41 +93,55 @@ fn incarnation(directories: u64, member: NodeId, generation: u64) -> Incarnation
     Incarnation { directory: directories + member.0, generation, token: generation }
 }
 
-/// Begins the start after `generation` of a member that has met the first incarnations of these peers.
-fn begin(directories: u64, member: NodeId, generation: u64, met: &[NodeId]) -> (Admission, Incarnation) {
-    let others = met.iter().map(|peer| (*peer, incarnation(directories, *peer, 1))).collect();
-    let start = incarnation(directories, member, generation);
-    Admission::begin(Record { identity: Identity { cluster: 1, member }, start, others }, BTreeMap::new(), 1)
+/// A member that is starting.
+struct Start {
+    admission: Admission,
+    incarnation: Incarnation,
 }
 
-/// A running peer that has met `met`, and this generation of `C` with this position.
-fn peer(directories: u64, member: NodeId, met: NodeId, c: Option<(u64, u64)>) -> Peer {
-    let (mut admission, own) = begin(directories, member, 0, &[met]);
+/// The last start of `C` that a peer has recorded.
+#[derive(Clone, Copy)]
+struct Known {
+    generation: u64,
+    /// The last entry that `C` has acknowledged to that peer.
+    last: u64,
+}
+
+/// What a peer that is up to date knows of `C`.
+const LATEST: Known = Known { generation: 2, last: 5 };
+
+/// Begins the start after `generation` of a member that has met the first incarnations of these peers.
+fn begin(directories: u64, member: NodeId, generation: u64, met: &[NodeId]) -> Start {
+    let others = met.iter().map(|peer| (*peer, incarnation(directories, *peer, 1))).collect();
+    let start = incarnation(directories, member, generation);
+    let record = Record { identity: Identity { cluster: 1, member }, start, others };
+    let (admission, incarnation) = Admission::begin(record, BTreeMap::new(), 1);
+    Start { admission, incarnation }
+}
+
+/// A running peer that has met `met`, and perhaps `C`.
+fn peer(directories: u64, member: NodeId, met: NodeId, c: Option<Known>) -> Peer {
+    let Start { mut admission, incarnation: own } = begin(directories, member, 0, &[met]);
     admission.confirm();
-    if let Some((generation, last)) = c {
+    if let Some(Known { generation, last }) = c {
         admission.admit(C, incarnation(directories, C, generation), at(0)).expect("it is new");
         admission.observe(C, at(last));
     }
     let before = admission.record().clone();
-    let link = Link::Dialing;
     Peer {
         admission,
         incarnation: own,
         before,
         is_old: false,
         has_removed_c: false,
-        link,
+        link: Link::Dialing,
         has_taken_back: false,
     }
 }
 
-fn state((member, incarnation): (Admission, Incarnation), position: LogPosition, peers: [Peer; 2]) -> State {
+fn state(start: Start, position: LogPosition, peers: [Peer; 2]) -> State {
+    let Start { admission: member, incarnation } = start;
     State { member, incarnation, position, is_running: false, is_stopped: false, was_recorded: false, peers }
-}
-
-/// The start of `C` from its true directory.
-fn true_start() -> ((Admission, Incarnation), LogPosition) {
-    (begin(OURS, C, 2, &[A, B]), at(5))
 }
 
 impl State {
@@ -135,8 +149,9 @@ impl State {
         self.member.claim(self.incarnation, self.position)
     }
 
+    /// Takes a step. Returns `None` if it is not enabled.
     fn step(&mut self, step: Step) -> Option<()> {
-        let mut claim = self.claim();
+        let claim = self.claim();
         match step {
             Step::Run if !self.is_running && !self.is_stopped => {
                 self.member.confirm();
@@ -148,6 +163,7 @@ impl State {
                 let Answer::Accepted(permit) = self.member.answer(&claim, false) else { return None };
                 self.member.enter(&claim, permit);
             }
+            // A member that was refused withdraws its start, once from each peer.
             Step::Withdraw(number) if self.is_stopped && !self.peers[number].has_taken_back => {
                 let peer = &mut self.peers[number];
                 peer.has_taken_back = true;
@@ -155,42 +171,50 @@ impl State {
                     peer.link = Link::Closed;
                 }
             }
-            Step::Advance(number) => {
-                let peer = &mut self.peers[number];
-                claim.met.retain(|_, _| !peer.is_old);
-                peer.link = match peer.link {
-                    Link::Dialing => Link::Answered(peer.admission.answer(&claim, peer.has_removed_c)),
-                    Link::Answered(Answer::Accepted(permit)) => Link::Accepted(permit),
-                    Link::Answered(Answer::Refused { is_proven, .. } | Answer::Removed { is_proven }) => {
-                        let voters = Configuration::of_voters([A, B, C]);
-                        self.is_stopped |= self.member.hear([A, B][number], is_proven, &voters);
-                        // It dials again, and may have met a peer by then.
-                        if self.is_stopped { Link::Closed } else { Link::Dialing }
-                    }
-                    Link::Accepted(permit) if self.is_running && !self.is_stopped => {
-                        Link::AddressSent(permit)
-                    }
-                    Link::AddressSent(permit) if peer.admission.enter(&claim, permit) => {
-                        self.was_recorded = true;
-                        Link::Admitted
-                    }
-                    Link::Admitted => {
-                        peer.admission.observe(C, at(9));
-                        Link::Closed
-                    }
-                    Link::Answered(_) | Link::AddressSent(_) => Link::Closed,
-                    Link::Accepted(_) | Link::Closed => return None,
-                };
-            }
+            Step::Advance(number) => self.peers[number].link = self.advance(number, claim)?,
             Step::Run | Step::Dial(_) | Step::Withdraw(_) => return None,
         }
         Some(())
     }
 
+    /// Delivers the next message on the connection from `C` to a peer. Returns the connection's new state, or `None` if
+    /// it cannot advance.
+    fn advance(&mut self, number: usize, mut claim: Claim) -> Option<Link> {
+        let peer = &mut self.peers[number];
+        if peer.is_old {
+            claim.met.clear();
+        }
+
+        Some(match peer.link {
+            Link::Dialing => Link::Answered(peer.admission.answer(&claim, peer.has_removed_c)),
+            Link::Answered(Answer::Accepted(permit)) => Link::Accepted(permit),
+            Link::Answered(Answer::Refused { is_proven, .. } | Answer::Removed { is_proven }) => {
+                let voters = Configuration::of_voters([A, B, C]);
+                self.is_stopped |= self.member.hear([A, B][number], is_proven, &voters);
+                // Unless the refusal stops `C`, it dials again, and may have met a peer by then.
+                if self.is_stopped { Link::Closed } else { Link::Dialing }
+            }
+            // `C` goes on only once it runs. Until then the peer records nothing, as another peer may still refuse.
+            Link::Accepted(permit) if self.is_running && !self.is_stopped => Link::AddressSent(permit),
+            Link::AddressSent(permit) => {
+                let is_admitted = peer.admission.enter(&claim, permit);
+                self.was_recorded |= is_admitted;
+                if is_admitted { Link::Admitted } else { Link::Closed }
+            }
+            // `C` acknowledges entries, which raises the position that the peer remembers.
+            Link::Admitted => {
+                peer.admission.observe(C, at(9));
+                Link::Closed
+            }
+            Link::Answered(_) => Link::Closed,
+            Link::Accepted(_) | Link::Closed => return None,
+        })
+    }
+
     /// Once a start is withdrawn, each peer has the record that it had before, and admits the true directory.
     fn leaves_no_trace(&self) -> bool {
-        let ((member, incarnation), position) = true_start();
-        let claim = member.claim(incarnation, position);
+        let true_start = begin(OURS, C, LATEST.generation, &[A, B]);
+        let claim = true_start.admission.claim(true_start.incarnation, at(LATEST.last));
         self.peers.iter().filter(|peer| peer.has_taken_back).all(|Peer { admission, before, .. }| {
             admission.record() == before
                 && matches!(admission.clone().answer(&claim, false), Answer::Accepted(_))
@@ -212,9 +236,10 @@ impl State {
         member.withdraw();
         let record = member.record().clone();
         let known = incarnation(OURS, C, 2);
-        record.start.generation + 1 == self.incarnation.generation
-            && record.refusal(known, at(5), self.position).is_some()
-            && Admission::begin(record, BTreeMap::new(), 7).1 == self.incarnation
+        let is_one_behind = record.start.generation + 1 == self.incarnation.generation;
+        let is_still_refused = record.refusal(known, at(5), self.position).is_some();
+        let (_, repeated) = Admission::begin(record, BTreeMap::new(), 7);
+        is_one_behind && is_still_refused && repeated == self.incarnation
     }
 
     /// A peer knows whether it has counted an acknowledgement of this start.
@@ -233,7 +258,8 @@ impl State {
         [None, Some((A, a.incarnation.directory))].into_iter().all(|met| {
             let mut claim = self.claim();
             claim.met = met.into_iter().collect();
-            matches!(a.admission.clone().answer(&claim, false), Answer::Refused { is_proven, .. } if is_proven == is_copy)
+            let answer = a.admission.clone().answer(&claim, false);
+            matches!(answer, Answer::Refused { is_proven, .. } if is_proven == is_copy)
         })
     }
 
@@ -260,6 +286,7 @@ impl State {
         })
     }
 
+    /// A member of another cluster does not stop `C`, and neither of them records the other.
     fn ignores_stranger(&self) -> bool {
         let [stranger, _] = &self.peers;
         let is_recorded = self.claim().met.get(&A) == Some(&stranger.incarnation.directory);
@@ -280,8 +307,12 @@ impl Model for AdmissionModel {
     fn init_states(&self) -> Vec<State> {
         let mut states = Vec::new();
         if self.situation == Situation::StaleDirectory {
-            for known_to_b in [None, Some((1, 2)), Some((2, 2)), Some((2, 5))] {
-                let peers = [peer(OURS, A, B, Some((2, 5))), peer(OURS, B, A, known_to_b)];
+            let older_start = Known { generation: 1, last: 2 };
+            let fewer_entries = Known { last: 2, ..LATEST };
+            for known_to_b in [None, Some(older_start), Some(fewer_entries), Some(LATEST)] {
+                let peers = [peer(OURS, A, B, Some(LATEST)), peer(OURS, B, A, known_to_b)];
+
+                // `C` starts from an empty directory, or from a copy of either of its starts that lacks two entries.
                 states.push(state(begin(EMPTY, C, 0, &[]), LogPosition::default(), peers.clone()));
                 states.extend(
                     [1, 2].map(|copied| state(begin(OURS, C, copied, &[A, B]), at(3), peers.clone())),
@@ -289,7 +320,7 @@ impl Model for AdmissionModel {
             }
             return states;
         }
-        let knows_c = Some((2, 5));
+        let knows_c = Some(LATEST);
         // Release 0.1.0 accepts a stranger whose id it has never met, so it has met `C` here.
         for (known, is_old) in [(None, false), (knows_c, false), (knows_c, true)] {
             for (met, has_removed_c) in [(&[B][..], false), (&[B], true), (&[A, B], false), (&[A, B], true)] {
@@ -311,7 +342,10 @@ impl Model for AdmissionModel {
 
     fn next_state(&self, state: &State, step: Step) -> Option<State> {
         let mut next = state.clone();
-        with_bug(self.bug, || next.step(step)).filter(|()| next != *state)?;
+        with_bug(self.bug, || next.step(step))?;
+        if next == *state {
+            return None;
+        }
         self.counters.count(0);
         Some(next)
     }

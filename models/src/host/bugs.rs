@@ -559,7 +559,11 @@ impl HostBug {
         (0..SEEDS_MAX).take_while(|_| !watch.is_stopped()).find_map(|seed| {
             let violation = with_bug(Some(self), || {
                 let mut run = Run::<_, Injected, RuleSet<Injected>>::new(seed, empty_engine());
-                let _ = (0..ROUNDS).all(|_| run.round());
+                for _ in 0..ROUNDS {
+                    if !run.round() {
+                        break;
+                    }
+                }
                 run.report().violation
             });
             let violation = violation.filter(|violation| self.breaks().contains(&violation.property))?;

@@ -63,8 +63,13 @@ impl State {
     }
 }
 
-/// An action of the cluster, and the sequence that it comes from, if any.
-type Move = (Action, Option<usize>);
+/// An action of the cluster.
+#[derive(Clone, Copy, Debug, PartialEq)]
+struct Move {
+    action: Action,
+    /// The number of the scenario's sequence that it comes from. An action of the environment has none.
+    sequence: Option<usize>,
+}
 
 struct HostModel {
     scenario: &'static Scenario,
@@ -73,41 +78,66 @@ struct HostModel {
 }
 
 impl HostModel {
+    /// The enabled moves: those of the environment, and the next step of each sequence.
     fn moves(&self, state: &State) -> Vec<Move> {
+        let mut actions = self.pending_actions(state);
+        let is_idle = actions.is_empty();
+        if self.scenario.is_in_order {
+            actions.truncate(1);
+        }
+
+        // A hint reverses what gossip has last said, whatever the truth is.
+        if state.hints_left > 0 {
+            for &(at, about) in self.scenario.hints_about {
+                let is_suspect = state.cluster.hints(at).contains(&about);
+                actions.push(Action::Hint(at, about, !is_suspect));
+            }
+        }
+
+        let mut moves = Vec::from_iter(actions.into_iter().map(|action| Move { action, sequence: None }));
+        for (number, steps) in self.scenario.sequences.iter().enumerate() {
+            let Some(step) = steps.get(state.done[number]) else { continue };
+            let actions = self.scripted_actions(*step, is_idle);
+            moves.extend(actions.into_iter().map(|action| Move { action, sequence: Some(number) }));
+        }
+        moves
+    }
+
+    /// The steps of the busy workers, and what can happen to the first message on each link.
+    fn pending_actions(&self, state: &State) -> Vec<Action> {
         let cluster = &state.cluster;
         let workers = cluster.busy_workers().filter(|worker| !self.scenario.hung_workers.contains(worker));
         let mut actions: Vec<Action> = workers.map(|(id, worker)| Action::Work(id, worker)).collect();
         for (link, _) in cluster.busy_links() {
             actions.push(Action::Deliver(link, 0));
-            actions.extend((state.drops_left > 0).then_some(Action::Drop(link)));
-            actions.extend((state.duplicates_left > 0).then_some(Action::Duplicate(link)));
+            if state.drops_left > 0 {
+                actions.push(Action::Drop(link));
+            }
+            if state.duplicates_left > 0 {
+                actions.push(Action::Duplicate(link));
+            }
         }
-        let is_idle = actions.is_empty();
-        if self.scenario.is_in_order {
-            actions.truncate(1);
-        }
-        let hints = self.scenario.hints_about.iter().filter(|_| state.hints_left > 0);
-        actions.extend(hints.map(|&(at, id)| Action::Hint(at, id, !cluster.hints(at).contains(&id))));
-        let sequences = self.scenario.sequences.iter().zip(&state.done).enumerate();
-        let drift = CLOCK_DRIFT_PERCENT + u32::from(self.bug == Some(HostBug::DriftBeyondBound));
-        let scripted = sequences.flat_map(|(number, (steps, done))| {
-            let choices = match steps.get(*done) {
-                Some(Step::Now(action)) => vec![*action],
-                Some(Step::WhenIdle(action)) if is_idle => vec![*action],
-                Some(Step::Time(real)) => {
-                    FAST_CLOCKS.map(|fast| Action::Pass(Interval::new(*real, drift, fast))).to_vec()
-                }
-                Some(Step::FailoverDelay(id, lease)) if is_idle => {
-                    vec![Action::Elapse(*id, Timeouts::new(HEARTBEAT, ELECTION).failover_delay(*lease))]
-                }
-                Some(Step::WhenIdle(_) | Step::FailoverDelay(..)) | None => Vec::new(),
-            };
-            choices.into_iter().map(move |action| (action, Some(number)))
-        });
-        actions.into_iter().map(|action| (action, None)).chain(scripted).collect()
+        actions
     }
 
-    /// A defragment that is under way at a host which does not say so. Its purge would free no disk space.
+    /// The actions that a step of a sequence can stand for. There is none while it waits for an idle cluster.
+    fn scripted_actions(&self, step: Step, is_idle: bool) -> Vec<Action> {
+        match step {
+            Step::WhenIdle(_) | Step::FailoverDelay(..) if !is_idle => Vec::new(),
+            Step::Now(action) | Step::WhenIdle(action) => vec![action],
+            Step::Time(real) => {
+                // The clocks drift by the most that lease reads allow, and with this bug by more.
+                let drift = CLOCK_DRIFT_PERCENT + u32::from(self.bug == Some(HostBug::DriftBeyondBound));
+                FAST_CLOCKS.map(|fast| Action::Pass(Interval::new(real, drift, fast))).to_vec()
+            }
+            Step::FailoverDelay(id, lease) => {
+                vec![Action::Elapse(id, Timeouts::new(HEARTBEAT, ELECTION).failover_delay(lease))]
+            }
+        }
+    }
+
+    /// An unanswered defragment request whose host does not report that it is compacting. The purge for that request
+    /// would free no disk space.
     fn hidden_defragment(&self, state: &State) -> Option<Ticket> {
         let sequences = self.scenario.sequences.iter().zip(&state.done);
         sequences.flat_map(|(steps, done)| &steps[..*done]).find_map(|step| {
@@ -118,10 +148,11 @@ impl HostModel {
         })
     }
 
-    fn step(&self, state: &State, (action, sequence): Move) -> State {
+    /// The state after a move, and after all the work that the fast workers then have.
+    fn step(&self, state: &State, Move { action, sequence }: Move) -> State {
         let mut next = state.clone();
-        let cluster = &mut next.cluster;
-        cluster.perform(action);
+        next.cluster.perform(action);
+        // Only the faults of the environment are charged to the budgets.
         match (action, sequence) {
             (_, Some(number)) => next.done[number] += 1,
             (Action::Drop(_), None) => next.drops_left -= 1,
@@ -129,30 +160,50 @@ impl HostModel {
             (Action::Hint(..), None) => next.hints_left -= 1,
             _ => {}
         }
+
+        self.run_fast_workers(&mut next.cluster);
+        next.replies.extend(next.cluster.take_replies());
+        next.seen.extend(next.cluster.take_situations());
+        self.check_progress(&mut next);
+        next
+    }
+
+    /// Lets every worker finish that the scenario does not slow down. Their interleavings would multiply the states.
+    fn run_fast_workers(&self, cluster: &mut Cluster) {
         let is_fast = |worker: &_| {
             !self.scenario.slow_workers.contains(worker) && !self.scenario.hung_workers.contains(worker)
         };
-        while let Some((id, worker)) = { cluster.busy_workers().find(is_fast) }
-            && cluster.perform(Action::Work(id, worker))
-        {}
-        next.replies.extend(cluster.take_replies());
-        next.seen.extend(cluster.take_situations());
-        if let Some(ticket) = self.hidden_defragment(&next) {
-            next.cluster.fail_progress(format!("request {ticket} is open, but its member does not compact"));
+        loop {
+            let Some((id, worker)) = cluster.busy_workers().find(is_fast) else { return };
+            if !cluster.perform(Action::Work(id, worker)) {
+                return;
+            }
         }
+    }
+
+    /// Records a violation of `Progress` in the cluster for a hidden defragment, or if the scenario has ended without
+    /// a result that it requires. It has ended when no move is left.
+    fn check_progress(&self, state: &mut State) {
+        if let Some(ticket) = self.hidden_defragment(state) {
+            state.cluster.fail_progress(format!("request {ticket} is open, but its member does not compact"));
+        }
+
         let Scenario { must_succeed, must_lack_space, .. } = self.scenario;
-        let failed = must_succeed.iter().find(|ticket| !next.has_succeeded(**ticket));
-        if let Some(ticket) = failed.or(must_lack_space.iter().find(|ticket| !next.lacked_space(**ticket)))
-            && self.moves(&next).is_empty()
+        let not_succeeded = must_succeed.iter().find(|ticket| !state.has_succeeded(**ticket));
+        let not_refused = must_lack_space.iter().find(|ticket| !state.lacked_space(**ticket));
+        if let Some(ticket) = not_succeeded.or(not_refused)
+            && self.moves(state).is_empty()
         {
-            next.cluster.fail_progress(format!("request {ticket} ends with {:?}", next.replies.get(ticket)));
+            state
+                .cluster
+                .fail_progress(format!("request {ticket} ends with {:?}", state.replies.get(ticket)));
         }
-        if let Some(missed) = self.scenario.must_see.filter(|situation| !next.has_seen(*situation))
-            && self.moves(&next).is_empty()
+
+        if let Some(missed) = self.scenario.must_see.filter(|situation| !state.has_seen(*situation))
+            && self.moves(state).is_empty()
         {
-            next.cluster.fail_progress(format!("the scenario ends without {missed:?}"));
+            state.cluster.fail_progress(format!("the scenario ends without {missed:?}"));
         }
-        next
     }
 }
 
@@ -191,11 +242,11 @@ impl Model for HostModel {
     }
 
     fn next_state(&self, state: &State, action: Move) -> Option<State> {
-        self.counters.count(usize::from(action.1.is_some()));
+        self.counters.count(usize::from(action.sequence.is_some()));
         Some(with_bug(self.bug, || self.step(state, action)))
     }
 
-    fn format_action(&self, (action, _): &Move) -> String {
+    fn format_action(&self, Move { action, .. }: &Move) -> String {
         action.to_string()
     }
 
@@ -207,8 +258,11 @@ impl Model for HostModel {
             VotersKept SpareCaughtUp OneReplacementAtATime ReplicasMovedFirst PlacementKept LeaderMoveTarget
             LeaderMovesApart AlertsMatch Progress
         };
-        let witness = |model: &HostModel, state: &State| (model.scenario.witness.1)(state);
-        properties.push(Property::sometimes(self.scenario.witness.0, witness));
+        let (name, _) = self.scenario.witness;
+        properties.push(Property::sometimes(name, |model: &HostModel, state: &State| {
+            let (_, is_reached) = model.scenario.witness;
+            is_reached(state)
+        }));
         // A property that the cluster gains later must not pass unnoticed.
         properties
             .push(Property::always("no_violation", |_, state: &State| state.cluster.violation().is_none()));
@@ -232,16 +286,17 @@ impl Scenario {
     /// Visits every reachable state, with this bug or none. Without a bug, other counts than the pinned ones fail.
     #[must_use]
     pub fn check(&'static self, bug: Option<HostBug>, watch: &Watch) -> Report {
+        let (states, _) = self.pinned;
         let model = || HostModel { scenario: self, bug, counters: Counters::default() };
         let report = match self.subject {
-            Subject::Hosts => watched(self.name, Some(self.pinned.0), None, watch, &model),
+            Subject::Hosts => watched(self.name, Some(states), None, watch, &model),
             Subject::Seeds(bounds) => {
                 let model = || seeds::SeedsModel { bounds, bug, counters: Counters::default() };
-                watched(self.name, Some(self.pinned.0), None, watch, &model)
+                watched(self.name, Some(states), None, watch, &model)
             }
             Subject::Handshakes(situation) => {
                 let model = || admission::AdmissionModel { situation, bug, counters: Counters::default() };
-                watched(self.name, Some(self.pinned.0), None, watch, &model)
+                watched(self.name, Some(states), None, watch, &model)
             }
         };
         report.pinned(bug.is_none().then_some(self.pinned))

@@ -1,8 +1,9 @@
-//! A model of the production [`Bootstrap`] alone: each seed listens, records a list and starts, and may lose its directory.
+//! A model of the production [`Bootstrap`] alone: each seed listens, records a list and starts, and may lose its
+//! directory.
 //!
-//! Every answer that a seed has ever given can arrive at any seed, at any time and any number of times. A seed can therefore
-//! hear again whatever it has forgotten. So the model keeps the memory of only one seed, and a step of another seed is a
-//! crash of that one. This includes a crash between the decision to record a list and its write.
+//! Every answer that a seed has ever given can arrive at any seed, at any time and any number of times. A seed can
+//! therefore hear again whatever it has forgotten. So the model keeps the memory of only one seed, and a step of
+//! another seed is a crash of that one. This includes a crash between the decision to record a list and its write.
 
 use std::collections::BTreeSet;
 
@@ -73,6 +74,7 @@ pub(super) enum Step {
 }
 
 impl Seed {
+    /// Publishes an answer. From then on it can reach any seed at any time.
     fn give(&mut self, answer: Answer) {
         if !self.answers.contains(&answer) {
             self.answers.push(answer);
@@ -85,29 +87,33 @@ impl State {
     fn resume(&self, seed: usize) -> Bootstrap {
         let Seed { number, recorded, .. } = &self.seeds[seed];
         let terms = Terms::new((0..self.seeds.len()).map(|seed| format!("seed-{seed}:1")).collect(), 0);
-        let own = (Candidate::new(*number, String::new(), String::new()), terms);
+        let candidate = Candidate::new(*number, String::new(), String::new());
         // The other seeds get both over the wire.
-        assert_eq!(
-            (from_bytes(&to_bytes(&own.0)), from_bytes(&to_bytes(&own.1))),
-            (Ok(own.0.clone()), Ok(own.1.clone()))
-        );
-        Bootstrap::new(own.0, own.1, recorded.clone())
+        assert_eq!(from_bytes(&to_bytes(&candidate)), Ok(candidate.clone()));
+        assert_eq!(from_bytes(&to_bytes(&terms)), Ok(terms.clone()));
+        Bootstrap::new(candidate, terms, recorded.clone())
     }
 
+    /// A seed starts on its directory, and gives its first answer.
     fn open_directory(&mut self, seed: usize) {
         let answer = self.resume(seed).answer();
         self.seeds[seed].give(answer);
     }
 
+    /// Takes a step. The listener crashes unless the step puts it back.
     fn step(&mut self, step: Step) {
         match (step, self.listener.take()) {
             (Step::Hear { at, from, answer }, listener) => {
+                // Only the listener itself keeps its memory, and only if it has no write pending.
                 let listener =
                     listener.filter(|listener| listener.seed == at && listener.unwritten.is_none());
                 let mut bootstrap = listener.map_or_else(|| self.resume(at), |listener| listener.bootstrap);
                 let unwritten = match bootstrap.hear(from, self.seeds[from].answers[answer].clone()) {
                     Next::Start(list) => return self.start(at, list),
-                    Next::Join => return self.seeds[at].phase = Phase::Joining,
+                    Next::Join => {
+                        self.seeds[at].phase = Phase::Joining;
+                        return;
+                    }
                     Next::Record(list) => Some(list),
                     _ => None,
                 };
@@ -121,9 +127,10 @@ impl State {
                 self.listener = Some(listener);
             }
             (Step::Wipe(seed), _) => {
-                let next_number = self.seeds.len() as u64;
+                // The new directory gets a number that no directory has had.
+                let seed_count = self.seeds.len() as u64;
                 let Seed { number, recorded, phase, .. } = &mut self.seeds[seed];
-                *number += next_number;
+                *number += seed_count;
                 *recorded = None;
                 *phase = Phase::Waiting;
                 self.wipes += 1;
@@ -133,6 +140,8 @@ impl State {
         }
     }
 
+    /// A seed starts a cluster with this list. A second cluster is allowed only once every directory of the first is
+    /// wiped, because nothing then remembers the first.
     fn start(&mut self, seed: usize, list: List) {
         let has = |list: &List, number| list.iter().any(|candidate| candidate.number == number);
         if !has(&list, self.seeds[seed].number) {
@@ -174,7 +183,8 @@ impl State {
     }
 }
 
-/// Whether the first of two seeds reports each way in which the flags or the directory of the second can conflict with its own.
+/// Whether the first of two seeds reports each way in which the flags or the directory of the second can conflict with
+/// its own.
 fn reports_conflicts() -> bool {
     let candidate = |number, name: &str| Candidate::new(number, name.into(), String::new());
     let terms = |seeds: &str, shards| Terms::new(seeds.split(',').map(String::from).collect(), shards);
@@ -208,7 +218,9 @@ impl Model for SeedsModel {
         let seed = |number| Seed { number, recorded: None, phase: Phase::Waiting, answers: Vec::new() };
         let seeds = (1..=self.bounds.seeds as u64).map(seed).collect();
         let mut state = State { seeds, listener: None, wipes: 0, clusters: BTreeSet::new(), violation: None };
-        (0..self.bounds.seeds).for_each(|seed| state.open_directory(seed));
+        for seed in 0..self.bounds.seeds {
+            state.open_directory(seed);
+        }
         state.violation = (!reports_conflicts()).then_some("a seed misjudges the flags of another");
         vec![state]
     }
@@ -219,7 +231,9 @@ impl Model for SeedsModel {
         }
         steps.extend([Step::Write, Step::Crash]);
         for (at, seed) in state.seeds.iter().enumerate() {
-            steps.extend((state.wipes < self.bounds.wipes).then_some(Step::Wipe(at)));
+            if state.wipes < self.bounds.wipes {
+                steps.push(Step::Wipe(at));
+            }
             // One seed's turn follows another's through a crash, which keeps the number of transitions low.
             let has_turn = |listener: &Listener| listener.seed == at && listener.unwritten.is_none();
             if seed.phase == Phase::Waiting && state.listener.as_ref().is_none_or(has_turn) {
@@ -233,12 +247,17 @@ impl Model for SeedsModel {
     fn next_state(&self, state: &State, step: Step) -> Option<State> {
         let mut next = state.clone();
         with_bug(self.bug, || next.step(step));
-        (next != *state).then(|| self.counters.count(0)).map(|()| next)
+        if next == *state {
+            return None;
+        }
+        self.counters.count(0);
+        Some(next)
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
         let mut properties = vec![
             Property::always(OneCluster.name(), |_, state: &State| state.violation.is_none()),
+            // After a wipe a seed may have to join instead of starting, so progress is required only without one.
             Property::always(Progress.name(), |model: &Self, state: &State| {
                 state.wipes > 0 || with_bug(model.bug, || state.can_finish())
             }),
@@ -247,6 +266,8 @@ impl Model for SeedsModel {
                 state.seeds.iter().any(|seed| seed.phase == Phase::Joining)
             }),
         ];
+
+        // A second cluster needs the loss of every directory.
         if usize::from(self.bounds.wipes) >= self.bounds.seeds {
             properties
                 .push(Property::sometimes("second_cluster", |_, state: &State| state.clusters.len() > 1));

@@ -23,6 +23,7 @@ pub(super) struct State {
     /// The least id that each open stream may still assign.
     next_ids: BTreeMap<StreamId, WatchId>,
     steps: u8,
+    /// The witness that the last action has shown.
     shown: Option<&'static str>,
     violation: Option<Violation>,
 }
@@ -35,7 +36,8 @@ pub(super) enum Action {
 }
 
 impl State {
-    /// The watcher and the body of the answer to a create request.
+    /// Predicts the answer to a create request: the id of the new watcher, if any, and the body. It also records
+    /// that watcher.
     fn admit(
         &mut self,
         stream: StreamId,
@@ -56,14 +58,24 @@ impl State {
             self.shown = Some("too_many_bytes");
             Rejection::TooMany
         } else {
-            let free = (self.next_ids[&stream]..).find(|id| !self.running.contains_key(&(stream, *id)));
-            self.next_ids.extend(free.filter(|_| id.is_none()).map(|free| (stream, free + 1)));
-            self.running.extend(id.or(free).map(|id| ((stream, id), bytes)));
-            return (id.or(free), Body::Created);
+            let id = id.unwrap_or_else(|| self.assign_id(stream));
+            self.running.insert((stream, id), bytes);
+            return (Some(id), Body::Created);
         };
         (None, Body::Rejected(rejection))
     }
 
+    /// A stream assigns ascending ids, and skips those that the client has chosen for running watchers.
+    fn assign_id(&mut self, stream: StreamId) -> WatchId {
+        let mut id = self.next_ids[&stream];
+        while self.running.contains_key(&(stream, id)) {
+            id += 1;
+        }
+        self.next_ids.insert(stream, id + 1);
+        id
+    }
+
+    /// Sends a request to the production watchers, and compares their answer and their counts with the prediction.
     fn perform(&mut self, action: Action, view: &ReferenceEngine) -> Result<(), Violation> {
         let mut out = Vec::new();
         let mut expected = None;
@@ -76,6 +88,8 @@ impl State {
                 } else {
                     self.watchers.create(stream, create, view, Revision::FIRST, &mut out).expect(IN_MEMORY);
                 }
+
+                // A closed stream gets no answer.
                 if self.next_ids.contains_key(&stream) {
                     expected = Some(self.admit(stream, id, keys, &view.sizes()));
                 }
@@ -92,6 +106,8 @@ impl State {
         }
         let found = Vec::from_iter(out.into_iter().map(|message| (message.watch, message.body)));
         require!(answers_match, found == expected.as_slice(), "the answer is {found:?}, not {expected:?}");
+
+        // No fetch is ever answered here, so exactly the fed watchers are behind and have a fetch due.
         let fed = Vec::from_iter(self.running.keys().copied().filter(|(stream, _)| *stream == FED));
         let mut copy = self.watchers.clone();
         let due = Vec::from_iter(std::iter::from_fn(|| copy.next_fetch()).map(|it| (it.stream, it.watch)));

@@ -28,27 +28,38 @@ pub(crate) fn audit<R: Rules>(
     require!(state_matches, is_same, "the sessions or the member metadata differ");
     let settings = Settings::of(view).expect(IN_MEMORY);
     require!(state_matches, settings == reference.settings, "{settings:?} is not {:?}", reference.settings);
+
     if meta.level == Level::FIRST {
-        let table = Table::ALL.into_iter().find(|table| view.rows(*table, "".into()).next().is_some());
-        require!(level_1_is_the_old_store, table.is_none(), "there are rows in {table:?}");
-        let mut snapshot = Vec::new();
-        let written = write_snapshot::<R, EngineError>(view, usize::MAX, |piece| {
-            snapshot.extend_from_slice(piece);
-            Ok(())
-        });
-        written.expect(IN_MEMORY);
-        let is_same = snapshot == to_bytes(&store.snapshot().expect(IN_MEMORY));
-        require!(level_1_is_the_old_store, is_same, "the snapshot differs from that of release 0.1.0");
+        audit_level_1::<R>(view, reference)?;
     }
     audit_leases(view, reference)?;
     ranges.iter().try_for_each(|keys| audit_reads(view, reference, keys))?;
     audit_events::<R>(view, reference, &meta)
 }
 
+/// At level 1 a member can be rolled back to release 0.1.0. So it has no tables, and writes that release's snapshots.
+fn audit_level_1<R: Rules>(view: &impl Tables, reference: &Reference) -> Result<(), Violation> {
+    let table = Table::ALL.into_iter().find(|table| view.rows(*table, "".into()).next().is_some());
+    require!(level_1_is_the_old_store, table.is_none(), "there are rows in {table:?}");
+
+    let mut snapshot = Vec::new();
+    let written = write_snapshot::<R, EngineError>(view, usize::MAX, |chunk| {
+        snapshot.extend_from_slice(chunk);
+        Ok(())
+    });
+    written.expect(IN_MEMORY);
+    let is_same = snapshot == to_bytes(&reference.store.snapshot().expect(IN_MEMORY));
+    require!(level_1_is_the_old_store, is_same, "the snapshot differs from that of release 0.1.0");
+    Ok(())
+}
+
+/// Compares the leases, their remaining times and their keys with the reference.
 fn audit_leases(view: &impl Tables, reference: &Reference) -> Result<(), Violation> {
     let leases = Lease::all(view).map(|lease| lease.expect(IN_MEMORY));
     let found = leases.map(|lease| (lease.id, (lease.ttl_seconds, lease.renewed, lease.tick))).collect();
     require!(leases_match, reference.leases == found, "the leases are {found:?}, not {:?}", reference.leases);
+
+    // A tick is five seconds. The tick in which a lease was renewed has passed only in part, so it does not count.
     for lease in Lease::all(view).map(|lease| lease.expect(IN_MEMORY)) {
         let whole_ticks = (lease.tick + 1..reference.ticks).count() as u64;
         let found = lease.remaining_at_most(reference.ticks).as_secs();
@@ -70,6 +81,7 @@ fn audit_leases(view: &impl Tables, reference: &Reference) -> Result<(), Violati
     Ok(())
 }
 
+/// Reads these keys at every revision that is not compacted: in full, with a limit, and as a count.
 fn audit_reads(view: &impl Tables, reference: &Reference, keys: &KeyRange) -> Result<(), Violation> {
     let all = Range::new(keys.clone());
     let ranges =

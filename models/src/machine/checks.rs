@@ -18,7 +18,8 @@ macro_rules! invariants {
     };
 }
 
-/// One `sometimes` property for each name that a state's field `shown` can have.
+/// One `sometimes` property for each name that a state's field `shown` can have. A step sets that field when it meets a
+/// situation that cannot be read from the resulting state.
 macro_rules! shown {
     ($($name:ident)*) => {
         vec![$(Property::sometimes(stringify!($name), |_, state: &State| state.shown == Some(stringify!($name)))),*]

@@ -52,6 +52,7 @@ impl Model for CountsModel {
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
         if self.counters.expand() {
+            // The only action on a key is the one that changes the set.
             let is_present = |letter: u8| state.keys.contains(&[letter][..]);
             let toggle =
                 |letter| if is_present(letter) { Action::Remove(letter) } else { Action::Insert(letter) };
@@ -99,6 +100,7 @@ impl Explored for CountsModel {
         &self.counters
     }
 
+    /// Checks the maintained buckets and newly built ones: their sizes, and their count of every range.
     fn wrong(&self, State { keys, counts }: &State) -> Option<String> {
         let bounds: Vec<Bytes> = self.letters().map(|letter| vec![letter].into()).collect();
         let between = |from: &Bytes, until: &Bytes| KeyRange::Between(from.clone(), until.clone());

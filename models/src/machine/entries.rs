@@ -90,6 +90,8 @@ impl Executor<FailingEngine> for Recorder {
     }
 }
 
+/// Applies an entry through the production apply loop. If the engine fails, the loop must publish and report
+/// nothing.
 fn run_apply_loop(store: FailingEngine, entry: &Entry<Bytes>) -> Result<Applied, EngineError> {
     let empty: StateMachine<FailingEngine> = StateMachine::open(FailingEngine::default());
     // A flush would be due after any change, but an engine in memory must neither flush nor wait.
@@ -120,7 +122,9 @@ fn peer() -> Region {
     let link = [geo::Command::Identify(2), own.link(1), geo::Command::Tidy(2)];
     let writes = [write("/a", Some("peer"), 5), write("/b", Some("peer"), 5), write("/b", None, 6)];
     let mut peer = Region::raised();
-    link.into_iter().chain(writes).for_each(|command| execute(&mut peer, command));
+    for command in link.into_iter().chain(writes) {
+        execute(&mut peer, command);
+    }
     peer
 }
 
@@ -153,6 +157,7 @@ pub(super) struct State {
 }
 
 impl State {
+    /// Applies an entry directly. The apply loop and the released functions must give the same response and store.
     fn apply(&mut self, text: &str, input: &Input) -> Result<(), Anomaly> {
         let mut machine: StateMachine = StateMachine::open(self.engine.clone());
         let entry = Entry { payload: input.payload(), ..script::entry_after(machine.applied(), &[]) };
@@ -172,6 +177,7 @@ impl State {
         Ok(())
     }
 
+    /// The transaction's lock and its rows must exist exactly from its `prepare` to its `abort`.
     fn check_lock(&self) -> Result<(), Anomaly> {
         let (txn, _) = lock("get a");
         let has_lock =
@@ -219,6 +225,7 @@ impl EntriesModel {
         self.peer.answer::<geo::Shipped>(&pull)
     }
 
+    /// Parses a step. A put writes the index of the last applied entry, so that all values differ.
     fn input(&self, text: &str, engine: &ReferenceEngine) -> Input {
         let value = engine.position().applied.index.0.to_string();
         let encoded = |text| to_bytes(&script::command(text, &value));
@@ -247,7 +254,10 @@ impl EntriesModel {
                 let (txn, part) = lock(ops);
                 Input::Shard(shard::Command::Prepare { txn, part, is_read_only: false })
             }
-            ("abort", _) => Input::Shard(shard::Command::Abort(lock("get a").0)),
+            ("abort", _) => {
+                let (txn, _) = lock("get a");
+                Input::Shard(shard::Command::Abort(txn))
+            }
             _ => match account_changes::parse(text) {
                 Some(change) => Input::Encoded(change.to_entry()),
                 None => Input::Machine(script::command(text, &value)),
@@ -255,6 +265,8 @@ impl EntriesModel {
         }
     }
 
+    /// Runs every kind of read over an engine that fails at each access in turn. No read may hide the failure behind
+    /// a wrong result.
     fn check_reads(&self, engine: &ReferenceEngine) -> Result<(), Anomaly> {
         for query in &self.queries {
             check_failures(engine, &format!("{query:?}"), &|view| {
@@ -278,7 +290,7 @@ impl EntriesModel {
         Ok(())
     }
 
-    /// The state after some steps.
+    /// The state after these steps, with the first violation of the steps or of the checks that follow them.
     fn after(&self, mut state: State, steps: &[String]) -> State {
         let run = || {
             for text in steps {

@@ -30,6 +30,7 @@ impl FailingEngine {
         FailingEngine { inner: engine.clone(), accesses: Rc::default(), fails_at }
     }
 
+    /// Counts an access, and fails if it is the chosen one.
     fn access(&self) -> Result<(), EngineError> {
         let number = self.accesses.replace(self.accesses.get() + 1);
         if self.fails_at == Some(number) {
@@ -53,7 +54,8 @@ impl FailingEngine {
     }
 }
 
-/// Runs `work` without a failure and returns its result. Then runs it once for each of its accesses, with that one failing.
+/// Runs `work` without a failure and returns its result. Then runs it once for each of its accesses, with that one
+/// failing. Each such run must return an error or the same result.
 pub(super) fn check_failures<T: Debug + PartialEq>(
     engine: &ReferenceEngine,
     name: &str,

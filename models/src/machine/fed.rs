@@ -1,4 +1,5 @@
-//! The model of fed watchers, as a member of a sharded cluster has them.
+//! The model of fed watchers. A member of a sharded cluster feeds its watchers with pages of events that it fetches
+//! from the data groups.
 //!
 //! One client has one stream. A data group applies a log, and answers each fetch with the production query for changes.
 //! The page may come from any state since the fetch began, or in some scenarios from an earlier one.
@@ -64,6 +65,7 @@ pub(super) struct State {
     /// For each watch, the least revision of a report of progress that it is owed.
     owed: Vec<Option<Revision>>,
     budget: Budget,
+    /// The witness that the last action has shown.
     shown: Option<&'static str>,
     violation: Option<Violation>,
 }
@@ -105,10 +107,13 @@ impl FedModel {
         for (at, text) in ["raise"].iter().chain(setup.prefix).chain(setup.log).enumerate() {
             let (id, command) = script::entry(text, log.store.applied());
             log.apply(id, &command);
+            // The group has applied `Found` in place of the reference's `raise`.
             if at > 0 {
                 script::apply(&mut group, text);
             }
-            stores.extend((at >= setup.prefix.len()).then(|| group.engine().clone()));
+            if at >= setup.prefix.len() {
+                stores.push(group.engine().clone());
+            }
         }
         FedModel { setup, bug, stores, log, counters: Counters::default() }
     }
@@ -117,6 +122,8 @@ impl FedModel {
         self.stores[state.applied].position().revision
     }
 
+    /// The group's answer to a fetch, after `applied` entries of the log. An event may have a previous record only
+    /// if the watch asks for it, and it is not compacted.
     fn page(&self, Fetch { selector, from, .. }: &Fetch, applied: usize) -> Result<Page, Violation> {
         let view = &self.stores[applied];
         let keys = selector.keys.clone();
@@ -135,19 +142,24 @@ impl FedModel {
         }
     }
 
+    /// The client creates this watch of the scenario, for the first time or again.
     fn create(&self, state: &mut State, watch: usize, out: &mut Vec<Message>) {
         let request = create(watch as WatchId, &self.setup.watches[watch]);
         let latest = self.latest(state);
-        (state.watches[watch], state.owed[watch]) = (Subscriber::new(request), None);
+        state.watches[watch] = Subscriber::new(request);
+        state.owed[watch] = None;
         state.watchers.create_fed(0, state.watches[watch].request(latest), Ok(latest), out);
     }
 
+    /// The client takes the oldest message in flight, which returns its credit to the stream.
     fn receive(&self, state: &mut State, out: &mut Vec<Message>) -> Result<(), Violation> {
         let message = state.in_flight.pop_front().expect("a message is in flight");
         let watch = message.watch.expect("each fed watcher reports by itself") as usize;
         let revision = message.revision;
         state.watchers.add_credit(0, message.cost);
         let subscriber = &mut state.watches[watch];
+
+        // The client may resume after the revision of a denial, so it must have every event up to that one.
         if let Body::Denied(_) = message.body {
             let is_resumable = subscriber.phase == Phase::Active && revision.next() >= subscriber.next;
             require!(resumable, is_resumable, "{subscriber:?} is denied at {revision:?}");
@@ -161,6 +173,7 @@ impl FedModel {
                 state.shown = state.owed[watch].take().map(|_| "progress_answered");
             }
             Body::Compacted(_) => state.shown = Some("ends_as_compacted"),
+            // The client uses the id again at once, so a page for the old watcher may meet the new one.
             Body::Cancelled => {
                 state.shown =
                     state.fetches.iter().any(|(it, _)| it.watch as usize == watch).then_some("id_is_reused");
@@ -171,6 +184,7 @@ impl FedModel {
         Ok(())
     }
 
+    /// Carries out an action, and sends the messages and fetches that result from it.
     fn perform(&self, state: &mut State, action: Action) -> Result<(), Violation> {
         let mut out = Vec::new();
         match action {
@@ -188,6 +202,9 @@ impl FedModel {
                 let running = state.watchers.count();
                 let (fetch, _) = state.fetches.remove(fetch);
                 state.watchers.feed(fetch, Page::Denied(error), Duration::ZERO, &mut out);
+
+                // A missing permission concerns one watcher. The other errors concern the caller, and so the whole
+                // stream.
                 let expected = if error == AuthError::PermissionDenied { 1 } else { running };
                 let ended = out.iter().filter(|message| message.body == Body::Denied(error)).count();
                 let is_right = ended == expected && state.watchers.count() == running - ended;
@@ -215,12 +232,15 @@ impl FedModel {
         state.in_flight.extend(out);
         state.fetches.extend(std::iter::from_fn(|| state.watchers.next_fetch()).map(|fetch| (fetch, oldest)));
         state.fetches.sort_by_key(|(fetch, _)| fetch.watch);
+
+        // A watcher that has a turn may send although the credit is used up. So each turn allows one such message.
         let mut used = 0;
         let mut beyond = 0;
         for message in &state.in_flight {
-            beyond += usize::from(
-                used >= self.setup.credit && matches!(message.body, Body::Events { .. } | Body::Progress),
-            );
+            let needs_credit = matches!(message.body, Body::Events { .. } | Body::Progress);
+            if needs_credit && used >= self.setup.credit {
+                beyond += 1;
+            }
             used += message.cost;
         }
         require!(
@@ -228,7 +248,8 @@ impl FedModel {
             beyond <= self.stores[0].sizes().turns_max,
             "{beyond} messages exceed the credit"
         );
-        // While the stream has credit, the end of one turn starts the next.
+
+        // The end of one turn must start the next. If adding no credit starts a fetch, the watchers missed a wake-up.
         let fetching = state.fetches.len();
         let running = state.watchers.count();
         let mut polled = state.watchers.clone();
@@ -241,7 +262,8 @@ impl FedModel {
         Ok(())
     }
 
-    /// Answers every fetch and takes every message, for a number of rounds.
+    /// Answers every fetch and takes every message, for a number of rounds. Then no event and no report of progress
+    /// may be missing.
     fn run_fairly(&self, state: &mut State) -> Result<(), Violation> {
         for _ in 0..FAIR_ROUNDS {
             while !state.in_flight.is_empty() {
@@ -262,7 +284,8 @@ impl FedModel {
         Ok(())
     }
 
-    /// The second fair run follows two periods without events.
+    /// A fair run must deliver everything. After two periods without events, a second one must report progress to
+    /// every watch that has asked for that.
     fn check_liveness(&self, mut state: State) -> Result<(), Violation> {
         self.run_fairly(&mut state)?;
         (0..2).for_each(|_| state.watchers.notify_progress(&mut Vec::new()));
@@ -305,30 +328,41 @@ impl Model for FedModel {
             return;
         }
         let Budget { progress_requests, cancels, denials, .. } = state.budget;
-        actions.extend((state.applied < self.setup.log.len()).then_some(Action::Apply));
+        if state.applied < self.setup.log.len() {
+            actions.push(Action::Apply);
+        }
         for (fetch, (_, oldest)) in state.fetches.iter().enumerate() {
             actions.extend((*oldest..=state.applied).map(|applied| Action::Answer { fetch, applied }));
             let errors = [AuthError::PermissionDenied, AuthError::InvalidToken, AuthError::NoUserName];
-            actions.extend(
-                errors.into_iter().filter(|_| denials > 0).map(|error| Action::Deny { fetch, error }),
-            );
+            if denials > 0 {
+                actions.extend(errors.map(|error| Action::Deny { fetch, error }));
+            }
         }
-        actions.extend((!state.in_flight.is_empty()).then_some(Action::Receive));
-        actions.extend((progress_requests > 0).then_some(Action::RequestProgress));
-        actions.extend((0..state.watches.len()).filter(|_| cancels > 0).map(Action::Cancel));
+        if !state.in_flight.is_empty() {
+            actions.push(Action::Receive);
+        }
+        if progress_requests > 0 {
+            actions.push(Action::RequestProgress);
+        }
+        if cancels > 0 {
+            actions.extend((0..state.watches.len()).map(Action::Cancel));
+        }
     }
 
     fn next_state(&self, state: &State, action: Action) -> Option<State> {
         let mut next = State { shown: None, ..state.clone() };
+
+        // A page without a new revision only leads to another fetch, so such pages have a budget.
         if let Action::Answer { fetch, applied } = action
-            && self.stores[applied].position().revision < state.fetches[fetch].0.from
+            && let (Fetch { from, .. }, _) = &state.fetches[fetch]
+            && self.stores[applied].position().revision < *from
         {
             next.budget.idle_pages = state.budget.idle_pages.checked_sub(1)?;
         }
         let step = || {
             self.perform(&mut next, action)?;
-            let is_at_rest = next.applied == self.setup.log.len() && next.in_flight.is_empty();
-            if is_at_rest { self.check_liveness(next.clone()) } else { Ok(()) }
+            let is_quiescent = next.applied == self.setup.log.len() && next.in_flight.is_empty();
+            if is_quiescent { self.check_liveness(next.clone()) } else { Ok(()) }
         };
         next.violation = with_bug(self.bug, || violation_of(step));
         self.counters.count(usize::from(matches!(action, Action::Answer { .. } | Action::Deny { .. })));

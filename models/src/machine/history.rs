@@ -1,8 +1,8 @@
 //! The model of history, leases and levels: every short log over an alphabet of commands.
 //!
 //! Two members apply each entry. The first never sweeps or restores. Between any two entries the second may sweep one
-//! change at a time, or load the first one's snapshot. Both must answer, read and watch as the reference does, and write
-//! equal snapshots. They apply in lockstep, which loses nothing, because neither depends on how far the other is.
+//! change at a time, or load the first one's snapshot. Both must answer, read and watch as the reference does, and
+//! write equal snapshots. They apply in lockstep, which loses nothing, because neither depends on how far the other is.
 
 use dkv::kv::{self, KeyRange, Revision, View};
 use dkv::machine::{Command, Level, Outcome, ReferenceEngine, Refusal, Sizes, Snapshot, Table, Tables};
@@ -51,63 +51,23 @@ pub(super) enum Action {
 }
 
 impl State {
+    /// Carries out an action, and compares the second member with the reference and with the first.
     fn perform(&mut self, action: Action, logs: &Logs) -> Result<(), Violation> {
-        let State { reference, members: [first, second], .. } = self;
         let ranges: Vec<KeyRange> = logs.ranges.iter().copied().map(script::keys).collect();
-        let mut copy = None;
+        let mut before_entry = None;
         match action {
             Action::Apply(text) => {
-                let (is_invalid, text) =
-                    text.strip_prefix("invalid ").map_or((false, text), |text| (true, text));
-                let (id, command) = script::entry(text, first.applied());
-                // The repetition of a session's command has the revision of its first response.
-                let old = if let Command::Store(old) = &command {
-                    reference.store.clone().apply(id, old).ok()
-                } else {
-                    None
-                };
-                let outcome = reference.apply(id, &command);
-                let is_malformed =
-                    matches!(outcome, Outcome::Refused(Refusal::Store(it)) if it != kv::Refusal::KeyNotFound);
-                require!(responses_match, is_malformed == is_invalid, "the outcome is {outcome:?}");
-                let adds_data = text.contains("put") || text.contains("grant");
-                require!(quota_applies, command.may_grow() == adds_data, "the quota applies: {}", !adds_data);
-                let before = first.clone();
-                let old = old.filter(|_| !matches!(outcome, Outcome::Refused(_)));
-                let expected = (old.map_or(reference.revision(), |old| old.revision), outcome);
-                for member in [&mut *first, &mut *second] {
-                    let response = script::apply(member, text);
-                    let found = (response.revision, response.outcome);
-                    require!(
-                        responses_match,
-                        found == expected,
-                        "the response is {found:?}, not {expected:?}"
-                    );
-                }
-                if first != second {
-                    audit::<Injected>(first.engine(), reference, &ranges)?;
-                }
-                copy = Some((before, text));
+                let command = text.strip_prefix("invalid ").unwrap_or(text);
+                before_entry = Some((self.members[0].clone(), command));
+                self.apply(command, text.starts_with("invalid "), &ranges)?;
             }
-            Action::Sweep => {
-                let before = events(second);
-                let is_complete =
-                    second.sweep(reference.compacted.unwrap_or(Revision(0)), 1).expect(IN_MEMORY);
-                let swept = before - events(second);
-                require!(sweep_frees_history, swept <= 1, "a step of one change sweeps {swept}");
-                if is_complete {
-                    let found = second.engine().usage();
-                    let needed = restored(first)?.engine().usage();
-                    require!(
-                        sweep_frees_history,
-                        found == needed,
-                        "a swept store has {found:?}, not {needed:?}"
-                    );
-                }
-            }
-            Action::Restore => *second = restored(first)?,
+            Action::Sweep => self.sweep()?,
+            Action::Restore => self.members[1] = restored(&self.members[0])?,
         }
+
+        let State { reference, members: [first, second], .. } = &*self;
         audit::<Injected>(second.engine(), reference, &ranges)?;
+        // A snapshot must not depend on how far its member has swept.
         require!(
             snapshots_match,
             first == second || first.snapshot() == second.snapshot(),
@@ -116,11 +76,66 @@ impl State {
         if logs.watches_ranges {
             check_selectors(second, reference, &ranges)?;
         }
-        match (action, copy) {
-            (_, Some((before, text))) => check_reports(&before, text, reference),
+
+        // Each kind of action has one further check, which runs on copies.
+        match (action, before_entry) {
+            (_, Some((before, command))) => check_reports(&before, command, reference),
             (Action::Restore, _) => check_older_sweep(first, second, reference),
             _ => check_restore(first, second, &restored(first)?),
         }
+    }
+
+    /// Applies a command to the reference and to both members, and compares their responses.
+    fn apply(&mut self, text: &str, is_invalid: bool, ranges: &[KeyRange]) -> Result<(), Violation> {
+        let State { reference, members: [first, second], .. } = self;
+        let (id, command) = script::entry(text, first.applied());
+        // A repeated command of a session has the revision of its first response. Only the store of level 1 knows it.
+        let level_1_response = match &command {
+            Command::Store(command) => reference.store.clone().apply(id, command).ok(),
+            _ => None,
+        };
+        let outcome = reference.apply(id, &command);
+
+        // The reference shares `check_txn` with the members, so the scenario says which commands are malformed.
+        let is_malformed =
+            matches!(outcome, Outcome::Refused(Refusal::Store(it)) if it != kv::Refusal::KeyNotFound);
+        require!(responses_match, is_malformed == is_invalid, "the outcome is {outcome:?}");
+        let adds_data = text.contains("put") || text.contains("grant");
+        require!(quota_applies, command.may_grow() == adds_data, "the quota applies: {}", !adds_data);
+
+        let revision = match level_1_response {
+            Some(response) if !matches!(outcome, Outcome::Refused(_)) => response.revision,
+            _ => reference.revision(),
+        };
+        let expected = (revision, outcome);
+        for member in [&mut *first, &mut *second] {
+            let response = script::apply(member, text);
+            let found = (response.revision, response.outcome);
+            require!(responses_match, found == expected, "the response is {found:?}, not {expected:?}");
+        }
+
+        // The caller audits the second member, which covers an equal first one.
+        if first != second {
+            audit::<Injected>(first.engine(), reference, ranges)?;
+        }
+        Ok(())
+    }
+
+    /// The second member sweeps at most one change of its compacted history.
+    fn sweep(&mut self) -> Result<(), Violation> {
+        let State { reference, members: [first, second], .. } = self;
+        let before = events(second);
+        let is_complete = second.sweep(reference.compacted.unwrap_or(Revision(0)), 1).expect(IN_MEMORY);
+        let swept = before - events(second);
+        require!(sweep_frees_history, swept <= 1, "a step of one change sweeps {swept}");
+
+        // A snapshot holds nothing that is compacted, so a restored store shows how much a swept one may keep.
+        if is_complete {
+            let found = second.engine().usage();
+            let needed = restored(first)?.engine().usage();
+            require!(sweep_frees_history, found == needed, "a swept store has {found:?}, not {needed:?}");
+        }
+        Ok(())
     }
 
     fn events(&self, member: usize) -> usize {
@@ -137,7 +152,7 @@ impl State {
         self.reference
             .events
             .iter()
-            .filter(|(revision, _, record, _)| *revision == latest && record.is_none())
+            .filter(|change| change.revision == latest && change.record.is_none())
             .count()
     }
 }
@@ -146,6 +161,7 @@ fn events(member: &Member) -> usize {
     member.engine().rows(Table::Events, "".into()).count()
 }
 
+/// A new member that has loaded the snapshot of `from`.
 fn restored(from: &Member) -> Result<Member, Violation> {
     let snapshot = Snapshot::from_bytes(&from.snapshot().expect(IN_MEMORY));
     let snapshot =
@@ -168,6 +184,7 @@ impl HistoryModel {
         HistoryModel { logs, alphabet, bug, counters: Counters::default() }
     }
 
+    /// Carries out an action with the bug active. The first violation stays, even if it occurs within the prefix.
     fn perform(&self, state: &mut State, action: Action) {
         if state.violation.is_none() {
             state.violation = with_bug(self.bug, || violation_of(|| state.perform(action, self.logs)));
@@ -187,7 +204,9 @@ impl Model for HistoryModel {
         let mut state = State { reference, members, commands_left: self.logs.length, violation: None };
         state.violation =
             with_bug(self.bug, || audit::<Injected>(state.members[0].engine(), &state.reference, &[])).err();
-        self.logs.prefix.iter().for_each(|text| self.perform(&mut state, Action::Apply(text)));
+        for text in self.logs.prefix {
+            self.perform(&mut state, Action::Apply(text));
+        }
         vec![state]
     }
 
@@ -223,56 +242,60 @@ impl Model for HistoryModel {
             level_1_is_the_old_store no_gap atomic events_are_correct everything_is_delivered reports_match
             quota_applies no_panic
         };
-        let all = vec![
-            Property::sometimes("partly_swept", |_, state: &State| {
-                let kept =
-                    state.reference.events.iter().filter(|event| event.0 >= state.reference.first_event);
-                (kept.count() + 1..state.events(0)).contains(&state.events(1))
-            }),
-            Property::sometimes("compacted_at_a_delete", |_, state: &State| {
-                state.reference.compacted == Some(state.reference.revision()) && state.latest_deletes() > 0
-            }),
-            Property::sometimes("key_changed_twice_in_a_revision", |_, state: &State| {
-                state
-                    .reference
-                    .events
-                    .windows(2)
-                    .any(|pair| (pair[0].0, &pair[0].1) == (pair[1].0, &pair[1].1))
-            }),
-            Property::sometimes("lease_ends_with_two_keys", |_, state: &State| {
-                state.reference.leases.len() == 1 && state.latest_deletes() == 2
-            }),
-            Property::sometimes("raised_with_keys", |_, state: &State| {
-                let has_older_keys = state.reference.events.len() > state.events(0) && state.events(0) > 0;
-                state.reference.level == Level::HISTORY && has_older_keys
-            }),
-            Property::sometimes("raised_while_empty", |_, state: &State| {
-                state.reference.compacted.is_none()
-                    && state.members[1].engine().position().revision > Revision::FIRST
-            }),
-            Property::sometimes("key_has_three_old_records", |_, state: &State| {
-                state.members[0].engine().rows(Table::Past, "".into()).count() >= 3
-            }),
-            Property::sometimes("read_lease_is_shortened", |_, state: &State| {
-                state.reference.settings.read_lease < state.reference.settings.longest_read_lease
-            }),
-            Property::sometimes("lease_is_two_ticks_old", |_, state: &State| {
-                state.reference.leases.values().any(|(.., tick)| tick + 2 <= state.reference.ticks)
-            }),
-            Property::sometimes("lease_is_full", |_, state: &State| {
-                state.refuses("put z lease 1", Refusal::LeaseFull)
-            }),
-            Property::sometimes("delete_is_too_large", |_, state: &State| {
-                state.refuses("delete *", Refusal::TooManyKeys)
-            }),
-            Property::sometimes("has_a_session", |_, state: &State| {
-                state.reference.level == Level::HISTORY
-                    && *state.reference.store.sessions() != *Reference::new().store.sessions()
-            }),
-        ];
-        properties.extend(witnesses(all, self.logs.witnesses));
+        properties.extend(witnesses(all_witnesses(), self.logs.witnesses));
         properties
     }
+}
+
+/// The situations that a scenario can require, to show that its search is not vacuous.
+fn all_witnesses() -> Vec<Property<HistoryModel>> {
+    vec![
+        Property::sometimes("partly_swept", |_, state: &State| {
+            let kept =
+                state.reference.events.iter().filter(|event| event.revision >= state.reference.first_event);
+            (kept.count() + 1..state.events(0)).contains(&state.events(1))
+        }),
+        Property::sometimes("compacted_at_a_delete", |_, state: &State| {
+            state.reference.compacted == Some(state.reference.revision()) && state.latest_deletes() > 0
+        }),
+        Property::sometimes("key_changed_twice_in_a_revision", |_, state: &State| {
+            state
+                .reference
+                .events
+                .windows(2)
+                .any(|pair| pair[0].revision == pair[1].revision && pair[0].key == pair[1].key)
+        }),
+        Property::sometimes("lease_ends_with_two_keys", |_, state: &State| {
+            state.reference.leases.len() == 1 && state.latest_deletes() == 2
+        }),
+        Property::sometimes("raised_with_keys", |_, state: &State| {
+            let has_older_keys = state.reference.events.len() > state.events(0) && state.events(0) > 0;
+            state.reference.level == Level::HISTORY && has_older_keys
+        }),
+        Property::sometimes("raised_while_empty", |_, state: &State| {
+            state.reference.compacted.is_none()
+                && state.members[1].engine().position().revision > Revision::FIRST
+        }),
+        Property::sometimes("key_has_three_old_records", |_, state: &State| {
+            state.members[0].engine().rows(Table::Past, "".into()).count() >= 3
+        }),
+        Property::sometimes("read_lease_is_shortened", |_, state: &State| {
+            state.reference.settings.read_lease < state.reference.settings.longest_read_lease
+        }),
+        Property::sometimes("lease_is_two_ticks_old", |_, state: &State| {
+            state.reference.leases.values().any(|(.., tick)| tick + 2 <= state.reference.ticks)
+        }),
+        Property::sometimes("lease_is_full", |_, state: &State| {
+            state.refuses("put z lease 1", Refusal::LeaseFull)
+        }),
+        Property::sometimes("delete_is_too_large", |_, state: &State| {
+            state.refuses("delete *", Refusal::TooManyKeys)
+        }),
+        Property::sometimes("has_a_session", |_, state: &State| {
+            state.reference.level == Level::HISTORY
+                && *state.reference.store.sessions() != *Reference::new().store.sessions()
+        }),
+    ]
 }
 
 impl Explored for HistoryModel {

@@ -63,7 +63,8 @@ impl Scenario {
     pub fn check(&'static self, bug: Option<MachineBug>, watch: &Watch) -> Report {
         scenarios::assert_complete();
         let name = self.name;
-        let expected = Some(self.pinned.0);
+        let (states, _) = self.pinned;
+        let expected = Some(states);
         let report = match &self.bounds {
             Bounds::History(logs) => watched(name, expected, None, watch, &|| HistoryModel::new(logs, bug)),
             &Bounds::Counts(keys) => watched(name, expected, None, watch, &|| CountsModel {

@@ -6,12 +6,16 @@ use dkv::shard::{self, Coordinator, Map, Next, Part, Procedure, Request, SLOTS, 
 
 use super::script;
 
-/// A `Prepare` of a transaction over all slots. Its lock never fails, because it is queued after a conflict.
+/// The id and the part for a `Prepare` of this transaction, over all slots. The part has the operations of both
+/// branches.
 pub(crate) fn prepare(txn: &Txn, nonce: u64) -> (TxnId, Part) {
+    // These types have no constructor. So take a coordinator's first request for a write over two groups, and replace
+    // the content.
     let map = Map::new(2, &[NodeId(1)]).expect("the map is valid");
     let step = Coordinator::<Shipped>::new(script::txn("delete *", ""), nonce).step(&map, Vec::new());
     let Next::Round(mut calls) = step.next else { panic!("a coordinator starts with a round") };
-    let Request::Propose(shard::Command::Prepare { txn: id, mut part, .. }) = calls.remove(0).1 else {
+    let (_, request) = calls.remove(0);
+    let Request::Propose(shard::Command::Prepare { txn: id, mut part, .. }) = request else {
         panic!("a write over two groups starts with a lock")
     };
     part.scope.slots = Slots::range(0..SLOTS);

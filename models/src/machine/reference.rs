@@ -19,8 +19,16 @@ use dkv::raft::{Bytes, EntryId, Index};
 
 pub(crate) const IN_MEMORY: &str = "an engine in memory does not fail";
 
-/// A change of one key: its revision, the key, the new record and the record at the previous revision.
-pub(crate) type Change = (Revision, Key, Option<Record>, Option<Record>);
+/// A change of one key.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Change {
+    pub(crate) revision: Revision,
+    pub(crate) key: Key,
+    /// The new record. A delete has none.
+    pub(crate) record: Option<Record>,
+    /// The record that the change replaces, as it was at the previous revision.
+    pub(crate) previous: Option<Record>,
+}
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Reference {
@@ -36,7 +44,7 @@ pub(crate) struct Reference {
     /// The time to live of each lease, the entry of its last renewal, and the lease clock at that entry.
     pub(crate) leases: BTreeMap<LeaseId, (u64, Index, u64)>,
     attached: BTreeMap<Key, LeaseId>,
-    /// The attached keys that were put with their lease at level 3.
+    /// The attached keys that were put with their lease at level 3. Only they count towards a lease's limit.
     counted: BTreeSet<Key>,
     /// From level 3 on, how many short keys an entry may delete and a lease may hold.
     pub(crate) keys_max: usize,
@@ -90,13 +98,15 @@ impl Reference {
         RangeOutcome { kvs, more, count }
     }
 
+    /// Applies an entry. A refused command changes nothing but the applied position.
     pub(crate) fn apply(&mut self, id: EntryId, command: &Command) -> Outcome {
         let before = self.clone();
         let mut result = match command {
             Command::Store(command) => Ok(Outcome::Store(self.apply_level_1(id, command))),
             _ => self.execute(id, command),
         };
-        // A lease can always end.
+
+        // The limit on deletes spares revocations and expiries, because a lease must always be able to end.
         let is_limited =
             matches!(command, Command::Store(_) | Command::Txn(_)) && self.level >= Level::QUEUES;
         if is_limited && self.deletes_since(before.events.len()) > self.keys_max {
@@ -106,28 +116,37 @@ impl Reference {
             *self = before;
             Outcome::Refused(refusal)
         });
+
         if self.store.applied() != id {
-            self.store.advance(id).expect(IN_MEMORY);
-            let mut content = self.store.snapshot().expect(IN_MEMORY);
-            content.position.revision = self.revision();
-            content.keys = self.range(&KeyRange::all(), self.revision());
-            self.store.restore(content).expect(IN_MEMORY);
+            self.update_store(id);
         }
+        // Level 1 keeps no history, as if every revision were compacted at once.
         if self.level == Level::FIRST {
-            (self.compacted, self.first_event) = (Some(self.revision()), self.revision().next());
+            self.compacted = Some(self.revision());
+            self.first_event = self.revision().next();
         }
         outcome
     }
 
+    /// Copies the latest keys into the store of level 1, after an entry that this store has not applied itself.
+    fn update_store(&mut self, id: EntryId) {
+        self.store.advance(id).expect(IN_MEMORY);
+        let mut content = self.store.snapshot().expect(IN_MEMORY);
+        content.position.revision = self.revision();
+        content.keys = self.range(&KeyRange::all(), self.revision());
+        self.store.restore(content).expect(IN_MEMORY);
+    }
+
     fn deletes_since(&self, first_event: usize) -> usize {
-        self.events[first_event..].iter().filter(|(_, _, record, _)| record.is_none()).count()
+        self.events[first_event..].iter().filter(|change| change.record.is_none()).count()
     }
 
     fn counted_keys(&self, lease: LeaseId) -> usize {
         self.counted.iter().filter(|key| self.attached[*key] == lease).count()
     }
 
-    /// The events of a command of level 1 are its net changes, in the order of the operations, then of the keys.
+    /// Lets the store of level 1 apply a command, and derives the events from the difference. They are its net
+    /// changes, in the order of the operations, then of the keys.
     fn apply_level_1(&mut self, id: EntryId, command: &kv::Command) -> kv::Outcome {
         let outcome = self.store.apply(id, command).expect(IN_MEMORY).outcome;
         let revision = self.store.revision();
@@ -137,13 +156,15 @@ impl Reference {
             let new: BTreeMap<Key, Record> = keys.into_iter().map(|kv| (kv.key, kv.record)).collect();
             self.states.push(old.clone());
             let mut keys = Vec::from_iter(old.keys().chain(new.keys()).collect::<BTreeSet<&Key>>());
-            let ops = ran(command, &outcome);
+            let ops = executed_ops(command, &outcome);
             keys.sort_by_key(|key| {
                 let mut writers = (0..ops.len()).filter(|at| match ops[*at] {
                     kv::SimpleOp::Put(put) => put.key.as_slice() == key.as_slice(),
                     kv::SimpleOp::Delete(delete) => delete.keys.contains(key),
                     kv::SimpleOp::Range(_) => false,
                 });
+
+                // A key that exists afterwards sorts by its last writer, and a deleted key by its first.
                 if new.contains_key(*key) { writers.next_back() } else { writers.next() }
             });
             for key in keys {
@@ -161,6 +182,8 @@ impl Reference {
         if at == self.states.len() {
             self.states.push(self.states[at - 1].clone());
         }
+
+        // A key leaves its lease when it is deleted, or put with another lease or none.
         if self.attached.get(key) != record.as_ref().map(|record| &record.lease) {
             self.attached.remove(key);
             self.counted.remove(key);
@@ -170,19 +193,17 @@ impl Reference {
             None => self.states[at].remove(key),
         };
         let previous = replaced.and(self.states[at - 1].get(key).cloned());
-        self.events.push((revision, key.clone(), record, previous));
+        self.events.push(Change { revision, key: key.clone(), record, previous });
     }
 
+    /// Executes any command but those of level 1. After a refusal, the caller restores the state.
     fn execute(&mut self, id: EntryId, command: &Command) -> Result<Outcome, Refusal> {
         let latest = self.revision();
         match *command {
             Command::Raise { level, digest } => {
+                // The level never falls. Another digest means that the member metadata has changed since the decision.
                 if level > self.level && digest == members_digest(self.store.members()) {
-                    self.level = level;
-                    if latest == Revision::FIRST {
-                        self.compacted = None;
-                        self.first_event = Revision::FIRST;
-                    }
+                    self.raise(level);
                 }
             }
             _ if self.level == Level::FIRST => return Err(Refusal::LevelTooLow),
@@ -197,52 +218,87 @@ impl Reference {
                 self.check_path(txn)?;
                 return self.run(txn, latest).map(Outcome::Txn);
             }
-            Command::Compact(revision) if revision > latest => return Err(Refusal::FutureRevision),
-            Command::Compact(revision) if Some(revision) <= self.compacted => return Err(Refusal::Compacted),
-            Command::Compact(revision) => {
-                (self.compacted, self.first_event) = (Some(revision), revision.max(self.first_event));
-            }
-            Command::Grant { id: LeaseId::NONE, .. } => return Err(Refusal::LeaseNotFound),
-            Command::Grant { ttl_seconds, .. } if ttl_seconds == 0 || ttl_seconds > TTL_SECONDS_MAX => {
-                return Err(Refusal::InvalidTtl);
-            }
-            Command::Grant { id: lease, .. } if self.leases.contains_key(&lease) => {
-                return Err(Refusal::LeaseExists);
-            }
-            Command::Grant { id: lease, ttl_seconds } => {
-                self.leases.insert(lease, (ttl_seconds, id.index, self.ticks));
-            }
+            Command::Compact(revision) => self.compact(revision)?,
+            Command::Grant { id: lease, ttl_seconds } => self.grant(lease, ttl_seconds, id.index)?,
             Command::Revoke(lease) if !self.leases.contains_key(&lease) => {
                 return Err(Refusal::LeaseNotFound);
             }
             Command::Revoke(lease) => self.revoke(lease),
             Command::Renew(ref leases) => {
-                let renew = |lease| {
-                    let Some(found) = self.leases.get_mut(lease) else { return 0 };
-                    *found = (found.0, id.index, self.ticks);
-                    found.0
-                };
-                return Ok(Outcome::Renewed(leases.iter().map(renew).collect()));
+                let ttls = leases.iter().map(|lease| self.renew(*lease, id.index));
+                return Ok(Outcome::Renewed(ttls.collect()));
             }
-            Command::Expire { term, ref leases } => {
-                let first_event = self.events.len();
-                for (lease, renewed) in leases {
-                    let deleted = self.deletes_since(first_event);
-                    let fits = deleted == 0
-                        || self.level < Level::QUEUES
-                        || deleted + self.counted_keys(*lease) < self.keys_max;
-                    let is_current = self.leases.get(lease).is_some_and(|found| found.1 == *renewed);
-                    if term == id.term && is_current && fits {
-                        self.revoke(*lease);
-                    }
-                }
-            }
+            // A deposed leader may have missed renewals, so its expiry has no effect.
+            Command::Expire { term, .. } if term != id.term => {}
+            Command::Expire { ref leases, .. } => self.expire(leases),
+            // Two leaders may propose the same tick. Only the first one counts.
             Command::Tick(count) => self.ticks += u64::from(count == self.ticks),
             Command::Configure(ref setting) => self.configure(setting.clone()),
             Command::ReadLease { .. } | Command::ReleaseReadLease(_) => {}
             _ => panic!("the reference lacks {command:?}"),
         }
         Ok(Outcome::Store(kv::Outcome::NoOp))
+    }
+
+    fn raise(&mut self, level: Level) {
+        self.level = level;
+        // A store that was never written has lost no history.
+        if self.revision() == Revision::FIRST {
+            self.compacted = None;
+            self.first_event = Revision::FIRST;
+        }
+    }
+
+    fn compact(&mut self, revision: Revision) -> Result<(), Refusal> {
+        if revision > self.revision() {
+            return Err(Refusal::FutureRevision);
+        }
+        if Some(revision) <= self.compacted {
+            return Err(Refusal::Compacted);
+        }
+        self.compacted = Some(revision);
+        self.first_event = self.first_event.max(revision);
+        Ok(())
+    }
+
+    fn grant(&mut self, lease: LeaseId, ttl_seconds: u64, index: Index) -> Result<(), Refusal> {
+        if lease == LeaseId::NONE {
+            return Err(Refusal::LeaseNotFound);
+        }
+        if ttl_seconds == 0 || ttl_seconds > TTL_SECONDS_MAX {
+            return Err(Refusal::InvalidTtl);
+        }
+        if self.leases.contains_key(&lease) {
+            return Err(Refusal::LeaseExists);
+        }
+        self.leases.insert(lease, (ttl_seconds, index, self.ticks));
+        Ok(())
+    }
+
+    /// Returns the lease's time to live, or 0 if it does not exist.
+    fn renew(&mut self, lease: LeaseId, index: Index) -> u64 {
+        let Some((ttl_seconds, renewed, tick)) = self.leases.get_mut(&lease) else { return 0 };
+        *renewed = index;
+        *tick = self.ticks;
+        *ttl_seconds
+    }
+
+    /// Ends these leases. Each comes with the last renewal that the leader had seen.
+    fn expire(&mut self, leases: &[(LeaseId, Index)]) {
+        let first_event = self.events.len();
+        for (lease, seen) in leases {
+            // From level 3 on, a lease that would take the entry to its limit of deletes is left for a later entry.
+            // The first lease with keys always fits, or it could never end.
+            let deleted = self.deletes_since(first_event);
+            let fits = deleted == 0
+                || self.level < Level::QUEUES
+                || deleted + self.counted_keys(*lease) < self.keys_max;
+            // A renewal that has overtaken the expiry keeps the lease.
+            let is_current = self.leases.get(lease).is_some_and(|(_, renewed, _)| renewed == seen);
+            if is_current && fits {
+                self.revoke(*lease);
+            }
+        }
     }
 
     fn configure(&mut self, setting: Setting) {
@@ -260,12 +316,16 @@ impl Reference {
         settings.longest_read_lease = settings.longest_read_lease.max(settings.read_lease);
     }
 
+    /// Ends a lease, and deletes all its keys in one revision.
     fn revoke(&mut self, lease: LeaseId) {
         let revision = self.revision().next();
-        self.keys_of(lease).iter().for_each(|key| self.write(revision, key, None));
+        for key in self.keys_of(lease) {
+            self.write(revision, &key, None);
+        }
         self.leases.remove(&lease);
     }
 
+    /// The lease of a put must exist. A full lease accepts only a key that it has already.
     fn check_lease(&self, &Put { ref key, lease, .. }: &Put) -> Result<(), Refusal> {
         let old = self.range(&KeyRange::One(key.clone()), self.revision()).pop();
         if lease == LeaseId::NONE {
@@ -279,8 +339,11 @@ impl Reference {
         }
     }
 
+    /// Whether a compare holds for every key in its range.
     fn holds(&self, Compare { keys, target, relation }: &Compare, revision: Revision) -> bool {
         let mut records: Vec<_> = self.range(keys, revision).into_iter().map(|kv| kv.record).collect();
+
+        // As in etcd, a missing key fails every compare of its value, and counts as zero in the others.
         if records.is_empty() {
             if matches!(target, Target::Value(_)) {
                 return false;
@@ -304,6 +367,7 @@ impl Reference {
         })
     }
 
+    /// Whether the compares succeed at `revision`, and the operations that then run.
     fn branch<'a>(&self, txn: &'a Txn, revision: Revision) -> (bool, &'a [Op]) {
         let succeeded = txn.compares.iter().all(|compare| self.holds(compare, revision));
         (succeeded, if succeeded { &txn.then } else { &txn.otherwise })
@@ -311,10 +375,14 @@ impl Reference {
 
     /// The operations of the branches that a transaction takes.
     fn path<'a>(&self, txn: &'a Txn) -> Vec<&'a Op> {
-        let ops = self.branch(txn, self.revision()).1.iter();
-        ops.flat_map(|op| if let Op::Txn(nested) = op { self.path(nested) } else { vec![op] }).collect()
+        let (_, ops) = self.branch(txn, self.revision());
+        ops.iter()
+            .flat_map(|op| if let Op::Txn(nested) = op { self.path(nested) } else { vec![op] })
+            .collect()
     }
 
+    /// Checks the operations that a transaction would run against the state before it. A refusal of a put takes
+    /// precedence over one of a read.
     fn check_path(&self, txn: &Txn) -> Result<(), Refusal> {
         for op in self.path(txn) {
             let Op::Put(put) = op else { continue };
@@ -341,7 +409,9 @@ impl Reference {
                 Op::Put(put) => OpOutcome::Put(self.put(put, base)?),
                 Op::Delete(delete) => {
                     let found = self.range(&delete.keys, self.revision());
-                    found.iter().for_each(|kv| self.write(base.next(), &kv.key, None));
+                    for kv in &found {
+                        self.write(base.next(), &kv.key, None);
+                    }
                     let deleted = found.len() as u64;
                     let prev_kvs = if delete.prev_kv { found } else { Vec::new() };
                     OpOutcome::Deleted(DeleteOutcome { deleted, prev_kvs })
@@ -353,6 +423,7 @@ impl Reference {
         Ok(TxnOutcome { succeeded, outcomes })
     }
 
+    /// Puts a key in the revision after `base`.
     fn put(&mut self, put: &Put, base: Revision) -> Result<PutOutcome, Refusal> {
         let key = Key::from(&put.key);
         let old = self.range(&KeyRange::One(put.key.clone()), self.revision()).pop();
@@ -371,7 +442,9 @@ impl Reference {
         };
         self.write(base.next(), &key, Some(record));
         if put.lease != LeaseId::NONE {
-            self.counted.extend((self.level >= Level::QUEUES).then(|| key.clone()));
+            if self.level >= Level::QUEUES {
+                self.counted.insert(key.clone());
+            }
             self.attached.insert(key, put.lease);
         }
         Ok(PutOutcome { prev_kv: old.filter(|_| put.prev_kv) })
@@ -379,7 +452,7 @@ impl Reference {
 }
 
 /// The operations that a transaction of level 1 ran, according to its outcome.
-fn ran<'a>(command: &'a kv::Command, outcome: &kv::Outcome) -> Vec<&'a kv::SimpleOp> {
+fn executed_ops<'a>(command: &'a kv::Command, outcome: &kv::Outcome) -> Vec<&'a kv::SimpleOp> {
     let (kv::Op::Txn(txn), kv::Outcome::Txn(outcome)) = (&command.op, outcome) else { return Vec::new() };
     let mut ops = Vec::new();
     for pair in if outcome.succeeded { &txn.then } else { &txn.otherwise }.iter().zip(&outcome.outcomes) {

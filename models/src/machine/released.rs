@@ -1,4 +1,4 @@
-//! Compares the released functions that apply an entry with the state machine. dkv itself no longer calls them.
+//! Compares the released functions that apply an entry with the state machine. dkv itself does not call them.
 
 use dkv::codec::from_bytes;
 use dkv::machine::{self, Machine, Outcome, ReferenceEngine};
@@ -26,7 +26,8 @@ fn is_same(found: &machine::Response, expected: &Response) -> bool {
     is_reply && geo::unwrap(found.clone()) == unwrapped
 }
 
-/// The state machine has applied `entry`, which holds `input`, to `before`.
+/// The state machine has applied `entry`, which holds `input`, to `before`, with the result `expected`. Each
+/// released function that can apply this entry must give the same result.
 pub(super) fn check(
     before: &ReferenceEngine,
     input: &Input,

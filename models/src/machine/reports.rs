@@ -19,7 +19,11 @@ pub(super) fn check_reports(before: &Member, text: &str, reference: &Reference) 
     script::apply(&mut member, text);
     let second = member.take_report().expect(IN_MEMORY);
     require!(reports_match, second.is_some() == (reference.level > Level::FIRST), "the report is {second:?}");
+
+    // Level 1 has no reports.
     let Some(last) = second.clone() else { return Ok(()) };
+
+    // The first report lists all leases, and a later one only their changes.
     for (at, report) in first.into_iter().chain(second).enumerate() {
         require!(reports_match, report.lists_all_leases == (at == 0), "report {at} is {report:?}");
         for change in report.leases {
@@ -39,7 +43,8 @@ pub(super) fn check_reports(before: &Member, text: &str, reference: &Reference) 
     Ok(())
 }
 
-/// A snapshot in the smallest pieces must leave nothing of the member that loads it.
+/// `target` loads a snapshot of `source` in the smallest chunks. It must then equal `fresh`, a new member that has
+/// loaded the same snapshot.
 pub(super) fn check_restore(source: &Member, target: &Member, fresh: &Member) -> Result<(), Violation> {
     let mut pieces = Vec::new();
     let mut target = target.clone();
@@ -50,11 +55,15 @@ pub(super) fn check_restore(source: &Member, target: &Member, fresh: &Member) ->
     written.expect(IN_MEMORY);
     let mut pieces = pieces.into_iter();
     let snapshot = Snapshot::read::<dkv::codec::DecodeError>(|buffer| {
-        Ok(pieces.next().map(|it| buffer.extend(it)).is_some())
+        let Some(piece) = pieces.next() else { return Ok(false) };
+        buffer.extend(piece);
+        Ok(true)
     });
     require!(snapshots_match, snapshot.is_ok(), "a snapshot in pieces is {snapshot:?}");
     target.take_report().expect(IN_MEMORY);
-    snapshot.into_iter().for_each(|snapshot| target.restore(snapshot).expect(IN_MEMORY));
+    if let Ok(snapshot) = snapshot {
+        target.restore(snapshot).expect(IN_MEMORY);
+    }
     require!(snapshots_match, target == *fresh, "a restore keeps a part of the old state");
     Ok(())
 }
@@ -69,7 +78,8 @@ pub(super) fn check_older_sweep(
     let mut member = unswept.clone();
     let older = Revision(compacted.0 - 1);
     let events = |member: &Member| member.engine().rows(Table::Events, "".into()).count();
-    let expected = reference.events.iter().filter(|event| event.0 >= older).count().min(events(unswept));
+    let expected =
+        reference.events.iter().filter(|event| event.revision >= older).count().min(events(unswept));
     for budget in [1, 100] {
         member.sweep(older, budget).expect(IN_MEMORY);
     }
@@ -79,6 +89,8 @@ pub(super) fn check_older_sweep(
         "a sweep up to {older:?} leaves {} events",
         events(&member)
     );
+
+    // A newer compaction may arrive while the sweep for the older one is under way.
     let mut interrupted = unswept.clone();
     interrupted.sweep(older, 1).expect(IN_MEMORY);
     interrupted.sweep(compacted, 100).expect(IN_MEMORY);
@@ -100,6 +112,8 @@ pub(super) fn check_selectors(
     let mut subscribers = Vec::new();
     let mut messages = Vec::new();
     watchers.open(0, 1 << 30);
+
+    // Filter 0 takes all events, filter 1 only deletes, and filter 2 only puts.
     for (keys, filter) in ranges.iter().flat_map(|keys| [0, 1, 2].map(|filter| (keys, filter))) {
         let mut create = Create::new(keys.clone());
         create.start = Some(meta.first_event);
@@ -112,6 +126,8 @@ pub(super) fn check_selectors(
         watchers.create(0, subscriber.request(latest), view, latest, &mut messages).expect(IN_MEMORY);
         subscribers.push(subscriber);
     }
+
+    // These logs are short, so watchers that are still busy after this many calls will never finish.
     let ends = (0..64).any(|_| !watchers.advance(view, &mut messages).expect(IN_MEMORY));
     require!(everything_is_delivered, ends, "the watchers stay busy for ever");
     for message in &messages {

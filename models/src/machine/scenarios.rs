@@ -6,6 +6,7 @@ use dkv::sim::variants::assert_all;
 use super::history::Logs;
 use super::watch::{Budget, Setup};
 use super::{entries, fed, script};
+use crate::configurations::counts::Pinned;
 
 #[derive(Debug)]
 pub(super) enum Bounds {
@@ -27,15 +28,15 @@ pub struct Scenario {
     /// Whether only the nightly run checks it.
     pub is_deep: bool,
     /// The distinct states and the transitions.
-    pub pinned: (usize, usize),
+    pub pinned: Pinned,
     pub(super) bounds: Bounds,
 }
 
-const fn quick(name: &'static str, pinned: (usize, usize), bounds: Bounds) -> Scenario {
+const fn quick(name: &'static str, pinned: Pinned, bounds: Bounds) -> Scenario {
     Scenario { name, is_deep: false, pinned, bounds }
 }
 
-const fn deep(name: &'static str, pinned: (usize, usize), bounds: Bounds) -> Scenario {
+const fn deep(name: &'static str, pinned: Pinned, bounds: Bounds) -> Scenario {
     Scenario { name, is_deep: true, pinned, bounds }
 }
 

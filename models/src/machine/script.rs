@@ -121,7 +121,7 @@ fn operation(text: &str, value: &str) -> Op {
     }
 }
 
-/// A transaction whose puts write `value`.
+/// Parses a transaction. Its puts write `value`.
 pub(crate) fn txn(text: &str, value: &str) -> Txn {
     let (compares, branches) = match text.strip_prefix("if ").and_then(|text| text.split_once(" then ")) {
         Some((compares, branches)) => (compares.split(" and ").map(compare).collect(), branches),
@@ -169,7 +169,7 @@ fn setting(name: &str, value: &str) -> Setting {
     }
 }
 
-/// A command whose puts write `value`.
+/// Parses a command. Its puts write `value`.
 pub(crate) fn command(text: &str, value: &str) -> Command {
     let words = Vec::from_iter(text.split(' '));
     let after = |count: usize| words[count..].join(" ");
@@ -205,13 +205,21 @@ pub(crate) fn command(text: &str, value: &str) -> Command {
             };
             kv::Command::tagged(ClientId(number(session)), number(sequence), inner.op).into()
         }
-        _ => match (words[0], operation(&after(usize::from(["old", "new"].contains(&words[0]))), value)) {
-            ("new", Op::Put(put)) => Command::Put(put),
-            ("put", Op::Put(put)) if put.lease != LeaseId::NONE => Command::Put(put),
-            (_, Op::Put(put)) => old(kv::Op::Put(put)),
-            (_, Op::Delete(delete)) => old(kv::Op::Del(delete)),
-            _ => panic!("{text:?} needs a transaction"),
-        },
+        ["old" | "new", ..] => single_write(&after(1), words[0], value),
+        _ => single_write(text, "", value),
+    }
+}
+
+/// A put or a delete outside a transaction. `encoding` is `old`, `new`, or empty for the one that a server chooses.
+fn single_write(text: &str, encoding: &str, value: &str) -> Command {
+    let old = |op| Command::from(kv::Command::new(op));
+    match (encoding, operation(text, value)) {
+        ("new", Op::Put(put)) => Command::Put(put),
+        // A put of level 1 would not attach its key to the lease.
+        ("", Op::Put(put)) if put.lease != LeaseId::NONE => Command::Put(put),
+        (_, Op::Put(put)) => old(kv::Op::Put(put)),
+        (_, Op::Delete(delete)) => old(kv::Op::Del(delete)),
+        _ => panic!("{text:?} needs a transaction"),
     }
 }
 
@@ -230,5 +238,7 @@ pub(crate) fn entry_after(applied: EntryId, command: &[u8]) -> Entry<dkv::raft::
 pub(super) fn apply(member: &mut Member, text: &str) -> Response {
     let (_, command) = entry(text, member.applied());
     let response = member.apply(&entry_after(member.applied(), &to_bytes(&command)));
-    response.expect("the command is valid").and_then(Command::reply).expect("a command has a response").0
+    let reply = response.expect("the command is valid").and_then(Command::reply);
+    let (response, _) = reply.expect("a command has a response");
+    response
 }

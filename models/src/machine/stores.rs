@@ -36,10 +36,13 @@ pub(super) struct Store {
     pub(super) steps: Vec<(Step, usize)>,
 }
 
-/// The first store has applied `prefix`. The others have gone on with `log`.
+/// Lists every store that entries, sweeps and snapshots can lead to, breadth first. The first one has applied
+/// `prefix`. The others have gone on with `log`.
 pub(super) fn reachable(prefix: &[&str], log: &[&'static str], sizes: Sizes) -> Vec<Store> {
     let mut leader = Member::open(ReferenceEngine::with_sizes(sizes));
-    prefix.iter().for_each(|text| drop(script::apply(&mut leader, text)));
+    for text in prefix {
+        script::apply(&mut leader, text);
+    }
     let mut machines = vec![leader.clone()];
     let mut stores = Vec::new();
     let snapshot_after = |text: &&str| {
@@ -54,7 +57,10 @@ pub(super) fn reachable(prefix: &[&str], log: &[&'static str], sizes: Sizes) -> 
             let mut next = machine.clone();
             change(&mut next);
             let number = machines.iter().position(|known| *known == next).unwrap_or(machines.len());
-            machines.extend((number == machines.len()).then_some(next));
+            if number == machines.len() {
+                machines.push(next);
+            }
+            // A step that changes nothing, or has the result of another step, would add no state.
             if number != stores.len() && steps.iter().all(|(_, known)| *known != number) {
                 steps.push((step, number));
             }

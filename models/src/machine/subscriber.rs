@@ -40,7 +40,8 @@ pub(crate) struct Subscriber {
     is_cancelling: bool,
 }
 
-fn name((revision, key, ..): &Change) -> String {
+fn name(change: &Change) -> String {
+    let Change { revision, key, .. } = change;
     format!("the event of {key:?} at {revision:?}")
 }
 
@@ -51,7 +52,8 @@ impl Subscriber {
 
     /// The request to send to a member that has reported revisions up to `now`.
     pub(crate) fn request(&mut self, now: Revision) -> Create {
-        (self.phase, self.next) = (Phase::Requested, self.request.start.unwrap_or(now.next()));
+        self.phase = Phase::Requested;
+        self.next = self.request.start.unwrap_or(now.next());
         self.request.clone()
     }
 
@@ -60,7 +62,8 @@ impl Subscriber {
         self.is_cancelling = true;
     }
 
-    /// The stream has broken.
+    /// The stream has broken. The client resumes the watch on its next stream, unless the watch has ended or it has
+    /// cancelled it.
     pub(crate) fn disconnect(&mut self) {
         let has_ended = self.is_cancelling || self.phase == Phase::Ended;
         self.phase = if has_ended { Phase::Ended } else { Phase::Unsent };
@@ -70,7 +73,7 @@ impl Subscriber {
     /// The events that the client still needs, up to revision `last`.
     fn wanted<'a>(&self, log: &'a Reference, last: Revision) -> Vec<&'a Change> {
         let selector = &self.request.selector;
-        let is_wanted = |(revision, key, record, _): &&Change| {
+        let is_wanted = |Change { revision, key, record, .. }: &&Change| {
             let is_filtered = if record.is_some() { selector.no_put } else { selector.no_delete };
             (self.next..=last).contains(revision) && selector.keys.contains(key) && !is_filtered
         };
@@ -87,62 +90,32 @@ impl Subscriber {
     ) -> Result<(), Violation> {
         let revision = message.revision;
         let body = &message.body;
-        let next = self.next;
+        // Progress for the whole stream does not concern a watch that is not running.
         if message.watch.is_none() && *body == Body::Progress && self.phase != Phase::Active {
             return Ok(());
         }
+
+        // `Created` comes first and only once, and nothing follows the end.
         let phase = if *body == Body::Created { Phase::Requested } else { Phase::Active };
         require!(ordered, self.phase == phase, "a watch that is {:?} gets {body:?}", self.phase);
+
         match body {
-            Body::Created => {
-                self.phase = Phase::Active;
-                if self.request.start.is_none() {
-                    require!(
-                        resumable,
-                        revision.next() == next,
-                        "a watch from {next:?} is created at {revision:?}"
-                    );
-                    // The Go client resumes at this revision, not after it.
-                    self.request.start = Some(revision);
-                }
-            }
+            Body::Created => self.receive_created(revision),
             Body::Events { events, prev_kv, fragment } => {
-                let flags = (self.request.selector.prev_kv, self.request.fragment);
-                require!(
-                    events_are_correct,
-                    (*prev_kv, *fragment) == flags,
-                    "the flags differ from the request's"
-                );
+                let has_same_flags =
+                    *prev_kv == self.request.selector.prev_kv && *fragment == self.request.fragment;
+                require!(events_are_correct, has_same_flags, "the flags differ from the request's");
                 let events: Vec<&Event> = events.iter().map(|event| &**event).collect();
-                let last = self.check_events(&events, log, meta)?;
-                let is_covered = last <= revision && self.wanted(log, revision).len() == events.len();
-                require!(
-                    resumable,
-                    is_covered,
-                    "the events end at {last:?}, and their header has {revision:?}"
-                );
-                self.next = revision.next();
-                self.request.start = Some(last.next());
+                self.receive_events(&events, revision, log, meta)
             }
             Body::Progress => {
                 let was_asked = message.watch.is_none() || self.request.progress_notify;
                 require!(events_are_correct, was_asked, "the watch did not ask for progress");
-                let is_ahead = revision.next() >= next;
-                require!(
-                    progress_never_goes_back,
-                    is_ahead,
-                    "a watch that needs {next:?} is told {revision:?}"
-                );
-                if let Some(missed) = self.wanted(log, revision).first() {
-                    return Err((
-                        "progress_follows_events",
-                        format!("{revision:?} overtakes {}", name(missed)),
-                    ));
-                }
-                self.next = revision.next();
-                self.request.start = Some(revision.next());
+                self.receive_progress(revision, log)
             }
             Body::Compacted(first) => {
+                // The watch must really need a revision that the member has compacted.
+                let next = self.next;
                 let is_true = next.max(Revision::FIRST) < *first && *first <= meta.first_event;
                 require!(
                     ends_only_with_reason,
@@ -150,16 +123,66 @@ impl Subscriber {
                     "a watch that needs {next:?} is compacted at {first:?}"
                 );
                 self.phase = Phase::Ended;
+                Ok(())
             }
             _ => {
                 require!(ends_only_with_reason, self.is_cancelling && *body == Body::Cancelled, "{body:?}");
                 self.phase = Phase::Ended;
+                Ok(())
             }
+        }
+    }
+
+    /// A watch without a start learns from the header where it has begun, so that it can resume there.
+    fn receive_created(&mut self, revision: Revision) -> Result<(), Violation> {
+        self.phase = Phase::Active;
+        if self.request.start.is_none() {
+            let next = self.next;
+            require!(resumable, revision.next() == next, "a watch from {next:?} is created at {revision:?}");
+            // The Go client resumes at this revision, not after it.
+            self.request.start = Some(revision);
         }
         Ok(())
     }
 
-    /// Returns the revision of the last event.
+    /// Takes the events of a message whose header has `revision`.
+    fn receive_events(
+        &mut self,
+        events: &[&Event],
+        revision: Revision,
+        log: &Reference,
+        meta: &Meta,
+    ) -> Result<(), Violation> {
+        let last = self.check_events(events, log, meta)?;
+        // A client may resume after the header's revision, so no wanted event up to that one may be missing.
+        let is_covered = last <= revision && self.wanted(log, revision).len() == events.len();
+        require!(resumable, is_covered, "the events end at {last:?}, and their header has {revision:?}");
+
+        self.next = revision.next();
+        self.request.start = Some(last.next());
+        Ok(())
+    }
+
+    /// The client resumes after a reported revision. A report that goes back would make it repeat events, and one that
+    /// overtakes an event would make it lose that event.
+    fn receive_progress(&mut self, revision: Revision, log: &Reference) -> Result<(), Violation> {
+        let next = self.next;
+        require!(
+            progress_never_goes_back,
+            revision.next() >= next,
+            "a watch that needs {next:?} is told {revision:?}"
+        );
+        if let Some(missed) = self.wanted(log, revision).first() {
+            return Err(("progress_follows_events", format!("{revision:?} overtakes {}", name(missed))));
+        }
+
+        self.next = revision.next();
+        self.request.start = Some(revision.next());
+        Ok(())
+    }
+
+    /// The events must be exactly the next ones that the client needs, in order, and in whole revisions. Returns the
+    /// revision of the last one.
     fn check_events(&self, events: &[&Event], log: &Reference, meta: &Meta) -> Result<Revision, Violation> {
         let is_ordered = !events.is_empty() && events.is_sorted_by_key(|event| event.revision);
         require!(ordered, is_ordered, "a message has the events {events:?}");
@@ -167,7 +190,7 @@ impl Subscriber {
         let last = events[events.len() - 1].revision;
         require!(no_duplicates, first >= self.next, "a watch that needs {:?} gets {first:?}", self.next);
         let wanted = self.wanted(log, last);
-        for (at, change @ (revision, key, record, previous)) in wanted.iter().copied().enumerate() {
+        for (at, change @ Change { revision, key, record, previous }) in wanted.iter().copied().enumerate() {
             let Some(event) = events.get(at).filter(|event| (event.revision, &event.key) == (*revision, key))
             else {
                 let is_split = events.iter().any(|event| event.revision == *revision);
@@ -176,6 +199,8 @@ impl Subscriber {
                     format!("{} is missing", name(change)),
                 ));
             };
+
+            // The previous record is optional if the client did not ask for it, or if it lies before the compaction.
             let may_lack_previous = !self.request.selector.prev_kv || Some(*revision) <= meta.compacted;
             let has_previous = event.previous == *previous || (may_lack_previous && event.previous.is_none());
             require!(
@@ -195,9 +220,13 @@ impl Subscriber {
 
     /// Checks the watch when its member is at `revision` and has nothing more to send.
     pub(crate) fn check_complete(&self, log: &Reference, revision: Revision) -> Result<(), Violation> {
-        let is_waiting =
-            self.phase == Phase::Requested || (self.phase == Phase::Active && self.is_cancelling);
-        require!(everything_is_delivered, !is_waiting, "a request has no answer");
+        let awaits_creation = self.phase == Phase::Requested;
+        let awaits_cancellation = self.phase == Phase::Active && self.is_cancelling;
+        require!(
+            everything_is_delivered,
+            !awaits_creation && !awaits_cancellation,
+            "a request has no answer"
+        );
         match self.wanted(log, revision).first() {
             Some(missed) if self.phase == Phase::Active => {
                 Err(("everything_is_delivered", format!("{} never arrives", name(missed))))

@@ -32,7 +32,9 @@ impl Bounds {
             Workload::Auth => vec![DENIAL, PERMITTED],
             Workload::Copy => vec![COPIED],
         };
-        witnesses.extend((self.elections > 0).then_some(NEW_LEADER));
+        if self.elections > 0 {
+            witnesses.push(NEW_LEADER);
+        }
         model(self.workload, budgets, self.restrictions, &witnesses, bug)
     }
 }

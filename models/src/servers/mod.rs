@@ -1,5 +1,5 @@
-//! The [actor model](crate::actors) over whole servers: each actor runs the host, the apply loop and the state machine of
-//! `dkv serve`, in the simulator's [server](dkv::sim::servers::Member).
+//! The [actor model](crate::actors) over whole servers: each actor runs the host, the apply loop and the state machine
+//! of `dkv serve`, in the simulator's [server](dkv::sim::servers::Member).
 //!
 //! | file | contents |
 //! |---|---|
@@ -9,7 +9,8 @@
 //! | `configurations.rs` | the bounds and the witnesses |
 //! | `bugs.rs` | the injected bugs |
 //!
-//! The actions, the properties and the refinement are those of the actor model. Each distinct step of a server runs once.
+//! The actions, the properties and the refinement are those of the actor model. Each distinct step of a server runs
+//! once.
 //!
 //! Left out: crashes, slow workers, handshakes, answers to clients, reads, watches and membership changes. The
 //! [host model](crate::host) has those.

@@ -1,8 +1,8 @@
 //! A whole server as a member of the actor model.
 //!
 //! A host holds absolute times, so each server has a clock. The clock advances only when the model fires a timer: by
-//! the longest duration of that timer. The host then handles everything that is due, which includes the expiry of leases.
-//! The budgets of the timers therefore bound the clocks. The clocks of different servers are independent.
+//! the longest duration of that timer. The host then handles everything that is due, which includes the expiry of
+//! leases. The budgets of the timers therefore bound the clocks. The clocks of different servers are independent.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -110,7 +110,7 @@ pub struct Setup {
     pub(super) requests: &'static [Request],
 }
 
-/// A failed check of the simulated server counts like a failed assertion.
+/// Panics if a check of the simulated server has failed, as a failed assertion of the server would.
 fn checked<T>(result: Result<T, Violation>) -> T {
     result.unwrap_or_else(|violation| panic!("{violation}"))
 }
@@ -136,6 +136,7 @@ impl Server {
             let sent = checked(match event {
                 Event::Packet(packet) => member.receive(packet.0.clone(), record),
                 Event::Timeout(Timer::Heartbeat) => member.elapse(HEARTBEAT, record),
+                // The timeout is random, and at most twice the base. The longest one is sure to fire it.
                 Event::Timeout(Timer::Election) => member.elapse(2 * ELECTION, record),
                 Event::Timeout(_) => member.elapse(ELECTION, record),
                 Event::Propose(request) => {
@@ -147,6 +148,8 @@ impl Server {
                     }
                 }
             });
+
+            // The log no longer has the purged entries, so a restart must recover their effect from elsewhere.
             *keeps_purged_entries = member.log().purged.index > Index::ZERO
                 && checked(member.snapshot_after_restart(&mut Record::default())) == member.snapshot();
             sent
@@ -202,7 +205,8 @@ impl Process for Server {
 
     fn handle(&mut self, event: &Event<Server>, out: &mut Out<Runner<Server>>) {
         for message in self.step(event) {
-            out.send(position(message.link().1).into(), Packet(message).into());
+            let (_, to) = message.link();
+            out.send(position(to).into(), Packet(message).into());
         }
         self.set_timers(out);
     }
@@ -211,8 +215,9 @@ impl Process for Server {
     fn request(&self, setup: &Setup, number: u8) -> Option<Request> {
         let request = setup.requests.get(usize::from(number) - 1).copied().unwrap_or(Request::Put(number));
         let node = self.node();
-        if request == Request::PutAsUser { node.id() == NodeId(2) } else { node.is_leader() }
-            .then_some(request)
+        let is_recipient =
+            if request == Request::PutAsUser { node.id() == NodeId(2) } else { node.is_leader() };
+        is_recipient.then_some(request)
     }
 
     fn node(&self) -> &Node<Bytes, Raft> {
@@ -247,7 +252,9 @@ impl Process for Server {
 
     fn snapshot_after(log: &[Entry<Bytes>]) -> Option<Vec<u8>> {
         let mut store = <StateMachine>::default();
-        log.iter().for_each(|entry| _ = store.apply(entry).expect("the commands are valid"));
+        for entry in log {
+            store.apply(entry).expect("the commands are valid");
+        }
         Some(store.snapshot().expect(IN_MEMORY))
     }
 
@@ -283,8 +290,11 @@ impl Process for Server {
         if let Some(remaining) = self.member.host().lease_remaining(LEASE) {
             let _ = write!(text, " lease={remaining:?}");
         }
-        for (label, holds) in [(" denied", self.record.has_denied), (" copied", self.record.has_copied)] {
-            text.extend(holds.then_some(label));
+        if self.record.has_denied {
+            text.push_str(" denied");
+        }
+        if self.record.has_copied {
+            text.push_str(" copied");
         }
         format!("{text} clock={:?}", self.member.clock())
     }

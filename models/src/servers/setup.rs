@@ -46,6 +46,8 @@ impl Workload {
             settings.on_disk = settings.initial_members().collect();
             settings.rows_per_piece = 4;
         }
+
+        // A trial run of the setup counts its entries.
         settings.snapshots.every_entries = self.servers(&settings, bug)[0].applied().0 + 1;
         let requests: &[Request] = match self {
             Workload::Lease => &[Request::Compact, Request::Renew],
@@ -63,6 +65,7 @@ impl Workload {
         }
     }
 
+    /// Runs the setup: a new cluster, the workload's first requests, and the silent heartbeats.
     fn servers(self, settings: &Settings, bug: Option<ServerBug>) -> Vec<Server> {
         let mut cluster = Cluster::default();
         for id in settings.initial_members() {
@@ -78,7 +81,9 @@ impl Workload {
         }
         cluster.heartbeat();
         cluster.silent = Some(NodeId(MEMBERS));
-        (0..SILENT_HEARTBEATS).for_each(|_| cluster.heartbeat());
+        for _ in 0..SILENT_HEARTBEATS {
+            cluster.heartbeat();
+        }
         cluster.servers
     }
 }
@@ -94,19 +99,26 @@ struct Cluster {
 
 impl Cluster {
     fn step(&mut self, at: usize, event: &Event<Server>) {
-        let sent = self.servers[at].step(event);
-        self.in_flight.extend(sent.into_iter().filter(|message| Some(message.link().0) != self.silent));
+        for message in self.servers[at].step(event) {
+            let (from, _) = message.link();
+            if Some(from) != self.silent {
+                self.in_flight.push_back(message);
+            }
+        }
     }
 
     fn deliver_all(&mut self) {
         while let Some(message) = self.in_flight.pop_front() {
-            self.step(position(message.link().1), &Event::Packet(Packet(message).into()));
+            let (_, to) = message.link();
+            self.step(position(to), &Event::Packet(Packet(message).into()));
         }
     }
 
     /// Advances all clocks by one heartbeat interval.
     fn heartbeat(&mut self) {
-        (0..self.servers.len()).for_each(|at| self.step(at, &Event::Timeout(Timer::Heartbeat)));
+        for at in 0..self.servers.len() {
+            self.step(at, &Event::Timeout(Timer::Heartbeat));
+        }
         self.deliver_all();
     }
 }

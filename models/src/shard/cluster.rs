@@ -64,6 +64,7 @@ impl Group {
         self.served.contains(slot_of(&kv.key))
     }
 
+    /// Updates the descriptive fields from the store.
     fn observe(&mut self) {
         let engine = self.machine.engine();
         self.served = shard::served_slots(engine).expect(IN_MEMORY).unwrap_or_default();
@@ -71,7 +72,11 @@ impl Group {
         self.open = shard::open_transactions(engine).expect(IN_MEMORY);
         self.locks.retain(|txn, _| self.open.contains(txn));
         let map = shard::read_map(engine).expect(IN_MEMORY).map(Hashed::from);
-        self.maps.extend(map.filter(|map| self.maps.last() != Some(map)));
+        if let Some(map) = map
+            && self.maps.last() != Some(&map)
+        {
+            self.maps.push(map);
+        }
     }
 
     /// Whether the stores differ in more than the last applied entry. The history changes only with the revision.
@@ -88,6 +93,8 @@ impl Group {
         let entry = Entry { id, payload: Payload::Command(command.to_entry().into()) };
         let response = next.machine.apply(&entry).expect(IN_MEMORY);
         let reply = response.and_then(Command::reply).expect("a group replies to its commands");
+
+        // The store forgets aborts and decisions, but `check_decisions` needs all of them.
         match (command, &reply) {
             (Command::Prepare { txn, .. } | Command::Enqueue { txn, .. }, Reply::Prepared { index, .. }) => {
                 next.locks.insert(*txn, *index);
@@ -103,6 +110,7 @@ impl Group {
         (reply, next.differs_from(self).then_some(next))
     }
 
+    /// The group with a store that is loaded from its own snapshot.
     fn restarted(&self) -> Group {
         let snapshot = Snapshot::from_bytes(&self.machine.snapshot().expect(IN_MEMORY));
         let mut next = Group { machine: Group::new(self.machine.engine().sizes()).machine, ..self.clone() };
@@ -132,6 +140,7 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
+    /// Creates the meta group and both data groups, and runs the transactions of `prefix`.
     pub(super) fn new(prefix: &[Txn], sizes: Sizes, steps: &Steps) -> Cluster {
         let groups = [(); 3].map(|()| Group::new(sizes).into());
         let mut cluster = Cluster { groups, newest: BTreeMap::new().into() };
@@ -167,10 +176,12 @@ impl Cluster {
         self.data_groups().flat_map(|(id, group)| group.open.iter().map(move |txn| (*txn, id)))
     }
 
+    /// Executes a call in its group, and returns the reply. It also keeps `newest` up to date.
     pub(super) fn call(&mut self, call: &Hashed<Call>, steps: &Steps) -> Hashed<Reply> {
-        let group = &mut self.groups[usize::from(call.0.0)];
+        let (id, request) = &**call;
+        let group = &mut self.groups[usize::from(id.0)];
         let (reply, next) = steps.calls.of(&(&*group, call), || {
-            let (reply, next) = match &call.1 {
+            let (reply, next) = match request {
                 Request::Propose(command) => group.applied(command),
                 Request::Read(query) | Request::StaleRead(query) => {
                     (shard::answer::<Injected>(group.machine.engine(), query).expect(IN_MEMORY), None)
@@ -194,8 +205,15 @@ impl Cluster {
         self.call(&(group, Request::Propose(command)).into(), steps);
     }
 
-    /// Raises the meta group to level 3. With `is_known`, no member has a map from before.
-    pub(super) fn raise(&mut self, is_known: bool) {
+    /// Records a move of these keys' slots in the map.
+    pub(super) fn begin_move(&mut self, keys: &[&str], to: GroupId, steps: &Steps) {
+        let slots = keys.iter().map(|key| Slots::one(slot_of(key.as_bytes())));
+        let slots = slots.fold(Slots::default(), |all, slot| all.union(&slot));
+        self.propose(GroupId::META, Command::Map(Change::MoveSlots { slots, to }), steps);
+    }
+
+    /// Raises the meta group to level 3. With `drops_old_maps`, no task can start from a map of the level before.
+    pub(super) fn raise(&mut self, drops_old_maps: bool) {
         self.groups[0] = self.groups[0].changed(|meta| {
             let raise = machine::Command::Raise {
                 level: Level::QUEUES,
@@ -204,7 +222,9 @@ impl Cluster {
             meta.machine
                 .apply(&script::entry_after(meta.machine.applied(), &to_bytes(&raise)))
                 .expect(IN_MEMORY);
-            meta.maps.retain(|_| !is_known);
+            if drops_old_maps {
+                meta.maps.clear();
+            }
             meta.observe();
         });
     }
@@ -221,7 +241,9 @@ impl Cluster {
         for _ in 0..FAIR_STEPS_MAX {
             let step = procedure.step(self.map(), std::mem::take(&mut replies));
             let mut send = |call: Call| Reply::clone(&self.call(&call.into(), steps));
-            step.background.into_iter().for_each(|call| drop(send(call)));
+            for call in step.background {
+                send(call);
+            }
             match step.next {
                 Next::Round(calls) => replies.extend(calls.into_iter().map(send)),
                 Next::Done(_) => return,
@@ -230,8 +252,8 @@ impl Cluster {
         }
     }
 
-    /// The cluster after a fair run: every procedure crashes, every request in flight is lost, and new procedures end the
-    /// open transactions and moves.
+    /// The cluster after a fair run: every procedure crashes, every request in flight is lost, and new procedures end
+    /// the open transactions and moves.
     pub(super) fn settled(mut self, steps: &Steps) -> Cluster {
         for _ in 0..FAIR_PASSES {
             for (txn, group) in self.open_transactions().collect::<Vec<_>>() {
@@ -241,6 +263,8 @@ impl Cluster {
                 self.run(&mut Mover::new(intent.clone()), steps);
             }
         }
+
+        // The target of a cancelled move still has its partial copy, and deletes it in steps.
         let cancelled =
             self.maps().iter().flat_map(|map| map.moves.first().filter(|it| map.is_cancelled(it.epoch)));
         for (to, epoch) in BTreeSet::from_iter(cancelled.map(|intent| (intent.to, intent.epoch))) {
@@ -262,6 +286,7 @@ impl Cluster {
         content
     }
 
+    /// After a fair run no move, lock, record or hidden key is left, and the groups agree with the map.
     pub(super) fn check_clean(&self) -> Result<(), Broken> {
         let left = |what| {
             Err(Broken { property: "fair_run_ends_clean", detail: format!("a fair run leaves {what}") })
@@ -281,6 +306,7 @@ impl Cluster {
         Ok(())
     }
 
+    /// No slot is served by both groups. Otherwise each could accept a write that the other never sees.
     pub(super) fn check_owners(&self) -> Result<(), Broken> {
         let [first, second] = DATA_GROUPS.map(|id| &self.group(id).served);
         if first.intersects(second) {
@@ -290,6 +316,7 @@ impl Cluster {
         Ok(())
     }
 
+    /// No group holds more locks than its limit allows.
     pub(super) fn check_locks(&self) -> Result<(), Broken> {
         match self.data_groups().find(|(_, group)| group.locks.len() > group.engine().sizes().locks_max) {
             Some((id, _)) => {
@@ -299,13 +326,16 @@ impl Cluster {
         }
     }
 
-    /// No transactions wait for each other in a circle.
+    /// No transactions wait for each other in a cycle.
     pub(super) fn check_deadlocks(&self) -> Result<(), Broken> {
         let mut waits: Vec<(TxnId, TxnId)> = Vec::new();
         for (txn, group) in self.open_transactions() {
             let blockers = shard::blockers(self.group(group).engine(), txn).expect(IN_MEMORY);
             waits.extend(blockers.into_iter().map(|blocker| (txn, blocker)));
         }
+
+        // A wait for a transaction that does not wait itself will end. Only a cycle survives the removal of all
+        // those.
         while let Some(at) = waits.iter().position(|(_, blocker)| waits.iter().all(|(txn, _)| txn != blocker))
         {
             waits.swap_remove(at);

@@ -40,35 +40,42 @@ pub(super) struct ControlModel {
     setup: &'static Setup,
     bug: Option<ShardBug>,
     counters: Counters,
-    /// The clusters on fair runs that have ended well.
-    settling: Mutex<HashSet<u64>>,
+    /// The hashes of the clusters on fair runs that have succeeded. A later run stops when it reaches one of them.
+    known_to_settle: Mutex<HashSet<u64>>,
 }
 
 impl ControlModel {
     pub(super) fn new(setup: &'static Setup, bug: Option<ShardBug>) -> ControlModel {
-        ControlModel { setup, bug, counters: Counters::default(), settling: Mutex::default() }
+        ControlModel { setup, bug, counters: Counters::default(), known_to_settle: Mutex::default() }
     }
 
+    /// Checks a state, and a fair run from it in which the members finish all their work.
     fn violation(&self, state: &State) -> Option<Violation> {
         let mut cluster = state.cluster.clone();
-        let settling = || self.settling.lock().expect("no holder panics");
+        let known_to_settle = || self.known_to_settle.lock().expect("no holder panics");
         let mut passed = Vec::new();
         cluster.check_suspensions();
         cluster.settle(|cluster| {
             let hash = content_hash(cluster);
             passed.push(hash);
-            settling().contains(&hash)
+            known_to_settle().contains(&hash)
         });
-        // Any scenario's keys can be copied during one suspension, unless the writes have piled up during a rest.
-        let has_timeout = |sequences: &[&[Action]]| sequences.concat().contains(&Action::Elapse);
         if let Some(violation) = cluster.violation() {
             return Some(violation.clone());
-        } else if !cluster.was_outpaced() {
-            settling().extend(passed);
-        } else if has_timeout(&state.left) == has_timeout(self.setup.sequences) {
-            return Some(("every_change_ends", "the writes outpace the move".to_owned()));
         }
-        None
+        if !cluster.was_outpaced() {
+            known_to_settle().extend(passed);
+            return None;
+        }
+
+        // Any scenario's keys can be copied during one suspension. So the writes may outpace the move only after a
+        // timeout, when they have piled up while the slots were served again.
+        let has_timeout = |sequences: &[&[Action]]| sequences.concat().contains(&Action::Elapse);
+        let has_timed_out = has_timeout(self.setup.sequences) && !has_timeout(&state.left);
+        if has_timed_out {
+            return None;
+        }
+        Some(("every_change_ends", "the writes outpace the move".to_owned()))
     }
 }
 
@@ -88,10 +95,9 @@ impl Model for ControlModel {
             if self.setup.is_running {
                 cluster.settle(|_| false);
             }
-            self.setup
-                .prefix
-                .iter()
-                .for_each(|action| assert!(cluster.perform(*action), "{action:?} is refused"));
+            for action in self.setup.prefix {
+                assert!(cluster.perform(*action), "{action:?} is refused");
+            }
             let state = State { cluster, left: self.setup.sequences.to_vec(), violation: None };
             vec![State { violation: self.violation(&state), ..state }]
         })
@@ -107,10 +113,18 @@ impl Model for ControlModel {
     fn next_state(&self, state: &State, action: Action) -> Option<State> {
         let mut next = state.clone();
         let sequence = next.left.iter_mut().find(|events| events.first() == Some(&action));
-        let is_event = sequence.map(|events| *events = &events[1..]).is_some();
+        let is_event = sequence.is_some();
+        if let Some(events) = sequence {
+            *events = &events[1..];
+        }
+
         let step = || next.cluster.perform(action).then(|| self.violation(&next));
-        next.violation =
-            with_bug(self.bug, || guarded(step)).unwrap_or_else(|detail| Some(Some(("no_panic", detail))))?;
+        next.violation = match with_bug(self.bug, || guarded(step)) {
+            Ok(Some(violation)) => violation,
+            // The cluster refuses this action in this state.
+            Ok(None) => return None,
+            Err(detail) => Some(("no_panic", detail)),
+        };
         self.counters.count(usize::from(is_event));
         Some(next)
     }

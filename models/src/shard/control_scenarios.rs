@@ -1,5 +1,5 @@
-//! The bounds of the model of the control plane. Group 1 starts on the members 1 to 3. Of two groups, it has the keys `a`
-//! and `b`, and group 2 has `x`.
+//! The bounds of the model of the control plane. Group 1 starts on the members 1 to 3. Of two groups, it has the keys
+//! `a` and `b`, and group 2 has `x`.
 
 use dkv::shard::GroupId;
 use dkv::sim::control::Action::*;

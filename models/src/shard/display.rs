@@ -16,7 +16,8 @@ fn variant(value: &impl fmt::Debug) -> String {
     format!("{value:?}").chars().take_while(char::is_ascii_alphabetic).collect()
 }
 
-fn call((group, request): &Call) -> String {
+fn call(call: &Call) -> String {
+    let (group, request) = call;
     let text = match request {
         Request::Propose(
             command @ (Command::Prepare { txn, .. }
@@ -60,7 +61,8 @@ impl fmt::Debug for Action {
                     Fate::Late => "times out",
                     Fate::Doubled => "is doubled",
                 };
-                write!(f, "{}: {} {fate}", task.role, call(&task.round[*at].0))
+                let (sent, _) = &task.round[*at];
+                write!(f, "{}: {} {fate}", task.role, call(sent))
             }
             Event::Stray(stray) => write!(f, "a stray {} arrives", call(stray)),
             Event::Crash(task) => write!(f, "{} crashes", task.role),

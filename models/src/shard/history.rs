@@ -80,11 +80,13 @@ struct Serial {
 }
 
 impl Serial {
+    /// Whether this order runs a request that must have no effect, because it has failed or was never sent.
     fn has_failed_request(&self, history: &History) -> bool {
         self.steps.iter().any(|(client, _)| matches!(history[*client], Status::Unsent | Status::Failed(_)))
     }
 
-    /// Whether it gives the clients' answers, and runs no request before one that was answered at its start.
+    /// Whether this order gives the clients' answers and respects real time: a request runs after all those that
+    /// were answered when it started.
     fn explains(&self, history: &History) -> bool {
         let mut earlier = 0;
         self.steps.iter().all(|(client, expected)| {
@@ -126,11 +128,14 @@ impl Reference {
     pub(super) fn new(prefix: &[Txn], requests: &[Txn]) -> Reference {
         let mut store = raised();
         let mut reference = Reference(Vec::new());
-        prefix.iter().for_each(|txn| drop(apply(&mut store, &Command::Txn(txn.clone()))));
+        for txn in prefix {
+            apply(&mut store, &Command::Txn(txn.clone()));
+        }
         reference.extend(&store, Serial::default(), requests);
         reference
     }
 
+    /// Adds `serial`, which has led to `store`, and every longer order that begins with it.
     fn extend(&mut self, store: &Machine, mut serial: Serial, requests: &[Txn]) {
         for (client, txn) in requests.iter().enumerate().filter(|(at, _)| serial.clients & 1 << at == 0) {
             let mut store = store.clone();

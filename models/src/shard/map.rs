@@ -1,13 +1,14 @@
 //! The model of the map: every short sequence of changes in the meta group, valid or not.
 //!
-//! A reference predicts each refusal and the whole next map, except for the choices of the balancer. Those must have the
-//! properties that it promises.
+//! A reference predicts each refusal and the whole next map, except for the choices of the balancer. Those must have
+//! the properties that it promises.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use dkv::raft::NodeId;
 use dkv::shard::{
-    Cause, Change, ChangeError, Command, GROUPS_MAX, GroupId, Map, Placement, Reply, SLOTS, Slots, read_map,
+    Cause, Change, ChangeError, Command, GROUPS_MAX, GroupId, Map, Move, Placement, Reply, SLOTS, Slots,
+    read_map,
 };
 use dkv::sim::isolation::Anomaly;
 use dkv::sim::variants::assert_all;
@@ -32,8 +33,10 @@ pub(super) struct Setup {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct State {
     machine: StateMachine,
-    /// The highest epoch and the highest group that any map has had.
-    highest: (u64, u16),
+    /// The highest epoch of a move in any map so far.
+    highest_epoch: u64,
+    /// The highest id of a group in any map so far.
+    highest_group: u16,
     steps_left: u8,
     violation: Option<Violation>,
 }
@@ -42,6 +45,7 @@ fn members(ids: impl IntoIterator<Item = u64>) -> Vec<NodeId> {
     ids.into_iter().map(NodeId).collect()
 }
 
+/// The changes of slots to try on this map. Some are invalid or name another epoch, and must have no effect.
 fn changes_of_slots(map: &Map) -> Vec<Change> {
     let next = map.next_group();
     let epoch = map.moves.first().map_or(1, |it| it.epoch);
@@ -61,10 +65,13 @@ fn changes_of_slots(map: &Map) -> Vec<Change> {
     changes.extend([epoch - 1, epoch + 1].map(Change::EndMove));
     // A mover ends its move only after the switch.
     let is_switched = map.moves.first().is_none_or(|it| !map.groups[&it.from].slots.intersects(&it.slots));
-    changes.extend(is_switched.then_some(Change::EndMove(epoch)));
+    if is_switched {
+        changes.push(Change::EndMove(epoch));
+    }
     changes
 }
 
+/// The changes of replicas to try on this map, both valid and invalid ones.
 fn changes_of_replicas(map: &Map) -> Vec<Change> {
     let group = GroupId(1);
     let mut changes = Vec::from([(1, 4), (4, 1), (2, 5), (2, 3)].map(|(from, to)| Change::MoveReplica {
@@ -80,15 +87,18 @@ fn changes_of_replicas(map: &Map) -> Vec<Change> {
     changes
 }
 
+/// How many of these groups have a replica on each of these members.
 fn loads<'a>(groups: impl Iterator<Item = &'a Placement> + Clone, members: &[NodeId]) -> Vec<usize> {
     members.iter().map(|member| groups.clone().filter(|it| it.replicas.contains(member)).count()).collect()
 }
 
+/// Whether the counts differ by at most one.
 fn is_even(counts: impl IntoIterator<Item = usize>) -> bool {
     let counts = BTreeSet::from_iter(counts);
     counts.first().zip(counts.last()).is_none_or(|(least, most)| most - least <= 1)
 }
 
+/// The error that the meta group must give for this change, if any. The first arm that matches wins.
 fn refusal(map: &Map, change: &Change) -> Option<ChangeError> {
     let is_busy = !map.moves.is_empty() || map.groups.values().any(|it| it.is_retiring);
     let has = |group: &GroupId, member| map.groups[group].replicas.contains(member);
@@ -123,6 +133,8 @@ fn final_slots(map: &Map) -> Result<BTreeMap<GroupId, Slots>, Anomaly> {
     let mut slots = BTreeMap::from_iter(map.groups.iter().map(|(id, it)| (*id, it.slots.clone())));
     for (at, it) in map.moves.iter().enumerate() {
         let owns = |group| it.slots.without(&slots[&group]).is_empty();
+
+        // The first move may have switched already, and then its target has the slots.
         let is_valid =
             !it.slots.is_empty() && it.from != it.to && (owns(it.from) || (at == 0 && owns(it.to)));
         ensure!(
@@ -136,7 +148,8 @@ fn final_slots(map: &Map) -> Result<BTreeMap<GroupId, Slots>, Anomaly> {
     Ok(slots)
 }
 
-/// A member keeps its replica until the group has settled, and only a founder that still holds one may bootstrap.
+/// Gives a group new replicas. A member keeps its replica until the group has settled, and only a founder that still
+/// holds one may bootstrap.
 fn place(placement: &mut Placement, replicas: &[NodeId], version: u64) {
     if placement.replicas != replicas {
         placement.leaving = [&placement.replicas[..], &placement.leaving].concat();
@@ -147,114 +160,31 @@ fn place(placement: &mut Placement, replicas: &[NodeId], version: u64) {
     }
 }
 
-/// Checks a group that `AddGroup` or `Found` has made.
+/// A group that `AddGroup` or `Found` has made must be on the least loaded members, with no change under way.
 fn check_new_group(before: &[&Placement], new: &Placement, members: &[NodeId]) -> Result<(), Anomaly> {
     let (chosen, others): (Vec<_>, Vec<_>) =
         BTreeSet::from_iter(members).into_iter().partition(|it| new.replicas.contains(it));
     let load = |members: &[NodeId]| loads(before.iter().copied(), members);
-    let is_least =
-        others.is_empty() || (chosen.len() == 3 && load(&chosen).iter().max() <= load(&others).iter().min());
-    let is_fresh = new.founders == new.replicas && new.unstarted == new.replicas && new.unsettled.is_none();
-    let is_fresh = is_fresh && new.leaving.is_empty() && new.lost.is_empty() && !new.is_retiring;
-    ensure!(
-        map_is_balanced,
-        is_least && is_fresh && chosen.len() == new.replicas.len(),
-        "a new group is {new:?}"
-    );
+    let has_least_loaded = chosen.len() == 3 && load(&chosen).iter().max() <= load(&others).iter().min();
+    // If the group uses every member, there was no choice.
+    let is_well_placed = chosen.len() == new.replicas.len() && (others.is_empty() || has_least_loaded);
+
+    let all_are_founders = new.founders == new.replicas && new.unstarted == new.replicas;
+    let is_settled = new.unsettled.is_none() && new.leaving.is_empty() && new.lost.is_empty();
+    let is_fresh = all_are_founders && is_settled && !new.is_retiring;
+    ensure!(map_is_balanced, is_well_placed && is_fresh, "a new group is {new:?}");
     Ok(())
 }
 
+/// Predicts the map that follows an accepted change, and compares it with `new`.
 fn check_change(old: &Map, change: &Change, new: &Map) -> Result<(), Anomaly> {
-    let mut groups = old.groups.clone();
-    let mut moves = old.moves.clone();
-    let version = old.version + 1;
-    let current = old.moves.first();
-    let mut edit =
-        |group: &GroupId, change: &dyn Fn(&mut Placement)| groups.get_mut(group).into_iter().for_each(change);
-    let mut spreads = false;
-    match change {
-        Change::Found { .. } => {}
-        Change::AddGroup { group, members } => {
-            check_new_group(&Vec::from_iter(old.groups.values()), &new.groups[group], members)?;
-            groups.insert(*group, new.groups[group].clone());
-            spreads = true;
-        }
-        Change::RemoveGroup(group) => {
-            edit(group, &|it| it.is_retiring = true);
-            spreads = true;
-        }
-        Change::MoveSlots { slots, to } => {
-            let wanted = |(id, it): (&GroupId, &Placement)| {
-                (*id, if id == to { it.slots.union(slots) } else { it.slots.without(slots) })
-            };
-            ensure!(
-                moves_are_valid,
-                final_slots(new)? == old.groups.iter().map(wanted).collect(),
-                "{:?} move",
-                new.moves
-            );
-            moves = new.moves.clone();
-        }
-        Change::MoveReplica { group, from, to } => edit(group, &|it| {
-            place(
-                it,
-                &Vec::from_iter(it.replicas.iter().map(|member| if member == from { *to } else { *member })),
-                version,
-            );
-        }),
-        Change::Rebalance { members } => {
-            let is_placed = |it: &Placement| {
-                it.replicas.len() == members.len().min(3)
-                    && members.iter().filter(|at| it.replicas.contains(at)).count() == it.replicas.len()
-            };
-            let is_balanced = |map: &Map| {
-                map.groups.values().all(is_placed) && is_even(loads(map.groups.values(), members))
-            };
-            ensure!(map_is_balanced, is_balanced(new), "the replicas are {:?}", new.groups);
-            new.groups
-                .iter()
-                .filter(|_| !is_balanced(old))
-                .for_each(|(id, chosen)| edit(id, &|it| place(it, &chosen.replicas, version)));
-            spreads = !old.is_busy();
-        }
-        Change::Switch(epoch) => {
-            if let Some(intent) = current.filter(|it| it.epoch == *epoch) {
-                edit(&intent.from, &|it| it.slots = it.slots.without(&intent.slots));
-                edit(&intent.to, &|it| it.slots = it.slots.union(&intent.slots));
-            }
-        }
-        Change::EndMove(epoch) => moves.retain(|it| Some(it) != current || it.epoch != *epoch),
-        Change::Settle { group, version } => edit(group, &|it| {
-            if it.unsettled.take_if(|unsettled| unsettled == version).is_some() {
-                it.leaving = Vec::new();
-                it.lost = Vec::new();
-            }
-        }),
-        Change::Start { group, member } => edit(group, &|it| it.unstarted.retain(|other| other != member)),
-        Change::Lose { group, replica } => edit(group, &|it| {
-            if !it.lost.contains(replica) {
-                it.lost = [&it.lost[..], &[*replica]].concat();
-                it.unsettled = Some(version);
-            }
-        }),
-        Change::Retire(group) => groups.retain(|id, it| id != group || !it.is_retiring || current.is_some()),
-        _ => panic!("the reference lacks {change:?}"),
-    }
-    if spreads {
-        let slots = final_slots(new)?;
-        let (leaving, staying): (Vec<_>, Vec<_>) =
-            slots.iter().partition(|(id, _)| new.groups[id].is_retiring);
-        let is_spread =
-            leaving.iter().all(|(_, it)| it.is_empty()) && is_even(staying.iter().map(|(_, it)| it.len()));
-        let is_needless = new.moves.iter().any(|it| new.moves.iter().any(|other| other.to == it.from))
-            || (matches!(change, Change::Rebalance { .. })
-                && is_even(old.groups.values().map(|it| it.slots.len()))
-                && new.is_busy());
-        ensure!(map_is_balanced, is_spread && !is_needless, "{:?} lead to {slots:?}", new.moves);
-        moves = new.moves.clone();
-    }
-    let version = if (&groups, &moves) == (&old.groups, &old.moves) { old.version } else { version };
-    let is_expected = (&groups, &moves, version) == (&new.groups, &new.moves, new.version);
+    let groups = expected_groups(old, change, new)?;
+    let moves = expected_moves(old, change, new)?;
+
+    // A change without an effect keeps the version.
+    let has_effect = groups != old.groups || moves != old.moves;
+    let version = old.version + u64::from(has_effect);
+    let is_expected = groups == new.groups && moves == new.moves && version == new.version;
     ensure!(
         map_matches,
         is_expected,
@@ -263,11 +193,156 @@ fn check_change(old: &Map, change: &Change, new: &Map) -> Result<(), Anomaly> {
     Ok(())
 }
 
+/// The groups after a change. Where the balancer chooses, its choice in `new` is checked and then adopted.
+fn expected_groups(old: &Map, change: &Change, new: &Map) -> Result<BTreeMap<GroupId, Placement>, Anomaly> {
+    let mut groups = old.groups.clone();
+    let version = old.version + 1;
+    let current_move = old.moves.first();
+    let mut edit = |group: &GroupId, change: &dyn Fn(&mut Placement)| {
+        if let Some(placement) = groups.get_mut(group) {
+            change(placement);
+        }
+    };
+    match change {
+        Change::Found { .. } | Change::MoveSlots { .. } | Change::EndMove(_) => {}
+        Change::AddGroup { group, members } => {
+            check_new_group(&Vec::from_iter(old.groups.values()), &new.groups[group], members)?;
+            groups.insert(*group, new.groups[group].clone());
+        }
+        Change::RemoveGroup(group) => edit(group, &|it| it.is_retiring = true),
+        Change::MoveReplica { group, from, to } => edit(group, &|it| {
+            let replicas = it.replicas.iter().map(|member| if member == from { *to } else { *member });
+            let replicas = Vec::from_iter(replicas);
+            place(it, &replicas, version);
+        }),
+        Change::Rebalance { members } => {
+            ensure!(
+                map_is_balanced,
+                has_balanced_replicas(new, members),
+                "the replicas are {:?}",
+                new.groups
+            );
+            // If the replicas were balanced before, none may move.
+            if !has_balanced_replicas(old, members) {
+                for (id, chosen) in &new.groups {
+                    edit(id, &|it| place(it, &chosen.replicas, version));
+                }
+            }
+        }
+        // Only the current move can switch. Any other epoch is ignored.
+        Change::Switch(epoch) => {
+            if let Some(intent) = current_move.filter(|it| it.epoch == *epoch) {
+                edit(&intent.from, &|it| it.slots = it.slots.without(&intent.slots));
+                edit(&intent.to, &|it| it.slots = it.slots.union(&intent.slots));
+            }
+        }
+        // A report about another version of the placement does not settle this one.
+        Change::Settle { group, version } => edit(group, &|it| {
+            if it.unsettled == Some(*version) {
+                it.unsettled = None;
+                it.leaving.clear();
+                it.lost.clear();
+            }
+        }),
+        Change::Start { group, member } => edit(group, &|it| it.unstarted.retain(|other| other != member)),
+        Change::Lose { group, replica } => edit(group, &|it| {
+            if !it.lost.contains(replica) {
+                it.lost.push(*replica);
+                it.unsettled = Some(version);
+            }
+        }),
+        // A retiring group stays until the last move has ended, because it may still have slots.
+        Change::Retire(group) => {
+            let is_retiring = groups.get(group).is_some_and(|it| it.is_retiring);
+            if is_retiring && current_move.is_none() {
+                groups.remove(group);
+            }
+        }
+        _ => panic!("the reference lacks {change:?}"),
+    }
+    Ok(groups)
+}
+
+/// Whether each group has its replicas on distinct ones of `members`, and those members have even loads.
+fn has_balanced_replicas(map: &Map, members: &[NodeId]) -> bool {
+    let is_placed = |placement: &Placement| {
+        let on_members = members.iter().filter(|member| placement.replicas.contains(member)).count();
+        placement.replicas.len() == members.len().min(3) && on_members == placement.replicas.len()
+    };
+    map.groups.values().all(is_placed) && is_even(loads(map.groups.values(), members))
+}
+
+/// The moves after a change. Where the balancer plans them, its plan in `new` is checked and then adopted.
+fn expected_moves(old: &Map, change: &Change, new: &Map) -> Result<Vec<Move>, Anomaly> {
+    match change {
+        Change::AddGroup { .. } | Change::RemoveGroup(_) => check_spread(old, change, new)?,
+        // While the map is busy, a rebalance moves only replicas.
+        Change::Rebalance { .. } if !old.is_busy() => check_spread(old, change, new)?,
+        Change::MoveSlots { slots, to } => {
+            let wanted = |(id, it): (&GroupId, &Placement)| {
+                (*id, if id == to { it.slots.union(slots) } else { it.slots.without(slots) })
+            };
+            let wanted = BTreeMap::from_iter(old.groups.iter().map(wanted));
+            ensure!(moves_are_valid, final_slots(new)? == wanted, "{:?} move", new.moves);
+        }
+        Change::EndMove(epoch) if old.moves.first().is_some_and(|it| it.epoch == *epoch) => {
+            return Ok(old.moves[1..].to_vec());
+        }
+        _ => return Ok(old.moves.clone()),
+    }
+    Ok(new.moves.clone())
+}
+
+/// The planned moves must empty the retiring groups and spread the slots evenly over the others, without waste.
+fn check_spread(old: &Map, change: &Change, new: &Map) -> Result<(), Anomaly> {
+    let slots = final_slots(new)?;
+    let (leaving, staying): (Vec<_>, Vec<_>) = slots.iter().partition(|(id, _)| new.groups[id].is_retiring);
+    let is_spread =
+        leaving.iter().all(|(_, it)| it.is_empty()) && is_even(staying.iter().map(|(_, it)| it.len()));
+
+    // It is wasteful if a group both gives and takes slots, or if a rebalance moves slots that were even.
+    let gives_and_takes = new.moves.iter().any(|it| new.moves.iter().any(|other| other.to == it.from));
+    let was_even = is_even(old.groups.values().map(|it| it.slots.len()));
+    let moves_even_slots = matches!(change, Change::Rebalance { .. }) && was_even && new.is_busy();
+    ensure!(
+        map_is_balanced,
+        is_spread && !gives_and_takes && !moves_even_slots,
+        "{:?} lead to {slots:?}",
+        new.moves
+    );
+    Ok(())
+}
+
+/// The map must list the groups that `member` holds. If the member dies, one of its replicas must move to the least
+/// loaded member that has no replica of that group.
+fn check_member(map: &Map, member: NodeId) -> Result<(), Anomaly> {
+    let held =
+        map.groups.iter().filter(|(_, it)| it.replicas.contains(&member) || it.leaving.contains(&member));
+    ensure!(map_matches, map.groups_at(member).eq(held.map(|(id, _)| *id)), "{member:?} lacks a group");
+
+    let targets = members(1..=5);
+    let load = |members: &[NodeId]| loads(map.groups.values(), members);
+    let found = map.next_evacuation(|it| it == member, &targets);
+    let is_right = match found {
+        Some(Change::MoveReplica { group, from, to }) => {
+            let replicas = &map.groups[&group].replicas;
+            let free = Vec::from_iter(targets.into_iter().filter(|it| !replicas.contains(it)));
+            let is_least_loaded = load(&free).into_iter().min() == load(&[to]).pop();
+            from == member && replicas.contains(&from) && free.contains(&to) && is_least_loaded
+        }
+        // Doing nothing is right only if the member has no replica.
+        _ => load(&[member]) == [0],
+    };
+    ensure!(map_is_balanced, is_right, "the death of {member:?} leads to {found:?}");
+    Ok(())
+}
+
 impl State {
     fn map(&self) -> Option<Map> {
         read_map(self.machine.engine()).expect(IN_MEMORY)
     }
 
+    /// Applies a change. The reply must be this refusal, or `Done` if there is none.
     fn propose(&mut self, change: &Change, refusal: Option<ChangeError>) -> Result<(), Anomaly> {
         let entry = script::entry_after(self.machine.applied(), &Command::Map(change.clone()).to_entry());
         let reply = self.machine.apply(&entry).expect(IN_MEMORY).and_then(Command::reply);
@@ -279,8 +354,9 @@ impl State {
         Ok(())
     }
 
-    /// Checks a map that follows `old`.
+    /// Checks what must hold of every map. `old` is the map before it.
     fn audit(&mut self, old: Option<&Map>, map: &Map) -> Result<(), Anomaly> {
+        // Each slot has exactly one owner if the groups cover all slots, and their counts add up to no more.
         let all = map.groups.values().fold(Slots::default(), |all, it| all.union(&it.slots));
         let count: usize = map.groups.values().map(|it| it.slots.len()).sum();
         ensure!(
@@ -289,42 +365,23 @@ impl State {
             "the groups have {count} slots"
         );
         final_slots(map)?;
+
+        // Groups recognize the late steps of an old move by its epoch, so epochs must only grow.
         for it in map.moves.iter().filter(|it| old.is_none_or(|old| !old.moves.contains(it))) {
-            ensure!(moves_are_valid, it.epoch > self.highest.0, "the epoch of {it:?} is not new");
-            self.highest.0 = it.epoch;
+            ensure!(moves_are_valid, it.epoch > self.highest_epoch, "the epoch of {it:?} is not new");
+            self.highest_epoch = it.epoch;
         }
-        self.highest.1 = map.groups.keys().fold(self.highest.1, |highest, id| highest.max(id.0));
+
+        // The id of a removed group is never used again.
+        self.highest_group = map.groups.keys().fold(self.highest_group, |highest, id| highest.max(id.0));
         let is_removed =
-            |id: u16| (1..=self.highest.1).contains(&id) && !map.groups.contains_key(&GroupId(id));
+            |id: u16| (1..=self.highest_group).contains(&id) && !map.groups.contains_key(&GroupId(id));
         let is_right = (0..9).all(|id| map.is_removed(GroupId(id)) == is_removed(id));
-        ensure!(map_matches, is_right && map.next_group().0 == self.highest.1 + 1, "an id is used again");
-        for member in members(1..=5) {
-            let held = map
-                .groups
-                .iter()
-                .filter(|(_, it)| it.replicas.contains(&member) || it.leaving.contains(&member));
-            ensure!(
-                map_matches,
-                map.groups_at(member).eq(held.map(|(id, _)| *id)),
-                "{member:?} lacks a group"
-            );
-            let targets = members(1..=5);
-            let found = map.next_evacuation(|it| it == member, &members(1..=5));
-            let is_right = match found {
-                Some(Change::MoveReplica { group, from, to }) => {
-                    let replicas = &map.groups[&group].replicas;
-                    let free = Vec::from_iter(targets.into_iter().filter(|it| !replicas.contains(it)));
-                    let is_least = loads(map.groups.values(), &free).into_iter().min()
-                        == loads(map.groups.values(), &[to]).pop();
-                    from == member && replicas.contains(&from) && free.contains(&to) && is_least
-                }
-                _ => loads(map.groups.values(), &[member]) == [0],
-            };
-            ensure!(map_is_balanced, is_right, "the death of {member:?} leads to {found:?}");
-        }
-        Ok(())
+        ensure!(map_matches, is_right && map.next_group().0 == self.highest_group + 1, "an id is used again");
+        members(1..=5).into_iter().try_for_each(|member| check_member(map, member))
     }
 
+    /// Creates the first map of the scenario. Before that, it tries the invalid ways to create one.
     fn found(&mut self, setup: &Setup) -> Result<(), Anomaly> {
         use ChangeError::{LastGroup, NotFounded, TooFewMembers, TooManyGroups};
         let found = |groups, count| Change::Found { groups, members: members(1..=count) };
@@ -337,6 +394,8 @@ impl State {
         ] {
             self.propose(&found(groups, count), Some(refusal))?;
         }
+
+        // Three members can have 64 groups, and no more.
         let mut full = self.clone();
         full.propose(&found(64, 3), None)?;
         full.propose(&Change::AddGroup { group: GroupId(65), members: members(1..=3) }, Some(TooManyGroups))?;
@@ -369,7 +428,8 @@ impl Model for MapModel {
     fn init_states(&self) -> Vec<State> {
         let mut state = State {
             machine: StateMachine::default(),
-            highest: (0, 0),
+            highest_epoch: 0,
+            highest_group: 0,
             steps_left: self.setup.length,
             violation: None,
         };
@@ -395,16 +455,24 @@ impl Model for MapModel {
             let new = next.map().expect("it is founded");
             has_effect = new != old;
             ensure!(errors_have_no_effect, refusal.is_none() || !has_effect, "a refusal has changed the map");
-            refusal.map_or_else(|| check_change(&old, &change, &new), |_| Ok(()))?;
+            if refusal.is_none() {
+                check_change(&old, &change, &new)?;
+            }
             if has_effect { next.audit(Some(&old), &new) } else { Ok(()) }
         });
-        (has_effect || next.violation.is_some()).then(|| self.counters.count(0)).map(|()| next)
+
+        // A change without an effect has been checked, and would only lead to the same map again.
+        if !has_effect && next.violation.is_none() {
+            return None;
+        }
+        self.counters.count(0);
+        Some(next)
     }
 
     fn properties(&self) -> Vec<Property<MapModel>> {
         let all = vec![
             Property::sometimes("group_is_removed", |_, state: &State| {
-                state.map().is_some_and(|map| map.groups.len() < state.highest.1.into())
+                state.map().is_some_and(|map| map.groups.len() < state.highest_group.into())
             }),
             Property::sometimes("moves_are_queued", |_, state: &State| {
                 state.map().is_some_and(|map| map.moves.len() > 1)

@@ -5,12 +5,12 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `model`, `scenarios` | the actions and witnesses, and their bounds |
+//! | `model`, `situations`, `scenarios` | the model of races: its actions, its witnesses and its bounds |
 //! | `cluster` | the groups, their invariants, and the fair run |
 //! | `task` | a procedure, and the calls of its current round |
 //! | `history` | what the clients ask and learn, and the comparison with one store |
 //! | `requests` | a model without races, which has many more kinds of request |
-//! | `stale` | its requests that allow a stale read |
+//! | `stale` | the requests of that model which allow a stale read |
 //! | `map`, `slots` | a model of the changes of the map; the checks of slots |
 //! | `control`, `control_scenarios` | a model of the members that create, move and delete replicas; its bounds |
 //! | `display` | states and actions as text |
@@ -26,6 +26,7 @@ mod map;
 mod model;
 mod requests;
 mod scenarios;
+mod situations;
 mod slots;
 mod stale;
 mod task;
@@ -58,7 +59,8 @@ impl Scenario {
     #[must_use]
     pub fn check(&'static self, bug: Option<ShardBug>, watch: &Watch) -> Report {
         let name = self.name;
-        let expected = Some(self.pinned.0);
+        let (states, _) = self.pinned;
+        let expected = Some(states);
         let report = match &self.bounds {
             Bounds::Races(_) => watched(name, expected, None, watch, &|| self.model(bug)),
             Bounds::Requests(setup) => {

@@ -1,17 +1,16 @@
-//! The states, actions and properties of the model.
+//! The model of races: coordinators, recoveries and movers run concurrently, and their calls meet faults.
 
 use std::sync::Arc;
 
 use dkv::machine::{Level, Sizes, Txn};
 use dkv::replica::Failure;
-use dkv::shard::{
-    Call, Cause, Change, Command, Cursor, GroupId, Map, Page, Reply, Request, Slots, TxnError, TxnId, slot_of,
-};
+use dkv::shard::{Call, Cause, Change, Command, GroupId, Map, Reply, Request, TxnError, TxnId};
 use stateright::{Model, Property};
 
 use super::bugs::{ShardBug, with_bug};
 use super::cluster::{Cluster, DATA_GROUPS, Steps};
 use super::history::{History, Reference, Status, answered, parse};
+use super::situations::{move_witnesses, transaction_witnesses};
 use super::task::{Progress, Role, Stepped, Task};
 use crate::checker::exhaust::{Counters, Explored, witnesses};
 use crate::machine::sizes;
@@ -47,7 +46,7 @@ pub(super) struct Budget {
 #[derive(Debug)]
 pub(super) struct Setup {
     pub(super) level: Level,
-    /// So many of the clients start as if they had met a conflict.
+    /// How many of the clients start as if they had met a conflict.
     pub(super) contended: usize,
     /// The requests that have run at the start. Each lies within one group.
     pub(super) prefix: &'static [&'static str],
@@ -65,12 +64,12 @@ pub(super) struct Setup {
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(crate) struct State {
     pub(super) cluster: Cluster,
-    /// Sorted, as are the strays.
+    /// Sorted, as are the strays, so that states which differ only in this order are equal.
     pub(super) tasks: Vec<Hashed<Task>>,
     /// The commands in the network that no task waits for. Each applies later or never.
     pub(super) strays: Vec<Hashed<Call>>,
     pub(super) history: Hashed<History>,
-    moves_begun: usize,
+    pub(super) moves_begun: usize,
     pub(super) budget: Budget,
     pub(super) violation: Option<Hashed<Broken>>,
 }
@@ -110,8 +109,9 @@ pub(super) enum Event {
 #[derive(Clone, PartialEq)]
 pub(crate) struct Action(pub(super) Event);
 
-fn command(call: &Call) -> Option<&Command> {
-    if let Request::Propose(command) = &call.1 { Some(command) } else { None }
+/// The command of a call, unless it is a read.
+pub(super) fn command(call: &Call) -> Option<&Command> {
+    if let (_, Request::Propose(command)) = call { Some(command) } else { None }
 }
 
 impl State {
@@ -120,6 +120,7 @@ impl State {
         self.violation.as_ref().map(|broken| broken.property)
     }
 
+    /// Leaves a call in the network. A read is dropped, because it has no effect and its reply has no receiver.
     fn add_stray(&mut self, call: &Hashed<Call>) {
         if command(call).is_some() {
             self.strays.push(call.clone());
@@ -136,7 +137,8 @@ impl State {
         self.history = self.history.changed(|history| history[client] = status);
     }
 
-    /// A request starts as late as it can, which leaves the fewest orders that explain it.
+    /// Marks a client's request as started. That happens as late as possible, at the first call, which leaves the
+    /// fewest serial orders that can explain it.
     fn mark_sent(&mut self, role: Role) {
         if let Role::Client(client) = role
             && self.history[client] == Status::Unsent
@@ -145,12 +147,17 @@ impl State {
         }
     }
 
-    fn absorb(&mut self, role: Role, Stepped { task, background, result }: &Stepped) {
-        self.tasks.extend(task.clone());
+    /// Adds a task to the state after its step, and records what its client has learned.
+    fn record_step(&mut self, role: Role, stepped: &Stepped) {
+        self.tasks.extend(stepped.task.clone());
         self.tasks.sort_by_key(|task| (task.role, content_hash(task)));
-        background.iter().for_each(|call| self.add_stray(call));
-        let (Role::Client(client), Some(result)) = (role, result) else { return };
+        for call in &stepped.background {
+            self.add_stray(call);
+        }
+
+        let (Role::Client(client), Some(result)) = (role, &stepped.result) else { return };
         let status = match (result, &self.history[client]) {
+            // The request may still take effect, so it stays open.
             (Err(TxnError::Unknown), _) => return,
             (Err(error), _) => Status::Failed(*error),
             (Ok(outcome), &Status::Open { after }) => Status::Answered { after, outcome: outcome.clone() },
@@ -158,45 +165,15 @@ impl State {
         };
         self.set_status(client, status);
     }
-
-    fn commands(&self) -> impl Iterator<Item = &Command> {
-        self.tasks.iter().flat_map(|task| task.pending()).filter_map(|(_, call, _)| command(call))
-    }
-
-    fn imports(&self, is_wanted: impl Fn(&Page) -> bool) -> bool {
-        self.commands().any(|command| matches!(command, Command::Import { page, .. } if is_wanted(page)))
-    }
-
-    /// Whether a committed transaction has a lock that its record names, or one that it does not name.
-    fn has_lock_after_commit(&self, is_named: bool) -> bool {
-        let mut decisions = self.cluster.data_groups().flat_map(|(_, group)| &group.decisions);
-        decisions.any(|(txn, record)| {
-            record.iter().any(|vote| {
-                let lock = self.cluster.group(vote.group).locks.get(txn);
-                lock.is_some_and(|index| (*index == vote.prepared) == is_named)
-            })
-        })
-    }
-
-    /// Whether a client's coordinator has ended without a definite result.
-    fn has_unknown_outcome(&self) -> bool {
-        self.history.iter().enumerate().any(|(client, status)| {
-            matches!(status, Status::Open { .. })
-                && self.tasks.iter().all(|it| it.role != Role::Client(client))
-        })
-    }
-
-    fn has_commit(&self) -> bool {
-        self.cluster.data_groups().any(|(_, group)| !group.decisions.is_empty())
-    }
 }
 
 pub(crate) struct ShardModel {
-    setup: &'static Setup,
+    pub(super) setup: &'static Setup,
     bug: Option<ShardBug>,
     counters: Counters,
     reference: Reference,
     steps: Steps,
+    // Caches of results that many states share.
     tasks: Remembered<Arc<Stepped>>,
     fair_runs: Remembered<Cluster>,
     verdicts: Remembered<Option<Hashed<Broken>>>,
@@ -210,6 +187,50 @@ impl Setup {
     fn requests(&self) -> Vec<Txn> {
         self.requests.iter().zip(1..).map(|(text, client)| parse(text, client)).collect()
     }
+}
+
+/// Lists the fates that each unanswered call of a task can meet.
+fn call_events(state: &State, task: &Hashed<Task>, add: &mut dyn FnMut(Event)) {
+    for (at, call, progress) in task.pending() {
+        let mut add_fate = |fate| add(Event::Call(task.clone(), at, fate));
+        add_fate(Fate::Answered);
+        if state.budget.faults == 0 {
+            continue;
+        }
+
+        // A call that has a copy may still apply, so it cannot fail as lost.
+        if *progress == Progress::Sent {
+            add_fate(Fate::Lost);
+        }
+        add_fate(Fate::Late);
+        // A copy of a read has no effect. `Run` is not idempotent, so the model assumes that it is never sent twice.
+        if command(call).is_some_and(|command| !matches!(command, Command::Run { .. })) {
+            add_fate(Fate::Doubled);
+        }
+    }
+}
+
+/// Lists the maps with which a waiting coordinator can run, or the crash of a running coordinator or mover.
+fn task_events(state: &State, task: &Hashed<Task>, add: &mut dyn FnMut(Event)) {
+    match task.role {
+        Role::Client(client) if task.round.is_empty() => {
+            // The first attempt is free. Each further one needs the budget.
+            if state.history[client] != Status::Unsent && state.budget.retries == 0 {
+                return;
+            }
+            // Its map may be of any age.
+            for maps in state.cluster.maps().chunk_by(|a, b| route_alike(a, b)) {
+                add(Event::Resume(task.clone(), maps[0].clone()));
+            }
+        }
+        Role::Client(_) | Role::Mover(_) if state.budget.crashes > 0 => add(Event::Crash(task.clone())),
+        _ => {}
+    }
+}
+
+/// Whether a coordinator acts the same with both maps. It reads only the level, the groups, and at level 3 the moves.
+fn route_alike(a: &Map, b: &Map) -> bool {
+    a.level == b.level && a.groups == b.groups && (a.level < Level::QUEUES || a.moves == b.moves)
 }
 
 impl ShardModel {
@@ -226,62 +247,61 @@ impl ShardModel {
         }
     }
 
+    /// Lists the enabled events.
     fn events(&self, state: &State, add: &mut dyn FnMut(Event)) {
-        let State { cluster, tasks, strays, history, budget, .. } = state;
-        for task in tasks {
-            for (at, call, progress) in task.pending() {
-                let is_single = *progress == Progress::Sent;
-                let command = command(call);
-                let may_double = command.is_some_and(|command| !matches!(command, Command::Run { .. }));
-                let faults = [(Fate::Lost, is_single), (Fate::Late, true), (Fate::Doubled, may_double)];
-                add(Event::Call(task.clone(), at, Fate::Answered));
-                for (fate, _) in faults.into_iter().filter(|(_, may)| *may && budget.faults > 0) {
-                    add(Event::Call(task.clone(), at, fate));
-                }
-            }
-            match task.role {
-                Role::Client(client) if task.round.is_empty() => {
-                    let may_run = history[client] == Status::Unsent || budget.retries > 0;
-                    // A coordinator reads only the level, the groups' slots, and at level 3 the moves.
-                    let is_alike = |a: &Hashed<Map>, b: &Hashed<Map>| {
-                        (a.level, &a.groups) == (b.level, &b.groups)
-                            && (a.level < Level::QUEUES || a.moves == b.moves)
-                    };
-                    for maps in cluster.maps().chunk_by(is_alike).filter(|_| may_run) {
-                        add(Event::Resume(task.clone(), maps[0].clone()));
-                    }
-                }
-                Role::Client(_) | Role::Mover(_) if budget.crashes > 0 => add(Event::Crash(task.clone())),
-                _ => {}
+        for task in &state.tasks {
+            call_events(state, task, add);
+            task_events(state, task, add);
+        }
+        // Equal strays lead to the same state, so one of them stands for all.
+        for copies in state.strays.chunk_by(|a, b| a == b) {
+            add(Event::Stray(copies[0].clone()));
+        }
+        if state.budget.recoveries > 0 {
+            for (txn, group) in state.cluster.open_transactions() {
+                add(Event::Recover(txn, group));
             }
         }
-        strays.chunk_by(|a, b| a == b).for_each(|copies| add(Event::Stray(copies[0].clone())));
-        if budget.recoveries > 0 {
-            cluster.open_transactions().for_each(|(txn, group)| add(Event::Recover(txn, group)));
+        self.move_events(state, add);
+        for group in DATA_GROUPS {
+            if state.budget.compactions > 0 {
+                add(Event::Compact(group));
+            }
+            if self.setup.has_restarts {
+                add(Event::Restart(group));
+            }
         }
-        if let Some((keys, to)) = self.setup.moves.get(state.moves_begun).filter(|_| !cluster.map().is_busy())
+    }
+
+    /// Lists the events that begin, duplicate or interrupt a move, and the rise of the feature level.
+    fn move_events(&self, state: &State, add: &mut dyn FnMut(Event)) {
+        let State { cluster, budget, .. } = state;
+        // The meta group refuses a move while another one is under way.
+        if let Some((keys, to)) = self.setup.moves.get(state.moves_begun)
+            && !cluster.map().is_busy()
         {
             add(Event::BeginMove(keys, *to));
         }
+
+        // A further mover may start from any old map. Maps with the same moves give the same mover.
         if budget.movers > 0 {
-            let maps = cluster.maps().chunk_by(|a, b| a.moves == b.moves).map(|maps| &maps[0]);
-            maps.filter(|map| map.is_busy()).for_each(|map| add(Event::StartMover(map.clone())));
+            for maps in cluster.maps().chunk_by(|a, b| a.moves == b.moves) {
+                if maps[0].is_busy() {
+                    add(Event::StartMover(maps[0].clone()));
+                }
+            }
         }
+
+        // Cancelling and resuming need level 3, so they wait for the raise.
         if budget.raises > 0 {
             add(Event::Raise);
         } else if let Some(intent) = cluster.map().moves.first() {
-            let events = [
-                (budget.cancels, Event::Cancel(intent.epoch)),
-                (budget.resumptions, Event::ResumeSlots(intent.from, intent.epoch)),
-            ];
-            events.into_iter().filter(|(left, _)| *left > 0).for_each(|(_, event)| add(event));
-        }
-        for group in DATA_GROUPS {
-            let events = [
-                (budget.compactions > 0, Event::Compact(group)),
-                (self.setup.has_restarts, Event::Restart(group)),
-            ];
-            events.into_iter().filter(|(is_enabled, _)| *is_enabled).for_each(|(_, event)| add(event));
+            if budget.cancels > 0 {
+                add(Event::Cancel(intent.epoch));
+            }
+            if budget.resumptions > 0 {
+                add(Event::ResumeSlots(intent.from, intent.epoch));
+            }
         }
     }
 
@@ -291,23 +311,57 @@ impl ShardModel {
         state: &mut State,
         task: &Hashed<Task>,
         map: &Hashed<Map>,
-        news: Option<(usize, Progress)>,
+        update: Option<(usize, Progress)>,
     ) {
-        let stepped = self.tasks.of(&(task, map, &news), || {
+        let stepped = self.tasks.of(&(task, map, &update), || {
             let mut task = Task::clone(task);
-            if let Some((at, progress)) = news.clone() {
-                task.round[at].1 = progress;
+            if let Some((at, progress)) = update.clone() {
+                let (_, recorded) = &mut task.round[at];
+                *recorded = progress;
             }
             Arc::new(task.advance(map))
         });
-        state.absorb(task.role, &stepped);
+        state.record_step(task.role, &stepped);
     }
 
+    /// Lets the call at this position of a task's round meet its fate.
+    fn resolve_call(&self, state: &mut State, task: &Hashed<Task>, at: usize, fate: Fate) {
+        let latest = state.cluster.map().clone();
+        let (call, _) = &task.round[at];
+        if fate != Fate::Answered {
+            state.budget.faults -= 1;
+        }
+        state.mark_sent(task.role);
+        if matches!(fate, Fate::Late | Fate::Doubled) {
+            state.add_stray(call);
+        }
+
+        let progress = match fate {
+            Fate::Answered => Progress::Replied(state.cluster.call(call, &self.steps)),
+            Fate::Lost => Progress::Replied(Reply::Failed(Failure::Lost).into()),
+            Fate::Late => Progress::Replied(Reply::Failed(Failure::Unknown).into()),
+            Fate::Doubled => Progress::Doubled,
+        };
+        state.remove_task(task);
+        self.advance(state, task, &latest, Some((at, progress)));
+    }
+
+    /// Records a move of these keys' slots in the map, and starts its mover.
+    fn begin_move(&self, state: &mut State, keys: &[&str], to: GroupId) {
+        let map_before = state.cluster.map().clone();
+        state.moves_begun += 1;
+        state.cluster.begin_move(keys, to, &self.steps);
+        let mover = Task::mover(&state.cluster.map().moves[0]);
+        self.advance(state, &mover.into(), &map_before, None);
+    }
+
+    /// Carries out an enabled event, and charges it to the budget.
     fn perform(&self, state: &mut State, event: Event) {
         let steps = &self.steps;
         let latest = state.cluster.map().clone();
         match event {
             Event::Resume(task, map) => {
+                // A retry is checked as a new request, because the attempt before it must have had no effect.
                 if let Role::Client(client) = task.role
                     && state.history[client] != Status::Unsent
                 {
@@ -317,22 +371,7 @@ impl ShardModel {
                 state.remove_task(&task);
                 self.advance(state, &task, &map, None);
             }
-            Event::Call(task, at, fate) => {
-                let call = &task.round[at].0;
-                state.budget.faults -= u8::from(fate != Fate::Answered);
-                state.mark_sent(task.role);
-                if matches!(fate, Fate::Late | Fate::Doubled) {
-                    state.add_stray(call);
-                }
-                let progress = match fate {
-                    Fate::Answered => Progress::Replied(state.cluster.call(call, steps)),
-                    Fate::Lost => Progress::Replied(Reply::Failed(Failure::Lost).into()),
-                    Fate::Late => Progress::Replied(Reply::Failed(Failure::Unknown).into()),
-                    Fate::Doubled => Progress::Doubled,
-                };
-                state.remove_task(&task);
-                self.advance(state, &task, &latest, Some((at, progress)));
-            }
+            Event::Call(task, at, fate) => self.resolve_call(state, &task, at, fate),
             Event::Stray(call) => {
                 let at = state.strays.iter().position(|known| *known == call);
                 state.strays.remove(at.expect("an action names a stray of its state"));
@@ -342,20 +381,16 @@ impl ShardModel {
                 state.budget.crashes -= 1;
                 state.mark_sent(task.role);
                 state.remove_task(&task);
-                task.pending().for_each(|(_, call, _)| state.add_stray(call));
+                // The calls that it has sent may still apply.
+                for (_, call, _) in task.pending() {
+                    state.add_stray(call);
+                }
             }
             Event::Recover(txn, group) => {
                 state.budget.recoveries -= 1;
                 self.advance(state, &Task::recovery(txn, group).into(), &latest, None);
             }
-            Event::BeginMove(keys, to) => {
-                let slots = keys.iter().map(|key| Slots::one(slot_of(key.as_bytes())));
-                let slots = slots.fold(Slots::default(), |all, slot| all.union(&slot));
-                state.moves_begun += 1;
-                state.cluster.propose(GroupId::META, Command::Map(Change::MoveSlots { slots, to }), steps);
-                let mover = Task::mover(&state.cluster.map().moves[0]);
-                self.advance(state, &mover.into(), &latest, None);
-            }
+            Event::BeginMove(keys, to) => self.begin_move(state, keys, to),
             Event::StartMover(map) => {
                 state.budget.movers -= 1;
                 self.advance(state, &Task::mover(&map.moves[0]).into(), &map, None);
@@ -393,6 +428,8 @@ impl ShardModel {
             if self.setup.budget.faults == 0 {
                 cluster.check_deadlocks()?;
             }
+
+            // Open transactions and moves hide the final content, so the history is compared after they have ended.
             let settled = self.fair_runs.of(cluster, || cluster.clone().settled(&self.steps));
             settled.check_owners()?;
             self.reference.check(history, &settled.content())?;
@@ -470,76 +507,12 @@ impl Model for ShardModel {
     }
 
     fn properties(&self) -> Vec<Property<ShardModel>> {
-        let all = vec![
-            Property::sometimes("everything_completes", |model: &ShardModel, state: &State| {
-                answered(&state.history).count_ones() as usize == state.history.len()
-                    && state.moves_begun == model.setup.moves.len()
-                    && !state.cluster.map().is_busy()
-                    && state.cluster.open_transactions().next().is_none()
-            }),
-            Property::sometimes("half_finished", |_, state: &State| state.has_lock_after_commit(true)),
-            Property::sometimes("late_prepare_locks_again", |_, state: &State| {
-                state.has_lock_after_commit(false)
-            }),
-            Property::sometimes("unknown_and_committed", |_, state: &State| {
-                state.has_unknown_outcome() && state.has_commit()
-            }),
-            Property::sometimes("unknown_and_aborted", |_, state: &State| {
-                let has_abort = state.cluster.data_groups().all(|(_, group)| !group.aborted.is_empty());
-                state.has_unknown_outcome() && has_abort && !state.has_commit()
-            }),
-            Property::sometimes("conflict", |_, state: &State| {
-                state.history.contains(&Status::Failed(TxnError::Contended))
-            }),
-            Property::sometimes("reader_is_queued", |_, state: &State| {
-                let mut calls = state.tasks.iter().flat_map(|task| &task.round);
-                calls.any(|(_, progress)| {
-                    matches!(progress, Progress::Replied(reply) if matches!(**reply, Reply::Prepared { verdicts: None, .. }))
-                })
-            }),
-            Property::sometimes("lock_waits_its_turn", |_, state: &State| {
-                state
-                    .tasks
-                    .iter()
-                    .flat_map(|task| task.pending())
-                    .any(|(_, call, _)| matches!(call.1, Request::StaleRead(_)))
-            }),
-            Property::sometimes("move_is_undone", |_, state: &State| {
-                state.cluster.map().cancellation().is_some() && !state.cluster.map().is_busy()
-            }),
-            Property::sometimes("map_is_stale", |_, state: &State| {
-                let mut calls = state.tasks.iter().flat_map(|task| task.pending());
-                let is_outdated = |(group, request): &Call| {
-                    let Request::Propose(Command::Run { scope, .. }) = request else { return false };
-                    !scope.slots.intersects(&state.cluster.map().groups[group].slots)
-                };
-                calls.any(|(_, call, _)| is_outdated(call))
-            }),
-            Property::sometimes("request_meets_move", |_, state: &State| {
-                state.history.contains(&Status::Failed(TxnError::Moving))
-            }),
-            Property::sometimes("freeze_meets_lock", |_, state: &State| {
-                state.cluster.data_groups().all(|(_, group)| !group.locks.is_empty())
-                    && state.commands().any(|command| matches!(command, Command::Freeze { .. }))
-            }),
-            Property::sometimes("last_page_has_changes", |_, state: &State| {
-                state.imports(|page| page.is_last && page.puts.len() + page.deletes.len() > 0)
-            }),
-            Property::sometimes("copy_starts_again", |_, state: &State| {
-                state.imports(|page| page.to == Cursor::Start)
-            }),
-            Property::sometimes("mover_outlives_its_move", |_, state: &State| {
-                let current = state.cluster.map().moves.first().map(|intent| intent.epoch);
-                state
-                    .tasks
-                    .iter()
-                    .any(|task| matches!(task.role, Role::Mover(epoch) if Some(epoch) != current))
-            }),
-        ];
         let invariants = invariants! {
             strictly_serializable all_or_nothing no_acknowledged_write_lost errors_have_no_effect one_decision
             one_owner revisions_grow fair_run_ends_clean locks_are_limited no_deadlock no_panic
         };
+        let mut all = transaction_witnesses();
+        all.extend(move_witnesses());
         invariants.into_iter().chain(witnesses(all, self.setup.witnesses)).collect()
     }
 }

@@ -1,21 +1,22 @@
 //! The model of requests that run alone. It has no faults and no races, and so can afford many kinds of request.
 //!
 //! A mover sends one call at a time. Between its calls a client writes, and the groups compact and restart. Each state
-//! then meets every probe: a transaction must do what it does on one store, and a read of the past must be true or refused.
+//! then meets every probe: a transaction must do what it does on one store, and a read of the past must be true or
+//! refused.
 
 use std::collections::BTreeMap;
 
 use dkv::kv::{Key, KeyRange, KeyValue, Record, Revision, View};
 use dkv::machine::{self, Machine, Meta, Op, OpOutcome, Outcome, Refusal, Sizes, Txn, for_each_op};
 use dkv::shard::{
-    self, Change, Command, Coordinator, GroupId, Next, Pause, Procedure, Query, Reply, Request, Scope, Slots,
+    self, Command, Coordinator, GroupId, Next, Pause, Procedure, Query, Reply, Request, Scope, Slots,
     TxnError, slot_of, slot_of_range,
 };
 use dkv::sim::isolation::Anomaly;
 use stateright::{Model, Property};
 
 use super::bugs::{Injected, ShardBug, with_bug};
-use super::cluster::{Cluster, DATA_GROUPS, Steps};
+use super::cluster::{Cluster, DATA_GROUPS, Group, Steps};
 use super::history::{IN_MEMORY, apply, content, parse, raised, without_revisions};
 use super::stale::{self, Replicas};
 use super::task::{Progress, Task};
@@ -23,7 +24,7 @@ use crate::checker::exhaust::{Counters, Explored, witnesses};
 use crate::machine::{Violation, checked, ensure, invariants, script, sizes};
 use crate::support::cache::Remembered;
 
-/// Values are long enough to end a step of a purge.
+/// The base of the values that puts write. With ten digits, a value is long enough to end a step of a purge.
 const VALUE: usize = 1_000_000_000;
 
 #[derive(Debug)]
@@ -43,7 +44,11 @@ pub(super) struct Setup {
 }
 
 /// The slots that a group has served at a revision, and their keys.
-type Moment = (Slots, Vec<KeyValue>);
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct Moment {
+    slots: Slots,
+    keys: Vec<KeyValue>,
+}
 
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(super) struct State {
@@ -54,9 +59,11 @@ pub(super) struct State {
     lagging: Option<Replicas>,
     /// The witnesses that the stale reads of this state have shown.
     shown: Vec<&'static str>,
+    /// What each group has served at each of its revisions.
     past: BTreeMap<(GroupId, Revision), Moment>,
-    /// How many writes, moves and compactions have begun.
-    begun: [usize; 3],
+    writes_begun: usize,
+    moves_begun: usize,
+    compactions_begun: usize,
     violation: Option<Violation>,
 }
 
@@ -76,6 +83,7 @@ pub(super) enum Action {
 }
 
 impl State {
+    /// What a group served at this revision.
     fn moment(&self, group: GroupId, revision: Revision) -> &Moment {
         let found = self.past.range((group, Revision(0))..=(group, revision)).next_back();
         found.expect("the past starts at revision 0").1
@@ -83,20 +91,20 @@ impl State {
 
     /// Whether a group has served these slots at each revision from this one on.
     fn has_served(&self, group: GroupId, slots: &Slots, from: Revision) -> bool {
-        let mut revisions = (from.0.min(self.cluster.group(group).revision().0)
-            ..=self.cluster.group(group).revision().0)
-            .map(Revision);
-        revisions.all(|revision| slots.without(&self.moment(group, revision).0).is_empty())
+        let latest = self.cluster.group(group).revision();
+        let mut revisions = (from.0.min(latest.0)..=latest.0).map(Revision);
+        revisions.all(|revision| slots.without(&self.moment(group, revision).slots).is_empty())
     }
 
     fn replicas(&self) -> Replicas {
         Replicas { cluster: self.cluster.clone(), reference: self.reference.clone() }
     }
 
+    /// Records what each group serves at its current revision.
     fn observe(&mut self) {
         for (id, group) in self.cluster.data_groups() {
-            let moment =
-                (group.served.clone(), group.keys.iter().filter(|kv| group.serves(kv)).cloned().collect());
+            let keys = group.keys.iter().filter(|kv| group.serves(kv)).cloned().collect();
+            let moment = Moment { slots: group.served.clone(), keys };
             self.past.insert((id, group.revision()), moment);
         }
     }
@@ -107,6 +115,33 @@ impl State {
             .data_groups()
             .any(|(id, group)| !self.cluster.map().groups[&id].slots.without(&group.served).is_empty())
     }
+}
+
+/// The size that a group counts for a transaction: every key that a compare or either branch covers, with a fixed
+/// overhead and, where the operation can return it, its value.
+fn covered_bytes(group: &Group, txn: &Txn) -> usize {
+    const KEY_OVERHEAD: usize = 200;
+    let cost = |keys: &KeyRange, limit: usize, has_values: bool| -> usize {
+        let kvs = group.keys.iter().filter(|kv| group.serves(kv) && keys.contains(&kv.key)).take(limit);
+        kvs.map(|kv| KEY_OVERHEAD + kv.key.len() + if has_values { kv.record.value.len() } else { 0 }).sum()
+    };
+    let compares = |txn: &Txn| txn.compares.iter().map(|it| cost(&it.keys, usize::MAX, false)).sum::<usize>();
+
+    let mut bytes = compares(txn);
+    for_each_op(txn, &mut |op| {
+        bytes += match op {
+            Op::Range(range, _) if range.count_only => 0,
+            Op::Range(range, _) => {
+                let limit = if range.limit == 0 { usize::MAX } else { range.limit as usize };
+                cost(&range.keys, limit, !range.keys_only)
+            }
+            Op::Put(put) => cost(&KeyRange::One(put.key.clone()), 1, true),
+            Op::Delete(delete) => cost(&delete.keys, usize::MAX, true),
+            Op::Txn(nested) => compares(nested),
+            _ => panic!("the model lacks {op:?}"),
+        }
+    });
+    bytes
 }
 
 pub(super) struct RequestsModel {
@@ -133,7 +168,7 @@ impl RequestsModel {
         RequestsModel { setup, bug, counters, probes, scope, steps, audits }
     }
 
-    /// Runs a request until it ends or pauses.
+    /// Runs a request until it ends or pauses. `inspect` may change each call before it is sent.
     fn run(
         &self,
         cluster: &mut Cluster,
@@ -147,7 +182,9 @@ impl RequestsModel {
                 inspect(&mut call);
                 Reply::clone(&cluster.call(&call.into(), &self.steps))
             };
-            step.background.into_iter().for_each(|call| drop(send(call)));
+            for call in step.background {
+                send(call);
+            }
             match step.next {
                 Next::Round(calls) => replies.extend(calls.into_iter().map(send)),
                 Next::Done(result) => return result.map(|answer| answer.outcome),
@@ -157,7 +194,8 @@ impl RequestsModel {
         }
     }
 
-    /// Runs a transaction on the groups and on the reference. Returns whether a move let it run.
+    /// Runs a transaction on the groups and on the reference, and compares them. Returns `false` if a move has kept
+    /// it from running.
     fn execute(&self, state: &mut State, text: &str, txn: &Txn) -> Result<bool, Anomaly> {
         let is_switching = state.is_switching();
         let before = state.cluster.content();
@@ -168,6 +206,8 @@ impl RequestsModel {
             state.cluster.open_transactions().next().is_none(),
             "`{text}` leaves a lock"
         );
+
+        // While the map names a group that does not serve the slot, a request may fail. It must then change nothing.
         if found == Err(TxnError::Moving) && is_switching {
             ensure!(
                 errors_have_no_effect,
@@ -176,6 +216,8 @@ impl RequestsModel {
             );
             return Ok(false);
         }
+
+        // A coordinator refuses leases, and reads at a revision that name no group. One store would accept them.
         let expected = match text {
             _ if text.contains("lease 1") => Err(TxnError::HasLease),
             _ if text.contains(" at ") => Err(TxnError::NeedsGroup),
@@ -186,6 +228,8 @@ impl RequestsModel {
             },
         };
         ensure!(answers_match, found == expected, "`{text}` gets {found:?}, not {expected:?}");
+
+        // During a switch no group serves the moving keys, so the contents cannot be compared.
         let found = state.cluster.content();
         let expected = content(&state.reference);
         ensure!(
@@ -206,12 +250,18 @@ impl RequestsModel {
             Coordinator::new(parse(&format!("get {keys} at {}", revision.0), 0), 1).pinned(Some(id));
         let found = self.run(&mut state.cluster.clone(), coordinator, |_| {});
         let is_compacted = Some(revision) < Meta::of(group.engine()).expect(IN_MEMORY).compacted;
+
+        // A group has the past of a slot only from the revision at which it last got that slot.
         let is_kept = !is_compacted && state.has_served(id, &slots, revision);
         let is_right = match &found {
             Ok(outcome) => {
                 let is_wanted = |kv: &&KeyValue| range.contains(&kv.key) && slots.contains(slot_of(&kv.key));
-                let expected = Vec::from_iter(state.moment(id, revision).1.iter().filter(is_wanted).cloned());
-                let is_true = matches!(&outcome.outcomes[..], [OpOutcome::Range(it)] if it.kvs == expected && it.count == expected.len() as u64);
+                let expected =
+                    Vec::from_iter(state.moment(id, revision).keys.iter().filter(is_wanted).cloned());
+                let is_true = match &outcome.outcomes[..] {
+                    [OpOutcome::Range(read)] => read.kvs == expected && read.count == expected.len() as u64,
+                    _ => false,
+                };
                 is_true && is_kept && revision <= group.revision()
             }
             Err(TxnError::Refused(Refusal::FutureRevision)) => revision > group.revision(),
@@ -224,12 +274,13 @@ impl RequestsModel {
         Ok(())
     }
 
-    /// The pages of a key's events tell its true past, or the group says that it does not have them.
+    /// Reads the events of a key page by page. They must match its recorded past, unless the group has compacted
+    /// them or has not served the slot throughout. Then the group must say so.
     fn check_events(&self, state: &State, id: GroupId, key: &str, from: Revision) -> Result<(), Anomaly> {
         let group = state.cluster.group(id);
         let slot = slot_of(key.as_bytes());
         let record = |revision: u64| -> Option<Record> {
-            let kvs = &state.moment(id, Revision(revision)).1;
+            let kvs = &state.moment(id, Revision(revision)).keys;
             kvs.iter().find(|kv| kv.key == Key::from(key)).map(|kv| kv.record.clone())
         };
         let has_served = |revision| state.has_served(id, &Slots::one(slot), revision);
@@ -259,6 +310,8 @@ impl RequestsModel {
                 }
             }
         }
+
+        // A key that arrives with its slot has not changed, so its arrival is no event.
         let is_event =
             |revision: &u64| has_served(Revision(revision - 1)) && record(*revision) != record(revision - 1);
         let expected =
@@ -274,29 +327,15 @@ impl RequestsModel {
     /// A request is too large exactly if the keys that its branches cover exceed its scope.
     fn check_size(&self, state: &State, id: GroupId, text: &str, txn: &Txn) -> Result<(), Anomaly> {
         let group = state.cluster.group(id);
-        let cost = |keys: &KeyRange, limit: usize, has_values: bool| -> usize {
-            let kvs = group.keys.iter().filter(|kv| group.serves(kv) && keys.contains(&kv.key)).take(limit);
-            kvs.map(|kv| 200 + kv.key.len() + if has_values { kv.record.value.len() } else { 0 }).sum()
-        };
-        let compares =
-            |txn: &Txn| txn.compares.iter().map(|it| cost(&it.keys, usize::MAX, false)).sum::<usize>();
-        let mut bytes = compares(txn);
-        for_each_op(txn, &mut |op| {
-            bytes += match op {
-                Op::Range(range, _) if range.count_only => 0,
-                Op::Range(range, _) => cost(
-                    &range.keys,
-                    (range.limit as usize).wrapping_sub(1).saturating_add(1),
-                    !range.keys_only,
-                ),
-                Op::Put(put) => cost(&KeyRange::One(put.key.clone()), 1, true),
-                Op::Delete(delete) => cost(&delete.keys, usize::MAX, true),
-                Op::Txn(nested) => compares(nested),
-                _ => panic!("the model lacks {op:?}"),
-            }
-        });
+        let bytes = covered_bytes(group, txn);
+        // `covered_bytes` knows only the present keys.
+        if text.contains(" at ") {
+            return Ok(());
+        }
+
+        // Try the limits on both sides of the size. A single put is exempt from them.
         let is_plain_put = text.starts_with("put") && !text.contains(',');
-        for bytes_max in [bytes.saturating_sub(1), bytes].into_iter().filter(|_| !text.contains(" at ")) {
+        for bytes_max in [bytes.saturating_sub(1), bytes] {
             let mut scope = self.scope.clone();
             scope.slots = group.served.clone();
             scope.bytes_max = bytes_max as u64;
@@ -325,6 +364,8 @@ impl RequestsModel {
                 | Request::Propose(Command::Prepare { part, .. }) => part,
                 _ => return,
             };
+
+            // Allow the part no bytes, and ask whether the same work as a whole request would be too large.
             part.scope.bytes_max = 0;
             let mut txn = txn.clone();
             txn.compares = part.compares.clone();
@@ -334,6 +375,8 @@ impl RequestsModel {
                 shard::answer::<Injected>(group.engine(), &Query::Run { scope: part.scope.clone(), txn });
             refusals += usize::from(whole == Ok(Reply::TooLarge));
         });
+
+        // The first such part must end the request, unless a move has ended it before.
         let is_right =
             refusals == usize::from(found == Err(TxnError::TooLarge)) || found == Err(TxnError::Moving);
         let is_unlocked = cluster.open_transactions().next().is_none();
@@ -345,6 +388,7 @@ impl RequestsModel {
         Ok(())
     }
 
+    /// Checks a state: every probe, the past of each group at every revision, and the result of a fair run.
     fn audit(&self, state: &State) -> Result<(), Anomaly> {
         for (text, txn) in &self.probes {
             self.execute(&mut state.clone(), text, txn)?;
@@ -385,40 +429,39 @@ impl RequestsModel {
     fn check_stale_reads(&self, state: &State) -> Result<Vec<&'static str>, Anomaly> {
         let Some(lagging) = &state.lagging else { return Ok(Vec::new()) };
         let present = state.replicas();
-        let check = |probe| stale::check(probe, &present, lagging, state.is_switching(), &self.steps);
-        self.probes.iter().filter_map(|probe| check(probe).transpose()).collect()
+        let mut shown = Vec::new();
+        for (text, txn) in &self.probes {
+            let witness = stale::check(text, txn, &present, lagging, state.is_switching(), &self.steps)?;
+            shown.extend(witness);
+        }
+        Ok(shown)
     }
 
-    /// Returns whether the action had an effect.
+    /// Carries out an action and checks the new state. Returns `false` for a write that a move has kept from
+    /// running.
     fn perform(&self, state: &mut State, action: Action) -> Result<bool, Anomaly> {
         match action {
             Action::Write(text) => {
-                state.begun[0] += 1;
-                let txn = parse(text, VALUE + state.begun[0]);
+                state.writes_begun += 1;
+                let txn = parse(text, VALUE + state.writes_begun);
                 if !self.execute(state, text, &txn)? {
                     return Ok(false);
                 }
             }
             Action::BeginMove(keys, to) => {
-                state.begun[1] += 1;
-                let slots = keys
-                    .iter()
-                    .fold(Slots::default(), |all, key| all.union(&Slots::one(slot_of(key.as_bytes()))));
-                state.cluster.propose(
-                    GroupId::META,
-                    Command::Map(Change::MoveSlots { slots, to }),
-                    &self.steps,
-                );
+                state.moves_begun += 1;
+                state.cluster.begin_move(keys, to, &self.steps);
                 let stepped = Task::mover(&state.cluster.map().moves[0]).advance(state.cluster.map());
                 state.mover = stepped.task.map(|task| Task::clone(&task));
             }
             Action::MoverCalls => {
                 let mut mover = state.mover.take().expect("the action is enabled");
-                mover.round[0].1 = Progress::Replied(state.cluster.call(&mover.round[0].0, &self.steps));
+                let (call, progress) = &mut mover.round[0];
+                *progress = Progress::Replied(state.cluster.call(call, &self.steps));
                 state.mover = mover.advance(state.cluster.map()).task.map(|task| Task::clone(&task));
             }
             Action::CompactAndRestart(group) => {
-                state.begun[2] += 1;
+                state.compactions_begun += 1;
                 state.cluster.propose(
                     group,
                     Command::Compact(state.cluster.group(group).revision()),
@@ -442,7 +485,7 @@ impl Model for RequestsModel {
         let cluster = with_bug(self.bug, || Cluster::new(&[], sizes(self.setup.sizes), &self.steps));
         let past = cluster
             .data_groups()
-            .map(|(id, group)| ((id, Revision(0)), (group.served.clone(), Vec::new())))
+            .map(|(id, group)| ((id, Revision(0)), Moment { slots: group.served.clone(), keys: Vec::new() }))
             .collect();
         let mut state = State {
             cluster,
@@ -451,7 +494,9 @@ impl Model for RequestsModel {
             lagging: None,
             shown: Vec::new(),
             past,
-            begun: [0; 3],
+            writes_begun: 0,
+            moves_begun: 0,
+            compactions_begun: 0,
             violation: None,
         };
         let run = || {
@@ -469,36 +514,52 @@ impl Model for RequestsModel {
         if !self.counters.expand() || state.violation.is_some() {
             return;
         }
-        let [writes, moves, compactions] = state.begun;
-        actions.extend(self.setup.writes.get(writes).map(|text| Action::Write(text)));
-        let next_move = self.setup.moves.get(moves).map(|(keys, to)| Action::BeginMove(keys, *to));
-        actions.extend(state.mover.as_ref().map(|_| Action::MoverCalls).or(next_move));
-        actions.extend(
-            DATA_GROUPS
-                .into_iter()
-                .filter(|_| compactions < self.setup.compactions.into())
-                .map(Action::CompactAndRestart),
-        );
-        actions.extend((self.setup.has_lag && state.lagging.is_none()).then_some(Action::Lag));
+        if let Some(text) = self.setup.writes.get(state.writes_begun) {
+            actions.push(Action::Write(text));
+        }
+        // One move runs at a time.
+        if state.mover.is_some() {
+            actions.push(Action::MoverCalls);
+        } else if let Some((keys, to)) = self.setup.moves.get(state.moves_begun) {
+            actions.push(Action::BeginMove(keys, *to));
+        }
+        if state.compactions_begun < self.setup.compactions.into() {
+            actions.extend(DATA_GROUPS.map(Action::CompactAndRestart));
+        }
+        if self.setup.has_lag && state.lagging.is_none() {
+            actions.push(Action::Lag);
+        }
     }
 
     fn next_state(&self, state: &State, action: Action) -> Option<State> {
         let mut next = state.clone();
         let mut has_effect = true;
-        next.violation =
-            with_bug(self.bug, || checked(|| self.perform(&mut next, action).map(|it| has_effect = it)));
-        has_effect.then(|| self.counters.count(usize::from(action == Action::MoverCalls))).map(|()| next)
+        let step = || {
+            has_effect = self.perform(&mut next, action)?;
+            Ok(())
+        };
+        next.violation = with_bug(self.bug, || checked(step));
+
+        // The client sends a write that met a move again in a later state.
+        if !has_effect {
+            return None;
+        }
+        self.counters.count(usize::from(action == Action::MoverCalls));
+        Some(next)
     }
 
     fn properties(&self) -> Vec<Property<RequestsModel>> {
         fn imports(state: &State, is_such: fn(&shard::Page) -> bool) -> bool {
-            let call = state.mover.as_ref().map(|mover| &mover.round[0].0.1);
-            matches!(call, Some(Request::Propose(Command::Import { page, .. })) if is_such(page))
+            let Some(mover) = &state.mover else { return false };
+            let (call, _) = &mover.round[0];
+            let (_, request) = &**call;
+            matches!(request, Request::Propose(Command::Import { page, .. }) if is_such(page))
         }
         let all = vec![
             Property::sometimes("everything_completes", |model: &RequestsModel, state: &State| {
                 state.mover.is_none()
-                    && state.begun[..2] == [model.setup.writes.len(), model.setup.moves.len()]
+                    && state.writes_begun == model.setup.writes.len()
+                    && state.moves_begun == model.setup.moves.len()
             }),
             Property::sometimes("page_has_two_keys", |_, state| {
                 imports(state, |page| page.puts.len() + page.deletes.len() > 1)

@@ -1,5 +1,5 @@
-//! The bounds of the shard model, with their pinned counts. Group 1 starts with the slots of `a` and `b`, and group 2 with
-//! that of `x`.
+//! The bounds of the shard model, with their pinned counts. Group 1 starts with the slots of `a` and `b`, and group 2
+//! with that of `x`.
 
 use dkv::machine::Level;
 use dkv::shard::GroupId;
@@ -7,6 +7,7 @@ use dkv::shard::GroupId;
 use super::control_scenarios::*;
 use super::model::{Budget, Setup};
 use super::{control, map, requests};
+use crate::configurations::counts::Pinned;
 
 #[derive(Debug)]
 pub(super) enum Bounds {
@@ -24,7 +25,7 @@ pub struct Scenario {
     /// Whether only the nightly run checks it.
     pub is_deep: bool,
     /// The distinct states and the transitions.
-    pub pinned: (usize, usize),
+    pub pinned: Pinned,
     pub(super) bounds: Bounds,
 }
 
@@ -341,15 +342,15 @@ const MAP_REPLICAS: map::Setup = map::Setup {
     witnesses: &["two_replicas_leave"],
 };
 
-const fn alone(name: &'static str, pinned: (usize, usize), bounds: Bounds) -> Scenario {
+const fn alone(name: &'static str, pinned: Pinned, bounds: Bounds) -> Scenario {
     Scenario { name, is_deep: false, pinned, bounds }
 }
 
-const fn quick(name: &'static str, pinned: (usize, usize), setup: Setup) -> Scenario {
+const fn quick(name: &'static str, pinned: Pinned, setup: Setup) -> Scenario {
     Scenario { name, is_deep: false, pinned, bounds: Bounds::Races(setup) }
 }
 
-const fn deep(name: &'static str, pinned: (usize, usize), setup: Setup) -> Scenario {
+const fn deep(name: &'static str, pinned: Pinned, setup: Setup) -> Scenario {
     Scenario { name, is_deep: true, pinned, bounds: Bounds::Races(setup) }
 }
 

@@ -1,4 +1,5 @@
-//! Compares sets of slots, and the slots of keys and ranges, with their definitions. The model of the map runs this once.
+//! Compares sets of slots, and the slots of keys and ranges, with their definitions. The model of the map runs this
+//! once.
 
 use std::collections::BTreeSet;
 
@@ -17,6 +18,7 @@ fn set(bits: u8) -> Slots {
     runs.fold(Slots::default(), |all, run| all.union(&run))
 }
 
+/// Compares the operations on 32 sets of slots with the same operations on their bit masks.
 pub(super) fn check_sets() -> Result<(), Anomaly> {
     for (a, left) in (0..32).map(|bits| (bits, set(bits))) {
         let has = |slot: u16| a >> (EDGES.iter().filter(|edge| **edge <= slot).count() - 1) & 1 == 1;
@@ -40,14 +42,18 @@ pub(super) fn check_sets() -> Result<(), Anomaly> {
     Ok(())
 }
 
+/// Checks the slot of every key of up to four characters from `a{}~`, and of every range between two of them.
 pub(super) fn check_keys() -> Result<(), Anomaly> {
     let keys = BTreeSet::from_iter(script::expand(&["[|a|{|}|~]".repeat(4)]));
     let slots = Vec::from_iter(keys.iter().map(|key| (key, slot_of(key.as_bytes()))));
     for (at, (from, slot)) in slots.iter().enumerate() {
+        // A key with a tag in braces is hashed by that tag alone, unless the tag is empty.
         let tag = from.split_once('{').and_then(|(_, rest)| rest.split_once('}')).map(|(tag, _)| tag);
         let hashed = tag.filter(|tag| !tag.is_empty()).unwrap_or(from);
         let expected = (dkv::codec::crc32c(hashed.as_bytes()) % u32::from(SLOTS)) as u16;
         ensure!(slots_match, *slot == expected, "{from} has the slot {slot}, not {expected}");
+
+        // A range may have a slot only if all keys in it have that slot.
         let mut is_within_slot = true;
         for (until, next) in &slots[at + 1..] {
             let found = slot_of_range(&KeyRange::Between(from.as_str().into(), until.as_str().into()));

@@ -37,7 +37,7 @@ struct Run {
     result: Result<TxnOutcome, TxnError>,
 }
 
-/// The stale reads go to the replicas that lag, and all other calls to the leaders.
+/// Runs a request to its end. Stale reads go to the replicas that lag, and all other calls to the leaders.
 fn run(
     mut coordinator: Coordinator<Injected>,
     mut leaders: Cluster,
@@ -49,15 +49,17 @@ fn run(
     let mut pauses = 0;
     let result = loop {
         let step = coordinator.step(leaders.map(), take(&mut replies));
-        step.background.into_iter().for_each(|call| drop(leaders.call(&call.into(), steps)));
+        for call in step.background {
+            leaders.call(&call.into(), steps);
+        }
         match step.next {
             Next::Round(round) => {
-                for call in round {
-                    let is_stale = matches!(call.1, Request::StaleRead(_));
+                for (group, request) in round {
+                    let is_stale = matches!(request, Request::StaleRead(_));
                     let cluster = if is_stale { &mut lagging.clone() } else { &mut leaders };
-                    let reply = Reply::clone(&cluster.call(&call.clone().into(), steps));
+                    let reply = Reply::clone(&cluster.call(&(group, request.clone()).into(), steps));
                     replies.push(reply.clone());
-                    calls.push((call.1, reply));
+                    calls.push((request, reply));
                 }
             }
             Next::Done(result) => break result,
@@ -68,10 +70,12 @@ fn run(
     Run { calls, result: result.map(|answer| without_revisions(answer.outcome)) }
 }
 
-/// Only the first attempt of a read within one group is stale. It shows the moment of the replica that answers it, and
-/// any other request shows the present. Returns the witness that the request shows.
+/// Checks a request that allows a stale read, and returns the witness that it shows. Only the first attempt of a
+/// read within one group may be stale. That one must show the state of the replica that answers it, and any other
+/// request must show the present.
 pub(super) fn check(
-    (text, txn): &(String, Txn),
+    text: &str,
+    txn: &Txn,
     present: &Replicas,
     lagging: &Replicas,
     is_switching: bool,
@@ -91,6 +95,7 @@ pub(super) fn check(
         && later.iter().all(|(request, _)| !matches!(request, Request::StaleRead(_)));
     ensure!(stale_reads_match, is_routed, "`{text}` makes the calls {calls:?}");
 
+    // While the map names a group that does not serve the slot, the request cannot succeed.
     if result == Err(TxnError::Moving) && is_switching {
         return Ok(None);
     }

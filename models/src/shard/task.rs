@@ -77,7 +77,8 @@ impl Task {
         calls.filter(|(.., progress)| !matches!(progress, Progress::Replied(_)))
     }
 
-    /// Steps the procedure if its round is complete. Only a coordinator stops at a pause: it may go on with another map.
+    /// Steps the procedure if its round is complete. Only a coordinator stops at a pause: it may go on with another
+    /// map.
     pub(super) fn advance(mut self, map: &Map) -> Stepped {
         let mut stepped = Stepped::default();
         while self.pending().next().is_none() {
@@ -96,6 +97,7 @@ impl Task {
                     );
                     is_complete.is_some()
                 }
+                // At a pause the client may give up, so the model also checks the result that it would then get.
                 Work::Coordinator(it) => {
                     let step = it.step(map, replies);
                     let given_up = matches!(step.next, Next::Pause(_)).then(|| it.give_up());

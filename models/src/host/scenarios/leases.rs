@@ -18,8 +18,8 @@ const ESTABLISH: (Action, u8) = (Elapse(A, HEARTBEAT), 10);
 /// The longest step of a follower's clock in which it does not campaign, and a heartbeat that resets its timer.
 const B_WAITS: (Action, u8) = (Elapse(B, Duration::from_millis(900)), 1);
 
-/// `A` appends what is due within one more heartbeat interval, but reaches no peer. `C` elects `B`, and then stays away.
-/// `A` has yet to learn of it all.
+/// `A` appends what is due within one more heartbeat interval, but reaches no peer. `C` elects `B`, and then stays
+/// down. `A` does not know yet that it is deposed.
 const B_REPLACES_A: &[Action] = &[
     Cut((A, B), true),
     Cut((A, C), true),

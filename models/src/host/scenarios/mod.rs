@@ -22,6 +22,7 @@ use self::Step::{Now, WhenIdle};
 use super::admission::Situation;
 use super::seeds::Bounds;
 use super::{Cluster, State, empty_engine};
+use crate::configurations::counts::Pinned;
 
 const A: NodeId = NodeId(1);
 const B: NodeId = NodeId(2);
@@ -36,7 +37,7 @@ pub(super) const ELECTION: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(2);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 
-/// The choices of fast clocks in a [`Step::Time`].
+/// The choices of fast clocks in a [`Step::Time`]. Each has a bit for the id of every fast member.
 pub(super) const FAST_CLOCKS: [u64; 2] = [1 << A.0, 1 << B.0 | 1 << C.0];
 
 /// When an action of a sequence may happen.
@@ -71,7 +72,7 @@ pub struct Scenario {
     /// What it checks.
     pub reason: &'static str,
     /// Its distinct states and transitions. Other counts show that the host or the model has changed.
-    pub pinned: (usize, usize),
+    pub pinned: Pinned,
     members: u64,
     /// The first release of each member, by id. Any other member is held at level 1.
     releases: &'static [Release],
@@ -87,9 +88,9 @@ pub struct Scenario {
     pub(super) sequences: &'static [&'static [Step]],
     pub(super) drops: u8,
     pub(super) duplicates: u8,
-    /// How often gossip may change its mind, at any moment and whatever the truth is.
+    /// How often gossip may reverse its verdict on a member, at any moment and whatever the truth is.
     pub(super) hints: u8,
-    /// To whom gossip speaks, and about whom.
+    /// The member that gets a hint, and the member that the hint is about.
     pub(super) hints_about: &'static [(NodeId, NodeId)],
     /// Whether messages arrive in one fixed order, so that only the sequences and the hints interleave with them.
     pub(super) is_in_order: bool,
@@ -450,6 +451,8 @@ impl Scenario {
     /// A cluster whose members have announced themselves, after the setup.
     pub(super) fn initial_cluster(&self) -> Cluster {
         let mut settings = Settings::new(self.members);
+
+        // With these low limits, a few requests make a leader forget a forward, and a host use up its reserved ids.
         settings.limits.remembered_forwards_max = 1;
         settings.ids_per_generation = 2;
         settings.initial_releases = self.releases.to_vec();
@@ -467,9 +470,13 @@ impl Scenario {
         perform(Elapse(A, HEARTBEAT), &[]);
         for (action, heartbeats) in self.setup {
             perform(*action, &[]);
-            (0..*heartbeats).for_each(|_| perform(Elapse(A, HEARTBEAT), &[]));
+            for _ in 0..*heartbeats {
+                perform(Elapse(A, HEARTBEAT), &[]);
+            }
         }
-        self.prelude.iter().for_each(|action| perform(*action, self.slow_workers));
+        for action in self.prelude {
+            perform(*action, self.slow_workers);
+        }
         cluster.take_replies();
         cluster
     }

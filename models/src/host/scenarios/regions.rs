@@ -1,7 +1,7 @@
 //! The scenarios for lease reads and placement.
 //!
-//! A lease lasts five seconds, which is longer than an election. Time passes for all members at once, and a member notices
-//! that only at its next input. So every member is paused until a scenario wakes it.
+//! A lease lasts five seconds, which is longer than an election. Time passes for all members at once, and a member
+//! notices that only at its next input. So every member is paused until a scenario wakes it.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ const fn millis(millis: u64) -> Step {
 }
 
 /// Whether `A` has served a read from its lease, and `B` has committed an entry as its successor.
-fn has_handed_over(state: &State) -> bool {
+fn has_lease_read_and_successor(state: &State) -> bool {
     let successor = state.cluster.host(B).map(|host| host.replica().node()).filter(|node| node.is_leader());
     state.has_seen(Situation::LeaseRead)
         && successor.is_some_and(|node| node.log().term_at(node.commit_index()) == Some(node.term()))
@@ -38,7 +38,7 @@ const LEASED: Scenario = Scenario {
     setup: &[ESTABLISH, TURN_ON],
     prelude: &[Call(A, 8, Read)],
     is_in_order: true,
-    witness: ("lease_read_and_successor", has_handed_over),
+    witness: ("lease_read_and_successor", has_lease_read_and_successor),
     ..DEFAULT
 };
 
