@@ -14,9 +14,9 @@ use dkv::kv::{
 };
 use tokio::time::timeout;
 
-use super::{LIMIT, certificates, etcdctl, free_address, ready, start};
-use crate::directory::Scratch;
-use crate::programs::has;
+use super::{LIMIT, certificates, etcdctl, ready, start};
+use crate::kit::programs::has;
+use crate::kit::{Scratch, free_address};
 
 #[track_caller]
 fn kind<T: Debug>(outcome: Result<T, RequestError>) -> Kind {
@@ -65,7 +65,7 @@ fn block_on<F: Future>(future: F) -> F::Output {
 #[tokio::test]
 async fn keys_are_written_read_and_deleted() -> Result<(), RequestError> {
     let scratch = Scratch::new("embed-client-keys");
-    let member = start(Builder::new(&scratch.0)).await;
+    let member = start(Builder::new(scratch.path())).await;
     let client = member.client();
     assert_eq!(client.get("a/1").await?, None);
     for (revision, key) in (2..).zip(["a/1", "a/2", "b", "a/1"]) {
@@ -96,7 +96,7 @@ async fn keys_are_written_read_and_deleted() -> Result<(), RequestError> {
 #[tokio::test]
 async fn a_range_selects_exactly_the_keys_that_it_contains() -> Result<(), RequestError> {
     let scratch = Scratch::new("embed-client-ranges");
-    let member = start(Builder::new(&scratch.0)).await;
+    let member = start(Builder::new(scratch.path())).await;
     let client = member.client();
     let bounds: [&[u8]; 7] = [b"", b"\0", b"\0\0", b"\x01", b"a", b"a\xff", b"\xff"];
     let keys = &bounds[1..];
@@ -123,7 +123,7 @@ async fn a_range_selects_exactly_the_keys_that_it_contains() -> Result<(), Reque
 #[tokio::test]
 async fn a_transaction_runs_the_branch_that_its_compares_choose() -> Result<(), RequestError> {
     let scratch = Scratch::new("embed-client-txn");
-    let member = start(Builder::new(&scratch.0)).await;
+    let member = start(Builder::new(scratch.path())).await;
     let client = member.client();
     let lease = client.grant_lease(Duration::from_secs(600)).await?.id;
     client.put("other", "v").await?;
@@ -166,7 +166,7 @@ async fn a_transaction_runs_the_branch_that_its_compares_choose() -> Result<(), 
 #[tokio::test]
 async fn a_watcher_sees_leases_that_are_revoked_and_that_expire() -> Result<(), RequestError> {
     let scratch = Scratch::new("embed-client-leases");
-    let member = start(Builder::new(&scratch.0)).await;
+    let member = start(Builder::new(scratch.path())).await;
     let client = member.client();
     client.put("k0", "old").await?;
     let mut watcher = client.watch(KeyRange::prefix("k")).await?;
@@ -200,7 +200,7 @@ async fn a_watcher_sees_leases_that_are_revoked_and_that_expire() -> Result<(), 
 #[tokio::test]
 async fn watchers_that_are_not_read_delay_no_other_call() -> Result<(), RequestError> {
     let scratch = Scratch::new("embed-client-unread");
-    let member = start(Builder::new(&scratch.0)).await;
+    let member = start(Builder::new(scratch.path())).await;
     let client = member.client();
     // Together they get 16 MiB, which is more than the default window of a connection.
     let mut watchers = Vec::new();
@@ -223,7 +223,7 @@ async fn a_compaction_ends_a_watch_for_good() -> Result<(), RequestError> {
         return Ok(());
     }
     let scratch = Scratch::new("embed-client-compaction");
-    let member = start(Builder::new(&scratch.0)).await;
+    let member = start(Builder::new(scratch.path())).await;
     let client = member.client();
     client.put("k", "a").await?;
     client.put("k", "b").await?;
@@ -243,7 +243,7 @@ async fn the_client_needs_no_certificate_but_a_user() -> Result<(), RequestError
     }
     let scratch = Scratch::new("embed-client-users");
     let (files, flags) = certificates(&scratch);
-    let member = start(Builder::new(scratch.0.join("data")).client_tls(files)).await;
+    let member = start(Builder::new(scratch.join("data")).client_tls(files)).await;
     let anonymous = member.client();
     anonymous.put("k", "v").await?;
     for line in ["user add root:secret", "user add guest:plain", "user grant-role root root", "auth enable"] {
@@ -267,7 +267,7 @@ async fn the_client_needs_no_certificate_but_a_user() -> Result<(), RequestError
 #[tokio::test]
 async fn a_sharded_cluster_refuses_what_it_does_not_offer() -> Result<(), RequestError> {
     let scratch = Scratch::new("embed-client-shards");
-    let member = start(Builder::new(&scratch.0).shards(2)).await;
+    let member = start(Builder::new(scratch.path()).shards(2)).await;
     let client = member.client();
     let mut watcher = client.watch(KeyRange::One("k".into())).await?;
     let revision = client.put("k", "v").await?;
@@ -283,7 +283,7 @@ async fn a_sharded_cluster_refuses_what_it_does_not_offer() -> Result<(), Reques
 async fn a_member_without_a_quorum_fails_its_calls_and_ends_its_watches() -> Result<(), RequestError> {
     let scratch = Scratch::new("embed-client-quorum");
     let cluster = [("a", free_address()), ("b", free_address())];
-    let builder = |name| Builder::new(scratch.0.join(name)).name(name).initial_cluster(cluster.clone());
+    let builder = |name| Builder::new(scratch.join(name)).name(name).initial_cluster(cluster.clone());
     let (first, second) = tokio::join!(builder("a").start(), builder("b").start());
     let first = first.expect("it starts");
     let second = second.expect("it starts");
@@ -301,7 +301,7 @@ async fn a_member_without_a_quorum_fails_its_calls_and_ends_its_watches() -> Res
 fn a_client_needs_no_runtime_and_outlives_its_member() -> Result<(), RequestError> {
     let scratch = Scratch::new("embed-client-stop");
     for is_graceful in [true, false] {
-        let member = block_on(Builder::new(&scratch.0).start()).expect("it starts");
+        let member = block_on(Builder::new(scratch.path()).start()).expect("it starts");
         block_on(member.ready()).expect("it runs");
         let client = member.client();
         block_on(client.put("k", "v"))?;

@@ -12,12 +12,10 @@ use dkv::node::EngineKind;
 use dkv::tls::Files;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
-use crate::directory::Scratch;
-use crate::faults::restore::succeeds;
-use crate::programs::{has, program};
-use crate::server::{free_port, succeed};
+use crate::kit::programs::{has, program};
+use crate::kit::{Scratch, eventually_async, free_address, succeed, succeed_in};
 
 const LIMIT: Duration = Duration::from_secs(60);
 
@@ -50,15 +48,6 @@ async fn etcdctl(member: &Member, line: &str) -> String {
     attempt(member, line).await.unwrap_or_else(|error| panic!("{line}: {error}"))
 }
 
-async fn eventually(holds: impl AsyncFn() -> bool) -> bool {
-    let poll = async {
-        while !holds().await {
-            sleep(Duration::from_millis(50)).await;
-        }
-    };
-    timeout(LIMIT, poll).await.is_ok()
-}
-
 /// Watches the key `k` from the first revision until these lines are printed. Returns the running watcher.
 async fn watch(member: &Member, expected: &[&str]) -> Child {
     let mut watcher =
@@ -73,15 +62,11 @@ async fn watch(member: &Member, expected: &[&str]) -> Child {
 
 /// Issues certificates. Returns a member's files, and the flags of a client.
 fn certificates(scratch: &Scratch) -> (Files, String) {
-    succeeds(&scratch.0, "cert a=127.0.0.1 --directory .");
-    let [certificate, key, ca] = ["a.crt", "a.key", "ca.crt"].map(|name| scratch.0.join(name));
+    succeed_in(scratch.path(), "cert a=127.0.0.1 --directory .");
+    let [certificate, key, ca] = ["a.crt", "a.key", "ca.crt"].map(|name| scratch.join(name));
     let flags =
-        format!("--cacert={0}/ca.crt --cert={0}/client.crt --key={0}/client.key", scratch.0.display());
+        format!("--cacert={0}/ca.crt --cert={0}/client.crt --key={0}/client.key", scratch.path().display());
     (Files { certificate, key, authorities: Some(ca) }, flags)
-}
-
-fn free_address() -> String {
-    format!("127.0.0.1:{}", free_port())
 }
 
 #[tokio::test]
@@ -90,7 +75,7 @@ async fn a_watcher_sees_a_put_and_the_end_of_its_lease() {
         return;
     }
     let scratch = Scratch::new("embed-lease");
-    let member = start(Builder::new(&scratch.0)).await;
+    let member = start(Builder::new(scratch.path())).await;
     let granted = etcdctl(&member, "lease grant 600").await;
     let lease = granted.split(' ').nth(1).expect("it has an id");
     etcdctl(&member, &format!("put k v --lease={lease}")).await;
@@ -105,7 +90,7 @@ async fn users_must_log_in() {
         return;
     }
     let scratch = Scratch::new("embed-users");
-    let member = start(Builder::new(&scratch.0)).await;
+    let member = start(Builder::new(scratch.path())).await;
     for line in ["user add root:secret", "role add root", "user grant-role root root", "auth enable"] {
         etcdctl(&member, line).await;
     }
@@ -120,13 +105,12 @@ async fn a_member_joins_over_tls_and_learns_of_its_removal() {
     }
     let scratch = Scratch::new("embed-tls");
     let (files, flags) = certificates(&scratch);
-    let builder = |name| {
-        Builder::new(scratch.0.join(name)).name(name).client_tls(files.clone()).peer_tls(files.clone())
-    };
+    let builder =
+        |name| Builder::new(scratch.join(name)).name(name).client_tls(files.clone()).peer_tls(files.clone());
     let first = start(builder("first")).await;
     assert!(first.client_url().starts_with("https://") && first.peer_url().starts_with("https://"));
     etcdctl(&first, &format!("{flags} put k v")).await;
-    let anonymous = format!("--cacert={}/ca.crt --command-timeout=1s get k", scratch.0.display());
+    let anonymous = format!("--cacert={}/ca.crt --command-timeout=1s get k", scratch.path().display());
     attempt(&first, &anonymous).await.expect_err("it needs a certificate");
 
     let second = start(builder("second").peer_url("127.0.0.1:0").join([first.peer_url()])).await;
@@ -135,7 +119,7 @@ async fn a_member_joins_over_tls_and_learns_of_its_removal() {
     let id =
         list.lines().find(|line| line.contains(second.peer_url())).and_then(|line| line.split(',').next());
     let remove = format!("{flags} member remove {}", id.expect("it is listed"));
-    assert!(eventually(async || attempt(&first, &remove).await.is_ok()).await);
+    eventually_async("the removal", async || attempt(&first, &remove).await).await;
     assert_eq!(timeout(LIMIT, second.failed()).await.expect("it stops").kind(), ErrorKind::Removed);
     assert_eq!(second.stop().await.map_err(|error| error.kind()), Err(ErrorKind::Removed));
 }
@@ -147,17 +131,18 @@ async fn a_member_restarts_on_other_ports_with_each_engine() {
     }
     for engine in [EngineKind::Memory, EngineKind::Redb, EngineKind::Fjall] {
         let scratch = Scratch::new("embed-restart");
-        let member = start(Builder::new(&scratch.0).engine(engine)).await;
+        let member = start(Builder::new(scratch.path()).engine(engine)).await;
         etcdctl(&member, "put k 1").await;
         etcdctl(&member, "defrag").await;
         member.stop().await.expect("it stops");
-        let member = start(Builder::new(&scratch.0)).await;
+        let member = start(Builder::new(scratch.path())).await;
         etcdctl(&member, "put k 2").await;
         drop(member);
-        let member = start(Builder::new(&scratch.0)).await;
+        let member = start(Builder::new(scratch.path())).await;
         watch(&member, &["PUT", "k", "1", "PUT", "k", "2"]).await;
         let urls = format!("{}, {}", member.peer_url(), member.client_url());
-        assert!(eventually(async || etcdctl(&member, "member list").await.contains(&urls)).await);
+        eventually_async("the new URLs", async || etcdctl(&member, "member list").await.contains(&urls))
+            .await;
     }
 }
 
@@ -168,13 +153,13 @@ async fn three_members_outlive_the_stop_of_each() {
     }
     let scratch = Scratch::new("embed-three");
     let cluster = ["a", "b", "c"].map(|name| (name, free_address()));
-    let builder = |name: &str| Builder::new(scratch.0.join(name)).name(name).initial_cluster(cluster.clone());
+    let builder = |name: &str| Builder::new(scratch.join(name)).name(name).initial_cluster(cluster.clone());
     let mut members = vec![builder("a").start().await.expect("it starts")];
     timeout(Duration::from_millis(200), members[0].ready()).await.expect_err("one member is no quorum");
     members.extend([start(builder("b")).await, start(builder("c")).await]);
     for (name, _) in &cluster {
         members.remove(0).stop().await.expect("it stops");
-        assert!(eventually(async || attempt(&members[0], &format!("put k {name}")).await.is_ok()).await);
+        eventually_async("a put", async || attempt(&members[0], &format!("put k {name}")).await).await;
         members.push(start(builder(name)).await);
         assert_eq!(etcdctl(&members[2], "get k").await, format!("k\n{name}\n"));
     }
@@ -183,8 +168,8 @@ async fn three_members_outlive_the_stop_of_each() {
 #[tokio::test]
 async fn a_failed_start_names_its_cause_and_holds_nothing() {
     let scratch = Scratch::new("embed-errors");
-    let running = start(Builder::new(scratch.0.join("running"))).await;
-    let new = || Builder::new(scratch.0.join("new"));
+    let running = start(Builder::new(scratch.join("running"))).await;
+    let new = || Builder::new(scratch.join("new"));
     let own = free_address();
     for (builder, kind, text) in [
         (new().set("no-such-flag", "1"), ErrorKind::Config, "--no-such-flag"),
@@ -194,8 +179,8 @@ async fn a_failed_start_names_its_cause_and_holds_nothing() {
         (new().set("election-timeout", "100"), ErrorKind::Config, "five times"),
         (new().client_url("https://127.0.0.1:0"), ErrorKind::Config, "needs --cert-file"),
         (new().client_url(running.client_url()), ErrorKind::Listen, "cannot listen on"),
-        (Builder::new(scratch.0.join("running")), ErrorKind::Locked, "locked"),
-        (Builder::new(&scratch.0), ErrorKind::Storage, "not a dkv data directory"),
+        (Builder::new(scratch.join("running")), ErrorKind::Locked, "locked"),
+        (Builder::new(scratch.path()), ErrorKind::Storage, "not a dkv data directory"),
         (new().peer_url(&own).join([&own]), ErrorKind::Join, "own address"),
     ] {
         let error = builder.start().await.expect_err(text);
@@ -231,7 +216,7 @@ async fn a_stopped_member_leaves_no_port_thread_or_file() {
     let scratch = Scratch::new("embed-release");
     let (files, _) = certificates(&scratch);
     let addresses = Vec::from_iter(addresses.split(',').map(str::to_owned));
-    let new = |name| Builder::new(scratch.0.join(name)).client_url(&addresses[0]).peer_url(&addresses[1]);
+    let new = |name| Builder::new(scratch.join(name)).client_url(&addresses[0]).peer_url(&addresses[1]);
     let before = held().len();
     for builder in [
         new("memory"),
@@ -252,6 +237,10 @@ async fn a_stopped_member_leaves_no_port_thread_or_file() {
                 UdpSocket::bind(address).expect("the UDP port is free");
             }
         }
-        assert!(eventually(async || held().len() <= before).await, "{builder:?} left {:?}", held());
+        let is_released = async || match held() {
+            held if held.len() <= before => Ok(()),
+            held => Err(format!("{builder:?} left {held:?}")),
+        };
+        eventually_async("the threads and the files to go", is_released).await;
     }
 }

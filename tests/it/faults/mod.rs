@@ -20,7 +20,7 @@ mod refused_starts;
 mod replies;
 mod resets;
 mod restarts;
-pub(crate) mod restore;
+mod restore;
 mod settings;
 mod silent_members;
 mod simulated;

@@ -11,9 +11,6 @@ use dkv::node::founding::remains;
 use crate::kit::backups::{RESTORE, backed_up, names};
 use crate::kit::{Member, SmallDisk, run_in, succeed_in};
 
-// `embed` imports this from here.
-pub(crate) use crate::kit::succeed_in as succeeds;
-
 /// The cluster id and the revision of a stopped member.
 fn cluster_and_revision(directory: &Path) -> (u64, u64) {
     let found = Directory::look_at(directory).and_then(|disk| remains(&disk)).expect("it holds a member");
