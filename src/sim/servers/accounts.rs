@@ -10,7 +10,7 @@ use crate::kv::KeyRange;
 use crate::machine::Tables;
 use crate::machine::watch::{Body, Rejection};
 use crate::raft::{Bytes, Index};
-use crate::shard::{self, Vote};
+use crate::shard;
 use crate::sim::isolation::Anomaly;
 use crate::sim::permissions::{Decision, Permissions, check_decision, decision_of};
 use crate::state_machine::Response;
@@ -24,11 +24,12 @@ fn authorized(checked: Result<(), Anomaly>) -> Checked {
     checked.map_err(|Anomaly { name, witness }| Property::Authorized.violated(format!("{name}: {witness}")))
 }
 
-/// The accounts at each entry, and who has asked for which entry.
+/// The accounts at each entry, and the client of each entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Accounts {
     /// By the entry that changed them.
     versions: BTreeMap<Index, Arc<Permissions>>,
+    /// The accounts before the first change.
     none: Arc<Permissions>,
     /// The client of each entry that was proposed by a member that knew of accounts.
     callers: BTreeMap<Bytes, Caller>,
@@ -77,6 +78,9 @@ impl Accounts {
             }
         };
         let decision = current.decide_entry(view, entry);
+
+        // Decide the entry again for the client that really sent it. This detects a member that drops or changes the
+        // caller.
         let of_client = match (self.callers.get(entry), shard::Command::of_entry(&body)) {
             (None, _) => decision,
             (
@@ -109,15 +113,20 @@ impl Accounts {
             authorized(check_decision(found, expected, || format!("entry {index}")))?;
         }
         let has_changed = permissions.is_some();
-        self.versions.extend(permissions.map(|permissions| (index, Arc::new(permissions))));
+        if let Some(permissions) = permissions {
+            self.versions.insert(index, Arc::new(permissions));
+        }
         if auth::is_command(entry) && !auth::has_caller(entry) {
             authorized(self.at(index).check(view))?;
             if matches!(response, Response::Shard(_, reply) if **reply == shard::Reply::Done) {
                 self.confirmed = self.versions.last_key_value().map_or(Index::ZERO, |(copied, _)| *copied);
             }
         } else if has_written && self.confirmed > Index::ZERO {
-            let is_old = |vote: &Vote| vote.prepared < self.confirmed;
-            let commits_old = matches!(shard::Command::of_entry(entry), Ok(shard::Command::Finish { vote, .. }) if is_old(&vote));
+            // A transaction that was prepared earlier had its permissions checked against older accounts.
+            let commits_old = matches!(
+            shard::Command::of_entry(entry),
+            Ok(shard::Command::Finish { vote, .. }) if vote.prepared < self.confirmed
+            );
             Property::Authorized.require(!commits_old, || {
                 format!(
                     "entry {index} commits a transaction from before the confirmed accounts of {}",

@@ -72,7 +72,7 @@ pub enum Action {
     Copy(NodeId),
     /// Try to start a stopped member from the copy of its directory. It is stopped again if no peer refuses it.
     StartFromCopy(NodeId),
-    /// The same with an empty directory.
+    /// Like `StartFromCopy`, but with an empty directory.
     StartEmpty(NodeId),
     /// A member exchanges handshakes with a cluster that has the same ids, as if their addresses were crossed.
     CrossAddresses(NodeId),

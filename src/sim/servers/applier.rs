@@ -87,6 +87,8 @@ impl From<ApplyError> for End {
 }
 
 impl<E: Flushable, M: Rules, A: Audit> Applier<'_, E, M, A> {
+    /// A member that has not agreed to level 2 meets an entry or a snapshot of it. Only an old release cannot read
+    /// that.
     fn meet_level_2(&mut self) -> Result<(), End> {
         self.audit.meet_level_2(self.id)?;
         if self.release == Release::Old {
@@ -96,6 +98,7 @@ impl<E: Flushable, M: Rules, A: Audit> Applier<'_, E, M, A> {
         Ok(())
     }
 
+    /// Opens the accepted copy that ends at the checkpoint `last`.
     fn load_copy(&mut self, last: EntryId) -> Result<Engine<E>, Violation> {
         let id = self.id;
         // A later copy may overtake one that was never loaded.
@@ -131,6 +134,8 @@ impl<E: Flushable, M: Rules, A: Audit> Executor<Engine<E>> for Applier<'_, E, M,
     ) -> Result<(), End> {
         Property::WorkIsBounded
             .require(!self.needs_flush, || format!("{} applies {} without a flush", self.id, entry.id))?;
+
+        // While a flush runs, the changes may grow to several flushes before the loop must wait.
         let flushes = if engine.is_flushing() { BACKLOG_FLUSHES } else { 1 };
         self.needs_flush = engine.backlog_bytes().is_some_and(|bytes| bytes >= flushes * self.flush_bytes);
         if matches!(self.release, Release::Old | Release::Held) && needs_level_2(entry) {
@@ -166,7 +171,9 @@ impl<E: Flushable, M: Rules, A: Audit> Executor<Engine<E>> for Applier<'_, E, M,
 
     fn publish(&mut self, _: Option<&Roster>, engine: &Engine<E>) {
         *self.applied = engine.position().applied;
-        self.published.iter_mut().for_each(|view| view.clone_from(engine));
+        if let Some(view) = self.published {
+            view.clone_from(engine);
+        }
     }
 
     fn report(&mut self, reports: impl Iterator<Item = Input>) -> Result<(), End> {

@@ -20,6 +20,7 @@ impl Archive {
         if budget_bytes > 0 && disk.unsynced().any(|write| write.purge.is_some()) {
             let mut log = disk.synced().clone();
             for write in disk.unsynced() {
+                // The archive must have no gap before the log. A purge that drops the whole log leaves one.
                 if !self.ends_at(log.purged.index) || write.purge.is_some_and(|purge| !purge.keep_suffix) {
                     self.0.clear();
                 }
@@ -28,6 +29,8 @@ impl Archive {
                 log.apply(write.clone());
             }
         }
+
+        // Keep the newest entries that fit into the budget.
         let mut size_bytes = 0;
         let kept = self.0.iter().rev().take_while(|entry| {
             size_bytes += to_bytes(*entry).len() as u64;

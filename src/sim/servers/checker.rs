@@ -18,7 +18,7 @@ use crate::codec::crc32c;
 use crate::host::metadata::advertised_level;
 use crate::host::{Outcome, Reply, Request, Ticket};
 use crate::kv::{Members, Revision, View};
-use crate::machine::{Command, Lease, Level, ReferenceEngine, Sizes, TableEngine, Tables};
+use crate::machine::{Command, Lease, Level, Meta, ReferenceEngine, Sizes, TableEngine, Tables};
 use crate::raft::{Bytes, Configuration, Entry, Index, NodeId, Payload, Term};
 use crate::replica::Failure;
 use crate::shard::{self, Slots};
@@ -32,7 +32,7 @@ struct Open {
     request: Request,
     /// The last entry that any member had applied when the request began.
     floor: Index,
-    /// By the member's clock. Procedures have none.
+    /// By the member's clock. Only writes and reads have one.
     deadline: Option<Duration>,
     /// For a sweep: the member's latest compaction when the request began.
     compacted: Option<Revision>,
@@ -40,15 +40,17 @@ struct Open {
 
 /// What is known of the proposals of one command.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-struct Fate {
+struct Proposals {
     proposed: usize,
     refused: Vec<Failure>,
     applied: Vec<Index>,
 }
 
-impl Fate {
+impl Proposals {
+    /// Each proposal is applied at most once, and not at all if it was refused. Equal commands cannot be told apart, so
+    /// the check compares counts.
     fn check(&self) -> Checked {
-        let Fate { proposed, refused, applied } = self;
+        let Proposals { proposed, refused, applied } = self;
         Property::ExactlyOnce.require(applied.len() <= *proposed, || {
             format!("a command was proposed {proposed} times, and applied at the entries {applied:?}")
         })?;
@@ -68,7 +70,7 @@ pub(super) struct Checker<M: Rules> {
     /// The entries since the last [`trim`](Checker::trim), with the reference responses.
     log: Vec<(Entry<Bytes>, Option<Response>)>,
     /// By the bytes of the entry.
-    writes: BTreeMap<Bytes, Fate>,
+    writes: BTreeMap<Bytes, Proposals>,
     open: BTreeMap<Ticket, Open>,
     /// The checksum of the first snapshot of level 2 that was taken at each entry.
     snapshots: BTreeMap<Index, u32>,
@@ -116,6 +118,8 @@ impl<M: Rules> Checker<M> {
             self.accounts.trim();
         }
         self.snapshots.clear();
+
+        // Keep the events that a new watch can still ask for, and those that an open one lacks.
         let bounds = meta(self.reference.engine());
         self.events.forget_before(watched.map_or(bounds.first_event, |next| next.min(bounds.first_event)));
         if let Some(compacted) = bounds.compacted.filter(|_| bounds.level > Level::FIRST) {
@@ -130,43 +134,68 @@ impl<M: Rules> Checker<M> {
 
     /// Applies the next entry to the reference, and checks its effects.
     fn advance(&mut self, entry: &Entry<Bytes>, configuration: &Configuration) -> Checked {
-        let before = meta(self.reference.engine());
-        let revision = self.reference.engine().position().revision;
-        let keys = (before.level > Level::FIRST && may_have_events(entry))
-            .then(|| live_keys(self.reference.engine()));
+        // Several checks compare the states before and after the entry.
+        let view = self.reference.engine();
+        let before = meta(view);
+        let revision = view.position().revision;
+        let keys_before = (before.level > Level::FIRST && may_have_events(entry)).then(|| live_keys(view));
         let bytes = if let Payload::Command(bytes) = &entry.payload { Some(bytes) } else { None };
-        let decided = bytes.map(|bytes| self.accounts.expect(self.reference.engine(), bytes));
+        let decided = bytes.map(|bytes| self.accounts.expect(view, bytes));
         let of_shard = shard_command(entry);
-        let unpurged = (of_shard == Some(shard::Command::Purge)).then(|| self.reference.engine().clone());
+        let unpurged = (of_shard == Some(shard::Command::Purge)).then(|| view.clone());
+
         let expected = self.reference.apply(entry).expect("simulated commands are valid");
-        unpurged
-            .iter()
-            .try_for_each(|before| check_purge([before, self.reference.engine()], &before.sizes()))?;
         let is_denied = expected.as_ref().is_some_and(|response| decision_of(response).is_err());
+        if let Some(unpurged) = &unpurged {
+            check_purge(unpurged, self.reference.engine(), &unpurged.sizes())?;
+        }
         if let (Some(decided), Some(bytes), Some(response)) = (decided, bytes, expected.as_ref()) {
             let view = self.reference.engine();
-            let has_changed =
-                self.accounts.follow(decided, bytes, response, view, view.position().revision > revision)?;
-            self.seen.extend(has_changed.then_some(Situation::AccountsChanged));
+            let has_written = view.position().revision > revision;
+            let has_changed = self.accounts.follow(decided, bytes, response, view, has_written)?;
+            if has_changed {
+                self.seen.push(Situation::AccountsChanged);
+            }
         }
-        self.seen
-            .extend(matches!(entry.payload, Payload::Configuration(_)).then_some(Situation::MembersChanged));
-        expected.iter().try_for_each(check_response)?;
+        if matches!(entry.payload, Payload::Configuration(_)) {
+            self.seen.push(Situation::MembersChanged);
+        }
+        if let Some(response) = &expected {
+            check_response(response)?;
+        }
         if let Some(Response::Shard(_, reply)) = &expected {
             self.follow_move(entry, of_shard, reply)?;
         }
         self.log.push((entry.clone(), expected));
+
         let command = level_2_command(entry);
-        let view = self.reference.engine();
-        if let Some(keys) = keys {
-            let after = live_keys(view);
-            read_command(entry, |command| Some(check_quota(command, [&keys, &after]))).transpose()?;
-            self.events.record(revision.next(), command.as_ref(), keys, after);
+        if let Some(keys_before) = keys_before {
+            let keys_after = live_keys(self.reference.engine());
+            read_command(entry, |command| Some(check_quota(command, &keys_before, &keys_after)))
+                .transpose()?;
+            self.events.record(revision.next(), command.as_ref(), keys_before, keys_after);
         }
-        self.seen.extend(is_denied.then_some(Situation::RequestDenied));
-        let Some(command) = command.filter(|_| !is_denied) else { return Ok(()) };
+
+        // A denied command has changed neither the level nor a lease.
+        if is_denied {
+            self.seen.push(Situation::RequestDenied);
+            return Ok(());
+        }
+        let Some(command) = command else { return Ok(()) };
+        self.follow_level_2(entry, &command, configuration, before)
+    }
+
+    /// Checks what a command of level 2 has done to the level and to the leases.
+    fn follow_level_2(
+        &mut self,
+        entry: &Entry<Bytes>,
+        command: &Command,
+        configuration: &Configuration,
+        before: Meta,
+    ) -> Checked {
+        let view = self.reference.engine();
         let after = meta(view);
-        match command {
+        match *command {
             Command::Raise { .. } if after.level == before.level => self.seen.push(Situation::RaiseIgnored),
             Command::Raise { .. } => {
                 check_advertised(after.level, configuration, view.members())?;
@@ -176,7 +205,7 @@ impl<M: Rules> Checker<M> {
             Command::Compact(_) if after != before => self.seen.push(Situation::Compaction),
             _ => {}
         }
-        self.leases.follow(entry, &command, before, view, &mut self.seen)
+        self.leases.follow(entry, command, before, view, &mut self.seen)
     }
 
     /// A move that waits for locks must keep new ones out, or steady traffic would starve it.
@@ -232,7 +261,7 @@ impl<M: Rules> Checker<M> {
         self.open.insert(ticket, Open { at, request, floor, deadline, compacted });
     }
 
-    /// A member replies while its readers see `view`. One that has left its configuration may never apply a write.
+    /// A member replies while its readers see `view`. `has_left` says that it is outside its configuration.
     pub(super) fn reply<E: TableEngine + Clone>(
         &mut self,
         ticket: Ticket,
@@ -248,24 +277,33 @@ impl<M: Rules> Checker<M> {
         let has_leases = meta(view).level >= Level::HISTORY;
         match (request, outcome) {
             (Request::Propose(command), Ok(Reply::Applied(id, response))) => {
-                let is_own = self.writes.get(&command).is_some_and(|fate| fate.applied.contains(&id.index));
+                // The reply must name an entry with this command that was applied after the request began, and carry
+                // the reference's response. The member's readers must see the write, unless it has left and may never
+                // apply it.
+                let is_own =
+                    self.writes.get(&command).is_some_and(|proposals| proposals.applied.contains(&id.index));
                 let expected = self.logged(id.index).and_then(|(_, expected)| expected.as_ref());
                 let is_visible = id.index <= applied || has_left;
-                Property::Linearizable.require(is_own && id.index > floor && is_visible && expected == Some(response), describe)
+                let is_right = is_own && id.index > floor && is_visible && expected == Some(response);
+                Property::Linearizable.require(is_right, describe)
             }
             (Request::Propose(_), Ok(_)) => Err(Property::Linearizable.violated(describe())),
+            // Any failure but `Unknown` promises that the write has no effect.
             (Request::Propose(command), Err(failure)) if *failure != Failure::Unknown => {
-                let fate = self.writes.entry(command).or_default();
-                fate.refused.push(*failure);
-                fate.check()
+                let proposals = self.writes.entry(command).or_default();
+                proposals.refused.push(*failure);
+                proposals.check()
             }
-            (Request::Read, Ok(_)) => Property::Linearizable.require(applied >= floor, || {
-                format!("{at} served read {ticket} at entry {applied}, but {floor} was applied before the read began")
-            }),
-            (Request::Sweep, Ok(_)) => Property::RepliesMatchStore.require(!awaits_sweep::<E, M>(view, compacted), describe),
+            (Request::Read, Ok(_)) => check_read(at, ticket, applied, floor),
+            (Request::Sweep, Ok(_)) => {
+                Property::RepliesMatchStore.require(!awaits_sweep::<E, M>(view, compacted), describe)
+            }
             (Request::TimeToLive(id), Ok(Reply::Remaining(remaining))) if has_leases => {
-                let ttl = Lease::get(view, id).expect(IN_MEMORY).map(|lease| Duration::from_secs(lease.ttl_seconds));
-                Property::RepliesMatchStore.require(remaining.is_some() == ttl.is_some() && *remaining <= ttl, describe)
+                let ttl = Lease::get(view, id)
+                    .expect(IN_MEMORY)
+                    .map(|lease| Duration::from_secs(lease.ttl_seconds));
+                Property::RepliesMatchStore
+                    .require(remaining.is_some() == ttl.is_some() && *remaining <= ttl, describe)
             }
             (Request::ListLeases, Ok(Reply::Leases(listed))) if has_leases => {
                 let stored: BTreeSet<_> = Lease::all(view).map(|lease| lease.expect(IN_MEMORY).id).collect();
@@ -305,15 +343,19 @@ impl<M: Rules> Audit for Checker<M> {
         response: Option<&Response>,
     ) -> Checked {
         let index = entry.id.index;
+
+        // The first member to apply an entry drives the reference.
         if index == self.applied().next() {
             self.advance(entry, configuration)?;
             if let Payload::Command(command) = &entry.payload
-                && let Some(fate) = self.writes.get_mut(command)
+                && let Some(proposals) = self.writes.get_mut(command)
             {
-                fate.applied.push(index);
-                fate.check()?;
+                proposals.applied.push(index);
+                proposals.check()?;
             }
         }
+
+        // An entry from before the last trim is no longer known, and passes.
         let agrees = self
             .logged(index)
             .is_none_or(|(first, expected)| first == entry && expected.as_ref() == response);
@@ -329,7 +371,9 @@ impl<M: Rules> Audit for Checker<M> {
         let expected = self.snapshots.get(&last).copied().or_else(of_reference);
         let checksum = crc32c(bytes);
         self.snapshots.insert(last, checksum);
-        self.seen.extend(expected.map(|_| Situation::SnapshotCompared));
+        if expected.is_some() {
+            self.seen.push(Situation::SnapshotCompared);
+        }
         Property::StateMachineSafety.require(expected.is_none_or(|expected| expected == checksum), || {
             format!("the snapshot of {member} at entry {last} differs from another of that entry")
         })
@@ -344,6 +388,13 @@ impl<M: Rules> Audit for Checker<M> {
     fn see(&mut self, situation: Situation) {
         self.seen.push(situation);
     }
+}
+
+/// A read must see every entry that any member had applied when it began.
+fn check_read(at: NodeId, ticket: Ticket, applied: Index, floor: Index) -> Checked {
+    Property::Linearizable.require(applied >= floor, || {
+        format!("{at} served read {ticket} at entry {applied}, but {floor} was applied before the read began")
+    })
 }
 
 fn shard_command(entry: &Entry<Bytes>) -> Option<shard::Command> {
@@ -362,6 +413,8 @@ fn may_have_events(entry: &Entry<Bytes>) -> bool {
     .unwrap_or(false)
 }
 
+/// The level may rise only if every member has advertised it. A member that has not might stop at the next entry of
+/// that level.
 fn check_advertised(level: Level, configuration: &Configuration, members: &Members) -> Checked {
     let silent =
         configuration.members().find(|id| members.get(*id).is_none_or(|note| advertised_level(note) < level));

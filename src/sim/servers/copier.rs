@@ -59,6 +59,8 @@ impl Piece {
             Answer::UpToDate => return None,
             Answer::Changes(id, flush, rest) => {
                 let mut layer = flush.layer.clone();
+
+                // The recipient has only the rows before `rest`. It gets the others later, with these changes in them.
                 layer.retain(|key, _| rest.as_ref().is_none_or(|rest| key < rest));
                 return piece(false, id, rest, layer, &flush.head);
             }
@@ -100,7 +102,9 @@ impl Copier {
     pub(super) fn take_order(&mut self, order: CopyWork, stores: &mut Stores) {
         match order {
             CopyWork::Reach(donor, checkpoint) => {
-                if self.goal.replace((donor, checkpoint)).is_none_or(|(old, _)| old != donor) {
+                // A new donor is called at once, and an answer of the old one no longer counts.
+                let previous = self.goal.replace((donor, checkpoint));
+                if previous.is_none_or(|(old, _)| old != donor) {
                     self.end_call(Duration::ZERO);
                 }
             }
@@ -112,6 +116,8 @@ impl Copier {
             }
             CopyWork::Declined => self.is_reported = false,
         }
+
+        // A reported copy outlasts a cancellation, because the host may still accept it.
         if self.goal.is_none() && !self.is_reported {
             self.recipient = Recipient::default();
             self.discard(stores);
@@ -121,11 +127,15 @@ impl Copier {
 
     fn discard(&mut self, stores: &mut Stores) {
         self.copy = None;
-        self.durable.take().into_iter().for_each(|lineage| stores.remove(lineage));
+        if let Some(lineage) = self.durable.take() {
+            stores.remove(lineage);
+        }
     }
 
+    /// Ends the open call, so that a late answer to it is ignored. The next call is due at `next_at`.
     fn end_call(&mut self, next_at: Duration) {
-        (self.call, self.call_at) = (self.call + 1, next_at);
+        self.call += 1;
+        self.call_at = next_at;
     }
 
     /// Whether the copy is complete, and the host does not know yet.
@@ -136,7 +146,9 @@ impl Copier {
     pub(super) fn has_work(&self, now: Duration) -> bool {
         let is_due =
             |(_, last): (NodeId, EntryId)| self.call_at <= now || self.recipient.next(last.index).is_none();
-        self.report.is_some() || (!self.is_reported && self.goal.is_some_and(is_due))
+        // A reported copy must not change before the host's verdict.
+        let can_advance = !self.is_reported && self.goal.is_some_and(is_due);
+        self.report.is_some() || can_advance
     }
 
     /// Asks for the next piece, makes a complete copy durable, or reports it.
@@ -169,7 +181,11 @@ impl Copier {
         let copy = self.copy.clone().expect("a complete copy has had a piece");
         self.is_reported = true;
         self.report = Some(copy.head.position.applied);
-        self.durable.replace(stores.add(id, copy, is_image)).into_iter().for_each(|old| stores.remove(old));
+        // A copy that the host has declined is replaced by this later one.
+        let lineage = stores.add(id, copy, is_image);
+        if let Some(declined) = self.durable.replace(lineage) {
+            stores.remove(declined);
+        }
         None
     }
 
@@ -181,6 +197,7 @@ impl Copier {
         now: Duration,
         stores: &mut Stores,
     ) -> bool {
+        // The call has timed out, or its donor was replaced.
         if call != self.call {
             return false;
         }

@@ -101,16 +101,20 @@ impl Content {
     pub(super) fn receive<R: checkpoint::Rules>(&mut self, layer: &Layer, head: &Head) {
         let mut values = self.head.values.clone();
         for ((space, key), row) in layer {
-            row.iter().for_each(|row| values.note::<R>(*space, key, row, head.apart_bytes_min));
+            if let Some(row) = row {
+                values.note::<R>(*space, key, row, head.apart_bytes_min);
+            }
         }
         self.write(layer, head);
         self.head.values = values;
     }
 
-    /// What is wrong with the references.
+    /// Checks the references from rows to the values that are stored apart. Returns the first defect.
     pub(super) fn check_values(&self) -> Option<String> {
         let rows =
             self.rows.iter().map(|((space, key), row)| Ok::<_, ()>((*space, key.clone(), row.clone())));
+
+        // The level is the first word of the first row in the meta table. A store without that row is at level 1.
         let meta = self.rows.range((Space::Table(Table::Meta), "".into())..).next();
         let level =
             meta.filter(|((space, _), _)| *space == Space::Table(Table::Meta)).map(|(_, row)| row.words[0]);
@@ -142,18 +146,22 @@ impl OnDisk {
         self.layers.get(|layer| layer.get(key).cloned(), |base| Ok(base.rows.get(key).cloned()))
     }
 
+    /// The rows of one space between two bounds.
     fn scan(
         &self,
         space: Space,
-        (from, until): (Bound<&[u8]>, Bound<&[u8]>),
+        from: Bound<&[u8]>,
+        until: Bound<&[u8]>,
     ) -> impl Iterator<Item = Indexed> + use<'_> {
-        let (from, until) =
-            (from.map(|key| (space, Key::from(key))), until.map(|key| (space, Key::from(key))));
+        let from = from.map(|key| (space, Key::from(key)));
+        let until = until.map(|key| (space, Key::from(key)));
         let bounds = || (from.clone(), until.clone());
         let rows = self.layers.scan(
             |layer| layer.range(bounds()).map(|(key, row)| (key, row.as_ref())),
             |base| base.rows.range(bounds()).map(Ok),
         );
+
+        // All spaces share one map, so a scan without an upper bound runs on into the next space.
         rows.take_while(move |found| found.as_ref().is_ok_and(|((found, _), _)| *found == space))
             .map(|found| found.map(|((_, key), row)| (key.clone(), row.clone())))
     }
@@ -164,11 +172,14 @@ impl OnDisk {
         from: &Key,
         until: Option<&Key>,
     ) -> impl Iterator<Item = Indexed> + use<'_> {
+        // A map panics at a range that ends before it starts.
         let end = until.map_or(Bound::Unbounded, |until| Bound::Excluded(until.max(from).as_slice()));
-        self.scan(Space::Table(table), (Bound::Included(from), end))
+        self.scan(Space::Table(table), Bound::Included(from), end)
     }
 
-    fn account(&mut self, (space, key): &RowKey, old: Option<&IndexRow>, new: Option<&IndexRow>) {
+    /// Updates the usage for a row that changes from `old` to `new`.
+    fn account(&mut self, key: &RowKey, old: Option<&IndexRow>, new: Option<&IndexRow>) {
+        let (space, key) = key;
         let [old, new] = [old, new].map(|row| row.map(IndexRow::value_bytes));
         match space {
             Space::Live => self.usage.replace_key(key.len(), old, new),
@@ -335,7 +346,10 @@ impl<E: TableEngine + Clone, R: checkpoint::Rules> Tables for Engine<E, R> {
     }
 
     fn index_range(&self, keys: &KeyRange) -> impl Iterator<Item = Indexed> {
-        let on_disk = self.disk.as_ref().map(|disk| disk.scan(Space::Live, keys.bounds()));
+        let on_disk = self.disk.as_ref().map(|disk| {
+            let (from, until) = keys.bounds();
+            disk.scan(Space::Live, from, until)
+        });
         let in_memory = self.unless_on_disk().map(|memory| memory.index_range(keys));
         in_memory.into_iter().flatten().chain(on_disk.into_iter().flatten())
     }
@@ -368,8 +382,12 @@ impl<E: TableEngine + Clone, R: checkpoint::Rules> TableEngine for Engine<E, R> 
         }
         values::commit::<R>(self, batch.changes.into_iter(), rows)?;
         let Head { position, sessions, members, .. } = &mut self.disk.as_mut().expect("it is on disk").head;
-        batch.sessions.into_iter().for_each(|change| sessions.apply(change, batch.position.applied.index));
-        batch.note.into_iter().for_each(|(member, note)| members.set(member, note));
+        for change in batch.sessions {
+            sessions.apply(change, batch.position.applied.index);
+        }
+        if let Some((member, note)) = batch.note {
+            members.set(member, note);
+        }
         *position = batch.position;
         Ok(())
     }
@@ -403,7 +421,8 @@ impl<E: TableEngine + Clone, R: checkpoint::Rules> Flushable for Engine<E, R> {
         Flush { layer, head: disk.head.clone(), is_checkpoint }
     }
 
-    fn flushed(&mut self, (base, id): Self::Base, durable: &mut Vec<EntryId>) {
+    fn flushed(&mut self, base: Self::Base, durable: &mut Vec<EntryId>) {
+        let (base, id) = base;
         self.disk.as_mut().expect("only an engine on disk flushes").layers.flushed(base, id, durable);
     }
 }

@@ -44,7 +44,8 @@ pub(super) struct Leases {
     running: Stopwatch,
     /// When each grant and renewal was sent.
     sent: BTreeMap<Bytes, Moment>,
-    /// Each lease's time to live, and the latest sending of a renewal that took effect. That includes all acknowledged ones.
+    /// Each lease's time to live, and the latest sending of a renewal that took effect. That includes all acknowledged
+    /// ones.
     live: BTreeMap<LeaseId, (Duration, Moment)>,
 }
 
@@ -56,6 +57,7 @@ impl Leases {
 
     /// A member's clock has advanced. Beyond one election timeout, the member was paused.
     pub(super) fn elapse(&mut self, member: NodeId, elapsed: Duration, election: Duration) {
+        // Without a lease nothing needs timing, and an unchanged stopwatch keeps equal states of a model equal.
         if !self.sent.is_empty() || !self.live.is_empty() {
             self.total.advance(member, elapsed);
             self.running.advance(member, elapsed.min(election));
@@ -66,7 +68,8 @@ impl Leases {
         Moment { total: self.total.read(), running: self.running.read() }
     }
 
-    /// A client sends a command. Of equal renewals the first counts, because the check cannot tell which one is applied.
+    /// A client sends a command. Of equal renewals the first counts, because the check cannot tell which one is
+    /// applied.
     pub(super) fn send(&mut self, entry: &Bytes) {
         if let Ok(Any::Machine(Decoded::Other(Command::Grant { .. } | Command::Renew(_)))) =
             Envelope::open(entry).command()
@@ -116,6 +119,9 @@ impl Leases {
             }
             _ => {}
         }
+
+        // Any other lease that is gone has expired. It must have had its whole time, and the leader of the entry's term
+        // must have decided that.
         let ended: Vec<_> = self.live.extract_if(.., |id, _| get(*id).is_none()).collect();
         for (LeaseId(id), (ttl, renewed)) in ended {
             let now = self.now();

@@ -31,6 +31,8 @@ fn cost(event: &Event) -> usize {
 pub(super) fn check_message(message: &Message, sizes: &Sizes, is_fed: bool) -> Checked {
     let Body::Events { events, .. } = &message.body else { return Ok(()) };
     let last = events.last().map(|event| event.revision);
+
+    // A revision is never split, so the limits apply only to the revisions before the last.
     let earlier = || events.iter().filter(|event| Some(event.revision) < last);
     let fits = if is_fed {
         earlier().count() < sizes.changes_per_query
@@ -57,8 +59,8 @@ pub(super) fn check_page(page: &Page, sizes: &Sizes) -> Checked {
     Property::WorkIsBounded.require(fits && (may_end || !is_cut), || format!("{page:?} has a wrong size"))
 }
 
-/// A step of a purge has led from `before` to `after`.
-pub(super) fn check_purge([before, after]: [&impl View; 2], sizes: &Sizes) -> Checked {
+/// A step of a purge has led from `before` to `after`. Only the last key that it deleted may reach a limit.
+pub(super) fn check_purge(before: &impl View, after: &impl View, sizes: &Sizes) -> Checked {
     let all = KeyRange::all();
     let is_gone = |kv: &KeyValue| after.get(&kv.key).expect(IN_MEMORY).is_none();
     let mut bytes = 0;

@@ -1,4 +1,4 @@
-//! Checks what each step of a host owes to its executor and to the operator.
+//! Checks the effects of each step of a host: its timers, the copies that it starts, and its alerts.
 
 use alloc::format;
 
@@ -39,7 +39,7 @@ impl<E, H: Rules, M: state_machine::Rules> Process<E, H, M> {
     /// The host has taken a step with these effects.
     pub(super) fn check_obligations(&mut self, cause: &Cause, effects: &[Effect]) -> Checked {
         let id = self.host.replica().node().id();
-        // Otherwise the event loop would spin.
+        // A tick must move the deadline into the future, or the event loop would spin.
         let is_overdue = cause.is_tick && self.host.deadline().is_some_and(|deadline| deadline <= self.clock);
         Property::Progress.require(!is_overdue, || format!("{id} needs another tick at once"))?;
         effects.iter().try_for_each(|effect| {

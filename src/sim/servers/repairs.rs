@@ -14,7 +14,8 @@ use crate::raft::{Bytes, Index, Node, NodeId, Raft};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Observer {
     settings: Settings,
-    /// For each member that gossip reports as dead: since when nothing has contradicted that, and the commit index then.
+    /// For each member that gossip reports as dead: since when nothing has contradicted that, and the commit index
+    /// then.
     hinted: BTreeMap<NodeId, (Duration, Index)>,
     pub(super) released: BTreeSet<NodeId>,
     /// The members that the host has reported as dead, and as the spares that replace them.
@@ -42,9 +43,16 @@ impl Observer {
         match input {
             Input::Hints(dead) => {
                 self.hinted.retain(|id, _| dead.contains(id));
-                dead.iter().for_each(|id| _ = self.hinted.entry(*id).or_insert(start));
+                for id in dead {
+                    self.hinted.entry(*id).or_insert(start);
+                }
             }
-            Input::Packet(packet) => _ = self.hinted.entry(packet.from()).and_modify(|since| *since = start),
+            // A packet shows that its sender is alive, so its silence starts over.
+            Input::Packet(packet) => {
+                if let Some(since) = self.hinted.get_mut(&packet.from()) {
+                    *since = start;
+                }
+            }
             Input::Released(members) => self.released.clone_from(members),
             Input::Machine(report) => self.settings.clone_from(&report.settings),
             _ => {}
@@ -75,12 +83,12 @@ impl Observer {
         Err(Property::DeathConfirmed.violated(detail))
     }
 
-    /// The leader replaces a voter.
+    /// The leader replaces a voter. At least `dead-after` must have passed since its previous replacement.
     pub(super) fn check_pace(&mut self, now: Duration) -> Checked {
-        let interval = self.replaced_at.replace(now).map(|previous| now - previous);
-        let early = interval.filter(|interval| *interval < self.settings.dead_after);
-        early.map_or(Ok(()), |interval| {
-            Err(Property::OneReplacementAtATime.violated(format!("two replacements are {interval:?} apart")))
+        let Some(previous) = self.replaced_at.replace(now) else { return Ok(()) };
+        let interval = now - previous;
+        Property::OneReplacementAtATime.require(interval >= self.settings.dead_after, || {
+            format!("two replacements are {interval:?} apart")
         })
     }
 }

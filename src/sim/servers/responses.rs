@@ -15,6 +15,8 @@ pub(super) fn check_response(response: &Response) -> Checked {
     let encoded = to_bytes(response);
     let decoded = from_bytes::<Response>(&encoded);
     let size_bytes = response.size_bytes();
+
+    // A transaction counts exactly its returned keys and values. Any other response counts at most its encoding.
     let fits = outcomes(response)
         .map_or(size_bytes <= encoded.len() as u64, |found| size_bytes == returned_bytes(found));
     Property::RepliesMatchStore.require(decoded.as_ref() == Ok(response) && fits, || {
@@ -56,7 +58,11 @@ fn returned_bytes(outcomes: &[OpOutcome]) -> u64 {
 
 /// A full member refuses the commands that need the quota. Any other client's command must set no key, and the second
 /// phase of a commit must not need it.
-pub(super) fn check_quota(command: Command<'_>, [before, after]: [&BTreeMap<Key, Record>; 2]) -> Checked {
+pub(super) fn check_quota(
+    command: Command<'_>,
+    before: &BTreeMap<Key, Record>,
+    after: &BTreeMap<Key, Record>,
+) -> Checked {
     let sets_key = after.iter().any(|(key, record)| before.get(key) != Some(record));
     let is_right = match &command {
         Command::Machine(Decoded::Other(command)) => command.needs_quota() || !sets_key,

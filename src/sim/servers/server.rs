@@ -77,7 +77,7 @@ pub(super) struct Directory {
     pub(super) record: Record,
     pub(super) positions: BTreeMap<NodeId, LogPosition>,
     pub(super) timers: SavedTimers,
-    /// The last applied entry, as far as the member remembers it.
+    /// The last applied entry, up to which a start replays the log.
     pub(super) applied: EntryId,
     /// How often the member has run from this directory.
     pub(super) runs: u64,
@@ -131,7 +131,7 @@ pub(super) struct Process<E, H, M: state_machine::Rules> {
     pub(super) waiting: BTreeSet<Worker>,
     pub(super) snapshot_faults: SnapshotFaults,
     pub(super) alerts: BTreeSet<Alert>,
-    /// The peers' incarnations that have a connection to this process, by run.
+    /// Each peer that has a connection to this process, with the run of the peer that opened it.
     pub(super) connections: BTreeSet<(NodeId, u64)>,
     /// For the checks: when each peer was last heard, and the highest position that it has shown this process.
     pub(super) seen: BTreeMap<NodeId, (Duration, LogPosition)>,
@@ -189,6 +189,12 @@ pub(super) struct Worked {
     pub(super) is_fatal: bool,
 }
 
+impl Worked {
+    fn reporting(input: Input) -> Worked {
+        Worked { inputs: Vec::from([input]), ..Worked::default() }
+    }
+}
+
 impl<E: Flushable, H: Rules, M: state_machine::Rules> Server<E, H, M> {
     /// A server that has never run. An initial member has the log of a cluster that member 1 leads.
     pub(super) fn new(id: NodeId, settings: &Settings, release: Release) -> Self {
@@ -210,8 +216,14 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Server<E, H, M> {
     pub(super) fn sample(&mut self) -> Input {
         let awaits_flush = self.process.as_ref().is_some_and(|process| process.awaits_flush);
         let workers = [Worker::Log, Worker::Apply, Worker::Snapshots, Worker::Flush];
-        let is_busy = |worker: &Worker| self.has_work(*worker) || (*worker == Worker::Apply && awaits_flush);
+        // An apply loop that waits for a flush has no work that it could do, but is busy all the same.
+        let is_busy = |worker: &Worker| match worker {
+            Worker::Apply if awaits_flush => true,
+            _ => self.has_work(*worker),
+        };
         let busy = workers.into_iter().filter(is_busy).collect();
+
+        // A worker is stuck if it was busy at the previous sample, and has done nothing since.
         let waiting = self.process.as_mut().map(|process| core::mem::replace(&mut process.waiting, busy));
         let [log, apply, snapshots, flush] =
             workers.map(|worker| waiting.as_ref().is_some_and(|waiting| waiting.contains(&worker)));
@@ -246,11 +258,13 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Server<E, H, M> {
         let Directory { disk, stores, archive, runs, .. } = &mut self.directory;
         let process = self.process.as_mut().expect("it runs");
         match message {
+            // Only members of the configuration are served.
             CopyMessage::Fetch(..) | CopyMessage::FetchEntries(_)
                 if !process.host.replica().node().configuration().contains(from) =>
             {
                 (None, None)
             }
+            // The host is asked for the checkpoint. The recipient gets an empty answer, and calls again after a pause.
             CopyMessage::Fetch(call, Fetch::Checkpoint(least)) => {
                 (Some(Input::CheckpointWanted(least)), Some(CopyMessage::Piece(call, None)))
             }
@@ -263,6 +277,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Server<E, H, M> {
                 (None, Some(CopyMessage::Entries(after, fetched)))
             }
             CopyMessage::Entries(after, fetched) => {
+                // The host gets only the answer to the call that is open. Any other answer is late.
                 let call = process.fetch.take_if(|call| (call.leader, call.after) == (from, after));
                 match &fetched {
                     Fetched::Entries(entries) if entries.is_empty() => {}
@@ -272,6 +287,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Server<E, H, M> {
                 (call.map(|_| Input::Fetched { leader: from, after, fetched }), None)
             }
             CopyMessage::Piece((run, call), piece) => {
+                // The call numbers start over with each run, so an answer to an earlier run is dropped.
                 if run == *runs && process.copier.take_piece(call, piece, process.clock, stores) {
                     audit.see(Situation::CopyRestarted);
                 }
@@ -284,8 +300,10 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Server<E, H, M> {
         self.process.as_ref().is_some_and(|process| match worker {
             Worker::Log => self.directory.disk.pending() > 0,
             Worker::Apply => {
-                (!process.awaits_flush && !process.apply_work.is_empty())
-                    || process.flusher.as_ref().is_some_and(|flusher| !flusher.bases.is_empty())
+                let can_take_work = !process.awaits_flush && !process.apply_work.is_empty();
+                let has_completed_flush =
+                    process.flusher.as_ref().is_some_and(|flusher| !flusher.bases.is_empty());
+                can_take_work || has_completed_flush
             }
             Worker::Snapshots => !process.snapshots.is_empty(),
             Worker::Admission => process.reservation.is_some(),
@@ -305,73 +323,97 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Server<E, H, M> {
         empty: &Engine<E>,
         audit: &mut impl Audit,
     ) -> Result<Worked, Violation> {
-        let directory = &mut self.directory;
+        // The worker makes progress, so the next sample must not report it as stuck.
+        self.process.as_mut().expect("it has work").waiting.remove(&worker);
+        match worker {
+            Worker::Log => Ok(self.sync_log()),
+            Worker::Apply => self.apply(empty, audit),
+            Worker::Snapshots => self.run_snapshot_job(),
+            Worker::Admission => Ok(self.reserve_generation()),
+            Worker::Watch => Ok(self.advance_watchers()),
+            Worker::Flush => self.flush(empty, audit),
+            Worker::Copy => Ok(self.copy_or_fetch()),
+        }
+    }
+
+    /// Makes all pending log writes durable.
+    fn sync_log(&mut self) -> Worked {
+        let Directory { disk, archive, .. } = &mut self.directory;
+        let process = self.process.as_ref().expect("it has work");
+        // The archive goes first, because the sync drops the purged entries.
+        if let Some(budget_bytes) = process.host.archive_budget_bytes() {
+            archive.follow(disk, budget_bytes);
+        }
+        let count = disk.sync::<FaithfulDisk>(usize::MAX);
+        Worked::reporting(Input::Report(ReplicaInput::Persisted(count as u32)))
+    }
+
+    fn run_snapshot_job(&mut self) -> Result<Worked, Violation> {
+        let process = self.process.as_mut().expect("it has work");
+        let job = process.snapshots.pop_front().expect("it has work");
+        // An image takes the place of a snapshot file, so it becomes obsolete with those files.
+        if let SnapshotJob::Host(SnapshotWork::RemoveBefore(last)) = job {
+            self.directory.stores.remove_images_before(last);
+        }
+        process.work_on_snapshots(&mut self.directory.disk, job)
+    }
+
+    /// Makes the requested generation durable.
+    fn reserve_generation(&mut self) -> Worked {
+        let process = self.process.as_mut().expect("it has work");
+        let generation = process.reservation.take().expect("it has work");
+        process.admission.reserve(generation);
+        self.directory.record.clone_from(process.admission.record());
+        Worked::reporting(Input::GenerationReserved)
+    }
+
+    /// Makes the next messages for the watchers, from the state that readers see.
+    fn advance_watchers(&mut self) -> Worked {
+        let process = self.process.as_mut().expect("it has work");
+        let mut worked = Worked::default();
+        let view = process.published.as_ref().unwrap_or(process.apply.machine().engine());
+        let has_more = process.guard.advance(&mut process.watchers, view, &mut worked.messages);
+        process.has_watch_work = has_more.expect(IN_MEMORY);
+        worked
+    }
+
+    /// Makes the oldest flush durable. A checkpoint replaces a snapshot, so the audit checks it as one.
+    fn flush(&mut self, empty: &Engine<E>, audit: &mut impl Audit) -> Result<Worked, Violation> {
         let process = self.process.as_mut().expect("it has work");
         let id = process.host.replica().node().id();
-        let mut worked = Worked::default();
-        process.waiting.remove(&worker);
-        match worker {
-            Worker::Log => {
-                if let Some(budget_bytes) = process.host.archive_budget_bytes() {
-                    directory.archive.follow(&directory.disk, budget_bytes);
-                }
-                let count = directory.disk.sync::<FaithfulDisk>(usize::MAX);
-                worked.inputs.push(Input::Report(ReplicaInput::Persisted(count as u32)));
-            }
-            Worker::Apply => return self.apply(empty, audit),
-            Worker::Snapshots => {
-                let job = process.snapshots.pop_front().expect("it has work");
-                if let SnapshotJob::Host(SnapshotWork::RemoveBefore(last)) = job {
-                    directory.stores.remove_images_before(last);
-                }
-                return process.work_on_snapshots(&mut directory.disk, job);
-            }
-            Worker::Admission => {
-                process.admission.reserve(process.reservation.take().expect("it has work"));
-                directory.record.clone_from(process.admission.record());
-                worked.inputs.push(Input::GenerationReserved);
-            }
-            Worker::Watch => {
-                let view = process.published.as_ref().unwrap_or(process.apply.machine().engine());
-                let has_more = process.guard.advance(&mut process.watchers, view, &mut worked.messages);
-                process.has_watch_work = has_more.expect(IN_MEMORY);
-            }
-            Worker::Flush => {
-                audit.see(Situation::Flush);
-                if let Some(checkpoint) =
-                    process.flusher.as_mut().expect("it has work").write(&mut directory.stores)?
-                {
-                    audit.see(Situation::Checkpoint);
-                    let last = checkpoint.head.position.applied.index;
-                    audit.snapshot(id, last, &content::<M>(&Engine::on_disk(empty, checkpoint, 0)))?;
-                }
-            }
-            Worker::Copy => {
-                let run = directory.runs;
-                let stores = &mut directory.stores;
-                let writes_fail = process.snapshot_faults.writes_fail;
-                let output = if let Some(call) = process.fetch.take_if(|call| call.is_due(process.clock)) {
-                    let (call, output) = call.work(process.clock);
-                    process.fetch = call;
-                    Some(output)
-                } else {
-                    process.copier.work(
-                        id,
-                        run,
-                        process.clock,
-                        stores,
-                        process.flusher.is_none(),
-                        writes_fail,
-                    )
-                };
-                match output {
-                    Some(copier::Output::Fetch(donor, fetch)) => worked.fetch = Some((donor, fetch)),
-                    Some(copier::Output::Report(report)) => worked.inputs.push(report),
-                    None => {}
-                }
-            }
+        let flusher = process.flusher.as_mut().expect("it has work");
+        audit.see(Situation::Flush);
+        if let Some(checkpoint) = flusher.write(&mut self.directory.stores)? {
+            audit.see(Situation::Checkpoint);
+            let last = checkpoint.head.position.applied.index;
+            audit.snapshot(id, last, &content::<M>(&Engine::on_disk(empty, checkpoint, 0)))?;
         }
-        Ok(worked)
+        Ok(Worked::default())
+    }
+
+    /// Advances the fetch of purged entries if it is due, and otherwise the copy of the leader's store.
+    fn copy_or_fetch(&mut self) -> Worked {
+        let Directory { stores, runs, .. } = &mut self.directory;
+        let process = self.process.as_mut().expect("it has work");
+        let now = process.clock;
+        let output = if let Some(call) = process.fetch.take_if(|call| call.is_due(now)) {
+            let (call, output) = call.work(now);
+            process.fetch = call;
+            Some(output)
+        } else {
+            let id = process.host.replica().node().id();
+            // A member in memory has no flusher, and keeps the copy as an image.
+            let is_image = process.flusher.is_none();
+            process.copier.work(id, *runs, now, stores, is_image, process.snapshot_faults.writes_fail)
+        };
+
+        match output {
+            Some(copier::Output::Fetch(donor, fetch)) => {
+                Worked { fetch: Some((donor, fetch)), ..Worked::default() }
+            }
+            Some(copier::Output::Report(report)) => Worked::reporting(report),
+            None => Worked::default(),
+        }
     }
 
     /// Passes the completed flushes and the next item of work to the apply loop, and runs it.
@@ -382,8 +424,11 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Server<E, H, M> {
         let bases = process.flusher.iter_mut().flat_map(|flusher| flusher.bases.drain(..));
         bases.for_each(|base| process.apply.flushed(base));
         if !process.awaits_flush {
-            process.apply_work.pop_front().into_iter().for_each(|work| process.apply.push(work));
+            if let Some(work) = process.apply_work.pop_front() {
+                process.apply.push(work);
+            }
         } else if process.apply.machine().engine().is_flushing() {
+            // The flush that the loop waits for is still running.
             return Ok(worked);
         }
         let ran = process.apply.run(&mut Applier {

@@ -26,9 +26,19 @@ pub(super) struct SnapshotFaults {
     /// Whether the host has reported any failure of a snapshot. It may then pause its transfers.
     has_reported: bool,
     /// When a write last failed, and how many failed at that instant.
-    failures: (Duration, u32),
-    /// When the worker last sent a chunk other than a first one, and the furthest such chunk.
+    failed_at: Duration,
+    failures_at_once: u32,
+    /// The furthest chunk that the worker has sent, other than a first one, and when it sent that.
     advanced: Option<(Duration, (EntryId, u64))>,
+}
+
+/// A snapshot that a leader is sending to a follower.
+#[derive(Clone, Copy)]
+pub(super) struct Transfer {
+    to: NodeId,
+    last: EntryId,
+    /// The offset of the next chunk.
+    offset: u64,
 }
 
 impl<E, H: Rules, M: state_machine::Rules> Process<E, H, M> {
@@ -43,6 +53,7 @@ impl<E, H: Rules, M: state_machine::Rules> Process<E, H, M> {
         }
     }
 
+    /// Carries out one job, or fails it if a fault is active.
     pub(super) fn work_on_snapshots(
         &mut self,
         disk: &mut Disk<Bytes>,
@@ -54,8 +65,9 @@ impl<E, H: Rules, M: state_machine::Rules> Process<E, H, M> {
         let failure = |fault, last| Some(Input::SnapshotFailed(fault, last, "a simulated fault".into()));
         let input = match job {
             SnapshotJob::Write(last, _) if faults.writes_fail => {
-                let count = if faults.failures.0 == now { faults.failures.1 + 1 } else { 1 };
-                faults.failures = (now, count);
+                let count = if faults.failed_at == now { faults.failures_at_once + 1 } else { 1 };
+                faults.failed_at = now;
+                faults.failures_at_once = count;
                 Property::RetriesBackOff.require(count <= FAILURES_AT_ONCE_MAX, || {
                     format!("{count} snapshot writes failed without a delay between them")
                 })?;
@@ -65,6 +77,8 @@ impl<E, H: Rules, M: state_machine::Rules> Process<E, H, M> {
                 let size_bytes = file.len() as u64;
                 let checksum = crc32c(&file);
                 disk.keep_snapshot((last, file));
+
+                // Writing the same snapshot again repairs its file.
                 faults.damaged.take_if(|damaged| *damaged == last);
                 Some(Input::Report(ReplicaInput::SnapshotWritten { last, size_bytes, checksum }))
             }
@@ -120,37 +134,40 @@ impl<E, H: Rules, M: state_machine::Rules> Process<E, H, M> {
         (at == self.clock && is_receiving && is_intact).then_some(last)
     }
 
-    /// The followers that this leader sends a snapshot to, each with the offset of its next chunk.
-    pub(super) fn transfers(&self) -> Vec<(NodeId, EntryId, u64)> {
+    /// The snapshots that this leader is sending.
+    pub(super) fn transfers(&self) -> Vec<Transfer> {
         let followers = self.host.replica().node().progress().into_iter().flatten();
         let transfers = followers.filter_map(|(id, follower)| match follower.flow {
-            Flow::Snapshot { last, offset } => Some((*id, last, offset)),
+            Flow::Snapshot { last, offset } => Some(Transfer { to: *id, last, offset }),
             _ => None,
         });
         transfers.collect()
     }
 
     /// A transfer that has advanced since `before` must go on at once.
-    pub(super) fn check_next_chunks(
-        &mut self,
-        before: &[(NodeId, EntryId, u64)],
-        effects: &[Effect],
-    ) -> Checked {
+    pub(super) fn check_next_chunks(&mut self, before: &[Transfer], effects: &[Effect]) -> Checked {
         self.snapshot_faults.has_reported |=
             effects.iter().any(|effect| matches!(effect, Effect::SnapshotFailed(..)));
         if before.is_empty() || self.snapshot_faults.has_reported {
             return Ok(());
         }
         let size_bytes = self.host.replica().node().log().snapshot().size_bytes;
-        self.transfers().into_iter().try_for_each(|(to, last, offset)| {
-            let has_advanced = offset < size_bytes && before.iter().any(|old| (old.0, old.1) == (to, last) && old.2 < offset);
-            let is_chunk = |effect: &Effect| matches!(effect, Effect::Snapshot(SnapshotWork::Send(envelope)) if envelope.to == to);
-            Property::TransferCompletes.require(!has_advanced || effects.iter().any(is_chunk), || {
+        for Transfer { to, last, offset } in self.transfers() {
+            let is_earlier = |old: &Transfer| old.to == to && old.last == last && old.offset < offset;
+            let needs_chunk = offset < size_bytes && before.iter().any(is_earlier);
+            let is_chunk = |effect: &Effect| match effect {
+                Effect::Snapshot(SnapshotWork::Send(envelope)) => envelope.to == to,
+                _ => false,
+            };
+            Property::TransferCompletes.require(!needs_chunk || effects.iter().any(is_chunk), || {
                 format!("the transfer of snapshot {last} to {to} pauses at byte {offset} without a fault")
-            })
-        })
+            })?;
+        }
+        Ok(())
     }
 
+    /// The [protected](Process::protected_snapshot) snapshot must outlast the step. If each new snapshot restarted the
+    /// transfer, a slow follower would never catch up.
     pub(super) fn check_transfer(&self, protected: Option<EntryId>) -> Checked {
         Property::TransferCompletes.require(protected.is_none_or(|last| last == self.snapshot()), || {
             format!("snapshot {} replaces {protected:?} during its transfer", self.snapshot())

@@ -67,6 +67,8 @@ impl<E: Flushable> Start<'_, E> {
         let (engine, flusher) = self.open_engine::<M>(directory, audit)?;
         let durable = directory.disk.synced();
         let mut store = StateMachine::<_, M>::open(engine);
+
+        // An old release can neither replay an entry of level 2, nor open a snapshot of that level.
         let is_old = self.release == Release::Old;
         if is_old && durable.committed_up_to(directory.applied).any(needs_level_2) {
             return Ok(None);
@@ -76,6 +78,7 @@ impl<E: Flushable> Start<'_, E> {
         if is_old && meta(store.engine()).level > Level::FIRST {
             return Ok(None);
         }
+
         let report = store.take_report().expect(IN_MEMORY);
         let (admission, incarnation) =
             Admission::begin(directory.record.clone(), directory.positions.clone(), random);
@@ -125,6 +128,8 @@ impl<E: Flushable> Start<'_, E> {
     ) -> (Replica<Bytes, A, Raft>, Effects<Bytes, A>) {
         let &Settings { limits, snapshots, members, .. } = self.settings;
         let durable = directory.disk.synced();
+
+        // Only the first start of an initial member bootstraps. Any other start restores what the log has.
         if self.id.0 <= members && directory.runs == 0 {
             Replica::bootstrap(self.id, limits, snapshots, durable)
         } else {
@@ -166,6 +171,7 @@ impl<E: Flushable> Start<'_, E> {
         let snapshot = &disk.synced().snapshot;
         let is_on_disk = self.is_on_disk();
         let content = if let Some(store) = stores.choose(disk.synced(), is_on_disk)? {
+            // An image belongs to an engine in memory, and any other store to one on disk.
             if store.is_image == is_on_disk {
                 audit.see(Situation::EngineConverted);
             }

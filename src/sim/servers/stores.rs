@@ -59,11 +59,15 @@ impl Stores {
         is_on_disk: bool,
     ) -> Result<Option<Store>, Violation> {
         let needs_store = is_checkpoint(&log.snapshot);
+
+        // A member in memory starts from its snapshot file, unless the log names a checkpoint.
         let stores = core::mem::take(&mut self.all).into_iter().filter(|_| needs_store || is_on_disk);
-        let judged = stores.map(|(lineage, store)| {
+        let rated = stores.map(|(lineage, store)| {
             (fitness::<Shipped, _>(store.content.head.position.applied, store.was_live, log), lineage, store)
         });
-        let first = judged
+
+        // Prefer a store of the configured kind, which needs no conversion, and then the one that was opened last.
+        let first = rated
             .filter(|(fitness, ..)| matches!(fitness, Fitness::Usable | Fitness::LogIsShort))
             .min_by_key(|(_, lineage, store)| (store.is_image == is_on_disk, Reverse(*lineage)));
         let found = first.as_ref().map(|(fitness, _, store)| (*fitness, store.content.head.position.applied));

@@ -77,7 +77,7 @@ pub enum Step {
     Copy,
 }
 
-/// A member on disk, and what it must be equal to.
+/// A member on disk, and the reference that it must equal.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ValueStore<R> {
     apply: ApplyLoop<Engine<ReferenceEngine, R>>,
@@ -268,7 +268,9 @@ impl<R: Rules> ValueStore<R> {
                 self.apply.push(entries(vec![entry], None));
             }
             Step::Sweep => {
-                meta(self.engine()).compacted.into_iter().for_each(|at| self.apply.push(ApplyWork::Sweep(at)))
+                if let Some(compacted) = meta(self.engine()).compacted {
+                    self.apply.push(ApplyWork::Sweep(compacted));
+                }
             }
             Step::Convert => self.shell.may_convert = true,
             Step::Freeze => self.apply.push(entries(Vec::new(), Some(Configuration::default()))),
@@ -293,6 +295,11 @@ impl<R: Rules> ValueStore<R> {
                 self.apply.push(entries(self.log.clone(), None));
             }
         }
+        self.run_apply_loop();
+    }
+
+    /// Runs the apply loop, and records whether its conversion ignored a full backlog.
+    fn run_apply_loop(&mut self) {
         let applied = self.apply.machine().applied();
         let backlog_bytes = self.engine().backlog_bytes();
         if let Err(error) = self.apply.run(&mut self.shell) {

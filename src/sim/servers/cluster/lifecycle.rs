@@ -48,6 +48,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         cluster
     }
 
+    /// Starts a member from its own directory. Returns `false` if it runs, has retired, or cannot read the directory.
     pub(super) fn start(&mut self, id: NodeId, random: u64) -> Result<bool, Violation> {
         if self.process(id).is_some() || self.retired.contains(&id) {
             return Ok(false);
@@ -56,6 +57,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         let is_on_disk = self.on_disk.contains(&id);
         let server =
             self.servers.entry(id).or_insert_with(|| Arc::new(Server::new(id, &self.settings, release)));
+
+        // The start works on a clone, so that a start that fails leaves the directory as it was.
         let mut directory = server.directory.clone();
         let previous = server.release;
         let start = Start { id, settings: &self.settings, empty: &self.engine, release, is_on_disk, random };
@@ -66,18 +69,22 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         if let Some((peer, refusal)) = self.probe_peers(id, process.incarnation, process.position).pop() {
             return Err(Property::OwnDirectoryAdmitted.violated(format!("{peer} refuses {id}: {refusal}")));
         }
+
+        // The only voter has no leader to wait for, so it must lead at once or at its first tick.
         let node = process.host.replica().node();
         let is_sole_voter = !node.configuration().is_joint() && node.configuration().voters.iter().eq([&id]);
         Property::Progress.require(
             !is_sole_voter || node.is_leader() || process.host.deadline() == Some(process.clock),
             || format!("{id} is the only voter, and waits for an election timeout"),
         )?;
+
         process.admission.confirm();
         directory.record = process.admission.record().clone();
         let server = self.server_mut(id).expect("it was inserted");
         server.directory = directory;
         server.release = release;
         server.process = Some(process);
+
         let max_level = release.max_level();
         if max_level > previous.max_level() {
             self.checker.seen.push(Situation::Upgrade);
@@ -88,7 +95,9 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
             self.checker.unready.remove(&id);
         }
         self.execute(id, effects)?;
-        report.into_iter().try_for_each(|report| self.step(id, report))?;
+        if let Some(report) = report {
+            self.step(id, report)?;
+        }
         if release == Release::Old && id.0 <= self.settings.members {
             self.drop_advertisements(id)?;
         }
@@ -121,6 +130,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         peers.into_iter().filter_map(probe).collect()
     }
 
+    /// Lets a stopped member ask for admission with a copy of its directory, or with an empty one. It never runs.
     pub(super) fn start_stale(&mut self, id: NodeId, from_copy: bool) -> Result<bool, Violation> {
         let Some(server) = self.servers.get(&id).filter(|server| server.process.is_none()) else {
             return Ok(false);
@@ -130,6 +140,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         let Some(Directory { disk, record, runs, .. }) = stale else { return Ok(false) };
         let position = LogPosition::by(disk.synced());
         let token = !server.directory.runs;
+
+        // A peer can detect the stale directory only if it has met a later run, or has seen a later log position.
         let knows_better = |peer: &NodeId| {
             let Server { met, process, .. } = &*self.servers[peer];
             let acknowledged = process.as_ref().and_then(|process| process.seen.get(&id));
@@ -159,10 +171,17 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
             let mut record = Record::new(Identity { cluster: 1, member: peer }, foreign.directory);
             record.others.extend(self.members().chain([id]).map(|member| (member, foreign)));
             let mut stranger = Admission::<H>::begin(record, BTreeMap::new(), foreign.token).0;
+
+            // The member must not admit the stranger.
             let answer = admission.clone().answer(&stranger.claim(foreign, *position), false);
             let mut is_harmless = !matches!(answer, Answer::Accepted(_));
+
+            // Nor may the stranger admit the member. Its refusal must not stop a member that has met its own peers, and
+            // has a quorum without this one.
             let has_quorum = !claim.met.is_empty()
                 && 2 * voters.iter().filter(|voter| **voter != peer).count() > voters.len();
+
+            // Release 0.1.0 does not list the peers that it has met.
             let old_claim = Claim { met: BTreeMap::new(), ..claim.clone() };
             for (claim, is_removed) in
                 [(&claim, false), (&claim, true), (&old_claim, false), (&old_claim, true)]
@@ -184,6 +203,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
     /// Makes sure that this run of `from` has a connection to `to`. Returns whether it has one.
     pub(super) fn connect(&mut self, from: NodeId, run: u64, to: NodeId) -> Result<bool, Violation> {
         let receiver = self.process(to).expect("it runs");
+
+        // The receiver tells a removed member of its removal, and that member stops.
         if receiver.apply.roster().has_lost(from) {
             self.retire(from);
             return Ok(false);
@@ -209,6 +230,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         self.step(to, Input::PeerLevel(from, level)).map(|()| true)
     }
 
+    /// Kills a member. Up to `keep` of its unsynced log writes survive. Returns whether it was running.
     pub(super) fn crash(&mut self, id: NodeId, keep: usize) -> bool {
         let Some(server) = self.server_mut(id) else { return false };
         let Some(process) = server.process.take() else { return false };

@@ -1,6 +1,7 @@
 //! The simulated servers and their network, advanced one [`Action`] at a time.
 
 mod lifecycle;
+mod network;
 mod regions;
 mod releases;
 mod repairs;
@@ -12,7 +13,7 @@ use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
-use alloc::vec;
+
 use alloc::vec::Vec;
 use core::time::Duration;
 
@@ -32,16 +33,13 @@ use crate::cluster::links::Link;
 use crate::host::admission::LogPosition;
 use crate::host::metadata::Roster;
 use crate::host::turn::drain_effects;
-use crate::host::{CopyWork, Effect, Host, Input, Outcome, Packet, Request, Rules, SnapshotFault, Ticket};
+use crate::host::{CopyWork, Effect, Host, Input, Outcome, Packet, Rules, SnapshotFault, Ticket};
 use crate::kv::{LeaseId, View};
 use crate::machine::watch::StreamId;
 use crate::machine::{Level, ReferenceEngine};
-use crate::raft::{Bytes, Entry, EntryId, Index, MemberChange, NodeId, Raft, RequestId};
+use crate::raft::{Bytes, Entry, EntryId, Index, MemberChange, NodeId, Raft, RequestId, Write};
 use crate::sim::permissions::Permissions;
 use crate::state_machine;
-
-/// A host's ticket for a forwarded change has this bit, the sender's id, and the low bits of the sender's request id.
-const FORWARDED: Ticket = 1 << 63;
 
 /// The ticket of a request that an old release makes by itself has this bit.
 const UNCHECKED: Ticket = 1 << 62;
@@ -57,8 +55,13 @@ enum Body {
     Copy(CopyMessage),
 }
 
-/// A body, and the run of the member that sent it.
-type Message = (u64, Body);
+/// A message on a link.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Message {
+    /// The run of the member that sent it.
+    run: u64,
+    body: Body,
+}
 
 /// Servers, their network, and the checks.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -207,7 +210,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         self.checker.leases.live()
     }
 
-    /// Records a violation of [`Property::Progress`], which only the caller can recognise.
+    /// Records a violation of [`Property::Progress`], which only the caller can detect.
     pub fn fail_progress(&mut self, detail: String) {
         self.violation.get_or_insert(Property::Progress.violated(detail));
     }
@@ -217,12 +220,15 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         self.attempt(|cluster| cluster.try_perform(action))
     }
 
+    /// Takes a step unless a property has failed, and records the violation that the step finds.
     fn attempt(&mut self, step: impl FnOnce(&mut Self) -> Result<bool, Violation>) -> bool {
-        self.violation.is_none()
-            && step(self).unwrap_or_else(|violation| {
-                self.violation = Some(violation);
-                true
-            })
+        if self.violation.is_some() {
+            return false;
+        }
+        step(self).unwrap_or_else(|violation| {
+            self.violation = Some(violation);
+            true
+        })
     }
 
     /// The next action of a cluster without faults whose clocks stand still, if there is one.
@@ -231,7 +237,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         self.next_unless(|_| false)
     }
 
-    /// The same, while some workers are stalled.
+    /// Like [`next_in_order`](Cluster::next_in_order), but skips the stalled workers.
     pub fn next_unless(&self, is_stalled: impl Fn(&(NodeId, Worker)) -> bool) -> Option<Action> {
         let work = self
             .busy_workers()
@@ -254,7 +260,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
             Action::Drop(link) => return Ok(self.take(link, 0).is_some()),
             Action::Duplicate(link) => {
                 // RPCs have a connection each, which does not duplicate them.
-                let Some(copy @ (_, Body::Packet(..))) = self.links.get(&link).map(|queue| queue[0].clone())
+                let Some(copy @ Message { body: Body::Packet(..), .. }) =
+                    self.links.get(&link).map(|queue| queue[0].clone())
                 else {
                     return Ok(false);
                 };
@@ -317,73 +324,13 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         self.server_mut(id)?.process.as_mut()
     }
 
-    fn take(&mut self, link: Link, position: usize) -> Option<Message> {
-        let queue = self.links.get_mut(&link)?;
-        let message = queue.remove(position);
-        if queue.is_empty() {
-            self.links.remove(&link);
-        }
-        message
-    }
-
-    fn send(&mut self, link @ (from, _): Link, body: Body) {
-        if let Some(sender) = self.servers.get(&from).filter(|_| !self.cuts.contains(&link)) {
-            self.links.entry(link).or_default().push_back((sender.directory.runs, body));
-        }
-    }
-
-    fn send_packet(&mut self, packet: Packet) {
-        let position =
-            self.host(packet.from()).and_then(|host| LogPosition::of_leader(host.replica().node()));
-        self.send((packet.from(), packet.to()), Body::Packet(packet, position));
-    }
-
-    fn deliver(&mut self, (from, to): Link, (run, body): Message) -> Checked {
-        let Some(receiver) = self.servers.get(&to).filter(|receiver| receiver.process.is_some()) else {
-            return Ok(());
-        };
-        let input = match body {
-            Body::Packet(packet, position) => {
-                if !self.connect(from, run, to)? {
-                    return Ok(());
-                }
-                let acknowledged = match &packet {
-                    Packet::Raft { envelope, .. } => Some(LogPosition::of_sender(envelope)),
-                    Packet::Forward { .. } => None,
-                };
-                let position = position.max(acknowledged).unwrap_or_default();
-                let process = self.process_mut(to).expect("it runs");
-                process.admission.observe(from, position);
-                let (heard, highest) = process.seen.entry(from).or_default();
-                *heard = process.clock;
-                *highest = position.max(*highest);
-                Input::Packet(packet)
-            }
-            Body::Change(request, changes) => {
-                let ticket = FORWARDED | from.0 << 48 | request.0 & ((1 << 48) - 1);
-                self.forwarded.insert((to, ticket), (from, run, request));
-                Input::Requests(vec![(ticket, Request::ForwardedChange(changes))])
-            }
-            // The connection of an RPC ends with the process that opened it.
-            Body::Changed(asked_in, ..) if asked_in != receiver.directory.runs => return Ok(()),
-            Body::Changed(_, request, outcome) => Input::ChangeAnswered(request, outcome),
-            Body::Copy(message) => {
-                let server = Arc::make_mut(self.servers.get_mut(&to).expect("it runs"));
-                let (input, answer) =
-                    server.take_copy_message(from, message, &self.settings, &mut self.checker);
-                answer.into_iter().for_each(|answer| self.send((to, from), Body::Copy(answer)));
-                let Some(input) = input else { return Ok(()) };
-                input
-            }
-        };
-        self.step(to, input)
-    }
-
     fn work(&mut self, id: NodeId, worker: Worker) -> Result<bool, Violation> {
         let Some(server) = self.servers.get_mut(&id).filter(|server| server.has_work(worker)) else {
             return Ok(false);
         };
         let worked = Arc::make_mut(server).work(worker, &self.engine, &mut self.checker)?;
+
+        // The process exits by itself, so its unsynced writes still reach the disk.
         if worked.is_fatal {
             return Ok(self.crash(id, usize::MAX));
         }
@@ -391,9 +338,17 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         if worker == Worker::Watch && self.settings.is_data_group {
             self.feed_watchers(id)?;
         }
-        worked.fetch.into_iter().for_each(|(donor, fetch)| self.send((id, donor), Body::Copy(fetch)));
-        worked.packet.into_iter().for_each(|packet| self.send_packet(packet));
-        worked.inputs.into_iter().try_for_each(|input| self.step(id, input))?;
+        if let Some((donor, fetch)) = worked.fetch {
+            self.send((id, donor), Body::Copy(fetch));
+        }
+        if let Some(packet) = worked.packet {
+            self.send_packet(packet);
+        }
+        for input in worked.inputs {
+            self.step(id, input)?;
+        }
+
+        // A member stops for good once it has applied its own removal.
         if self.process(id).is_some_and(|process| process.apply.roster().has_lost(id)) {
             self.retire(id);
         }
@@ -406,6 +361,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         let process = self.process_mut(id)?;
         process.clock += duration;
         let now = process.clock;
+
+        // So long a step is a pause of the process, in which it could not hear its peers.
         if duration > election {
             process.observer.discount_silence(now, process.host.replica().node());
         }
@@ -413,6 +370,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         Some(now)
     }
 
+    /// Advances a member's clock, fires its timers, and checks that no request has missed its deadline.
     fn elapse(&mut self, id: NodeId, duration: Duration) -> Result<bool, Violation> {
         let Some(now) = self.advance_clock(id, duration) else { return Ok(false) };
         let sample = self.server_mut(id).expect("it runs").sample();
@@ -423,6 +381,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         self.checker.check_deadlines(id, now).map(|()| true)
     }
 
+    /// Gives a host one input, checks the step, and carries out its effects.
     fn step(&mut self, id: NodeId, input: Input) -> Checked {
         let process = self.process_mut(id).expect("only a running member steps");
         let protected = process.protected_snapshot(&input);
@@ -434,63 +393,52 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         process.check_transfer(protected)?;
         process.check_next_chunks(&transfers, &effects)?;
         let begins_to_hold = !was_holding && process.host.announcement_deadline().is_some();
-        if is_request && effects.iter().any(|effect| matches!(effect, Effect::ReadServed { by_lease: true }))
-        {
+        // A lease is valid only if an entry has told the next leader to wait for it.
+        let is_lease_read = |effect: &Effect| matches!(effect, Effect::ReadServed { by_lease: true });
+        if is_request && effects.iter().any(is_lease_read) {
             let term = process.host.replica().node().term();
             Property::Linearizable.require(self.checker.read_lease == Some(term), || {
                 format!("{id} reads from a lease, although its term {term} has committed none")
             })?;
         }
-        self.checker.seen.extend(begins_to_hold.then_some(Situation::CommitHeld));
+        if begins_to_hold {
+            self.checker.seen.push(Situation::CommitHeld);
+        }
         self.execute(id, effects)
     }
 
+    /// Checks a host's effects, and passes each to its worker, to the network or to its client.
     fn execute(&mut self, id: NodeId, mut effects: Vec<Effect>) -> Checked {
         for effect in drain_effects(&mut effects) {
-            if let Effect::Write(write) = &effect {
-                let process = self.process(id).expect("only a running member has effects");
-                check_write(process, write, self.settings.timeouts.election)?;
-                let raise = appended_raise(&process.host, write);
-                let change = appended_change(&process.host, write);
-                raise.into_iter().for_each(|index| self.note_raise(id, index));
-                change.map_or(Ok(()), |(previous, next)| self.check_removals(id, &previous, &next))?;
+            match &effect {
+                Effect::Write(write) => self.inspect_write(id, write)?,
+                Effect::Copy(CopyWork::Declined) => self.checker.seen.push(Situation::CopyDeclined),
+                _ => {}
             }
-            self.checker.seen.extend(
-                matches!(effect, Effect::Copy(CopyWork::Declined)).then_some(Situation::CopyDeclined),
-            );
-            let server = Arc::make_mut(self.servers.get_mut(&id).expect("it runs"));
+
+            let server = self.server_mut(id).expect("it runs");
             let Some(effect) = server.queue(effect) else { continue };
-            let process = server.process.as_mut().expect("it runs");
             match effect {
                 Effect::Send(packet) => self.send_packet(packet),
                 Effect::MovingLeader(to) => self.check_leader_move(id, to)?,
-                Effect::ReadServed { by_lease } => {
-                    self.checker.seen.extend(by_lease.then_some(Situation::LeaseRead))
-                }
+                Effect::ReadServed { by_lease: true } => self.checker.seen.push(Situation::LeaseRead),
                 Effect::SnapshotFailed(SnapshotFault::Receive, _) => {
                     self.checker.seen.push(Situation::TransferFailed)
                 }
-                Effect::Successors(spares) => process.observer.successors = spares,
-                Effect::Dead(members) => {
-                    for dead in &members {
-                        process.observer.check_dead(process.clock, *dead)?;
-                    }
-                    self.checker.seen.extend(members.first().map(|_| Situation::MemberDeclaredDead));
-                    let is_new = process.observer.dead != members;
-                    Property::AlertsMatch
-                        .require(is_new, || format!("{id} repeats that {members:?} are dead"))?;
-                    process.observer.dead = members;
+                Effect::Successors(spares) => {
+                    self.process_mut(id).expect("it runs").observer.successors = spares
                 }
-                Effect::Repaired(repair) => {
-                    self.checker
-                        .seen
-                        .push(repair.spare.map_or(Situation::LearnerEvicted, |_| Situation::VoterReplaced));
+                Effect::Dead(members) => self.check_reported_dead(id, members)?,
+                Effect::Repaired(repair) if repair.spare.is_some() => {
+                    self.checker.seen.push(Situation::VoterReplaced)
                 }
+                Effect::Repaired(_) => self.checker.seen.push(Situation::LearnerEvicted),
                 Effect::ForwardChange { request, leader, changes } => {
                     self.send((id, leader), Body::Change(request, changes))
                 }
                 Effect::Reply(ticket, outcome) => match self.forwarded.remove(&(id, ticket)) {
                     Some((to, run, request)) => self.send((id, to), Body::Changed(run, request, outcome)),
+                    // No client waits for the requests of an old release.
                     None if ticket & UNCHECKED != 0 => {}
                     None => self.reply(id, ticket, outcome)?,
                 },
@@ -500,8 +448,24 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         Ok(())
     }
 
+    /// Checks the entries that a leader appends with this write.
+    fn inspect_write(&mut self, id: NodeId, write: &Write<Bytes>) -> Checked {
+        let process = self.process(id).expect("only a running member has effects");
+        check_write(process, write, self.settings.timeouts.election)?;
+        let raise = appended_raise(&process.host, write);
+        let change = appended_change(&process.host, write);
+        if let Some(index) = raise {
+            self.note_raise(id, index);
+        }
+        if let Some((previous, next)) = change {
+            self.check_removals(id, &previous, &next)?;
+        }
+        Ok(())
+    }
+
     /// Says what keeps the cluster from being quiescent: one leader, no request under way, and every running member of
-    /// the configuration up to date, swept, and promoted if it is meant to vote. The level is the highest that all agree to.
+    /// the configuration up to date, swept, and promoted if it is meant to vote. The level is the highest that all
+    /// agree to.
     pub(super) fn unrest(&self) -> Option<String> {
         let Some(leader) = self.leader().and_then(|id| self.host(id)).map(|host| host.replica().node())
         else {
@@ -523,12 +487,13 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
             } else if level > Level::FIRST && awaits_sweep::<_, M>(store, meta(store).compacted) {
                 return Some(format!("{id} has not swept its compacted history"));
             }
+
+            // After a conversion, a member must replace its snapshot by one of the new kind.
             let snapshot = node.log().snapshot();
             let is_on_disk = store.backlog_bytes().is_some();
-            if level > Level::FIRST
-                && is_checkpoint(snapshot) != is_on_disk
-                && (Index(1)..applied).contains(&snapshot.last.index)
-            {
+            let is_other_kind = is_checkpoint(snapshot) != is_on_disk;
+            let is_replaceable = (Index(1)..applied).contains(&snapshot.last.index);
+            if level > Level::FIRST && is_other_kind && is_replaceable {
                 return Some(format!("{id} keeps a snapshot of the kind that its engine does not write"));
             }
             if let Some(alert) = self.process(id)?.alerts.first() {

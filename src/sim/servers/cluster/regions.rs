@@ -38,14 +38,14 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         Property::LeaderMoveTarget.require(is_fit, || {
             format!("{leader} moves leadership to {to}, which lags or is in another region")
         })?;
-        let interval = process.observer.moved_leader_at.replace(process.clock).map(|at| process.clock - at);
-        interval.filter(|interval| *interval < 10 * election).map_or(Ok(()), |interval| {
-            Err(Property::LeaderMovesApart
-                .violated(format!("{leader} moves leadership twice in {interval:?}")))
-        })
+        // Frequent moves would cost more availability than the region gains.
+        let Some(previous) = process.observer.moved_leader_at.replace(process.clock) else { return Ok(()) };
+        let interval = process.clock - previous;
+        Property::LeaderMovesApart
+            .require(interval >= 10 * election, || format!("{leader} moves leadership twice in {interval:?}"))
     }
 
-    /// A leader has appended a repair.
+    /// A leader has appended a repair. If the old voters kept a quorum without some region, the new ones must too.
     pub(super) fn check_placement(
         &self,
         leader: NodeId,

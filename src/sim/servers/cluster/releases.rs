@@ -1,4 +1,4 @@
-//! The releases that members run, and what a raise of the level owes to those that are still at level 1.
+//! The releases that members run, and the checks that a raise of the level spares the members at level 1.
 
 use alloc::vec::Vec;
 
@@ -56,6 +56,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
                 .members
                 .get(*id)
                 .is_some_and(|note| advertised_level(note) >= Level::HISTORY);
+
+            // The metadata is stale after a rollback, but the handshake tells the leader the member's real level.
             let is_connected_at_level_1 =
                 self.release_at(*id).is_some_and(|release| release.max_level() == Level::FIRST)
                     && process.connections.contains(&(*id, self.servers[id].directory.runs));

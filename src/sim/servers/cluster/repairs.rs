@@ -14,7 +14,8 @@ use crate::state_machine;
 
 /// The set with or without `id`, if that changes it.
 fn toggled(mut set: BTreeSet<NodeId>, id: NodeId, is_in: bool) -> Option<BTreeSet<NodeId>> {
-    if is_in { set.insert(id) } else { set.remove(&id) }.then_some(set)
+    let has_changed = if is_in { set.insert(id) } else { set.remove(&id) };
+    has_changed.then_some(set)
 }
 
 impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
@@ -50,6 +51,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         let spare = next.voters.difference(&previous.voters).next().copied();
         let is_removed = |id: &NodeId| !next.voters.contains(id) && !next.learners.contains(id);
         for dead in previous.voters.union(&previous.learners).copied().filter(is_removed) {
+            // An operator's removal promotes no member, so a change that does both is always a repair.
             if spare.is_some() || !self.dismissed.contains(&dead) {
                 Property::VotersKept.require(next.voters.len() >= previous.voters.len(), || {
                     format!("{leader} removes voter {dead} and promotes no spare")
@@ -61,6 +63,22 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         Ok(())
     }
 
+    /// A host reports its dead members. Each must have been silent for long enough, and the set must have changed.
+    pub(super) fn check_reported_dead(&mut self, id: NodeId, members: BTreeSet<NodeId>) -> Checked {
+        let process = self.process(id).expect("it runs");
+        for dead in &members {
+            process.observer.check_dead(process.clock, *dead)?;
+        }
+        let is_new = process.observer.dead != members;
+        if !members.is_empty() {
+            self.checker.seen.push(Situation::MemberDeclaredDead);
+        }
+        Property::AlertsMatch.require(is_new, || format!("{id} repeats that {members:?} are dead"))?;
+        self.process_mut(id).expect("it runs").observer.dead = members;
+        Ok(())
+    }
+
+    /// A leader removes the member `dead` by itself, and promotes `spare` in its place if there is one.
     fn check_repair(&mut self, leader: NodeId, dead: NodeId, spare: Option<NodeId>) -> Checked {
         let process = self.process(leader).expect("it runs");
         let now = process.clock;
@@ -69,6 +87,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         Property::AlertsMatch.require(observer.dead.contains(&dead), || {
             format!("{leader} removes {dead}, and has not reported it as dead")
         })?;
+
+        // In a sharded cluster the replicas must move first, and to the spare that is promoted.
         Property::ReplicasMovedFirst
             .require(!self.settings.is_sharded || observer.released.contains(&dead), || {
                 format!("{leader} removes {dead}, which still holds replicas")
@@ -80,6 +100,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         if self.process(dead).is_some() {
             self.checker.seen.push(Situation::RunningMemberRemoved);
         }
+
+        // A spare that lags would count towards the quorum before it can help to commit.
         let Some(spare) = spare else { return Ok(()) };
         let last =
             self.servers.get(&spare).map(|server| LogPosition::by(server.directory.disk.synced()).last);

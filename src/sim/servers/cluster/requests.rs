@@ -22,6 +22,7 @@ const OF_TURN: Ticket = 1 << 61;
 
 impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
     pub(super) fn call(&mut self, at: NodeId, ticket: Ticket, call: Call) -> Result<bool, Violation> {
+        // The check of repairs must know which removals an operator has asked for.
         if let Call::Remove(id) = call
             && self.process(at).is_some()
         {
@@ -34,6 +35,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
     fn request_of(&mut self, at: NodeId, ticket: Ticket, call: Call) -> Option<Request> {
         match call.need(ticket) {
             Need::Request(request) => self.process(at).map(|_| request),
+            // The API refuses the commands of level 2 until the member has applied that level.
             Need::Command(command)
                 if !matches!(command, Command::Store(_)) && self.level_at(at) < Some(Level::HISTORY) =>
             {
@@ -66,6 +68,9 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
     ) -> Option<Request> {
         let view = self.view(at)?;
         let entry = command.entry(view, caller, || clock).expect(IN_MEMORY).into();
+
+        // A member that knows of accounts must name the client in the entry. The checker verifies that when it is
+        // applied.
         if *caller != Caller::Anonymous && Summary::of(view).expect(IN_MEMORY).version > 0 {
             self.checker.accounts.send(&entry, caller);
         }
@@ -114,7 +119,9 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
             let waiters = &mut self.process_mut(at).expect("it runs").waiters;
             let count =
                 waiters.answer(ticket & !OF_TURN, outcome, |ticket, outcome| replies.push((ticket, outcome)));
-            self.checker.seen.extend((count > 1).then_some(Situation::ReadsShared));
+            if count > 1 {
+                self.checker.seen.push(Situation::ReadsShared);
+            }
         }
         let process = self.servers[&at].process.as_ref().expect("it runs");
         let view = process.view();
@@ -137,6 +144,9 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
                 gone.push(waiting);
             } else if waiting & OF_TURN != 0 {
                 let waiters = &mut self.process_mut(at).expect("it runs").waiters;
+
+                // Several clients may share this request, and it is cancelled only if all have left. The clone tells
+                // which clients those were.
                 let mut before = waiters.clone();
                 if waiters.forget_if_abandoned(waiting & !OF_TURN, |client| *client <= ticket) {
                     cancelled.push(waiting);

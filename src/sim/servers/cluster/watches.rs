@@ -47,7 +47,8 @@ impl Watch {
         Watch { keys, caller: root(), next, stream: None, unread: Vec::new() }
     }
 
-    /// Checks a message against the reference, and moves past it.
+    /// Checks a message against the reference, and moves past it. `is_fed` says whether the watcher belongs to a data
+    /// group, and gets its events in pages from any replica.
     fn read<M: state_machine::Rules>(
         &mut self,
         message: &Message,
@@ -70,6 +71,8 @@ impl Watch {
             Body::Events { events, .. } => (&events[..], Situation::WatchEvents),
             Body::Progress => (&[][..], Situation::WatchProgress),
             &Body::Compacted(oldest) => {
+                // A watch may end only if it needs a revision that is really compacted. The client resumes after the
+                // gap.
                 Property::WatchHistory.require(next < oldest && oldest <= bounds.first_event, describe)?;
                 self.next = Some(oldest);
                 self.stream = None;
@@ -82,8 +85,10 @@ impl Watch {
         };
         // Only the transactions of a sharded cluster change their keys in another order than the reference lists them.
         let mut events = events.to_vec();
-        for revision in events.chunk_by_mut(|a, b| a.revision == b.revision).filter(|_| is_fed) {
-            revision.sort_by(|a, b| a.key.cmp(&b.key));
+        if is_fed {
+            for revision in events.chunk_by_mut(|a, b| a.revision == b.revision) {
+                revision.sort_by(|a, b| a.key.cmp(&b.key));
+            }
         }
         let expected: Vec<&Event> = checker
             .events
@@ -91,11 +96,17 @@ impl Watch {
             .filter(|event| self.keys.contains(&event.key))
             .collect();
         let agrees = |event: &Event, expected: &Event| {
+            if event == expected {
+                return true;
+            }
+            // A compaction may have discarded the previous value.
             let may_lack_previous = Some(event.revision) <= bounds.compacted;
-            event == expected || (may_lack_previous && *event == Event { previous: None, ..expected.clone() })
+            may_lack_previous && *event == Event { previous: None, ..expected.clone() }
         };
         let is_complete = events.len() == expected.len()
             && events.iter().zip(&expected).all(|(event, expected)| agrees(event, expected));
+
+        // A message neither goes back, nor reports a revision that does not exist yet.
         let is_in_order = next <= message.revision.next() && message.revision <= latest;
         Property::WatchHistory.require(is_complete && is_in_order, || {
             format!("{}; the reference has {expected:?}", describe())
@@ -133,9 +144,12 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         let oldest = meta(reference.engine()).first_event;
         let latest = reference.engine().position().revision;
         let known = self.watches.remove(&client);
-        self.checker.seen.extend(known.as_ref().map(|_| Situation::WatchResumed));
+        if known.is_some() {
+            self.checker.seen.push(Situation::WatchResumed);
+        }
         let mut watch = known.unwrap_or_else(|| Watch::new(client, oldest, latest));
         self.close_stream(watch.stream);
+
         self.streams_opened += 1;
         let stream = self.streams_opened;
         let mut create = Create::new(watch.keys.clone());
@@ -146,6 +160,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         watch.unread = Vec::new();
         watch.caller = caller.clone();
         self.watches.insert(client, watch);
+
         let is_fed = self.settings.is_data_group;
         let sizes = self.settings.sizes;
         let mut messages = Vec::new();
@@ -198,6 +213,9 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
                 },
             };
             let process = self.process_mut(at).expect("it runs");
+
+            // Only a page that advances can lead to more work. Otherwise a replica that lags would be asked without
+            // end.
             process.has_watch_work |= matches!(&page, Page::Events { next, .. } if *next > fetch.from);
             let mut messages = Vec::new();
             process.watchers.feed(fetch, page, now, &mut messages);
@@ -244,7 +262,9 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
             }
         }
         let cost = messages.iter().map(|message| message.cost).sum();
-        self.checker.seen.extend((cost >= CREDIT_BYTES).then_some(Situation::WatchStarved));
+        if cost >= CREDIT_BYTES {
+            self.checker.seen.push(Situation::WatchStarved);
+        }
         let process = self.process_mut(at).expect("a crash ends the streams");
         process.watchers.add_credit(stream, cost);
         process.has_watch_work = true;

@@ -48,6 +48,8 @@ pub(super) fn check_write<E, H: Rules, M: state_machine::Rules>(
         Payload::Command(_) => Property::FullDiskRefuses
             .require(!process.is_disk_full, || format!("{} appended {} to a full disk", node.id(), entry.id)),
         Payload::Configuration(next) => {
+            // A joint configuration cannot commit without a quorum of the new voters, so the cluster would be stuck in
+            // it.
             let is_heard = |id: &&NodeId| {
                 **id == node.id()
                     || process.seen.get(id).is_some_and(|(at, _)| process.clock <= *at + 2 * election)

@@ -99,22 +99,36 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Run<E, H, M> {
         let turns = first..first + random.between(TURNS_PER_ROUND / 10, TURNS_PER_ROUND);
 
         journal.trace(format_args!("-- round {round}: set-up"));
-        self.links.iter_mut().for_each(|links| links.begin_round(&mut self.groups, seed));
-        self.shards.iter_mut().for_each(|shards| shards.begin_round(&mut self.groups, seed));
+        if let Some(links) = &mut self.links {
+            links.begin_round(&mut self.groups, seed);
+        }
+        if let Some(shards) = &mut self.shards {
+            shards.begin_round(&mut self.groups, seed);
+        }
         self.groups.all.values_mut().for_each(|group| group.begin_round(seed));
+
+        // Each turn has its own seed, so that the shrinker can leave out any of them.
         for turn in turns.filter(|turn| plan.runs_turn(*turn)).take_while(|_| !journal.has_failed()) {
             journal.trace(format_args!("-- turn {turn}"));
             let seed = plan.stream(Stream::Turn, turn);
             self.groups.all.values_mut().for_each(|group| group.turn(seed));
-            self.shards.iter_mut().for_each(|shards| shards.turn(&mut self.groups, seed));
-            self.links.iter_mut().for_each(|links| links.turn(&mut self.groups, seed));
+            if let Some(shards) = &mut self.shards {
+                shards.turn(&mut self.groups, seed);
+            }
+            if let Some(links) = &mut self.links {
+                links.turn(&mut self.groups, seed);
+            }
         }
 
         journal.trace(format_args!("-- round {round}: recovery"));
         let seed = plan.stream(Stream::Recovery, round);
         self.groups.all.values_mut().for_each(|group| group.end_faults(seed));
-        self.shards.iter_mut().for_each(|shards| shards.recover(&mut self.groups, seed));
-        self.links.iter_mut().for_each(|links| links.recover(&mut self.groups, seed));
+        if let Some(shards) = &mut self.shards {
+            shards.recover(&mut self.groups, seed);
+        }
+        if let Some(links) = &mut self.links {
+            links.recover(&mut self.groups, seed);
+        }
         // The long checks of liveness are the same in each group, so one group takes them.
         let tested = random.below(self.groups.all.len() as u64) as usize;
         for (at, group) in self.groups.all.values_mut().enumerate() {

@@ -103,7 +103,9 @@ impl Features {
 
     /// Adds a feature, or returns the one that excludes it.
     fn add(&mut self, feature: Feature) -> Result<(), Feature> {
-        self.0.iter().find(|other| !other.combines_with(feature)).map_or(Ok(()), |other| Err(*other))?;
+        if let Some(other) = self.0.iter().find(|other| !other.combines_with(feature)) {
+            return Err(*other);
+        }
         self.0.insert(feature);
         Ok(())
     }
@@ -186,7 +188,7 @@ impl FromStr for Turns {
     }
 }
 
-/// Why a text names no features or turns.
+/// Why a text is not a valid list of features or turns.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum InvalidPlan {
@@ -243,7 +245,7 @@ pub(super) fn mix(seed: u64, number: u64) -> u64 {
     Random::new(Random::new(seed).next_u64() ^ number).next_u64()
 }
 
-/// The production value, or one of the tiny ones.
+/// Draws the production value of a limit, or one of the tiny ones. A short run reaches only a tiny limit.
 pub(super) fn tiny<T: Copy>(random: &mut Random, production: T, values: &[T]) -> T {
     let value = *random.pick(values);
     if random.chance(400) { production } else { value }
@@ -327,14 +329,18 @@ impl Plan {
         settings.release = if self.has(Feature::Level1) { Release::Held } else { Release::Latest };
 
         let mut release = || *random.pick(&[Release::Old, Release::Old, Release::Held, Release::Latest]);
-        let releases = (release(), (0..members).map(|_| release()).collect());
+        let default_release = release();
+        let initial_releases = (0..members).map(|_| release()).collect();
         if random.chance(700) && self.has(Feature::Upgrades) {
-            (settings.release, settings.initial_releases) = releases;
+            settings.release = default_release;
+            settings.initial_releases = initial_releases;
             // No member is rolled back to level 2, so only an initial member can hold the cluster there.
             if let Some(first @ Release::Latest) = settings.initial_releases.first_mut() {
                 *first = Release::Second;
             }
         }
+
+        // Half or all of the members are on disk. The range covers the members that are added later.
         let permille = *random.pick(&[500, 1000]);
         let on_disk = (1..=2 * members + 8).map(NodeId).filter(|_| random.chance(permille));
         settings.on_disk = on_disk.filter(|_| self.has(Feature::Disk)).collect();

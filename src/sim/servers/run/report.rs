@@ -35,11 +35,18 @@ pub struct Report {
 
 /// The report and the trace, which all parts of a run write to.
 #[derive(Clone, Default)]
-pub(super) struct Journal(Rc<RefCell<(Report, Option<Vec<String>>)>>);
+pub(super) struct Journal(Rc<RefCell<Records>>);
+
+#[derive(Default)]
+struct Records {
+    report: Report,
+    /// It is `None` unless the run is traced.
+    trace: Option<Vec<String>>,
+}
 
 impl Journal {
     pub(super) fn report(&self) -> RefMut<'_, Report> {
-        RefMut::map(self.0.borrow_mut(), |(report, _)| report)
+        RefMut::map(self.0.borrow_mut(), |records| &mut records.report)
     }
 
     pub(super) fn count(&self, situation: Situation, count: u64) {
@@ -48,6 +55,7 @@ impl Journal {
         }
     }
 
+    /// Records a violation. Only the first is kept, because later ones may be its consequences.
     pub(super) fn fail(&self, property: Property, detail: String) {
         self.report().violation.get_or_insert(property.violated(detail));
     }
@@ -57,24 +65,28 @@ impl Journal {
     }
 
     pub(super) fn begin_trace(&self) {
-        self.0.borrow_mut().1 = Some(Vec::new());
+        self.0.borrow_mut().trace = Some(Vec::new());
     }
 
     /// Adds a line to the trace, if there is one and the run has not failed.
     pub(super) fn trace(&self, line: fmt::Arguments<'_>) {
-        if let (Report { violation: None, .. }, Some(trace)) = &mut *self.0.borrow_mut() {
+        if let Records { report: Report { violation: None, .. }, trace: Some(trace) } =
+            &mut *self.0.borrow_mut()
+        {
             trace.push(format!("{line}"));
         }
     }
 
     /// Removes the latest line, whose action had nothing to do.
     pub(super) fn retract(&self) {
-        if let (Report { violation: None, .. }, Some(trace)) = &mut *self.0.borrow_mut() {
+        if let Records { report: Report { violation: None, .. }, trace: Some(trace) } =
+            &mut *self.0.borrow_mut()
+        {
             trace.pop();
         }
     }
 
     pub(super) fn take_trace(&self) -> Vec<String> {
-        self.0.borrow_mut().1.as_mut().map(core::mem::take).unwrap_or_default()
+        self.0.borrow_mut().trace.as_mut().map(core::mem::take).unwrap_or_default()
     }
 }

@@ -1,7 +1,7 @@
 //! Makes the plan of a failing run smaller.
 //!
-//! Each turn has its own random numbers, and picks among the actions that are possible at that moment. Any subset of the
-//! features and turns is therefore a valid run, whose recovery phases check progress as usual.
+//! Each turn has its own random numbers, and picks among the actions that are possible at that moment. Any subset of
+//! the features and turns is therefore a valid run, whose recovery phases check progress as usual.
 
 use alloc::vec::Vec;
 
@@ -21,6 +21,9 @@ pub fn shrink(mut plan: Plan, rounds: u64, mut fails: impl FnMut(&Plan) -> bool)
         is_failing
     };
     let mut turns: Vec<u64> = (0..rounds * TURNS_PER_ROUND).filter(|turn| plan.runs_turn(*turn)).collect();
+
+    // The chunks halve from all turns down to one. Each pass tries the features again, because fewer turns may need
+    // fewer of them.
     let mut chunk = 2 * turns.len();
     while chunk > 1 {
         chunk = chunk.div_ceil(2);

@@ -25,6 +25,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
             self.wait(2);
         }
         let leader = self.leader()?;
+
+        // A full leader hands leadership to a voter with space, if there is one. Nothing else may change the leader.
         let must_move = with_space > 0 && full.contains(&first_leader);
         let is_right = if must_move { !full.contains(&leader) } else { leader == first_leader };
         require!(is_right, "the disks of {full:?} are full, and {leader} leads after {first_leader}");
@@ -63,6 +65,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
             "a write at stalled {id} ends with {outcome:?}"
         );
 
+        // A write that is held back succeeds if the stall ends in time.
         let write = self.send(id, Call::Write);
         self.stalled.clear();
         self.expect_success(REQUEST_TIMEOUT, write)?;
@@ -85,8 +88,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
         self.isolate(id, false);
         self.cluster.take_situations();
         self.wait(8 * ELECTION);
-        // The pauses start at half an election timeout, and double. The last chunk fails twice: when it is stored, and when
-        // the file is verified.
+        // The pauses start at half an election timeout, and double. The last chunk fails twice: when it is stored, and
+        // when the file is verified.
         self.expect_count(Situation::TransferFailed, 2..=6)?;
         require!(
             self.cluster.has_alert(id, Alert::Snapshot(SnapshotFault::Receive)),

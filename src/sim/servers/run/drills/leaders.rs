@@ -16,6 +16,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
         self.perform(Action::Drop((at, old)));
         self.expect_success(ELECTION, read)?;
 
+        // Cut the leader off while a read and a write are on their way to it.
         self.isolate(old, true);
         let term = self.node(at)?.term();
         let deadline = self.now + REQUEST_TIMEOUT;
@@ -25,6 +26,9 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
             drill.node(at).is_ok_and(|node| node.log().term_at(node.applied_index()) > Some(term))
         };
         require!(self.holds_within(RECOVERY_HEARTBEATS_MAX, has_failed_over), "{old} gets no successor");
+
+        // The read is repeated at the new leader at once. The write waits one election timeout for the old leader's
+        // answer, unless its own deadline comes first.
         if self.now + ELECTION < deadline {
             self.expect_success(0, read)?;
             let early = self.outcome_within(ELECTION - 1, write).ok();
@@ -61,7 +65,11 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
     /// A leader renews its lease while clients read, stops when they stop, and releases the lease before a transfer.
     pub(super) fn read_under_lease(&mut self) -> Result {
         self.revoke_leases()?;
-        self.restart(|settings| (settings.retention, settings.thresholds) = Default::default())?;
+        // Nothing but the read lease may append entries, because the drill counts them.
+        self.restart(|settings| {
+            settings.retention = Default::default();
+            settings.thresholds = Default::default();
+        })?;
         let (leader, successor) = self.leader_and_follower()?;
         let beats = *self.random.pick(&[4, 6]);
         // A member that has started waits for the longest lease that its store has ever had.
@@ -75,6 +83,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
             require!(self.outcomes.get(&read).is_some_and(|it| it.is_ok()), "a lease read needs a message");
         }
         self.expect_count(Situation::LeaseRead, 2 * beats..=2 * beats)?;
+
+        // A leader releases its lease before a transfer, so its successor can write at once.
         if self.random.chance(350) {
             self.call(leader, Call::Transfer(successor))?;
             return self.call(successor, Call::Write).map(drop);

@@ -25,6 +25,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
         self.call(self.leader()?, Call::Grant(ttl_seconds)).map(|_| self.last_ticket)
     }
 
+    /// Disturbs the cluster while a lease runs. The lease must keep the time that it had left, and then end on time.
     pub(super) fn time_leases(&mut self) -> Result {
         self.revoke_leases()?;
         let long = self.grant(4)?;
@@ -42,9 +43,12 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
 
         let voters = self.voters.clone();
         let leader = self.leader()?;
+
+        // A leader may take this long to notice that clients cannot renew, and its timers run until then.
         let mut slack = 0;
         match self.random.below(5) {
             0 => return self.restart_until_expiry(),
+            // The cluster is without a quorum for longer than the lease has left. That time must not count.
             1 if voters.len() > 1 => {
                 voters.iter().for_each(|id| self.isolate(*id, true));
                 self.wait(3 * SECOND);

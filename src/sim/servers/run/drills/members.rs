@@ -24,6 +24,16 @@ const ADDRESSES: [&[&str]; 5] = [
 
 const UNKNOWN: NodeId = NodeId(999);
 
+/// A member that was added.
+#[derive(Clone, Copy)]
+struct Addition {
+    /// The member that has answered the request.
+    at: NodeId,
+    new: NodeId,
+    url: &'static str,
+    is_learner: bool,
+}
+
 impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
     /// Two URLs, and whether they have the same address.
     fn draw_urls(&mut self) -> ([&'static str; 2], bool) {
@@ -50,14 +60,32 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
         let other = self.any_voter();
         let is_learner = self.random.chance(500);
         if self.voters.len() == 1 {
+            // The only voter cannot be removed.
             self.expect(at, Call::Remove(at), 2 * ELECTION, Ok(Reply::Rejected(TooFewStarted)))?;
             require!(!self.listed(at, at)?.note.is_removed, "{at} stays marked after a refused removal");
         }
+
+        let addition = self.add_concurrently(at, other, is_learner)?;
+        self.expect_refusals(addition)?;
+        self.make_voter(addition)?;
+
+        // The member that takes the requests must stay for the last step.
+        let Addition { at, new, .. } = addition;
+        let leaving = Some(self.any_voter()).filter(|id| *id != at).unwrap_or(new);
+        self.expect(at, Call::Remove(leaving), REQUEST_TIMEOUT, Ok(Reply::Done))?;
+        require!(self.cluster.roster(at).is_some_and(|it| it.has_lost(leaving)), "{leaving} is not removed");
+        // A leader has transferred its leadership before its removal, so no election is needed.
+        self.call(at, Call::Read)?;
+        self.add_with_slow_store(at)
+    }
+
+    /// Adds a member through `at` and one through `other`, at the same time. If their URLs have the same address,
+    /// exactly one request must succeed, and otherwise both. Returns one that has succeeded.
+    fn add_concurrently(&mut self, at: NodeId, other: NodeId, is_learner: bool) -> Result<Addition> {
         let (urls, is_same) = self.draw_urls();
-        let tickets =
-            [(at, urls[0]), (other, urls[1])].map(|(at, url)| self.send(at, Call::Add { url, is_learner }));
-        let outcomes =
-            [self.outcome_within(ELECTION, tickets[0])?, self.outcome_within(ELECTION, tickets[1])?];
+        let first = self.send(at, Call::Add { url: urls[0], is_learner });
+        let second = self.send(other, Call::Add { url: urls[1], is_learner });
+        let outcomes = [self.outcome_within(ELECTION, first)?, self.outcome_within(ELECTION, second)?];
         let (at, new, url) = match outcomes {
             [Ok(Reply::Added(a)), Ok(Reply::Added(b))] if !is_same && a != b => (at, a, urls[0]),
             [Ok(Reply::Added(id)), Ok(Reply::Rejected(UrlExists))] if is_same => (at, id, urls[0]),
@@ -65,6 +93,12 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
             _ => return Err(format!("the additions of {urls:?} end with {outcomes:?}")),
         };
         require!(self.listed(at, new)?.is_learner, "{new} votes before it has started");
+        Ok(Addition { at, new, url, is_learner })
+    }
+
+    /// Makes invalid requests before the new member starts. None may change the member list.
+    fn expect_refusals(&mut self, addition: Addition) -> Result {
+        let Addition { at, new, url, is_learner } = addition;
         // `at` may not have heard yet of the entries that the competing request has committed.
         self.call(at, Call::Read)?;
         for (call, error) in [
@@ -80,12 +114,18 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
             self.expect(at, call, ELECTION + 1, Ok(Reply::Rejected(error)))?;
             require!(self.cluster.roster(at) == before.as_ref(), "{call:?} is refused, and has an effect");
         }
-        self.call(at, Call::SetUrl(new, url))?;
+        // A member's own URL is not a conflict.
+        self.call(at, Call::SetUrl(new, url)).map(drop)
+    }
 
+    /// Starts the new member. One that was added as a voter must be promoted without a request.
+    fn make_voter(&mut self, addition: Addition) -> Result {
+        let Addition { at, new, url, is_learner } = addition;
         let release = self.cluster.release_at(at).unwrap_or(Release::Latest);
         self.perform(Action::Install(new, release));
         self.start(new);
         self.settle()?;
+
         self.expect_url(at, new, url)?;
         let listed = self.listed(at, new)?;
         require!(listed.is_learner == is_learner && !listed.note.name.is_empty(), "{listed:?} has started");
@@ -93,19 +133,15 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
             self.expect(at, Call::Promote(new), ELECTION, Ok(Reply::Done))?;
             require!(!self.listed(at, new)?.is_learner, "{new} is a learner after its promotion");
         }
-
-        let leaving = Some(self.any_voter()).filter(|id| *id != at).unwrap_or(new);
-        self.expect(at, Call::Remove(leaving), REQUEST_TIMEOUT, Ok(Reply::Done))?;
-        require!(self.cluster.roster(at).is_some_and(|it| it.has_lost(leaving)), "{leaving} is not removed");
-        // A leader has transferred its leadership before its removal, so no election is needed.
-        self.call(at, Call::Read)?;
-        self.add_with_slow_store(at)
+        Ok(())
     }
 
     /// The reply to a change waits until this member lists its result, even if the leader has answered long before.
     fn add_with_slow_store(&mut self, at: NodeId) -> Result {
         self.stalled.push((at, Worker::Apply));
         let ticket = self.send(at, Call::AddLearner);
+
+        // The stalled apply worker takes one step at a time, and only when nothing else is left to do.
         while !self.holds_within(0, |drill| drill.outcomes.contains_key(&ticket))
             && let Some(work) = self.cluster.next_in_order()
         {
@@ -130,6 +166,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
         let leader = others[0];
         let at = others[1];
         self.call(self.leader()?, Call::Transfer(leader))?;
+
+        // Use up the leader's request ids. It gets no new ones while its admission worker is stalled.
         self.stalled = vec![(leader, Worker::Admission)];
         for _ in 0..2 * IDS {
             if self.call(leader, Call::Read).is_err() {
@@ -144,6 +182,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
         self.perform(Action::Install(last, Release::Latest));
         self.start(last);
         self.wait(2);
+
+        // Resume the apply worker first, so that the change waits at the leader when that gets new ids.
         while self.stalled.pop().is_some() {
             self.drain();
         }
@@ -156,6 +196,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
         let at = self.any_voter();
         let id = self.any_voter();
         let ([first, mut second], mut is_same) = self.draw_urls();
+
+        // Another scheme counts as a change, even for the same address.
         if self.random.chance(200) {
             second = "https://peer:7";
             is_same = false;

@@ -1,8 +1,9 @@
 //! Drills: one fault or one operator's task, on a copy of a recovered cluster.
 //!
 //! Under random faults almost any request may fail and any timer may be late, so those checks cannot require a
-//! particular answer. A drill knows all that happens, and can. It starts from the members, engines, limits and data that
-//! its seed has produced, and the cluster's other properties still apply. The run goes on without the copy.
+//! particular answer. A drill controls every event, so it can require one. It starts from the members, engines, limits
+//! and data that its seed has produced, and the cluster's other properties still apply. The run goes on without the
+//! copy.
 
 /// Ends the drill with this message, unless the condition holds.
 macro_rules! require {
@@ -53,8 +54,16 @@ const fn beats_in(duration: Duration) -> u64 {
 /// The error says which expectation has failed.
 type Result<T = ()> = core::result::Result<T, String>;
 
-/// What a drill counts as, the property that it checks, whether the cluster suits it, and its steps.
-type Kind<D> = (Situation, Property, bool, fn(&mut D) -> Result);
+/// One kind of drill.
+struct Kind<D> {
+    /// What a run of it counts as.
+    situation: Situation,
+    /// The property that a failed expectation violates.
+    property: Property,
+    /// Whether the cluster has the members and the level that it needs.
+    suits: bool,
+    steps: fn(&mut D) -> Result,
+}
 
 struct Drill<E, H, M: state_machine::Rules> {
     cluster: Cluster<E, H, M>,
@@ -75,37 +84,21 @@ pub(super) fn run<E: Flushable, H: Rules, M: state_machine::Rules>(
     journal: &Journal,
     seed: u64,
 ) {
-    use Property::{Progress, RepliesMatchStore, SpaceReclaimed};
     let Some(leader) = cluster.leader().and_then(|id| cluster.host(id)) else { return };
     let leader = leader.replica().node();
     let mut random = Random::new(seed);
     let voters: Vec<NodeId> = leader.configuration().voters.iter().copied().collect();
+
+    // The expectations of a drill assume that every voter runs.
     if journal.has_failed() || voters.iter().any(|id| cluster.host(*id).is_none()) {
         return;
     }
     let has_history = cluster.level_at(leader.id()) >= Some(Level::HISTORY);
-    let has_three = voters.len() >= 3;
-    let kinds: [Kind<Drill<E, H, M>>; _] = [
-        (Situation::MembersDrill, RepliesMatchStore, true, Drill::change_members),
-        (Situation::MembersDrill, RepliesMatchStore, true, Drill::change_url),
-        (Situation::MembersDrill, Progress, has_three && !has_history, Drill::add_during_raise),
-        (Situation::DiskDrill, Progress, true, Drill::fill_disks),
-        (Situation::DiskDrill, Progress, has_three, Drill::stall_follower),
-        (Situation::DiskDrill, Property::RetriesBackOff, has_three, Drill::fail_transfer),
-        (Situation::LeaderDrill, Progress, has_three, Drill::lose_leader),
-        (Situation::LeaderDrill, Progress, has_three, Drill::move_leader),
-        (Situation::LeaderDrill, Progress, has_three && has_history, Drill::read_under_lease),
-        (Situation::LeaseDrill, Property::LeaseKeepsItsAge, has_history, Drill::time_leases),
-        (Situation::SpaceDrill, SpaceReclaimed, true, Drill::defragment),
-        (Situation::SpaceDrill, SpaceReclaimed, has_history, Drill::shrink_store),
-        (Situation::SpaceDrill, SpaceReclaimed, has_history, Drill::limit_history),
-        (Situation::SpaceDrill, SpaceReclaimed, has_three, Drill::keep_log_for_follower),
-        (Situation::WatchDrill, Property::WorkIsBounded, has_history, Drill::catch_up_streams),
-    ];
-    let suited: Vec<_> = kinds.into_iter().filter(|(_, _, suits, _)| *suits).collect();
-    let (situation, property, _, steps) = *random.pick(&suited);
+    let suited = suited_drills::<E, H, M>(voters.len() >= 3, has_history);
+    let Kind { situation, property, steps, .. } = *random.pick(&suited);
     journal.trace(format_args!("-- one of the {}, on a copy of the cluster", situation.name()));
     journal.count(situation, 1);
+
     let mut drill = Drill {
         cluster: cluster.clone(),
         journal: journal.clone(),
@@ -119,11 +112,47 @@ pub(super) fn run<E: Flushable, H: Rules, M: state_machine::Rules>(
     // This outlasts the timers that the run has left behind, such as the wait for a read lease after a restart.
     drill.wait(REQUEST_TIMEOUT);
     let result = drill.settle().and_then(|()| steps(&mut drill));
-    if let Some(violation) =
-        drill.cluster.violation().cloned().or(result.err().map(|it| property.violated(it)))
-    {
+
+    // A violation stops the cluster, and then fails the drill's expectations too. So it is the cause, and goes first.
+    let unmet = result.err().map(|detail| property.violated(detail));
+    if let Some(violation) = drill.cluster.violation().cloned().or(unmet) {
         journal.fail(violation.property, format!("in a drill: {}", violation.detail));
     }
+}
+
+/// The drills that a cluster can run. Some need three voters, so that a quorum remains without one of them.
+fn suited_drills<E: Flushable, H: Rules, M: state_machine::Rules>(
+    has_three: bool,
+    has_history: bool,
+) -> Vec<Kind<Drill<E, H, M>>> {
+    use Property::{
+        LeaseKeepsItsAge, Progress, RepliesMatchStore, RetriesBackOff, SpaceReclaimed, WorkIsBounded,
+    };
+    use Situation::{DiskDrill, LeaderDrill, LeaseDrill, MembersDrill, SpaceDrill, WatchDrill};
+    let kind = |situation, property, suits, steps: fn(&mut Drill<E, H, M>) -> Result| Kind {
+        situation,
+        property,
+        suits,
+        steps,
+    };
+    let kinds = [
+        kind(MembersDrill, RepliesMatchStore, true, Drill::change_members),
+        kind(MembersDrill, RepliesMatchStore, true, Drill::change_url),
+        kind(MembersDrill, Progress, has_three && !has_history, Drill::add_during_raise),
+        kind(DiskDrill, Progress, true, Drill::fill_disks),
+        kind(DiskDrill, Progress, has_three, Drill::stall_follower),
+        kind(DiskDrill, RetriesBackOff, has_three, Drill::fail_transfer),
+        kind(LeaderDrill, Progress, has_three, Drill::lose_leader),
+        kind(LeaderDrill, Progress, has_three, Drill::move_leader),
+        kind(LeaderDrill, Progress, has_three && has_history, Drill::read_under_lease),
+        kind(LeaseDrill, LeaseKeepsItsAge, has_history, Drill::time_leases),
+        kind(SpaceDrill, SpaceReclaimed, true, Drill::defragment),
+        kind(SpaceDrill, SpaceReclaimed, has_history, Drill::shrink_store),
+        kind(SpaceDrill, SpaceReclaimed, has_history, Drill::limit_history),
+        kind(SpaceDrill, SpaceReclaimed, has_three, Drill::keep_log_for_follower),
+        kind(WatchDrill, WorkIsBounded, has_history, Drill::catch_up_streams),
+    ];
+    kinds.into_iter().filter(|kind| kind.suits).collect()
 }
 
 impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
@@ -191,6 +220,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
         outcome.ok_or_else(|| format!("request {ticket} has no outcome after {beats} heartbeat intervals"))
     }
 
+    /// Requires a request to succeed within this many heartbeat intervals.
     fn expect_success(&mut self, beats: u64, ticket: Ticket) -> Result<Reply> {
         match self.outcome_within(beats, ticket)? {
             failed @ (Ok(Reply::Rejected(_)) | Err(_)) => {

@@ -41,6 +41,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
     /// A defragment is answered once its snapshot is the only one, and fails if that cannot be written.
     pub(super) fn defragment(&mut self) -> Result {
         let at = self.any_voter();
+
+        // Above level 1, a member on disk takes checkpoints, which the fault does not affect.
         let writes_files = !self.is_on_disk(at) || self.cluster.level_at(at) == Some(Level::FIRST);
         if writes_files && self.random.chance(500) {
             self.perform(Action::FailSnapshotWrites(at, true));
@@ -61,7 +63,9 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
         {
             self.perform(action);
         }
-        self.stalled.extend(self.outcomes.get(&ticket).map(|_| (at, Worker::Snapshots)));
+        if self.outcomes.contains_key(&ticket) {
+            self.stalled.push((at, Worker::Snapshots));
+        }
         self.expect_success(2 * REQUEST_TIMEOUT, ticket)?;
         let latest = self.node(at)?.log().snapshot().last;
         let oldest = self.cluster.oldest_snapshot(at);
@@ -89,7 +93,9 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
         let has_purged = |drill: &Self| drill.outcomes.contains_key(&ticket);
         require!(!self.holds_within(ELECTION, has_purged), "{leader} drops the entries that {id} needs");
         match self.random.below(3) {
+            // The follower catches up.
             0 => self.stalled.clear(),
+            // The log grows to its limit, in three writes.
             1 => {
                 let least = if self.is_on_disk(leader) { GROWTH_BYTES } else { 2 * GROWTH_BYTES };
                 let limit = least.max(2 * self.node(leader)?.log().snapshot().size_bytes);
@@ -101,6 +107,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
                     self.call(leader, Call::Resize(limit.div_ceil(3)))?;
                 }
             }
+            // The follower stays stalled. One of the ten election timeouts has passed above.
             _ => {
                 require!(
                     !self.holds_within(9 * ELECTION - 1, has_purged),
@@ -123,11 +130,15 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
         let [shrunk_bytes, kept_bytes] = [(); 2].map(|()| *self.random.pick(&[SMALL, SMALL, 1 << 20]));
         let keep_entries = *self.random.pick(&[0, 8, 8]);
         self.restart(|settings| {
-            (settings.retention, settings.snapshots) = Default::default();
+            // No other reason for a snapshot or a compaction may remain.
+            settings.retention = Default::default();
+            settings.snapshots = Default::default();
             settings.snapshots.keep_entries = keep_entries;
             settings.thresholds =
                 Thresholds { size_step_bytes: 100, shrunk_bytes, kept_bytes, ..settings.thresholds };
         })?;
+
+        // Write a value, overwrite it and compact it away. Only a large one makes up half of the store.
         let before = self.node(at)?.log().snapshot().last;
         let is_large = self.random.chance(800);
         self.call(at, Call::Resize(if is_large { 2 * size_bytes + 2000 } else { size_bytes / 4 }))?;
@@ -153,11 +164,13 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
         let has_purged = self.node(at)?.log().purged().index >= written;
         let others_may_push = has_shrunk && kept_bytes == SMALL && self.cluster.configured().count() > 1;
         require!(
-            has_purged == must_purge || (has_purged && others_may_push),
+            if has_purged { must_purge || others_may_push } else { !must_purge },
             "{at} should purge entry {written}: {must_purge}"
         );
 
         self.settle()?;
+
+        // The no-ops must end.
         let last = self.node(at)?.log().last();
         self.wait(6 * ELECTION);
         require!(self.node(at)?.log().last() == last, "an idle cluster appends entries after {last}");
@@ -176,6 +189,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
         }
     }
 
+    /// The leader compacts once the history exceeds its count of revisions by a tenth, and then keeps exactly that
+    /// count.
     fn keep_revisions(&mut self) -> Result {
         let count = *self.random.pick(&[0, 3, 10]);
         let mut expected = self.compacted().0;
@@ -190,13 +205,14 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
             }
             require!(
                 compacted == expected,
-                "{count} revisions before {latest} are to stay, not those from {compacted}"
+                "{count} revisions before {latest} must stay, not those from {compacted}"
             );
         }
         Ok(())
     }
 
-    /// The members restart within the period. They then lose up to a second, and the time without a leader.
+    /// A revision is compacted no earlier than one period after its write, and not much later. The members may restart
+    /// within the period. They then lose up to a second, and the time without a leader.
     fn keep_period(&mut self) -> Result {
         const PERIOD: Duration = Duration::from_secs(3);
         let mut written: Vec<(Revision, u64)> = vec![];
@@ -245,6 +261,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
             let usage = self.usage()?;
             let latest = self.revision();
             let compacted = self.compacted();
+
+            // A history that is too large loses the older half of its revisions.
             let expected = if fits(usage) {
                 before.max(Revision::FIRST)
             } else {

@@ -1,4 +1,5 @@
-//! The drill of streams that catch up together. They must take turns, and each turn must be as large as the limits allow.
+//! The drill of streams that catch up together. They must take turns, and each turn must be as large as the limits
+//! allow.
 
 use alloc::vec::Vec;
 
@@ -15,6 +16,7 @@ const STREAMS: u64 = 3;
 const WRITES: usize = 6;
 
 impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
+    /// Opens several streams behind the same writes, and checks each step until all have caught up.
     pub(super) fn catch_up_streams(&mut self) -> Result {
         self.revoke_leases()?;
         self.restart(|settings| settings.retention = Retention::default())?;
@@ -46,8 +48,10 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
             for (message, turn) in messages.iter().zip(&mut turns) {
                 let count = if let Body::Events { events, .. } = &message.body { events.len() } else { 0 };
                 let most = left[turn as usize].min(sizes.changes_per_pass);
-                let is_full =
-                    count == most || ((1..most).contains(&count) && message.cost >= sizes.pass_bytes);
+
+                // A turn may end early only at the limit on its bytes.
+                let is_cut_by_size = (1..most).contains(&count) && message.cost >= sizes.pass_bytes;
+                let is_full = count == most || is_cut_by_size;
                 require!(message.stream == turn && is_full, "the turn of stream {turn} brings {message:?}");
                 left[turn as usize] -= count;
             }

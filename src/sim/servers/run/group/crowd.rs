@@ -22,6 +22,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
     /// In a healthy cluster, each watcher must get the events of one transaction, and then a periodic progress report.
     pub(super) fn probe_crowd(&mut self, at: NodeId) {
         let Sizes { watchers_max, watched_key_bytes_max, .. } = self.cluster.settings().sizes;
+
+        // Tiny limits would reject some of the watchers.
         let admits_all = watchers_max.min(watched_key_bytes_max) > 16 * WATCHERS as usize;
         let Some(before) = self.cluster.view(at).filter(|_| admits_all).cloned() else { return };
         let mut watchers = Watchers::<M::Machine>::default();
@@ -41,6 +43,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         self.call(at, Call::Txn);
         self.drain();
         let revision = before.position().revision.next();
+
+        // The check needs the transaction to be the only new revision, and its events not to be compacted.
         let is_next =
             |view: &&_| View::position(*view).revision == revision && meta(*view).first_event <= revision;
         let Some(after) = self.cluster.view(at).filter(is_next) else { return };

@@ -6,6 +6,7 @@ use core::time::Duration;
 use super::Group;
 use super::OPEN_REQUESTS_MAX;
 use crate::apply::Flushable;
+use crate::cluster::links::Link;
 use crate::host::Rules;
 use crate::raft::NodeId;
 use crate::sim::servers::run::plan::Feature;
@@ -14,6 +15,9 @@ use crate::state_machine;
 
 /// The most members that are added in one run.
 const ADDED_MAX: u64 = 4;
+
+/// A stall event adds no worker while this many are stalled, so that the group can still make progress.
+const STALLED_MAX: usize = 3;
 
 /// A kind of random event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,18 +93,24 @@ pub(super) const RATES: [(Event, u64); 27] = [
 ];
 
 impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
-    /// Does something that is no fault: delivers a message, lets a worker work, or lets time pass.
+    /// Takes a step without a fault: delivers a message, lets a worker work, or lets time pass.
     pub(super) fn progress(&mut self) {
-        if let Some(action) = self.pick_work().filter(|_| !self.random.chance(15)) {
+        // Time sometimes passes although work is waiting, so that timers race with messages.
+        if let Some(action) = self.pick_work()
+            && !self.random.chance(15)
+        {
             self.perform(action);
             return;
         }
+
         let millis = self.random.between(1, 100);
         let has_passed = self.pass_together(Duration::from_millis(millis));
         for id in self.cluster.members().collect::<Vec<_>>() {
             // Independent clocks drift by up to a quarter.
             let elapsed = Duration::from_micros(millis * self.random.between(750, 1250));
             self.perform(Action::Elapse(id, if has_passed { Duration::ZERO } else { elapsed }));
+
+            // A member that is down restarts after a random time.
             if self.cluster.host(id).is_none() && self.random.chance(250) {
                 self.start(id);
             }
@@ -116,118 +126,180 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         self.pick(&actions)
     }
 
+    /// Carries out one random event.
     pub(super) fn happen(&mut self, event: Event) {
+        // Each event draws two members and a link, whether or not it needs them.
         let members: Vec<NodeId> = self.cluster.members().collect();
-        let (Some(id), Some(other)) = (self.pick(&members), self.pick(&members)) else { return };
+        let Some(id) = self.pick(&members) else { return };
+        let Some(other) = self.pick(&members) else { return };
         let leader = self.cluster.leader().unwrap_or(id);
-        let busy: Vec<_> = self.cluster.busy_links().collect();
-        let is_client =
-            matches!(event, Event::Write | Event::Read | Event::Membership | Event::Transfer | Event::Turn);
-        match (event, self.pick(&busy)) {
-            _ if is_client && self.cluster.open_requests() >= OPEN_REQUESTS_MAX => self.progress(),
-            (Event::Membership, _) if !self.has(Feature::Membership) => self.progress(),
-            (Event::Convert, _) if !self.has(Feature::Disk) => self.progress(),
-            (Event::Write, _) => self.call(id, self.write()),
-            (Event::Turn, _) => {
-                let write = self.write();
-                let calls = [(); 3].map(|()| *self.random.pick(&[write, Call::Read, Call::Read]));
-                self.call_in_one_turn(id, calls);
-            }
-            (Event::Txn, _) => self.begin_transaction(id),
-            (Event::Compare, _) => self.begin_comparison(id),
-            (Event::Resign, _) => self.call(leader, Call::Resign),
-            (Event::Reconnect, _) => self.perform(Action::Reconnect(id, other)),
-            (Event::CrashAll, _) => {
-                self.count(Situation::GroupCrashed);
-                members.into_iter().for_each(|id| self.crash(id));
-            }
-            (Event::Lag, _) if id != leader => self.leave_behind(id, leader, &members),
-            (Event::Lag, _) => {}
-            (Event::Convert, _) => {
+        let busy_links: Vec<_> = self.cluster.busy_links().collect();
+        let busy_link = self.pick(&busy_links);
+        if !self.allows(event) {
+            return self.progress();
+        }
+
+        match event {
+            Event::Write => self.call(id, self.write()),
+            Event::Read => self.call(id, Call::Read),
+            Event::Turn => self.call_three_times(id),
+            Event::Txn => self.begin_transaction(id),
+            Event::Abandon => self.abandon_recent_request(id),
+
+            Event::Membership => self.change_members(id, other),
+            Event::Transfer => self.call(leader, Call::Transfer(id)),
+            Event::Resign => self.call(leader, Call::Resign),
+            Event::Defragment => self.call(id, Call::Defragment),
+            Event::Compare => self.begin_comparison(id),
+            Event::Upgrade => self.run_old_release(id),
+            Event::Convert => {
                 let is_on_disk = self.random.chance(600);
                 self.perform(Action::Convert(id, is_on_disk));
             }
-            (Event::Read, _) => self.call(id, Call::Read),
-            (Event::Transfer, _) => self.call(leader, Call::Transfer(id)),
-            (Event::Abandon, _) => {
-                let ticket = self.next_ticket.saturating_sub(self.random.below(4));
-                self.perform(Action::Abandon(id, ticket));
+
+            Event::Drop | Event::Duplicate | Event::Reorder => match busy_link {
+                Some((link, queued)) => self.disturb_link(event, link, queued),
+                None => self.progress(),
+            },
+            Event::Partition => self.partition(id, other, &members),
+            Event::Reconnect => self.perform(Action::Reconnect(id, other)),
+            Event::CrossedAddresses => self.perform(Action::CrossAddresses(id)),
+            Event::Lag if id == leader => {}
+            Event::Lag => self.leave_behind(id, leader, &members),
+
+            Event::Crash => self.crash(id),
+            Event::CrashAll => {
+                self.count(Situation::GroupCrashed);
+                members.into_iter().for_each(|id| self.crash(id));
             }
-            (Event::Membership, _) => self.change_members(id, other),
-            (Event::Drop, Some((link, _))) => self.perform(Action::Drop(link)),
-            (Event::Duplicate, Some((link, _))) => self.perform(Action::Duplicate(link)),
-            (Event::Reorder, Some((link, count))) => {
-                let position = self.random.below(count as u64) as usize;
-                self.perform(Action::Deliver(link, position));
-            }
-            (Event::Drop | Event::Duplicate | Event::Reorder, None) => self.progress(),
-            (Event::Partition, _) => {
-                let is_cut = self.random.chance(400);
-                let is_total = self.random.chance(700);
-                if is_cut {
-                    self.count(if is_total { Situation::Partition } else { Situation::OneWayPartition });
-                }
-                let links = members.iter().flat_map(|peer| [(id, *peer), (*peer, id)]);
-                for link in links.filter(|link| is_total || *link == (id, other)) {
-                    self.perform(Action::Cut(link, is_cut));
-                }
-            }
-            (Event::Crash, _) => self.crash(id),
-            (Event::DiskFull, _) => {
+            Event::Stall => self.toggle_stall(id),
+            Event::Pause => self.pause(id),
+
+            Event::DiskFull => {
+                // The leader is hit more often, because its full disk also forces a transfer.
                 let id = *self.random.pick(&[id, leader]);
                 let is_full = self.random.chance(400);
                 self.perform(Action::DiskFull(id, is_full));
             }
-            (Event::Stall, _) => {
-                let workers = Worker::ALL.into_iter().filter(|worker| match worker {
-                    Worker::Watch => self.has(Feature::Watches),
-                    Worker::Flush | Worker::Copy => self.has(Feature::Disk),
-                    _ => true,
-                });
-                let workers: Vec<Worker> = workers.collect();
-                let worker = (id, *self.random.pick(&workers));
-                if !self.stalled.remove(&worker) && self.stalled.len() < 3 {
-                    self.stalled.insert(worker);
-                } else if self.random.chance(300) {
-                    self.stalled.pop_first();
-                }
-            }
-            (Event::Pause, _) => {
-                let pause = Duration::from_millis(self.random.between(100, 2500));
-                if !self.pass_together(pause) {
-                    self.perform(Action::Elapse(id, pause));
-                }
-            }
-            (Event::StaleDirectory, _) if self.random.chance(500) => self.perform(Action::Copy(id)),
-            (Event::StaleDirectory, _) => {
-                self.crash(id);
-                let action =
-                    if self.random.chance(800) { Action::StartFromCopy(id) } else { Action::StartEmpty(id) };
-                self.perform(action);
-            }
-            (Event::CrossedAddresses, _) => self.perform(Action::CrossAddresses(id)),
-            (Event::Upgrade, _) if self.cluster.settings().limits.remembered_forwards_max < 100 => {
-                self.crash(id);
-                // Release 0.1.0 draws from the whole range. Decision 0017 says why the top 2^48 ids are left out.
-                let first_id = self.random.below((1u64 << 49).wrapping_neg());
-                self.perform(Action::RunOldRelease(id, first_id));
-            }
-            (Event::Upgrade, _) => {}
-            (Event::Defragment, _) => self.call(id, Call::Defragment),
-            (Event::DamagedSnapshot, _) => self.perform(Action::DamageSnapshot(leader)),
-            (Event::UnwritableSnapshot, _) => {
+            Event::StaleDirectory => self.use_stale_directory(id),
+            // The damage shows only when the file is sent, and only a leader sends it.
+            Event::DamagedSnapshot => self.perform(Action::DamageSnapshot(leader)),
+            Event::UnwritableSnapshot => {
                 let fail = self.random.chance(500);
                 self.perform(Action::FailSnapshotWrites(id, fail));
             }
         }
     }
 
+    /// Whether the run has the feature that an event needs. An event of a client also needs room for its request, so
+    /// that requests do not pile up in a group without a quorum.
+    fn allows(&self, event: Event) -> bool {
+        let has_room = self.cluster.open_requests() < OPEN_REQUESTS_MAX;
+        match event {
+            Event::Write | Event::Read | Event::Transfer | Event::Turn => has_room,
+            Event::Membership => has_room && self.has(Feature::Membership),
+            Event::Convert => self.has(Feature::Disk),
+            _ => true,
+        }
+    }
+
+    /// Sends three requests in one turn. Most are reads, because the reads of one turn share a reply.
+    fn call_three_times(&mut self, at: NodeId) {
+        let write = self.write();
+        let calls = [(); 3].map(|()| *self.random.pick(&[write, Call::Read, Call::Read]));
+        self.call_in_one_turn(at, calls);
+    }
+
+    /// Abandons one of the last four requests, which are the most likely to be open still.
+    fn abandon_recent_request(&mut self, at: NodeId) {
+        let ticket = self.next_ticket.saturating_sub(self.random.below(4));
+        self.perform(Action::Abandon(at, ticket));
+    }
+
+    /// Drops, duplicates or reorders one of the `queued` messages of a link.
+    fn disturb_link(&mut self, event: Event, link: Link, queued: usize) {
+        let action = match event {
+            Event::Drop => Action::Drop(link),
+            Event::Duplicate => Action::Duplicate(link),
+            _ => Action::Deliver(link, self.random.below(queued as u64) as usize),
+        };
+        self.perform(action);
+    }
+
+    /// Cuts or restores either all links of a member, or only its link to `other`.
+    fn partition(&mut self, id: NodeId, other: NodeId, members: &[NodeId]) {
+        let is_cut = self.random.chance(400);
+        let is_total = self.random.chance(700);
+        if is_cut {
+            self.count(if is_total { Situation::Partition } else { Situation::OneWayPartition });
+        }
+
+        let links = members.iter().flat_map(|peer| [(id, *peer), (*peer, id)]);
+        for link in links.filter(|link| is_total || *link == (id, other)) {
+            self.perform(Action::Cut(link, is_cut));
+        }
+    }
+
+    /// Stalls one of a member's workers, or resumes it if it is stalled.
+    fn toggle_stall(&mut self, id: NodeId) {
+        let workers = Worker::ALL.into_iter().filter(|worker| match worker {
+            Worker::Watch => self.has(Feature::Watches),
+            Worker::Flush | Worker::Copy => self.has(Feature::Disk),
+            _ => true,
+        });
+        let workers: Vec<Worker> = workers.collect();
+        let worker = (id, *self.random.pick(&workers));
+
+        let was_stalled = self.stalled.remove(&worker);
+        if !was_stalled && self.stalled.len() < STALLED_MAX {
+            self.stalled.insert(worker);
+        } else if self.random.chance(300) {
+            // The same worker is seldom drawn twice, so stalls need a second way to end.
+            self.stalled.pop_first();
+        }
+    }
+
+    /// Lets a member's clock jump, as after a pause of its process.
+    fn pause(&mut self, id: NodeId) {
+        let pause = Duration::from_millis(self.random.between(100, 2500));
+        // Lease reads assume a bounded drift, so with them all clocks jump together.
+        if !self.pass_together(pause) {
+            self.perform(Action::Elapse(id, pause));
+        }
+    }
+
+    /// Copies a member's directory, or kills the member and tries to start it from the copy or from an empty directory.
+    fn use_stale_directory(&mut self, id: NodeId) {
+        if self.random.chance(500) {
+            return self.perform(Action::Copy(id));
+        }
+
+        self.crash(id);
+        let action = if self.random.chance(800) { Action::StartFromCopy(id) } else { Action::StartEmpty(id) };
+        self.perform(action);
+    }
+
+    /// Kills a member, and lets release 0.1.0 forward proposals in its name.
+    fn run_old_release(&mut self, id: NodeId) {
+        // The action forwards more proposals than the leader remembers, which is cheap only under a tiny limit.
+        if self.cluster.settings().limits.remembered_forwards_max >= 100 {
+            return;
+        }
+
+        self.crash(id);
+        // Release 0.1.0 draws from the whole range. Decision 0017 says why the top 2^48 ids are left out.
+        let first_id = self.random.below((1u64 << 49).wrapping_neg());
+        self.perform(Action::RunOldRelease(id, first_id));
+    }
+
+    /// Kills a member. None, one or all of its unsynced log writes survive.
     pub(super) fn crash(&mut self, id: NodeId) {
         let keep = *self.random.pick(&[0, 0, 1, usize::MAX]);
         self.perform(Action::Crash(id, keep));
     }
 
-    /// The member then needs a snapshot or a copy, which the rest of the fault phase disturbs.
+    /// Cuts a follower off while the leader writes and defragments. The follower then needs a snapshot or a copy, and
+    /// the rest of the fault phase disturbs that transfer.
     fn leave_behind(&mut self, id: NodeId, leader: NodeId, members: &[NodeId]) {
         self.cut_between(&[id], members, true);
         for call in [self.write(), self.write(), Call::Defragment] {
@@ -237,12 +309,14 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         self.cut_between(&[id], members, false);
     }
 
+    /// Cuts or restores both directions of each link between two sets of members.
     pub(super) fn cut_between(&mut self, inside: &[NodeId], outside: &[NodeId], is_cut: bool) {
         for link in inside.iter().flat_map(|a| outside.iter().flat_map(|b| [(*a, *b), (*b, *a)])) {
             self.perform(Action::Cut(link, is_cut));
         }
     }
 
+    /// Adds a member, starts or promotes one that was added, or updates or removes `other`.
     fn change_members(&mut self, at: NodeId, other: NodeId) {
         let added = self.added.clone();
         match (self.random.below(6), self.pick(&added)) {

@@ -83,6 +83,8 @@ pub(super) const RATES: [(Event, u64); 16] = [
 ];
 
 impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
+    /// Carries out one event at a random member. The order of the arms matters: each guard also covers the arms below
+    /// it.
     pub(super) fn use_feature(&mut self, event: Event) {
         let members: Vec<NodeId> = self.cluster.members().collect();
         let Some(id) = self.pick(&members) else { return };
@@ -98,11 +100,13 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
                 let release = *self.random.pick(&[Release::Old, Release::Old, Release::Held]);
                 self.restart_as(id, release);
             }
+            // The remaining events need level 2.
             _ if !has_history => {}
             (Event::Wait, _) => (0..self.random.between(1, 8)).for_each(|_| self.pass(STRIDE)),
             (Event::Watch, _) => self.watch(client, id),
             (Event::ReadStream, _) => self.perform(Action::ReadStream(client)),
             (Event::RequestProgress, _) => self.perform(Action::RequestProgress(client)),
+            // The remaining events make requests.
             _ if self.cluster.open_requests() >= OPEN_REQUESTS_MAX => {}
             (Event::Sweep, _) => self.call(id, Call::Sweep),
             // The groups of a sharded cluster take only its own commands.
@@ -110,10 +114,13 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
             (Event::Txn, _) => self.call(id, Call::Txn),
             (Event::Compact, _) => {
                 let latest = self.cluster.reference().position().revision;
+
+                // The revision may be in the future or compacted already, so refusals occur too.
                 let revision = Revision((latest.0 + 1).saturating_sub(self.random.below(8)));
                 self.call(id, Call::Compact(revision));
             }
             (Event::ListLeases, _) => self.call(id, Call::ListLeases),
+            // An event that needs a lease grants one if there is none.
             (Event::Grant, _) | (_, None) => {
                 let ttl_seconds = *self.random.pick(&[1, 1, 1, 1, 1, 2, 2, 3, 7]);
                 self.call(id, Call::Grant(ttl_seconds));
@@ -162,8 +169,10 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
     /// Checks the liveness of leases and watches in a healthy cluster.
     pub(super) fn probe_features(&mut self, is_thorough: bool) {
         let Some(leader) = self.cluster.leader() else { return };
-        if let Some(longest) =
-            self.cluster.leases().map(|(_, ttl)| ttl).max().filter(|_| is_thorough && self.random.chance(500))
+        let longest_ttl = self.cluster.leases().map(|(_, ttl)| ttl).max();
+        if let Some(longest) = longest_ttl
+            && is_thorough
+            && self.random.chance(500)
         {
             self.await_expiry(longest, Property::Progress);
         } else if is_thorough && self.has(Feature::Leases) && self.has_history() && self.random.chance(60) {
@@ -206,6 +215,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         self.call(leader, Call::Grant(ttl.as_secs()));
         self.drain();
         (0..age.div_duration_f32(STRIDE) as u64).for_each(|_| self.pass(STRIDE));
+
+        // Restart all members, transfer leadership, or cut the leader off.
         let others: Vec<NodeId> = self.cluster.configured().filter(|id| *id != leader).collect();
         let is_restart = others.is_empty() || self.random.chance(400);
         if is_restart {
@@ -236,10 +247,11 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         self.await_announcements();
         let members: Vec<NodeId> = self.cluster.configured().collect();
         let view = self.cluster.reference();
-        for _ in
-            0..CATCH_UP_READS_MAX + (view.position().revision.0 + 1).saturating_sub(meta(view).first_event.0)
-        {
+        // Under tiny limits, one read may bring only one revision.
+        let revisions = (view.position().revision.0 + 1).saturating_sub(meta(view).first_event.0);
+        for _ in 0..CATCH_UP_READS_MAX + revisions {
             for client in self.cluster.lagging_watches() {
+                // A watch whose member has crashed or left the cluster resumes at another member.
                 let is_connected =
                     self.cluster.watched_member(client).is_some_and(|at| members.contains(&at));
                 if let Some(at) = self.pick(&members).filter(|_| !is_connected) {

@@ -69,6 +69,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         self.sample(view).hash(view, revision, Checksum::default(), || false).expect(IN_MEMORY)
     }
 
+    /// Begins a corruption check at a member. Only a clone of its view is corrupted, so the cluster stays healthy.
     pub(super) fn begin_comparison(&mut self, id: NodeId) {
         let (Some(host), Some(view)) = (self.cluster.host(id), self.cluster.view(id)) else { return };
         let node = host.replica().node();
@@ -97,6 +98,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         self.comparison.is_some()
     }
 
+    /// Lets the next peer answer. Returns the verdict if the check has reached one.
     fn ask_peer(&mut self) -> Option<Verdict> {
         let mut comparison = self.comparison.take()?;
         let peer = comparison.check.awaited().next();
@@ -117,6 +119,9 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
             self.comparison = Some(comparison);
             return None;
         };
+
+        // Only a corrupt member may be accused, and it is declared corrupt exactly if a majority has given evidence. No
+        // corrupt member may pass.
         let is_right = match verdict {
             Verdict::Corrupt => is_corrupt && lacking == 0,
             Verdict::Disputed => is_corrupt && lacking > 0,
@@ -159,6 +164,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         self.await_announcements();
         let members: Vec<NodeId> = self.cluster.configured().collect();
         let voters = self.configuration().unwrap_or_default().voters;
+
+        // A verdict is certain only if all voters run.
         let Some(id) = self.pick(&members).filter(|_| voters.iter().all(|id| members.contains(id))) else {
             return;
         };

@@ -1,4 +1,5 @@
-//! Clients that compete for one lock with the shipped [`Candidate`], and one that follows its holder with an [`Observer`].
+//! Clients that compete for one lock with the shipped [`Candidate`], and one that follows its holder with an
+//! [`Observer`].
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -9,7 +10,7 @@ use crate::host::{Rules, Ticket};
 use crate::kv::{KeyRange, KeyValue, LeaseId, Put, Range, Revision, View};
 use crate::machine::lock::{self, Candidate, Next, Observation, Observer};
 use crate::machine::watch::{Body, Create, Watchers};
-use crate::machine::{Command, Event as KeyEvent, Lease, Level, Outcome, Tables, read_at};
+use crate::machine::{Command, Event as KeyEvent, Lease, Level, Outcome, Response, Tables, read_at};
 use crate::raft::NodeId;
 use crate::sim::servers::accounts::root;
 use crate::sim::servers::call::lease_of;
@@ -46,9 +47,28 @@ pub(super) const RATES: [(Event, u64); 6] = [
 pub(super) struct Locks {
     clients: [Client; CLIENTS],
     /// The deletes of calls that have ended. Each is repeated until it is applied.
-    giving_up: Vec<(Home, Command, Option<Ticket>)>,
-    /// The observer, the watcher that it waits for, and the mod revision of its last report.
-    observer: Option<(Home, Observer, Option<Create>, Revision)>,
+    giving_up: Vec<Withdrawal>,
+    observer: Option<Observing>,
+}
+
+/// The delete of a key whose call has ended.
+#[derive(Debug)]
+struct Withdrawal {
+    home: Home,
+    command: Command,
+    /// The ticket of the open proposal, if there is one.
+    ticket: Option<Ticket>,
+}
+
+/// The client that follows the holder of the lock.
+#[derive(Debug)]
+struct Observing {
+    home: Home,
+    observer: Observer,
+    /// The watcher that it waits for. It has none before its first read.
+    watcher: Option<Create>,
+    /// The mod revision of its last report.
+    reported: Revision,
 }
 
 #[derive(Debug, Default)]
@@ -63,7 +83,7 @@ enum Phase {
     Granting(Ticket),
     Joining(Ticket),
     Watching(Candidate, Vec<Create>),
-    /// It has waited. The flag says whether its key existed when its predecessor had gone.
+    /// The candidate has stopped waiting, and reads the queue. The flag says whether its key existed when it stopped.
     Reading(Candidate, Ticket, bool),
     Holding(Candidate),
 }
@@ -73,21 +93,33 @@ fn queue() -> KeyRange {
     KeyRange::Between("lock/".into(), "lock0".into())
 }
 
-/// What a watcher finds in a view: nothing yet, its first event, or `Some(None)` if it is compacted.
+/// What a watcher finds first in a view. It is `None` if the watcher must keep waiting, and `Some(None)` if its events
+/// are compacted.
 fn first_event(view: &impl Tables, create: &Create) -> Option<Option<KeyEvent>> {
-    create.start.filter(|start| *start <= view.position().revision)?;
-    let (mut watchers, mut messages): (Watchers, _) = Default::default();
+    let has_started = create.start.is_some_and(|start| start <= view.position().revision);
+    if !has_started {
+        return None;
+    }
+
+    let mut watchers: Watchers = Watchers::default();
+    let mut messages = Vec::new();
     watchers.open(0, usize::MAX >> 1);
     watchers.create(0, create.clone(), view, Revision::FIRST, &mut messages).expect(IN_MEMORY);
     while watchers.advance(view, &mut messages).expect(IN_MEMORY) {}
-    Vec::into_iter(messages).find_map(|message| match message.body {
+    messages.into_iter().find_map(|message| match message.body {
         Body::Events { events, .. } => Some(events.first().map(|event| KeyEvent::clone(event))),
         Body::Compacted(_) => Some(None),
         _ => None,
     })
 }
 
+/// The response to a command, unless the command has failed or was refused.
+fn accepted<E>(answer: Answer<E>) -> Option<Response> {
+    answer.into_response().ok().filter(|response| !matches!(response.outcome, Outcome::Refused(_)))
+}
+
 impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
+    /// Lets a random client act at a random member. An event that does not fit the client's phase does nothing.
     pub(super) fn use_lock(&mut self, event: Event) {
         let members: Vec<NodeId> = self.cluster.members().collect();
         let at = self.pick(&members).filter(|at| self.cluster.level_at(*at) >= Some(Level::HISTORY));
@@ -96,6 +128,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         let mut client = core::mem::take(&mut self.locks.clients[number]);
         client.call = match (event, client.call.take(), client.lease) {
             (Event::Lock, None, Some(lease)) => Some((home, self.join(home, lease))),
+            // The client needs a lease first. A lease's id is the ticket of its grant.
             (Event::Lock, None, None) => {
                 client.lease = Some(self.next_ticket + 1);
                 let grant = Command::Grant {
@@ -126,7 +159,12 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
                 call
             }
             (Event::Observe, call, _) => {
-                self.locks.observer = Some((home, Observer::default(), None, Revision(0)));
+                self.locks.observer = Some(Observing {
+                    home,
+                    observer: Observer::default(),
+                    watcher: None,
+                    reported: Revision(0),
+                });
                 call
             }
             (_, call, _) => call,
@@ -138,16 +176,20 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         Phase::Joining(self.submit(home.id, &lock::join(NAME, lease_of(lease), "".into()), &root()))
     }
 
+    /// Ends a waiting call. Its key must be deleted, or it would block the candidates behind it.
     fn give_up(&mut self, home: Home, candidate: &Candidate) {
         let command = candidate.give_up();
         self.require(Property::MutualExclusion, command.is_some(), || {
             format!("{candidate:?} has waited, and leaves its key")
         });
-        self.locks.giving_up.extend(command.map(|command| (home, command, None)));
+        if let Some(command) = command {
+            self.locks.giving_up.push(Withdrawal { home, command, ticket: None });
+        }
         self.count(Situation::LockGivenUp);
     }
 
-    /// The release may arrive late, so the client takes a new lease.
+    /// Releases the lock by deleting the key or revoking the lease. That may arrive late, so the client's next call
+    /// takes a new lease.
     fn unlock(&mut self, at: NodeId, candidate: &Candidate, client: &mut Client) {
         let resign = lock::resign(candidate.key.clone(), candidate.created.0.cast_signed());
         let revoke = Command::Revoke(client.lease.take().map_or(LeaseId::NONE, lease_of));
@@ -170,91 +212,105 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
             }
             self.locks.clients[number] = client;
         }
-        for (home, command, ticket) in core::mem::take(&mut self.locks.giving_up) {
-            let ticket = match ticket.map(|ticket| self.take_answer(ticket)) {
-                _ if self.view_at(home).is_none() || !self.is_served(home.id) => continue,
-                Some(Some(Answer::Applied(..))) => continue,
-                Some(None) => ticket,
-                Some(Some(_)) => None,
-                None => Some(self.submit(home.id, &command, &root())),
-            };
-            self.locks.giving_up.push((home, command, ticket));
-        }
+        self.step_withdrawals();
         self.step_observer();
         !self.locks.giving_up.is_empty() || self.locks.clients.iter().any(|client| client.call.is_some())
     }
 
-    /// A member that has left a healthy cluster serves its clients no longer.
+    /// Proposes each withdrawal until it is applied, or its member is gone.
+    fn step_withdrawals(&mut self) {
+        for Withdrawal { home, command, ticket } in core::mem::take(&mut self.locks.giving_up) {
+            let answer = ticket.map(|ticket| self.take_answer(ticket));
+            if self.view_at(home).is_none() || !self.is_served(home.id) {
+                continue;
+            }
+            let ticket = match answer {
+                None => Some(self.submit(home.id, &command, &root())),
+                // The proposal is still open.
+                Some(None) => ticket,
+                Some(Some(Answer::Applied(..))) => continue,
+                // It has failed, and the next step proposes it again.
+                Some(Some(_)) => None,
+            };
+            self.locks.giving_up.push(Withdrawal { home, command, ticket });
+        }
+    }
+
+    /// Whether a member serves its clients. After the faults, one that has left the cluster does not.
     fn is_served(&self, id: NodeId) -> bool {
         self.is_fault_phase || self.cluster.configured().any(|member| member == id)
     }
 
+    /// Advances a client's call. Returns its next phase, or `None` if the call has ended.
     fn step_call(&mut self, home: Home, phase: Phase, client: &mut Client) -> Option<Phase> {
         let lease = client.lease.expect("a call has a lease");
-        if let Phase::Holding(candidate) = &phase {
-            let has_lease = Lease::get(self.cluster.reference(), lease_of(lease)).expect(IN_MEMORY).is_some();
-            self.require(Property::MutualExclusion, self.key_of(candidate).is_some() || !has_lease, || {
-                format!("the holder {candidate:?} has lost its key, although its lease lives")
-            });
-            if !self.is_fault_phase {
-                self.unlock(self.cluster.leader()?, candidate, client);
-                return None;
-            }
-            return Some(phase);
+        if let Phase::Holding(candidate) = phase {
+            return self.step_holder(candidate, lease, client);
         }
-        // A call that ends with an unknown outcome may still write its key, so its lease is not used again.
+
+        // A call that ends with an unknown outcome may still write its key, so its lease is not used again. The client
+        // gets the lease back below if the call goes on.
         client.lease = None;
         let view = self.view_at(home).filter(|_| self.is_served(home.id))?;
         let next = match phase {
+            Phase::Granting(ticket) => match self.take_answer(ticket) {
+                None => phase,
+                Some(answer) => {
+                    accepted(answer)?;
+                    self.join(home, lease)
+                }
+            },
+            Phase::Joining(ticket) => match self.take_answer(ticket) {
+                None => phase,
+                Some(answer) => self.enter_queue(home, lease, accepted(answer)?)?,
+            },
             Phase::Watching(candidate, watchers) => {
                 if watchers.iter().all(|create| first_event(view, create).is_none()) {
                     Phase::Watching(candidate, watchers)
                 } else {
                     let is_alive = self.key_of(&candidate).is_some();
-                    self.look(home, candidate, &view.clone(), is_alive)?
+                    self.step_candidate(home, candidate, &view.clone(), is_alive)?
                 }
             }
-            Phase::Granting(ticket) | Phase::Joining(ticket) | Phase::Reading(_, ticket, _) => {
-                match (self.take_answer(ticket), phase) {
-                    (None, phase) => phase,
-                    (Some(Answer::View(view)), Phase::Reading(candidate, _, is_alive)) => {
-                        self.look(home, candidate, &view, is_alive)?
-                    }
-                    (Some(_), Phase::Reading(candidate, ..)) => {
-                        self.give_up(home, &candidate);
-                        return None;
-                    }
-                    (Some(answer), phase) => {
-                        let response = answer
-                            .into_response()
-                            .ok()
-                            .filter(|it| !matches!(it.outcome, Outcome::Refused(_)))?;
-                        match phase {
-                            Phase::Granting(_) => self.join(home, lease),
-                            _ => {
-                                let view = self
-                                    .view_at(home)
-                                    .filter(|view| view.position().revision >= response.revision)?
-                                    .clone();
-                                self.look(
-                                    home,
-                                    Candidate::joined(NAME, lease_of(lease), response),
-                                    &view,
-                                    true,
-                                )?
-                            }
-                        }
-                    }
+            Phase::Reading(candidate, ticket, is_alive) => match self.take_answer(ticket) {
+                None => Phase::Reading(candidate, ticket, is_alive),
+                Some(Answer::View(view)) => self.step_candidate(home, candidate, &view, is_alive)?,
+                // The read has failed.
+                Some(_) => {
+                    self.give_up(home, &candidate);
+                    return None;
                 }
-            }
+            },
             Phase::Holding(_) => unreachable!("a holder has no call"),
         };
         client.lease = Some(lease);
         Some(next)
     }
 
-    /// Steps a candidate. `is_alive` says whether its key existed when it stopped waiting.
-    fn look(
+    /// Checks that the holder's key lasts as long as its lease. After the faults the holder releases the lock, so that
+    /// the other calls can end.
+    fn step_holder(&mut self, candidate: Candidate, lease: Ticket, client: &mut Client) -> Option<Phase> {
+        let has_lease = Lease::get(self.cluster.reference(), lease_of(lease)).expect(IN_MEMORY).is_some();
+        self.require(Property::MutualExclusion, self.key_of(&candidate).is_some() || !has_lease, || {
+            format!("the holder {candidate:?} has lost its key, although its lease lives")
+        });
+        if self.is_fault_phase {
+            return Some(Phase::Holding(candidate));
+        }
+        self.unlock(self.cluster.leader()?, &candidate, client);
+        None
+    }
+
+    /// Takes the first step of a candidate whose key is written. The call ends if its member does not show that write.
+    fn enter_queue(&mut self, home: Home, lease: Ticket, response: Response) -> Option<Phase> {
+        let view = self.view_at(home).filter(|view| view.position().revision >= response.revision)?.clone();
+        let candidate = Candidate::joined(NAME, lease_of(lease), response);
+        self.step_candidate(home, candidate, &view, true)
+    }
+
+    /// Steps a candidate, and checks its decision against the reference. `is_alive` says whether its key existed when
+    /// it stopped waiting.
+    fn step_candidate(
         &mut self,
         home: Home,
         mut candidate: Candidate,
@@ -270,8 +326,11 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
             .flatten()
             .all(|kv| kv.record.create_revision >= candidate.created);
         let is_right = match next {
+            // Only the oldest key holds the lock.
             Next::Acquired(_) => is_first && is_alive,
+            // The key is gone, so nothing is left to delete.
             Next::Expired => self.key_of(&candidate).is_none() && candidate.give_up().is_none(),
+            // A candidate has a reason to wait only if it has read the queue.
             Next::Watch(_) | Next::Read => reads,
         };
         self.require(Property::MutualExclusion, is_right, || {
@@ -290,11 +349,19 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
 
     /// Each report must be newer than the last, and name the key that was the oldest at its revision.
     fn step_observer(&mut self) {
-        let Some((home, mut observer, watcher, reported)) = self.locks.observer.take() else { return };
-        let (Some(view), candidates) = (self.view_at(home), lock::candidates(NAME)) else { return };
+        let Some(Observing { home, mut observer, watcher, reported }) = self.locks.observer.take() else {
+            return;
+        };
+        let Some(view) = self.view_at(home) else { return };
+        let candidates = lock::candidates(NAME);
         let observation = match watcher.as_ref().map(|create| first_event(view, create)) {
-            Some(None) => return self.locks.observer = Some((home, observer, watcher, reported)),
+            // The watcher has no event yet.
+            Some(None) => {
+                self.locks.observer = Some(Observing { home, observer, watcher, reported });
+                return;
+            }
             Some(Some(Some(event))) => observer.take_event(&event),
+            // The observer is new, or its events are compacted, so it reads the view.
             _ => None,
         };
         let Observation { leader, watcher } =
@@ -302,6 +369,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         let reference = self.cluster.reference();
         let last = leader.as_ref().map_or(reported, |(_, kv)| kv.record.mod_revision);
         if let Some((revision, kv)) = leader {
+            // The reference cannot show a compacted revision, so such a report is taken on trust.
             let is_compacted = Some(revision) < meta(reference).compacted;
             let keys = || read_at(reference, &Range::new(queue()), revision).expect(IN_MEMORY).kvs;
             let is_oldest = is_compacted
@@ -311,6 +379,6 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
             });
             self.count(Situation::LeaderObserved);
         }
-        self.locks.observer = Some((home, observer, Some(watcher), last));
+        self.locks.observer = Some(Observing { home, observer, watcher: Some(watcher), reported: last });
     }
 }

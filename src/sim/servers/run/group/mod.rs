@@ -1,7 +1,7 @@
 //! One Raft group of a run, with its clients, its operator and its faults.
 //!
-//! Each file below adds the events of one feature, and its checks of progress. The clients that run a protocol of the API
-//! (`locks`, `renewals`, `transactions`, `integrity`) take one step in each turn.
+//! Each file below adds the events of one feature, and its checks of progress. The clients that run a protocol of the
+//! API (`locks`, `renewals`, `transactions`, `integrity`) take one step in each turn.
 
 mod crowd;
 mod faults;
@@ -59,15 +59,22 @@ struct Rates {
     burst: u64,
 }
 
-/// Draws the rates of one round.
+/// Draws the rates of one round. Each event is off in about half of the rounds, so that no frequent event masks a rare
+/// one.
 fn draw_rates<T: Copy, const N: usize>(random: &mut Random, highest: [(T, u64); N]) -> Vec<(T, u64)> {
     highest.map(|(event, most)| (event, random.below(most + 1) * random.below(2))).into()
 }
 
+/// Draws at most one event. Each takes a span of the numbers below 1000 that is as long as its rate.
 fn draw_event<T: Copy>(random: &mut Random, rates: &[(T, u64)]) -> Option<T> {
     let mut point = random.below(1000);
-    let drawn = rates.iter().find(|(_, rate)| point.checked_sub(*rate).map(|rest| point = rest).is_none());
-    drawn.map(|(event, _)| *event)
+    for &(event, rate) in rates {
+        if point < rate {
+            return Some(event);
+        }
+        point -= rate;
+    }
+    None
 }
 
 pub(super) struct Group<E, H, M: state_machine::Rules> {
@@ -150,6 +157,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         self.features.has(feature)
     }
 
+    /// Whether the run has more than one Raft group.
     fn has_groups(&self) -> bool {
         self.has(Feature::Shards) || self.has(Feature::Links)
     }
@@ -202,29 +210,30 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
     /// One turn of a fault phase: at most one event of each feature, and a fault or a step of work.
     pub(super) fn turn(&mut self, seed: u64) {
         self.reseed(seed, 0);
-        draw_event(&mut self.random, &self.rates.features)
-            .into_iter()
-            .for_each(|event| self.use_feature(event));
-        if self.takes_turn(seed, Feature::Repairs) {
-            draw_event(&mut self.random, &self.rates.repairs)
-                .into_iter()
-                .for_each(|event| self.disturb_steward(event));
+        if let Some(event) = draw_event(&mut self.random, &self.rates.features) {
+            self.use_feature(event);
         }
-        if self.takes_turn(seed, Feature::LeaseReads) {
-            draw_event(&mut self.random, &self.rates.regions)
-                .into_iter()
-                .for_each(|event| self.disturb_regions(event));
+        if self.takes_turn(seed, Feature::Repairs)
+            && let Some(event) = draw_event(&mut self.random, &self.rates.repairs)
+        {
+            self.disturb_steward(event);
         }
-        if self.takes_turn(seed, Feature::Users) {
-            draw_event(&mut self.random, &self.rates.users)
-                .into_iter()
-                .for_each(|event| self.use_accounts(event));
+        if self.takes_turn(seed, Feature::LeaseReads)
+            && let Some(event) = draw_event(&mut self.random, &self.rates.regions)
+        {
+            self.disturb_regions(event);
         }
-        if self.takes_turn(seed, Feature::Locks) {
-            draw_event(&mut self.random, &self.rates.locks)
-                .into_iter()
-                .for_each(|event| self.use_lock(event));
+        if self.takes_turn(seed, Feature::Users)
+            && let Some(event) = draw_event(&mut self.random, &self.rates.users)
+        {
+            self.use_accounts(event);
         }
+        if self.takes_turn(seed, Feature::Locks)
+            && let Some(event) = draw_event(&mut self.random, &self.rates.locks)
+        {
+            self.use_lock(event);
+        }
+
         self.reseed(seed, 1);
         match draw_event(&mut self.random, &self.rates.faults) {
             Some(event) => self.happen(event),
@@ -238,15 +247,19 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         self.step_clients();
     }
 
+    /// Whether the run has a feature. If so, switches to that feature's own stream of random numbers, so that the
+    /// shrinker can leave out one feature without shifting the draws of the others.
     fn takes_turn(&mut self, seed: u64, feature: Feature) -> bool {
-        self.has(feature) && {
-            self.reseed(seed, 3 + feature as u64);
-            true
+        if !self.has(feature) {
+            return false;
         }
+        self.reseed(seed, 3 + feature as u64);
+        true
     }
 
     /// Returns whether a client is still busy.
     fn step_clients(&mut self) -> bool {
+        // `|` does not short-circuit, so every client takes its step.
         self.step_locks() | self.step_renewals() | self.step_transaction() | self.step_comparison()
     }
 
@@ -254,6 +267,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
     pub(super) fn end_faults(&mut self, seed: u64) {
         self.reseed(seed, 0);
         self.is_fault_phase = false;
+
+        // Record which features have taken effect together. Level 1 has no event of its own, and always counts.
         let mut used = self.used.take().unwrap_or_default();
         used.insert(Feature::Level1);
         used.retain(|feature| self.has(*feature));
@@ -275,6 +290,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         if self.has(Feature::LeaseReads) {
             self.probe_regions();
         }
+
+        // The clients that run a protocol must all finish once the faults have ended.
         for waited in 0.. {
             if !self.step_clients() || self.journal.has_failed() {
                 return;
@@ -285,7 +302,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         }
     }
 
-    /// Checks that a healthy group makes progress, and forgets its history.
+    /// Checks that a healthy group makes progress, and forgets its history. `is_thorough` adds the checks that take
+    /// long.
     pub(super) fn end_round(&mut self, is_thorough: bool) {
         self.await_quiescence(0);
         if is_thorough && self.random.chance(300) {
@@ -303,10 +321,13 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         self.observe();
     }
 
+    /// Carries out an action, and records it if it had anything to do.
     fn perform(&mut self, action: Action) {
         if self.step(format_args!("{action}"), |cluster| cluster.perform(action)) {
             let is_crash = matches!(action, Action::Crash(..));
             self.journal.count(Situation::MemberCrashed, is_crash.into());
+
+            // Features count as used only from the first fault on.
             if self.is_fault_phase && action.is_fault() {
                 self.used.get_or_insert_default();
             }
@@ -351,7 +372,15 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         if let Some(violation) = self.cluster.violation() {
             return self.fail(violation.property, violation.detail.clone());
         }
-        self.cluster.take_situations().into_iter().for_each(|situation| self.count(situation));
+        for situation in self.cluster.take_situations() {
+            self.count(situation);
+        }
+        self.follow_entries();
+        self.collect_replies();
+    }
+
+    /// Traces and counts the entries that were applied since the last step.
+    fn follow_entries(&mut self) {
         while self.followed < self.cluster.reference().position().applied.index {
             self.followed = self.followed.next();
             let entry = self.cluster.committed(self.followed).expect("the history ends only with a round");
@@ -361,14 +390,22 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
                 self.trace(format_args!("  entry {} is applied: {kind}", entry.id));
                 *self.journal.report().commands.entry(kind).or_default() += 1;
             }
-            self.committed.extend(self.features.has(Feature::Links).then(|| entry.clone()));
+            if self.features.has(Feature::Links) {
+                self.committed.push(entry.clone());
+            }
         }
+    }
+
+    /// Counts the replies of the last step, and keeps those that a client waits for.
+    fn collect_replies(&mut self) {
         for (ticket, outcome) in self.cluster.take_replies() {
             self.trace(format_args!("  request {ticket} ends with {outcome:?}"));
             let has_succeeded = !matches!(outcome, Ok(Reply::Rejected(_)) | Err(_));
             self.journal.report().succeeded += u64::from(has_succeeded);
             self.journal.report().failed += u64::from(!has_succeeded);
-            self.added.extend(if let Ok(Reply::Added(id)) = outcome { Some(id) } else { None });
+            if let Ok(Reply::Added(id)) = outcome {
+                self.added.push(id);
+            }
             match self.awaited.remove(&ticket) {
                 Some(at) => self.keep_answer(at, ticket, outcome),
                 None => self.succeeded += u64::from(has_succeeded),
@@ -378,7 +415,9 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
 
     pub(super) fn count(&mut self, situation: Situation) {
         self.journal.count(situation, 1);
-        self.used.iter_mut().for_each(|used| used.extend(shown_by(situation)));
+        if let Some(used) = &mut self.used {
+            used.extend(shown_by(situation));
+        }
     }
 
     fn fail(&self, property: Property, detail: String) {

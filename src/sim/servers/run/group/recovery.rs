@@ -37,6 +37,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         self.fail_progress("livelock: message delivery does not terminate".into());
     }
 
+    /// Whether a follower has received a part of the leader's snapshot.
     fn is_amid_transfer(&self, leader: NodeId, follower: NodeId) -> bool {
         let progress =
             self.cluster.host(leader).and_then(|host| host.replica().node().progress()?.get(&follower));
@@ -57,9 +58,9 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
     /// Lets time pass until no leader holds a commit back. Checks that need every follower up to date begin with this.
     pub(super) fn await_announcements(&mut self) {
         for _ in 0..RECOVERY_HEARTBEATS_MAX {
-            if self.cluster.members().filter_map(|id| self.cluster.host(id)?.announcement_deadline()).count()
-                == 0
-            {
+            let holds_commit =
+                |id| self.cluster.host(id).is_some_and(|host| host.announcement_deadline().is_some());
+            if !self.cluster.members().any(holds_commit) {
                 return;
             }
             self.pass(self.cluster.settings().commit_delay);
@@ -82,10 +83,9 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
             self.start(id);
             self.perform(Action::DiskFull(id, false));
             self.perform(Action::FailSnapshotWrites(id, false));
-            self.cluster
-                .hints(id)
-                .into_iter()
-                .for_each(|hinted| self.perform(Action::Hint(id, hinted, false)));
+            for hinted in self.cluster.hints(id) {
+                self.perform(Action::Hint(id, hinted, false));
+            }
         }
         self.pass(TIMEOUTS.heartbeat);
         self.await_quiescence(QUIET_HEARTBEATS - 1);
@@ -115,6 +115,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         let voters = host.replica().node().configuration().voters.clone();
         let others: Vec<NodeId> =
             self.cluster.configured().filter(|id| *id != leader && voters.contains(id)).collect();
+
+        // Writes can resume only if the other voters are a quorum.
         let Some(at) = self.pick(&others).filter(|_| 2 * others.len() > voters.len()) else { return };
         let worker = *self.random.pick(&[Worker::Log, Worker::Apply]);
         self.stalled.insert((leader, worker));

@@ -1,5 +1,5 @@
-//! The part of a run that has regions and lease reads. All clocks advance together here, each at a limit of the drift that
-//! lease reads allow.
+//! The part of a run that has regions and lease reads. All clocks advance together here, each at a limit of the drift
+//! that lease reads allow.
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -26,7 +26,7 @@ const MOVE_HEARTBEATS_MAX: u64 = 1500;
 pub(super) enum Event {
     /// A region is cut off from the others, or connected again.
     CutRegion,
-    /// Each member that takes itself for the leader gets a read.
+    /// Each member that believes it leads gets a read.
     ReadAtLeaders,
     /// The leader stops while the others go on. Its first input afterwards is a read.
     PauseLeader,
@@ -57,7 +57,9 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         self.await_quiescence(0);
         self.preferred_region = region.filter(|_| self.has_history());
         for call in [Call::ReadLease(lease), Call::LeaderRegion(region)] {
-            self.cluster.leader().into_iter().for_each(|leader| self.call(leader, call));
+            if let Some(leader) = self.cluster.leader() {
+                self.call(leader, call);
+            }
             self.drain();
         }
     }
@@ -90,9 +92,13 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         }
     }
 
+    /// Pauses the leader for up to the longest lease, and then sends it a read. It must not serve that read from a
+    /// lease that has ended.
     fn pause_leader(&mut self, mut others: Vec<NodeId>) {
         let Some(leader) = self.cluster.leader() else { return };
         others.retain(|id| *id != leader);
+
+        // A leader keeps a lease only while clients read.
         self.call(leader, Call::Read);
         self.drain();
         self.cut_between(&[leader], &others, true);
@@ -111,8 +117,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         self.cut_between(&[leader], &others, false);
     }
 
-    /// Requires the leader of a healthy cluster to reach the preferred region. Then turns both settings off, because the
-    /// other checks of liveness allow no time for a transfer or a lease.
+    /// Requires the leader of a healthy cluster to reach the preferred region. Then turns both settings off, because
+    /// the other checks of liveness allow no time for a transfer or a lease.
     pub(super) fn probe_regions(&mut self) {
         let mut waited = 0;
         while let Some(region) =
@@ -128,6 +134,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         self.await_quiescence(LEASE_HEARTBEATS);
     }
 
+    /// Whether the leader is outside a region that has a running voter.
     fn should_move_to(&self, region: u64) -> bool {
         let is_there = |id: NodeId| self.cluster.region(id) == Some(region);
         let voters = self.configuration().unwrap_or_default().voters;

@@ -30,10 +30,17 @@ pub(super) struct Renewals {
     home: Home,
     leases_max: usize,
     waiting: VecDeque<KeepAlives>,
-    /// The renewal under way, when it began, and the ticket of its attempt.
-    current: Option<(Renewal<KeepAlives>, Duration, Option<Ticket>)>,
+    current: Option<OpenRenewal>,
     /// When the next attempt or renewal may begin.
     resume_at: Duration,
+}
+
+/// The renewal under way.
+struct OpenRenewal {
+    renewal: Renewal<KeepAlives>,
+    began: Duration,
+    /// The ticket of its open attempt. It has none between two attempts.
+    ticket: Option<Ticket>,
 }
 
 impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
@@ -51,7 +58,9 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         let idle =
             Renewals { home, leases_max, waiting: VecDeque::new(), current: None, resume_at: Duration::ZERO };
         let waiting = &mut self.renewals.get_or_insert(idle).waiting;
-        waiting.extend((waiting.len() < WAITING_MAX).then_some(group));
+        if waiting.len() < WAITING_MAX {
+            waiting.push_back(group);
+        }
     }
 
     /// Returns whether keep-alives still wait.
@@ -59,49 +68,65 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         let Some(mut state) = self.renewals.take().filter(|state| self.view_at(state.home).is_some()) else {
             return false;
         };
-        let at = state.home.id;
         let now = self.cluster.clock(state.home.id);
-        let term = self.cluster.host(at).expect("it has a view").replica().node().term();
-        state.current = match state.current.take() {
-            current if now < state.resume_at => current,
-            None if state.waiting.is_empty() => return false,
-            None => {
-                let groups = core::iter::from_fn(|| state.waiting.pop_front());
-                let groups = groups.map(|group| (group.iter().map(|(id, _)| *id).collect(), group));
-                Some((Renewal::new(groups, state.leases_max, now, TIMEOUTS.patience), now, None))
-            }
-            Some((mut renewal, began, None)) => {
-                let ticket = self.submit(at, &renewal.attempt(term), &Caller::Anonymous);
-                Some((renewal, began, Some(ticket)))
-            }
-            Some((renewal, began, Some(ticket))) => {
-                let answer = self.take_answer(ticket).map(|answer| answer.into_response());
-                match answer.or(renewal.is_overtaken(term).then_some(Err(Failure::Unknown))) {
-                    None => Some((renewal, began, Some(ticket))),
-                    Some(outcome) => match renewal.take_outcome(outcome, now) {
-                        Next::Repeat(renewal, resume_at) => {
-                            self.require(
-                                Property::ApiProtocol,
-                                now < began + TIMEOUTS.patience && resume_at > now,
-                                || format!("a renewal that began at {began:?} is repeated at {resume_at:?}"),
-                            );
-                            self.count(Situation::RenewalRepeated);
-                            state.resume_at = resume_at;
-                            Some((renewal, began, None))
-                        }
-                        Next::Done(answers, resume_at) => {
-                            answers
-                                .iter()
-                                .for_each(|(group, renewed)| self.check_renewed(group, renewed, now - began));
-                            state.resume_at = resume_at;
-                            None
-                        }
-                    },
+        if now >= state.resume_at {
+            state.current = match state.current.take() {
+                Some(open) => self.step_renewal(&mut state, open, now),
+                None if state.waiting.is_empty() => return false,
+                None => {
+                    // The renewal takes as many of the waiting groups as fit into its batch.
+                    let groups = core::iter::from_fn(|| state.waiting.pop_front());
+                    let groups = groups.map(|group| (group.iter().map(|(id, _)| *id).collect(), group));
+                    let renewal = Renewal::new(groups, state.leases_max, now, TIMEOUTS.patience);
+                    Some(OpenRenewal { renewal, began: now, ticket: None })
                 }
-            }
-        };
+            };
+        }
         self.renewals = Some(state);
         true
+    }
+
+    /// Proposes the next attempt of a renewal, or takes the outcome of the open one. Returns the renewal unless it is
+    /// done.
+    fn step_renewal(
+        &mut self,
+        state: &mut Renewals,
+        mut open: OpenRenewal,
+        now: Duration,
+    ) -> Option<OpenRenewal> {
+        let at = state.home.id;
+        let term = self.cluster.host(at).expect("it has a view").replica().node().term();
+        let Some(ticket) = open.ticket else {
+            open.ticket = Some(self.submit(at, &open.renewal.attempt(term), &Caller::Anonymous));
+            return Some(open);
+        };
+        let outcome = match self.take_answer(ticket) {
+            Some(answer) => answer.into_response(),
+            // The leader of the attempt's term may never answer. A renewal is safe to repeat, so it does not wait.
+            None if open.renewal.is_overtaken(term) => Err(Failure::Unknown),
+            None => return Some(open),
+        };
+
+        let OpenRenewal { renewal, began, .. } = open;
+        match renewal.take_outcome(outcome, now) {
+            Next::Repeat(renewal, resume_at) => {
+                // Attempts must end with the request timeout, and must have a pause between them.
+                let is_in_time = now < began + TIMEOUTS.patience;
+                self.require(Property::ApiProtocol, is_in_time && resume_at > now, || {
+                    format!("a renewal that began at {began:?} is repeated at {resume_at:?}")
+                });
+                self.count(Situation::RenewalRepeated);
+                state.resume_at = resume_at;
+                Some(OpenRenewal { renewal, began, ticket: None })
+            }
+            Next::Done(answers, resume_at) => {
+                for (group, renewed) in &answers {
+                    self.check_renewed(group, renewed, now - began);
+                }
+                state.resume_at = resume_at;
+                None
+            }
+        }
     }
 
     /// A stream gets the times to live of its own leases. The loss of a leader fails it only after the request timeout.
@@ -109,6 +134,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         let fits =
             |((id, before), ttl): (&(LeaseId, Option<u64>), &u64)| match (*before, self.ttl_seconds(*id)) {
                 (Some(granted), Some(_)) => *ttl == granted,
+                // The lease began or ended in the meantime, so the renewal may have missed it and report 0.
                 (Some(granted), None) | (None, Some(granted)) => [0, granted].contains(ttl),
                 (None, None) => true,
             };

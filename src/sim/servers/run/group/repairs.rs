@@ -19,7 +19,7 @@ const REPAIR_HEARTBEATS_MAX: u64 = 30;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Event {
-    /// Gossip says anything to one member.
+    /// Gossip tells one member that another is dead or alive, whether or not that is true.
     Hint,
     /// A member is cut off, and gossip tells all others that it is dead.
     Isolate,
@@ -77,7 +77,9 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         }
         let dead_after = *self.random.pick(&DEAD_AFTER);
         for call in [Call::DeadAfter(dead_after), Call::AutoReplace(true)] {
-            self.cluster.leader().into_iter().for_each(|leader| self.call(leader, call));
+            if let Some(leader) = self.cluster.leader() {
+                self.call(leader, call);
+            }
             self.drain();
         }
         // The first member that is added may be a plain learner.
@@ -88,7 +90,9 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
             let known = self.added.len();
             self.call(leader, Call::AddLearner);
             self.drain();
-            self.added.get(known).copied().into_iter().for_each(|id| self.start(id));
+            if let Some(&id) = self.added.get(known) {
+                self.start(id);
+            }
             self.await_quiescence(1);
         }
     }
@@ -102,13 +106,17 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         let Some(lost) = self.pick(&members) else { return };
         self.perform(Action::Destroy(lost));
         for _ in 0..self.random.below(12) {
-            if self.random.chance(400) {
-                self.cluster.leader().into_iter().for_each(|leader| self.report_dead(leader, lost));
+            if self.random.chance(400)
+                && let Some(leader) = self.cluster.leader()
+            {
+                self.report_dead(leader, lost);
             }
             let event = *self.random.pick(&[Event::Hint, Event::Flap, Event::Wait]);
             self.disturb_steward(event);
         }
         self.recover();
+
+        // A spare in the lost voter's region can always take its place without weakening the placement.
         self.enable_repairs(self.cluster.region(lost).filter(|_| voters.contains(&lost)));
         for _ in 0..REPAIR_HEARTBEATS_MAX {
             if self.configuration().is_some_and(|configuration| !configuration.contains(lost)) {

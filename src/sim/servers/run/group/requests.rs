@@ -83,7 +83,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         self.step(line, |cluster| cluster.submit(at, ticket, command, caller, clock))
     }
 
-    /// Proposes a command.
+    /// Proposes a command. [`take_answer`](Group::take_answer) has its answer under the returned ticket.
     pub(in crate::sim::servers::run) fn submit(
         &mut self,
         at: NodeId,
@@ -131,7 +131,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         self.answers.insert(ticket, answer);
     }
 
-    /// The answer to a request, once it has ended. Its outcome is unknown if its member has stopped or its client has left.
+    /// The answer to a request, once it has ended. Its outcome is unknown if its member has stopped or its client has
+    /// left.
     pub(in crate::sim::servers::run) fn take_answer(&mut self, ticket: Ticket) -> Option<Answer<E>> {
         if self.cluster.is_open(ticket) {
             return None;

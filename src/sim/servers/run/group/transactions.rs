@@ -33,6 +33,7 @@ pub(super) struct Transaction<E> {
     view: Option<Engine<E>>,
     /// The reference store when the open proposal was made.
     before: ReferenceEngine,
+    /// Whether the open proposal is the client's transaction as it is. The result of that one is not checked.
     is_unchanged: bool,
 }
 
@@ -115,6 +116,9 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         let mut generator = Generator { random: &mut self.random, value, lease, revision: position.revision };
         let txn = generator.txn(0..=7, true);
         let keys = generator.keys(2, 4);
+
+        // The writes of level 1 stay valid at every level. A session's id is the index of the entry that opened it, so
+        // a recent index may name one.
         if self.random.chance(200) {
             let client = ClientId(position.applied.index.0.saturating_sub(self.random.below(6)).max(1));
             let ops =
@@ -138,6 +142,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         }
     }
 
+    /// Makes the read or the proposal that the lowering asks for next.
     fn follow(&mut self, mut state: Transaction<E>, next: Next) {
         state.is_unchanged = matches!(next, Next::ProposeUnchanged(_));
         state.ticket = match next {
@@ -172,28 +177,34 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
             }
             Some(answer @ Answer::Applied(id, _)) if !state.is_unchanged => {
                 let response = answer.into_response().expect("a command has a response");
-                let has_run = matches!(response.outcome, Outcome::Store(kv::Outcome::Txn(_)));
-                let result = match state.lowering.take_response(response) {
-                    Ok(Next::FillIn(response)) => Ok(state
-                        .lowering
-                        .fill_in(state.view.as_ref().expect("it has read"), response)
-                        .expect(IN_MEMORY)),
-                    Ok(Next::Done(response)) => Ok(response),
-                    Ok(next) => {
-                        self.require(Property::ApiProtocol, !has_run, || {
-                            "a transaction is repeated after it has run".into()
-                        });
-                        self.count(Situation::TxnRepeated);
-                        self.follow(state, next);
-                        return true;
-                    }
-                    Err(refusal) => Err(refusal),
-                };
-                self.check_lowered(state, id.index, has_run, result);
+                self.take_lowered_response(state, id.index, response);
             }
+            // The request has failed, or the transaction was not lowered. Neither leaves anything to check.
             Some(_) => {}
         }
         self.transaction.is_some()
+    }
+
+    /// Gives the lowering the response to entry `index`. The transaction then ends and is checked, or begins again.
+    fn take_lowered_response(&mut self, state: Transaction<E>, index: Index, response: Response) {
+        let has_run = matches!(response.outcome, Outcome::Store(kv::Outcome::Txn(_)));
+        let result = match state.lowering.take_response(response) {
+            Ok(Next::FillIn(response)) => {
+                let view = state.view.as_ref().expect("it has read");
+                Ok(state.lowering.fill_in(view, response).expect(IN_MEMORY))
+            }
+            Ok(Next::Done(response)) => Ok(response),
+            Ok(next) => {
+                // A second attempt after one that has run would apply the transaction twice.
+                self.require(Property::ApiProtocol, !has_run, || {
+                    "a transaction is repeated after it has run".into()
+                });
+                self.count(Situation::TxnRepeated);
+                return self.follow(state, next);
+            }
+            Err(refusal) => Err(refusal),
+        };
+        self.check_lowered(state, index, has_run, result);
     }
 
     /// Compares the result of entry `index` with that of the client's own transaction in the state before that entry.
@@ -204,6 +215,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         has_run: bool,
         result: Result<Response, Refusal>,
     ) {
+        // Other entries may have been committed between the proposal and its own entry.
         let mut before = StateMachine::<_, M>::open(state.before);
         while before.applied().index.next() < index {
             let entry = self
@@ -223,10 +235,9 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
             (Ok(_), Err(_)) => false,
             // A revision or a lease that the view lacked may exist by now.
             (Err(_), expected) => {
-                !has_run
-                    && (expected.is_err()
-                        || viewed != Some(before.engine().position().revision)
-                        || self.has_history())
+                let is_view_stale = viewed != Some(before.engine().position().revision);
+                let may_be_refused = expected.is_err() || is_view_stale || self.has_history();
+                !has_run && may_be_refused
             }
         };
         self.require(Property::ApiProtocol, is_right, || {

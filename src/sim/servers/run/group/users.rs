@@ -105,6 +105,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         }
     }
 
+    /// Records the version of the accounts that a new token of this user would carry.
     fn log_in(&mut self, at: NodeId, user: &'static str) {
         let version = self.cluster.view(at).map(|view| Summary::of(view).expect(IN_MEMORY).version);
         self.logins.extend(version.map(|version| (user, version)));
@@ -138,6 +139,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         self.step(line, |cluster| cluster.watch_as(client, at, caller.clone()));
     }
 
+    /// Carries out one event at a member that has level 2. A data group has no events, because it only copies the
+    /// accounts.
     pub(super) fn use_accounts(&mut self, event: Event) {
         let members: Vec<NodeId> = self.cluster.members().collect();
         let Some(at) = self.pick(&members).filter(|at| self.cluster.level_at(*at) >= Some(Level::HISTORY))
@@ -156,6 +159,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
                 let user = *self.random.pick(&USERS);
                 self.log_in(at, user);
             }
+            // The groups of a sharded cluster take only its own commands.
             Event::Request if self.has(Feature::Shards) => {}
             Event::Request => {
                 let compaction = Call::Compact(self.cluster.reference().position().revision);

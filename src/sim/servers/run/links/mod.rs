@@ -1,9 +1,9 @@
 //! What happens between three linked clusters.
 //!
-//! Each leader runs the shipped [`Puller`](crate::geo::puller::Puller) against any member of the other clusters, so both
-//! ends may be stale. Links are cut, batches arrive late and twice, and clocks jump. In every third run an operator also
-//! ends links and adds them again. A [`Region`] follows the committed log of each cluster, and checks every entry. After
-//! each recovery no batch has news, and the clusters hold the same values.
+//! Each leader runs the shipped [`Puller`](crate::geo::puller::Puller) against any member of the other clusters, so
+//! both ends may be stale. Links are cut, batches arrive late and twice, and clocks jump. In every third run an
+//! operator also ends links and adds them again. A [`Region`] follows the committed log of each cluster, and checks
+//! every entry. After each recovery no cluster has changes left to send, and the clusters hold the same values.
 //!
 //! Not simulated: restores.
 
@@ -67,9 +67,15 @@ pub(super) struct Links {
     /// Until when each link is cut.
     cuts: BTreeMap<(u16, u16), u64>,
     pullers: Vec<Pulling>,
-    /// Batches that a deposed leader proposes late, each with its time and its target.
-    late: Vec<(u64, u16, Batch)>,
+    late: Vec<LateBatch>,
     writes: Writes,
+}
+
+/// A batch that is proposed a second time, as a deposed leader would do.
+struct LateBatch {
+    at_ms: u64,
+    to: u16,
+    batch: Batch,
 }
 
 impl Links {
@@ -130,6 +136,8 @@ impl Links {
     ) {
         self.random = Random::new(mix(seed, u64::MAX));
         self.has_faults = false;
+
+        // Time jumps ahead by the largest skew, so that no clock goes back when the skews end.
         self.now_ms += SKEW_MS_MAX;
         self.skews_ms.fill(0);
         let deadline_ms = self.now_ms + RECOVERY_MS;
@@ -137,9 +145,13 @@ impl Links {
             self.tick(groups, 10 * TICK_MS);
             groups.settle(ticks % 4 == 0);
             self.follow_logs::<E, H, M>(groups);
-            if self.journal.has_failed() || (self.link_all(groups) && self.is_quiescent(groups)) {
+            if self.journal.has_failed() {
                 break;
-            } else if self.now_ms > deadline_ms {
+            }
+            if self.link_all(groups) && self.is_quiescent(groups) {
+                break;
+            }
+            if self.now_ms > deadline_ms {
                 self.journal
                     .fail(Property::Progress, format!("the links are still busy after {RECOVERY_MS} ms"));
             }
@@ -182,6 +194,7 @@ impl Links {
                 .space(PREFIX.as_bytes())
                 .is_none_or(|space| space.links.iter().all(|link| link.peer != id))
             {
+                // Both clusters need an id before they can be linked. The id 0 means that one has none.
                 let command = match id.min(state.id) {
                     0 => Command::Identify(self.random.next_u64()),
                     _ => self.region(from).link(from.into()),
@@ -222,16 +235,7 @@ impl Links {
         let other = (at + self.random.between(1, u64::from(REGIONS) - 1) as u16) % REGIONS;
         let heal_ms = self.now_ms + self.random.between(50, 700);
         let fault = match self.random.below(1000) {
-            0..120 => {
-                let command = self.any_write();
-                let group = groups.start(at);
-                let member = group.pick_member(&mut self.random);
-                let caller = group.pick_caller(&mut self.random, 800);
-                if group.cluster.level_at(member) >= Some(Level::HISTORY) {
-                    group.send(member, &command, &caller);
-                }
-                return;
-            }
+            0..120 => return self.write(groups, at),
             120..124 => {
                 self.cuts
                     .extend(pairs().filter(|(from, to)| *from == at || *to == at).map(|it| (it, heal_ms)));
@@ -253,28 +257,50 @@ impl Links {
                 self.link_all(groups);
                 return;
             }
-            176..186 if at == 0 => {
-                let name = format!("r{other}");
-                let prefix = LONE_PREFIX.into();
-                let command = match self.random.below(3) {
-                    0 => Command::Link {
-                        peer: Peer::new(name, self.region(other).state().id, Vec::new()),
-                        prefixes: vec![prefix],
-                    },
-                    1 => Command::Unlink { name, prefix: Some(prefix) },
-                    _ => Command::Forget(prefix),
-                };
-                if !self.is_strict && self.region(other).state().id != 0 {
-                    self.propose(groups, at, &command);
-                }
-                return;
-            }
+            176..186 if at == 0 => return self.change_lone_prefix(groups, at, other),
             _ => return,
         };
         self.journal.count(fault, 1);
         self.journal.trace(format_args!("group {at}: {fault:?}"));
     }
 
+    /// Sends a client's write to any member of a cluster, if that member has level 2.
+    fn write<E: Flushable, H: Rules, M: state_machine::Rules>(
+        &mut self,
+        groups: &mut Groups<E, H, M>,
+        at: u16,
+    ) {
+        let command = self.any_write();
+        let group = groups.start(at);
+        let member = group.pick_member(&mut self.random);
+        let caller = group.pick_caller(&mut self.random, 800);
+        if group.cluster.level_at(member) >= Some(Level::HISTORY) {
+            group.send(member, &command, &caller);
+        }
+    }
+
+    /// Links, unlinks or forgets [`LONE_PREFIX`] in the cluster `at`.
+    fn change_lone_prefix<E: Flushable, H: Rules, M: state_machine::Rules>(
+        &mut self,
+        groups: &mut Groups<E, H, M>,
+        at: u16,
+        other: u16,
+    ) {
+        let name = format!("r{other}");
+        let prefix = LONE_PREFIX.into();
+        let peer_id = self.region(other).state().id;
+        let command = match self.random.below(3) {
+            0 => Command::Link { peer: Peer::new(name, peer_id, Vec::new()), prefixes: vec![prefix] },
+            1 => Command::Unlink { name, prefix: Some(prefix) },
+            _ => Command::Forget(prefix),
+        };
+        // A strict run keeps its links, and a cluster without an id cannot be linked.
+        if !self.is_strict && peer_id != 0 {
+            self.propose(groups, at, &command);
+        }
+    }
+
+    /// Lets time pass between the clusters, and steps the leaders' own work and their pullers.
     fn tick<E: Flushable, H: Rules, M: state_machine::Rules>(
         &mut self,
         groups: &mut Groups<E, H, M>,
@@ -293,9 +319,8 @@ impl Links {
             }
         }
         self.step_pullers(groups);
-        for (_, to, batch) in
-            self.late.extract_if(.., |(at_ms, ..)| *at_ms <= self.now_ms).collect::<Vec<_>>()
-        {
+        let due: Vec<LateBatch> = self.late.extract_if(.., |late| late.at_ms <= self.now_ms).collect();
+        for LateBatch { to, batch, .. } in due {
             self.propose(groups, to, &Command::Merge(batch));
         }
     }
@@ -320,7 +345,9 @@ impl Links {
         } else {
             None
         };
-        command.into_iter().for_each(|command| self.propose(groups, at, &command));
+        if let Some(command) = command {
+            self.propose(groups, at, &command);
+        }
     }
 
     /// Checks the newly committed entries of each cluster.

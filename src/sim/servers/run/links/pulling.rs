@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use core::fmt::Debug;
 use core::time::Duration;
 
-use super::{Links, REGIONS};
+use super::{LateBatch, Links, REGIONS};
 use crate::apply::Flushable;
 use crate::auth::Caller;
 use crate::codec::to_bytes;
@@ -49,6 +49,26 @@ pub(super) struct Pulling {
     has_round: bool,
 }
 
+impl Pulling {
+    fn new(from: u16, to: u16, home: Home, puller: Puller) -> Pulling {
+        Pulling {
+            from,
+            to,
+            home,
+            puller,
+            wake_ms: 0,
+            source: None,
+            stream: None,
+            in_flight: VecDeque::new(),
+            tickets: VecDeque::new(),
+            progress: VecDeque::new(),
+            hold: None,
+            failures: 0,
+            has_round: false,
+        }
+    }
+}
+
 /// A stream, a call or a proposal has failed.
 struct Failed;
 
@@ -64,34 +84,16 @@ impl Links {
         self.pullers.retain(|pulling| pulling.to != to || leads(pulling.home.id));
         for home in group.cluster.members().filter(|id| leads(*id)).filter_map(|id| group.home(id)) {
             for from in (0..REGIONS).filter(|from| *from != to) {
-                if self
-                    .pullers
-                    .iter()
-                    .any(|pulling| (pulling.from, pulling.to, pulling.home) == (from, to, home))
-                {
+                let is_this =
+                    |pulling: &Pulling| pulling.from == from && pulling.to == to && pulling.home == home;
+                if self.pullers.iter().any(is_this) {
                     continue;
                 }
                 let source = self.region(from).state().id;
                 let state = State::of(group.view_at(home).expect("it runs"));
                 if state.expect(IN_MEMORY).pull(source, PREFIX.as_bytes()).is_some() {
                     let puller = Puller::new(source, PREFIX.into(), URLS);
-                    let in_flight = VecDeque::new();
-                    let tickets = VecDeque::new();
-                    self.pullers.push(Pulling {
-                        from,
-                        to,
-                        home,
-                        puller,
-                        wake_ms: 0,
-                        source: None,
-                        stream: None,
-                        in_flight,
-                        tickets,
-                        progress: VecDeque::new(),
-                        hold: None,
-                        failures: 0,
-                        has_round: false,
-                    });
+                    self.pullers.push(Pulling::new(from, to, home, puller));
                 }
             }
         }
@@ -102,9 +104,11 @@ impl Links {
         groups: &mut Groups<E, H, M>,
     ) {
         for mut pulling in core::mem::take(&mut self.pullers) {
+            // A puller ends with its process.
             if groups.all[&pulling.to].view_at(pulling.home).is_none() {
                 continue;
             }
+            // Under faults a puller runs in only some turns, so that the clusters change between its steps.
             if pulling.wake_ms <= self.now_ms && (!self.has_faults || self.random.chance(200)) {
                 match self.step_puller(groups, &mut pulling) {
                     Ok(true) => {}
@@ -145,12 +149,9 @@ impl Links {
             let view = groups.all[&pulling.to].view_at(pulling.home).ok_or(Failed)?;
             let next = pulling.puller.step(|| State::of(view).expect(IN_MEMORY));
             let next = self.unless_refused(next)?;
-            if !matches!(next, Next::AwaitReply | Next::Progress(_))
-                && core::mem::take(&mut pulling.has_round)
-            {
-                let hold = if let Next::Hold(hold, _) = next { Some(hold) } else { None };
-                self.expect((None, hold), (pulling.progress.front(), pulling.hold));
-                pulling.failures = 0;
+            let continues_round = matches!(next, Next::AwaitReply | Next::Progress(_));
+            if pulling.has_round && !continues_round {
+                self.end_round(pulling, &next);
             }
             match next {
                 Next::Connect => {
@@ -174,6 +175,8 @@ impl Links {
                     pulling.tickets.pop_front();
                     let Answer::Applied(_, response) = answer else { return Err(Failed) };
                     let reply = Command::reply(response).ok_or(Failed)?;
+
+                    // After a merge that did not succeed, the round may report no more progress.
                     if !matches!(reply, geo::Reply::Merged(_)) {
                         pulling.progress.clear();
                     }
@@ -189,6 +192,14 @@ impl Links {
                 Next::Stop => return Ok(false),
             }
         }
+    }
+
+    /// A round has ended. The puller must have reported all its progress, and must hold a batch exactly as predicted.
+    fn end_round(&self, pulling: &mut Pulling, next: &Next) {
+        let hold = if let Next::Hold(hold, _) = *next { Some(hold) } else { None };
+        self.expect((None, hold), (pulling.progress.front(), pulling.hold));
+        pulling.has_round = false;
+        pulling.failures = 0;
     }
 
     /// The sources are honest and never start from an old copy, so a puller has no reason to refuse one.
@@ -246,17 +257,23 @@ impl Links {
         let is_full = self.has_faults && self.random.chance(10);
         let quota_bytes = if is_full { used_bytes / 5 * 4 } else { used_bytes.max(1) };
         let conditions = Conditions { now_micros: target.now_micros, used_bytes, quota_bytes };
+
+        // Predict which batch the puller must hold back, and which progress it reports before that one.
         let hold = |batch: &Batch| {
             let ahead = Duration::from_micros(batch.clock.saturating_sub(conditions.now_micros));
             let has_value = batch.changes.iter().any(|change| change.version.value.is_some());
-            (ahead > CLOCK_AHEAD_MAX)
-                .then_some(Hold::Ahead(ahead))
-                .or((is_full && has_value).then_some(Hold::Quota))
+            if ahead > CLOCK_AHEAD_MAX {
+                Some(Hold::Ahead(ahead))
+            } else {
+                // A batch of deletes frees space, so it passes a full quota.
+                (is_full && has_value).then_some(Hold::Quota)
+            }
         };
         let taken = round.iter().take_while(|(batch, _)| hold(batch).is_none());
         pulling.progress = taken.map(|(batch, clock)| batch.is_complete.then_some(*clock)).collect();
         pulling.hold = round.iter().find_map(|(batch, _)| hold(batch));
         pulling.has_round = true;
+
         let commands = pulling.puller.take_round(round, &State::of(view).expect(IN_MEMORY), conditions);
         pulling.tickets.clear();
         for command in self.unless_refused(commands)? {
@@ -268,7 +285,8 @@ impl Links {
                 );
             }
             if self.has_faults && self.random.chance(100) {
-                self.late.push((self.now_ms + self.random.below(1000), pulling.to, batch.clone()));
+                let at_ms = self.now_ms + self.random.below(1000);
+                self.late.push(LateBatch { at_ms, to: pulling.to, batch: batch.clone() });
             }
             pulling.tickets.push_back(target.submit(pulling.home.id, &command, &Caller::Anonymous));
         }

@@ -2,7 +2,8 @@
 //!
 //! The shipped coordinator and the work of the control plane run as tasks with stale maps, and may be killed before any
 //! step. Clients run the [`Workload`]. An operator moves slots, cancels moves, compacts, and adds and removes groups.
-//! After each recovery no lock, record or move is left, the history is strictly serializable, and the bank has its total.
+//! After each recovery no lock, record or move is left, the history is strictly serializable, and the bank has its
+//! total.
 //!
 //! The members of different groups are independent here. Replicas move in a [walk] without Raft, which ends each round.
 
@@ -18,7 +19,7 @@ use core::fmt;
 use core::time::Duration;
 
 use self::routing::Routed;
-use self::tasks::{Event, Task, Waiter, Work};
+use self::tasks::{Envelope, Event, Task, Work};
 use super::groups::Groups;
 use super::plan::{Plan, Stream, mix};
 use super::report::Journal;
@@ -30,7 +31,7 @@ use crate::raft::NodeId;
 use crate::random::Random;
 use crate::shard::control::{Config, Control, Input};
 use crate::shard::{
-    Call, Change, Coordinator, Job, Map, Rules, open_transactions, read_map, served_slots, slot_of,
+    Change, Coordinator, Job, Map, Rules, open_transactions, read_map, served_slots, slot_of,
 };
 use crate::sim::control::walk;
 use crate::sim::isolation::Transaction;
@@ -77,9 +78,10 @@ pub(super) struct Shards<R> {
     /// The newest map that any replica has shown.
     map: Map,
     tasks: BTreeMap<u64, Task<R>>,
+    /// By their time, and then in the order in which they were scheduled.
     events: BTreeMap<(u64, u64), Event>,
     /// The requests that have reached their group in this turn, and those that a replica works on.
-    arrived: Vec<(Call, Option<Caller>, Option<Waiter>)>,
+    arrived: Vec<Envelope>,
     routed: Vec<Routed>,
     workload: Workload,
     /// What the journal has of the workload's counts.
@@ -173,6 +175,20 @@ impl<R: Rules> Shards<R> {
         self.rates = Rates::default();
         self.round = None;
         self.quiesce(groups);
+        self.read_all_keys(groups);
+        if let Some(anomaly) = self.workload.anomalies().first() {
+            self.journal.fail(Property::Serializable, format!("{}: {}", anomaly.name, anomaly.witness));
+        }
+        self.count_workload();
+        self.walk_control_plane(seed);
+    }
+
+    /// Reads the keys part by part, so that the history shows every write that has taken effect.
+    fn read_all_keys<E: Flushable, H: host::Rules, M: state_machine::Rules<Shard = R>>(
+        &mut self,
+        groups: &mut Groups<E, H, M>,
+    ) {
+        // With the clients set aside, the only idle client is the reader whose request has just ended.
         let clients = core::mem::take(&mut self.idle_clients);
         let deadline_ms = self.now_ms + RECOVERY_MS;
         let mut part = 0;
@@ -188,9 +204,10 @@ impl<R: Rules> Shards<R> {
             }
         }
         self.idle_clients = clients;
-        if let Some(anomaly) = self.workload.anomalies().first() {
-            self.journal.fail(Property::Serializable, format!("{}: {}", anomaly.name, anomaly.witness));
-        }
+    }
+
+    /// Adds to the journal what the workload has done since the last call.
+    fn count_workload(&mut self) {
         let now = self.workload.counts();
         let before = core::mem::replace(&mut self.counted, now);
         self.journal.count(Situation::Append, now.appends - before.appends);
@@ -199,6 +216,9 @@ impl<R: Rules> Shards<R> {
             .count(Situation::CommitAcrossGroups, now.cross_group_commits - before.cross_group_commits);
         self.journal.count(Situation::Audit, now.audits - before.audits);
         self.journal.count(Situation::UnknownOutcome, now.unknown - before.unknown);
+    }
+
+    fn walk_control_plane(&self, seed: u64) {
         let walked = walk::<R>(seed, |action| {
             self.count(Situation::ControlStep);
             self.trace(format_args!("walk: {action:?}"));
@@ -227,6 +247,8 @@ impl<R: Rules> Shards<R> {
 
     fn start(&mut self, operation: Operation, caller: Caller, map: Map) {
         let coordinator = Coordinator::new(operation.txn.clone(), operation.invoked);
+
+        // A client mostly keeps its old map, so that requests reach groups that no longer serve their slots.
         let map = if self.random.chance(100) { self.map.clone() } else { map };
         self.spawn(Work::Client(operation.into(), coordinator.into()), None, Some(caller), map);
     }
@@ -237,6 +259,8 @@ impl<R: Rules> Shards<R> {
         elapsed_ms: u64,
     ) {
         self.now_ms += elapsed_ms;
+
+        // This tick has crossed a multiple of the interval.
         if self.now_ms % MAINTENANCE_MS < elapsed_ms {
             self.maintain(groups);
         }
@@ -248,6 +272,7 @@ impl<R: Rules> Shards<R> {
         self.route(groups);
     }
 
+    /// Lets time pass until the sharded cluster is quiescent. It fails the run if that takes too long.
     fn quiesce<E: Flushable, H: host::Rules, M: state_machine::Rules<Shard = R>>(
         &mut self,
         groups: &mut Groups<E, H, M>,
@@ -256,7 +281,8 @@ impl<R: Rules> Shards<R> {
         let mut idle_ticks = 0;
         while !self.journal.has_failed() {
             self.tick(groups, MAINTENANCE_MS / 2);
-            // A request that is still open after its group has drained needs the clocks.
+            // A request that is still open after its group has drained may wait for a timer, so a heartbeat interval
+            // passes then, and otherwise in every 40th tick.
             idle_ticks = if self.routed.iter().any(Routed::is_overdue) { 0 } else { idle_ticks + 1 };
             groups.settle(idle_ticks % 40 == 0);
             match self.check_quiescent(groups) {
@@ -270,8 +296,8 @@ impl<R: Rules> Shards<R> {
         }
     }
 
-    /// Checks that no request, move, lock or record is left, and that each group has exactly the slots that the map gives
-    /// it and no other keys.
+    /// Checks that no request, move, lock or record is left, and that each group has exactly the slots that the map
+    /// gives it and no other keys.
     fn check_quiescent<E: Flushable, H: host::Rules, M: state_machine::Rules>(
         &self,
         groups: &Groups<E, H, M>,

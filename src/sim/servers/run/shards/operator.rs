@@ -76,6 +76,8 @@ impl<R: Rules> Shards<R> {
     ) -> Option<Map> {
         let meta = &groups.all[&0];
         let map = read_map(meta.cluster.view(meta.pick_member(&mut self.random))?).expect(IN_MEMORY)?;
+
+        // The replica may lag, and show an older map than the newest known.
         if (map.version, map.level) > (self.map.version, self.map.level) {
             let before = core::mem::replace(&mut self.map, map.clone());
             self.trace(format_args!("the map is now {map:?}"));
@@ -91,13 +93,16 @@ impl<R: Rules> Shards<R> {
         for id in self.map.groups.keys() {
             if !groups.all.contains_key(&id.0) {
                 let group = groups.start(id.0);
-                self.round.into_iter().for_each(|seed| group.begin_round(seed));
+                // A group that starts in a fault phase has faults at once.
+                if let Some(seed) = self.round {
+                    group.begin_round(seed);
+                }
             }
         }
         Some(map)
     }
 
-    /// What a member sees that takes itself for the leader of every group, and holds none of the map's replicas.
+    /// The observation of a controller that believes it leads every group, and to which the map assigns no replica.
     fn observe<E: Flushable, H: host::Rules, M: state_machine::Rules>(
         groups: &Groups<E, H, M>,
         map: Option<Map>,
@@ -142,9 +147,9 @@ impl<R: Rules> Shards<R> {
             for effect in self.control.step(input, &seen) {
                 let (job, work) = match effect {
                     Effect::Stop(stopped) => {
-                        self.jobs
-                            .extract_if(.., |_, job| *job == stopped)
-                            .for_each(|(id, _)| drop(self.tasks.remove(&id)));
+                        for (id, _) in self.jobs.extract_if(.., |_, job| *job == stopped) {
+                            self.tasks.remove(&id);
+                        }
                         continue;
                     }
                     Effect::Start(job, control::Work::Run(task)) => (job, Work::Control(task)),

@@ -1,9 +1,10 @@
-//! Takes requests to the replicas of their groups, and answers them there. This is the counterpart of `node::shards::local`.
+//! Takes requests to the replicas of their groups, and answers them there. This is the counterpart of
+//! `node::shards::local`.
 
 use alloc::format;
 
 use super::Shards;
-use super::tasks::Waiter;
+use super::tasks::{Envelope, Waiter};
 use crate::apply::Flushable;
 use crate::auth::{Caller, permits};
 use crate::host::{self, Ticket};
@@ -43,12 +44,14 @@ impl<R: Rules> Shards<R> {
         &mut self,
         groups: &mut Groups<E, H, M>,
     ) {
-        for ((id, request), caller, waiter) in core::mem::take(&mut self.arrived) {
+        for Envelope { call: (id, request), caller, waiter } in core::mem::take(&mut self.arrived) {
             let Some(group) = groups.all.get_mut(&id.0) else {
                 self.reply(waiter, if self.map.is_removed(id) { Reply::Removed } else { NOT_RUNNING });
                 continue;
             };
             self.trace(format_args!("group {id} gets from {waiter:?}: {request:?}"));
+
+            // The quota holds only during the faults, so that every move can end in the recovery.
             let used_bytes = group.cluster.reference().usage().live_bytes;
             if matches!(&request, Request::Propose(command) if command.overfills(used_bytes, self.quota_bytes))
                 && self.round.is_some()
@@ -60,6 +63,7 @@ impl<R: Rules> Shards<R> {
             let at = group.pick_member(&mut self.random);
             let (ticket, query) = match request {
                 Request::Propose(command) => (group.submit(at, &command, &caller.unwrap_or_default()), None),
+                // An encoded entry is either a page of a move or a copy of the accounts.
                 Request::Entry(entry) => {
                     match (Command::of_entry(&entry), crate::auth::Command::of_entry(&entry)) {
                         (Ok(page), _) => (group.submit(at, &page, &Caller::Anonymous), None),
@@ -105,6 +109,7 @@ impl<R: Rules> Shards<R> {
         }
     }
 
+    /// Answers a query from a view, and checks the permission against the reference. A member's own query needs none.
     fn answer<E: Flushable, H: host::Rules, M: state_machine::Rules>(
         &self,
         group: &Group<E, H, M>,

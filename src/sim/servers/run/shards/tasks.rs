@@ -53,9 +53,17 @@ pub(super) struct Waiter {
     is_duplicated: bool,
 }
 
-pub(super) enum Event {
+/// A request on its way to a group.
+#[derive(Clone)]
+pub(super) struct Envelope {
+    pub(super) call: Call,
     /// A request without a caller is a member's own.
-    Request(Call, Option<Caller>, Option<Waiter>),
+    pub(super) caller: Option<Caller>,
+    pub(super) waiter: Option<Waiter>,
+}
+
+pub(super) enum Event {
+    Request(Envelope),
     Reply(Waiter, Reply),
     /// Ends a pause, or the wait for the replies of a round.
     Wake {
@@ -71,7 +79,7 @@ enum Output {
     Control(control::Outcome),
 }
 
-/// What a task without a result leaves.
+/// The output of a task that ends without a result.
 const UNFINISHED: Output = Output::Control(control::Outcome::Unfinished);
 
 pub(super) fn change(change: Change) -> Call {
@@ -130,6 +138,8 @@ impl<R: Rules> Shards<R> {
         if self.random.chance(self.rates.loss) {
             return self.count(Situation::MessageLost);
         }
+
+        // A delayed message may arrive after its round has timed out.
         let delay_ms_max = if self.random.chance(self.rates.delay) { 2 * ROUND_MS } else { 3 * TICK_MS };
         let delay_ms = self.random.below(delay_ms_max);
         self.schedule(delay_ms, event);
@@ -141,19 +151,24 @@ impl<R: Rules> Shards<R> {
     }
 
     fn send_as(&mut self, call: Call, caller: Option<Caller>, waiter: Option<Waiter>) {
-        let is_run = matches!(call.1, Request::Propose(Command::Run { .. }));
+        let (_, request) = &call;
+        // A second `Run` would run its transaction again. All other requests must tolerate a duplicate.
+        let is_run = matches!(request, Request::Propose(Command::Run { .. }));
         let is_duplicated = !is_run && self.random.chance(self.rates.duplication);
         let waiter = waiter.map(|waiter| Waiter { is_duplicated, ..waiter });
+        let envelope = Envelope { call, caller, waiter };
         if is_duplicated {
             self.count(Situation::RequestDuplicated);
             let delay_ms = self.random.below(ROUND_MS);
-            self.schedule(delay_ms, Event::Request(call.clone(), caller.clone(), waiter));
+            self.schedule(delay_ms, Event::Request(envelope.clone()));
         }
-        self.transmit(Event::Request(call, caller, waiter));
+        self.transmit(Event::Request(envelope));
     }
 
     pub(super) fn reply(&mut self, waiter: Option<Waiter>, reply: Reply) {
         let Some(waiter) = waiter else { return };
+
+        // The other copy of a duplicated request may still take effect.
         let is_unknown = waiter.is_duplicated && matches!(reply, Reply::Failed(_));
         self.transmit(Event::Reply(waiter, if is_unknown { Reply::Failed(Failure::Unknown) } else { reply }));
     }
@@ -161,11 +176,13 @@ impl<R: Rules> Shards<R> {
     /// Handles an event of a task, or keeps a request for its group.
     pub(super) fn handle(&mut self, event: Event) {
         match event {
-            Event::Request(call, caller, waiter) => self.arrived.push((call, caller, waiter)),
+            Event::Request(envelope) => self.arrived.push(envelope),
             Event::Reply(Waiter { task: id, round, call, .. }, reply) => {
                 self.trace(format_args!("task {id} gets for call {call} of round {round}: {reply:?}"));
                 self.count_reply(&reply);
                 let Some(task) = self.tasks.get_mut(&id).filter(|task| task.round == round) else { return };
+
+                // Of the replies to a duplicated request, the first counts.
                 task.replies[call].get_or_insert(reply);
                 if task.replies.iter().all(Option::is_some) {
                     self.advance(id);
@@ -192,7 +209,9 @@ impl<R: Rules> Shards<R> {
 
     pub(super) fn spawn(&mut self, work: Work<R>, job: Option<Job>, caller: Option<Caller>, map: Map) {
         let id = self.next_number();
-        self.jobs.extend(job.map(|job| (id, job)));
+        if let Some(job) = job {
+            self.jobs.insert(id, job);
+        }
         if let Work::Client(operation, _) = &work {
             self.trace(format_args!("task {id} runs T{}", operation.invoked));
         }
@@ -224,40 +243,45 @@ impl<R: Rules> Shards<R> {
                 releases.into_iter().for_each(|call| self.send(call));
                 return self.end(id, task, output);
             }
-            Next::Pause(pause) => {
-                if pause == Pause::Moved {
-                    task.map.clone_from(&self.map);
-                }
-                task.pauses += 1;
-                let pause_ms = pause.duration(task.pauses - 1, self.random.next_u64()).as_millis() as u64;
-                // No pause is needed for safety.
-                match (pause, &task.work) {
-                    (Pause::Grace | Pause::NoRoom, _) => self.random.below(pause_ms / 8),
-                    // The replicas here answer at once, so the task does their waiting.
-                    (Pause::Turn, Work::Client(_, coordinator)) => {
-                        let renewals = coordinator.renewals().into_iter();
-                        renewals.filter(|_| task.pauses % 3 == 0).for_each(|call| self.send(call));
-                        TICK_MS * u64::from(task.pauses)
-                    }
-                    _ => pause_ms,
-                }
-            }
-            Next::Round(calls) => {
-                task.replies = vec![None; calls.len()];
-                for (at, call) in calls.into_iter().enumerate() {
-                    self.send_as(
-                        call,
-                        task.caller.clone(),
-                        Some(Waiter { task: id, round, call: at, is_duplicated: false }),
-                    );
-                }
-                if task.replies.is_empty() { 0 } else { ROUND_MS }
-            }
+            Next::Pause(pause) => self.begin_pause(&mut task, pause),
+            Next::Round(calls) => self.send_round(id, &mut task, calls),
         };
         self.schedule(wait_ms, Event::Wake { task: id, round });
         self.tasks.insert(id, task);
     }
 
+    /// Returns how many milliseconds the task pauses.
+    fn begin_pause(&mut self, task: &mut Task<R>, pause: Pause) -> u64 {
+        if pause == Pause::Moved {
+            task.map.clone_from(&self.map);
+        }
+        task.pauses += 1;
+        let pause_ms = pause.duration(task.pauses - 1, self.random.next_u64()).as_millis() as u64;
+        match (pause, &task.work) {
+            // Safety must not depend on a pause, so these are cut short.
+            (Pause::Grace | Pause::NoRoom, _) => self.random.below(pause_ms / 8),
+            // The replicas here answer at once, so the task does their waiting.
+            (Pause::Turn, Work::Client(_, coordinator)) => {
+                if task.pauses.is_multiple_of(3) {
+                    coordinator.renewals().into_iter().for_each(|call| self.send(call));
+                }
+                TICK_MS * u64::from(task.pauses)
+            }
+            _ => pause_ms,
+        }
+    }
+
+    /// Sends the calls of a task's next round. Returns how many milliseconds the task waits for the replies.
+    fn send_round(&mut self, id: u64, task: &mut Task<R>, calls: Vec<Call>) -> u64 {
+        task.replies = vec![None; calls.len()];
+        for (at, call) in calls.into_iter().enumerate() {
+            let waiter = Waiter { task: id, round: task.round, call: at, is_duplicated: false };
+            self.send_as(call, task.caller.clone(), Some(waiter));
+        }
+        if task.replies.is_empty() { 0 } else { ROUND_MS }
+    }
+
+    /// Gives a task's result to the control plane or to the workload.
     fn end(&mut self, id: u64, Task { work, map, .. }: Task<R>, output: Output) {
         if let (Some(job), Output::Control(outcome)) = (self.jobs.remove(&id), &output) {
             self.ended.push(control::Input::Ended(job, *outcome));
