@@ -20,7 +20,7 @@ fn one_more_crash_can_be_had_everywhere() {
         let one_more = configuration.with(Budget::Crashes, 1).unwrap_or_else(|error| panic!("{error}"));
         let changed = one_more.changed();
         if one_more.budgets.get(Budget::Crashes) == crashes {
-            assert_eq!(changed, [], "{name} has one as it is");
+            assert_eq!(changed, [], "{name} already allows one crash");
         } else {
             assert_eq!(changed, [(Budget::Crashes, 1)], "{name}");
         }
@@ -29,11 +29,12 @@ fn one_more_crash_can_be_had_everywhere() {
 
 #[test]
 fn what_happened_before_a_run_is_not_taken_from_its_bounds() {
-    let world = named("quick-symmetry").expect("a configuration");
+    let configuration = named("quick-symmetry").expect("a configuration");
     let crashes_before = 3;
-    let none = world.clone().with(Budget::Crashes, 0).expect("there is room");
+    let none = configuration.clone().with(Budget::Crashes, 0).expect("the budget is within its limit");
     assert_eq!(none.budgets.get(Budget::Crashes), crashes_before);
-    let report = check::<Shipped>(&none.with(Budget::Elections, 1).expect("there is room"), None);
+    let report =
+        check::<Shipped>(&none.with(Budget::Elections, 1).expect("the budget is within its limit"), None);
     assert_eq!(report.verdict, Verdict::Holds, "{}", report.line());
     assert!(report.actions.contains(&("crash", 0)) && report.distinct_states > 1, "{}", report.line());
 }
@@ -42,20 +43,21 @@ fn what_happened_before_a_run_is_not_taken_from_its_bounds() {
 #[ignore = "slow"]
 fn a_bound_on_what_is_never_possible_is_named() {
     let with = |budget, number| {
-        let world = named("quick").and_then(|world| world.with(budget, number).ok());
-        check::<Shipped>(&world.expect("there is room"), NonZeroUsize::new(20_000))
+        let configuration = named("quick").and_then(|configuration| configuration.with(budget, number).ok());
+        check::<Shipped>(&configuration.expect("the budget is within its limit"), NonZeroUsize::new(20_000))
     };
     assert_eq!(with(Budget::Retries, 1).unspent, ["retries"]);
     assert_eq!(with(Budget::Changes, 1).unspent, ["changes"]);
     assert_eq!(with(Budget::Crashes, 1).unspent, [""; 0]);
     let endless = with(Budget::Heartbeats, 100);
-    assert_eq!(endless.verdict, Verdict::Truncated, "nothing is counted beyond what there is room for");
+    assert_eq!(endless.verdict, Verdict::Truncated, "the search stops at its cap on states");
 }
 
 #[test]
 fn a_lowered_budget_names_the_witnesses_that_it_loses() {
     let connected = named("quick-disk").and_then(|it| it.with(Budget::Partitions, 0).ok());
-    let connected = connected.and_then(|it| it.with(Budget::Retries, 1).ok()).expect("there is room");
+    let connected =
+        connected.and_then(|it| it.with(Budget::Retries, 1).ok()).expect("the budget is within its limit");
     let report = check::<Shipped>(&connected, None);
     assert_eq!(report.status(), 0);
     let lost = report.lost_witnesses();
@@ -82,7 +84,7 @@ fn widening_adds_one_to_what_the_setup_steps_leave() {
     assert_eq!(run(&reads, Budget::Damages, 100), (1, Outcome::Capped { is_used: false }));
     assert_eq!(run(&reads, Budget::Damages, 100_000), (1, Outcome::NoEffect));
     assert_eq!(run(&reads, Budget::Changes, 1), (1, Outcome::NoEffect));
-    let full = reads.with(Budget::Reads, 3).expect("there is room");
+    let full = reads.with(Budget::Reads, 3).expect("the budget is within its limit");
     assert!(matches!(run(&full, Budget::Reads, 1), (4, Outcome::CannotRaise(_))));
 }
 

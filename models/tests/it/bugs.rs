@@ -32,15 +32,15 @@ fn names_are_unique_and_lead_back() {
     assert_eq!(names.len(), Bug::ALL.len());
     for bug in Bug::ALL {
         assert_eq!(Bug::from_name(bug.name()), Some(*bug));
-        let words = format!("{bug:?}").chars().fold(String::new(), |mut words, letter| {
-            if letter.is_uppercase() && !words.is_empty() {
+        let words = format!("{bug:?}").chars().fold(String::new(), |mut words, character| {
+            if character.is_uppercase() && !words.is_empty() {
                 words.push('-');
             }
-            words.extend(letter.to_lowercase());
+            words.extend(character.to_lowercase());
             words
         });
-        assert_eq!(bug.name(), words, "a name is that of the variant in kebab-case");
-        assert!(bug.summary().ends_with('.'), "{bug} is told in a sentence");
+        assert_eq!(bug.name(), words, "the name is the variant in kebab-case");
+        assert!(bug.summary().ends_with('.'), "the summary of {bug} is a sentence");
         assert!(bug.rules().is_sorted() && !bug.rules().is_empty(), "{bug} changes rules");
     }
     assert_eq!(Bug::from_name("no-such-bug"), None);
@@ -59,7 +59,7 @@ fn a_bug_is_active_within_its_body_and_no_longer() {
         }));
         assert!(unwound.is_err());
         assert_eq!(active(), Some(outer));
-        assert_eq!(std::thread::spawn(active).join().expect("it only looks"), None);
+        assert_eq!(std::thread::spawn(active).join().expect("the thread does not panic"), None);
     });
     assert_eq!(active(), None);
 }
@@ -69,7 +69,7 @@ fn a_bug_is_active_within_its_body_and_no_longer() {
 #[test]
 fn without_a_bug_every_scenario_is_the_same_run() {
     let mut count = 0;
-    for entry in fs::read_dir(root().join("tests/scenarios")).expect("the catalogue is there") {
+    for entry in fs::read_dir(root().join("tests/scenarios")).expect("the folder exists") {
         let path = entry.expect("the catalogue can be listed").path();
         if path.extension().is_some_and(|extension| extension == "scn") {
             let text = fs::read_to_string(&path).expect("a scenario can be read");
@@ -100,11 +100,11 @@ fn a_bug_changes_the_rules_that_its_row_names_and_no_others() {
     }
 }
 
-/// A rule that nothing can break would be a rule of which nobody knows whether it matters.
+/// Each rule needs a bug. Without one, no test shows that the rule matters.
 #[test]
 fn every_rule_is_asked_and_can_be_broken() {
-    // Any prefix of the unsynced writes may survive a crash: no number of them is wrong.
-    // Nor is any time to live.
+    // These rules have no wrong answer: any prefix of the unsynced writes may survive a crash, and a session may have
+    // any time to live.
     const UNBREAKABLE: &[&str] = &["survivors", "session_ttl_entries"];
     let sources = [
         ("src/raft/rules.rs", "pub trait Rules"),
@@ -115,39 +115,39 @@ fn every_rule_is_asked_and_can_be_broken() {
     ];
     let mut rules = BTreeSet::new();
     for (file, start) in sources {
-        let source = fs::read_to_string(root().join(file)).expect("the rules are there");
+        let source = fs::read_to_string(root().join(file)).expect("the source file exists");
         let body = source.split(start).nth(1).and_then(|rest| rest.split("\n}\n").next());
         let signatures =
-            body.expect("the trait is there").lines().filter_map(|line| line.strip_prefix("    fn "));
+            body.expect("the file has the trait").lines().filter_map(|line| line.strip_prefix("    fn "));
         rules.extend(signatures.filter_map(|line| line.split(['(', '<']).next()).map(str::to_string));
     }
-    let asked = answers::<Raft, FaithfulDisk, FaithfulLinks, kv::Shipped>();
-    assert_eq!(asked.keys().map(ToString::to_string).collect::<BTreeSet<_>>(), rules);
+    let called = answers::<Raft, FaithfulDisk, FaithfulLinks, kv::Shipped>();
+    assert_eq!(called.keys().map(ToString::to_string).collect::<BTreeSet<_>>(), rules);
     let breakable = Bug::ALL.iter().flat_map(|bug| bug.rules()).chain(UNBREAKABLE);
     assert_eq!(breakable.map(ToString::to_string).collect::<BTreeSet<_>>(), rules);
 }
 
-// --- asking rules --------------------------------------------------------------------------------------
+// --- calling rules -------------------------------------------------------------------------------------
 
-/// What each rule answers to the questions below, in their order.
+/// The results of each rule for the inputs below, in order.
 type Answers = BTreeMap<&'static str, Vec<String>>;
 
-/// Asks one rule each combination of the arguments, which are copied from the iterators.
-macro_rules! ask {
+/// Calls each rule with every combination of its arguments, and records the results.
+macro_rules! call_rules {
     ($answers:ident, $rules:ty, $trait:path: $($rule:ident($($argument:ident in $domain:expr),*);)*) => {
-        $(ask!(@nest $answers, $rules, $trait, $rule, ($($argument),*), $($argument in $domain,)*);)*
+        $(call_rules!(@nest $answers, $rules, $trait, $rule, ($($argument),*), $($argument in $domain,)*);)*
     };
     (@nest $answers:ident, $rules:ty, $trait:path, $rule:ident, $all:tt, $argument:ident in $domain:expr, $($rest:tt)*) => {
         for $argument in $domain {
-            ask!(@nest $answers, $rules, $trait, $rule, $all, $($rest)*);
+            call_rules!(@nest $answers, $rules, $trait, $rule, $all, $($rest)*);
         }
     };
     (@nest $answers:ident, $rules:ty, $trait:path, $rule:ident, ($($argument:ident),*),) => {
-        note(&mut $answers, stringify!($rule), <$rules as $trait>::$rule($($argument),*))
+        record(&mut $answers, stringify!($rule), <$rules as $trait>::$rule($($argument),*))
     };
 }
 
-fn note(answers: &mut Answers, rule: &'static str, answer: impl Debug) {
+fn record(answers: &mut Answers, rule: &'static str, answer: impl Debug) {
     answers.entry(rule).or_default().push(format!("{answer:?}"));
 }
 
@@ -170,9 +170,10 @@ fn nodes(ids: &[u64]) -> BTreeSet<NodeId> {
     ids.iter().copied().map(NodeId).collect()
 }
 
+/// Calls every rule. The table covers those whose arguments are plain values.
 fn answers<R: replica::Rules, D: DiskRules, L: LinkRules, K: kv::Rules>() -> Answers {
     let mut answers = Answers::new();
-    ask! { answers, R, raft::Rules:
+    call_rules! { answers, R, raft::Rules:
         majority(voters in 1..8);
         joint_decision(incoming in BOOLS, outgoing in BOOLS);
         joint_index(incoming in INDEXES, outgoing in INDEXES);
@@ -223,52 +224,52 @@ fn answers<R: replica::Rules, D: DiskRules, L: LinkRules, K: kv::Rules>() -> Ans
         needs_snapshot(next in INDEXES, purged in INDEXES);
         first_comparable(prev in INDEXES, purged in INDEXES);
     }
-    ask! { answers, R, replica::Rules:
+    call_rules! { answers, R, replica::Rules:
         is_answered_by(proposed in entry_ids(), applied in entry_ids());
         may_serve(read in INDEXES, applied in INDEXES);
         may_judge_forward(sent_in in TERMS, leads in SOME_TERMS);
     }
-    ask! { answers, K, kv::Rules:
+    call_rules! { answers, K, kv::Rules:
         judge(answered in [None, Some(1), Some(2)], sequence in 0..4);
         is_expired(last_used in INDEXES, now in [Index(2), Index(20)], ttl_entries in [1, 100]);
         revision_after(revision in [Revision(1), Revision(7)], changed in BOOLS);
         compares_see_earlier_steps();
         session_ttl_entries();
     }
-    ask! { answers, L, LinkRules: carries(is_cut in BOOLS); }
-    ask! { answers, D, DiskRules:
+    call_rules! { answers, L, LinkRules: carries(is_cut in BOOLS); }
+    call_rules! { answers, D, DiskRules:
         survivors(pending in 0..3, wanted in 0..3);
         admits(known in 0..3, found in 0..3);
     }
-    ask_about_sets::<R>(&mut answers);
-    ask_about_disks::<D>(&mut answers);
-    ask_about_stores::<K>(&mut answers);
+    call_rules_on_sets::<R>(&mut answers);
+    call_rules_on_disks::<D>(&mut answers);
+    call_rules_on_stores::<K>(&mut answers);
     answers
 }
 
-fn ask_about_sets<R: replica::Rules>(answers: &mut Answers) {
+fn call_rules_on_sets<R: replica::Rules>(answers: &mut Answers) {
     let configuration =
         Configuration { voters: nodes(&[1, 2]), outgoing: Some(nodes(&[0, 1])), learners: nodes(&[3]) };
     for own in [0, 1] {
-        note(answers, "electorate", R::electorate(&configuration, NodeId(own)));
+        record(answers, "electorate", R::electorate(&configuration, NodeId(own)));
     }
     for reached in [vec![3, 1, 2], vec![1, 2, 3, 4, 5]] {
         let mut reached: Vec<Index> = reached.into_iter().map(Index).collect();
         R::rank(&mut reached);
-        note(answers, "rank", reached);
+        record(answers, "rank", reached);
     }
     let mut votes = BTreeSet::new();
     for from in [1, 2, 1] {
         R::record_vote(&mut votes, NodeId(from));
-        note(answers, "record_vote", &votes);
+        record(answers, "record_vote", &votes);
     }
     for next in [nodes(&[0, 1, 2]), nodes(&[0, 1, 2, 3]), nodes(&[0, 3, 4])] {
-        note(answers, "needs_joint", R::needs_joint(&nodes(&[0, 1, 2]), &next));
+        record(answers, "needs_joint", R::needs_joint(&nodes(&[0, 1, 2]), &next));
     }
     for request in [1, 2, 3].map(RequestId) {
         let mut asking = BTreeSet::from([RequestId(1), RequestId(2)]);
-        note(answers, "is_new_forward", R::is_new_forward(&asking, request));
-        note(answers, "take_asking", (R::take_asking(&mut asking, request), &asking));
+        record(answers, "is_new_forward", R::is_new_forward(&asking, request));
+        record(answers, "take_asking", (R::take_asking(&mut asking, request), &asking));
     }
 }
 
@@ -279,27 +280,27 @@ fn write(term: u64, indexes: std::ops::RangeInclusive<u64>) -> Write<u8> {
     Write { hard_state, entries: indexes.map(entry).collect(), ..Write::default() }
 }
 
-fn ask_about_disks<D: DiskRules>(answers: &mut Answers) {
+fn call_rules_on_disks<D: DiskRules>(answers: &mut Answers) {
     let mut pending = VecDeque::new();
     for term in 1..4 {
         D::enqueue(&mut pending, write(term, term..=term));
     }
-    note(answers, "enqueue", pending);
+    record(answers, "enqueue", pending);
     let mut disk = Durable::empty();
     D::persist(&mut disk, write(1, 1..=9));
     D::persist(&mut disk, write(2, 10..=10));
-    note(answers, "persist", &disk);
+    record(answers, "persist", &disk);
     let mut disk = Durable::empty();
     disk.apply(write(1, 1..=4));
-    note(answers, "keeps_synced", D::keeps_synced(&disk));
+    record(answers, "keeps_synced", D::keeps_synced(&disk));
     D::tear(&mut disk, write(2, 2..=3));
-    note(answers, "tear", &disk);
+    record(answers, "tear", &disk);
 }
 
-fn ask_about_stores<K: kv::Rules>(answers: &mut Answers) {
+fn call_rules_on_stores<K: kv::Rules>(answers: &mut Answers) {
     let mut sessions = Sessions::new(9);
     assert!(sessions.insert(ClientId(1), Session { last_used: Index(1), answered: None }));
-    note(answers, "snapshot_sessions", K::snapshot_sessions(&sessions));
+    record(answers, "snapshot_sessions", K::snapshot_sessions(&sessions));
     let store = |key: &str| {
         let mut store = Store::<BTreeEngine>::default();
         let put = kv::Command::new(kv::Op::Put(Put::new(key, "1")));
@@ -310,5 +311,5 @@ fn ask_about_stores<K: kv::Rules>(answers: &mut Answers) {
     let mut snapshot = store("b").snapshot().expect("memory does not fail");
     snapshot.position.revision = Revision(9);
     let restored: Result<Snapshot, _> = K::restored(before.engine(), snapshot);
-    note(answers, "restored", restored);
+    record(answers, "restored", restored);
 }

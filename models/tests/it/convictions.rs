@@ -14,28 +14,25 @@ use dkv_models::support::guard::guarded;
 
 use crate::cases::size;
 
-/// Steps of one seed, before its calm.
+/// The steps of each run before its recovery phase.
 const STEPS: u64 = 2_000;
 
-/// Within so many seeds a bug is convicted that is not excused.
+/// Each bug that is not a known miss must be detected within this many seeds.
 const SEEDS_MAX: u64 = 3_000;
 
-/// So many seeds show that a bug is harmless.
+/// A harmless bug must pass this many seeds.
 const HARMLESS_SEEDS: u64 = 1_000;
 
-/// Safe: it costs messages or time, or other rules cover for it.
-const HARMLESS: &str = "no promise breaks";
-/// The counterexample takes more luck than a gate has time for; the survey finds some of them.
+/// The bug only costs messages or time, or other rules make up for it.
+const HARMLESS: &str = "violates no property";
+/// The bug needs more seeds than CI has time for. The survey finds some of these.
 const RARE: &str = "needs thousands of seeds";
 
-/// Bugs that are not looked for here, and why.
-const EXCUSED: &[(Bug, &str)] = &[
+/// The bugs that this test does not expect to detect, each with its reason.
+const KNOWN_MISSES: &[(Bug, &str)] = &[
     (Bug::ChangesBeforeOwnCommit, HARMLESS),
-    (
-        Bug::RemovedLeaderStays,
-        "a client waits in one world of a thousand, for whom it would give up otherwise",
-    ),
-    (Bug::CheckQuorumSkipped, "shows while a one-way cut lasts, and a calm restores all links"),
+    (Bug::RemovedLeaderStays, "leaves a client waiting in only one run of a thousand"),
+    (Bug::CheckQuorumSkipped, "shows only during a one-way cut, and the recovery phase restores all links"),
     (Bug::ComparesSeeSteps, "clients here send no nested transactions"),
     (Bug::EarlierRoundConfirms, RARE),
     (Bug::EntriesBeforeTheirTerm, RARE),
@@ -50,46 +47,46 @@ const EXCUSED: &[(Bug, &str)] = &[
     (Bug::VotesCountedTwice, RARE),
 ];
 
-/// What became of a search for one bug.
-struct Verdict {
+/// The result of the search for one bug.
+struct SearchResult {
     bug: Bug,
-    /// The first seed that shows it, and what it breaks.
+    /// The first seed that fails, and its violation.
     found: Option<(u64, String)>,
     duration: Duration,
 }
 
-fn convict(bug: Bug, mut seeds: Range<u64>) -> Verdict {
+fn search(bug: Bug, mut seeds: Range<u64>) -> SearchResult {
     let start = Instant::now();
     let found = with_bug(Some(bug), || {
         seeds.find_map(|seed| {
             let mut run: Run<Injected, BriefSessions<Injected>> = Run::new(seed, STEPS);
             match guarded(|| run.finish()) {
                 Ok(report) => report.failure.map(|failure| (seed, failure.to_string())),
-                Err(_) => Some((seed, format!("no_panic violated at step {}", run.world().steps()))),
+                Err(_) => Some((seed, format!("no_panic violated at step {}", run.system().steps()))),
             }
         })
     });
-    Verdict { bug, found, duration: start.elapsed() }
+    SearchResult { bug, found, duration: start.elapsed() }
 }
 
 /// Looks for these bugs on all cores.
-fn convict_all(bugs: &[Bug], seeds: u64) -> Vec<Verdict> {
+fn search_all(bugs: &[Bug], seeds: u64) -> Vec<SearchResult> {
     let left = Mutex::new(bugs.iter());
-    let verdicts = Mutex::new(Vec::new());
+    let results = Mutex::new(Vec::new());
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     std::thread::scope(|scope| {
         for _ in 0..threads {
             scope.spawn(|| {
                 loop {
-                    let next = left.lock().expect("nobody panics with it").next();
+                    let next = left.lock().expect("the lock is not poisoned").next();
                     let Some(bug) = next else { return };
-                    let verdict = convict(*bug, 0..seeds);
-                    verdicts.lock().expect("nobody panics with it").push(verdict);
+                    let result = search(*bug, 0..seeds);
+                    results.lock().expect("the lock is not poisoned").push(result);
                 }
             });
         }
     });
-    verdicts.into_inner().expect("nobody panics with it")
+    results.into_inner().expect("the lock is not poisoned")
 }
 
 #[test]
@@ -98,34 +95,37 @@ fn bugs_are_convicted() {
     if let Some(seeds) = std::env::var("SURVEY_SEEDS").ok().and_then(|seeds| seeds.parse().ok()) {
         return survey(seeds);
     }
-    let excuse = |bug: &Bug| EXCUSED.iter().find(|(excused, _)| excused == bug).map(|(_, excuse)| *excuse);
-    let (accused, excused): (Vec<Bug>, Vec<Bug>) = Bug::ALL.iter().partition(|bug| excuse(bug).is_none());
-    // An excuse that is not true any more is taken back.
-    let harmless: Vec<Bug> = excused.into_iter().filter(|bug| excuse(bug) == Some(HARMLESS)).collect();
-    let harmful: Vec<_> = convict_all(&harmless, size(100, HARMLESS_SEEDS))
+    let reason = |bug: &Bug| KNOWN_MISSES.iter().find(|(missed, _)| missed == bug).map(|(_, reason)| *reason);
+    let (detectable, known_misses): (Vec<Bug>, Vec<Bug>) =
+        Bug::ALL.iter().partition(|bug| reason(bug).is_none());
+
+    // A bug that is listed as harmless must really be harmless.
+    let harmless: Vec<Bug> = known_misses.into_iter().filter(|bug| reason(bug) == Some(HARMLESS)).collect();
+    let harmful: Vec<_> = search_all(&harmless, size(100, HARMLESS_SEEDS))
         .into_iter()
-        .filter_map(|verdict| Some((verdict.bug, verdict.found?)))
+        .filter_map(|result| Some((result.bug, result.found?)))
         .collect();
     assert_eq!(harmful, [], "not harmless");
-    let accused: Vec<Bug> = accused.into_iter().step_by(size(8, 1)).collect();
-    let verdicts = convict_all(&accused, SEEDS_MAX);
-    let acquitted: Vec<&str> =
-        verdicts.iter().filter(|verdict| verdict.found.is_none()).map(|verdict| verdict.bug.name()).collect();
-    assert!(acquitted.is_empty(), "not convicted within {SEEDS_MAX} seeds: {acquitted:?}");
-    println!("{} of {} bugs convicted", accused.len(), Bug::ALL.len());
+
+    let detectable: Vec<Bug> = detectable.into_iter().step_by(size(8, 1)).collect();
+    let results = search_all(&detectable, SEEDS_MAX);
+    let missed: Vec<&str> =
+        results.iter().filter(|result| result.found.is_none()).map(|result| result.bug.name()).collect();
+    assert!(missed.is_empty(), "not detected within {SEEDS_MAX} seeds: {missed:?}");
+    println!("{} of {} bugs detected", detectable.len(), Bug::ALL.len());
 }
 
-/// It was among the others until nothing was applied before its term was durable.
+/// This bug is rare, because a member applies nothing before its term is durable. One known seed detects it.
 #[test]
 fn a_bug_that_became_rare_is_convicted_by_its_seed() {
     const SEED: u64 = 3_806;
-    let verdict = convict(Bug::EntriesBeforeTheirTerm, SEED..SEED + 1);
-    assert!(verdict.found.is_some(), "{} is not convicted by seed {SEED}", verdict.bug);
+    let result = search(Bug::EntriesBeforeTheirTerm, SEED..SEED + 1);
+    assert!(result.found.is_some(), "{} is not detected by seed {SEED}", result.bug);
     let report = Run::<Injected, BriefSessions<Injected>>::new(SEED, STEPS).finish();
     assert_eq!(report.failure, None, "without the bug");
 }
 
-/// The same seeds without a bug: what convicts is the bug.
+/// The same seeds pass without a bug, so each failure above comes from its bug.
 #[test]
 #[ignore = "slow"]
 fn without_a_bug_the_same_seeds_are_clean() {
@@ -136,10 +136,10 @@ fn without_a_bug_the_same_seeds_are_clean() {
 }
 
 fn survey(seeds: u64) {
-    let mut verdicts = convict_all(Bug::ALL, seeds);
-    verdicts.sort_by_key(|verdict| verdict.duration);
+    let mut results = search_all(Bug::ALL, seeds);
+    results.sort_by_key(|result| result.duration);
     let mut times = Vec::new();
-    for Verdict { bug, found, duration } in verdicts {
+    for SearchResult { bug, found, duration } in results {
         match found {
             Some((seed, what)) => {
                 times.push(duration);
@@ -150,5 +150,5 @@ fn survey(seeds: u64) {
     }
     let median = times[times.len() / 2];
     let most = times[times.len() - 1];
-    println!("{} of {} convicted; median {median:.3?}, at most {most:.3?}", times.len(), Bug::ALL.len());
+    println!("{} of {} detected; median {median:.3?}, at most {most:.3?}", times.len(), Bug::ALL.len());
 }

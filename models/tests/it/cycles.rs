@@ -14,51 +14,54 @@ use dkv_models::configurations::{Configuration, DiskSync, named};
 use dkv_models::inputs::budgets::Budget;
 use dkv_models::properties::CONVERGENCE;
 
-/// A leader never backs up to the first entry. Whoever lacks that refuses, and is sent the same again at once.
+/// A leader never backs up to the first entry. A follower that lacks it rejects each append, and gets the same one
+/// again at once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-struct Stubborn;
+struct NeverBacksUp;
 
-impl raft::Rules for Stubborn {
+impl raft::Rules for NeverBacksUp {
     fn next_after(matched: Index) -> Index {
         matched.max(Index(1)).next()
     }
 }
 
-impl replica::Rules for Stubborn {}
+impl replica::Rules for NeverBacksUp {}
 
-impl Policies for Stubborn {
-    type Rules = Stubborn;
+impl Policies for NeverBacksUp {
+    type Rules = NeverBacksUp;
     type Disk = FaithfulDisk;
     type Links = FaithfulLinks;
 }
 
-impl Subject for Stubborn {
+impl Subject for NeverBacksUp {
     type Store = kv::Shipped;
 
     fn run(
-        world: &Configuration,
+        configuration: &Configuration,
         sync: DiskSync,
         member: &mut Member<Self>,
         event: &Event,
         outcome: &mut Outcome<Self>,
     ) {
-        local::run(world, sync, member, event, outcome);
+        local::run(configuration, sync, member, event, outcome);
     }
 }
 
 #[test]
 fn an_endless_exchange_is_found_without_any_fair_run() {
-    // A second leader, which has an entry that a follower lacks.
-    let world =
-        named("quick-pre-vote").expect("it exists").with(Budget::Proposals, 1).expect("there is room");
-    let world = Configuration { converge_every: 0, ..world };
-    assert_eq!(check::<Shipped>(&world, None).verdict, Verdict::Holds);
-    let report = check::<Stubborn>(&world, None);
+    // This configuration elects a second leader, which has an entry that a follower lacks.
+    let configuration = named("quick-pre-vote")
+        .expect("it exists")
+        .with(Budget::Proposals, 1)
+        .expect("the budget is within its limit");
+    let configuration = Configuration { converge_every: 0, ..configuration };
+    assert_eq!(check::<Shipped>(&configuration, None).verdict, Verdict::Holds);
+    let report = check::<NeverBacksUp>(&configuration, None);
     let Verdict::Violated { broken, path, trace: Some(trace) } = &report.verdict else {
         panic!("{}", report.line())
     };
     assert_eq!((broken.property, report.status(), report.convergence.0), (CONVERGENCE, 1, 0));
     assert!(path.last().is_some_and(|last| last.starts_with("deliver Append")), "{}", report.line());
-    let End::Broken(played) = trace.play::<Stubborn>().end else { panic!("{trace}") };
+    let End::Broken(played) = trace.play::<NeverBacksUp>().end else { panic!("{trace}") };
     assert!(played.detail.contains("never stop sending messages"), "{played}");
 }

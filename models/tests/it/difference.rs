@@ -18,10 +18,10 @@ fn elections() -> Configuration {
 
 fn states<P: Subject>(bug: Option<Bug>) -> States {
     let states = with_bug(bug, || States::of::<P>(&elections(), &Watch::default()));
-    states.expect("nobody ends it")
+    states.expect("the search is not interrupted")
 }
 
-/// A vote that is given a second time is the same vote, and some messages are sent that were not.
+/// With and without the bug, the reported path has the same states up to its last step.
 #[test]
 fn the_first_new_state_is_where_the_versions_part() {
     let before = states::<Shipped>(None);
@@ -40,7 +40,7 @@ fn the_first_new_state_is_where_the_versions_part() {
         .map(|(now, before)| format!("{now:?}") == format!("{before:?}"))
         .collect();
     let (last, path) = is_same.split_last().expect("a path has states");
-    assert!(!last && path.iter().all(|is_same| *is_same), "they part with the last step: {is_same:?}");
+    assert!(!last && path.iter().all(|is_same| *is_same), "only the last states differ: {is_same:?}");
 }
 
 #[test]
@@ -48,10 +48,12 @@ fn states_are_kept_in_a_file_of_their_own() {
     let path: PathBuf = std::env::temp_dir().join(format!("dkv-models-states-{}", std::process::id()));
     let kept = states::<Shipped>(None);
     let configuration = elections();
-    kept.write(&configuration, &File::create_new(&path).expect("nobody has it")).expect("there is room");
+    kept.write(&configuration, &File::create_new(&path).expect("the file is new"))
+        .expect("the file is writable");
     assert_eq!(configuration.pinned.map(|(states, _)| states), Some(kept.count()));
-    let read =
-        |configuration: &Configuration| States::read(configuration, &File::open(&path).expect("it is there"));
+    let read = |configuration: &Configuration| {
+        States::read(configuration, &File::open(&path).expect("the file exists"))
+    };
     let again = read(&configuration).expect("it was just written");
     assert!(matches!(
         again.difference::<Shipped>(&configuration, &Watch::default()),
@@ -60,10 +62,10 @@ fn states_are_kept_in_a_file_of_their_own() {
     let refusal = |configuration: &Configuration| read(configuration).err().map(|error| error.to_string());
     let other = refusal(&named("quick").expect("a configuration of that name"));
     assert!(other.is_some_and(|error| error.starts_with("the file does not hold the states of quick with ")));
-    let bytes = fs::read(&path).expect("it is there");
+    let bytes = fs::read(&path).expect("the file exists");
     for cut in [1, 8, bytes.len() - 10, bytes.len()] {
-        fs::write(&path, &bytes[..bytes.len() - cut]).expect("there is room");
+        fs::write(&path, &bytes[..bytes.len() - cut]).expect("the file is writable");
         assert!(refusal(&configuration).is_some(), "the last {cut} bytes are missing");
     }
-    fs::remove_file(&path).expect("it is there");
+    fs::remove_file(&path).expect("the file exists");
 }

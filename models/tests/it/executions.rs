@@ -21,7 +21,7 @@ fn executions_of_the_proof_break_the_same_promise_in_the_cluster() {
         let text = fs::read_to_string(&path).expect("it can be read");
         let scenario = |text: &str| Scenario::parse(text).unwrap_or_else(|error| panic!("{bug}: {error}"));
         assert_eq!(scenario(&text).run(false).failure, None, "{bug}: it fails without the bug");
-        // With the bug every line up to the violation has something to do.
+        // With the bug, each line up to the violation must have an effect, so the scenario runs in strict mode.
         let strict = scenario(&text.replace(" strict=off", ""));
         let report = with_bug(Some(bug), || bug_search::play(&strict, false));
         let failure = report.failure.unwrap_or_else(|| panic!("{bug} breaks nothing"));

@@ -48,12 +48,12 @@ fn quick_configurations_are_exhausted_with_their_pinned_counts() {
         assert_eq!(first.convergence, second.convergence, "{name}: two runs differ");
         if configuration.converge_every == 1 {
             let every = first.distinct_states as u64;
-            assert_eq!(first.convergence.0, every, "{name}: convergence is judged from every state");
+            assert_eq!(first.convergence.0, every, "{name}: convergence is checked from every state");
         }
     }
 }
 
-/// Two checkers, written by different people, on the same model.
+/// An independent checker must find the same states in the same model.
 #[test]
 #[ignore = "slow"]
 fn stateright_meets_the_same_states() {
@@ -96,7 +96,7 @@ fn a_configuration_without_a_row_in_the_counts_fails_its_set() {
     assert!(report.line().contains("MISSING FROM counts.txt"), "{}", report.line());
 }
 
-/// Under other code a leader may not send what its configuration begins with.
+/// After a change of the code, a leader may no longer send a message that a configuration's opening delivers.
 #[test]
 fn a_configuration_that_cannot_begin_is_no_pass() {
     let mut configuration = named("quick").expect("a configuration of that name");
@@ -117,25 +117,25 @@ fn every_configuration_that_can_be_exhausted_is_pinned() {
 
 #[test]
 fn what_operators_ask_for_first_is_done() {
-    // A joint phase and what it leads to are one change.
+    // A joint configuration and the final one count as one change.
     fn is_final(entry: &&Entry<u8>) -> bool {
         matches!(&entry.payload, Payload::Configuration(next) if !next.is_joint())
     }
     let changes = |node: &Node<Shipped>| {
         node.log().entries().filter(is_final).count() + usize::from(node.configuration().is_joint())
     };
-    // There a leader asks too early, which has been refused since 2015.
+    // In these a leader requests a change before it has committed an entry of its term, which Raft refuses.
     let is_early = |name| ["two-removals", "quick-first-change"].contains(&name);
     for configuration in all().into_iter().filter(|configuration| !is_early(configuration.name)) {
-        let asked =
+        let requested =
             configuration.prelude.iter().filter(|action| matches!(action, Action::Change { .. })).count();
         let name = configuration.name;
-        let founded = Replication::<Shipped>::new(configuration, Stepping::Memoised).init_states();
-        // What is compacted was committed before.
+        let initial = Replication::<Shipped>::new(configuration, Stepping::Memoised).init_states();
+        // A compacted change is in no log, but it is in the ledger.
         let committed = |state: &State<Shipped>| state.ledger().entries().filter(is_final).count();
         let made =
-            founded.iter().flat_map(|state| state.nodes().map(changes).chain([committed(state)])).max();
-        assert!(made >= Some(asked), "{name}: of {asked} changes of members {made:?} were made");
+            initial.iter().flat_map(|state| state.nodes().map(changes).chain([committed(state)])).max();
+        assert!(made >= Some(requested), "{name}: {made:?} of {requested} membership changes were made");
     }
 }
 
@@ -255,13 +255,13 @@ fn an_interrupted_run_reports_what_it_had_seen() {
         .stderr(Stdio::piped())
         .spawn()
         .expect("the binary runs");
-    // The first line of progress: the search is in the middle.
+    // The first progress line shows that the search is under way.
     let mut progress = BufReader::new(running.stderr.take().expect("it is piped")).lines();
-    let line = progress.next().expect("it tells how far it is").expect("in text");
-    // What waits is told only if something does at that moment.
+    let line = progress.next().expect("it reports its progress").expect("the line is text");
+    // The line mentions waiting work only if there is some, so the test does not look for that.
     assert!(line.contains(" states of 26.9 M") && line.contains("depth"), "{line}");
     let interrupt = kill().args(["-INT", &running.id().to_string()]).status();
-    assert!(interrupt.expect("there is a kill").success());
+    assert!(interrupt.expect("kill runs").success());
     let output = running.wait_with_output().expect("it ends");
     assert_eq!(output.status.code(), Some(3));
     let run: Value = serde_json::from_slice(&output.stdout).expect("one JSON object");
@@ -407,7 +407,7 @@ fn widening_reports_every_budget_and_passes_with_capped_runs() {
     }
 }
 
-// --- the gate can fail: one mistake at a time --------------------------------------------------------
+// --- the check fails with each injected bug ----------------------------------------------------------
 
 /// A bug, a configuration that finds it, and the property that it breaks there.
 const FOUND: &[(Bug, &str, &str)] = &[

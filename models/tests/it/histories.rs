@@ -10,23 +10,23 @@ use dkv_models::checker::simulate::Walks;
 use dkv_models::cluster::member::Subject;
 use dkv_models::configurations::named;
 
-/// How the judges' verdicts met.
+/// How often the oracle and the tester's search agree or differ.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Verdicts {
     both_accept: u32,
     both_refuse: u32,
     only_the_oracle_refuses: u32,
     only_the_search_refuses: u32,
-    /// The oracle refuses what the search may not have come to.
+    /// Only the oracle rejects the history, but the search saw only a part of it.
     cut_off: u32,
-    /// The oracle refuses a read that missed what changes nothing.
+    /// Only the oracle rejects the history, for a read that missed a write without effect.
     only_a_no_op_is_missed: u32,
-    /// Operations of all histories.
+    /// The number of operations in all histories.
     operations: usize,
 }
 
-/// Histories of the walks that break something, and of one in `EVERY` of the others, until so many are refused by
-/// both or so many walks are made.
+/// Gives both checkers the history of each walk that violates a property, and of one in `EVERY` of the others. Stops
+/// when both have rejected `refused_max` histories, or after `walks_max` walks.
 fn verdicts<P: Subject>(name: &str, knowledge: Knowledge, refused_max: u32, walks_max: u64) -> Verdicts {
     let configuration = named(name).expect("a configuration of that name");
     let mut verdicts = Verdicts::default();
@@ -55,7 +55,7 @@ fn verdicts<P: Subject>(name: &str, knowledge: Knowledge, refused_max: u32, walk
     verdicts
 }
 
-/// Not a multiple of how often walks are without preferences.
+/// It is not a multiple of the period of the unbiased walks, so the sample has walks of every kind.
 const EVERY: u64 = 7;
 
 #[test]
@@ -78,7 +78,7 @@ fn what_clients_notice_is_refused_by_both() {
     }
 }
 
-/// With every write known as soon as it is committed, the two agree on what reads see, but for no-ops.
+/// If the tester knows of each write as soon as it is committed, both checkers agree on reads, except for no-ops.
 #[test]
 #[ignore = "slow"]
 fn on_what_reads_see_both_agree() {
@@ -92,7 +92,7 @@ fn on_what_reads_see_both_agree() {
     }
 }
 
-/// The search accepts what nobody asked about: the oracle sees it in the store.
+/// The tester accepts a duplicate write that no client reads. The oracle sees it in the store.
 #[test]
 fn what_clients_do_not_notice_the_oracle_does() {
     let bug = Some(Bug::ForwardsTwice);

@@ -1,4 +1,5 @@
-//! The pure replication between clusters, under operations that the simulation leaves out: restores and changing topologies.
+//! The pure replication between clusters, under operations that the simulation leaves out: restores and changing
+//! topologies.
 
 use dkv::cluster::random::Random;
 use dkv::codec::{from_bytes, to_bytes};
@@ -229,7 +230,7 @@ fn a_merge_replaces_a_bounded_amount_of_values() {
     assert_eq!(left, [Some(1), Some(0)]);
 }
 
-/// A member that lagged once ended a feed which another member had begun, and a key was skipped.
+/// If a member that lags ended a feed that another member has begun, the target would skip a key.
 #[test]
 fn an_older_view_does_not_continue_a_feed() {
     let mut regions = Regions::new(1);

@@ -17,7 +17,7 @@ use dkv_models::support::interned::{Shared, Table};
 
 use crate::cases::size;
 
-/// Every kind of configuration, as small as there is one.
+/// The smallest configuration of each kind.
 const SMALL: [&str; 14] = [
     "quick",
     "quick-disk",
@@ -40,7 +40,7 @@ fn run<P: Subject>(name: &str, stepping: Stepping) -> Report {
 }
 
 /// Everything that two runs must agree on.
-fn essence(report: Report) -> impl PartialEq + std::fmt::Debug {
+fn comparable(report: Report) -> impl PartialEq + std::fmt::Debug {
     let counts = (report.distinct_states, report.transitions, report.depth);
     (counts, report.actions, report.convergence, report.verdict)
 }
@@ -51,16 +51,16 @@ fn remembered_steps_explore_what_computed_steps_explore() {
     for name in SMALL.into_iter().step_by(size(5, 1)) {
         let memoised = run::<Shipped>(name, Stepping::Memoised);
         let plain = run::<Shipped>(name, Stepping::Plain);
-        assert_eq!(plain.memo.steps, 0, "{name}: plain steps are not remembered");
+        assert_eq!(plain.memo.steps, 0, "{name}: plain steps are not cached");
         let distinct = memoised.memo.steps;
         assert!(distinct > 0 && distinct < memoised.transitions, "{name}: {distinct} steps are distinct");
         assert_eq!(memoised.verdict, Verdict::Holds, "{name}");
-        assert_eq!(essence(memoised), essence(plain), "{name}");
+        assert_eq!(comparable(memoised), comparable(plain), "{name}");
     }
 }
 
-/// The same violation in the same words by the same path, a panic too; and nothing of a bug is left when
-/// the next model is made.
+/// Both runs must report the same violation or panic, with the same text and path. No cached step of a bug may leak
+/// into the next model.
 #[test]
 #[ignore = "slow"]
 fn remembered_steps_break_what_computed_steps_break() {

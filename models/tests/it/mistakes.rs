@@ -9,13 +9,13 @@ use proptest::test_runner::{Config, RngSeed, TestRunner};
 use crate::cases::quietly;
 use crate::reference::{case, run_case};
 
-/// Each with a number of cases within which it shows: several times what it took when this was written,
-/// since that moves with every change of the generators.
+/// Each bug with the number of cases within which it must show. The numbers are several times the measured ones,
+/// because each change of the generators moves those.
 ///
-/// Left out are bugs that took more than 350 cases or did not show in 4000. Some break no invariant
-/// ([`Bug::killed_by`] is empty), some are about what no action here does (nested transactions, requests
-/// older than the last), and the shortest counterexamples of the others are too long for chance. Those are
-/// for the models and the simulation.
+/// The list leaves out bugs that took more than 350 cases or did not show in 4000. Some violate no invariant
+/// ([`Bug::killed_by`] is empty). Some need an input that no action makes, such as a nested transaction or an outdated
+/// request. The others have counterexamples that are too long to find by chance. The models and the simulation cover
+/// them.
 const FOUND: &[(Bug, u32)] = &[
     (Bug::SmallMajority, 100),
     (Bug::MinorityIsEnough, 20),
@@ -83,11 +83,8 @@ const FOUND: &[(Bug, u32)] = &[
 
 const SEED: u64 = 1;
 
-/// The number of cases until a mistake shows, and how it shows.
-fn cases_until_found<P: Policies, K: dkv::kv::Rules>(seed: u64, cases_max: u32) -> Option<(u32, String)>
-where
-    dkv::kv::Store<dkv::kv::BTreeEngine, K>: Default,
-{
+/// The number of cases up to the first failure, and that failure.
+fn cases_until_found<P: Policies, K: dkv::kv::Rules>(seed: u64, cases_max: u32) -> Option<(u32, String)> {
     let config = Config { rng_seed: RngSeed::Fixed(seed), failure_persistence: None, ..Config::default() };
     let mut runner = TestRunner::new(config);
     quietly(|| {
@@ -98,7 +95,7 @@ where
     })
 }
 
-/// With `SURVEY_CASES`, prints after how many cases each bug shows: for whoever changes the generators.
+/// With `SURVEY_CASES`, also prints how many cases each bug needs. Use that to update `FOUND`.
 #[test]
 #[ignore = "slow"]
 fn planted_mistakes_are_found() {

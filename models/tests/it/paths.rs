@@ -8,7 +8,7 @@ use dkv::cluster::Shipped;
 use dkv_models::bugs::{Injected, with_bug};
 use dkv_models::checker::trace::{End, Trace};
 
-/// The exit status of `cargo model`, and what it says on standard output.
+/// The exit status of `cargo model`, and its standard output.
 fn command(arguments: &[&str]) -> (Option<i32>, String) {
     let output = Command::new(env!("CARGO_BIN_EXE_dkv-models")).args(arguments).output();
     let output = output.expect("the binary runs");
@@ -18,22 +18,22 @@ fn command(arguments: &[&str]) -> (Option<i32>, String) {
 #[test]
 fn on_the_way_to_what_was_mended_everything_holds() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/paths");
-    for file in fs::read_dir(folder).expect("it is there") {
+    for file in fs::read_dir(folder).expect("the folder exists") {
         let file = file.expect("it can be read").path();
-        let trace: Trace = fs::read_to_string(&file).expect("it is text").parse().expect("it is a path");
+        let trace: Trace = fs::read_to_string(&file).expect("it is text").parse().expect("it is a trace");
         let played = trace.play::<Shipped>();
         let name = file.display();
         assert_eq!((&played.end, played.choices.len()), (&End::Holds, trace.actions.len()), "{name}");
     }
 }
 
-/// Ways to damage that no judge had noticed.
+/// Each trace in `tests/judged` leads to a violation that the checks once missed.
 #[test]
 fn what_was_not_judged_once_is_judged() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/judged");
-    for file in fs::read_dir(folder).expect("it is there") {
+    for file in fs::read_dir(folder).expect("the folder exists") {
         let file = file.expect("it can be read").path();
-        let trace: Trace = fs::read_to_string(&file).expect("it is text").parse().expect("it is a path");
+        let trace: Trace = fs::read_to_string(&file).expect("it is text").parse().expect("it is a trace");
         let played = with_bug(trace.bug, || trace.play::<Injected>());
         let is_noticed = matches!(&played.end, End::Broken(broken) if broken.property == trace.property);
         assert!(is_noticed, "{}: {:?}", file.display(), played.end);
@@ -43,30 +43,34 @@ fn what_was_not_judged_once_is_judged() {
 #[test]
 fn a_violation_is_kept_and_played_again() {
     let folder = std::env::temp_dir().join(format!("dkv-models-check-{}", std::process::id()));
-    let save = folder.to_str().expect("the folder has a name");
-    let world = ["check", "--config", "quick", "--budget", "crashes=1", "--save", save];
-    let (status, said) = command(&world);
-    assert_eq!(status, Some(0), "{said}");
-    assert_eq!(fs::read_dir(&folder).expect("it was made first").count(), 0, "nothing is broken");
-    let (status, said) = command(&[&world[..], &["--bug", "vote-forgotten"]].concat());
-    assert!(status == Some(1) && said.contains("VIOLATED vote_stability"), "{said}");
-    let kept = folder.join("quick.trace");
+    let save = folder.to_str().expect("the path is UTF-8");
+    let check = ["check", "--config", "quick", "--budget", "crashes=1", "--save", save];
+    let (status, output) = command(&check);
+    assert_eq!(status, Some(0), "{output}");
+    assert_eq!(
+        fs::read_dir(&folder).expect("the command creates the folder").count(),
+        0,
+        "no trace is saved without a violation"
+    );
+    let (status, output) = command(&[&check[..], &["--bug", "vote-forgotten"]].concat());
+    assert!(status == Some(1) && output.contains("VIOLATED vote_stability"), "{output}");
+    let saved = folder.join("quick.trace");
     let replay = |options: &[&str]| {
-        command(&[&["replay", kept.to_str().expect("the folder has a name")], options].concat())
+        command(&[&["replay", saved.to_str().expect("the path is UTF-8")], options].concat())
     };
-    let (status, said) = replay(&[]);
-    assert!(status == Some(0) && said.contains("VIOLATED vote_stability"), "{said}");
-    assert!(said.contains("explore quick --budget crashes=1 --bug vote-forgotten` shows it"), "{said}");
+    let (status, output) = replay(&[]);
+    assert!(status == Some(0) && output.contains("VIOLATED vote_stability"), "{output}");
+    assert!(output.contains("explore quick --budget crashes=1 --bug vote-forgotten` shows it"), "{output}");
     assert_eq!(replay(&["--shipped"]).0, Some(0));
-    // What cannot be played shows nothing.
-    let text = fs::read_to_string(&kept).expect("it was kept");
-    fs::write(&kept, text.replace("restart n0", "restart n1")).expect("it is ours");
-    let (status, said) = replay(&[]);
-    assert!(status == Some(3) && said.contains("step 2 is not enabled"), "{said}");
-    fs::remove_dir_all(&folder).expect("it is ours");
+    // A trace with a step that is not enabled neither passes nor fails.
+    let text = fs::read_to_string(&saved).expect("the trace was saved");
+    fs::write(&saved, text.replace("restart n0", "restart n1")).expect("the folder is writable");
+    let (status, output) = replay(&[]);
+    assert!(status == Some(3) && output.contains("step 2 is not enabled"), "{output}");
+    fs::remove_dir_all(&folder).expect("the folder is writable");
 }
 
-/// A gate that passes without a report would pass for ever.
+/// Otherwise CI could pass without a report.
 #[cfg(target_os = "linux")]
 #[test]
 fn a_report_that_cannot_be_written_is_no_success() {

@@ -43,7 +43,7 @@ fn is_quorum_by_definition(voters: Set, outgoing: Option<Set>, members: Set) -> 
     is_majority(voters, members) && outgoing.is_none_or(|outgoing| is_majority(outgoing, members))
 }
 
-/// The highest index among `reached` for which those that have reached it are a quorum.
+/// The highest index that a quorum has reached.
 fn quorum_index_by_definition(voters: Set, outgoing: Option<Set>, reached: &[u64]) -> u64 {
     let have =
         |index: u64| (0..reached.len()).filter(|id| reached[*id] >= index).fold(0, |set, id| set | 1 << id);
@@ -65,7 +65,7 @@ fn check_reached(voters: Set, outgoing: Option<Set>, reached: &[u64]) {
     assert_eq!(found.0, expected, "{reached:?} of {configuration}");
 }
 
-/// Every assignment of `0..values` to `count` places.
+/// Every assignment of `0..values` to `count` nodes.
 fn assignments(count: u32, values: u64) -> impl Iterator<Item = Vec<u64>> {
     (0..values.pow(count))
         .map(move |code| (0..count).map(|place| code / values.pow(place) % values).collect())
@@ -96,7 +96,7 @@ fn the_index_of_1_to_15_voters_with_distinct_indexes_is_the_lower_median() {
     }
 }
 
-/// Up to renaming, a subset is how many it has of those who leave, who stay and who join.
+/// Up to renaming, a subset is determined by its numbers of leaving, staying and joining voters.
 #[test]
 fn joint_configurations_of_up_to_15_voters_a_side_agree_with_the_definition() {
     for (old, new) in (1..=VOTERS_MAX).flat_map(|old| (1..=VOTERS_MAX).map(move |new| (old, new))) {
@@ -168,8 +168,7 @@ fn larger_joint_configurations_agree_with_the_definition() {
     }
 }
 
-/// §6: what makes the change safe: a quorum of the joint configuration meets every quorum of the old and of
-/// the new one.
+/// A change is safe because each joint quorum intersects every quorum of the old and of the new configuration (§6).
 #[test]
 fn joint_quorums_meet_those_of_both_sides() {
     let quorums = |configuration: Configuration| {
@@ -188,9 +187,9 @@ fn joint_quorums_meet_those_of_both_sides() {
 
 #[test]
 fn nobody_is_no_quorum_and_nothing_is_reached() {
-    let nobody = Configuration::default();
-    assert!(!is_quorum::<Raft>(&nobody, |_| true));
-    assert_eq!(quorum_index::<Raft>(&nobody, |_| Index(9)), Index::ZERO);
+    let empty = Configuration::default();
+    assert!(!is_quorum::<Raft>(&empty, |_| true));
+    assert_eq!(quorum_index::<Raft>(&empty, |_| Index(9)), Index::ZERO);
     let half = Configuration { outgoing: Some(ids(0b11).collect()), ..Configuration::default() };
     assert!(!is_quorum::<Raft>(&half, |_| true));
     assert_eq!(quorum_index::<Raft>(&half, |_| Index(9)), Index::ZERO);

@@ -9,9 +9,9 @@ use crate::cases::root;
 #[test]
 fn the_last_recorded_steps_are_safe_in_every_order() {
     let files = fs::read_dir(root().join("tests/fixtures/0.1.0/recordings")).expect("the folder exists");
-    let mut places: Vec<_> = files.map(|file| file.expect("the folder is readable").path()).collect();
-    places.sort();
-    let window = Window::of(&places, None, None).unwrap_or_else(|error| panic!("{error}"));
+    let mut paths: Vec<_> = files.map(|file| file.expect("the folder is readable").path()).collect();
+    paths.sort();
+    let window = Window::of(&paths, None, None).unwrap_or_else(|error| panic!("{error}"));
     let (steps, fragment) = window.path();
     assert!(steps.len() == 60 && fragment.split('/').count() == 64, "{fragment}");
     assert!(steps.iter().all(|(_, moment)| format!("{moment:?}").ends_with("every invariant holds")));

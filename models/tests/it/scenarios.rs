@@ -8,7 +8,7 @@ use dkv_models::bugs::{Bug, Injected, with_bug};
 
 use crate::cases::root;
 
-/// Bugs that were planted, and a scenario that each of them fails.
+/// Each injected bug with a scenario that it fails.
 const FAILS: &[(Bug, &str)] = &[
     (Bug::CommitsEarlierTerms, "figure_8_an_old_entry_on_a_majority_is_not_committed"),
     (Bug::TruncatesWhatAgrees, "delayed_append_does_not_truncate"),
@@ -28,7 +28,7 @@ fn a_planted_bug_fails_its_scenario() {
         let text =
             fs::read_to_string(root().join(format!("tests/scenarios/{name}.scn"))).expect("the file exists");
         let scenario = Scenario::parse(&text).expect("the scenario is valid");
-        assert!(scenario.run(false).failure.is_none(), "{name} holds under the rules that ship");
+        assert!(scenario.run(false).failure.is_none(), "{name} holds under the production rules");
         let broken =
             with_bug(Some(*bug), || catch_unwind(AssertUnwindSafe(|| scenario.run_under::<Injected>(false))));
         assert!(!broken.is_ok_and(|report| report.failure.is_none()), "{name} must not hold with {bug}");

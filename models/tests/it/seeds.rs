@@ -76,12 +76,12 @@ fn runs_of_servers_are_clean_and_reach_everything() {
         situations.extend(report.situations.into_keys());
         pairs.extend(report.pairs);
     }
-    let unreached = (
-        Vec::from_iter(servers::COMMANDS.iter().filter(|command| !commands.contains(*command))),
-        Vec::from_iter(Situation::ALL.iter().filter(|situation| !situations.contains(*situation))),
-        Vec::from_iter(Feature::pairs().filter(|pair| !pairs.contains(pair))),
-    );
-    assert!(unreached.0.len() + unreached.1.len() + unreached.2.len() <= size(40, 0), "{unreached:?}");
+    let commands = Vec::from_iter(servers::COMMANDS.iter().filter(|command| !commands.contains(*command)));
+    let situations =
+        Vec::from_iter(Situation::ALL.iter().filter(|situation| !situations.contains(*situation)));
+    let pairs = Vec::from_iter(Feature::pairs().filter(|pair| !pairs.contains(pair)));
+    let unreached = commands.len() + situations.len() + pairs.len();
+    assert!(unreached <= size(40, 0), "not reached: {commands:?}, {situations:?}, {pairs:?}");
 }
 
 #[test]
@@ -163,7 +163,7 @@ fn equal_seeds_are_equal_worlds() {
     for seed in 0..20 {
         let reports = [(); 2].map(|()| <Run>::new(seed, 500).finish());
         assert_eq!(reports[0], reports[1], "seed {seed}");
-        // Keeping what happens changes nothing of it.
+        // Recording a run does not change it.
         assert_eq!(<Run>::recorded(seed, 500).finish(), reports[0], "seed {seed}");
     }
     assert_ne!(<Run>::new(0, 500).finish().trace_hash, <Run>::new(1, 500).finish().trace_hash);

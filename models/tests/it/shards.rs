@@ -6,7 +6,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-use dkv::sim::shard::Shard;
+use dkv::sim::split::Shard;
 use dkv_models::configurations::{Set, of_set};
 use serde_json::{Value, json};
 

@@ -17,30 +17,30 @@ use dkv::sim::plan::Plan;
 use dkv::sim::replay::{replay, reproduce};
 use dkv::sim::script::script;
 use dkv::sim::shrink::{Shrunk, Step, shrink};
-use dkv::sim::world::Failure;
+use dkv::sim::system::Failure;
 use dkv::sim::{BriefSessions, Run};
 use dkv_models::bugs::{Bug, Injected, with_bug};
 
 use crate::cases::{caught, quietly, size};
 
-/// Seeds that are searched for a failure, and how long each runs.
+/// How many seeds are searched for a failure, and the steps of each.
 const SEEDS_MAX: u64 = 1_000;
 const STEPS: u64 = 1_500;
 
-/// What is shorter needs no shrinking, and what is longer takes its time.
+/// The lengths of the runs that are shrunk. A shorter run needs no shrinking, and a longer one takes too long.
 const ACTIONS: std::ops::Range<usize> = 200..2_000;
 
-/// Runs that are printed as scenarios, and how long they are.
+/// How many runs are printed as scenarios, and the steps of each.
 const SCRIPTS: u64 = 100;
 const SCRIPT_STEPS: u64 = 700;
 
-/// Replays of one shrinking.
+/// The most replays that the shrinker may use for one failure.
 const TRIES_MAX: u32 = 8_000;
 
-/// Failures that are shrunk until one becomes short: chance decides how much of a run is in the way.
+/// How many failures are tried until one becomes short enough. How far a run shrinks depends on its seed.
 const ATTEMPTS: usize = 6;
 
-/// Runs `body` with a bug in place and without the messages of panics, which it catches.
+/// Runs `body` with a bug. Catches a panic, and does not print it.
 fn under<T>(bug: Option<Bug>, body: impl FnOnce() -> T) -> Result<T, String> {
     quietly(|| with_bug(bug, || caught(body)))
 }
@@ -53,13 +53,13 @@ struct Found {
     failure: Failure,
 }
 
-/// Failures of this name that took a while.
+/// The runs that violate the property `name` under this bug, and whose length is within `ACTIONS`.
 fn search(bug: Bug, name: &str) -> impl Iterator<Item = Found> {
     (0..SEEDS_MAX).filter_map(move |seed| {
         let mut run = Run::<Injected, Injected>::recorded(seed, STEPS);
         let failure = match under(Some(bug), || run.finish()) {
             Ok(report) => report.failure?,
-            Err(detail) => Failure { name: "no_panic", detail, step: run.world().steps() },
+            Err(detail) => Failure { name: "no_panic", detail, step: run.system().steps() },
         };
         let (rounds, _) = run.take_rounds();
         let is_wanted = failure.name == name && ACTIONS.contains(&rounds.iter().map(Vec::len).sum());
@@ -67,7 +67,7 @@ fn search(bug: Bug, name: &str) -> impl Iterator<Item = Found> {
     })
 }
 
-/// The steps that lead to the same failure, if these do.
+/// Replays `steps`. If they fail in the same way, returns the steps that led to the failure.
 fn fails(found: &Found, bug: Bug, plan: &Plan, steps: &[Step]) -> ControlFlow<(), Option<Vec<Step>>> {
     let name = found.failure.name;
     let mut kept = Vec::new();
@@ -80,8 +80,8 @@ fn fails(found: &Found, bug: Bug, plan: &Plan, steps: &[Step]) -> ControlFlow<()
     ControlFlow::Continue(is_same.then_some(kept))
 }
 
-/// Shrinks a failure of the bug to no more than `actions_max` actions, and shows that what is left is a
-/// scenario of it.
+/// Shrinks a failure of the bug to at most `actions_max` actions. The result must be a scenario that fails with the bug
+/// and passes without it.
 fn shrinks(bug: Bug, name: &str, actions_max: usize) {
     let begun = Instant::now();
     let shrunk = search(bug, name).take(ATTEMPTS).map(|found| {
@@ -99,19 +99,20 @@ fn shrinks(bug: Bug, name: &str, actions_max: usize) {
     }
     let (found, Shrunk { plan, actions, tries }) = last.unwrap_or_else(|| panic!("{bug:?} does not show"));
     let took_ms = begun.elapsed().as_millis();
-    // No action may be left: a cluster that commits nothing does not come to rest after none at all.
+    // The list may be empty: a cluster that commits nothing fails its recovery phase without any action.
     let actions = actions.unwrap_or_else(|| panic!("{bug:?}: a replay does not fail: {}", found.failure));
 
-    // A failure of liveness shows in the calm after these actions, a panic in the last of them.
+    // The replay reports only safety violations. A liveness failure shows in the recovery phase after these actions,
+    // and a panic ends the last of them.
     let replayed = under(Some(bug), || {
-        let world = replay::<Injected, Injected>(&plan, &actions);
-        (world.failure().cloned(), world.cluster().trace().hash())
+        let system = replay::<Injected, Injected>(&plan, &actions);
+        (system.failure().cloned(), system.cluster().trace().hash())
     });
     let shown = replayed.as_ref().ok().and_then(|(failure, _)| failure.clone());
     let failure = shown.clone().unwrap_or_else(|| found.failure.clone());
     let plays = |scenario: &Scenario| scenario.run_with::<Injected, Injected>(false).failure.is_some();
     let written = || script::<Injected, Injected>(&plan, &actions, &failure, found.seed, plays);
-    let text = under(Some(bug), written).expect("a script can be written of what panics, too");
+    let text = under(Some(bug), written).expect("writing the script does not panic");
     println!(
         "{bug:?}: {} actions of seed {} shrunk to {} in {tries} tries and {took_ms} ms\n{text}",
         found.rounds.iter().map(Vec::len).sum::<usize>(),
@@ -131,17 +132,21 @@ fn shrinks(bug: Bug, name: &str, actions_max: usize) {
             println!("{stopped}\n");
             if shown.is_some() {
                 assert_eq!(stopped.line, text.lines().count(), "{stopped} in\n{text}");
-                assert_eq!(Ok(report.trace_hash), replayed.map(|(_, hash)| hash), "another run:\n{text}");
+                assert_eq!(
+                    Ok(report.trace_hash),
+                    replayed.map(|(_, hash)| hash),
+                    "the scenario has another trace:\n{text}"
+                );
             }
         }
         Err(detail) => assert_eq!(name, "no_panic", "{detail} in\n{text}"),
     }
     let shipped = scenario.run(false);
-    assert_eq!(shipped.failure, None, "{bug:?} is not all that is wrong in\n{text}");
+    assert_eq!(shipped.failure, None, "it also fails without {bug:?}:\n{text}");
 }
 
-// The bounds are two to three times what was left when they were written: the worlds of the seeds change with the
-// simulation.
+// The bounds are two to three times the measured lengths, because each change of the simulation changes the seeds'
+// runs.
 
 #[test]
 fn an_acknowledgement_before_its_sync_shrinks() {
@@ -175,29 +180,29 @@ fn a_cluster_that_commits_nothing_shrinks() {
     shrinks(Bug::AcknowledgementIgnored, "liveness", 20);
 }
 
-/// What a world did is a scenario in which every line has something to do, and which is the very same run.
+/// A run prints as a scenario in which every line has an effect, and which gives the same trace.
 #[test]
 #[ignore = "slow"]
 fn runs_print_as_scenarios_that_replay_them() {
     let mut printed = 0;
-    let mut calms = 0;
+    let mut recoveries = 0;
     let mut verbs = BTreeSet::new();
     let scripts = size(SCRIPTS / 4, SCRIPTS);
     for seed in 0..scripts {
         let mut run = Run::<Shipped, BriefSessions>::recorded(seed, SCRIPT_STEPS);
         run.advance(SCRIPT_STEPS);
-        assert_eq!(run.world().failure(), None, "seed {seed}");
+        assert_eq!(run.system().failure(), None, "seed {seed}");
         let plan = run.plan().clone();
         let actions = run.take_actions();
-        // None of these; it makes the script end with a look at all that is held and was answered.
+        // The run has not failed. This failure makes the script end with checks of all stores and responses.
         let failure = Failure { name: "linearizable", detail: "not at all".to_owned(), step: 0 };
         let text = script::<Shipped, BriefSessions>(&plan, &actions, &failure, seed, |_| true);
-        // Whoever stays away, what a calm must lead to comes of it.
-        let calm = Failure { name: "liveness", ..failure.clone() };
-        script::<Shipped, BriefSessions>(&plan, &actions, &calm, seed, |scenario| {
+        // Each recovery phase that the script tries must succeed, whichever members stay down in it.
+        let liveness = Failure { name: "liveness", ..failure.clone() };
+        script::<Shipped, BriefSessions>(&plan, &actions, &liveness, seed, |scenario| {
             let stopped = scenario.run_with::<Shipped, BriefSessions>(false).failure;
             assert!(stopped.is_none(), "seed {seed}: {stopped:?}\n{text}");
-            calms += 1;
+            recoveries += 1;
             false
         });
         if text.starts_with("# Cannot be run") {
@@ -208,11 +213,11 @@ fn runs_print_as_scenarios_that_replay_them() {
         let scenario = Scenario::parse(&text).unwrap_or_else(|error| panic!("{error}\n{text}"));
         let report = scenario.run_with::<Shipped, BriefSessions>(false);
         assert_eq!(report.failure, None, "seed {seed}\n{text}");
-        let world = replay::<Shipped, BriefSessions>(&plan, &actions);
-        assert_eq!(report.trace_hash, world.cluster().trace().hash(), "seed {seed}\n{text}");
+        let system = replay::<Shipped, BriefSessions>(&plan, &actions);
+        assert_eq!(report.trace_hash, system.cluster().trace().hash(), "seed {seed}\n{text}");
         printed += 1;
     }
     assert!(printed > scripts / 2, "only {printed} of {scripts} fit into the language");
-    assert!(calms > scripts, "only {calms} calms were played");
+    assert!(recoveries > scripts, "only {recoveries} recoveries were played");
     println!("{printed} of {scripts} runs were printed, with {verbs:?}");
 }

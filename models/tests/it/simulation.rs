@@ -14,16 +14,16 @@ use dkv_models::configurations::{Configuration, Set, all, named};
 use dkv_models::search::progress::Watch;
 
 const SEED: u64 = 1;
-/// Steps within which the bugs below are found, and that the shipped code walks in each configuration.
+/// The bugs below must be found within this many steps. The production code walks as many in each configuration.
 const STEPS: u64 = 600_000;
 
 fn run<P: Subject>(name: &str, steps: u64, threads: usize) -> Report {
     let configuration = named(name).expect("a configuration of that name");
-    let threads = NonZeroUsize::new(threads).expect("somebody has to walk");
+    let threads = NonZeroUsize::new(threads).expect("there is at least one thread");
     simulate::<P>(&configuration, SEED, Bound::Steps(steps), threads, &Watch::default())
 }
 
-/// A bug, a configuration of five whose walks find it, and what it breaks.
+/// A bug, a configuration of five members whose walks find it, and the property that it violates.
 const FOUND: &[(Bug, &str, &str)] = &[
     (Bug::CommitsEarlierTerms, "five-elections", "leader_completeness"),
     (Bug::ProgressOutOfOrder, "five-cuts", "committed_on_quorum"),
@@ -40,9 +40,12 @@ fn walks_find_bugs_that_exhausting_three_members_does_not() {
         assert_eq!(report.status(), 1, "{bug}: {}", report.line());
         let violation = report.violation.expect("something is violated");
         assert_eq!(violation.broken.property, *property, "{bug}: {}", violation.broken);
-        assert!(violation.trace.actions.len() <= violation.steps, "{bug}: shortening makes it no longer");
-        // What is kept is read back, breaks the same, and nothing without the bug.
-        let trace: Trace = violation.trace.to_string().parse().expect("it is what it prints");
+        assert!(
+            violation.trace.actions.len() <= violation.steps,
+            "{bug}: shortening does not lengthen the trace"
+        );
+        // The saved trace parses, and gives the same violation with the bug and none without it.
+        let trace: Trace = violation.trace.to_string().parse().expect("a printed trace parses");
         let played = with_bug(Some(*bug), || trace.play::<Injected>());
         assert_eq!(played.end, End::Broken(violation.broken), "{bug}");
         assert!(!matches!(trace.play::<Shipped>().end, End::Broken(_)), "{bug}: it breaks without the bug");
@@ -57,7 +60,7 @@ fn without_a_bug_the_same_walks_break_nothing() {
         assert_eq!(report.status(), 0, "{}", report.line());
         assert!(report.tally.steps >= STEPS && report.tally.convergence_runs > 0, "{}", report.line());
         assert_eq!(report.tally.cut_short, 0, "{}: budgets end walks", configuration.name);
-        assert_eq!(report.unseen, Vec::<&str>::new(), "{}: what it exists for is met", configuration.name);
+        assert_eq!(report.unseen, Vec::<&str>::new(), "{}: its witnesses are reached", configuration.name);
     }
 }
 
@@ -114,25 +117,31 @@ fn the_command_keeps_what_it_finds() {
         let output = Command::new(env!("CARGO_BIN_EXE_dkv-models")).args(arguments).output();
         output.expect("the binary runs")
     };
-    let save = folder.to_str().expect("the folder has a name");
+    let save = folder.to_str().expect("the path is UTF-8");
     let walks = ["simulate", "five-cuts", "--steps", "20000", "--json", "--save", save];
     let clean = command(&walks);
     assert_eq!(clean.status.code(), Some(0));
-    assert_eq!(fs::read_dir(&folder).expect("it was made first").count(), 0, "no violation was saved");
+    assert_eq!(
+        fs::read_dir(&folder).expect("the command creates the folder").count(),
+        0,
+        "no violation was saved"
+    );
     let broken = command(&[&walks[..], &["--bug", "progress-out-of-order"]].concat());
     assert_eq!(broken.status.code(), Some(1));
     let report: serde_json::Value = serde_json::from_slice(&broken.stdout).expect("one JSON object");
     assert_eq!(report["configurations"][0]["violation"]["property"], "committed_on_quorum");
-    let kept: Vec<_> =
-        fs::read_dir(&folder).expect("it is there").map(|entry| entry.expect("a file").path()).collect();
+    let kept: Vec<_> = fs::read_dir(&folder)
+        .expect("the folder exists")
+        .map(|entry| entry.expect("a file").path())
+        .collect();
     assert_eq!(kept.len(), 1, "{kept:?}");
-    assert_eq!(command(&["replay", kept[0].to_str().expect("it has a name")]).status.code(), Some(0));
-    fs::remove_dir_all(&folder).expect("it is ours");
+    assert_eq!(command(&["replay", kept[0].to_str().expect("the path is UTF-8")]).status.code(), Some(0));
+    fs::remove_dir_all(&folder).expect("the folder is writable");
     // Without a folder nothing is written anywhere.
     fs::create_dir(&folder).expect("it was removed");
-    let mut unasked = Command::new(env!("CARGO_BIN_EXE_dkv-models"));
-    unasked.args(&walks[..4]).args(["--bug", "progress-out-of-order"]).current_dir(&folder);
-    assert_eq!(unasked.output().expect("the binary runs").status.code(), Some(1));
+    let mut without_save = Command::new(env!("CARGO_BIN_EXE_dkv-models"));
+    without_save.args(&walks[..4]).args(["--bug", "progress-out-of-order"]).current_dir(&folder);
+    assert_eq!(without_save.output().expect("the binary runs").status.code(), Some(1));
     fs::remove_dir(&folder).expect("it is empty");
     assert_eq!(command(&["simulate", "no-such-configuration"]).status.code(), Some(2));
     assert_eq!(command(&["simulate", "--steps", "1", "--seconds", "1"]).status.code(), Some(2));
@@ -152,8 +161,8 @@ fn the_last_lines_add_up_the_steps_and_name_what_did_not_pass() {
     );
 }
 
-/// A leader that commits in the step in which a snapshot that it sends is not needed any more takes the next one
-/// at once, and has compacted what it committed before anybody could look.
+/// A leader may commit an entry in the step in which a snapshot transfer ends. It then takes its next snapshot at once,
+/// and compacts the entry before the checks have seen it committed.
 #[test]
 fn what_is_compacted_as_soon_as_it_is_committed_is_no_violation() {
     let path: Trace =
@@ -166,13 +175,14 @@ fn what_is_compacted_as_soon_as_it_is_committed_is_no_violation() {
     assert!(before.commit_index() < after.log().purged().index, "{before} became {after}");
 }
 
-/// A walk that computes its steps guesses which timers do something, and keeps its links in another way.
+/// A walk without the step cache predicts which timers have an effect, and stores its links differently.
 #[test]
 #[ignore = "slow"]
 fn walks_are_the_same_whether_steps_are_computed_or_remembered() {
     for computed in all().into_iter().filter(|configuration| configuration.set == Set::Simulation) {
         let remembered = Configuration { set: Set::Deep, ..computed.clone() };
-        let [mut one, mut other] = [&computed, &remembered].map(|world| Walks::<Shipped>::new(world, SEED));
+        let [mut one, mut other] =
+            [&computed, &remembered].map(|configuration| Walks::<Shipped>::new(configuration, SEED));
         for number in 0..200 {
             assert_eq!(one.walk(number), other.walk(number), "walk {number} of {}", computed.name);
         }

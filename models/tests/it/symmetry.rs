@@ -16,7 +16,7 @@ use dkv_models::direct::memo::Stepping;
 use dkv_models::direct::model::Replication;
 use stateright::Model;
 
-/// Cold starts: all members are equal. On disks that take no time, and on others with crashes.
+/// Configurations with a cold start, in which all members are equal. One has instant syncs, and the other has crashes.
 const EQUAL: [&str; 2] = ["quick-election", "crash"];
 
 fn full(name: &str) -> Configuration {
@@ -31,7 +31,7 @@ fn found(bug: Bug, configuration: &Configuration) -> Report {
     with_bug(Some(bug), || check::<Injected>(configuration, None))
 }
 
-/// What the checker takes for the state, but for its choice of a hasher.
+/// The checker's fingerprint of a state, with another hasher.
 fn fingerprint(state: &State<Shipped>) -> u64 {
     let mut hasher = DefaultHasher::new();
     state.hash(&mut hasher);
@@ -51,9 +51,9 @@ fn orbits_hold_every_state_of_the_full_run() {
     }
 }
 
-/// Equality tells apart what the fingerprint joins, so here every state is visited and grouped.
+/// Symmetric states share a fingerprint but are not equal, so this search visits all of them and groups them.
 #[test]
-#[allow(clippy::mutable_key_type)] // a state's images are known before there is the state
+#[allow(clippy::mutable_key_type)] // a state's symmetric images are computed before the state is built
 fn orbits_are_the_groups_of_states_with_one_fingerprint() {
     let name = "quick-election";
     let model = Replication::<Shipped>::new(reduced(name), Stepping::Memoised);
@@ -100,7 +100,7 @@ fn bugs_are_found_up_to_renaming() {
 
 #[test]
 fn members_that_differ_are_no_images() {
-    // Member 0 leads from the start; after a cold start it does not, but everybody's vote for it is kept.
+    // In the first run, member 0 leads from the start. In the second, the bug keeps every member's vote for it.
     let reports =
         [check::<Shipped>(&reduced("quick"), None), found(Bug::VoteKept, &reduced("quick-election"))];
     for report in reports {

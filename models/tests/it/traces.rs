@@ -18,8 +18,8 @@ use dkv_models::explorer::walkthrough;
 use dkv_models::properties::{NO_PANIC, STEPWISE};
 use serde_json::Value;
 
-/// The files by the bugs that they are named after.
-fn evidence() -> BTreeMap<Bug, PathBuf> {
+/// The saved counterexample of each bug.
+fn counterexamples() -> BTreeMap<Bug, PathBuf> {
     let mut files = BTreeMap::new();
     for entry in fs::read_dir(Path::new(TRACES)).expect("the folder exists") {
         let path = entry.expect("it can be read").path();
@@ -33,27 +33,27 @@ fn evidence() -> BTreeMap<Bug, PathBuf> {
 
 #[test]
 fn every_bug_that_breaks_a_promise_was_found() {
-    let found: Vec<Bug> = evidence().into_keys().collect();
+    let found: Vec<Bug> = counterexamples().into_keys().collect();
     let mut wanted = bug_search::detectable_bugs();
     wanted.sort();
     assert_eq!(found, wanted);
     assert!(found.len() >= 45, "{} bugs", found.len());
 }
 
-/// `cargo model bugs --save models/traces` makes both.
+/// `cargo model bugs --save models/traces` generates both the table and the files.
 #[test]
 fn the_table_of_bugs_says_what_the_files_do() {
     let results = include_str!("../../RESULTS.md");
     let (_, section) = results.split_once("\n## Injected bugs\n").expect("it has that section");
-    let mut files = evidence();
+    let mut files = counterexamples();
     let traces = files.values().filter(|path| path.extension().is_some_and(|kind| kind == "trace")).count();
     let totals = format!("| {} | {} | {traces} | {} |", Bug::ALL.len(), files.len(), files.len() - traces);
     assert!(section.contains(&totals), "models/RESULTS.md has no row {totals}");
     for line in section.lines().filter(|line| line.starts_with("| `")) {
         let cells: Vec<&str> = line.split('|').map(|cell| cell.trim().trim_matches('`')).collect();
         let ["", name, _, property, found_by, _, steps, _, ""] = cells[..] else { panic!("{line}") };
-        let bug = Bug::from_name(name).unwrap_or_else(|| panic!("{name} is no bug"));
-        let path = files.remove(&bug).unwrap_or_else(|| panic!("nothing is kept of {bug}"));
+        let bug = Bug::from_name(name).unwrap_or_else(|| panic!("{name} is not a bug"));
+        let path = files.remove(&bug).unwrap_or_else(|| panic!("{bug} has no saved counterexample"));
         let is_path = path.extension().is_some_and(|extension| extension == "trace");
         assert_eq!(is_path, !found_by.starts_with("simulation"), "{bug}: found by {found_by}");
         if is_path {
@@ -81,7 +81,7 @@ fn of_a_bug_that_was_not_tried_nothing_is_said() {
 #[test]
 fn every_path_leads_to_its_violation() {
     let mut count = 0;
-    for (bug, path) in evidence() {
+    for (bug, path) in counterexamples() {
         if path.extension().is_none_or(|extension| extension != "trace") {
             continue;
         }
@@ -89,15 +89,15 @@ fn every_path_leads_to_its_violation() {
         let text = fs::read_to_string(&path).expect("it can be read");
         let trace: Trace = text.parse().unwrap_or_else(|error| panic!("{}: {error}", path.display()));
         assert_eq!(trace.bug, Some(bug));
-        assert_eq!(trace.to_string(), text, "{bug}: the file is what it prints");
+        assert_eq!(trace.to_string(), text, "{bug}: the trace prints as its file");
         let played = with_bug(Some(bug), || trace.play::<Injected>());
-        let story = with_bug(Some(bug), || walkthrough::tell(&trace, &played, false));
-        assert!(story.contains("\ncommitted: "), "{bug}: a state is shown: {story}");
+        let explanation = with_bug(Some(bug), || walkthrough::tell(&trace, &played, false));
+        assert!(explanation.contains("\ncommitted: "), "{bug}: a state is shown: {explanation}");
         let is_later = played.states.last().is_some_and(|state| state.violated.is_none());
         assert_eq!(
-            story.contains("after healing, with no further faults"),
+            explanation.contains("after healing, with no further faults"),
             is_later,
-            "{bug}: what is wrong is told: {story}"
+            "{bug}: the text says when the violation occurs: {explanation}"
         );
         match played.end {
             End::Broken(broken) => assert_eq!(broken.property, trace.property, "{bug}: {broken}"),
@@ -113,7 +113,7 @@ fn every_path_leads_to_its_violation() {
 #[test]
 fn every_scenario_shows_its_bug() {
     let mut count = 0;
-    for (bug, path) in evidence() {
+    for (bug, path) in counterexamples() {
         if path.extension().is_none_or(|extension| extension != "scn") {
             continue;
         }
@@ -125,11 +125,13 @@ fn every_scenario_shows_its_bug() {
             Ok(report) => {
                 let failure = report.failure.unwrap_or_else(|| panic!("{bug} does not show any more"));
                 let kept = text.split([' ', ':']).skip_while(|word| *word != "violates").nth(1);
-                // A scenario may also end with an expectation, which says it in other words.
+                // A scenario may also end with an expectation, whose name is not that of a property.
                 let is_property = STEPWISE.contains(&failure.expected.as_str());
                 assert!(!is_property || kept == Some(&failure.expected), "{bug}: {failure}");
             }
-            Err(_) => assert!(text.contains(NO_PANIC), "{bug}: a panic where another failure is told of"),
+            Err(_) => {
+                assert!(text.contains(NO_PANIC), "{bug}: it panics, but the file names another failure")
+            }
         }
         let shipped = scenario.run(false);
         assert_eq!(shipped.failure, None, "{bug}: it fails without the bug");

@@ -136,7 +136,7 @@ proptest! {
             carry_out(step, &mut tree, &mut model);
         }
         assert_same(&tree, &model);
-        // The same content in another shape is the same value.
+        // Trees with the same content are equal, whatever their structure.
         let in_order: Tree<u32> = model.iter().map(|(key, value)| (Key::from(key.as_slice()), *value)).collect();
         assert_same(&in_order, &model);
         prop_assert_eq!(&in_order, &tree);
@@ -176,7 +176,7 @@ fn a_tree_reads_as_a_map() {
     assert_eq!(format!("{tree:?}"), r#"{"a": 1, "b": 2}"#);
 }
 
-/// Three levels and more, filled in every direction and emptied in every direction.
+/// A tree of at least three levels is filled and emptied in ascending, descending and scattered order.
 #[test]
 fn a_large_tree_grows_and_goes() {
     const COUNT: u32 = 40_000;

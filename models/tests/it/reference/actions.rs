@@ -10,10 +10,10 @@ use proptest::prelude::*;
 
 /// A member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Who {
+pub(crate) enum Member {
     /// The leader if there is one.
     Leader,
-    /// The member at this place, modulo their number.
+    /// The member at this position, modulo their number.
     Nth(u8),
 }
 
@@ -31,27 +31,27 @@ pub(crate) enum Write {
         key: u8,
         version: u8,
     },
-    /// If the key holds another value than this, delete it and put the next.
+    /// If the key's value differs from this one, delete it and put the next.
     IfNot {
         key: u8,
         value: u8,
     },
 }
 
-/// One thing that happens.
+/// One step of a case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
     /// A client submits a command, and nothing is delivered.
-    Submit(Who, Write),
+    Submit(Member, Write),
     /// A client with a session sends its next request, or its unanswered one once more. `again` repeats
     /// even an answered one.
     Session {
         client: u8,
-        at: Who,
+        at: Member,
         write: Write,
         again: bool,
     },
-    Read(Who),
+    Read(Member),
     /// The client of a waiting request gives up.
     Cancel(u8),
     /// These members, as bits, are cut off.
@@ -61,24 +61,24 @@ pub(crate) enum Action {
     /// All links work again, and the protocol settles.
     Heal,
     /// All links work again, and nothing is delivered.
-    Mend,
+    RestoreLinks,
     Crash {
-        who: Who,
+        member: Member,
         keep: u8,
     },
     /// One of the crashed members starts again.
     Restart(u8),
-    HoldDisk(Who),
-    ReleaseDisk(Who),
+    HoldDisk(Member),
+    ReleaseDisk(Member),
     Sync {
-        who: Who,
+        member: Member,
         count: u8,
     },
-    Compact(Who),
+    Compact(Member),
     /// Everything is delivered.
     Deliver,
-    /// Some messages and syncs, in an order that the seed draws.
-    Some {
+    /// Up to `count` deliveries and syncs, in an order that `seed` determines.
+    RandomSteps {
         count: u8,
         seed: u16,
     },
@@ -92,8 +92,8 @@ pub(crate) enum Action {
     Elapse {
         ms: u16,
     },
-    Timeout(Who, Timer),
-    /// Nobody finds its leader fresh any more, and the member campaigns.
+    Timeout(Member, Timer),
+    /// The `LeaderFresh` timer fires at every member, and then this member campaigns.
     Campaign(u8),
     Transfer(u8),
     AddLearner {
@@ -106,7 +106,7 @@ pub(crate) enum Action {
         deliver: bool,
     },
     Remove {
-        who: Who,
+        member: Member,
         deliver: bool,
     },
 }
@@ -122,7 +122,7 @@ pub(crate) struct Case {
 /// The longest list of actions.
 pub(crate) const ACTIONS_MAX: usize = 80;
 
-/// Every case.
+/// Generates a case.
 pub(crate) fn case() -> impl Strategy<Value = Case> {
     let members =
         prop_oneof![1 => Just(1u64), 1 => Just(2), 6 => Just(3), 2 => Just(4), 4 => Just(5), 1 => 6u64..=7];
@@ -136,7 +136,7 @@ fn options() -> impl Strategy<Value = Options> {
         3 => (1u64..=6, 0u64..=3)
             .prop_map(|(every_entries, keep_entries)| {
                 let by_size = (every_entries + keep_entries).is_multiple_of(3);
-                // As many as a few commands have.
+                // 100 bytes are a few commands.
                 let log_bytes = if keep_entries == every_entries % 4 { 100 } else { 0 };
                 SnapshotPolicy { every_entries, keep_entries, by_size, log_bytes }
             }),
@@ -161,21 +161,25 @@ fn limits() -> impl Strategy<Value = Limits> {
         prop_oneof![Just(default.chunk_bytes_max), 20u32..=200],
         any::<bool>(),
     );
-    (flow, admission).prop_map(move |(flow, admission)| Limits {
-        append_entries_max: flow.0,
-        append_bytes_max: flow.1,
-        inflight_appends_max: flow.2,
-        inflight_bytes_max: flow.3,
-        unapplied_entries_max: admission.0,
-        waiting_reads_max: admission.1,
-        remembered_forwards_max: default.remembered_forwards_max,
-        chunk_bytes_max: admission.2,
-        eager_commit: admission.3,
+    (flow, admission).prop_map(move |(flow, admission)| {
+        let (append_entries_max, append_bytes_max, inflight_appends_max, inflight_bytes_max) = flow;
+        let (unapplied_entries_max, waiting_reads_max, chunk_bytes_max, eager_commit) = admission;
+        Limits {
+            append_entries_max,
+            append_bytes_max,
+            inflight_appends_max,
+            inflight_bytes_max,
+            unapplied_entries_max,
+            waiting_reads_max,
+            remembered_forwards_max: default.remembered_forwards_max,
+            chunk_bytes_max,
+            eager_commit,
+        }
     })
 }
 
-fn who() -> impl Strategy<Value = Who> {
-    prop_oneof![2 => Just(Who::Leader), 3 => any::<u8>().prop_map(Who::Nth)]
+fn member() -> impl Strategy<Value = Member> {
+    prop_oneof![2 => Just(Member::Leader), 3 => any::<u8>().prop_map(Member::Nth)]
 }
 
 fn write() -> impl Strategy<Value = Write> {
@@ -192,7 +196,7 @@ fn action() -> impl Strategy<Value = Action> {
     prop_oneof![
         30 => client(),
         20 => network(),
-        14 => members(),
+        14 => member_faults(),
         30 => progress(),
         6 => administration(),
     ]
@@ -201,10 +205,10 @@ fn action() -> impl Strategy<Value = Action> {
 fn client() -> impl Strategy<Value = Action> {
     let again = prop::bool::weighted(0.1);
     prop_oneof![
-        5 => (who(), write()).prop_map(|(who, write)| Action::Submit(who, write)),
-        3 => (0u8..2, who(), write(), again)
+        5 => (member(), write()).prop_map(|(member, write)| Action::Submit(member, write)),
+        3 => (0u8..2, member(), write(), again)
             .prop_map(|(client, at, write, again)| Action::Session { client, at, write, again }),
-        3 => who().prop_map(Action::Read),
+        3 => member().prop_map(Action::Read),
         1 => any::<u8>().prop_map(Action::Cancel),
     ]
 }
@@ -216,32 +220,32 @@ fn network() -> impl Strategy<Value = Action> {
         2 => link.prop_map(|(from, to)| Action::Cut(from, to)),
         1 => link.prop_map(|(from, to)| Action::RestoreLink(from, to)),
         2 => Just(Action::Heal),
-        3 => Just(Action::Mend),
+        3 => Just(Action::RestoreLinks),
         3 => any::<u8>().prop_map(Action::Drop),
         3 => any::<u8>().prop_map(Action::Duplicate),
         3 => any::<u8>().prop_map(Action::Delay),
     ]
 }
 
-fn members() -> impl Strategy<Value = Action> {
+fn member_faults() -> impl Strategy<Value = Action> {
     prop_oneof![
-        3 => (who(), 0u8..4).prop_map(|(who, keep)| Action::Crash { who, keep }),
+        3 => (member(), 0u8..4).prop_map(|(member, keep)| Action::Crash { member, keep }),
         4 => any::<u8>().prop_map(Action::Restart),
-        2 => who().prop_map(Action::HoldDisk),
-        2 => who().prop_map(Action::ReleaseDisk),
-        2 => (who(), 1u8..4).prop_map(|(who, count)| Action::Sync { who, count }),
-        2 => who().prop_map(Action::Compact),
+        2 => member().prop_map(Action::HoldDisk),
+        2 => member().prop_map(Action::ReleaseDisk),
+        2 => (member(), 1u8..4).prop_map(|(member, count)| Action::Sync { member, count }),
+        2 => member().prop_map(Action::Compact),
     ]
 }
 
 fn progress() -> impl Strategy<Value = Action> {
     prop_oneof![
         4 => Just(Action::Deliver),
-        6 => (1u8..30, any::<u16>()).prop_map(|(count, seed)| Action::Some { count, seed }),
+        6 => (1u8..30, any::<u16>()).prop_map(|(count, seed)| Action::RandomSteps { count, seed }),
         3 => (any::<u8>(), 1u8..4).prop_map(|(link, count)| Action::DeliverOn { link, count }),
         3 => (1u16..3000).prop_map(|ms| Action::Elapse { ms }),
-        3 => (who(), prop::sample::select(Timer::ALL.to_vec()))
-            .prop_map(|(who, timer)| Action::Timeout(who, timer)),
+        3 => (member(), prop::sample::select(Timer::ALL.to_vec()))
+            .prop_map(|(member, timer)| Action::Timeout(member, timer)),
         4 => any::<u8>().prop_map(Action::Campaign),
     ]
 }
@@ -253,6 +257,6 @@ fn administration() -> impl Strategy<Value = Action> {
         2 => (prop::bool::weighted(0.7), any::<u8>(), deliver)
             .prop_map(|(new, member, deliver)| Action::AddLearner { new, member, deliver }),
         3 => (any::<u8>(), deliver).prop_map(|(member, deliver)| Action::Promote { member, deliver }),
-        2 => (who(), deliver).prop_map(|(who, deliver)| Action::Remove { who, deliver }),
+        2 => (member(), deliver).prop_map(|(member, deliver)| Action::Remove { member, deliver }),
     ]
 }

@@ -7,34 +7,31 @@ use dkv::raft::{Bytes, Index, Message, NodeId, Payload, RequestId, Role};
 use dkv::replica::{Failure, Packet};
 
 use super::actions::{Action, Write};
+use super::harness::{Harness, Kind, StoreOf, Submissions, Waiting};
 use super::model::State;
-use super::world::{Kind, StoreOf, Submissions, Waiting, World};
 
 /// After the last action and when all faults are gone, a new command commits within this many minimum
-/// election timeouts of virtual time. One campaign takes at most two; split votes add.
+/// election timeouts of virtual time. One campaign takes at most two; split votes take more.
 const COMMIT_TIMEOUTS_MAX: u64 = 20;
 
-/// And all members of the configuration have every committed entry this many timeouts later.
+/// All members of the configuration must have every committed entry this many timeouts later.
 const CONVERGENCE_TIMEOUTS_MAX: u64 = 10;
 
-/// Virtual time between two looks at the end.
+/// The virtual time between two checks at the end of a case.
 const STEP_MS: u64 = 250;
 const TIMEOUT_MS: u64 = 1000;
 
-/// Proposals until nobody waits for an index that only a deposed leader had reached.
+/// The most proposals that may be needed to pass each index that only a deposed leader had reached.
 const FILLERS_MAX: usize = 200;
 
-/// What a check says.
+/// The result of a check. The error describes the violation.
 pub(crate) type Checked = Result<(), String>;
 
 fn ensure(holds: bool, otherwise: impl FnOnce() -> String) -> Checked {
     if holds { Ok(()) } else { Err(otherwise()) }
 }
 
-impl<P: Policies, K: dkv::kv::Rules> World<P, K>
-where
-    StoreOf<K>: Default,
-{
+impl<P: Policies, K: dkv::kv::Rules> Harness<P, K> {
     // --- comparing -----------------------------------------------------------------------------
 
     pub(crate) fn check(&mut self) -> Checked {
@@ -47,7 +44,7 @@ where
         self.check_messages()
     }
 
-    /// A cut link carries nothing, and what is on its way was durable before it left (Figure 2).
+    /// A cut link carries nothing, and each term or vote in a message was durable before it was sent (Figure 2).
     fn check_messages(&self) -> Checked {
         for (link, count) in self.cluster.links().loaded() {
             ensure(!self.cluster.links().is_cut(link), || {
@@ -55,12 +52,12 @@ where
             })?;
             for packet in self.cluster.links().on(link) {
                 let Packet::Raft { envelope, .. } = packet else { continue };
-                let sworn = self.cluster.members()[&envelope.from].disk().synced().hard_state;
-                ensure(envelope.term <= sworn.term, || {
+                let durable = self.cluster.members()[&envelope.from].disk().synced().hard_state;
+                ensure(envelope.term <= durable.term, || {
                     format!("{envelope:?} left before its term was synced")
                 })?;
                 if envelope.message == (Message::RequestVoteResponse { granted: true }) {
-                    let is_durable = envelope.term < sworn.term || sworn.voted_for == Some(envelope.to);
+                    let is_durable = envelope.term < durable.term || durable.voted_for == Some(envelope.to);
                     ensure(is_durable, || format!("{envelope:?} left before the vote was synced"))?;
                 }
             }
@@ -95,7 +92,8 @@ where
         ensure(found >= known.0, || format!("{known} entries were committed, and {found} are left"))
     }
 
-    /// Every member that is up is a fold of a prefix, and never ahead of its own disk.
+    /// Each running member has the reference's state after the prefix that it has applied, and is not ahead of its
+    /// disk.
     fn check_members(&self) -> Checked {
         for (id, member) in self.cluster.members() {
             ensure(member.fault().is_none(), || format!("{id} stopped: {:?}", member.fault()))?;
@@ -182,7 +180,7 @@ where
         }
     }
 
-    /// Tells a client with a session.
+    /// Passes the end of a request to its client, if that client uses a session.
     fn inform(
         &mut self,
         request: RequestId,
@@ -210,7 +208,7 @@ where
 
     // --- the end -------------------------------------------------------------------------------
 
-    /// All faults go away. The cluster must find a leader, converge and take new commands.
+    /// Ends all faults. The cluster must find a leader, converge and take new commands.
     pub(crate) fn settle(&mut self) -> Checked {
         self.ids().into_iter().for_each(|id| self.hold(id, false));
         self.ids().into_iter().for_each(|id| self.restart(id));
@@ -224,7 +222,7 @@ where
             self.check()?;
             ensure(self.waiting.len() < before, || format!("{:?} is stuck", self.waiting.keys().next()))?;
         }
-        // What others had a leader propose waits there until its index is applied, whoever's entry it is.
+        // A forwarded proposal waits at its leader until some entry at its index is applied.
         for _ in 0..FILLERS_MAX {
             if self.stuck_requests().is_empty() {
                 return Ok(());
@@ -296,11 +294,11 @@ where
 }
 
 impl Submissions {
-    /// Each submission is committed at most once, and not at all if its client was told so.
+    /// Each submission is committed at most once, and not at all if its client got a "no effect" response.
     fn check(&self) -> Checked {
         ensure(self.committed + self.without_effect <= self.submitted, || {
             format!(
-                "{:?} was submitted {} times, {} of them told to have no effect, and committed {} times",
+                "{:?} was submitted {} times, {} of them reported to have no effect, and committed {} times",
                 self.command, self.submitted, self.without_effect, self.committed
             )
         })

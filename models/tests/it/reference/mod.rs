@@ -24,9 +24,9 @@
 
 mod actions;
 mod checks;
+mod harness;
 mod model;
 mod script;
-mod world;
 
 use std::path::Path;
 
@@ -36,26 +36,24 @@ use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::{Config, RngSeed, TestCaseError, TestError, TestRunner};
 
 pub(crate) use self::actions::{Case, case};
-use self::world::{Stats, World};
+use self::harness::{Harness, Stats};
 use crate::cases::{self, caught, quietly};
 
-/// Cases of a run in which nobody asked for a number.
+/// The default number of cases.
 const CASES: u32 = 3000;
 
 /// How many of them are printed and replayed as scenarios.
 const SCENARIOS: u32 = 200;
 
-/// The product's rules for the store.
+/// The production rules of the store.
 type Kv = dkv::kv::Shipped;
 
-pub(crate) fn run_case<P: Policies, K: dkv::kv::Rules>(case: &Case) -> (Result<Stats, String>, String)
-where
-    dkv::kv::Store<dkv::kv::BTreeEngine, K>: Default,
-{
-    let mut world = World::<P, K>::new(case);
-    let result = caught(|| world.run(&case.actions));
+/// Runs a case. Returns its result, and its actions as a scenario.
+pub(crate) fn run_case<P: Policies, K: dkv::kv::Rules>(case: &Case) -> (Result<Stats, String>, String) {
+    let mut harness = Harness::<P, K>::new(case);
+    let result = caught(|| harness.run(&case.actions));
     let result = result.unwrap_or_else(|text| Err(format!("panicked: {text}")));
-    (result, world.script())
+    (result, harness.script())
 }
 
 fn config() -> Config {
@@ -87,21 +85,21 @@ fn a_cluster_follows_the_abstract_reference() {
     panic!("{reason}\n\n{case:#?}\n\n{script}\nThe same as a scenario: {path}; seed {seed}, {cases} cases");
 }
 
-/// A case's script, run as a scenario, is the very same run.
+/// A case's script, run as a scenario, gives the same trace.
 #[test]
 fn cases_print_as_scenarios_that_replay_them() {
     let mut runner = TestRunner::new(Config { rng_seed: RngSeed::Fixed(2), ..config() });
     for _ in 0..SCENARIOS {
         let case = case().new_tree(&mut runner).expect("every case is valid").current();
-        let mut world = World::<Shipped, Kv>::new(&case);
-        world.run(&case.actions).expect("clean, as the property above says");
-        let script = world.script();
+        let mut harness = Harness::<Shipped, Kv>::new(&case);
+        harness.run(&case.actions).expect("the production rules pass every case");
+        let script = harness.script();
         let scenario = Scenario::parse(&script).unwrap_or_else(|error| panic!("{error}\n{script}"));
         let report = scenario.run(false);
         if let Some(failure) = report.failure {
             panic!("{failure}\n{script}");
         }
-        assert_eq!(report.trace_hash, world.trace_hash(), "{script}");
+        assert_eq!(report.trace_hash, harness.trace_hash(), "{script}");
     }
 }
 

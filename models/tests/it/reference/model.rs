@@ -37,7 +37,7 @@ impl State {
         State { rows: BTreeMap::new(), revision: 1, sessions: BTreeMap::new() }
     }
 
-    /// The content of a real store, in the terms of this one.
+    /// The content of a real store, as a state of the model.
     pub(crate) fn of_store<R: dkv::kv::Rules>(store: &dkv::kv::Store<dkv::kv::BTreeEngine, R>) -> State {
         let all = store.range(&Range::new(KeyRange::all())).expect("an engine in memory does not fail");
         let row = |found: &KeyValue| Row {
@@ -112,7 +112,7 @@ impl State {
             }
             Op::NoOp => Outcome::NoOp,
             Op::CloseSession { .. } | Op::Note(_) => {
-                unreachable!("this test closes no sessions and notes nothing")
+                unreachable!("this test closes no sessions and writes no member metadata")
             }
         };
         self.revision += u64::from(changed);
@@ -180,13 +180,13 @@ fn kv(key: &[u8], row: &Row) -> KeyValue {
 #[derive(Clone, Debug)]
 struct Step {
     entry: Entry<Bytes>,
-    /// None for what is not for the store.
+    /// It is `None` for a no-op or a configuration.
     response: Option<Response>,
-    /// The fold up to here.
+    /// The state after this entry.
     state: State,
 }
 
-/// The committed sequence and its folds. It only ever grows.
+/// The committed sequence, with the state after each entry. It only ever grows.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Reference {
     steps: Vec<Step>,
@@ -198,7 +198,7 @@ impl Reference {
         Index(self.steps.len() as u64)
     }
 
-    /// The name of the entry at `index`.
+    /// The id of the entry at `index`.
     pub(crate) fn id(&self, index: Index) -> Option<EntryId> {
         if index == Index::ZERO {
             return Some(EntryId::ZERO);
@@ -214,7 +214,7 @@ impl Reference {
         self.step(index)?.response.as_ref()
     }
 
-    /// The fold of the prefix that ends at `index`.
+    /// The state after the entry at `index`.
     pub(crate) fn state(&self, index: Index) -> Option<State> {
         if index == Index::ZERO { Some(State::empty()) } else { Some(self.step(index)?.state.clone()) }
     }
@@ -223,7 +223,7 @@ impl Reference {
         self.steps.get(usize::try_from(index.0.checked_sub(1)?).ok()?)
     }
 
-    /// Takes in the next committed entry. `command` finds what a client submitted by its bytes.
+    /// Appends the next committed entry. `command` looks up a submitted command by its bytes.
     pub(crate) fn extend<'a>(
         &mut self,
         entry: &Entry<Bytes>,
@@ -238,7 +238,7 @@ impl Reference {
             Payload::Noop | Payload::Configuration(_) => None,
             Payload::Command(bytes) => {
                 let command =
-                    command(bytes).ok_or_else(|| format!("nobody submitted {}: {bytes:?}", entry.id))?;
+                    command(bytes).ok_or_else(|| format!("no client submitted {}: {bytes:?}", entry.id))?;
                 Some(state.apply(entry.id.index.0, command))
             }
         };

@@ -29,9 +29,9 @@ fn counts(report: &Report) -> (usize, usize, usize) {
 
 #[test]
 fn the_actor_model_is_exhausted_with_frozen_counts() {
-    let layer = auxiliary::named("actors-quick").expect("it exists");
-    let first = layer.check(None, &Watch::default());
-    let second = layer.check(None, &Watch::default());
+    let model = auxiliary::named("actors-quick").expect("it exists");
+    let first = model.check(None, &Watch::default());
+    let second = model.check(None, &Watch::default());
     assert_eq!(first.verdict, Verdict::Holds, "{}", first.line());
     assert_eq!(counts(&first), (31_827, 90_817, 29), "the reachable states changed");
     assert_eq!(counts(&first), counts(&second), "two runs differ");
@@ -43,14 +43,14 @@ fn the_actor_model_is_exhausted_with_frozen_counts() {
 
 #[test]
 fn what_was_cut_short_or_shows_nothing_does_not_pass() {
-    let layer = auxiliary::named("actors-quick").expect("it exists");
-    assert_eq!(layer.check(NonZeroUsize::new(5_000), &Watch::default()).verdict, Verdict::Truncated);
-    let mut other = layer;
+    let model = auxiliary::named("actors-quick").expect("it exists");
+    assert_eq!(model.check(NonZeroUsize::new(5_000), &Watch::default()).verdict, Verdict::Truncated);
+    let mut other = model;
     other.frozen = (31_827, 90_816);
     assert_eq!(
         other.check(None, &Watch::default()).status(),
         1,
-        "a run with other counts than the frozen ones fails"
+        "a run fails if its counts differ from the pinned ones"
     );
     let still = exhaust("actors", None, || Actors::<Raft>::new(3, Limits::default(), budgets(1, 0, 0, 1)));
     let Verdict::Vacuous(unseen) = &still.verdict else { panic!("{}", still.line()) };
@@ -114,9 +114,9 @@ fn without_a_bug_the_same_rules_explore_the_same_states() {
 // --- the direct model --------------------------------------------------------------------------------
 
 type Value = Entry<u8>;
-/// What is committed, what is cut, who holds what.
+/// The committed values, the cut links, and the log of each replica.
 type Abstract = (Vec<Value>, spec::Links, Vec<spec::Replica<Value>>);
-/// The nodes with how many clients wait there, and what is on each link.
+/// Each node with its number of waiting requests, and the messages on each link.
 type Concrete = (Vec<(Node<u8, Raft>, usize)>, BTreeMap<(usize, usize), Vec<Envelope<u8>>>);
 
 /// Every reachable state as seen through `view`, and how many there are.
@@ -139,7 +139,7 @@ where
 
 fn message<A: Clone>(packet: &Packet<u8, A>) -> Envelope<u8> {
     let Packet::Raft { envelope, chunk: None } = packet else {
-        panic!("clients ask leaders, and logs are short")
+        panic!("these models forward no request and send no snapshot")
     };
     envelope.clone()
 }
@@ -199,7 +199,11 @@ fn the_direct_model_has_the_same_states() {
             views.iter().map(|(seen, _)| seen.clone()).collect()
         };
         assert_eq!(abstract_of(&of_actors), abstract_of(&of_direct), "the projected states");
-        assert_eq!(of_actors, of_direct, "the nodes and what is on the links");
-        assert_eq!((actors_count, direct_count), (frozen, frozen), "the states with what is spent");
+        assert_eq!(of_actors, of_direct, "the nodes and their messages");
+        assert_eq!(
+            (actors_count, direct_count),
+            (frozen, frozen),
+            "the states, including their spent budgets"
+        );
     }
 }

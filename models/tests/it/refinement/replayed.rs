@@ -22,9 +22,9 @@ use proptest::prelude::*;
 use proptest::sample::Index as Choice;
 use proptest::test_runner::{Config, RngSeed, TestRunner};
 
-/// What is drawn. A choice is made among what is possible when it is carried out.
+/// A generated step. Its `Choice` selects among the replicas that are eligible when the step runs.
 #[derive(Clone, Debug)]
-enum Drawn {
+enum Operation {
     /// A client writes one of three keys.
     Propose(u8),
     /// A client reads one of three keys at any replica that is up.
@@ -39,21 +39,21 @@ enum Drawn {
     Crash(Choice),
     /// A replica that is down starts.
     Restart(Choice),
-    /// A replica that is up compacts its log, which nobody sees.
+    /// A replica that is up compacts its log. The abstract cluster does not change.
     Compact(Choice),
 }
 
-fn drawn() -> impl Strategy<Value = Drawn> {
+fn operation() -> impl Strategy<Value = Operation> {
     let choice = any::<Choice>;
     prop_oneof![
-        6 => (0..3u8).prop_map(Drawn::Propose),
-        4 => (0..3u8, choice()).prop_map(|(key, at)| Drawn::Read(key, at)),
-        4 => choice().prop_map(Drawn::Campaign),
-        3 => any::<u8>().prop_map(Drawn::Partition),
-        2 => Just(Drawn::Heal),
-        2 => choice().prop_map(Drawn::Crash),
-        2 => choice().prop_map(Drawn::Restart),
-        1 => choice().prop_map(Drawn::Compact),
+        6 => (0..3u8).prop_map(Operation::Propose),
+        4 => (0..3u8, choice()).prop_map(|(key, at)| Operation::Read(key, at)),
+        4 => choice().prop_map(Operation::Campaign),
+        3 => any::<u8>().prop_map(Operation::Partition),
+        2 => Just(Operation::Heal),
+        2 => choice().prop_map(Operation::Crash),
+        2 => choice().prop_map(Operation::Restart),
+        1 => choice().prop_map(Operation::Compact),
     ]
 }
 
@@ -63,7 +63,7 @@ fn key(number: u8) -> Bytes {
     Bytes::from(vec![b'k', number])
 }
 
-/// The abstract cluster, the real one, and what clients wait for.
+/// The abstract cluster, the real one, and the open requests.
 struct Pair<P: Policies> {
     model: Cluster<Value>,
     real: cluster::Cluster<Store, P>,
@@ -71,20 +71,20 @@ struct Pair<P: Policies> {
     writes: u64,
     /// Proposals without an answer.
     proposals: BTreeMap<RequestId, Bytes>,
-    /// Proposals of which a client was told that they have no effect.
-    void: Vec<Bytes>,
-    /// Reads without an answer: of which key, and what was committed when they were made.
+    /// The proposals that got a "no effect" response.
+    without_effect: Vec<Bytes>,
+    /// Reads without an answer, each with its key and the number of committed entries when it began.
     reads: BTreeMap<RequestId, (u8, usize)>,
-    answered: Answered,
+    counts: Counts,
 }
 
-/// What happened.
+/// Counts of what has happened, to show that the test is not vacuous.
 #[derive(Clone, Debug, Default)]
-struct Answered {
+struct Counts {
     applied: usize,
     reads: usize,
     elected: usize,
-    void: usize,
+    without_effect: usize,
 }
 
 impl<P: Policies> Pair<P> {
@@ -98,9 +98,9 @@ impl<P: Policies> Pair<P> {
             down: BTreeSet::new(),
             writes: 0,
             proposals: BTreeMap::new(),
-            void: Vec::new(),
+            without_effect: Vec::new(),
             reads: BTreeMap::new(),
-            answered: Answered::default(),
+            counts: Counts::default(),
         }
     }
 
@@ -110,7 +110,7 @@ impl<P: Policies> Pair<P> {
         self.model.step(action.clone()).unwrap_or_else(|refused| panic!("{refused}: {action:?}"));
     }
 
-    /// The replicas that are up and that `id` can exchange messages with, itself too.
+    /// The replicas that are up and that `id` can exchange messages with, including itself.
     fn reached(&self, id: usize) -> Vec<usize> {
         let cuts = &self.model.cuts;
         let reaches = |other: &usize| !cuts.contains(&(id, *other)) && !cuts.contains(&(*other, id));
@@ -140,24 +140,25 @@ impl<P: Policies> Pair<P> {
         held.last().map_or(EntryId::ZERO, |value| value.id)
     }
 
-    /// Whoever a leader reaches has its log, and what a majority holds up to an entry of its term is committed.
-    fn rest(&mut self) {
+    /// Makes the abstract cluster quiescent. Each leader copies its log to the replicas that it reaches, and commits up
+    /// to the last entry of its term that a majority holds.
+    fn quiesce(&mut self) {
         for leader in self.leaders() {
             let reached = self.reached(leader);
-            self.tell(leader, &reached);
+            self.replicate(leader, &reached);
             let count = self.agreed(leader);
             if count > 0 {
                 self.step(Action::Lead(leader, self.model.electorate.clone(), count, Vec::new()));
             } else if !self.is_majority(reached.len()) {
-                self.count_late(leader);
+                self.adopt_stale_commit(leader);
             }
-            self.tell(leader, &reached);
+            self.replicate(leader, &reached);
         }
     }
 
-    /// A leader that was replaced without noticing may count as committed what others have committed meanwhile, if
-    /// enough of those who hold it have told it so.
-    fn count_late(&mut self, leader: usize) {
+    /// A deposed leader may still advance its commit index over entries that its successor has committed, if enough
+    /// replicas have acknowledged them. The abstract cluster cannot predict that, and takes the real value.
+    fn adopt_stale_commit(&mut self, leader: usize) {
         let counted =
             self.real.replica(node(leader)).map_or(Index::ZERO, |replica| replica.node().commit_index());
         let log = self.model.replicas[&leader].clone();
@@ -165,7 +166,8 @@ impl<P: Policies> Pair<P> {
         self.step(Action::Follow(leader, Replica { known, ..log }));
     }
 
-    /// How much of a leader's tail a majority holds, those that are out of reach too: they have acknowledged it.
+    /// How many entries of its tail a leader can commit. Unreachable replicas count too, because they have acknowledged
+    /// what they hold.
     fn agreed(&self, leader: usize) -> usize {
         let Replica { prefix, tail, .. } = &self.model.replicas[&leader];
         let holds = |other: &&Replica<Value>, count: usize| {
@@ -178,7 +180,7 @@ impl<P: Policies> Pair<P> {
         (1..=tail.len()).rev().find(is_agreed).unwrap_or(0)
     }
 
-    fn tell(&mut self, leader: usize, reached: &[usize]) {
+    fn replicate(&mut self, leader: usize, reached: &[usize]) {
         for id in reached.iter().filter(|id| **id != leader) {
             let log = self.model.replicas[&leader].clone();
             let known = log.known.max(self.model.replicas[id].known);
@@ -186,7 +188,7 @@ impl<P: Policies> Pair<P> {
         }
     }
 
-    /// What a key holds after so many committed entries.
+    /// The value of a key after `count` committed entries.
     fn value_of(&self, number: u8, count: usize) -> Option<Bytes> {
         let written = self.model.committed[..count].iter().rev().filter_map(|entry| match &entry.payload {
             Payload::Command(command) => Some(from_bytes::<Command>(command).expect("it was encoded")),
@@ -219,9 +221,9 @@ impl<P: Policies> Pair<P> {
         self.leaders().into_iter().find(|leader| reached.contains(leader))
     }
 
-    /// If whoever leads is behind the times, it notices that it hears no majority. Otherwise healing would end
-    /// without a leader, and how far the old one's log gets before it steps down depends on the order of messages.
-    fn depose_the_last(&mut self) {
+    /// Makes the leaders step down if all of them are in an old term. Otherwise that would happen during the healing,
+    /// and how far their logs spread before would depend on the order of messages.
+    fn depose_stale_leaders(&mut self) {
         let newest = self.up().into_iter().map(|id| self.term(id)).max();
         let leaders = self.leaders();
         if leaders.iter().all(|leader| Some(self.term(*leader)) < newest) {
@@ -233,22 +235,22 @@ impl<P: Policies> Pair<P> {
 
     // --- both ---------------------------------------------------------------------------------------
 
-    fn carry_out(&mut self, drawn: &Drawn) {
-        match drawn {
-            Drawn::Propose(number) => self.propose(*number),
-            Drawn::Read(number, at) => {
+    fn carry_out(&mut self, operation: &Operation) {
+        match operation {
+            Operation::Propose(number) => self.propose(*number),
+            Operation::Read(number, at) => {
                 if let Some(at) = pick(at, &self.up()) {
                     self.read(*number, at);
                 }
             }
-            Drawn::Campaign(at) => {
+            Operation::Campaign(at) => {
                 let leaders = self.leaders();
                 let others: Vec<_> = self.up().into_iter().filter(|id| !leaders.contains(id)).collect();
                 if let Some(at) = pick(at, &others) {
                     self.campaign(at);
                 }
             }
-            Drawn::Partition(mask) => {
+            Operation::Partition(mask) => {
                 let (inside, outside): (Vec<_>, Vec<_>) =
                     self.model.replicas.keys().partition(|id| mask & (1 << **id) != 0);
                 let across = inside.iter().flat_map(|a| outside.iter().flat_map(|b| [(*a, *b), (*b, *a)]));
@@ -256,13 +258,13 @@ impl<P: Policies> Pair<P> {
                 self.step(Action::Cut(across.collect()));
                 self.settle();
             }
-            Drawn::Heal => {
-                self.depose_the_last();
+            Operation::Heal => {
+                self.depose_stale_leaders();
                 self.real.heal();
                 self.step(Action::Restore(self.model.cuts.clone()));
                 self.settle();
             }
-            Drawn::Crash(at) => {
+            Operation::Crash(at) => {
                 if let Some(at) = pick(at, &self.up()) {
                     self.real.crash(node(at));
                     let known = self.real.members()[&node(at)].disk().synced().snapshot.last.index.0 as usize;
@@ -272,7 +274,7 @@ impl<P: Policies> Pair<P> {
                     self.settle();
                 }
             }
-            Drawn::Restart(at) => {
+            Operation::Restart(at) => {
                 let down: Vec<_> = self.down.iter().copied().collect();
                 if let Some(at) = pick(at, &down) {
                     self.real.restart(node(at));
@@ -280,7 +282,7 @@ impl<P: Policies> Pair<P> {
                     self.settle();
                 }
             }
-            Drawn::Compact(at) => {
+            Operation::Compact(at) => {
                 if let Some(at) = pick(at, &self.up()) {
                     self.real.compact(node(at));
                     self.settle();
@@ -291,7 +293,7 @@ impl<P: Policies> Pair<P> {
 
     fn settle(&mut self) {
         self.real.stabilize();
-        self.rest();
+        self.quiesce();
         self.compare();
     }
 
@@ -336,7 +338,7 @@ impl<P: Policies> Pair<P> {
         let leaders = self.leaders();
         let may_vote = |id: &usize| !leaders.contains(id) && self.last(*id) <= self.last(at);
         let wins = self.is_majority(reached.iter().filter(|id| may_vote(id)).count());
-        // The first time a candidate in an old term only learns the term.
+        // A candidate in an old term only learns the current term from its first attempt.
         for _ in 0..2 {
             reached.iter().for_each(|id| self.real.timeout(node(*id), Timer::LeaderFresh));
             self.real.timeout(node(at), Timer::Election);
@@ -346,7 +348,7 @@ impl<P: Policies> Pair<P> {
         assert_eq!(leads, wins, "{at} asked {reached:?}");
         if leads {
             self.append(at, Payload::Noop);
-            self.answered.elected += 1;
+            self.counts.elected += 1;
         }
         self.settle();
     }
@@ -354,27 +356,33 @@ impl<P: Policies> Pair<P> {
     fn compare(&mut self) {
         assert_eq!(self.real.violation(), None);
         let committed: Vec<&Value> = self.real.ledger().entries().collect();
-        assert_eq!(committed, self.model.committed.iter().collect::<Vec<_>>(), "what is committed");
+        assert_eq!(committed, self.model.committed.iter().collect::<Vec<_>>(), "the committed entries");
         let cuts = self.real.links().cuts().map(|(from, to)| (from.0 as usize, to.0 as usize));
-        assert!(cuts.eq(self.model.cuts.iter().copied()), "what is cut");
+        assert!(cuts.eq(self.model.cuts.iter().copied()), "the cut links");
         for (id, member) in self.real.members() {
             let shown = match member.replica() {
                 Some(replica) => Shown::by_node(replica.node(), usize::MAX),
                 None => Shown::by_disk(member.disk().synced()),
             };
             let shown = project(&shown, &self.model.committed);
-            assert_eq!(shown.as_ref(), Ok(&self.model.replicas[&(id.0 as usize)]), "what {id} holds");
+            assert_eq!(shown.as_ref(), Ok(&self.model.replicas[&(id.0 as usize)]), "the log of {id}");
         }
         while let Some((request, outcome)) = self.real.pop_outcome() {
-            self.judge(request, &outcome);
+            self.check_outcome(request, &outcome);
         }
         let mut committed = self.model.committed.iter();
-        let is_void = |entry: &Value| matches!(&entry.payload, Payload::Command(command) if self.void.contains(command));
-        assert!(!committed.any(is_void), "what was said to be lost is committed");
+        let is_without_effect = |entry: &Value| match &entry.payload {
+            Payload::Command(command) => self.without_effect.contains(command),
+            _ => false,
+        };
+        assert!(
+            !committed.any(is_without_effect),
+            "a proposal that was reported to have no effect is committed"
+        );
     }
 
-    /// What a client is told is true.
-    fn judge(&mut self, request: RequestId, outcome: &Outcome<Store>) {
+    /// Checks the outcome of a request against the abstract cluster.
+    fn check_outcome(&mut self, request: RequestId, outcome: &Outcome<Store>) {
         if let Some((number, floor)) = self.reads.remove(&request) {
             let Outcome::Read(view) = outcome else {
                 assert!(matches!(outcome, Outcome::Failed(_)), "{outcome:?}");
@@ -387,7 +395,7 @@ impl<P: Policies> Pair<P> {
                 counts.any(|count| self.value_of(number, count) == seen),
                 "key {number} read as {seen:?}"
             );
-            self.answered.reads += 1;
+            self.counts.reads += 1;
             return;
         }
         let command = self.proposals.remove(&request).expect("every request is answered once");
@@ -395,9 +403,9 @@ impl<P: Policies> Pair<P> {
             Outcome::Applied { id, .. } => {
                 let entry = Entry { id: *id, payload: Payload::Command(command) };
                 assert!(self.model.committed.contains(&entry), "{entry:?} is not committed");
-                self.answered.applied += 1;
+                self.counts.applied += 1;
             }
-            Outcome::Failed(Failure::Lost | Failure::Refused(_)) => self.void.push(command),
+            Outcome::Failed(Failure::Lost | Failure::Refused(_)) => self.without_effect.push(command),
             Outcome::Failed(Failure::Unknown) => {}
             other => panic!("a proposal was answered by {other:?}"),
         }
@@ -412,7 +420,7 @@ fn pick(choice: &Choice, among: &[usize]) -> Option<usize> {
     (!among.is_empty()).then(|| *choice.get(among))
 }
 
-/// So many cases, the same ones every time, unless `PROPTEST_CASES` and `PROPTEST_RNG_SEED` choose others.
+/// Runs the same `cases` cases every time, unless `PROPTEST_CASES` and `PROPTEST_RNG_SEED` choose others.
 fn config(cases: u32) -> Config {
     let mut config = Config::default();
     if std::env::var_os("PROPTEST_CASES").is_none() {
@@ -425,23 +433,23 @@ fn config(cases: u32) -> Config {
     config
 }
 
-/// Draws and replays so many sequences, and says what happened in them.
+/// Generates and replays `cases` sequences, and returns their counts.
 ///
 /// # Errors
-/// A cluster did something else, as shrunk as `shrinks` allows.
-fn replay<P: Policies>(cases: u32, shrinks: u32) -> Result<Answered, String> {
-    let total = std::cell::RefCell::new(Answered::default());
+/// The clusters differ. The sequence is shrunk in at most `shrinks` steps.
+fn replay<P: Policies>(cases: u32, shrinks: u32) -> Result<Counts, String> {
+    let total = std::cell::RefCell::new(Counts::default());
     let mut config = config(cases);
     config.max_shrink_iters = shrinks;
-    let sequences = (3..=5usize, proptest::collection::vec(drawn(), 1..40));
+    let sequences = (3..=5usize, proptest::collection::vec(operation(), 1..40));
     let result = TestRunner::new(config).run(&sequences, |(replicas, all)| {
         let mut pair = Pair::<P>::new(replicas);
-        all.iter().for_each(|drawn| pair.carry_out(drawn));
+        all.iter().for_each(|operation| pair.carry_out(operation));
         let mut total = total.borrow_mut();
-        total.applied += pair.answered.applied;
-        total.reads += pair.answered.reads;
-        total.elected += pair.answered.elected;
-        total.void += pair.void.len();
+        total.applied += pair.counts.applied;
+        total.reads += pair.counts.reads;
+        total.elected += pair.counts.elected;
+        total.without_effect += pair.without_effect.len();
         Ok(())
     });
     result.map(|()| total.into_inner()).map_err(|error| error.to_string())
@@ -450,11 +458,14 @@ fn replay<P: Policies>(cases: u32, shrinks: u32) -> Result<Answered, String> {
 #[test]
 fn a_cluster_does_what_the_abstract_one_does() {
     let happened = replay::<Shipped>(4_000, u32::MAX).unwrap_or_else(|difference| panic!("{difference}"));
-    let Answered { applied, reads, elected, void } = happened;
-    assert!(applied > 0 && reads > 0 && elected > 0 && void > 0, "all of it happens: {happened:?}");
+    let Counts { applied, reads, elected, without_effect } = happened;
+    assert!(
+        applied > 0 && reads > 0 && elected > 0 && without_effect > 0,
+        "each kind of event occurs: {happened:?}"
+    );
 }
 
-/// Bugs that make a cluster do something else in an order of events that a cluster at rest goes through.
+/// The bugs that show even though the cluster becomes quiescent after each action.
 const DIFFERENT: &[Bug] = &[
     Bug::MinorityIsEnough,
     Bug::AnsweredOnAppend,

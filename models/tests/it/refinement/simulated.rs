@@ -1,7 +1,7 @@
 //! Every step of a simulation run, faults included, is a step of the abstract cluster or a stutter.
 
 use dkv::cluster::{Policies, Shipped};
-use dkv::sim::world::World;
+use dkv::sim::system::System;
 use dkv::sim::{BriefSessions, Run};
 use dkv_models::bugs::{Bug, Injected, with_bug};
 use dkv_models::refinement::observe_cluster;
@@ -11,7 +11,7 @@ use dkv_models::support::guard::guarded;
 const STEPS: u64 = 2_000;
 const SEEDS: u64 = 100;
 
-/// What the abstract cluster did while a world was replayed.
+/// What the abstract cluster did during the replay of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Taken {
     kinds: [u64; Action::<u8>::KINDS.len()],
@@ -19,20 +19,20 @@ struct Taken {
     committed: usize,
 }
 
-/// Replays the world of a seed action by action.
+/// Replays the run of a seed action by action.
 ///
 /// # Errors
-/// An action was more than one step of the abstract cluster, or none that it has.
+/// The abstract cluster refuses an action, or needs more than one step for it.
 fn follow<P: Policies>(seed: u64) -> Result<Taken, String> {
     let mut run = Run::<P, BriefSessions>::remembered(seed, STEPS);
     let report = run.finish();
     let plan = run.plan().clone();
-    let mut world = World::<P, BriefSessions>::new(plan.members, plan.clients, plan.options.clone());
+    let mut system = System::<P, BriefSessions>::new(plan.members, plan.clients, plan.options.clone());
     let mut cluster = Cluster::new(usize::try_from(plan.members).expect("members are few"));
     let mut taken = Taken::default();
     for (step, action) in run.take_actions().iter().enumerate() {
-        world.perform(action);
-        let actions = observe_cluster(&mut cluster, world.cluster())
+        system.perform(action);
+        let actions = observe_cluster(&mut cluster, system.cluster())
             .map_err(|refused| format!("seed {seed}, step {step}, {action:?}: {refused}"))?;
         match &actions[..] {
             [] => taken.stutters += 1,
@@ -40,8 +40,8 @@ fn follow<P: Policies>(seed: u64) -> Result<Taken, String> {
             several => return Err(format!("seed {seed}, step {step}, {action:?} is {several:?}")),
         }
     }
-    let replayed = (world.steps(), world.cluster().ledger().last().index.0);
-    assert_eq!(replayed, (report.steps, report.committed), "the replay is another world");
+    let replayed = (system.steps(), system.cluster().ledger().last().index.0);
+    assert_eq!(replayed, (report.steps, report.committed), "the replay differs from the run");
     assert_eq!(cluster.committed.len() as u64, report.committed, "everything committed was seen");
     taken.committed = cluster.committed.len();
     Ok(taken)
@@ -62,10 +62,10 @@ fn every_step_of_a_simulated_cluster_is_one_of_the_abstract_cluster() {
     assert_eq!(follow::<Shipped>(7), follow::<Shipped>(7), "two runs differ");
 }
 
-/// So many worlds are looked at for each of these bugs.
-const WORLDS_MAX: u64 = 200;
+/// Each of the bugs below must show within this many seeds.
+const SEEDS_MAX: u64 = 200;
 
-/// A bug, and why the abstract cluster refuses what the first world does in which it shows.
+/// A bug, and the reason with which the abstract cluster refuses the first run that shows it.
 const REFUSED: &[(Bug, &str)] = &[
     (Bug::MinorityIsEnough, "commits a value that no majority holds"),
     (Bug::AnsweredOnAppend, "commits a value that no majority holds"),
@@ -85,7 +85,7 @@ fn a_bug_takes_a_step_that_the_abstract_cluster_does_not_have() {
     for (bug, reason) in REFUSED {
         let refused = with_bug(Some(*bug), || {
             // An assertion of the core may come first.
-            (0..WORLDS_MAX).find_map(|seed| guarded(|| follow::<Injected>(seed)).ok()?.err())
+            (0..SEEDS_MAX).find_map(|seed| guarded(|| follow::<Injected>(seed)).ok()?.err())
         });
         let refused = refused.unwrap_or_else(|| panic!("{bug} is not refused"));
         assert!(refused.contains(reason), "{bug}: {refused}");

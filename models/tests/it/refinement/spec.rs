@@ -6,19 +6,19 @@ use dkv_models::refinement::spec::explore::Bounds;
 use dkv_models::refinement::spec::{Action, Cluster, Electorate, Replica};
 
 /// Replicas and values, distinct states, transitions, depth.
-const FROZEN: &[(usize, u8, (usize, usize, usize))] =
+const PINNED: &[(usize, u8, (usize, usize, usize))] =
     &[(3, 2, (4_470, 75_816, 165)), (4, 2, (59_700, 1_474_800, 1_644))];
 
 #[test]
 #[ignore = "slow"]
 fn the_abstract_cluster_is_exhausted_with_frozen_counts() {
-    for (replicas, values, frozen) in FROZEN {
+    for (replicas, values, pinned) in PINNED {
         let run = || exhaust("abstract", None, || Bounds::new(*replicas, *values));
         let first = run();
         let second = run();
         let counts = (first.distinct_states, first.transitions, first.depth);
         assert_eq!(first.verdict, Verdict::Holds, "{}", first.line());
-        assert_eq!(counts, *frozen, "{replicas} replicas, {values} values");
+        assert_eq!(counts, *pinned, "{replicas} replicas, {values} values");
         assert_eq!(first.actions, second.actions, "two runs differ");
         assert_eq!(counts, (second.distinct_states, second.transitions, second.depth), "two runs differ");
     }

@@ -11,7 +11,7 @@ use dkv::kv::{
 };
 use dkv::raft::{Bytes, Index, MemberChange, NodeId, RequestId, Timer};
 
-use super::actions::{Action, Case, Who, Write};
+use super::actions::{Action, Case, Member, Write};
 use super::model::Reference;
 
 /// How many members may join; a case starts with up to seven.
@@ -24,7 +24,7 @@ pub(crate) type StoreOf<K> = Store<BTreeEngine, K>;
 #[derive(Clone, Debug)]
 pub(crate) struct Waiting {
     pub(crate) at: NodeId,
-    /// What was committed when it was submitted.
+    /// The last committed index when the request was submitted.
     pub(crate) floor: Index,
     pub(crate) kind: Kind,
 }
@@ -47,7 +47,7 @@ pub(crate) struct Client {
     pub(crate) current: Option<(Bytes, Option<Response>)>,
 }
 
-/// How often some bytes were submitted, known to have no effect, and committed.
+/// How often one command was submitted, known to have no effect, and committed.
 #[derive(Clone, Debug)]
 pub(crate) struct Submissions {
     pub(crate) command: Command,
@@ -56,10 +56,8 @@ pub(crate) struct Submissions {
     pub(crate) committed: u64,
 }
 
-pub(crate) struct World<P: Policies, K: dkv::kv::Rules>
-where
-    StoreOf<K>: Default,
-{
+/// A cluster, its reference model, and the requests of its clients.
+pub(crate) struct Harness<P: Policies, K: dkv::kv::Rules> {
     pub(crate) cluster: Cluster<StoreOf<K>, P>,
     pub(crate) reference: Reference,
     pub(crate) submissions: BTreeMap<Bytes, Submissions>,
@@ -68,10 +66,10 @@ where
     values: u64,
     members_max: u64,
     held: BTreeSet<NodeId>,
-    /// What was done, in the scenario language.
+    /// The actions so far, in the scenario language.
     script: Vec<String>,
     pub(crate) stats: Stats,
-    /// For every answer under a session, where the request took effect.
+    /// For each response in a session, the revision at which its request took effect.
     pub(crate) effects: Vec<(SessionTag, Revision)>,
 }
 
@@ -87,14 +85,11 @@ pub(crate) struct Stats {
     pub(crate) configurations: u64,
 }
 
-impl<P: Policies, K: dkv::kv::Rules> World<P, K>
-where
-    StoreOf<K>: Default,
-{
+impl<P: Policies, K: dkv::kv::Rules> Harness<P, K> {
     pub(crate) fn new(case: &Case) -> Self {
         let mut options = case.options.clone();
         options.whole_ledger = true;
-        World {
+        Harness {
             cluster: Cluster::with_options(case.members, options),
             reference: Reference::default(),
             submissions: BTreeMap::new(),
@@ -112,7 +107,7 @@ where
     /// Runs a case to its end.
     ///
     /// # Errors
-    /// What is not as the reference says.
+    /// The cluster differs from the reference, or does not recover.
     pub(crate) fn run(&mut self, actions: &[Action]) -> Result<Stats, String> {
         for action in actions {
             self.act(*action);
@@ -124,21 +119,21 @@ where
         Ok(self.stats)
     }
 
-    /// What was done so far, as a scenario.
+    /// The actions so far, as a scenario.
     pub(crate) fn script(&self) -> String {
         let mut text = self.script.join("\n");
         text.push('\n');
         text
     }
 
-    /// The running hash of all that happened.
+    /// The hash of the cluster's trace.
     pub(crate) fn trace_hash(&self) -> u64 {
         self.cluster.trace().hash()
     }
 
     // --- acting --------------------------------------------------------------------------------
 
-    fn note(&mut self, line: String) {
+    fn record(&mut self, line: String) {
         self.script.push(line);
     }
 
@@ -146,63 +141,51 @@ where
         self.cluster.members().keys().copied().collect()
     }
 
-    fn who(&self, who: Who) -> NodeId {
-        match who {
-            Who::Leader => self.cluster.leader().unwrap_or(NodeId(0)),
-            Who::Nth(place) => self.nth(place),
+    fn resolve(&self, member: Member) -> NodeId {
+        match member {
+            Member::Leader => self.cluster.leader().unwrap_or(NodeId(0)),
+            Member::Nth(position) => self.nth(position),
         }
     }
 
-    fn nth(&self, place: u8) -> NodeId {
+    fn nth(&self, position: u8) -> NodeId {
         let ids = self.ids();
-        ids[usize::from(place) % ids.len()]
+        ids[usize::from(position) % ids.len()]
     }
 
     pub(crate) fn act(&mut self, action: Action) {
         match action {
-            Action::Submit(who, write) => {
+            Action::Submit(member, write) => {
                 let command = Command::new(self.operation(write));
-                self.submit(self.who(who), command, None);
+                self.submit(self.resolve(member), command, None);
             }
             Action::Session { client, at, write, again } => {
-                self.use_session(client, self.who(at), write, again)
+                self.use_session(client, self.resolve(at), write, again)
             }
-            Action::Read(who) => self.read(self.who(who)),
-            Action::Cancel(place) => self.cancel(usize::from(place)),
+            Action::Read(member) => self.read(self.resolve(member)),
+            Action::Cancel(position) => self.cancel(usize::from(position)),
             Action::Partition(bits) => self.partition(bits),
             Action::Cut(from, to) => self.cut(self.nth(from), self.nth(to)),
             Action::RestoreLink(from, to) => self.restore_link(self.nth(from), self.nth(to)),
             Action::Heal => {
-                self.note("heal".into());
+                self.record("heal".into());
                 self.cluster.heal();
             }
-            Action::Mend => {
+            Action::RestoreLinks => {
                 let cuts: Vec<_> = self.cluster.links().cuts().collect();
                 cuts.into_iter().for_each(|(from, to)| self.restore_link(from, to));
             }
-            Action::Crash { who, keep } => self.crash(self.who(who), usize::from(keep)),
-            Action::Restart(place) => {
-                let down: Vec<NodeId> =
-                    self.ids().into_iter().filter(|id| self.cluster.replica(*id).is_none()).collect();
-                if !down.is_empty() {
-                    self.restart(down[usize::from(place) % down.len()]);
-                }
-            }
-            Action::HoldDisk(who) => self.hold(self.who(who), true),
-            Action::ReleaseDisk(who) => self.hold(self.who(who), false),
-            Action::Sync { who, count } => self.sync(self.who(who), usize::from(count)),
-            Action::Compact(who) => {
-                let id = self.who(who);
-                if self.cluster.replica(id).is_some() {
-                    self.note(format!("compact {}", id.0));
-                    self.cluster.compact(id);
-                }
-            }
+            Action::Crash { member, keep } => self.crash(self.resolve(member), usize::from(keep)),
+            Action::Restart(position) => self.restart_nth(position),
+            Action::HoldDisk(member) => self.hold(self.resolve(member), true),
+            Action::ReleaseDisk(member) => self.hold(self.resolve(member), false),
+            Action::Sync { member, count } => self.sync(self.resolve(member), usize::from(count)),
+            Action::Compact(member) => self.compact(self.resolve(member)),
             Action::Deliver => {
-                self.note("deliver".into());
+                self.record("deliver".into());
                 self.cluster.deliver();
             }
-            Action::Some { count, seed } => self.some(count, seed),
+            Action::RandomSteps { count, seed } => self.random_steps(count, seed),
             Action::DeliverOn { link, count } => {
                 if let Some((from, to)) = self.link(link) {
                     let queued = self.cluster.links().on((from, to)).count();
@@ -210,40 +193,33 @@ where
                 }
             }
             Action::Drop(link) => {
-                if let Some((from, to)) = self.link(link) {
-                    self.note(format!("drop {} {}", from.0, to.0));
-                    self.cluster.drop_message(from, to);
-                }
+                self.disturb(link, "drop", |cluster, from, to| _ = cluster.drop_message(from, to))
             }
             Action::Duplicate(link) => {
-                if let Some((from, to)) = self.link(link) {
-                    self.note(format!("duplicate {} {}", from.0, to.0));
-                    self.cluster.duplicate_message(from, to);
-                }
+                self.disturb(link, "duplicate", |cluster, from, to| _ = cluster.duplicate_message(from, to))
             }
             Action::Delay(link) => {
-                if let Some((from, to)) = self.link(link) {
-                    self.note(format!("delay {} {}", from.0, to.0));
-                    self.cluster.delay_message(from, to);
-                }
+                self.disturb(link, "delay", |cluster, from, to| _ = cluster.delay_message(from, to))
             }
             Action::Elapse { ms } => self.elapse(u64::from(ms)),
-            Action::Timeout(who, timer) => self.timeout(self.who(who), timer),
-            Action::Campaign(place) => {
+            Action::Timeout(member, timer) => self.timeout(self.resolve(member), timer),
+            Action::Campaign(position) => {
                 self.ids().into_iter().for_each(|id| self.timeout(id, Timer::LeaderFresh));
-                self.timeout(self.nth(place), Timer::Election);
+                self.timeout(self.nth(position), Timer::Election);
             }
             Action::Transfer(member) => self.transfer(self.nth(member)),
             Action::AddLearner { new, member, deliver } => {
                 let ids = self.ids();
-                let is_room = (ids.len() as u64) < self.members_max;
-                let id = if new && is_room { NodeId(ids.len() as u64) } else { self.nth(member) };
+                let has_room = (ids.len() as u64) < self.members_max;
+                let id = if new && has_room { NodeId(ids.len() as u64) } else { self.nth(member) };
                 self.change(MemberChange::AddLearner(id), deliver);
             }
             Action::Promote { member, deliver } => {
                 self.change(MemberChange::Promote(self.nth(member)), deliver)
             }
-            Action::Remove { who, deliver } => self.change(MemberChange::Remove(self.who(who)), deliver),
+            Action::Remove { member, deliver } => {
+                self.change(MemberChange::Remove(self.resolve(member)), deliver)
+            }
         }
     }
 
@@ -287,13 +263,14 @@ where
         let request = self.cluster.submit(at, bytes.clone());
         let session = client.and_then(|number| self.clients.get(&number)?.session);
         let session = session.map(|(_, opened_by)| opened_by);
-        self.note(super::script::submit(at, request, &command, session));
+        self.record(super::script::submit(at, request, &command, session));
         let known = Submissions { command, submitted: 0, without_effect: 0, committed: 0 };
         self.submissions.entry(bytes.clone()).or_insert(known).submitted += 1;
         self.waiting.insert(request, Waiting { at, floor, kind: Kind::Write { bytes, client } });
         request
     }
 
+    /// Opens a client's session if it has none. Otherwise repeats its latest request, or sends the next one.
     fn use_session(&mut self, number: u8, at: NodeId, write: Write, again: bool) {
         let client = self.clients.entry(number).or_default().clone();
         let Some((session, _)) = client.session else {
@@ -326,19 +303,19 @@ where
         let range = Range::new(KeyRange::all());
         let floor = self.reference.last();
         let request = self.cluster.submit_read(at, range.clone());
-        self.note(format!("submit read a at={} as=r{}", at.0, request.0));
+        self.record(format!("submit read a at={} as=r{}", at.0, request.0));
         self.waiting.insert(request, Waiting { at, floor, kind: Kind::Read(range) });
     }
 
-    pub(crate) fn cancel(&mut self, place: usize) {
+    pub(crate) fn cancel(&mut self, position: usize) {
         if self.waiting.is_empty() {
             return;
         }
         let (request, waiting) =
-            self.waiting.iter().nth(place % self.waiting.len()).expect("counted modulo the length");
+            self.waiting.iter().nth(position % self.waiting.len()).expect("counted modulo the length");
         let request = *request;
         let at = waiting.at;
-        self.note(format!("cancel r{}", request.0));
+        self.record(format!("cancel r{}", request.0));
         self.cluster.cancel(at, request);
     }
 
@@ -347,42 +324,67 @@ where
         let inside: Vec<NodeId> = ids.into_iter().filter(|id| bits >> (id.0 % 8) & 1 == 1).collect();
         let names: Vec<String> = inside.iter().map(|id| id.0.to_string()).collect();
         if !inside.is_empty() && inside.len() < self.cluster.members().len() {
-            self.note(format!("partition {}", names.join(" ")));
+            self.record(format!("partition {}", names.join(" ")));
             self.cluster.partition(inside);
         }
     }
 
     fn cut(&mut self, from: NodeId, to: NodeId) {
         if from != to {
-            self.note(format!("cut {} {}", from.0, to.0));
+            self.record(format!("cut {} {}", from.0, to.0));
             self.cluster.cut(from, to);
         }
     }
 
     fn restore_link(&mut self, from: NodeId, to: NodeId) {
         if self.cluster.links().is_cut((from, to)) {
-            self.note(format!("restore {} {}", from.0, to.0));
+            self.record(format!("restore {} {}", from.0, to.0));
             self.cluster.restore_link(from, to);
         }
     }
 
     fn crash(&mut self, id: NodeId, keep: usize) {
         if self.cluster.replica(id).is_some() {
-            self.note(format!("crash {} keep={keep}", id.0));
+            self.record(format!("crash {} keep={keep}", id.0));
             self.cluster.crash_keeping(id, keep);
         }
     }
 
     pub(crate) fn restart(&mut self, id: NodeId) {
         if self.cluster.replica(id).is_none() {
-            self.note(format!("restart {}", id.0));
+            self.record(format!("restart {}", id.0));
             self.cluster.restart(id);
         }
     }
 
+    /// Restarts one of the members that are down, if there is one.
+    fn restart_nth(&mut self, position: u8) {
+        let down: Vec<NodeId> =
+            self.ids().into_iter().filter(|id| self.cluster.replica(*id).is_none()).collect();
+        if !down.is_empty() {
+            self.restart(down[usize::from(position) % down.len()]);
+        }
+    }
+
+    fn compact(&mut self, id: NodeId) {
+        if self.cluster.replica(id).is_some() {
+            self.record(format!("compact {}", id.0));
+            self.cluster.compact(id);
+        }
+    }
+
+    /// Applies a fault to one of the links that carry messages. `verb` is its name in the scenario language.
+    fn disturb(&mut self, link: u8, verb: &str, fault: fn(&mut Cluster<StoreOf<K>, P>, NodeId, NodeId)) {
+        if let Some((from, to)) = self.link(link) {
+            self.record(format!("{verb} {} {}", from.0, to.0));
+            fault(&mut self.cluster, from, to);
+        }
+    }
+
+    /// Holds back a member's syncs, or releases them.
     pub(crate) fn hold(&mut self, id: NodeId, hold: bool) {
         if self.held.contains(&id) != hold {
-            self.note(format!("{} {}", if hold { "hold-disk" } else { "release-disk" }, id.0));
+            self.record(format!("{} {}", if hold { "hold-disk" } else { "release-disk" }, id.0));
             self.cluster.hold_disk(id, hold);
             if hold {
                 self.held.insert(id)
@@ -396,26 +398,26 @@ where
         let member = &self.cluster.members()[&id];
         if member.replica().is_some() && member.disk().pending() > 0 {
             let count = count.min(member.disk().pending());
-            self.note(format!("sync {} {count}", id.0));
+            self.record(format!("sync {} {count}", id.0));
             self.cluster.sync(id, count);
         }
     }
 
-    fn link(&self, place: u8) -> Option<(NodeId, NodeId)> {
+    fn link(&self, position: u8) -> Option<(NodeId, NodeId)> {
         let loaded = self.cluster.links().loaded();
-        let (link, _) = loaded.get(usize::from(place).checked_rem(loaded.len())?)?;
+        let (link, _) = loaded.get(usize::from(position).checked_rem(loaded.len())?)?;
         Some(*link)
     }
 
     fn deliver_on(&mut self, from: NodeId, to: NodeId, count: usize) {
-        self.note(format!("deliver {} {} {count}", from.0, to.0));
+        self.record(format!("deliver {} {} {count}", from.0, to.0));
         for _ in 0..count {
             self.cluster.deliver_message(from, to);
         }
     }
 
-    /// A schedule of its own: each step delivers one message or syncs one write.
-    fn some(&mut self, count: u8, seed: u16) {
+    /// Takes random steps. Each delivers one message or syncs one write.
+    fn random_steps(&mut self, count: u8, seed: u16) {
         let mut random = Random::new(u64::from(seed));
         for _ in 0..count {
             let loaded = self.cluster.links().loaded();
@@ -437,14 +439,14 @@ where
     }
 
     pub(crate) fn elapse(&mut self, ms: u64) {
-        self.note(format!("elapse {ms}ms"));
+        self.record(format!("elapse {ms}ms"));
         self.cluster.elapse(ms);
     }
 
     fn timeout(&mut self, id: NodeId, timer: Timer) {
         let is_set = self.cluster.replica(id).is_some_and(|replica| replica.node().timers().contains(timer));
         if is_set {
-            self.note(format!("timeout {} {}", id.0, super::script::timer(timer)));
+            self.record(format!("timeout {} {}", id.0, super::script::timer(timer)));
             self.cluster.timeout(id, timer);
         }
     }
@@ -458,24 +460,24 @@ where
         if let MemberChange::AddLearner(id) = change {
             self.cluster.join(id);
         }
-        let at = self.who(Who::Leader);
+        let at = self.resolve(Member::Leader);
         let floor = self.reference.last();
         if deliver {
             let request = self.cluster.change_members(vec![change]);
-            self.note(format!("{name} {} as=r{}", id.0, request.0));
+            self.record(format!("{name} {} as=r{}", id.0, request.0));
             self.waiting.insert(request, Waiting { at, floor, kind: Kind::Administration });
         } else {
             let request = self.cluster.submit_change(at, vec![change]);
-            self.note(format!("submit {name} {} at={} as=r{}", id.0, at.0, request.0));
+            self.record(format!("submit {name} {} at={} as=r{}", id.0, at.0, request.0));
             self.waiting.insert(request, Waiting { at, floor, kind: Kind::Administration });
         }
     }
 
     fn transfer(&mut self, to: NodeId) {
-        let at = self.who(Who::Leader);
+        let at = self.resolve(Member::Leader);
         let floor = self.reference.last();
         let request = self.cluster.submit_transfer(at, to);
-        self.note(format!("submit transfer {} at={} as=r{}", to.0, at.0, request.0));
+        self.record(format!("submit transfer {} at={} as=r{}", to.0, at.0, request.0));
         self.waiting.insert(request, Waiting { at, floor, kind: Kind::Administration });
     }
 }
