@@ -9,7 +9,7 @@ use crate::kit::Cluster;
 use crate::kit::connection::Connection;
 use crate::kit::grpc::call_kv;
 
-/// More than members send each other in one packet otherwise.
+/// Enough values to exceed the usual size of a packet between members.
 const KEYS: usize = 20;
 const VALUE_BYTES: usize = 1 << 20;
 
@@ -18,7 +18,7 @@ async fn put_all(member: &Channel) {
         let key = format!("k{number:02}").into_bytes();
         let value = vec![b'v'; VALUE_BYTES];
         let put = PutRequest { key, value, ..PutRequest::default() };
-        let _: PutResponse = call_kv(member.clone(), "Put", put).await.expect("it is written");
+        let _: PutResponse = call_kv(member.clone(), "Put", put).await.expect("the put succeeds");
     }
 }
 
@@ -31,18 +31,18 @@ async fn what_a_deletion_returns_comes_through_every_member() {
     let members = [0, 1, 2].map(|member| start(member).expect("the member starts"));
     Connection::to(&members[0]).await.put("elected", "").await;
     for endpoint in members.iter().map(|member| &member.address) {
-        let endpoint = Endpoint::from_shared(format!("http://{endpoint}")).expect("it is an address");
-        let member = endpoint.connect().await.expect("it serves");
+        let endpoint = Endpoint::from_shared(format!("http://{endpoint}")).expect("the URL is valid");
+        let member = endpoint.connect().await.expect("the server responds");
         put_all(&member).await;
         let key = b"k".to_vec();
         let range_end = b"l".to_vec();
         let range =
             RangeRequest { key: key.clone(), range_end: range_end.clone(), ..RangeRequest::default() };
-        let read: RangeResponse = call_kv(member.clone(), "Range", range).await.expect("it is read");
+        let read: RangeResponse = call_kv(member.clone(), "Range", range).await.expect("the read succeeds");
         assert_eq!(read.kvs.len(), KEYS);
         let delete = DeleteRangeRequest { key, range_end, prev_kv: true };
         let deleted: DeleteRangeResponse =
-            call_kv(member, "DeleteRange", delete).await.expect("it is deleted");
+            call_kv(member, "DeleteRange", delete).await.expect("the delete succeeds");
         assert_eq!(deleted.prev_kvs, read.kvs);
     }
 }

@@ -21,7 +21,7 @@ use dkv::state_machine::StateMachine;
 struct Counting {
     content: ReferenceEngine,
     backlog_bytes: u64,
-    /// The flushes under way, each with its checkpoint if it is one.
+    /// The flushes in progress. A flush that is a checkpoint has its last entry.
     flushes: VecDeque<Option<EntryId>>,
 }
 
@@ -115,7 +115,7 @@ impl TableEngine for Counting {
     }
 }
 
-/// Lists the effects. It has no snapshot to load.
+/// Records the effects. Loading a snapshot fails.
 struct Trace(Vec<String>);
 
 impl Executor<Counting> for Trace {

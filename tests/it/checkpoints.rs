@@ -51,7 +51,7 @@ fn announcement(from: NodeId, term: u64, index: u64) -> Input {
 
 /// The effects that concern stores and snapshots.
 #[derive(Debug, PartialEq)]
-enum Seen {
+enum StoreEffect {
     Copy(CopyWork),
     Mark(EntryId),
     Load(EntryId),
@@ -59,13 +59,13 @@ enum Seen {
     FileWork,
 }
 
-fn step(host: &mut Host, input: Input) -> Vec<Seen> {
+fn step(host: &mut Host, input: Input) -> Vec<StoreEffect> {
     let seen = |effect| match effect {
-        Effect::Copy(work) => Some(Seen::Copy(work)),
-        Effect::Write(write) => write.snapshot.map(|snapshot| Seen::Mark(snapshot.last)),
-        Effect::Apply(ApplyWork::Load(snapshot)) => Some(Seen::Load(snapshot.last)),
-        Effect::Apply(ApplyWork::Entries { snapshot: Some(_), .. }) => Some(Seen::TakeSnapshot),
-        Effect::Snapshot(_) => Some(Seen::FileWork),
+        Effect::Copy(work) => Some(StoreEffect::Copy(work)),
+        Effect::Write(write) => write.snapshot.map(|snapshot| StoreEffect::Mark(snapshot.last)),
+        Effect::Apply(ApplyWork::Load(snapshot)) => Some(StoreEffect::Load(snapshot.last)),
+        Effect::Apply(ApplyWork::Entries { snapshot: Some(_), .. }) => Some(StoreEffect::TakeSnapshot),
+        Effect::Snapshot(_) => Some(StoreEffect::FileWork),
         _ => None,
     };
     host.step(Duration::ZERO, input).into_iter().filter_map(seen).collect()
@@ -74,7 +74,7 @@ fn step(host: &mut Host, input: Input) -> Vec<Seen> {
 /// Follower `B`, which copies from `A` up to entry 5.
 fn copying() -> Host {
     let (mut host, ..) = start(B, &[A, B, C]);
-    assert_eq!(step(&mut host, announcement(A, 1, 5)), [Seen::Copy(CopyWork::Reach(A, at(5)))]);
+    assert_eq!(step(&mut host, announcement(A, 1, 5)), [StoreEffect::Copy(CopyWork::Reach(A, at(5)))]);
     host
 }
 
@@ -89,7 +89,7 @@ fn leader() -> (Host, EntryId) {
             Effect::Apply(ApplyWork::Entries { entries, .. }) => {
                 let applied = entries
                     .iter()
-                    .filter_map(|entry| Some((entry.id, store.apply(entry).expect("it is valid")?)));
+                    .filter_map(|entry| Some((entry.id, store.apply(entry).expect("the entry is valid")?)));
                 let responses = applied.collect();
                 roster.members = store.engine().members().clone();
                 effects.extend(host.step(Duration::ZERO, Input::Roster(roster.clone())));
@@ -107,7 +107,7 @@ fn leader() -> (Host, EntryId) {
 fn only_another_checkpoint_moves_the_goal() {
     let mut host = copying();
     assert_eq!(step(&mut host, announcement(A, 1, 5)), []);
-    assert_eq!(step(&mut host, announcement(A, 1, 9)), [Seen::Copy(CopyWork::Reach(A, at(9)))]);
+    assert_eq!(step(&mut host, announcement(A, 1, 9)), [StoreEffect::Copy(CopyWork::Reach(A, at(9)))]);
 }
 
 #[test]
@@ -115,8 +115,15 @@ fn an_accepted_copy_is_loaded_once_its_mark_is_durable() {
     let mut host = copying();
     let seen = step(&mut host, Input::Copied(at(5)));
     // The last effect finds no copy to discard, because the accepted one is kept.
-    assert_eq!(seen, [Seen::Mark(at(5)), Seen::Copy(CopyWork::Accepted), Seen::Copy(CopyWork::Cancel)]);
-    assert_eq!(step(&mut host, Input::Report(ReplicaInput::Persisted(1))), [Seen::Load(at(5))]);
+    assert_eq!(
+        seen,
+        [
+            StoreEffect::Mark(at(5)),
+            StoreEffect::Copy(CopyWork::Accepted),
+            StoreEffect::Copy(CopyWork::Cancel)
+        ]
+    );
+    assert_eq!(step(&mut host, Input::Report(ReplicaInput::Persisted(1))), [StoreEffect::Load(at(5))]);
     assert_eq!(step(&mut host, announcement(A, 1, 5)), []);
 }
 
@@ -124,10 +131,10 @@ fn an_accepted_copy_is_loaded_once_its_mark_is_durable() {
 fn a_copy_of_a_former_goal_is_declined() {
     let mut host = copying();
     step(&mut host, announcement(A, 1, 9));
-    assert_eq!(step(&mut host, Input::Copied(at(5))), [Seen::Copy(CopyWork::Declined)]);
+    assert_eq!(step(&mut host, Input::Copied(at(5))), [StoreEffect::Copy(CopyWork::Declined)]);
     assert_eq!(
         step(&mut host, Input::Copied(at(9)))[..2],
-        [Seen::Mark(at(9)), Seen::Copy(CopyWork::Accepted)]
+        [StoreEffect::Mark(at(9)), StoreEffect::Copy(CopyWork::Accepted)]
     );
 }
 
@@ -135,26 +142,26 @@ fn a_copy_of_a_former_goal_is_declined() {
 fn a_new_leader_cancels_the_copy() {
     let mut host = copying();
     let heartbeat = packet(C, 2, Message::Heartbeat { commit: Index::ZERO, round: 0 });
-    assert_eq!(step(&mut host, heartbeat), [Seen::Copy(CopyWork::Cancel)]);
-    assert_eq!(step(&mut host, Input::Copied(at(5))), [Seen::Copy(CopyWork::Declined)]);
-    assert_eq!(step(&mut host, announcement(C, 2, 5)), [Seen::Copy(CopyWork::Reach(C, at(5)))]);
+    assert_eq!(step(&mut host, heartbeat), [StoreEffect::Copy(CopyWork::Cancel)]);
+    assert_eq!(step(&mut host, Input::Copied(at(5))), [StoreEffect::Copy(CopyWork::Declined)]);
+    assert_eq!(step(&mut host, announcement(C, 2, 5)), [StoreEffect::Copy(CopyWork::Reach(C, at(5)))]);
 }
 
 #[test]
 fn a_file_at_the_same_entry_does_not_install_a_checkpoint() {
     let mut host = copying();
     assert_eq!(step(&mut host, Input::Report(ReplicaInput::SnapshotInstalled(at(5)))), []);
-    assert_eq!(step(&mut host, Input::Copied(at(5)))[0], Seen::Mark(at(5)));
+    assert_eq!(step(&mut host, Input::Copied(at(5)))[0], StoreEffect::Mark(at(5)));
 }
 
 #[test]
 fn repeated_requests_for_a_checkpoint_order_one_snapshot() {
     let (mut host, last) = leader();
     assert_eq!(step(&mut host, Input::CheckpointWanted(last.index.next())), []);
-    assert_eq!(step(&mut host, Input::CheckpointWanted(last.index)), [Seen::TakeSnapshot]);
+    assert_eq!(step(&mut host, Input::CheckpointWanted(last.index)), [StoreEffect::TakeSnapshot]);
     assert_eq!(step(&mut host, Input::CheckpointWanted(last.index)), []);
     let written = ReplicaInput::SnapshotWritten { last, size_bytes: 0, checksum: 0 };
-    assert_eq!(step(&mut host, Input::Report(written)), [Seen::Mark(last)]);
+    assert_eq!(step(&mut host, Input::Report(written)), [StoreEffect::Mark(last)]);
     assert_eq!(step(&mut host, Input::CheckpointWanted(last.index)), []);
 }
 

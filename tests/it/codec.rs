@@ -25,7 +25,8 @@ use proptest::sample::Index as Place;
 
 // --- what must hold --------------------------------------------------------------------------------
 
-/// The value survives its bytes, wherever they are put, and no part of them is enough.
+/// Asserts that the value round-trips, also at an offset in a buffer, and that truncated or extended bytes are
+/// rejected.
 fn lossless<T: Wire + PartialEq + Debug>(value: &T) {
     let bytes = to_bytes(value);
     assert_eq!(from_bytes::<T>(&bytes).as_ref(), Ok(value));
@@ -35,14 +36,14 @@ fn lossless<T: Wire + PartialEq + Debug>(value: &T) {
     assert_eq!(buffer[..3], [0xAA; 3]);
     assert_eq!(buffer[3..], bytes);
     for length in 0..bytes.len() {
-        let error = from_bytes::<T>(&bytes[..length]).expect_err("a part is not the whole");
+        let error = from_bytes::<T>(&bytes[..length]).expect_err("a truncated encoding is rejected");
         assert!(error.offset <= length, "{error} of {length}");
     }
-    let error = from_bytes::<T>(&[&bytes[..], &[0]].concat()).expect_err("nothing follows a value");
+    let error = from_bytes::<T>(&[&bytes[..], &[0]].concat()).expect_err("trailing bytes are rejected");
     assert_eq!(error.offset, bytes.len());
 }
 
-/// The bytes are refused at a place in them, or they are the only ones that mean what they mean.
+/// Asserts that the bytes are either rejected at an offset within them, or are the only encoding of their value.
 fn harmless<T: Wire>(bytes: &[u8]) -> Option<T> {
     match from_bytes::<T>(bytes) {
         Ok(value) => {
@@ -56,7 +57,7 @@ fn harmless<T: Wire>(bytes: &[u8]) -> Option<T> {
     }
 }
 
-/// Every type, on the same bytes.
+/// Decodes the same bytes as every type.
 fn all_harmless(bytes: &[u8]) {
     harmless::<Payload<Bytes>>(bytes);
     harmless::<Entry<Bytes>>(bytes);
@@ -70,18 +71,18 @@ fn all_harmless(bytes: &[u8]) {
     harmless::<kv::Snapshot>(bytes);
     machine::all_harmless(bytes);
     if let Some(envelope) = harmless::<Envelope<Bytes>>(bytes) {
-        newcomer_takes(envelope);
+        empty_node_receives(envelope);
     }
     if let Some(write) = harmless::<Write<Bytes>>(bytes) {
-        newcomer_writes(write);
+        apply_to_empty_disk(write);
     }
     if let Some(disk) = harmless::<Durable<Bytes>>(bytes) {
         node_starts_from(&disk);
     }
 }
 
-/// A node without a log asserts nothing about such a message, whatever it is, and can still act.
-fn newcomer_takes(envelope: Envelope<Bytes>) {
+/// A node with an empty log handles any decoded message and a later timeout without a panic.
+fn empty_node_receives(envelope: Envelope<Bytes>) {
     let disk = Durable::empty();
     let (mut node, _) = Node::<Bytes>::restore(envelope.to, Limits::default(), &disk, Index::ZERO);
     let _ = node.step(Input::Message(envelope.clone()));
@@ -89,8 +90,8 @@ fn newcomer_takes(envelope: Envelope<Bytes>) {
     let _ = node.step(Input::Timeout(Timer::Election));
 }
 
-/// A write that starts at the beginning fits an empty disk and leaves one that can be read again.
-fn newcomer_writes(write: Write<Bytes>) {
+/// A write that fits an empty disk must leave a disk that round-trips.
+fn apply_to_empty_disk(write: Write<Bytes>) {
     let base = write.purge.map_or(EntryId::ZERO, |purge| purge.to);
     let fits = write.entries.first().is_none_or(|first| first.id.index == base.index.next());
     let is_whole = write.snapshot.as_ref().map_or(EntryId::ZERO, |snapshot| snapshot.last) == base;
@@ -147,8 +148,8 @@ fn payload() -> impl Strategy<Value = Payload<Bytes>> {
 }
 
 fn snapshot_at(last: EntryId) -> impl Strategy<Value = SnapshotMeta> {
-    let of_nobody = Just(Configuration::default());
-    let configuration = prop_oneof![1 => of_nobody, 4 => configuration()];
+    let empty = Just(Configuration::default());
+    let configuration = prop_oneof![1 => empty, 4 => configuration()];
     (configuration, any::<u64>(), any::<u32>()).prop_map(move |(mut configuration, size_bytes, checksum)| {
         if last == EntryId::ZERO {
             configuration.outgoing = None;
@@ -157,10 +158,10 @@ fn snapshot_at(last: EntryId) -> impl Strategy<Value = SnapshotMeta> {
     })
 }
 
-/// A log after `prev`.
+/// Consecutive entries that follow `prev`.
 fn entries_after(prev: EntryId) -> impl Strategy<Value = Vec<Entry<Bytes>>> {
-    let room = (COUNTER_MAX - prev.index.0).min(5) as usize;
-    vec((0..3u64, payload()), 0..=room).prop_map(move |steps| {
+    let count_max = (COUNTER_MAX - prev.index.0).min(5) as usize;
+    vec((0..3u64, payload()), 0..=count_max).prop_map(move |steps| {
         let mut last = EntryId { term: prev.term.max(Term(1)), ..prev };
         let entry = |(rise, payload): (u64, _)| {
             let term = Term((last.term.0 + rise).min(COUNTER_MAX));
@@ -247,7 +248,7 @@ fn envelope() -> impl Strategy<Value = Envelope<Bytes>> {
     })
 }
 
-/// A state of the disk that a node may leave: a log, the snapshot of a prefix, a shorter prefix purged.
+/// A valid disk state: a log, a snapshot of a prefix of it, and a purge point at or before the snapshot.
 fn disk() -> impl Strategy<Value = Durable<Bytes>> {
     let log = position().prop_flat_map(|purged| (Just(purged), entries_after(purged)));
     let covered = (log, any::<Place>()).prop_flat_map(|((purged, entries), place)| {
@@ -350,7 +351,7 @@ fn command() -> impl Strategy<Value = kv::Command> {
 
 // --- properties ------------------------------------------------------------------------------------
 
-/// Damage of a kind that random bytes rarely show: near a valid encoding.
+/// A small corruption of a valid encoding, which random bytes would rarely produce.
 #[derive(Clone, Debug)]
 enum Damage {
     Flip(Place, u8),
@@ -410,13 +411,13 @@ proptest! {
     fn every_message_survives(envelope in envelope()) {
         lossless(&envelope);
         lossless(&envelope.message);
-        newcomer_takes(envelope);
+        empty_node_receives(envelope);
     }
 
     #[test]
     fn every_write_survives(write in write()) {
         lossless(&write);
-        newcomer_writes(write);
+        apply_to_empty_disk(write);
     }
 
     #[test]

@@ -307,11 +307,11 @@ fn every_message_has_its_rows_and_they_are_true() {
     );
     for message in messages {
         let name = format!("{:?}", message.kind());
-        let leaves = match Raft::route(message.kind()) {
+        let route = match Raft::route(message.kind()) {
             Route::Now => "now",
             Route::AfterSync => "after sync",
         };
-        assert_eq!(row(&protocol, 0, &name).last(), Some(&leaves), "{name} in docs/internals/protocol.md");
+        assert_eq!(row(&protocol, 0, &name).last(), Some(&route), "{name} in docs/internals/protocol.md");
         let bytes = to_bytes(&message);
         let documented = row(&formats, 1, &name);
         assert_eq!(documented[0].parse(), Ok(bytes[0]), "the tag of {name} in docs/internals/formats.md");

@@ -36,13 +36,13 @@ fn a_batch_costs_one_wake_up() {
     let mut batch = Vec::new();
     assert_eq!(task.poll(&mut pin!(receiver.take(&mut batch))), Poll::Pending);
     for number in 0..5 {
-        sender.push(number).expect("there is room");
+        sender.push(number).expect("the queue has capacity");
     }
     assert_eq!(task.woken(), 1);
     assert_eq!(task.poll(&mut pin!(receiver.take(&mut batch))), Poll::Ready(Ok(())));
     assert_eq!(batch, [0, 1, 2, 3, 4]);
-    sender.push(5).expect("there is room");
-    assert_eq!(task.woken(), 1, "who does not sleep is not woken");
+    sender.push(5).expect("the queue has capacity");
+    assert_eq!(task.woken(), 1, "a consumer that is not waiting is not woken");
 }
 
 #[test]
@@ -60,14 +60,14 @@ fn a_full_queue_gives_the_value_back() {
 fn the_memory_of_a_batch_is_used_again() {
     let (sender, mut receiver) = queue(100);
     let mut batch = Vec::new();
-    let mut places = Vec::new();
+    let mut addresses = Vec::new();
     for _ in 0..4 {
-        (0..100).for_each(|number| sender.push(number).expect("there is room"));
+        (0..100).for_each(|number| sender.push(number).expect("the queue has capacity"));
         assert_eq!(block_on(receiver.take(&mut batch)), Ok(()));
-        places.push(batch.as_ptr());
+        addresses.push(batch.as_ptr());
         batch.clear();
     }
-    assert_eq!(places[..2], places[2..]);
+    assert_eq!(addresses[..2], addresses[2..]);
 }
 
 #[test]
@@ -92,7 +92,10 @@ fn a_consumer_that_goes_answers_everybody() {
     drop(receiver);
     assert_eq!(block_on(pending), Err(Closed));
     let (responder, pending) = answer::<u8>();
-    assert!(matches!(sender.push(responder), Err(Refused::Closed(_))), "and it is dropped here");
+    assert!(
+        matches!(sender.push(responder), Err(Refused::Closed(_))),
+        "the refused responder is dropped here"
+    );
     assert_eq!(block_on(pending), Err(Closed));
 }
 
@@ -180,7 +183,7 @@ fn a_sync_that_fails_is_announced_to_nobody() {
     outcomes.push(write(1));
     let sync = |batch: &mut Vec<(u32, _)>| {
         let is_second = batch[0].0 == 2;
-        // What comes during the first sync is the second batch.
+        // Writes that arrive during the first sync form the second batch.
         if !is_second {
             outcomes.extend([write(2), write(2)]);
         }
@@ -189,19 +192,22 @@ fn a_sync_that_fails_is_announced_to_nobody() {
     assert_eq!(commit_in_groups(&mut writes, sync, |count| announced.push(count)), Err("the disk failed"));
     assert_eq!(announced, [1]);
     drop(writes);
-    assert!(outcomes.into_iter().all(|outcome| block_on(outcome) == Err(Closed)), "everybody is answered");
+    assert!(
+        outcomes.into_iter().all(|outcome| block_on(outcome) == Err(Closed)),
+        "every writer learns that the queue is closed"
+    );
 }
 
 #[test]
 fn a_read_is_served_by_a_round_that_began_after_it_came() {
     let mut rounds = Rounds::<&str>::default();
-    assert!(!rounds.begin(), "there is nobody");
+    assert!(!rounds.begin(), "no read is waiting");
     rounds.join("first");
     assert!(rounds.begin());
     rounds.join("late");
-    assert!(!rounds.begin(), "one is under way");
+    assert!(!rounds.begin(), "a round is in progress");
     assert_eq!(rounds.end(), ["first"]);
     assert!(rounds.begin());
     assert_eq!(rounds.end(), ["late"]);
-    assert_eq!(rounds.end(), [""; 0], "no round, nobody");
+    assert_eq!(rounds.end(), [""; 0], "no round is in progress");
 }

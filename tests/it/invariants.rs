@@ -20,8 +20,8 @@ type Plain = Node<u8>;
 const N0: NodeId = NodeId(0);
 const N1: NodeId = NodeId(1);
 
-fn breaks(verdict: Verdict, invariant: Invariant, detail: &str) {
-    let violation = verdict.expect_err("it does not hold");
+fn assert_violates(verdict: Verdict, invariant: Invariant, detail: &str) {
+    let violation = verdict.expect_err("the invariant is violated");
     assert_eq!(violation.invariant, invariant);
     assert_eq!(violation.to_string(), format!("{} violated: {detail}", invariant.name()));
 }
@@ -34,7 +34,7 @@ fn in_term(term: u64, voted_for: Option<NodeId>) -> HardState {
     HardState { term: Term(term), voted_for }
 }
 
-/// A follower in term 5 that holds these entries and has applied the first so many.
+/// A follower in term 5 that holds `entries` and has applied the first `applied` of them.
 fn follower(id: NodeId, entries: &[Entry<u8>], applied: u64) -> Plain {
     let disk = Durable {
         hard_state: in_term(5, Some(N0)),
@@ -48,14 +48,14 @@ fn follower(id: NodeId, entries: &[Entry<u8>], applied: u64) -> Plain {
     Node::restore(id, Limits::default(), &disk, Index(applied)).0
 }
 
-/// The founding leader of term 1.
-fn founder(id: NodeId) -> Plain {
+/// The leader of term 1 in a newly bootstrapped cluster.
+fn bootstrap_leader(id: NodeId) -> Plain {
     let genesis = Durable::genesis(id, Configuration::of_voters([N0, N1]));
     Node::bootstrap(id, Limits::default(), &genesis).0
 }
 
-/// A node that leads alone, in term 1 or a later one.
-fn alone(id: NodeId, elections: u64) -> Plain {
+/// The leader of a single-node cluster after `elections` elections.
+fn sole_leader(id: NodeId, elections: u64) -> Plain {
     let genesis = Durable::genesis(id, Configuration::of_voters([id]));
     let mut node = Node::bootstrap(id, Limits::default(), &genesis).0;
     for _ in 0..elections {
@@ -74,16 +74,16 @@ fn alone(id: NodeId, elections: u64) -> Plain {
 
 #[test]
 fn two_leaders_of_one_term_break_election_safety() {
-    let a = founder(N0);
-    let b = founder(N1);
-    breaks(election_safety(&a, &b), Invariant::ElectionSafety, "n0 and n1 lead term 1");
-    assert_eq!(election_safety(&a, &a), Ok(()), "a node is no rival of itself");
+    let a = bootstrap_leader(N0);
+    let b = bootstrap_leader(N1);
+    assert_violates(election_safety(&a, &b), Invariant::ElectionSafety, "n0 and n1 lead term 1");
+    assert_eq!(election_safety(&a, &a), Ok(()), "a node does not conflict with itself");
     let genesis = Durable::genesis(N0, Configuration::of_voters([N0, N1]));
     let follows = Plain::bootstrap(N1, Limits::default(), &genesis).0;
     assert_eq!(follows.term(), a.term());
     assert_eq!(election_safety(&a, &follows), Ok(()), "one of them follows");
     assert_eq!(election_safety(&follows, &a), Ok(()), "one of them follows");
-    let later = alone(N1, 1);
+    let later = sole_leader(N1, 1);
     assert!(later.is_leader() && later.term() > a.term());
     assert_eq!(election_safety(&a, &later), Ok(()), "leaders of two terms");
 }
@@ -92,16 +92,20 @@ fn two_leaders_of_one_term_break_election_safety() {
 fn equal_ids_with_other_content_or_another_past_break_log_matching() {
     let a = follower(N0, &[entry(1, 1, 7), entry(2, 2, 8)], 0);
     assert_eq!(log_matching(&a, &follower(N1, &[entry(1, 1, 7), entry(2, 2, 8)], 0)), Ok(()));
-    assert_eq!(log_matching(&a, &follower(N1, &[entry(1, 1, 7), entry(2, 3, 9)], 0)), Ok(()), "other ids");
+    assert_eq!(
+        log_matching(&a, &follower(N1, &[entry(1, 1, 7), entry(2, 3, 9)], 0)),
+        Ok(()),
+        "the entry ids differ"
+    );
     assert_eq!(log_matching(&a, &follower(N1, &[entry(1, 1, 7)], 0)), Ok(()), "a shorter log");
     let content = follower(N1, &[entry(1, 1, 7), entry(2, 2, 9)], 0);
-    breaks(
+    assert_violates(
         log_matching(&a, &content),
         Invariant::LogMatching,
         "n0 and n1 have different payloads for entry 2@2",
     );
     let past = follower(N1, &[entry(1, 2, 7), entry(2, 2, 8)], 0);
-    breaks(
+    assert_violates(
         log_matching(&a, &past),
         Invariant::LogMatching,
         "n0 and n1 match at 2@2 but differ at the previous index",
@@ -114,19 +118,19 @@ fn different_committed_entries_break_state_machine_safety() {
     let b = |second, applied| follower(N1, &[entry(1, 1, 7), second], applied);
     assert_eq!(state_machine_safety(&a, &b(entry(2, 2, 8), 2)), Ok(()));
     assert_eq!(state_machine_safety(&a, &b(entry(2, 3, 8), 1)), Ok(()), "only one has committed it");
-    breaks(
+    assert_violates(
         state_machine_safety(&a, &b(entry(2, 3, 8), 2)),
         Invariant::StateMachineSafety,
         "n0 committed 2@2 where n1 committed 2@3",
     );
-    assert!(state_machine_safety(&a, &b(entry(2, 2, 9), 2)).is_err(), "another content");
+    assert!(state_machine_safety(&a, &b(entry(2, 2, 9), 2)).is_err(), "the payloads differ");
 }
 
 #[test]
 fn a_falling_term_breaks_term_monotonic() {
     assert_eq!(term_monotonic(N0, in_term(4, None), in_term(4, None)), Ok(()));
     assert_eq!(term_monotonic(N0, in_term(4, None), in_term(5, None)), Ok(()));
-    breaks(
+    assert_violates(
         term_monotonic(N0, in_term(4, None), in_term(3, None)),
         Invariant::TermMonotonic,
         "n0 fell from term 4 to 3",
@@ -143,11 +147,11 @@ fn a_vote_that_is_changed_or_taken_back_in_its_term_breaks_vote_stability() {
     for (after, name) in [(Some(N1), "n1"), (None, "nobody")] {
         let verdict = vote_stability(N1, voted, in_term(4, after));
         let detail = format!("n1 changed its vote in term 4 from n0 to {name}");
-        breaks(verdict, Invariant::VoteStability, &detail);
+        assert_violates(verdict, Invariant::VoteStability, &detail);
     }
 }
 
-/// A call for an election by n2 in term 2 that reaches a node.
+/// The vote or pre-vote request of n2 in term 2, as the invariant sees it when it reaches `node`.
 fn call(node: &Plain, message: Message<u8>) -> Option<Call> {
     Call::reaching(node, &Envelope { from: NodeId(2), to: node.id(), term: Term(2), message })
 }
@@ -156,34 +160,49 @@ fn call(node: &Plain, message: Message<u8>) -> Option<Call> {
 fn a_leader_that_is_heard_gives_way_to_whom_it_asked_and_to_nobody_else() {
     let request = |transfer| Message::RequestVote { last_log: EntryId::ZERO, transfer };
     let genesis = Durable::genesis(N0, Configuration::of_voters([N0, N1]));
-    let loyal: Plain = Node::bootstrap(N1, Limits::default(), &genesis).0;
-    let moved = follower(N1, &[], 0);
-    let held = loyal.hard_state();
-    assert_eq!(call(&moved, request(false)), None, "it hears no leader");
-    assert_eq!(call(&loyal, Message::Heartbeat { commit: Index(0), round: 0 }), None, "no call");
-    assert!(call(&founder(N0), request(false)).is_some(), "a leader hears itself");
-    let whether = Message::PreVote { last_log: EntryId::ZERO };
-    assert!(call(&founder(N0), whether).is_some(), "to ask whether it could succeed is a call too");
+    let with_leader: Plain = Node::bootstrap(N1, Limits::default(), &genesis).0;
+    let in_later_term = follower(N1, &[], 0);
+    let hard_state = with_leader.hard_state();
+    assert_eq!(call(&in_later_term, request(false)), None, "the node has no active leader");
+    assert_eq!(
+        call(&with_leader, Message::Heartbeat { commit: Index(0), round: 0 }),
+        None,
+        "a heartbeat is not a vote request"
+    );
+    assert!(
+        call(&bootstrap_leader(N0), request(false)).is_some(),
+        "a leader counts as its own active leader"
+    );
+    let pre_vote = Message::PreVote { last_log: EntryId::ZERO };
+    assert!(call(&bootstrap_leader(N0), pre_vote).is_some(), "a pre-vote request counts too");
 
-    let by_itself = call(&loyal, request(false)).expect("the leader is heard");
+    let unsolicited = call(&with_leader, request(false)).expect("the leader is active");
     let detail = "n1 supported n2 although the leader of term 1 is active";
-    assert_eq!(leader_stability(by_itself, held, &loyal, &[]), Ok(()));
-    breaks(leader_stability(by_itself, held, &moved, &[]), Invariant::LeaderStability, detail);
+    assert_eq!(leader_stability(unsolicited, hard_state, &with_leader, &[]), Ok(()));
+    assert_violates(
+        leader_stability(unsolicited, hard_state, &in_later_term, &[]),
+        Invariant::LeaderStability,
+        detail,
+    );
     for granted in [false, true] {
         let message = Message::PreVoteResponse { asked_in: Term(1), granted };
         let answer = Envelope { from: N1, to: NodeId(2), term: Term(1), message };
-        let verdict = leader_stability(by_itself, held, &loyal, &[answer]);
+        let verdict = leader_stability(unsolicited, hard_state, &with_leader, &[answer]);
         if granted {
-            breaks(verdict, Invariant::LeaderStability, detail);
+            assert_violates(verdict, Invariant::LeaderStability, detail);
         } else {
             assert_eq!(verdict, Ok(()));
         }
     }
 
-    let asked = call(&loyal, request(true)).expect("the leader is heard");
+    let for_transfer = call(&with_leader, request(true)).expect("the leader is active");
     let detail = "n1 ignored n2's vote request for a leadership transfer in term 2";
-    assert_eq!(leader_stability(asked, held, &moved, &[]), Ok(()));
-    breaks(leader_stability(asked, held, &loyal, &[]), Invariant::LeaderStability, detail);
+    assert_eq!(leader_stability(for_transfer, hard_state, &in_later_term, &[]), Ok(()));
+    assert_violates(
+        leader_stability(for_transfer, hard_state, &with_leader, &[]),
+        Invariant::LeaderStability,
+        detail,
+    );
 }
 
 #[test]
@@ -198,10 +217,14 @@ fn who_campaigns_is_a_voter_or_may_still_be_one() {
     let both = Payload::Configuration(Configuration::of_voters([N0, N1]).into());
     let return_of_n0 = Entry { id: EntryId::new(Term(1), Index(2)), payload: both };
     let coming_back = follower(N0, &[removal.clone(), return_of_n0], 1);
-    assert_eq!(check_step(&campaigned(&coming_back), &coming_back), Ok(()), "it may be a voter already");
+    assert_eq!(
+        check_step(&campaigned(&coming_back), &coming_back),
+        Ok(()),
+        "the node may already be a voter again"
+    );
     let removed = follower(N0, &[removal], 1);
     let verdict = check_step(&campaigned(&removed), &removed);
-    breaks(
+    assert_violates(
         verdict,
         Invariant::LeaderStability,
         "n0 campaigns or leads in term 5 although it knows it is not a voter",
@@ -218,14 +241,14 @@ fn a_step_is_judged_in_memory_and_on_disk() {
     let later = in_term(6, None);
     let other = in_term(5, Some(N1));
     for before in [Vitals { hard_state: later, ..same }, Vitals { durable: later, ..same }] {
-        breaks(check_step(&before, &after), Invariant::TermMonotonic, "n1 fell from term 6 to 5");
+        assert_violates(check_step(&before, &after), Invariant::TermMonotonic, "n1 fell from term 6 to 5");
     }
     for before in [Vitals { hard_state: other, ..same }, Vitals { durable: other, ..same }] {
         let detail = "n1 changed its vote in term 5 from n1 to n0";
-        breaks(check_step(&before, &after), Invariant::VoteStability, detail);
+        assert_violates(check_step(&before, &after), Invariant::VoteStability, detail);
     }
     assert_eq!(check_step(&Vitals { commit: Index(0), ..same }, &after), Ok(()));
-    breaks(
+    assert_violates(
         check_step(&Vitals { commit: Index(2), ..same }, &after),
         Invariant::CommitMonotonic,
         "n1 went back from commit 2 to 1",
@@ -234,19 +257,19 @@ fn a_step_is_judged_in_memory_and_on_disk() {
 
 #[test]
 fn a_leader_that_loses_or_changes_entries_breaks_leader_append_only() {
-    let mut leader = alone(N0, 1);
+    let mut leader = sole_leader(N0, 1);
     let term = leader.term();
     let _ = leader.step(Input::Propose { commands: vec![1, 2], expected_term: None });
     let same = Vitals::of(&leader);
     assert_eq!(same.leads, Some(term));
     assert_eq!(check_step(&same, &leader), Ok(()));
-    let first = leader.log().entries().next().expect("it appended").id;
+    let first = leader.log().entries().next().expect("the leader has appended entries").id;
     assert_eq!(check_step(&Vitals { last: first, ..same }, &leader), Ok(()), "it only appended");
     let longer = Vitals { last: EntryId::new(term, same.last.index.next()), ..same };
     let other = Vitals { last: EntryId::new(Term(1), same.last.index), ..same };
     for before in [longer, other] {
         let detail = format!("leader n0 lost or changed {}", before.last);
-        breaks(check_step(&before, &leader), Invariant::LeaderAppendOnly, &detail);
+        assert_violates(check_step(&before, &leader), Invariant::LeaderAppendOnly, &detail);
         for leads in [None, Some(Term(1))] {
             assert_eq!(check_step(&Vitals { leads, ..before }, &leader), Ok(()), "it did not lead this term");
         }

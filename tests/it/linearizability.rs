@@ -23,13 +23,13 @@ use self::drafts::{Drafts, drafts};
 use crate::kit::cases::config;
 use crate::kit::sequential_store::{Store, is_explained, values_fit};
 
-/// Cases of a run in which nobody asked for a number.
+/// The number of cases if `PROPTEST_CASES` is not set.
 const CASES: u32 = 20_000;
 
-/// More than any search of these tests needs.
+/// A step limit that no search in these tests reaches.
 const STEPS_MAX: u64 = 10_000_000;
 
-fn is_convicted(verdict: &Verdict) -> bool {
+fn is_violation(verdict: &Verdict) -> bool {
     match verdict {
         Verdict::NoViolation { .. } => false,
         Verdict::Violation(_) => true,
@@ -42,40 +42,40 @@ fn print(history: &[Operation], start: &Start) -> String {
     format!("{start:?}{}", lines.collect::<String>())
 }
 
-/// What became of histories that are not linearizable, and how many are.
+/// Counts the linearizable histories, and how many of the others the checker detected or missed.
 #[derive(Debug, Default)]
 struct Tally {
     linearizable: u32,
-    /// With every outcome known.
-    convicted: u32,
-    acquitted: u32,
-    /// With some unknown.
-    convicted_unknown: u32,
-    acquitted_unknown: u32,
+    /// Non-linearizable histories in which every outcome is known.
+    detected: u32,
+    missed: u32,
+    /// Non-linearizable histories with an unknown outcome.
+    detected_unknown: u32,
+    missed_unknown: u32,
 }
 
-fn judge(
+fn compare_with_brute_force(
     cases: impl Strategy<Value = Drafts>,
-    judge: impl Fn(&[Operation], &Start) -> Result<bool, String>,
+    checker: impl Fn(&[Operation], &Start) -> Result<bool, String>,
 ) -> Tally {
     let tally = RefCell::new(Tally::default());
     let run = TestRunner::new(config(CASES)).run(&cases, |drafts| {
         let (history, store) = drafts.history();
         let start = store.start();
-        let is_right = is_explained(&history, &store, |told, would| told == would);
-        let is_convicted =
-            judge(&history, &start).map_err(|what| TestCaseError::fail(what + &print(&history, &start)))?;
-        if is_right && is_convicted {
-            return Err(TestCaseError::fail(format!("convicted wrongly: {}", print(&history, &start))));
+        let is_linearizable = is_explained(&history, &store, |actual, expected| actual == expected);
+        let is_violation =
+            checker(&history, &start).map_err(|what| TestCaseError::fail(what + &print(&history, &start)))?;
+        if is_linearizable && is_violation {
+            return Err(TestCaseError::fail(format!("false alarm: {}", print(&history, &start))));
         }
         let is_known = history.iter().all(|operation| operation.returned.is_some());
         let mut tally = tally.borrow_mut();
-        let count = match (is_right, is_convicted, is_known) {
+        let count = match (is_linearizable, is_violation, is_known) {
             (true, ..) => &mut tally.linearizable,
-            (_, true, true) => &mut tally.convicted,
-            (_, false, true) => &mut tally.acquitted,
-            (_, true, false) => &mut tally.convicted_unknown,
-            (_, false, false) => &mut tally.acquitted_unknown,
+            (_, true, true) => &mut tally.detected,
+            (_, false, true) => &mut tally.missed,
+            (_, true, false) => &mut tally.detected_unknown,
+            (_, false, false) => &mut tally.missed_unknown,
         };
         *count += 1;
         Ok(())
@@ -86,40 +86,46 @@ fn judge(
     tally.into_inner()
 }
 
-/// One key: the search says of the values what trying every order says, neither more nor less.
+/// On a single key, the value check agrees exactly with a brute-force search over all orders.
 #[test]
 fn the_values_of_a_key_are_judged_exactly() {
-    let tally = judge(drafts(false), |history, start| {
-        let is_right = is_explained(history, &Store::from(start), values_fit);
+    let tally = compare_with_brute_force(drafts(false), |history, start| {
+        let is_linearizable = is_explained(history, &Store::from(start), values_fit);
         match check_values(history, start, STEPS_MAX) {
-            Verdict::NoViolation { .. } if !is_right => Err("values acquitted wrongly: ".to_string()),
-            Verdict::Violation(violation) if is_right => {
-                Err(format!("values convicted wrongly: {violation}"))
+            Verdict::NoViolation { .. } if !is_linearizable => {
+                Err("the value check missed a violation: ".to_string())
             }
-            verdict => Ok(is_convicted(&verdict)),
+            Verdict::Violation(violation) if is_linearizable => {
+                Err(format!("false alarm of the value check: {violation}"))
+            }
+            verdict => Ok(is_violation(&verdict)),
         }
     });
     println!("values of one key: {tally:?}");
 }
 
-/// Two keys and transactions: the revisions convict nothing that is right, and what they acquit is counted.
+/// With transactions on two keys, the revision check raises no false alarm. The test counts the violations that it
+/// misses.
 #[test]
 #[ignore = "slow"]
 fn revisions_are_judged_exactly_if_every_outcome_is_known() {
-    let tally = judge(drafts(true), |history, start| Ok(check_revisions(history, start).is_err()));
+    let tally =
+        compare_with_brute_force(drafts(true), |history, start| Ok(check_revisions(history, start).is_err()));
     println!("revisions of two keys: {tally:?}");
-    assert_eq!(tally.acquitted, 0, "every outcome was known");
+    assert_eq!(tally.missed, 0, "no violation is missed if every outcome is known");
 }
 
 #[test]
 #[ignore = "slow"]
 fn both_checks_convict_nearly_all_that_is_wrong() {
     for several_keys in [false, true] {
-        let tally =
-            judge(drafts(several_keys), |history, start| Ok(is_convicted(&check(history, start, STEPS_MAX))));
+        let tally = compare_with_brute_force(drafts(several_keys), |history, start| {
+            Ok(is_violation(&check(history, start, STEPS_MAX)))
+        });
         println!("both checks, several keys {several_keys}: {tally:?}");
-        assert_eq!(tally.acquitted, 0, "every outcome was known");
-        // Measured: 97 in a hundred, of cases that are chosen to be hard: few operations, many of them unknown.
-        assert!(tally.convicted_unknown >= 19 * tally.acquitted_unknown, "{tally:?}");
+        assert_eq!(tally.missed, 0, "no violation is missed if every outcome is known");
+        // The measured detection rate is 97%. These cases are deliberately hard: they have few operations, and many
+        // outcomes are unknown.
+        assert!(tally.detected_unknown >= 19 * tally.missed_unknown, "{tally:?}");
     }
 }

@@ -9,7 +9,7 @@ fn payload(entry: &Entry<Bytes>) -> *const u8 {
     }
 }
 
-/// Where the payloads of everything that leaves in `ready` lie.
+/// The addresses of the payloads in the write and the messages of `ready`.
 fn payloads(ready: &Ready<Bytes>) -> Vec<*const u8> {
     let written = ready.write.iter().flat_map(|write| &write.entries);
     let sent = ready.messages.iter().flat_map(|envelope| match &envelope.message {
@@ -43,5 +43,8 @@ fn a_payload_lies_once_in_memory_at_a_follower() {
     let append = sent.into_iter().find(|envelope| envelope.to == NodeId(1)).expect("sent to every follower");
     let ready = follower.step(Input::Message(append));
     assert_eq!(payloads(&ready), [at], "the record for the disk shares the message's payload");
-    assert!(follower.log().entries().all(|entry| payload(entry) == at), "so does the log");
+    assert!(
+        follower.log().entries().all(|entry| payload(entry) == at),
+        "the log shares the message's payload"
+    );
 }

@@ -21,17 +21,21 @@ use dkv::replica::SnapshotPolicy;
 use crate::kit::in_process;
 use crate::kit::wait_while;
 
-/// Several snapshots' worth.
+/// Enough writes for several snapshots.
 const WRITES: usize = 12;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Starts a member on this disk and has a client use it, as long as it runs. Nothing of it is left afterwards.
-fn live<T>(disk: &Arc<SimulatedDisk>, usage: impl AsyncFnOnce(Client) -> T) -> std::io::Result<Option<T>> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("there is room");
+/// Starts a member on `disk` and runs `usage` with its client, until either ends. Then waits for the member's threads.
+fn with_member<T>(
+    disk: &Arc<SimulatedDisk>,
+    usage: impl AsyncFnOnce(Client) -> T,
+) -> std::io::Result<Option<T>> {
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime starts");
     let settings = Settings {
         snapshots: SnapshotPolicy { every_entries: 4, keep_entries: 1, ..SnapshotPolicy::default() },
-        ..in_process::settings(0, PATIENCE, PathBuf::new(), &[String::new()])
+        ..in_process::settings(0, REQUEST_TIMEOUT, PathBuf::new(), &[String::new()])
     };
     let outcome = runtime.block_on(async {
         let server = Server::<Raft>::start_on(Arc::clone(disk), &settings, Hub::default()).await?;
@@ -42,7 +46,7 @@ fn live<T>(disk: &Arc<SimulatedDisk>, usage: impl AsyncFnOnce(Client) -> T) -> s
         }
     });
     drop(runtime);
-    // Each of its threads has the disk until it ends.
+    // Each thread of the member holds the disk until it ends.
     wait_while(|| Arc::strong_count(disk) > 1);
     outcome
 }
@@ -55,23 +59,23 @@ fn a_server_comes_back_with_what_it_acknowledged_whenever_the_power_goes() {
         let disk = Arc::new(SimulatedDisk::new());
         disk.fail_at(operation, Fault::PowerLoss);
         let mut written = Vec::new();
-        // It may not even start.
-        let ended = live(&disk, async |client| {
+        // The fault may hit before the member has started.
+        let ended = with_member(&disk, async |client| {
             for number in 0..WRITES {
                 let key = format!("k{number}");
                 let put = Command::new(Op::Put(Put::new(key.as_str(), "here")));
                 if client.propose(&put).await.is_err() {
-                    // Whoever runs it hears why.
+                    // The server stops with the disk's error, which ends the run.
                     return pending().await;
                 }
                 written.push(key);
             }
         });
         disk.crash(&mut random);
-        let view = live(&disk, async |client| client.read().await)
+        let view = with_member(&disk, async |client| client.read().await)
             .unwrap_or_else(|error| panic!("after operation {operation}, {written:?} written: {error}"))
-            .expect("nothing fails any more")
-            .expect("it leads alone");
+            .expect("the disk no longer fails")
+            .expect("the sole member is the leader");
         for key in &written {
             assert!(view.get(key.as_bytes()).expect("memory does not fail").is_some(), "{operation}: {key}");
         }

@@ -30,7 +30,7 @@ use crate::kit::{Scratch, Up, dkv, succeed, wait_while};
 
 // --- a recording of a few steps, in memory ------------------------------------------------------------
 
-/// What a member that is alone does: it is elected, and takes three commands. `more` is written after that.
+/// Records a sole member that is elected and applies three commands. The inputs in `more` follow without outputs.
 fn small(more: &[Input]) -> (Vec<u8>, Vec<Step>) {
     let id = NodeId(1);
     let disk = Durable {
@@ -45,11 +45,12 @@ fn small(more: &[Input]) -> (Vec<u8>, Vec<Step>) {
         bytes.extend_from_slice(piece);
         Ok(())
     });
-    written.expect("memory takes it");
+    written.expect("writing to memory does not fail");
 
     let command = |number: u64| (RequestId(number), Bytes::from(&b"a command"[..]));
-    let asked = (1..4).map(|number| Input::Request(Request::Propose(vec![command(number)])));
-    let mut inputs: VecDeque<Input> = [Input::Timeout(Timer::Election)].into_iter().chain(asked).collect();
+    let proposals = (1..4).map(|number| Input::Request(Request::Propose(vec![command(number)])));
+    let mut inputs: VecDeque<Input> =
+        [Input::Timeout(Timer::Election)].into_iter().chain(proposals).collect();
     let mut steps = Vec::new();
     while let Some(input) = inputs.pop_front() {
         let effects = replica.step(input.clone());
@@ -72,12 +73,12 @@ fn small(more: &[Input]) -> (Vec<u8>, Vec<Step>) {
     (bytes, steps)
 }
 
-/// All members, of which there is one here, are killed at once, and the end of every recording is lost.
+/// The only member is killed, and the end of its recording is lost. The state at its restart shows what was committed.
 #[test]
 fn what_nobody_recorded_is_learnt_from_who_comes_back() {
     let (bytes, steps) = small(&[]);
     let (Start { member, limits, snapshots, .. }, first, _) =
-        Recording::open(source(&bytes[..])).expect("it is a recording");
+        Recording::open(source(&bytes[..])).expect("the recording is valid");
     let restore = |disk: &Durable<Bytes>, applied| {
         Replica::<Bytes, Response>::restore(member, limits, snapshots, disk, applied)
     };
@@ -85,16 +86,16 @@ fn what_nobody_recorded_is_learnt_from_who_comes_back() {
     let mut last = first.clone();
     let writes = steps.iter().filter_map(|step| replica.step(step.input.clone()).write);
     writes.for_each(|write| last.apply(write));
-    let life = |disk: Durable<Bytes>, applied| {
+    let incarnation = |disk: Durable<Bytes>, applied| {
         let (_, effects) = restore(&disk, applied);
         Arc::new((Start::new(9, member, (limits, snapshots), applied, &effects), disk))
     };
     let applied = replica.node().applied_index();
-    let first = life(first, Index::ZERO);
-    let second = life(last, applied);
+    let first = incarnation(first, Index::ZERO);
+    let second = incarnation(last, applied);
 
     let mut together = Together::<Raft>::default();
-    let mut happen = |happening| together.happen(member, happening).expect("nothing is wrong");
+    let mut happen = |happening| together.happen(member, happening).expect("no invariant is violated");
     happen(Happening::Start(first));
     steps.iter().take(steps.len() / 2).for_each(|step| happen(Happening::Step(step.clone())));
     happen(Happening::Gone(Arc::clone(&second)));
@@ -102,9 +103,9 @@ fn what_nobody_recorded_is_learnt_from_who_comes_back() {
     for input in [Input::Timeout(Timer::Election), Input::Persisted(1), Input::Persisted(1)] {
         happen(Happening::Step(Step { time_us: 10, input, output: None }));
     }
-    let committed = together.ledger().expect("all who take part are known").last();
-    assert_eq!(committed.index, applied.next(), "the entry with which it leads anew");
-    assert_eq!(together.leaders().len(), 2, "before and after");
+    let committed = together.ledger().expect("every member has a recording").last();
+    assert_eq!(committed.index, applied.next(), "the no-op of the new term is committed");
+    assert_eq!(together.leaders().len(), 2, "one leader before the restart and one after it");
 }
 
 fn source(mut bytes: impl Read) -> impl Source {
@@ -113,14 +114,14 @@ fn source(mut bytes: impl Read) -> impl Source {
     }
 }
 
-/// Everything that can be read of these bytes.
+/// Reads all steps and the end of a recording.
 fn read(bytes: &[u8]) -> Result<(Vec<Step>, End), Unreadable> {
     let (_, _, mut recording) = Recording::open(source(bytes))?;
     let mut steps = Vec::new();
     while let Some(step) = recording.step()? {
         steps.push(step);
     }
-    Ok((steps, recording.end().expect("it has ended")))
+    Ok((steps, recording.end().expect("the recording has ended")))
 }
 
 #[test]
@@ -136,12 +137,12 @@ fn what_was_recorded_is_read_and_what_was_cut_off_up_to_there() {
         assert_eq!(cut(length), Ok((steps.clone(), End::Torn { rest_bytes })));
     }
     for length in 0..whole {
-        // The steps are one record.
+        // All steps are in one record.
         let Ok((found, End::Torn { rest_bytes })) = cut(length) else { continue };
         assert!(found.is_empty() && rest_bytes < whole as u64, "{length}");
     }
     assert_eq!(cut(whole - 1).map(|(found, _)| found), Ok(vec![]));
-    assert_eq!(cut(9).expect_err("nothing says from what it started").offset_bytes, 8);
+    assert_eq!(cut(9).expect_err("the start record is incomplete").offset_bytes, 8);
 }
 
 #[test]
@@ -151,7 +152,7 @@ fn every_flipped_bit_is_found() {
     for at in 0..bytes.len() {
         for bit in 0..8 {
             bytes[at] ^= 1 << bit;
-            let refused = read(&bytes).expect_err("it is damaged");
+            let refused = read(&bytes).expect_err("the recording is corrupt");
             assert!(refused.offset_bytes <= at as u64, "{refused}, and the damage is at {at}");
             bytes[at] ^= 1 << bit;
         }
@@ -183,7 +184,7 @@ fn frames_end_and_none_can_be_missing() {
 
 #[test]
 fn the_dump_of_a_step_is_what_the_code_writes() {
-    let (leader, _) = replay::<Raft>(&small(&[]).0[..]).expect("it does what it did");
+    let (leader, _) = replay::<Raft>(&small(&[]).0[..]).expect("the replay matches");
     let heartbeat = Input::Timeout(Timer::Heartbeat);
     let effects = leader.replica().clone().step(heartbeat.clone());
     let output = Some(output::Output::of(&effects, &mut Vec::new()));
@@ -202,31 +203,31 @@ fn dkv_on(arguments: &[&str], file: &Path) -> Output {
 fn the_command_refuses_what_is_no_recording_and_survives_what_makes_no_sense() {
     let scratch = Scratch::new("recordings");
     let place = scratch.join("it.rec");
-    let says = |bytes: &[u8]| {
-        fs::write(&place, bytes).expect("there is room");
+    let replay_bytes = |bytes: &[u8]| {
+        fs::write(&place, bytes).expect("the file can be written");
         let output = dkv_on(&["replay"], &place);
         let text = [output.stdout, output.stderr].concat();
         (output.status.code(), String::from_utf8_lossy(&text).into_owned())
     };
-    let (mut sound, _) = small(&[]);
-    let (status, said) = says(&sound);
-    assert!(status == Some(0) && said.contains("every output matches the recording"), "{said}");
-    let (status, said) = says(b"#!/bin/sh\necho hello\n");
-    assert!(status == Some(1) && said.contains("byte 0: not a dkv recording"), "{said}");
-    let last = sound.len() - 1;
-    sound[last] ^= 1;
-    let (status, said) = says(&sound);
-    assert!(status == Some(1) && said.contains("0 steps match the recording"), "{said}");
-    assert!(said.contains("the recording is corrupt: record checksum mismatch"), "{said}");
+    let (mut valid, _) = small(&[]);
+    let (status, printed) = replay_bytes(&valid);
+    assert!(status == Some(0) && printed.contains("every output matches the recording"), "{printed}");
+    let (status, printed) = replay_bytes(b"#!/bin/sh\necho hello\n");
+    assert!(status == Some(1) && printed.contains("byte 0: not a dkv recording"), "{printed}");
+    let last = valid.len() - 1;
+    valid[last] ^= 1;
+    let (status, printed) = replay_bytes(&valid);
+    assert!(status == Some(1) && printed.contains("0 steps match the recording"), "{printed}");
+    assert!(printed.contains("the recording is corrupt: record checksum mismatch"), "{printed}");
     // As after a panic: the last step has no output.
-    let (status, said) = says(&small(&[Input::Persisted(7)]).0);
-    assert!(status == Some(1) && said.contains("the replica panicked at step "), "{said}");
+    let (status, printed) = replay_bytes(&small(&[Input::Persisted(7)]).0);
+    assert!(status == Some(1) && printed.contains("the replica panicked at step "), "{printed}");
     assert_eq!(dkv_on(&["replay"], &scratch.join("nothing")).status.code(), Some(1));
 }
 
 // --- real members -----------------------------------------------------------------------------------------
 
-/// Does a recording again under the rules `R`. Returns the replica as it was at the end.
+/// Replays a recording under the rules `R`. Returns the final replica and how the recording ended.
 fn replay<R: replica::Rules>(bytes: impl Read) -> Result<(Replay<R>, End), Box<Difference>> {
     let (start, disk, mut recording) =
         Recording::open(source(bytes)).unwrap_or_else(|error| panic!("{error}"));
@@ -234,7 +235,7 @@ fn replay<R: replica::Rules>(bytes: impl Read) -> Result<(Replay<R>, End), Box<D
     while let Some(step) = recording.step().unwrap_or_else(|error| panic!("{error}")) {
         let _effects = replay.step(step)?;
     }
-    Ok((replay, recording.end().expect("it has ended")))
+    Ok((replay, recording.end().expect("the recording has ended")))
 }
 
 /// Runs all recordings together under the rules `R`. Returns how many steps the ledger has seen.
@@ -245,47 +246,47 @@ fn run_together<R: replica::Rules>(places: &[PathBuf]) -> Result<u64, Violation>
     let mut together = Together::<R>::default();
     let mut happened = vec![0; members.len()];
     let mut reels = Reels::new(&plan, open);
-    let mut judged = 0;
+    let mut checked = 0;
     while let Some(member) = plan.next(&happened) {
         let happening = reels.next(member).unwrap_or_else(|broken| panic!("{broken:?}"));
         happened[member] += 1;
         together.happen(members[member], happening)?;
-        judged += u64::from(together.ledger().is_some());
+        checked += u64::from(together.ledger().is_some());
     }
-    Ok(judged)
+    Ok(checked)
 }
 
-/// Every message leaves at once, whatever has to be on disk first.
+/// An injected bug: every message is sent at once, without waiting for the disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-struct SpeaksBeforeItWrites;
+struct SendsBeforeSync;
 
-impl raft::Rules for SpeaksBeforeItWrites {
+impl raft::Rules for SendsBeforeSync {
     fn route(_: MessageKind) -> Route {
         Route::Now
     }
 }
 
-impl replica::Rules for SpeaksBeforeItWrites {}
+impl replica::Rules for SendsBeforeSync {}
 
 #[test]
 fn members_that_were_killed_under_load_are_replayed_and_other_rules_are_told() {
     let recordings = Scratch::new("recorded");
     let place = |name: &str| -> PathBuf { recordings.join(name) };
     let file = |name: &str| File::open(place(name)).unwrap_or_else(|error| panic!("{name}: {error}"));
-    let records = ["--record", recordings.path().to_str().expect("it is text")];
+    let records = ["--record", recordings.path().to_str().expect("the path is UTF-8")];
     let mut up = Up::start_with("recorded-cluster", &records);
     assert_eq!(up.dkv(&["put", "before", "it"]), "OK\n");
-    // Requests to a member that is killed fail, and so does the command then.
+    // Requests to the killed member fail, so the benchmark's exit status is ignored.
     let mut load =
         dkv(&["bench", "put", "--clients", "16", "--seconds", "1", "--endpoints", &up.endpoints.join(",")]);
-    let mut load = load.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("it was there before");
+    let mut load = load.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("the benchmark starts");
     // On a slow machine the benchmark may end before the recording has that size.
     wait_while(|| {
         up.dkv(&["put", "during", &"v".repeat(2000)]);
         fs::metadata(place("n1.rec")).is_ok_and(|file| file.len() < 100_000)
     });
     succeed(kill().arg("-KILL").arg(&up.members[0].process));
-    load.wait().expect("it ends by itself");
+    load.wait().expect("the benchmark ends");
     up.started();
     assert_eq!(up.dkv(&["put", "after", "it"]), "OK\n");
     assert_eq!(up.dkv(&["get", "after"]), "after\nit\n");
@@ -298,29 +299,29 @@ fn members_that_were_killed_under_load_are_replayed_and_other_rules_are_told() {
         assert!(member.steps() > 0 && member.replica().node().term() > Term::ZERO, "{name}");
         let output = dkv_on(&["replay", "--json"], &place(name));
         assert!(output.status.success(), "{name}: {output:?}");
-        let json: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
+        let json: serde_json::Value = serde_json::from_slice(&output.stdout).expect("the output is JSON");
         assert_eq!(json["steps"].as_u64(), Some(member.steps()), "{json}");
     }
-    // Whoever follows acknowledges what is on its disk.
-    let difference = names.into_iter().find_map(|name| replay::<SpeaksBeforeItWrites>(file(name)).err());
-    let difference = difference.expect("two of them follow");
+    // A follower acknowledges entries only after its sync, so the bug changes its messages.
+    let difference = names.into_iter().find_map(|name| replay::<SendsBeforeSync>(file(name)).err());
+    let difference = difference.expect("two members are followers");
     assert!(difference.parts.iter().any(|unequal| unequal.part == Part::Messages), "{difference}");
     assert!(difference.to_string().contains("messages: recorded nothing, replayed ["), "{difference}");
 
-    // All together, as the cluster that they were.
+    // Replay all recordings together, as one cluster.
     let places = names.map(place);
-    let said = succeed(dkv(&["replay", "--json"]).args(&places));
-    let json: serde_json::Value = serde_json::from_str(&said).expect("JSON");
+    let printed = succeed(dkv(&["replay", "--json"]).args(&places));
+    let json: serde_json::Value = serde_json::from_str(&printed).expect("the output is JSON");
     assert!(json["holds"] == true && json["restarts"] == 1 && json["commit"].as_u64() > Some(2), "{json}");
     assert!(json["left_out"].as_array().is_some_and(Vec::is_empty), "{json}");
-    let judged = run_together::<Raft>(&places).unwrap_or_else(|violation| panic!("{violation}"));
-    assert!(judged > 100 && json["judged_together"] == judged, "{json}");
-    run_together::<SpeaksBeforeItWrites>(&places).expect_err("the judge sees what leaves too early");
+    let checked = run_together::<Raft>(&places).unwrap_or_else(|violation| panic!("{violation}"));
+    assert!(checked > 100 && json["judged_together"] == checked, "{json}");
+    run_together::<SendsBeforeSync>(&places).expect_err("the checker detects the early messages");
     let mut twice = dkv(&["replay"]);
-    let twice = twice.args([&places[2], &places[3], &places[2]]).output().expect("it starts");
-    let said = String::from_utf8_lossy(&twice.stderr);
+    let twice = twice.args([&places[2], &places[3], &places[2]]).output().expect("the program starts");
+    let printed = String::from_utf8_lossy(&twice.stderr);
     assert!(
-        twice.status.code() == Some(1) && said.contains("the recording duplicates another one"),
-        "{said}"
+        twice.status.code() == Some(1) && printed.contains("the recording duplicates another one"),
+        "{printed}"
     );
 }

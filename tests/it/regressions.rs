@@ -83,7 +83,7 @@ fn a_transfer_that_its_leader_did_not_survive_leaves_compaction_on() {
         while cluster.deliver_message(N4, N0) {}
     }
     let staged = cluster.replica(N4).and_then(|replica| replica.node().incoming_snapshot());
-    assert!(staged.is_some_and(|(_, staged)| staged > 0), "the transfer has begun");
+    assert!(staged.is_some_and(|(_, staged)| staged > 0), "the transfer has started");
     cluster.crash(N0);
     (1..4).for_each(|other| connect(&mut cluster, NodeId(other), N4));
     cluster.elapse(5000);
@@ -91,9 +91,9 @@ fn a_transfer_that_its_leader_did_not_survive_leaves_compaction_on() {
         cluster.propose(put(&format!("b{i}")));
     }
     cluster.elapse(2000);
-    let node = cluster.replica(N4).expect("it is up").node();
+    let node = cluster.replica(N4).expect("the member is up").node();
     assert_eq!(node.incoming_snapshot(), None);
-    assert!(node.log().snapshot().last.index > Index(30), "it compacts: {node}");
+    assert!(node.log().snapshot().last.index > Index(30), "the node takes snapshots again: {node}");
     assert_eq!(cluster.violation(), None);
 }
 
@@ -123,7 +123,7 @@ fn a_change_of_members_that_was_replaced_is_lost() {
     let outcome = cluster.outcome(replaced);
     assert!(
         matches!(outcome, Some(Outcome::Failed(Failure::Lost | Failure::Unknown))),
-        "its learner is in no configuration: {outcome:?}"
+        "the learner was never added: {outcome:?}"
     );
 }
 
@@ -131,7 +131,7 @@ fn a_change_of_members_that_was_replaced_is_lost() {
 fn an_answer_beyond_what_was_asked_changes_nothing() {
     let mut cluster = Cluster::<Store>::new(3);
     cluster.propose(put("a"));
-    let mut leader = cluster.replica(N0).expect("it is up").node().clone();
+    let mut leader = cluster.replica(N0).expect("the member is up").node().clone();
     let receive = |leader: &mut dkv::raft::Node<Bytes>, message| {
         let _ = leader.step(Input::Message(Envelope { from: N1, to: N0, term: Term(1), message }));
     };
@@ -143,11 +143,11 @@ fn an_answer_beyond_what_was_asked_changes_nothing() {
     assert!(matches!(leader.role(), Role::Leader(_)));
     let progress = &leader.progress().expect("a leader has progress")[&N1];
     assert!(progress.next_index <= leader.log().last().index.next(), "{progress:?}");
-    assert_eq!(progress.round_acked, 0, "no round was begun");
+    assert_eq!(progress.round_acked, 0, "no read round was started");
 }
 
-/// Found by simulation (`dkv sim`): a pipeline over a link that reorders was given up and sent anew for every
-/// refusal of an append that had only come early, until nothing but echoes was under way.
+/// Found by `dkv sim`. On a link that reorders, the leader resent its whole pipeline for every refusal of an early
+/// append, until the link carried only duplicates.
 #[test]
 fn reordering_does_not_make_a_storm_of_appends() {
     const ENTRIES: usize = 200;
@@ -170,7 +170,7 @@ fn reordering_does_not_make_a_storm_of_appends() {
         cluster.sync(N0, usize::MAX);
         cluster.sync(N1, usize::MAX);
         since_heartbeat += 1;
-        // Twice the pipeline, and an answer to each.
+        // The bound allows for sending the pipeline twice, with a response to each append.
         assert!(
             since_heartbeat < 5 * ENTRIES,
             "{since_heartbeat} messages without a pause, {queued} on a link"

@@ -24,57 +24,57 @@ const N0: NodeId = NodeId(0);
 const N1: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);
 
-/// A replica with a disk and a store that take no time. The response to a command is the command.
+/// A replica whose disk and store respond immediately. The response to a command is the command itself.
 struct Host {
     replica: Replica<u8, u8>,
     answers: Vec<Answer<u8>>,
     forwards: Vec<(NodeId, Forward<u8, u8>)>,
     messages: Vec<Envelope<u8>>,
-    /// How often a snapshot was asked for.
+    /// The number of snapshots that the replica has requested.
     snapshots: u32,
-    /// Whether the store takes its time after all.
-    is_store_held: bool,
+    /// If set, the store does not apply entries.
+    is_store_paused: bool,
 }
 
 impl Host {
     fn new(id: NodeId, members: &[NodeId], snapshots: SnapshotPolicy) -> Host {
         let genesis = Durable::genesis(N0, Configuration::of_voters(members.iter().copied()));
         let (replica, effects) = Replica::bootstrap(id, Limits::default(), snapshots, &genesis);
-        Host::around(replica, effects)
+        Host::with_replica(replica, effects)
     }
 
-    /// A member that joins, with nothing on its disk.
+    /// A joining member with an empty disk.
     fn joining(id: NodeId, snapshots: SnapshotPolicy) -> Host {
         let (replica, effects) =
             Replica::restore(id, Limits::default(), snapshots, &Durable::empty(), Index::ZERO);
-        Host::around(replica, effects)
+        Host::with_replica(replica, effects)
     }
 
-    fn around(replica: Replica<u8, u8>, effects: Effects<u8, u8>) -> Host {
+    fn with_replica(replica: Replica<u8, u8>, effects: Effects<u8, u8>) -> Host {
         let mut host = Host {
             replica,
             answers: Vec::new(),
             forwards: Vec::new(),
             messages: Vec::new(),
             snapshots: 0,
-            is_store_held: false,
+            is_store_paused: false,
         };
         host.carry_out(effects);
         host
     }
 
-    /// A cluster of one, which commits what it writes.
+    /// The leader of a single-member cluster.
     fn alone() -> Host {
         Host::new(N0, &[N0], SnapshotPolicy::default())
     }
 
-    /// The same, which remembers so many requests of one origin.
+    /// The leader of a single-member cluster, which remembers `forwards` forwarded requests per origin.
     fn remembering(forwards: u64) -> Host {
-        let remembered_forwards_max = forwards.try_into().expect("few are remembered");
+        let remembered_forwards_max = forwards.try_into().expect("the limit fits");
         let limits = Limits { remembered_forwards_max, ..Limits::default() };
         let genesis = Durable::genesis(N0, Configuration::of_voters([N0]));
         let (replica, effects) = Replica::bootstrap(N0, limits, SnapshotPolicy::default(), &genesis);
-        Host::around(replica, effects)
+        Host::with_replica(replica, effects)
     }
 
     fn step(&mut self, input: Input<u8, u8>) {
@@ -84,14 +84,14 @@ impl Host {
 
     fn carry_out(&mut self, effects: Effects<u8, u8>) {
         let mut inputs = VecDeque::new();
-        self.note(effects, &mut inputs);
+        self.collect(effects, &mut inputs);
         while let Some(input) = inputs.pop_front() {
             let effects = self.replica.step(input);
-            self.note(effects, &mut inputs);
+            self.collect(effects, &mut inputs);
         }
     }
 
-    fn note(&mut self, effects: Effects<u8, u8>, inputs: &mut VecDeque<Input<u8, u8>>) {
+    fn collect(&mut self, effects: Effects<u8, u8>, inputs: &mut VecDeque<Input<u8, u8>>) {
         self.answers.extend(effects.answers);
         self.forwards.extend(effects.forwards);
         self.messages.extend(effects.messages);
@@ -99,12 +99,12 @@ impl Host {
         if effects.write.is_some() {
             inputs.push_back(Input::Persisted(1));
         }
-        if effects.apply.to > effects.apply.after && !self.is_store_held {
+        if effects.apply.to > effects.apply.after && !self.is_store_paused {
             inputs.push_back(self.applied(effects.apply.to, effects.apply.after));
         }
     }
 
-    /// The report that everything after `after` up to `last` is applied.
+    /// The store's report that it has applied the entries after `after`, up to `last`.
     fn applied(&self, last: Index, after: Index) -> Input<u8, u8> {
         let entries = self.replica.node().log().entries();
         let applied = entries.filter(|entry| entry.id.index > after && entry.id.index <= last);
@@ -125,7 +125,7 @@ impl Host {
         self.step(Input::Packet(Packet::Forward { from, to, forward }));
     }
 
-    /// Another replica has this one propose, and gets these answers.
+    /// Delivers a proposal that `N1` forwards, and returns the outcomes that this replica sends back.
     fn forwarded(&mut self, request: u64, term: u64) -> Vec<Result<u8, Failure>> {
         let forward = Forward::Propose { request: RequestId(request), term: Term(term), command: 7 };
         self.receive_forward(N1, forward);
@@ -157,7 +157,7 @@ fn noop(index: u64, term: u64) -> Entry<u8> {
     Entry { id: EntryId::new(Term(term), Index(index)), payload: Payload::Noop }
 }
 
-/// So many requests of one origin are remembered unless told.
+/// The default number of forwarded requests that a leader remembers per origin.
 const REMEMBERED: u64 = 4096;
 
 #[test]
@@ -169,15 +169,15 @@ fn a_copy_of_a_forward_is_known_as_long_as_it_is_remembered_and_never_proposed()
         }
         let last = leader.last();
         for copy in [1, 2, remembered] {
-            assert_eq!(leader.forwarded(copy, 1), [], "it was answered once");
+            assert_eq!(leader.forwarded(copy, 1), [], "a duplicate gets no second response");
         }
-        // One more, and the first is forgotten: what nobody remembers nobody judges.
+        // One more request evicts the first. The outcome of a duplicate of an evicted request is unknown.
         assert_eq!(leader.forwarded(remembered + 1, 1), [Ok(7)]);
         assert_eq!(leader.forwarded(1, 1), [Err(Failure::Unknown)]);
         for copy in [2, remembered, remembered + 1] {
-            assert_eq!(leader.forwarded(copy, 1), [], "it was answered once");
+            assert_eq!(leader.forwarded(copy, 1), [], "a duplicate gets no second response");
         }
-        assert_eq!(leader.last(), last.next(), "no copy is proposed");
+        assert_eq!(leader.last(), last.next(), "no duplicate is proposed");
     }
 }
 
@@ -191,9 +191,13 @@ fn a_new_term_owes_nothing_to_what_was_forwarded_before() {
     leader.step(Input::Timeout(Timer::Election));
     assert_eq!(leader.replica.node().term(), Term(3));
     assert!(leader.replica.node().is_leader());
-    assert_eq!(leader.forwarded(1, 3), [Ok(7)], "no copy of it can be about in this term");
+    assert_eq!(leader.forwarded(1, 3), [Ok(7)], "no duplicate can exist in the new term");
     assert_eq!(leader.forwarded(1, 3), []);
-    assert_eq!(leader.forwarded(2, 1), [Err(Failure::Unknown)], "it may have been taken in its term");
+    assert_eq!(
+        leader.forwarded(2, 1),
+        [Err(Failure::Unknown)],
+        "the request may have been accepted in its term"
+    );
 }
 
 #[test]
@@ -202,7 +206,7 @@ fn whoever_waits_at_a_leader_is_counted() {
     leader.propose([1]);
     assert_eq!(leader.waiting(), 1);
     leader.receive(N1, 1, Message::AppendAccepted { matched: leader.last() });
-    assert_eq!(leader.waiting(), 0, "it is answered");
+    assert_eq!(leader.waiting(), 0, "the request is answered");
     leader.propose([2, 3]);
     assert_eq!(leader.waiting(), 2);
     leader.step(Input::Request(Request::Read(RequestId(4))));
@@ -221,11 +225,11 @@ fn whoever_waits_at_a_follower_is_counted() {
     follower.propose([1, 2, 3]);
     follower.step(Input::Request(Request::Read(RequestId(4))));
     follower.step(Input::Request(Request::Read(RequestId(5))));
-    assert_eq!(follower.waiting(), 5, "three proposals are forwarded, two reads asked for");
+    assert_eq!(follower.waiting(), 5, "three proposals and two reads are forwarded");
     let outcome = Ok((EntryId::new(Term(1), Index(9)), 1));
     follower.receive_forward(N0, Forward::Answer { request: RequestId(1), outcome });
     follower.receive(N0, 1, Message::ReadIndexResponse { request: RequestId(4), index: Some(Index(9)) });
-    assert_eq!(follower.answers, [], "the entry is not here yet");
+    assert_eq!(follower.answers, [], "the follower has not applied the entry yet");
     assert_eq!(follower.waiting(), 5);
 }
 
@@ -240,10 +244,10 @@ fn a_member_that_joins_takes_no_snapshot_before_it_knows_of_any_members() {
     host.receive(N0, 1, append(0, entry(1, Payload::Command(7))));
     host.step(Input::Compact);
     assert_eq!(host.replica.node().applied_index(), Index(1));
-    assert_eq!(host.snapshots, 0, "it would say that there are no members");
+    assert_eq!(host.snapshots, 0, "the snapshot would list no members");
     let joined = Configuration::of_voters([N0, N1, N2]);
     host.receive(N0, 1, append(1, entry(2, Payload::Configuration(Arc::new(joined)))));
-    assert_eq!(host.snapshots, 1, "one is due");
+    assert_eq!(host.snapshots, 1, "a snapshot is due");
 }
 
 #[test]
@@ -256,12 +260,12 @@ fn a_second_snapshot_is_asked_for_when_the_first_is_written() {
     let last = host.replica.node().log().last();
     host.propose([3, 4, 5, 6]);
     host.step(Input::Compact);
-    assert_eq!(host.snapshots, 1, "one is being written");
+    assert_eq!(host.snapshots, 1, "a snapshot is being written");
     host.step(Input::SnapshotWritten { last, size_bytes: 1, checksum: 0 });
-    assert_eq!(host.snapshots, 2, "four more are applied");
+    assert_eq!(host.snapshots, 2, "four more entries are applied");
 }
 
-/// A command of this host has one byte.
+/// Each command has one byte.
 #[test]
 fn a_large_state_machine_is_not_written_anew_for_a_few_entries() {
     let mut host =
@@ -272,13 +276,13 @@ fn a_large_state_machine_is_not_written_anew_for_a_few_entries() {
         checksum: 0,
     };
     host.propose([1, 2]);
-    assert_eq!(host.snapshots, 1, "there was none");
+    assert_eq!(host.snapshots, 1, "the first snapshot is not delayed");
     host.step(written(&host, 5));
     host.propose([3, 4]);
     host.propose([5, 6]);
-    assert_eq!(host.snapshots, 1, "four bytes are less than five");
+    assert_eq!(host.snapshots, 1, "four bytes of log are less than the snapshot's five");
     host.propose([7]);
-    assert_eq!(host.snapshots, 1, "it looks after every two entries");
+    assert_eq!(host.snapshots, 1, "the size is checked every two entries");
     host.propose([8]);
     assert_eq!(host.snapshots, 2);
 }
@@ -291,11 +295,11 @@ fn a_follower_asks_until_it_is_told_what_a_read_must_see() {
     host.step(Input::Request(Request::Read(request)));
     assert!(host.replica.is_asking(request) && !host.replica.is_asking(RequestId(6)));
     host.receive(N0, 1, Message::ReadIndexResponse { request, index: Some(Index(9)) });
-    assert!(!host.replica.is_asking(request), "now it has to apply that much");
+    assert!(!host.replica.is_asking(request), "the read has its index and waits for the apply");
     assert_eq!(host.waiting(), 1);
 }
 
-/// A command of this host has one byte.
+/// Each command has one byte.
 #[test]
 fn a_few_large_entries_are_no_longer_log_than_many_small_ones() {
     let policy =
@@ -304,31 +308,31 @@ fn a_few_large_entries_are_no_longer_log_than_many_small_ones() {
     host.propose([1, 2, 3]);
     assert_eq!(host.snapshots, 0);
     host.propose([4, 5, 6]);
-    assert_eq!(host.snapshots, 1, "as many bytes are applied as the log may have");
+    assert_eq!(host.snapshots, 1, "the applied bytes have reached the limit");
     let last = host.replica.node().log().last();
     host.step(Input::SnapshotWritten { last, size_bytes: 6, checksum: 0 });
     assert_eq!(host.replica.node().log().purged().index, Index(last.index.0 - 4), "four bytes are kept");
     host.propose([7, 8, 9, 10, 11]);
-    assert_eq!(host.snapshots, 1, "more would be written for snapshots than for the log");
+    assert_eq!(host.snapshots, 1, "the log is still smaller than the last snapshot");
     host.propose([12]);
     assert_eq!(host.snapshots, 2);
 
     let mut host = Host::new(N0, &[N0], policy);
     host.propose([1, 2, 3]);
     host.step(Input::Request(Request::ChangeMembers(RequestId(4), vec![MemberChange::AddLearner(N1)])));
-    assert_eq!(host.snapshots, 0, "only what clients write counts");
+    assert_eq!(host.snapshots, 0, "only client commands count");
 }
 
-/// Whoever gives up is told once that the outcome is unknown, and nobody else waits any less.
-fn gives_up(host: &mut Host, request: u64) {
+/// Cancels a request. Asserts that it fails once with `Unknown`, and that all other requests keep waiting.
+fn assert_cancels(host: &mut Host, request: u64) {
     let waiting = host.waiting();
     host.answers.clear();
     host.step(Input::Cancel(RequestId(request)));
-    let told = Answer { request: RequestId(request), outcome: Err(Failure::Unknown) };
-    assert_eq!(host.answers, [told]);
+    let expected = Answer { request: RequestId(request), outcome: Err(Failure::Unknown) };
+    assert_eq!(host.answers, [expected]);
     assert_eq!(host.waiting(), waiting - 1, "request {request}");
     host.step(Input::Cancel(RequestId(request)));
-    assert_eq!(host.answers.len(), 1, "request {request} waits no more");
+    assert_eq!(host.answers.len(), 1, "request {request} is answered only once");
 }
 
 #[test]
@@ -345,19 +349,19 @@ fn a_client_of_a_leader_that_gives_up_is_told_so_once() {
     assert_eq!(leader.waiting(), 6);
     leader.answers.clear();
     leader.step(Input::Cancel(RequestId(99)));
-    assert_eq!(leader.answers, [], "nobody waits for that");
+    assert_eq!(leader.answers, [], "an unknown request gets no response");
     for request in [3, 4, 6, 7, 2, 5] {
-        gives_up(&mut leader, request);
+        assert_cancels(&mut leader, request);
     }
 }
 
 #[test]
 fn a_replica_says_who_waits_and_who_of_them_for_others() {
-    let whom = |host: &Host| {
-        let mut whom: Vec<(u64, u64)> =
+    let waiters = |host: &Host| {
+        let mut waiters: Vec<(u64, u64)> =
             host.replica.waiting().map(|(id, request)| (id.0, request.0)).collect();
-        whom.sort_unstable();
-        whom
+        waiters.sort_unstable();
+        waiters
     };
     let mut leader = Host::new(N0, &[N0, N1, N2], SnapshotPolicy::default());
     leader.propose([1]);
@@ -368,7 +372,7 @@ fn a_replica_says_who_waits_and_who_of_them_for_others() {
     let learner = MemberChange::AddLearner(NodeId(7));
     leader.step(Input::Request(Request::ChangeMembers(RequestId(6), vec![learner])));
     leader.step(Input::Request(Request::TransferLeadership(RequestId(5), N1)));
-    assert_eq!(whom(&leader), [(0, 2), (0, 4), (0, 5), (0, 6), (1, 2)]);
+    assert_eq!(waiters(&leader), [(0, 2), (0, 4), (0, 5), (0, 6), (1, 2)]);
     assert_eq!(
         (leader.replica.requests_with_others(), leader.replica.node().waiting_reads().count()),
         (1, 1)
@@ -382,27 +386,27 @@ fn a_replica_says_who_waits_and_who_of_them_for_others() {
     let outcome = Ok((EntryId::new(Term(1), Index(9)), 1));
     follower.receive_forward(N0, Forward::Answer { request: RequestId(1), outcome });
     follower.receive(N0, 1, Message::ReadIndexResponse { request: RequestId(4), index: Some(Index(9)) });
-    assert_eq!(whom(&follower), [(1, 1), (1, 2), (1, 3), (1, 4), (1, 5)]);
+    assert_eq!(waiters(&follower), [(1, 1), (1, 2), (1, 3), (1, 4), (1, 5)]);
     assert_eq!(follower.replica.requests_with_others(), 3, "two proposals and a read");
     assert_eq!(follower.replica.promised_reads().collect::<Vec<_>>(), [(Index(9), RequestId(4))]);
 }
 
-/// Replicas number the requests of their own clients: another's may have the same number.
+/// Each replica numbers its own requests, so two replicas may use the same id.
 #[test]
 fn a_client_that_gives_up_leaves_the_same_number_of_another_replica_alone() {
     let mut leader = Host::new(N0, &[N0, N1, N2], SnapshotPolicy::default());
     leader.propose([1]);
     leader.receive_forward(N1, Forward::Propose { request: RequestId(1), term: Term(1), command: 7 });
-    gives_up(&mut leader, 1);
+    assert_cancels(&mut leader, 1);
     assert_eq!(leader.replica.waiting().collect::<Vec<_>>(), [(N1, RequestId(1))]);
     leader.receive(N1, 1, Message::AppendAccepted { matched: leader.last() });
     let outcome = Ok((EntryId::new(Term(1), Index(2)), 7));
     assert_eq!(leader.forwards, [(N1, Forward::Answer { request: RequestId(1), outcome })]);
     leader.step(Input::Cancel(RequestId(1)));
-    assert_eq!(leader.answers.len(), 1, "nobody here waits any more");
+    assert_eq!(leader.answers.len(), 1, "the request is answered only once");
 }
 
-/// The own client's third request and the other replica's are at the same index, in different terms.
+/// The local request 3 and the forwarded request 3 get the same log index in different terms.
 #[test]
 fn clients_of_two_replicas_with_the_same_number_at_the_same_index_are_both_answered() {
     let mut leader = Host::new(N0, &[N0, N1, N2], SnapshotPolicy::default());
@@ -414,7 +418,7 @@ fn clients_of_two_replicas_with_the_same_number_at_the_same_index_are_both_answe
     leader.step(Input::Timeout(Timer::Election));
     leader.receive(N1, 2, Message::PreVoteResponse { asked_in: Term(2), granted: true });
     leader.receive(N1, 3, Message::RequestVoteResponse { granted: true });
-    assert_eq!(leader.forwarded(3, 3), [], "it waits for a majority");
+    assert_eq!(leader.forwarded(3, 3), [], "the request waits for a majority");
     assert_eq!(leader.last(), Index(3));
     leader.receive(N1, 3, Message::AppendAccepted { matched: Index(3) });
     let lost = |request| Answer { request: RequestId(request), outcome: Err(Failure::Lost) };
@@ -441,13 +445,13 @@ fn a_client_of_a_follower_that_gives_up_is_told_so_once() {
     }
     assert_eq!(follower.waiting(), 8);
     follower.step(Input::Cancel(RequestId(99)));
-    assert_eq!(follower.answers, [], "nobody waits for that");
+    assert_eq!(follower.answers, [], "an unknown request gets no response");
     for request in [1, 3, 5, 7, 2, 4, 6, 8] {
-        gives_up(&mut follower, request);
+        assert_cancels(&mut follower, request);
     }
 }
 
-/// While a snapshot was verified a change of members came, behind the end of that.
+/// A membership change after the snapshot's last entry arrives while the snapshot is being verified. It stays in force.
 #[test]
 fn who_installs_a_snapshot_counts_by_the_change_that_is_behind_it() {
     let mut follower = Host::new(N2, &[N0, N1, N2], SnapshotPolicy::default());
@@ -468,12 +472,12 @@ fn who_installs_a_snapshot_counts_by_the_change_that_is_behind_it() {
     assert_eq!((node.log().purged(), node.configuration()), (last, &changed));
 }
 
-/// A leader of three whose third member needs a snapshot that is on its way.
+/// A leader of three members that is sending a snapshot to `N2`.
 fn sending_a_snapshot(every_entries: u64) -> Host {
     let mut leader =
         Host::new(N0, &[N0, N1, N2], SnapshotPolicy { every_entries, ..SnapshotPolicy::default() });
     commit(&mut leader, every_entries);
-    assert_eq!(leader.snapshots, 1, "the first is due");
+    assert_eq!(leader.snapshots, 1, "the first snapshot is due");
     let last = leader.replica.node().log().last();
     leader.step(Input::SnapshotWritten { last, size_bytes: 100, checksum: 0 });
     leader.receive(N2, 1, Message::HeartbeatResponse { round: 0 });
@@ -482,7 +486,7 @@ fn sending_a_snapshot(every_entries: u64) -> Host {
     leader
 }
 
-/// The leader commits one entry after the other with the second of its three members.
+/// Commits `count` entries one by one, with acknowledgements from `N1`.
 fn commit(leader: &mut Host, count: u64) {
     for _ in 0..count {
         leader.propose([1]);
@@ -494,7 +498,7 @@ fn commit(leader: &mut Host, count: u64) {
 fn a_snapshot_waits_for_the_one_that_is_sent_but_not_for_ever() {
     let mut leader = sending_a_snapshot(4);
     commit(&mut leader, 15);
-    assert_eq!(leader.snapshots, 1, "another would start the transfer over");
+    assert_eq!(leader.snapshots, 1, "a new snapshot would restart the transfer");
     commit(&mut leader, 1);
     assert_eq!(leader.snapshots, 2, "the follower may never finish");
 }
@@ -507,9 +511,9 @@ fn an_operators_snapshot_waits_for_the_one_that_is_sent() {
     assert_eq!(leader.snapshots, 1);
     let last = leader.replica.node().log().snapshot().last;
     leader.receive(N2, 1, Message::InstallSnapshotResponse { last, next_offset: 100, installed: true });
-    assert_eq!(leader.snapshots, 2, "it was not forgotten");
+    assert_eq!(leader.snapshots, 2, "the operator's request was kept");
     commit(&mut leader, 1);
-    assert_eq!(leader.snapshots, 2, "it was asked for once");
+    assert_eq!(leader.snapshots, 2, "one request causes one snapshot");
 }
 
 #[test]
@@ -520,9 +524,9 @@ fn an_operators_snapshot_waits_for_the_one_that_is_written() {
     let last = host.replica.node().log().last();
     host.propose([2]);
     host.step(Input::Compact);
-    assert_eq!(host.snapshots, 1, "one at a time");
+    assert_eq!(host.snapshots, 1, "only one snapshot is written at a time");
     host.step(Input::SnapshotWritten { last, size_bytes: 1, checksum: 0 });
-    assert_eq!(host.snapshots, 2, "it was not forgotten");
+    assert_eq!(host.snapshots, 2, "the operator's request was kept");
 }
 
 #[test]
@@ -531,14 +535,15 @@ fn an_operator_gets_no_snapshot_of_nothing_new() {
     host.step(Input::Compact);
     assert_eq!(host.snapshots, 0);
     host.propose([1]);
-    assert_eq!(host.snapshots, 0, "that was before");
+    assert_eq!(host.snapshots, 0, "the earlier request is not kept");
     host.step(Input::Compact);
     assert_eq!(host.snapshots, 1);
     host.propose([2]);
     assert_eq!(host.snapshots, 1, "none is taken unless one is asked for");
 }
 
-/// A follower with an answer that waits for entry 9, and an append of its removal by entry 2.
+/// A follower that holds a response until it applies entry 9. It has received its own removal as entry 2, with the
+/// commit index `commit`.
 fn leaving(commit: u64) -> Host {
     let mut follower = Host::new(N1, &[N0, N1, N2], SnapshotPolicy::default());
     follower.receive(N0, 1, Message::Heartbeat { commit: Index(0), round: 0 });
@@ -562,9 +567,9 @@ fn leaving(commit: u64) -> Host {
 #[test]
 fn whoever_waits_at_a_removed_replica_is_told_what_it_knows() {
     let outcome = Ok(Reply::Applied { id: EntryId::new(Term(1), Index(9)), response: 7 });
-    let told = [Answer { request: RequestId(1), outcome }];
-    assert_eq!(leaving(2).answers, told, "its removal is committed");
-    assert_eq!(leaving(3).answers, told, "and so is what follows");
+    let expected = [Answer { request: RequestId(1), outcome }];
+    assert_eq!(leaving(2).answers, expected, "its removal is committed");
+    assert_eq!(leaving(3).answers, expected, "an entry after its removal is committed too");
 }
 
 #[test]

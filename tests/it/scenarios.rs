@@ -21,15 +21,15 @@ use crate::kit::dkv;
 
 fn run_scenario(arguments: &[&str]) -> (Option<i32>, String, String) {
     let output = dkv(&["scenario"]).args(arguments).output().expect("the program starts");
-    let text = |bytes: Vec<u8>| String::from_utf8(bytes).expect("output is text");
+    let text = |bytes: Vec<u8>| String::from_utf8(bytes).expect("the output is UTF-8");
     (output.status.code(), text(output.stdout), text(output.stderr))
 }
 
-/// Puts a scenario into a file and returns its path.
+/// Writes a scenario file and returns its path.
 fn file(name: &str, text: &[u8]) -> String {
     let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
     fs::write(&path, text).expect("a temporary file can be written");
-    path.to_str().expect("its path is text").to_owned()
+    path.to_str().expect("the path is UTF-8").to_owned()
 }
 
 #[test]
@@ -49,7 +49,7 @@ fn the_command_tells_by_its_status() {
         format!("dkv: {bad}: line 3: expect leader 1\n  expected leader n1\n  found    leader n0\n");
     assert!(stderr.starts_with(&expected), "{stderr}");
 
-    // Nothing runs unless everything can be read.
+    // No scenario runs unless all of them parse.
     let (status, stdout, stderr) = run_scenario(&[&good, &none]);
     let expected = format!("dkv: {none}: line 3, column 15: there is no member 7\n");
     assert_eq!((status, stdout.as_str(), stderr), (Some(2), "", expected));
@@ -85,7 +85,7 @@ fn the_command_traces_and_speaks_json() {
     assert!(stdout.contains(expected), "{stdout}");
 }
 
-// --- what finds nothing to do ---------------------------------------------------------------------------
+// --- commands that cannot run ---------------------------------------------------------------------------
 
 #[test]
 fn a_command_without_anything_to_do_fails() {
@@ -130,7 +130,7 @@ fn a_member_that_left_is_known_and_not_there() {
     }
     let text = "# x\ncluster nodes=3\ncrash 2\nretire 2\nsubmit put a=1\ncut 0 2\nrestore 0 2\ntimeout 0 heartbeat\ndeliver 0 2\n";
     let report = scenario(text).run(false);
-    assert!(report.failure.is_none(), "messages to it are lost as those to one that is down");
+    assert!(report.failure.is_none(), "messages to a retired member are dropped");
 }
 
 #[test]
@@ -143,20 +143,20 @@ fn a_lenient_scenario_passes_over_what_finds_nothing_to_do() {
     assert_eq!(lenient.trace_hash, bare.trace_hash);
     for line in ["expect leader 1", "crash 0\ncrash 1\nawait-leader"] {
         let report = scenario(&format!("# x\ncluster nodes=3 strict=off\n{line}\n")).run(false);
-        assert!(report.failure.is_some(), "what is expected must hold: {line}");
+        assert!(report.failure.is_some(), "a failed expectation still fails the run: {line}");
     }
 }
 
 #[test]
 fn output_is_bounded() {
     let text = format!("# x\ncluster nodes=9\ntrace on\n{}", "elapse 30s\n".repeat(20));
-    let failure = scenario(&text).run(false).failure.expect("that is too much");
+    let failure = scenario(&text).run(false).failure.expect("the output exceeds the limit");
     assert_eq!(failure.expected, "at most 1048576 bytes of output");
 }
 
 // --- any text ------------------------------------------------------------------------------------------
 
-/// Lines that make sense, and some that nearly do.
+/// Scenario lines that are valid or nearly valid.
 fn line() -> impl Strategy<Value = String> {
     let id = || (0..4u8).prop_map(|id| id.to_string());
     let op = || {
@@ -236,9 +236,9 @@ proptest! {
         }
     }
 
-    /// Whatever happens in whatever order, no invariant is violated and nothing panics; and once the faults
-    /// are over there is a leader and the replicas converge. Lines with nothing to do stop a run, so each is
-    /// tried as the last one and left out if it has.
+    /// No order of commands violates an invariant or panics. After the faults end, a leader is elected and the replicas
+    /// converge. A command that cannot run stops a scenario, so the test tries each as the last line and omits it if it
+    /// fails.
     #[test]
     #[ignore = "slow"]
     fn any_order_of_commands_is_safe_and_heals(

@@ -23,7 +23,7 @@ fn sim(arguments: &[&str]) -> (Option<i32>, String, String) {
     (output.status.code(), text(output.stdout), text(output.stderr))
 }
 
-/// The object that a few short seeds end with, without what depends on the machine and its load.
+/// The JSON summary of a few short seeds, without the speed, which depends on the machine.
 fn object(arguments: &[&str]) -> Value {
     let (status, out, err) = sim(&[&["--seeds", "4", "--steps", "150", "--json"], arguments].concat());
     assert_eq!(status, Some(0), "{err}");
@@ -60,7 +60,7 @@ fn a_summary_says_what_was_done() {
     {
         assert!(starts(line), "{line:?} in {out}");
     }
-    assert!(out.contains("NEVER"), "so little work cannot have seen everything: {out}");
+    assert!(out.contains("NEVER"), "such short runs miss some coverage points: {out}");
     assert!(!out.contains('\u{1b}') && !err.contains('\u{1b}'), "no terminal codes without a terminal");
 }
 
@@ -101,7 +101,7 @@ fn four_shards_equal_the_whole() {
         let (status, _, err) = sim(&[&options[..], &["--shard", shard, "--report", &file]].concat());
         assert_eq!(status, Some(0), "{err}");
         let text = std::fs::read_to_string(&file).expect("the report was written");
-        (text.clone(), Report::parse(text.as_bytes()).expect("it is a report"))
+        (text.clone(), Report::parse(text.as_bytes()).expect("the report is valid"))
     };
     let (text, whole) = run("7", "1/1");
     let mut shards = ["3/4", "1/4", "4/4", "2/4"].map(|shard| (shard.to_owned(), run("7", shard).1));
@@ -135,7 +135,7 @@ fn a_replay_prints_every_step_of_the_same_run() {
     let (status, silent, err) = sim(&["--replay", "5", "--steps", "200"]);
     assert_eq!(status, Some(0), "{err}");
     let ending = |text: &str| text.split_once("after step").map(|(_, ending)| ending.to_string());
-    assert_eq!(ending(&out), ending(&silent), "watching changes nothing");
+    assert_eq!(ending(&out), ending(&silent), "tracing does not change the run");
 
     let (_, searched, _) = sim(&["--seed", "5", "--seeds", "1", "--steps", "200"]);
     let hash = |text: &str| text.lines().find(|line| line.starts_with("trace hash")).map(str::to_string);
@@ -148,9 +148,9 @@ fn a_replay_ends_where_it_is_told_to() {
     assert_eq!(status, Some(0), "{err}");
     let (_, whole, _) = sim(&["--replay", "5", "--steps", "200", "--trace"]);
     let count = numbers(&out).len();
-    assert!((40..60).contains(&count), "what happens at once is not torn apart, but no more: {count}");
+    assert!((40..60).contains(&count), "the replay stops soon after the requested step: {count}");
     let steps = |text: &str| text.split_once("after step").map(|(steps, _)| steps.to_string());
-    assert!(whole.starts_with(&steps(&out).expect("a replay has an ending")), "{out}");
+    assert!(whole.starts_with(&steps(&out).expect("a replay prints its final state")), "{out}");
 
     let (_, silent, _) = sim(&["--replay", "5", "--steps", "200", "--until", "40"]);
     assert!(silent.contains(&format!("after step {count}:")), "{silent}");

@@ -46,7 +46,7 @@ fn what_went_wrong_reads_as_a_sentence() {
 
 #[test]
 fn an_answer_is_as_large_as_the_keys_in_it() {
-    // Five bytes.
+    // The key and the value have five bytes together.
     let found =
         KeyValue { key: Key::from("k"), record: Record::created("four".into(), LeaseId::NONE, Revision(2)) };
     let size_bytes = |outcome| Response { revision: Revision(2), outcome }.size_bytes();
@@ -134,7 +134,7 @@ fn a_snapshot_has_the_notes_of_members_and_without_any_is_as_it_was_before_there
     let with = written(&store);
     assert_eq!((without[0], with[0]), (1, 2), "the versions of the format");
     let notes = |bytes: &[u8]| {
-        let snapshot = from_bytes::<Snapshot>(bytes).expect("it was just written");
+        let snapshot = from_bytes::<Snapshot>(bytes).expect("the snapshot decodes");
         snapshot.members.iter().map(|(member, note)| (member, note.to_vec())).collect::<Vec<_>>()
     };
     assert_eq!(notes(&without), []);

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use dkv::cluster::random::Random;
 use dkv::kv::{Command, KeyRange, Op, Put, View};
-use dkv::node::Pace;
+use dkv::node::Timeouts;
 use dkv::node::client::Client;
 use dkv::node::disk::Directory;
 use dkv::node::links::Links;
@@ -62,11 +62,11 @@ struct Cluster {
     hub: Hub,
     faults: Faults,
     /// Replaces the short timeouts in members that start from now on.
-    timeouts: Option<Pace>,
+    timeouts: Option<Timeouts>,
     scratch: Scratch,
 }
 
-/// Reserves a TCP port whose UDP twin is free.
+/// Reserves a TCP port whose number is also free for UDP.
 fn reserve() -> (TcpSocket, String) {
     loop {
         let socket = TcpSocket::new_v4().expect("a socket can be opened");
@@ -154,10 +154,10 @@ impl Cluster {
         self.members.iter().flatten().map(|member| &member.client)
     }
 
-    /// Waits for a member that knows a leader, and is that leader or not.
+    /// Waits for the leader if `is_leader` is set, and otherwise for a follower that knows its leader.
     async fn member(&self, is_leader: bool) -> &Client {
         let fits = |client: &&Client| {
-            let status = client.standing();
+            let status = client.raft_status();
             status.leader.is_some_and(|leader| (leader == status.id) == is_leader)
         };
         eventually_async("there is a leader", async || self.clients().find(fits)).await
@@ -212,7 +212,7 @@ async fn a_late_member_gets_a_snapshot(cluster: &mut Cluster, kind: Kind) {
 
 async fn a_restarted_member_catches_up(cluster: &mut Cluster, kind: Kind) {
     for is_leader in [false, true] {
-        let id = cluster.member(is_leader).await.standing().id.0;
+        let id = cluster.member(is_leader).await.raft_status().id.0;
         cluster.stop(id);
         let keys = cluster.write(&format!("restart-{is_leader}"), 3).await;
         cluster.start(id, kind);
@@ -286,7 +286,7 @@ async fn acknowledged_writes_survive_cuts(cluster: &Cluster) {
 /// The second put returns the first value, so the request, the entry and the reply are all large.
 async fn large_values_pass_in_both_directions(cluster: &mut Cluster, kind: Kind) {
     // On a slow machine a large request would never finish within the short timeouts.
-    cluster.timeouts = Some(Pace::default());
+    cluster.timeouts = Some(Timeouts::default());
     (0..MEMBERS).for_each(|id| cluster.stop(id));
     (0..MEMBERS).for_each(|id| cluster.start(id, kind));
     let value: Vec<_> = (0..LARGE_BYTES).map(|at| (at % 251) as u8).collect();

@@ -29,10 +29,10 @@ fn a_part_of_bytes_is_bytes_in_the_same_allocation() {
     let part = whole.slice(2..7);
     assert_eq!(part.as_slice(), b"cdefg");
     let smaller = part.slice(1..3);
-    assert_eq!(smaller.as_slice(), b"de", "counted from where the part begins");
+    assert_eq!(smaller.as_slice(), b"de", "the range is relative to the slice");
     assert_eq!(smaller.as_slice().as_ptr(), whole[3..].as_ptr());
     assert_eq!(part.slice(5..5).as_slice(), b"");
-    assert!(catch_unwind(|| Bytes::from("ab").slice(1..3)).is_err(), "a part lies within");
+    assert!(catch_unwind(|| Bytes::from("ab").slice(1..3)).is_err(), "a slice must lie within its source");
 }
 
 #[test]
@@ -137,7 +137,7 @@ fn writes_are_outstanding_until_their_receipts() {
     assert_eq!((node.outstanding_writes(), node.durable_index()), (0, Index(3)));
 }
 
-/// A line per node: what is ordinary is left out.
+/// The display omits fields that have their usual value.
 #[test]
 fn a_node_reads_as_one_line() {
     let genesis = Durable::<u8>::genesis(NodeId(0), Configuration::of_voters(ids(&[0, 1, 2])));
@@ -173,7 +173,7 @@ fn a_node_reads_as_one_line() {
     assert_eq!(line(&follower), "n1@1 pre-candidate last=0@0 commit=0 applied=0 votes={n1}");
 }
 
-/// What a disk brought back, and what is on its way.
+/// The display shows the restored state and an incoming snapshot.
 #[test]
 fn a_node_reads_as_one_line_after_a_restart() {
     let last = EntryId::new(Term(1), Index(3));
@@ -208,7 +208,7 @@ fn a_disk_says_who_takes_part_after_what_was_committed() {
             .into();
     let after = |index| disk.configuration_after(EntryId::new(Term(1), Index(index)));
     assert_eq!([1, 2, 3, 4].map(after), [&one, &both, &both, &other]);
-    assert_eq!(after(5), &one, "of an entry that is not there nothing is known");
+    assert_eq!(after(5), &one, "an unknown entry gives the snapshot's configuration");
 }
 
 #[test]

@@ -6,7 +6,7 @@
     missing_docs,
     unreachable_pub,
     unused_imports,
-    reason = "each is checked where it belongs"
+    reason = "each module is linted in its own crate"
 )]
 
 extern crate alloc;

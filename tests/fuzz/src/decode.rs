@@ -15,13 +15,13 @@ use libfuzzer_sys::fuzz_target;
 fuzz_target!(|input: &[u8]| {
     let Some((choice, bytes)) = input.split_first() else { return };
     match choice % 12 {
-        0 | 1 => drop(decode::<Envelope<Bytes>>(bytes).map(newcomer_takes)),
+        0 | 1 => drop(decode::<Envelope<Bytes>>(bytes).map(empty_node_receives)),
         2 => drop(decode::<Envelope<u8>>(bytes)),
         3 => drop(decode::<Write<Bytes>>(bytes)),
         4 => drop(decode::<Durable<Bytes>>(bytes).map(node_starts)),
         5 => drop(decode::<kv::Command>(bytes)),
         6 => drop(decode::<kv::Response>(bytes)),
-        7 => drop(decode::<Packet<Bytes, kv::Response>>(bytes).map(newcomer_is_sent)),
+        7 => drop(decode::<Packet<Bytes, kv::Response>>(bytes).map(empty_replica_receives)),
         8 => drop(decode::<machine::Command>(bytes)),
         9 => drop(decode::<machine::Response>(bytes)),
         10 => machine_loads(bytes),
@@ -32,7 +32,7 @@ fuzz_target!(|input: &[u8]| {
     }
 });
 
-/// What `bytes` mean, if anything. Nothing else means the same.
+/// Decodes `bytes`, and asserts that they are the only encoding of the value.
 fn decode<T: Wire>(bytes: &[u8]) -> Option<T> {
     match from_bytes::<T>(bytes) {
         Ok(value) => {
@@ -61,8 +61,8 @@ fn machine_loads(bytes: &[u8]) {
     }
 }
 
-/// A node without a log takes any message once and twice, and campaigns afterwards if it may.
-fn newcomer_takes(envelope: Envelope<Bytes>) {
+/// Delivers a message twice to a node with an empty log, and then fires its election timer.
+fn empty_node_receives(envelope: Envelope<Bytes>) {
     let disk = Durable::empty();
     let (mut node, _) = Node::<Bytes>::restore(envelope.to, Limits::default(), &disk, Index::ZERO);
     for input in [Input::Message(envelope.clone()), Input::Message(envelope), Input::Timeout(Timer::Election)]
@@ -71,8 +71,8 @@ fn newcomer_takes(envelope: Envelope<Bytes>) {
     }
 }
 
-/// A server without a log takes any packet that another member may send it, and campaigns afterwards if it may.
-fn newcomer_is_sent(packet: Packet<Bytes, kv::Response>) {
+/// Delivers a packet to a replica with an empty log, and then fires its election timer.
+fn empty_replica_receives(packet: Packet<Bytes, kv::Response>) {
     let disk = Durable::empty();
     let policy = SnapshotPolicy::default();
     let (mut replica, _) =
@@ -82,7 +82,7 @@ fn newcomer_is_sent(packet: Packet<Bytes, kv::Response>) {
     }
 }
 
-/// A node starts from any disk on which the store has reached the snapshot, and campaigns if it may.
+/// Starts a node from the disk with its store at the snapshot, and then fires its election timer.
 fn node_starts(disk: Durable<Bytes>) {
     let applied = disk.snapshot.last.index;
     let (mut node, _) = Node::<Bytes>::restore(NodeId(0), Limits::default(), &disk, applied);

@@ -5,7 +5,7 @@
 
 use super::*;
 
-/// xorshift64*, so that a seed means the same run everywhere.
+/// xorshift64*, so that a seed gives the same run on every platform.
 struct Dice(u64);
 
 impl Dice {
@@ -22,11 +22,11 @@ struct Server {
     disk: Durable<Bytes>,
     /// Encoded writes that have no receipt yet.
     unsynced: VecDeque<Vec<u8>>,
-    /// What the environment will report, in this order.
+    /// The environment's pending reports, oldest first.
     reports: VecDeque<Input<Bytes>>,
 }
 
-struct World {
+struct Simulation {
     dice: Dice,
     servers: Vec<Server>,
     /// Encoded messages.
@@ -36,13 +36,13 @@ struct World {
     snapshots_written: usize,
 }
 
-/// The joiner is the last one; the others are founders.
+/// The last node joins later. The others bootstrap the cluster.
 const NODES: usize = 4;
 
-impl World {
-    fn new(seed: u64) -> World {
-        let founders = Configuration::of_voters((0..NODES as u64 - 1).map(NodeId));
-        let mut world = World {
+impl Simulation {
+    fn new(seed: u64) -> Simulation {
+        let voters = Configuration::of_voters((0..NODES as u64 - 1).map(NodeId));
+        let mut simulation = Simulation {
             dice: Dice(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1),
             servers: Vec::new(),
             network: Vec::new(),
@@ -50,21 +50,21 @@ impl World {
             seen: BTreeSet::new(),
             snapshots_written: 0,
         };
-        let is_founder = |at: usize| at < NODES - 1;
+        let is_initial = |at: usize| at < NODES - 1;
         for at in 0..NODES {
-            let disk = match is_founder(at) {
-                true => Durable::genesis(NodeId(0), founders.clone()),
+            let disk = match is_initial(at) {
+                true => Durable::genesis(NodeId(0), voters.clone()),
                 false => Durable::empty(),
             };
-            let (node, ready) = match is_founder(at) {
+            let (node, ready) = match is_initial(at) {
                 true => Node::bootstrap(NodeId(at as u64), limits(), &disk),
                 false => Node::restore(NodeId(at as u64), limits(), &disk, Index::ZERO),
             };
             let server = Server { node, disk, unsynced: VecDeque::new(), reports: VecDeque::new() };
-            world.servers.push(server);
-            world.carry_out(at, ready);
+            simulation.servers.push(server);
+            simulation.carry_out(at, ready);
         }
-        world
+        simulation
     }
 
     fn step(&mut self, at: usize, input: Input<Bytes>) {
@@ -101,7 +101,7 @@ impl World {
         let server = &mut self.servers[at];
         let count = count.min(server.unsynced.len());
         for bytes in server.unsynced.drain(..count) {
-            server.disk.apply(from_bytes(&bytes).expect("a record that was written"));
+            server.disk.apply(from_bytes(&bytes).expect("a written record decodes"));
         }
         lossless_in_full(&server.disk);
         if count > 0 {
@@ -109,14 +109,14 @@ impl World {
         }
     }
 
-    /// The node forgets everything but its disk, which holds some of what was being written.
+    /// Restarts the node from its disk, which keeps a random prefix of the unsynced writes.
     fn crash(&mut self, at: usize) {
         let server = &mut self.servers[at];
         let kept = self.dice.roll(server.unsynced.len() + 1);
         for bytes in server.unsynced.drain(..).take(kept) {
-            server.disk.apply(from_bytes(&bytes).expect("a record that was written"));
+            server.disk.apply(from_bytes(&bytes).expect("a written record decodes"));
         }
-        let disk: Durable<Bytes> = from_bytes(&to_bytes(&server.disk)).expect("a disk");
+        let disk: Durable<Bytes> = from_bytes(&to_bytes(&server.disk)).expect("the disk decodes");
         let (node, ready) = Node::restore(server.node.id(), limits(), &disk, disk.snapshot.last.index);
         *server = Server { node, disk, unsynced: VecDeque::new(), reports: VecDeque::new() };
         self.carry_out(at, ready);
@@ -142,8 +142,8 @@ impl World {
             _ => MemberChange::AddLearner(id),
         };
         let configuration = self.servers[at].node.configuration();
-        let leaves = configuration.voters.iter().filter(|voter| **voter != id).count();
-        if leaves >= 2 || matches!(change, MemberChange::Promote(_)) {
+        let remaining = configuration.voters.iter().filter(|voter| **voter != id).count();
+        if remaining >= 2 || matches!(change, MemberChange::Promote(_)) {
             self.step(at, Input::ChangeMembers(vec![change]));
         }
     }
@@ -182,14 +182,14 @@ impl World {
             }
             _ if self.network.is_empty() => {}
             kind => {
-                // Mostly the oldest, sometimes any; sometimes lost, sometimes kept for a second time.
+                // Usually the oldest message is delivered. Sometimes a random one is delivered, dropped or duplicated.
                 let pick = if kind < 40 { self.dice.roll(self.network.len()) } else { 0 };
                 let bytes = match kind {
                     34 => self.network[pick].clone(),
                     _ => self.network.remove(pick),
                 };
                 if kind != 35 {
-                    let envelope: Envelope<Bytes> = from_bytes(&bytes).expect("a message that was sent");
+                    let envelope: Envelope<Bytes> = from_bytes(&bytes).expect("a sent message decodes");
                     self.step(envelope.to.0 as usize, Input::Message(envelope));
                 }
             }
@@ -201,7 +201,7 @@ fn limits() -> Limits {
     Limits { append_entries_max: 4, chunk_bytes_max: 8, ..Limits::default() }
 }
 
-/// As [`lossless`], without the cuts.
+/// Like [`lossless`], but without the truncated encodings.
 fn lossless_in_full<T: Wire + PartialEq + Debug>(value: &T) {
     assert_eq!(from_bytes::<T>(&to_bytes(value)).as_ref(), Ok(value));
 }
@@ -212,13 +212,13 @@ fn nothing_that_nodes_say_or_write_is_refused() {
     let mut seen = BTreeSet::new();
     let mut snapshots_written = 0;
     for seed in 0..SEEDS {
-        let mut world = World::new(seed);
+        let mut simulation = Simulation::new(seed);
         let run = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-            (0..4000).for_each(|_| world.act());
+            (0..4000).for_each(|_| simulation.act());
         }));
         assert!(run.is_ok(), "seed {seed} failed, see above");
-        seen.append(&mut world.seen);
-        snapshots_written += world.snapshots_written;
+        seen.append(&mut simulation.seen);
+        snapshots_written += simulation.snapshots_written;
     }
     assert_eq!(seen.len(), 14, "all kinds of messages were sent, not only {seen:?}");
     assert!(snapshots_written > 100, "{snapshots_written}");

@@ -34,7 +34,7 @@ fn snapshot(last: EntryId) -> SnapshotMeta {
     }
 }
 
-/// Hexadecimal; the number 7 of eight bytes is written `7q`, of four bytes `7d`, for the reader's sake.
+/// Parses hexadecimal bytes. The suffix `q` marks an eight-byte number, as in `7q`, and `d` a four-byte number.
 fn bytes_of(text: &str) -> Vec<u8> {
     let number = |digits: &str| u64::from_str_radix(digits, 16).expect("a hexadecimal number");
     let word = |word: &str| match word.split_at(word.len() - 1) {
@@ -125,20 +125,20 @@ fn every_record_of_the_disk_has_its_bytes() {
     lossless(&Durable::<Bytes>::genesis(NodeId(1), members(&[1, 2, 3], None, &[])));
 }
 
-/// The value has bytes, and they are refused at `offset`.
+/// Asserts that the value's encoding is rejected at `offset` for `reason`.
 fn refused<T: Wire + Debug>(value: &T, offset: usize, reason: &'static str) {
-    let refusal = from_bytes::<T>(&to_bytes(value)).expect_err("no correct node makes it");
+    let refusal = from_bytes::<T>(&to_bytes(value)).expect_err("no correct node produces this value");
     assert_eq!(refusal, DecodeError::new(offset, reason), "{value:?}");
 }
 
 #[test]
 fn messages_that_no_correct_node_sends_are_refused() {
     const LATER: &str = "a message that refers to a later term";
-    const HALF: &str = "an entry id with only one of term and index zero";
+    const HALF_ZERO: &str = "an entry id with only one of term and index zero";
     const LARGE: &str = "a term or an index above 2^63";
     const BEYOND: &str = "a chunk beyond the end of its snapshot";
-    const BACK: &str = "an append rejection with an invalid conflict index";
-    const FALL: &str = "an entry term that is zero or decreases";
+    const BAD_CONFLICT: &str = "an append rejection with an invalid conflict index";
+    const BAD_TERM: &str = "an entry term that is zero or decreases";
     let append = |prev, entries| Message::AppendEntries { prev, entries, leader_commit: Index::ZERO };
     let refusal = |prev, term: Option<u64>, index| Message::AppendRefused {
         prev: Index(prev),
@@ -161,9 +161,9 @@ fn messages_that_no_correct_node_sends_are_refused() {
         ),
         (at_term(0, Message::TimeoutNow), 25, "a message other than a pre-vote in term 0"),
         (at_term(over, Message::TimeoutNow), 17, LARGE),
-        (at_term(1, Message::PreVote { last_log: id(0, 1) }), 26, HALF),
-        (at_term(1, Message::RequestVote { last_log: id(1, 0), transfer: false }), 26, HALF),
-        (at_term(1, append(id(1, 0), vec![])), 26, HALF),
+        (at_term(1, Message::PreVote { last_log: id(0, 1) }), 26, HALF_ZERO),
+        (at_term(1, Message::RequestVote { last_log: id(1, 0), transfer: false }), 26, HALF_ZERO),
+        (at_term(1, append(id(1, 0), vec![])), 26, HALF_ZERO),
         (at_term(1, Message::PreVoteResponse { asked_in: Term(over), granted: false }), 26, LARGE),
         (at_term(1, Message::AppendAccepted { matched: Index(u64::MAX) }), 26, LARGE),
         (at_term(1, Message::Heartbeat { commit: Index(over), round: 0 }), 26, LARGE),
@@ -172,15 +172,15 @@ fn messages_that_no_correct_node_sends_are_refused() {
             35,
             LARGE,
         ),
-        (at_term(4, append(id(3, 1), vec![entry(2, 2)])), 54, FALL),
-        (at_term(4, append(id(3, 1), vec![entry(4, 2), entry(3, 3)])), 63, FALL),
-        (at_term(4, append(EntryId::ZERO, vec![entry(0, 1)])), 54, FALL),
+        (at_term(4, append(id(3, 1), vec![entry(2, 2)])), 54, BAD_TERM),
+        (at_term(4, append(id(3, 1), vec![entry(4, 2), entry(3, 3)])), 63, BAD_TERM),
+        (at_term(4, append(EntryId::ZERO, vec![entry(0, 1)])), 54, BAD_TERM),
         (at_term(4, append(id(1, COUNTER_MAX), vec![entry(1, over)])), 50, "a log that passes index 2^63"),
         (at_term(4, refusal(0, None, 0)), 26, "an append rejection for index 0"),
         (at_term(4, refusal(5, Some(0), 3)), 34, "a conflict with an entry of term 0"),
-        (at_term(4, refusal(5, None, 0)), 35, BACK),
-        (at_term(4, refusal(5, None, 6)), 35, BACK),
-        (at_term(4, refusal(5, Some(1), 7)), 43, BACK),
+        (at_term(4, refusal(5, None, 0)), 35, BAD_CONFLICT),
+        (at_term(4, refusal(5, None, 6)), 35, BAD_CONFLICT),
+        (at_term(4, refusal(5, Some(1), 7)), 43, BAD_CONFLICT),
         (at_term(4, chunk(id(1, 1), 10, 0)), 79, BEYOND),
         (at_term(4, chunk(id(1, 1), 5, 5)), 79, BEYOND),
         (at_term(4, chunk(id(1, 1), u64::MAX, 1)), 79, BEYOND),
@@ -203,13 +203,13 @@ fn messages_that_no_correct_node_sends_are_refused() {
 
 #[test]
 fn configurations_that_no_correct_node_makes_are_refused() {
-    const NOBODY: &str = "a configuration without a voter";
-    refused(&members(&[], None, &[1]), 5, NOBODY);
-    refused(&members(&[], Some(&[1]), &[]), 17, NOBODY);
+    const NO_VOTER: &str = "a configuration without a voter";
+    refused(&members(&[], None, &[1]), 5, NO_VOTER);
+    refused(&members(&[], Some(&[1]), &[]), 17, NO_VOTER);
     refused(&members(&[1], Some(&[]), &[]), 12, "a joint configuration without outgoing voters");
     refused(&members(&[1, 2], None, &[2]), 21, "a voter is a learner too");
     lossless(&members(&[1], Some(&[2]), &[2]));
-    refused(&Payload::<Bytes>::Configuration(Arc::default()), 1, NOBODY);
+    refused(&Payload::<Bytes>::Configuration(Arc::default()), 1, NO_VOTER);
     let joint =
         SnapshotMeta { configuration: Arc::new(members(&[1], Some(&[2]), &[])), ..SnapshotMeta::default() };
     refused(&joint, 16, "a joint configuration at index 0");

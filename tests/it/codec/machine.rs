@@ -20,7 +20,8 @@ use crate::kit::random_commands::command;
 
 const IN_MEMORY: &str = "an engine in memory does not fail";
 
-/// A snapshot is refused at a place in it, or a member can load it, sweep, and write one that it can load again.
+/// A snapshot is either rejected at an offset within it, or a member can load it, sweep, and write one that loads
+/// again.
 pub(super) fn all_harmless(bytes: &[u8]) {
     harmless::<Command>(bytes);
     harmless::<Response>(bytes);

@@ -33,7 +33,7 @@ impl Engines {
         let command = command.into();
         let expected = apply(&mut self.reference, &command);
         for stored in &mut self.all {
-            assert!(stored.apply(&command) == expected, "{} answers otherwise", stored.options.kind);
+            assert!(stored.apply(&command) == expected, "{} differs from the reference", stored.options.kind);
         }
     }
 
@@ -52,8 +52,8 @@ impl Engines {
         }
     }
 
-    /// Compares all content, and reads of `ranges` now and at revision `old`. Then does so again after a reopen. Large keys
-    /// would drown a message, so the messages name none.
+    /// Compares the whole content, and reads of `ranges` at the latest revision and at `old`. Repeats this after a
+    /// reopen. The messages omit the keys, which may be huge.
     fn compare(&mut self, ranges: &[KeyRange], old: Revision) {
         let reference = self.reference.engine();
         let now = self.revision();

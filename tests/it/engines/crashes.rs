@@ -80,11 +80,11 @@ fn sweep_flushes(fault: Fault) -> Vec<String> {
                 return Err(format!("the store is not the state at its entry {applied}"));
             }
             machine.engine().check_values().map_err(|error| error.reason)?.map_or(Ok(()), Err)?;
-            // The free pages must be right too, so the store takes more entries.
+            // Applying more entries checks that the list of free pages is valid too.
             let rest = log.iter().skip(applied.0 as usize).take(6);
             rest.for_each(|command| _ = apply(&mut machine, command));
             let is_right = machine.snapshot() == states[machine.applied().index.0 as usize];
-            is_right.then_some(()).ok_or_else(|| "the store goes wrong later".to_owned())
+            is_right.then_some(()).ok_or_else(|| "the store diverges after more entries".to_owned())
         };
         problems.extend(check().err().map(|problem| format!("operation {operation}: {problem}")));
     }
@@ -183,13 +183,13 @@ fn a_store_behind_the_checkpoint_is_refused() {
     let name = store_name(&disk);
     let older = read_file(&disk, &name);
     let server = Running::start(&disk, &alone(4), &extras(Redb)).expect(WORKS);
-    let applied = server.client.standing().last;
+    let applied = server.client.raft_status().last;
     poll(OFTEN, "there is a later checkpoint", || server.try_put(0).is_ok() && server.snapshot() > applied);
     server.try_put(0).expect(WORKS);
     server.stop();
     disk.damage(&name, |bytes| *bytes = older);
     for kind in [Redb, Memory] {
-        let error = Running::start(&disk, &alone(4), &extras(kind)).err().expect("it is refused");
+        let error = Running::start(&disk, &alone(4), &extras(kind)).err().expect("the store is refused");
         assert!(error.to_string().contains(&format!("{name} ends at entry ")), "{error}");
     }
 }
@@ -211,13 +211,13 @@ fn a_full_disk_refuses_writes_serves_reads_and_loses_nothing() {
     server.read();
     poll(OFTEN, "the log has a spare segment", || names(&disk, "spare") == ["spare"]);
     disk.fail_at(disk.operations() + 1, Fault::Full);
-    block_on(server.client.propose(&put("large", vec![1; 2 << 20]))).expect("the log takes it");
-    poll(OFTEN, "the flush finds the disk full", || !server.client.has_room());
+    block_on(server.client.propose(&put("large", vec![1; 2 << 20]))).expect("the log has space");
+    poll(OFTEN, "the flush finds the disk full", || !server.client.has_space());
     assert_eq!(server.try_put(100), Err(Failure::Refused(Refusal::NoRoom)));
     assert_has(&server.read(), 100);
 
     disk.free();
-    poll(OFTEN, "writes are taken again", || server.try_put(100).is_ok());
+    poll(OFTEN, "writes are accepted again", || server.try_put(100).is_ok());
     let expected = dkv::node::backup::hash(&server.read());
     server.stop();
     disk.crash(&mut Random::new(0));

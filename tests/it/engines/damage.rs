@@ -1,4 +1,4 @@
-//! A damaged store gives right answers or errors that name it. A server stops at such an error.
+//! A damaged store gives correct results or errors that name it. A server stops at such an error.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -36,7 +36,7 @@ fn filled(kind: EngineKind) -> (Place, Machine) {
     (stored.place, reference)
 }
 
-/// Reads all of a store in several ways. Returns whether it has reported damage, or else how it misbehaved.
+/// Reads the whole store in several ways. Returns whether it reported damage, or an error if it misbehaved.
 fn reports_damage(place: &Place, kind: EngineKind, name: &str, reference: &Machine) -> Result<bool, String> {
     let read = || {
         let view = match place.open(options(kind, CACHE_BYTES)) {
@@ -177,7 +177,7 @@ fn a_server_stops_at_a_damaged_block_and_does_not_start_again() {
     let error = content(&view).expect_err("the cache is smaller than the store").reason;
     poll(OFTEN, "the server stops", || server.has_ended());
     let refusal = start().err().expect("the store is damaged").to_string();
-    for message in [error, server.end().expect("it failed"), refusal] {
+    for message in [error, server.end().expect("the server has failed"), refusal] {
         assert!(message.contains(&name) && message.contains("checksum mismatch"), "{message}");
     }
 }

@@ -41,7 +41,8 @@ fn with_keys_of(view: &impl View, exam: &Workload, original: &[u8]) -> Vec<u8> {
     let mut keys = (kvs.len() as u32).to_le_bytes().to_vec();
     for kv in kvs {
         if has_integer_keys(exam) {
-            let key = u64::from_be_bytes(kv.key.as_slice().try_into().expect("it is an integer")) ^ (1 << 63);
+            let key =
+                u64::from_be_bytes(kv.key.as_slice().try_into().expect("the key is an integer")) ^ (1 << 63);
             keys.extend([&key.to_le_bytes()[..], &kv.record.value].concat());
         } else {
             for bytes in [kv.key.as_slice(), &kv.record.value] {

@@ -51,15 +51,16 @@ fn a_member_that_is_killed_during_a_conversion_loses_nothing() {
             .arg(format!("--initial-cluster=default=127.0.0.1:{}", free_port()))
             .arg("--data-dir")
             .arg(scratch.path());
-        let mut killed = serve.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("it runs");
+        let mut killed =
+            serve.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("the program starts");
         poll(OFTEN, "the conversion begins", || {
             let is_new = |name: &String| match kind {
                 Memory => name.starts_with("image-") || name.starts_with("snapshot-0"),
                 _ => name.ends_with(&kind.to_string()),
             };
-            names(&disk, "").iter().any(is_new) || killed.try_wait().expect("it was started").is_some()
+            names(&disk, "").iter().any(is_new) || killed.try_wait().expect("the process exists").is_some()
         });
-        killed.kill().and_then(|()| killed.wait()).expect("it was started");
+        killed.kill().and_then(|()| killed.wait()).expect("the process exists");
 
         let member = start(scratch.path(), kind);
         assert!(get(&member, "large/") == expected, "{kind}");
@@ -91,7 +92,7 @@ fn defragmenting_shrinks_a_store_after_deletes() {
             assert!(member.succeeds(request), "{request:?}");
         }
         let response = member.prints(&["txn", "--json", "then", "get none"]);
-        let response: serde_json::Value = serde_json::from_str(&response).expect("it is JSON");
+        let response: serde_json::Value = serde_json::from_str(&response).expect("the output is JSON");
         assert!(member.succeeds(&["compact", &response["revision"].to_string()]));
         let old = store_name(&disk);
 

@@ -63,8 +63,11 @@ fn a_lack_of_descriptors_is_not_taken_for_damage() {
         let scratch = scratch();
         let flags = [engine, "--snapshot-count=2"];
         let verify = |open_files| {
-            let output =
-                limited(open_files).args(["wal", "verify"]).arg(scratch.path()).output().expect("it runs");
+            let output = limited(open_files)
+                .args(["wal", "verify"])
+                .arg(scratch.path())
+                .output()
+                .expect("the program starts");
             let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
             if output.status.success() { Ok(text) } else { Err(text) }
         };
@@ -74,10 +77,10 @@ fn a_lack_of_descriptors_is_not_taken_for_damage() {
                 && verify(400).is_ok_and(|text| text.contains("a checkpoint"))
         });
         member.stop();
-        let of_tool: String = (4..100).map_while(|limit| verify(limit).err()).collect();
-        let of_member: String =
+        let tool_errors: String = (4..100).map_while(|limit| verify(limit).err()).collect();
+        let member_errors: String =
             (16..100).map_while(|limit| start(limit, scratch.path(), &flags).err()).collect();
-        for errors in [of_tool, of_member] {
+        for errors in [tool_errors, member_errors] {
             assert!(errors.contains("store-") && errors.contains("raise the open-file limit"), "{errors}");
             assert!(!errors.contains("damaged") && !errors.contains("empty data directory"), "{errors}");
         }
@@ -160,7 +163,7 @@ fn a_conversion_waits_for_space_and_the_member_keeps_serving() {
     let mut member = start("3");
     member.await_log("its conversion needs");
     assert_eq!(member.metric("dkv_engine_converting"), 1);
-    let report = dkv(&["doctor", &member.address]).output().expect("it runs").stdout;
+    let report = dkv(&["doctor", &member.address]).output().expect("the program starts").stdout;
     assert!(String::from_utf8_lossy(&report).contains("paused conversion"));
     assert!(!member.succeeds(&["del", "large/", "--prefix"]));
     assert!(member.succeeds(&["del", "large/0"]));

@@ -29,15 +29,15 @@ use crate::kit::engines::{SMALL_CACHE_BYTES, WORKS};
 use crate::kit::in_process;
 use crate::kit::{OFTEN, poll};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The settings of a member that takes a snapshot after so many entries.
+/// The settings of a member that takes a snapshot every `every_entries` entries.
 pub(super) fn settings(id: u64, addresses: &[String], directory: PathBuf, every_entries: u64) -> Settings {
     let snapshots = SnapshotPolicy { every_entries, keep_entries: 1, ..SnapshotPolicy::default() };
-    Settings { snapshots, ..in_process::settings(id, PATIENCE, directory, addresses) }
+    Settings { snapshots, ..in_process::settings(id, REQUEST_TIMEOUT, directory, addresses) }
 }
 
-/// The same for the only member, on a simulated disk.
+/// The settings of a sole member on a simulated disk.
 pub(super) fn alone(every_entries: u64) -> Settings {
     settings(0, &[String::new()], PathBuf::new(), every_entries)
 }
@@ -161,7 +161,7 @@ impl Running {
             view = block_on(self.client.read()).ok();
             view.is_some()
         });
-        view.expect("it was just read")
+        view.expect("the read succeeded")
     }
 
     pub(super) fn await_level_2(&self) {

@@ -58,12 +58,12 @@ fn make_leader(members: &[Option<Running>], id: usize) {
     let wanted = NodeId(id as u64);
     let running = || members.iter().flatten();
     poll(OFTEN, "leadership is transferred", || {
-        for member in
-            running().filter(|member| member.client.standing().leader == Some(member.client.standing().id))
+        for member in running()
+            .filter(|member| member.client.raft_status().leader == Some(member.client.raft_status().id))
         {
             _ = block_on(member.client.move_leader(wanted));
         }
-        running().all(|member| member.client.standing().leader == Some(wanted))
+        running().all(|member| member.client.raft_status().leader == Some(wanted))
     });
 }
 
@@ -76,7 +76,7 @@ fn followers_catch_up(kinds: [EngineKind; 3], pairs: &[(usize, usize)]) {
     let mut members = [0, 1, 2].map(start);
     let mut count = 0;
     fn member(members: &[Option<Running>], id: usize) -> &Running {
-        members[id].as_ref().expect("it runs")
+        members[id].as_ref().expect("the member runs")
     }
     member(&members, 0).await_level_2();
     for &(leader, follower) in pairs {
@@ -86,11 +86,11 @@ fn followers_catch_up(kinds: [EngineKind; 3], pairs: &[(usize, usize)]) {
             count
         };
         make_leader(&members, leader);
-        members[follower].take().expect("it runs").stop();
+        members[follower].take().expect("the member runs").stop();
         // Otherwise the entries would wait in the queue of the connection.
         cluster.faults.cut(NodeId(leader as u64), NodeId(follower as u64));
         let old_store = cluster.names(follower, "store-");
-        let missed = member(&members, leader).client.standing().last;
+        let missed = member(&members, leader).client.raft_status().last;
         poll(OFTEN, "the leader purges what the follower lacks", || {
             put(member(&members, leader), 30);
             member(&members, leader).snapshot().0 > missed.0 + 2 * SNAPSHOT_ENTRIES
@@ -98,7 +98,7 @@ fn followers_catch_up(kinds: [EngineKind; 3], pairs: &[(usize, usize)]) {
 
         cluster.faults.heal();
         members[follower] = start(follower);
-        let goal = member(&members, leader).client.standing().last;
+        let goal = member(&members, leader).client.raft_status().last;
         poll(OFTEN, "the follower catches up", || {
             put(member(&members, leader), 2);
             thread::sleep(Duration::from_millis(20));
@@ -115,7 +115,7 @@ fn followers_catch_up(kinds: [EngineKind; 3], pairs: &[(usize, usize)]) {
             stores.len() == old_store.len() && stores.iter().all(|store| !old_store.contains(store))
         });
 
-        members[follower].take().expect("it runs").stop();
+        members[follower].take().expect("the member runs").stop();
         members[follower] = start(follower);
         make_leader(&members, follower);
         let count = put(member(&members, follower), 5);
@@ -160,12 +160,12 @@ fn a_follower_catches_up_from_the_archive(kinds: [EngineKind; 3]) {
     let mut count = 0;
     let mut put = |at: &Option<Running>, batches: usize| {
         for _ in 0..batches {
-            at.as_ref().expect("it runs").put_all(count..count + 10);
+            at.as_ref().expect("the member runs").put_all(count..count + 10);
             count += 10;
         }
         count
     };
-    let read = |at: &Option<Running>| at.as_ref().expect("it runs").read();
+    let read = |at: &Option<Running>| at.as_ref().expect("the member runs").read();
     make_leader(&members, 0);
     poll(OFTEN, "the level rises", || Meta::of(&read(&members[2])).expect(WORKS).level >= Level::QUEUES);
     put(&members[0], 100);
@@ -174,18 +174,18 @@ fn a_follower_catches_up_from_the_archive(kinds: [EngineKind; 3]) {
             put(&members[0], 1) > 0 && !cluster.names(0, "archive-").is_empty()
         });
         let last = read(&members[2]).position().applied.index;
-        members[2].take().expect("it runs").stop();
+        members[2].take().expect("the member runs").stop();
         let stores = || [cluster.names(2, "store-"), cluster.names(2, "image-")].concat();
         let old_stores = stores();
         // After the first restart the leader no longer keeps its log for the follower. The second one drops the entries
         // that wait in the queue of the connection.
         for batches in [missed_batches, 0] {
-            members[0].take().expect("it runs").stop();
+            members[0].take().expect("the member runs").stop();
             members[0] = start(0);
             make_leader(&members, 0);
             put(&members[0], batches);
         }
-        let checkpoint = members[0].as_ref().expect("it runs").snapshot();
+        let checkpoint = members[0].as_ref().expect("the member runs").snapshot();
         assert!(
             checkpoint.0 > last.0 + 2 * SNAPSHOT_ENTRIES,
             "the leader has purged what the follower lacks"
@@ -203,7 +203,7 @@ fn a_follower_catches_up_from_the_archive(kinds: [EngineKind; 3]) {
         poll(OFTEN, "the follower catches up", || {
             put(&members[0], usize::from(batches.next().is_some()));
             has_copied |= stores() != old_stores;
-            members[2].as_ref().expect("it runs").client.view().position().applied.index >= goal
+            members[2].as_ref().expect("the member runs").client.view().position().applied.index >= goal
         });
         assert_eq!(has_copied || stores() != old_stores, copies);
         let count = put(&members[0], 1);
@@ -239,7 +239,7 @@ fn restarts_convert_the_store(level: u8) {
     let mut count = 0;
     let mut hash = None;
     for kind in CONVERSIONS {
-        // The second start finds what the first has converted.
+        // The second start opens the store that the first has converted.
         for more in [0, 50] {
             let server = cluster.start(0, &extras(kind).cache_bytes(256 << 10).max_level(level));
             let found = backup::hash(&server.read());
@@ -248,7 +248,7 @@ fn restarts_convert_the_store(level: u8) {
             assert_eq!(stores.len(), usize::from(kind != Memory), "{kind}: {stores:?}");
             assert!(stores.iter().all(|store| store.ends_with(&kind.to_string())), "{kind}: {stores:?}");
             if more > 0 {
-                let before = server.client.standing().last;
+                let before = server.client.raft_status().last;
                 server.put_all(count..count + more);
                 count += more;
                 let has_files = kind == Memory || level == 1;
@@ -289,7 +289,8 @@ fn readers_see_whole_transactions_while_writers_cause_flushes() {
                 let put = |key| TxnOp::Simple(SimpleOp::Put(Put::new(key, [writer, number].repeat(200))));
                 let txn =
                     kv::Txn { compares: Vec::new(), then: vec![put("a"), put("z")], otherwise: Vec::new() };
-                block_on(server.client.propose(&kv::Command::new(kv::Op::Txn(txn)))).expect("it leads");
+                block_on(server.client.propose(&kv::Command::new(kv::Op::Txn(txn))))
+                    .expect("the member is the leader");
             }
         };
         let read = || {
@@ -323,7 +324,8 @@ fn many_puts_share_their_syncs_and_a_checkpoint_writes_no_file() {
     let before = disk.operations();
     server.put_all(0..PUTS);
     poll(OFTEN, "there is a checkpoint", || server.snapshot().0 >= 500);
-    let (_, log_syncs) = server.client.metrics().log_syncs.counts().last().expect("it has buckets");
+    let (_, log_syncs) =
+        server.client.metrics().log_syncs.counts().last().expect("the histogram has buckets");
     assert!(log_syncs < PUTS as u64 / 10, "{log_syncs} syncs of the log");
     let operations = disk.operations() - before;
     assert!(operations < PUTS as u64 / 2, "{operations} writes and syncs of the log and the store");

@@ -13,7 +13,7 @@ use crate::kit::engines::{Stored, WORKS, raise, scratch};
 use crate::kit::programs::skip;
 use crate::kit::{OFTEN, free_address, poll};
 
-/// How many system calls this thread has made to read.
+/// The number of read system calls that this thread has made.
 fn reads() -> Option<u64> {
     let text = std::fs::read_to_string("/proc/thread-self/io").ok()?;
     text.lines().find_map(|line| line.strip_prefix("syscr: ")?.parse().ok())
@@ -43,9 +43,9 @@ fn a_read_passes_no_tombstones_outside_its_range() {
     let view = stored.view();
     let before = KeyRange::Between("a".into(), "b".into());
     let cost = |expected: usize, read: &dyn Fn() -> usize| {
-        let begun = reads().expect("it was read before");
+        let begun = reads().expect("the counter is readable");
         assert_eq!(read(), expected);
-        reads().expect("it was read before") - begun
+        reads().expect("the counter is readable") - begun
     };
     let costs = [
         cost(1, &|| range_at(&view, &KeyRange::One("a".into()), revision).count()),

@@ -19,7 +19,7 @@ fn txn(compares: Vec<Compare>, then: Vec<Op>) -> Command {
 }
 
 /// A command on a few keys whose values lie on both sides of the size at which they are stored apart.
-fn draw(random: &mut Random, revision: Revision) -> Command {
+fn random_command(random: &mut Random, revision: Revision) -> Command {
     let key = vec![b'a' + random.below(6) as u8];
     let value = vec![random.below(3) as u8; *random.pick(&[0, 511, 512, 5000])];
     let keys = KeyRange::From(key.clone().into());
@@ -65,7 +65,7 @@ fn no_reference_dangles_and_no_value_leaks_while_an_old_store_converts() {
             let command = match step {
                 0 => raise(),
                 40 => raise_to_3(),
-                _ => draw(&mut random, reference.engine().position().revision),
+                _ => random_command(&mut random, reference.engine().position().revision),
             };
             assert_eq!(stored.apply(&command), apply(&mut reference, &command), "{kind} {seed}: {command:?}");
             match random.below(12) {
@@ -96,7 +96,7 @@ fn no_reference_dangles_and_no_value_leaks_while_an_old_store_converts() {
 fn traffic() -> [u64; 2] {
     let text = fs::read_to_string("/proc/thread-self/io").expect("this is Linux");
     let field =
-        |name| text.lines().find_map(|line| line.strip_prefix(name)?.parse().ok()).expect("it is listed");
+        |name| text.lines().find_map(|line| line.strip_prefix(name)?.parse().ok()).expect("the field exists");
     ["rchar: ", "wchar: "].map(field)
 }
 

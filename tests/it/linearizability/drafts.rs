@@ -14,17 +14,17 @@ use proptest::strategy::Just;
 
 use crate::kit::sequential_store::Store;
 
-/// What a client learns.
+/// How the response to an operation is falsified.
 #[derive(Clone, Copy, Debug)]
 enum Lie {
     Nothing,
-    /// The outcome stays unknown.
-    Silence,
-    /// It stays unknown, and nothing happened.
-    Loss,
-    /// What another operation found.
-    OtherFound(u8),
-    /// That the key does not exist.
+    /// The operation takes effect, but the client gets no response.
+    NoResponse,
+    /// The operation has no effect, and the client gets no response.
+    NoEffect,
+    /// The response has a value that some operation of the history read.
+    OtherValue(u8),
+    /// The response reports the key as missing.
     Missing,
     Version(i8),
     Created(i8),
@@ -33,16 +33,17 @@ enum Lie {
     Succeeded,
 }
 
-/// An operation. Times are in any unit.
+/// The plan for one operation. Times have no unit.
 #[derive(Clone, Copy, Debug)]
 struct Draft {
     called: u64,
-    lasts: u64,
-    /// When it takes effect, in percent of the time from call to return; late if more than 100.
+    duration: u64,
+    /// When the operation takes effect, in percent of the time from call to return. Above 100, the effect follows the
+    /// return.
     effective: u64,
     kind: u8,
     is_second_key: bool,
-    /// Whose value it compares with.
+    /// The operation whose value this one compares with.
     other: u8,
     lie: Lie,
 }
@@ -50,7 +51,7 @@ struct Draft {
 #[derive(Clone, Debug)]
 pub(super) struct Drafts {
     drafts: Vec<Draft>,
-    /// How many puts there were before the first operation.
+    /// The number of puts before the history starts.
     before: u8,
     several_keys: bool,
 }
@@ -58,9 +59,9 @@ pub(super) struct Drafts {
 pub(super) fn drafts(several_keys: bool) -> impl Strategy<Value = Drafts> {
     let lie = prop_oneof![
         14 => Just(Lie::Nothing),
-        3 => Just(Lie::Silence),
-        1 => Just(Lie::Loss),
-        1 => any::<u8>().prop_map(Lie::OtherFound),
+        3 => Just(Lie::NoResponse),
+        1 => Just(Lie::NoEffect),
+        1 => any::<u8>().prop_map(Lie::OtherValue),
         1 => prop_oneof![
             Just(Lie::Missing),
             Just(Lie::Succeeded),
@@ -73,9 +74,9 @@ pub(super) fn drafts(several_keys: bool) -> impl Strategy<Value = Drafts> {
     let effective = prop_oneof![9 => 0..=100u64, 1 => 0..=250u64];
     let kinds = if several_keys { KINDS } else { KINDS_OF_ONE_KEY };
     let draft = (0..60u64, 1..40u64, effective, 0..kinds, any::<bool>(), 0..8u8, lie).prop_map(
-        move |(called, lasts, effective, kind, is_second_key, other, lie)| Draft {
+        move |(called, duration, effective, kind, is_second_key, other, lie)| Draft {
             called,
-            lasts,
+            duration,
             effective,
             kind,
             is_second_key: is_second_key && several_keys,
@@ -86,7 +87,7 @@ pub(super) fn drafts(several_keys: bool) -> impl Strategy<Value = Drafts> {
     (vec(draft, 1..=6), 0..3u8).prop_map(move |(drafts, before)| Drafts { drafts, before, several_keys })
 }
 
-/// Kinds of calls, of which the first few are about one key.
+/// The number of kinds of call. The first `KINDS_OF_ONE_KEY` kinds use a single key.
 const KINDS: u8 = 18;
 const KINDS_OF_ONE_KEY: u8 = 9;
 
@@ -127,7 +128,7 @@ fn name(at: usize) -> String {
 }
 
 impl Drafts {
-    /// The history, and the store before it.
+    /// Returns the history and the store's state before it.
     pub(super) fn history(&self) -> (Vec<Operation>, Store) {
         let mut store = Store::default();
         for nth in 0..self.before {
@@ -139,8 +140,8 @@ impl Drafts {
         let mut effects = Vec::new();
         for (at, draft) in self.drafts.iter().enumerate() {
             moments.push((draft.called, 0, at));
-            moments.push((draft.called + draft.lasts, 1, at));
-            effects.push((100 * draft.called + draft.lasts * draft.effective, at));
+            moments.push((draft.called + draft.duration, 1, at));
+            effects.push((100 * draft.called + draft.duration * draft.effective, at));
         }
         moments.sort_unstable();
         effects.sort_unstable();
@@ -148,12 +149,12 @@ impl Drafts {
         let mut answers: Vec<Option<Return>> = vec![None; calls.len()];
         for (_, at) in effects {
             let Draft { lie, called, .. } = self.drafts[at];
-            if !matches!(lie, Lie::Loss) {
+            if !matches!(lie, Lie::NoEffect) {
                 answers[at] =
                     Some(store.apply(&calls[at], matches!(calls[at], Call::Read(_)) && called % 4 > 0));
             }
         }
-        let founds: Vec<Found> = answers
+        let values_read: Vec<Found> = answers
             .iter()
             .flatten()
             .flat_map(|answer| answer.found.iter().filter_map(|(_, found)| found.clone()))
@@ -164,7 +165,7 @@ impl Drafts {
             if is_return == 0 {
                 history[at].invoked = time as u64;
             } else if let Some(mut answer) = answers[at].take()
-                && lie(self.drafts[at].lie, &mut answer, &history[at].call, &founds)
+                && lie(self.drafts[at].lie, &mut answer, &history[at].call, &values_read)
             {
                 history[at].returned = Some((time as u64, answer));
             }
@@ -180,25 +181,25 @@ impl Draft {
     }
 }
 
-/// Puts the lie into the answer; whether there is an answer at all.
-fn lie(lie: Lie, answer: &mut Return, call: &Call, founds: &[Found]) -> bool {
-    let moved = |number: &mut u64, by: i8| *number = number.saturating_add_signed(i64::from(by));
+/// Falsifies the response. Returns `false` if the client gets no response.
+fn lie(lie: Lie, answer: &mut Return, call: &Call, values_read: &[Found]) -> bool {
+    let shift = |number: &mut u64, by: i8| *number = number.saturating_add_signed(i64::from(by));
     let found = answer.found.iter_mut().next().map(|(_, found)| found);
     match (lie, found) {
-        (Lie::Silence | Lie::Loss, _) => return false,
-        (Lie::OtherFound(which), Some(found)) if !founds.is_empty() => {
-            *found = Some(founds[usize::from(which) % founds.len()].clone());
+        (Lie::NoResponse | Lie::NoEffect, _) => return false,
+        (Lie::OtherValue(which), Some(found)) if !values_read.is_empty() => {
+            *found = Some(values_read[usize::from(which) % values_read.len()].clone());
         }
         (Lie::Missing, Some(found)) => *found = None,
-        (Lie::Version(by), Some(Some(found))) => moved(&mut found.version, by),
-        (Lie::Created(by), Some(Some(found))) => moved(&mut found.create_revision, by),
-        (Lie::Put(by), Some(Some(found))) => moved(&mut found.mod_revision, by),
+        (Lie::Version(by), Some(Some(found))) => shift(&mut found.version, by),
+        (Lie::Created(by), Some(Some(found))) => shift(&mut found.create_revision, by),
+        (Lie::Put(by), Some(Some(found))) => shift(&mut found.mod_revision, by),
         (Lie::Revision(by), _) => {
             if let Some(revision) = &mut answer.revision {
-                moved(revision, by);
+                shift(revision, by);
             }
         }
-        // Only where both lists give the same answer, so that it remains one of this call.
+        // The flag is flipped only if both branches read the same keys, so that the response still fits the call.
         (Lie::Succeeded, _) if !call.compares().is_empty() => {
             let gets = |succeeded| {
                 call.steps(succeeded).filter(|step| matches!(step, dkv::sim::history::Doing::Get(_)))

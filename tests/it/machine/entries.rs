@@ -68,41 +68,41 @@ fn with_users() -> StateMachine {
     let grant = Change::GrantRole { user: ROOT.to_owned(), role: ROOT.to_owned() };
     for change in [add(ROOT), add("guest"), Change::AddRole(ROOT.to_owned()), grant, Change::Enable] {
         assert_eq!(
-            fate(&mut state, auth::Command::Change(Caller::Anonymous, change).to_entry()),
-            Fate::Evaluated
+            apply_result(&mut state, auth::Command::Change(Caller::Anonymous, change).to_entry()),
+            ApplyResult::Evaluated
         );
     }
     state
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Fate {
+enum ApplyResult {
     Evaluated,
     Denied(AuthError),
     Undecodable,
 }
 
-fn fate(state: &mut StateMachine, bytes: Vec<u8>) -> Fate {
+fn apply_result(state: &mut StateMachine, bytes: Vec<u8>) -> ApplyResult {
     match try_apply(state, bytes) {
         Ok(Some(Response::Machine(machine::Response {
             outcome: Outcome::Refused(Refusal::Auth(error)),
             ..
-        }))) => Fate::Denied(error),
-        Ok(_) => Fate::Evaluated,
-        Err(_) => Fate::Undecodable,
+        }))) => ApplyResult::Denied(error),
+        Ok(_) => ApplyResult::Evaluated,
+        Err(_) => ApplyResult::Undecodable,
     }
 }
 
 #[test]
 fn the_caller_of_a_wrapped_command_is_checked_even_if_the_command_is_undecodable() {
-    use Fate::{Denied, Evaluated, Undecodable};
+    use ApplyResult::{Denied, Evaluated, Undecodable};
     let [root, guest] = [ROOT, "guest"].map(|name| Caller::Certificate(name.to_owned()));
     let timed = |inner: &[u8]| geo::Command::Write { clock: 1, command: inner.into() }.to_entry();
     let put = to_bytes(&put("a"));
     let tick = to_bytes(&Command::Tick(0));
     let purge = shard::Command::Purge.to_entry();
     let nameless = Denied(AuthError::NoUserName);
-    // Each entry has its fate as it is, and as a command of root.
+    // Each entry is listed with two results: unwrapped, and wrapped as a command of root.
     let entries = [
         (put.clone(), nameless, Evaluated),
         (timed(&put), nameless, Evaluated),
@@ -120,8 +120,8 @@ fn the_caller_of_a_wrapped_command_is_checked_even_if_the_command_is_undecodable
         (Vec::new(), Undecodable, Undecodable),
     ];
     for (entry, bare, as_root) in entries {
-        let found =
-            [entry.clone(), root.wrap(&entry), guest.wrap(&entry)].map(|it| fate(&mut with_users(), it));
+        let found = [entry.clone(), root.wrap(&entry), guest.wrap(&entry)]
+            .map(|it| apply_result(&mut with_users(), it));
         assert_eq!(found, [bare, as_root, Denied(AuthError::PermissionDenied)], "{entry:?}");
     }
 }
@@ -136,7 +136,7 @@ fn the_replies_of_shards_and_links_travel_within_a_response_of_the_machine() {
     ];
     for (outcome, response) in responses {
         let bytes = to_bytes(&response);
-        let outer = from_bytes::<machine::Response>(&bytes).expect("it decodes");
+        let outer = from_bytes::<machine::Response>(&bytes).expect("the response decodes");
         assert_eq!((outer.revision, outer.outcome), (Revision(7), outcome));
         assert_eq!(from_bytes(&bytes), Ok(response));
     }

@@ -44,7 +44,7 @@ impl Group {
         Meta::of(self.machine.engine()).expect(IN_MEMORY)
     }
 
-    /// Reads up to so many revisions, with an ordinary watcher.
+    /// Reads up to `revisions` revisions with an ordinary watcher.
     fn page(&self, Fetch { selector, from, .. }: &Fetch, revisions: u64) -> Page {
         let mut reader = <Watchers>::default();
         let mut create = Create::new(selector.keys.clone());
@@ -72,11 +72,12 @@ impl Group {
 #[derive(Clone, Debug)]
 enum Step {
     Apply(usize, Command),
-    /// Cancels the watcher with this id, if any, and creates another. Its start is a distance from the third revision to come.
+    /// Cancels the watcher with this id, if any, and creates another. Its start revision counts back from the latest
+    /// revision plus 3.
     Replace(WatchId, Create),
-    /// Answers one of the fetches with up to so many revisions.
+    /// Answers one of the fetches with at most this many revisions.
     Answer(usize, u64),
-    /// Returns the credit of up to so many messages.
+    /// Returns the credit of at most this many messages.
     Send(usize),
     ProgressTimeout,
 }
@@ -140,9 +141,9 @@ impl Run {
     }
 
     fn check(&mut self, message: &Message) {
-        let id = message.watch.expect("a fed watcher names itself");
+        let id = message.watch.expect("a message of a fed watcher has its id");
         let group = &self.groups[id as usize % 2];
-        let watch = self.watches.get_mut(&id).expect("it exists");
+        let watch = self.watches.get_mut(&id).expect("the watcher exists");
         assert_eq!(watch.receive(message, &group.reference, &group.meta()), Ok(()));
         if self.unsent.iter().sum::<usize>() < self.credit {
             self.overdrawn = 0;
@@ -201,7 +202,7 @@ fn watchers_at(revisions: &[u64], progress_notify: bool) -> Watchers {
 
 /// Answers the next fetch, and returns the revisions of the messages.
 fn answer(watchers: &mut Watchers, page: Page, millis: u64) -> Vec<u64> {
-    let fetch = watchers.next_fetch().expect("one is due");
+    let fetch = watchers.next_fetch().expect("a fetch is due");
     let mut out = Vec::new();
     watchers.feed(fetch, page, Duration::from_millis(millis), &mut out);
     out.iter().map(|message| message.revision.0).collect()
@@ -215,7 +216,7 @@ fn empty_up_to(revision: u64) -> Page {
 fn a_progress_request_is_answered_once_from_a_later_fetch() {
     let mut watchers = watchers_at(&[5], false);
     let mut out = Vec::new();
-    let earlier = watchers.next_fetch().expect("it is due");
+    let earlier = watchers.next_fetch().expect("a fetch is due");
     watchers.request_progress(0, server().engine());
     watchers.feed(earlier, empty_up_to(6), Duration::ZERO, &mut out);
     assert_eq!(out, []);

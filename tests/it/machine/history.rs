@@ -24,9 +24,9 @@ use crate::kit::random_commands::{command, keys, level_1_txn};
 #[derive(Clone, Debug)]
 enum Step {
     Apply(Command),
-    /// An entry of Raft's own.
+    /// A no-op entry of Raft.
     Noop,
-    /// The server sweeps so many changes, for the latest compaction or for one that is so many revisions older.
+    /// The server sweeps at most this many changes, up to the latest compaction minus this many revisions.
     Sweep(usize, u64),
     /// The server loads a snapshot, which arrives in pieces of this size.
     Restore(usize),
@@ -55,10 +55,10 @@ fn step() -> impl Strategy<Value = Step> {
 struct Run {
     reference: Reference,
     plain: Machine,
-    /// Views of the server, each with the snapshot of its time.
+    /// Views of the server, each with a snapshot of the same state.
     pinned: Vec<(SharedEngine, Vec<u8>)>,
     server: Stored,
-    /// The time to live of each lease, as the server's reports tell it.
+    /// The time to live of each lease, according to the server's reports.
     reported: BTreeMap<LeaseId, u64>,
 }
 
@@ -140,7 +140,7 @@ impl Run {
                 let mut pieces = bytes.chunks(piece_bytes);
                 let more =
                     |buffer: &mut Vec<u8>| Ok(pieces.next().map(|piece| buffer.extend(piece)).is_some());
-                self.server.restore(Snapshot::read::<DecodeError>(more).expect("it is valid"));
+                self.server.restore(Snapshot::read::<DecodeError>(more).expect("the snapshot is valid"));
             }
             Step::Reopen => {
                 for (view, snapshot) in self.pinned.drain(..) {

@@ -10,7 +10,8 @@ use super::reference::Reference;
 use crate::kit::engines::TERM;
 use crate::kit::random_commands::keys;
 
-/// Reads the revisions, digests, terms, indexes and ticks of a command as distances from their current values.
+/// Makes a random command fit `state`. Its revisions, digests, terms, indexes and ticks are offsets from their current
+/// values.
 pub(super) fn aim(mut command: Command, state: &Reference) -> Command {
     let next = state.revision().next();
     match &mut command {

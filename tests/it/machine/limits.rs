@@ -7,7 +7,7 @@ use super::put;
 use super::reference::IN_MEMORY;
 use crate::kit::engines::{TERM, apply, raise, raise_to_3};
 
-/// At level 2, with the leases 1 and 2. Its limits are three keys, and the bytes of two keys.
+/// A machine at level 2 with the leases 1 and 2. An entry may remove three keys, and load the bytes of two.
 fn machine() -> Machine {
     let mut sizes = Sizes::PRODUCTION;
     sizes.removed_keys_max = 3;

@@ -84,11 +84,11 @@ enum Step {
     Reopen,
     Advance,
     ProgressTimeout,
-    /// A client starts a watch. Its start is a distance from the third revision to come.
+    /// A client starts a watch. Its start revision counts back from the latest revision plus 3.
     Create(usize, Create),
     Cancel(usize, WatchId),
     RequestProgress(usize),
-    /// A client takes up to so many messages.
+    /// A client receives at most this many messages.
     Receive(usize, usize),
     Reconnect(usize),
 }
@@ -204,7 +204,7 @@ impl Run {
     }
 }
 
-/// From one message to all messages.
+/// The credit of a client, which ranges from one message to all messages.
 fn credit(client: usize) -> usize {
     1 << (4 * client)
 }

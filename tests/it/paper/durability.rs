@@ -17,11 +17,11 @@ fn slow(id: u64, disk: Durable<u8>) -> Host {
     host
 }
 
-fn ask(index: u64, term: u64) -> dkv::raft::Message<u8> {
+fn vote_request(index: u64, term: u64) -> dkv::raft::Message<u8> {
     RequestVote { last_log: at(index, term), transfer: false }
 }
 
-/// A leader of term 4 whose no-op at 1 is committed, and whose disk is slow from here on.
+/// A leader of term 4 with a committed no-op at index 1. Its disk syncs only when the test says so.
 fn slow_leader() -> Host {
     let mut host = Host::leader(1, disk(THREE, 3, &[]));
     for from in [2, 3] {
@@ -34,22 +34,22 @@ fn slow_leader() -> Host {
 
 // --- votes --------------------------------------------------------------------------------------
 
-/// Figure 2: a vote leaves only when it is durable.
+/// Figure 2: a vote is sent only after it is durable.
 #[test]
 fn a_vote_leaves_only_with_its_receipt() {
     let mut host = slow(1, disk(THREE, 0, &[]));
-    assert_eq!(host.receive(2, 1, ask(0, 0)), []);
-    assert_eq!(host.receive(2, 1, ask(0, 0)), [], "a repeated request waits as well");
+    assert_eq!(host.receive(2, 1, vote_request(0, 0)), []);
+    assert_eq!(host.receive(2, 1, vote_request(0, 0)), [], "a repeated request waits as well");
     let vote = (2, RequestVoteResponse { granted: true });
     assert_eq!(host.sync(1), [vote.clone(), vote]);
 }
 
-/// Figure 2: in the term that is durable already, the vote still waits for its own write.
+/// Figure 2: a vote waits for its own write, even if the term is already durable.
 #[test]
 fn a_vote_in_a_durable_term_waits_too() {
     let mut host = slow(1, disk(THREE, 1, &[]));
-    assert_eq!(host.receive(2, 1, ask(0, 0)), []);
-    assert_eq!(host.receive(3, 1, ask(0, 0)), [], "and so does the refusal that depends on it");
+    assert_eq!(host.receive(2, 1, vote_request(0, 0)), []);
+    assert_eq!(host.receive(3, 1, vote_request(0, 0)), [], "a refusal that depends on the vote waits too");
     let answers = [(2, RequestVoteResponse { granted: true }), (3, RequestVoteResponse { granted: false })];
     assert_eq!(host.sync(1), answers);
 }
@@ -60,7 +60,7 @@ fn vote_requests_leave_only_with_the_own_vote() {
     let mut host = slow(1, disk(THREE, 0, &[]));
     host.fire(Timer::Election);
     assert_eq!(host.receive(2, 0, PreVoteResponse { asked_in: t(0), granted: true }), []);
-    assert_eq!(host.sync(1), [2, 3].map(|to| (to, ask(0, 0))));
+    assert_eq!(host.sync(1), [2, 3].map(|to| (to, vote_request(0, 0))));
 }
 
 /// Figure 2: a candidate counts its own vote only when that vote is durable.
@@ -73,21 +73,21 @@ fn a_candidate_counts_itself_only_with_its_receipt() {
     assert!(host.node.is_leader());
 }
 
-/// Figure 2: when the receipt of a campaign comes, the campaign may be over; nothing of it leaves then.
+/// Figure 2: a campaign may end before its vote is durable. The node then sends no vote requests.
 #[test]
 fn a_campaign_that_ended_while_it_synced_asks_for_nothing() {
     let mut host = slow(1, disk(THREE, 0, &[]));
     host.fire(Timer::Election);
     host.receive(2, 0, PreVoteResponse { asked_in: t(0), granted: true });
     host.receive(3, 5, append(at(0, 0), &[], 0));
-    assert_eq!(host.sync(1), [], "requests of term 1 are void in term 5");
+    assert_eq!(host.sync(1), [], "requests of term 1 are obsolete in term 5");
     assert!(is_follower(&host.node));
     assert_eq!(host.sync(1), [(3, accepted(0))]);
 }
 
 // --- terms --------------------------------------------------------------------------------------
 
-/// Figure 2: nothing at all leaves at a term that is not durable.
+/// Figure 2: a node sends no message in a term that is not yet durable.
 #[test]
 fn nothing_leaves_at_a_term_above_the_durable_one() {
     let messages = [
@@ -103,7 +103,7 @@ fn nothing_leaves_at_a_term_above_the_durable_one() {
     }
 }
 
-/// A heartbeat of a durable term never waits for the disk, and neither does a pre-vote or a refusal.
+/// In a durable term, the responses to a heartbeat, a pre-vote and a mismatched append do not wait for the disk.
 #[test]
 fn what_depends_on_no_write_does_not_wait() {
     let mut host = slow(1, disk(THREE, 1, &[]));
@@ -116,17 +116,22 @@ fn what_depends_on_no_write_does_not_wait() {
     assert_eq!(host.receive(3, 1, PreVote { last_log: at(1, 1) }).len(), 1);
 }
 
-/// Diss. §6.4: a question about a read belongs to no term, and somebody waits for the answer.
+/// Diss. §6.4: a read index request does not depend on the term, and a client waits for it. A term change must not drop
+/// it.
 #[test]
 fn a_question_about_a_read_outlives_its_term() {
     let mut host = slow(1, disk(THREE, 1, &[]));
     assert_eq!(host.receive(2, 2, append(at(0, 0), &[], 0)), []);
     assert_eq!(host.read(7), [], "term 2 is not durable yet");
     assert_eq!(host.receive(3, 3, append(at(0, 0), &[], 0)), []);
-    assert_eq!(host.sync(1), [(2, ReadIndex { request: RequestId(7) })], "and nothing else of term 2");
+    assert_eq!(
+        host.sync(1),
+        [(2, ReadIndex { request: RequestId(7) })],
+        "the other messages of term 2 are dropped"
+    );
 }
 
-/// §5.1: the term is durable before a restart can forget it.
+/// §5.1: a new term and its entries are written together, so a crash cannot keep the entries and lose the term.
 #[test]
 fn term_vote_and_entries_are_one_record() {
     let mut host = slow(1, disk(THREE, 1, &[]));
@@ -139,17 +144,17 @@ fn term_vote_and_entries_are_one_record() {
 
 // --- the follower -------------------------------------------------------------------------------
 
-/// Figure 2: an acknowledgement leaves only when the entries are durable.
+/// Figure 2: an acknowledgement is sent only after the entries are durable.
 #[test]
 fn an_acknowledgement_leaves_only_with_its_receipt() {
     let mut host = slow(2, disk(THREE, 1, &[]));
     assert_eq!(host.receive(1, 1, append(at(0, 0), &[1], 0)), []);
     assert_eq!(host.receive(1, 1, append(at(1, 1), &[1], 0)), []);
-    assert_eq!(host.sync(1), [(1, accepted(1))], "each with its own write");
+    assert_eq!(host.sync(1), [(1, accepted(1))], "each acknowledgement waits for its own write");
     assert_eq!(host.sync(1), [(1, accepted(2))]);
 }
 
-/// Figure 2: an append that adds nothing still vouches for what precedes it, so it waits for that.
+/// Figure 2: the response to an empty append acknowledges the preceding entries, so it waits until they are durable.
 #[test]
 fn an_empty_append_waits_for_what_it_vouches_for() {
     let mut host = slow(2, disk(THREE, 1, &[]));
@@ -158,7 +163,7 @@ fn an_empty_append_waits_for_what_it_vouches_for() {
     assert_eq!(host.sync(1), [(1, accepted(1)), (1, accepted(1))]);
 }
 
-/// One receipt may be for several writes, the oldest first.
+/// One receipt may cover several writes, oldest first.
 #[test]
 fn a_receipt_retires_the_oldest_writes() {
     let mut host = slow(2, disk(THREE, 1, &[]));
@@ -169,22 +174,22 @@ fn a_receipt_retires_the_oldest_writes() {
     assert_eq!((host.node.durable_index(), host.node.outstanding_writes()), (i(2), 1));
 }
 
-/// An index that is written, cut off and written again is durable only with the second write.
+/// An index that is written, truncated and written again is durable only after the second write.
 #[test]
 fn a_receipt_from_before_a_truncation_does_not_vouch_for_the_rewrite() {
     let mut host = slow(1, disk(THREE, 1, &[1]));
     host.receive(2, 1, append(at(1, 1), &[1, 1, 1], 0));
     assert_eq!(host.receive(3, 2, append(at(1, 1), &[2, 2], 3)), []);
     assert_eq!(host.unsynced.len(), 2);
-    assert_eq!(host.sync(1), [], "the acknowledgement of term 1 is void");
-    assert_eq!(host.node.durable_index(), i(1), "2 to 4 of term 1 are gone");
-    assert_eq!(host.handed, [], "committed up to 3 and durable up to 1, in a term that is not durable");
+    assert_eq!(host.sync(1), [], "the acknowledgement of term 1 is obsolete");
+    assert_eq!(host.node.durable_index(), i(1), "entries 2 to 4 of term 1 were truncated");
+    assert_eq!(host.handed, [], "entry 1 is committed and durable, but the term is not durable");
     assert_eq!(host.sync(1), [(3, accepted(3))]);
     assert_eq!(host.node.durable_index(), i(3));
     assert_eq!(host.handed, [entry(1, 1), entry(2, 2), entry(3, 2)]);
 }
 
-/// The same with three leaders: an old receipt never reaches above what still stands.
+/// With three leaders in turn, an old receipt still covers only entries that were not truncated.
 #[test]
 fn two_truncations_leave_two_void_receipts() {
     let mut host = slow(1, disk(THREE, 1, &[]));
@@ -198,8 +203,8 @@ fn two_truncations_leave_two_void_receipts() {
     assert_eq!(host.disk.last(), at(1, 3));
 }
 
-/// §5.3: what is handed out for applying is durable here, however far the cluster committed, and so is the term. Whoever
-/// applied it and forgot the term could follow an older leader, who may lack it.
+/// §5.3: a node applies a committed entry only after the entry and the term are durable locally. A node that applied it
+/// and then lost the term could follow an older leader that lacks the entry.
 #[test]
 fn nothing_is_applied_that_is_not_durable_here() {
     let mut host = slow(2, disk(THREE, 1, &[]));
@@ -218,7 +223,7 @@ fn nothing_is_applied_that_is_not_durable_here() {
 #[test]
 fn the_leader_replicates_while_it_syncs() {
     let mut host = slow_leader();
-    host.propose(&[1]).expect("it leads");
+    host.propose(&[1]).expect("the node is the leader");
     assert_eq!(only!(host.mail(), AppendEntries { .. }).len(), 2);
     assert_eq!(host.unsynced.len(), 1);
 }
@@ -227,18 +232,19 @@ fn the_leader_replicates_while_it_syncs() {
 #[test]
 fn the_leader_counts_itself_only_from_its_receipt() {
     let mut host = slow_leader();
-    host.propose(&[1]).expect("it leads");
+    host.propose(&[1]).expect("the node is the leader");
     host.receive(2, 4, accepted(2));
-    assert_eq!(host.node.commit_index(), i(1), "one durable copy of three");
+    assert_eq!(host.node.commit_index(), i(1), "only one of three copies is durable");
     host.sync(1);
     assert_eq!(host.node.commit_index(), i(2));
 }
 
-/// Diss. §10.2.1: an entry may be committed before the leader has it on disk; it applies it after.
+/// Diss. §10.2.1: an entry may be committed before it is on the leader's disk. The leader applies it after its own
+/// sync.
 #[test]
 fn followers_may_commit_before_the_leaders_disk() {
     let mut host = slow_leader();
-    host.propose(&[1]).expect("it leads");
+    host.propose(&[1]).expect("the node is the leader");
     host.receive(2, 4, accepted(2));
     host.receive(3, 4, accepted(2));
     assert_eq!((host.node.commit_index(), host.node.handed_index()), (i(2), i(1)));
@@ -246,7 +252,7 @@ fn followers_may_commit_before_the_leaders_disk() {
     assert_eq!(host.node.handed_index(), i(2));
 }
 
-/// Leadership is announced when an entry of the own term is applied: the state machine is complete then.
+/// Leadership is announced once an entry of the leader's term is applied, because the state machine is then up to date.
 #[test]
 fn leadership_begins_when_the_own_term_is_applied() {
     let mut host = Host::new(1, disk(THREE, 3, &[3]));
@@ -263,8 +269,7 @@ fn leadership_begins_when_the_own_term_is_applied() {
 
 // --- crashes ------------------------------------------------------------------------------------
 
-/// A crash keeps some prefix of the writes; every prefix is a disk that the node can start from, and
-/// nothing that was acknowledged is missing from it.
+/// A crash keeps a prefix of the unsynced writes. The node can restart from every such prefix.
 #[test]
 fn every_prefix_of_the_writes_is_a_good_disk() {
     for survivors in 0..=4 {
@@ -284,20 +289,20 @@ fn every_prefix_of_the_writes_is_a_good_disk() {
     }
 }
 
-/// A store that is durable on its own says how far it is, and is given nothing twice.
+/// A durable store reports its applied index at a restart, and gets no entry twice.
 #[test]
 fn a_durable_store_is_given_nothing_twice() {
     let disk = disk(THREE, 1, &[1, 1, 1]);
     let (mut node, _) = Node::<u8>::restore(n(2), Default::default(), &disk, i(2));
-    assert_eq!(node.commit_index(), i(2), "what was applied was committed");
+    assert_eq!(node.commit_index(), i(2), "applied entries are committed");
     let beat = Heartbeat { commit: i(3), round: 0 };
     let envelope = dkv::raft::Envelope { from: n(1), to: n(2), term: t(1), message: beat };
     let committed = node.step(Input::Message(envelope)).committed;
     assert_eq!((committed.after, committed.to), (i(2), i(3)));
 }
 
-/// The leader that crashed before its own sync does not lead with a shorter log: what the others
-/// committed without it comes back to it.
+/// A leader that crashes before its own sync cannot win with its shorter log. The next leader sends it the entry that
+/// the followers committed.
 #[test]
 fn a_leader_that_lost_its_tail_gets_it_back() {
     let mut net = Net::led_by(1, THREE);
@@ -315,7 +320,7 @@ fn a_leader_that_lost_its_tail_gets_it_back() {
     assert_eq!(net.node(2).log().entry(i(2)).map(|entry| entry.id), Some(at(2, 1)));
 }
 
-/// A write is applied by all of its parts in order: the same function for every disk.
+/// `Durable::apply` stores the hard state of a write, and replaces the log from the index of the write's first entry.
 #[test]
 fn a_write_replaces_what_stands_at_its_index() {
     let mut disk = disk(THREE, 1, &[1, 1, 1]);
@@ -326,8 +331,8 @@ fn a_write_replaces_what_stands_at_its_index() {
     assert_eq!(Some(disk.hard_state), hard_state);
 }
 
-/// What was applied once is committed: a state machine that begins with the snapshot may go on up to there, if the log still has
-/// that very entry.
+/// An entry that was once applied is committed. A state machine that starts from the snapshot may replay up to that
+/// entry, if the log still has it with the same term.
 #[test]
 fn what_was_committed_is_known_by_its_entry() {
     let log = (4..=8).map(|index| Entry { id: at(index, 2), payload: Payload::Noop });

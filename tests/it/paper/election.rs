@@ -6,7 +6,7 @@ use dkv::raft::{Configuration, Durable, HardState, Role, Timer};
 const THREE: &[u64] = &[1, 2, 3];
 const FIVE: &[u64] = &[1, 2, 3, 4, 5];
 
-/// A candidate of term 1 in a cluster of `members`, whose requests are out.
+/// A candidate of term 1 in a cluster of `members`, which has sent its vote requests.
 fn candidate(members: &[u64]) -> Host {
     let mut host = Host::new(1, disk(members, 0, &[]));
     host.fire(Timer::Election);
@@ -21,7 +21,7 @@ fn vote(granted: bool) -> dkv::raft::Message<u8> {
     RequestVoteResponse { granted }
 }
 
-fn ask(index: u64, term: u64) -> dkv::raft::Message<u8> {
+fn vote_request(index: u64, term: u64) -> dkv::raft::Message<u8> {
     RequestVote { last_log: at(index, term), transfer: false }
 }
 
@@ -30,7 +30,7 @@ fn ask(index: u64, term: u64) -> dkv::raft::Message<u8> {
 fn starts_as_follower() {
     let host = Host::new(1, disk(THREE, 3, &[1, 3]));
     assert!(is_follower(&host.node) && host.node.leader().is_none());
-    assert!(host.node.timers().contains(Timer::Election), "it waits for a leader");
+    assert!(host.node.timers().contains(Timer::Election), "the follower waits for a leader");
 }
 
 /// §5.2: a server remains a follower as long as it hears from a leader or candidate: every contact
@@ -53,7 +53,7 @@ fn a_candidate_increments_its_term_votes_for_itself_and_asks_all_other_voters() 
     host.fire(Timer::Election);
     host.receive(2, 4, PreVoteResponse { asked_in: t(4), granted: true });
     let mail = host.receive(3, 4, PreVoteResponse { asked_in: t(4), granted: true });
-    assert_eq!(mail, [2, 3, 4, 5].map(|to| (to, ask(2, 3))));
+    assert_eq!(mail, [2, 3, 4, 5].map(|to| (to, vote_request(2, 3))));
     assert_eq!(host.disk.hard_state, HardState { term: t(5), voted_for: Some(n(1)) });
 }
 
@@ -62,18 +62,18 @@ fn a_candidate_increments_its_term_votes_for_itself_and_asks_all_other_voters() 
 fn wins_with_the_votes_of_a_majority() {
     let mut host = candidate(FIVE);
     host.receive(2, 1, vote(true));
-    assert!(!host.node.is_leader(), "two of five are no majority");
+    assert!(!host.node.is_leader(), "two of five are not a majority");
     host.receive(5, 1, vote(true));
     assert!(host.node.is_leader());
 }
 
-/// §5.2: in a cluster of one, the own vote is a majority.
+/// §5.2: in a cluster of one, the candidate's own vote is a majority.
 #[test]
 fn a_single_voter_elects_itself() {
     let mut host = Host::new(1, disk(&[1], 0, &[]));
     assert_eq!(host.fire(Timer::Election), []);
     assert!(host.node.is_leader());
-    assert_eq!(host.node.commit_index(), i(1), "its no-op is committed by its own disk");
+    assert_eq!(host.node.commit_index(), i(1), "its own sync commits its no-op");
 }
 
 /// §5.2: each server votes at most once in a term, so a vote counts once however often it arrives.
@@ -86,7 +86,7 @@ fn counts_a_repeated_vote_once() {
     assert!(!host.node.is_leader());
 }
 
-/// §5.2: refusals do not elect, nor does the word of one who is no voter.
+/// §5.2: neither refusals nor votes from non-voters count.
 #[test]
 fn counts_neither_refusals_nor_votes_of_strangers() {
     let mut host = candidate(FIVE);
@@ -96,7 +96,7 @@ fn counts_neither_refusals_nor_votes_of_strangers() {
     assert!(!host.node.is_leader());
 }
 
-/// §5.1: votes of an older term are void.
+/// §5.1: votes of an older term are ignored.
 #[test]
 fn ignores_votes_of_an_older_term() {
     let mut host = candidate(THREE);
@@ -112,35 +112,34 @@ fn ignores_votes_of_an_older_term() {
 #[test]
 fn votes_for_the_first_candidate_of_a_term_only() {
     let mut host = Host::new(1, disk(THREE, 0, &[]));
-    assert_eq!(host.receive(2, 1, ask(0, 0)), [(2, vote(true))]);
-    assert_eq!(host.receive(3, 1, ask(5, 1)), [(3, vote(false))]);
-    assert_eq!(host.receive(2, 1, ask(0, 0)), [(2, vote(true))], "the same candidate may ask again");
+    assert_eq!(host.receive(2, 1, vote_request(0, 0)), [(2, vote(true))]);
+    assert_eq!(host.receive(3, 1, vote_request(5, 1)), [(3, vote(false))]);
+    assert_eq!(host.receive(2, 1, vote_request(0, 0)), [(2, vote(true))], "the same candidate may ask again");
 }
 
-/// Figure 2: the vote is persistent, so a restart does not free it.
+/// Figure 2: the vote is persistent, so a restarted node cannot vote again in the same term.
 #[test]
 fn a_restart_keeps_term_and_vote() {
     let mut host = Host::new(1, disk(THREE, 0, &[]));
-    host.receive(2, 1, ask(0, 0));
+    host.receive(2, 1, vote_request(0, 0));
     host.crash(0);
     assert_eq!(host.node.hard_state(), HardState { term: t(1), voted_for: Some(n(2)) });
-    assert_eq!(host.receive(3, 1, ask(9, 1)), [(3, vote(false))]);
+    assert_eq!(host.receive(3, 1, vote_request(9, 1)), [(3, vote(false))]);
 }
 
-/// §5.2: a candidate votes for itself, so it refuses another one of its term.
+/// §5.2: a candidate has voted for itself, so it refuses other candidates of its term.
 #[test]
 fn a_candidate_refuses_another_of_its_term() {
     let mut host = candidate(THREE);
-    assert_eq!(host.receive(2, 1, ask(7, 1)), [(2, vote(false))]);
+    assert_eq!(host.receive(2, 1, vote_request(7, 1)), [(2, vote(false))]);
     assert!(matches!(host.node.role(), Role::Candidate { .. }));
 }
 
-/// §5.2: there is one leader in a term; it votes for no one in it, not even after a founding without
-/// an election.
+/// §5.2: a leader grants no vote in its own term, even if it was bootstrapped without an election.
 #[test]
 fn a_leader_refuses_votes_in_its_own_term() {
-    let mut host = Host::founded(1, THREE, 1);
-    assert_eq!(host.receive(2, 1, ask(7, 1)), [(2, vote(false))]);
+    let mut host = Host::bootstrapped(1, THREE, 1);
+    assert_eq!(host.receive(2, 1, vote_request(7, 1)), [(2, vote(false))]);
     assert!(host.node.is_leader());
 }
 
@@ -148,7 +147,7 @@ fn a_leader_refuses_votes_in_its_own_term() {
 #[test]
 fn rejects_vote_if_candidate_log_is_behind_in_term() {
     let mut host = Host::new(1, disk(THREE, 2, &[1, 2]));
-    assert_eq!(host.receive(2, 3, ask(9, 1)), [(2, vote(false))]);
+    assert_eq!(host.receive(2, 3, vote_request(9, 1)), [(2, vote(false))]);
     assert_eq!(host.node.hard_state(), HardState { term: t(3), voted_for: None }, "the term is adopted");
 }
 
@@ -156,7 +155,7 @@ fn rejects_vote_if_candidate_log_is_behind_in_term() {
 #[test]
 fn rejects_vote_if_candidate_log_is_shorter() {
     let mut host = Host::new(1, disk(THREE, 2, &[1, 2]));
-    assert_eq!(host.receive(2, 3, ask(1, 2)), [(2, vote(false))]);
+    assert_eq!(host.receive(2, 3, vote_request(1, 2)), [(2, vote(false))]);
 }
 
 /// §5.4.1: at least as up-to-date is enough, and a later term beats any length.
@@ -164,18 +163,18 @@ fn rejects_vote_if_candidate_log_is_shorter() {
 fn grants_vote_if_candidate_log_is_at_least_as_up_to_date() {
     for (index, term) in [(2, 2), (3, 2), (1, 3)] {
         let mut host = Host::new(1, disk(THREE, 3, &[1, 2]));
-        assert_eq!(host.receive(2, 4, ask(index, term)), [(2, vote(true))], "{index}@{term}");
+        assert_eq!(host.receive(2, 4, vote_request(index, term)), [(2, vote(true))], "{index}@{term}");
     }
 }
 
-/// §5.4.1: what the voter has in its log counts, even what its disk has not confirmed.
+/// §5.4.1: the voter compares with its whole log, including unsynced entries.
 #[test]
 fn compares_with_the_log_in_memory() {
     let mut host = Host::new(1, disk(THREE, 1, &[]));
     host.is_disk_slow = true;
     host.receive(2, 1, append(at(0, 0), &[1], 0));
     host.fire(Timer::LeaderFresh);
-    host.receive(3, 2, ask(0, 0));
+    host.receive(3, 2, vote_request(0, 0));
     let written = host.unsynced.len();
     assert_eq!(host.sync(written), [(3, vote(false))]);
 }
@@ -249,11 +248,11 @@ fn steps_down_on_a_newer_term() {
     }
 }
 
-/// §5.1: a request with a stale term is rejected; the answer tells the current one.
+/// §5.1: a request with a stale term is rejected, and the response carries the current term.
 #[test]
 fn rejects_requests_with_a_stale_term() {
     let mut host = Host::new(1, disk(THREE, 5, &[1]));
-    assert_eq!(host.receive(2, 4, ask(9, 4)), [(2, vote(false))]);
+    assert_eq!(host.receive(2, 4, vote_request(9, 4)), [(2, vote(false))]);
     assert_eq!(host.receive(2, 4, append(at(1, 1), &[4], 1)), [(2, HeartbeatResponse { round: 0 })]);
     assert_eq!((host.node.log().last(), host.node.commit_index()), (at(1, 1), i(0)));
     let _ = host.step(dkv::raft::Input::Message(dkv::raft::Envelope {
@@ -312,21 +311,25 @@ fn a_candidate_times_out_and_asks_again() {
     assert_eq!(host.node.term(), t(1), "the next term waits for a pre-vote");
 }
 
-/// Contract of the founding: node 0's counterpart leads term 1 at once and without a no-op, since every
-/// founding disk holds a vote for it.
+/// In a new cluster, the designated node leads term 1 at once and without a no-op, because every initial disk holds a
+/// vote for it.
 #[test]
 fn a_founding_leader_leads_term_one_without_an_entry() {
-    let mut leader = Host::founded(1, THREE, 1);
+    let mut leader = Host::bootstrapped(1, THREE, 1);
     assert!(leader.node.is_leader());
     assert_eq!(leader.node.log().last(), at(0, 0));
-    leader.propose(&[7]).expect("it accepts");
+    leader.propose(&[7]).expect("the leader accepts the proposal");
     leader.receive(2, 1, accepted(1));
     assert_eq!(leader.handed.len(), 1, "the first entry is the first operation");
-    let mut follower = Host::founded(2, THREE, 1);
+    let mut follower = Host::bootstrapped(2, THREE, 1);
     assert_eq!(follower.node.leader(), Some(n(1)));
-    assert_eq!(follower.receive(3, 1, ask(0, 0)), [(3, vote(false))], "its vote is taken");
+    assert_eq!(
+        follower.receive(3, 1, vote_request(0, 0)),
+        [(3, vote(false))],
+        "it has already voted in term 1"
+    );
     leader.crash(0);
-    assert!(is_follower(&leader.node), "a restart is always as follower");
+    assert!(is_follower(&leader.node), "a node always restarts as a follower");
 }
 
 /// Diss. §4.2.1: a node without a configuration waits to be contacted and never campaigns.
@@ -338,7 +341,7 @@ fn an_empty_node_never_campaigns() {
     assert!(is_follower(&host.node) && host.node.timers().contains(Timer::Election));
 }
 
-/// A timer that is not set is ignored, so that firings may race with cancellations.
+/// A timeout of a timer that is not set is ignored, because it may race with the cancellation.
 #[test]
 fn ignores_timers_that_are_not_set() {
     let mut host = Host::new(1, disk(THREE, 1, &[]));

@@ -17,7 +17,7 @@ use dkv::raft::{
 
 pub(super) use dkv::raft::Message::*;
 
-/// What a test sends and expects: whom it is for, and the message.
+/// An outgoing message and the id of its recipient.
 pub(super) type Mail = (u64, Message<u8>);
 
 pub(super) fn n(id: u64) -> NodeId {
@@ -88,7 +88,7 @@ pub(super) fn accepted(matched: u64) -> Message<u8> {
     AppendAccepted { matched: Index(matched) }
 }
 
-/// Only the messages of one kind, by a pattern.
+/// Keeps only the messages that match a pattern.
 macro_rules! only {
     ($mail:expr, $pattern:pat) => {
         $mail.into_iter().filter(|(_, message)| matches!(message, $pattern)).collect::<Vec<_>>()
@@ -100,23 +100,23 @@ pub(super) use only;
 #[derive(Clone)]
 pub(super) struct Host {
     pub(super) node: Node<u8>,
-    /// What is synced.
+    /// The synced state.
     pub(super) disk: Durable<u8>,
     /// Writes without a receipt, oldest first.
     pub(super) unsynced: VecDeque<Write<u8>>,
-    /// What was handed out for applying since the start.
+    /// The entries that were handed out for applying since the node started.
     pub(super) handed: Vec<Entry<u8>>,
     /// Snapshots that the store was told to load.
     pub(super) loaded: Vec<SnapshotMeta>,
-    /// Snapshots that were to be verified and made durable.
+    /// Snapshots that the node asked to have verified and made durable.
     pub(super) installs: Vec<SnapshotMeta>,
     pub(super) reads: Vec<(RequestId, Result<Index, Refusal>)>,
     pub(super) leadership: Vec<Leadership>,
-    /// Receipts come only from [`Host::sync`].
+    /// If set, receipts come only from [`Host::sync`].
     pub(super) is_disk_slow: bool,
-    /// Applying and loading is reported only by the test.
+    /// If set, the test itself reports that entries are applied and snapshots are loaded.
     pub(super) is_store_slow: bool,
-    /// Snapshots are verified only by the test.
+    /// If set, the test itself reports that a snapshot is verified.
     pub(super) is_install_slow: bool,
     outbox: Vec<Envelope<u8>>,
 }
@@ -128,17 +128,17 @@ impl Host {
 
     pub(super) fn with_limits(id: u64, disk: Durable<u8>, limits: Limits) -> Host {
         let (node, ready) = Node::restore(NodeId(id), limits, &disk, disk.snapshot.last.index);
-        Host::around(node, disk, ready)
+        Host::with_node(node, disk, ready)
     }
 
-    /// A founding member; node `leader` leads term 1 at once.
-    pub(super) fn founded(id: u64, members: &[u64], leader: u64) -> Host {
+    /// A member of a newly bootstrapped cluster, in which node `leader` leads term 1.
+    pub(super) fn bootstrapped(id: u64, members: &[u64], leader: u64) -> Host {
         let disk = Durable::genesis(NodeId(leader), voters(members));
         let (node, ready) = Node::bootstrap(NodeId(id), Limits::default(), &disk);
-        Host::around(node, disk, ready)
+        Host::with_node(node, disk, ready)
     }
 
-    fn around(node: Node<u8>, disk: Durable<u8>, ready: Ready<u8>) -> Host {
+    fn with_node(node: Node<u8>, disk: Durable<u8>, ready: Ready<u8>) -> Host {
         let mut host = Host {
             node,
             disk,
@@ -157,8 +157,8 @@ impl Host {
         host
     }
 
-    /// The leader of the term after the disk's, elected by all voters, its no-op sent and not yet
-    /// acknowledged.
+    /// A leader that all voters elected in the term after the disk's. It has sent its no-op, which no follower has
+    /// acknowledged yet.
     pub(super) fn leader(id: u64, disk: Durable<u8>) -> Host {
         Host::leader_with_limits(id, disk, Limits::default())
     }
@@ -170,7 +170,7 @@ impl Host {
         host
     }
 
-    /// Campaigns, and every other voter says yes twice.
+    /// Campaigns, and receives a pre-vote and a vote from every other voter.
     pub(super) fn elect(&mut self) {
         let asked_in = self.node.term();
         self.fire(Timer::Election);
@@ -184,7 +184,7 @@ impl Host {
         for from in &others {
             self.receive(*from, asked_in.0 + 1, RequestVoteResponse { granted: true });
         }
-        assert!(self.node.is_leader(), "every voter said yes: {}", self.node);
+        assert!(self.node.is_leader(), "every voter granted its vote: {}", self.node);
     }
 
     /// Restarts from the disk after `survivors` of the unsynced writes reached it.
@@ -204,8 +204,7 @@ impl Host {
 
     // --- inputs ---------------------------------------------------------------------------------
 
-    /// One step, and whatever the environment does at once because of it. Returns what the step asked
-    /// for.
+    /// Performs one step and the environment's immediate reactions to it. Returns the output of that step.
     pub(super) fn step(&mut self, input: Input<u8>) -> Ready<u8> {
         let before = Vitals::of(&self.node);
         let ready = self.node.step(input);
@@ -214,7 +213,7 @@ impl Host {
         ready
     }
 
-    /// The messages that left since the last call.
+    /// Returns the messages that were sent since the last call.
     pub(super) fn mail(&mut self) -> Vec<Mail> {
         self.outbox.drain(..).map(|envelope| (envelope.to.0, envelope.message)).collect()
     }
@@ -223,7 +222,7 @@ impl Host {
         std::mem::take(&mut self.outbox)
     }
 
-    /// Delivers a message and returns everything that left since.
+    /// Delivers a message, and returns the messages that were sent since the last call of [`Host::mail`].
     pub(super) fn receive(&mut self, from: u64, term: u64, message: Message<u8>) -> Vec<Mail> {
         let to = self.node.id();
         let _ = self.step(Input::Message(Envelope { from: NodeId(from), to, term: Term(term), message }));
@@ -236,18 +235,18 @@ impl Host {
     }
 
     pub(super) fn propose(&mut self, commands: &[u8]) -> Result<Accepted, Refusal> {
-        self.ask(Input::Propose { commands: commands.to_vec(), expected_term: None })
+        self.request(Input::Propose { commands: commands.to_vec(), expected_term: None })
     }
 
     pub(super) fn change(&mut self, changes: &[MemberChange]) -> Result<Accepted, Refusal> {
-        self.ask(Input::ChangeMembers(changes.to_vec()))
+        self.request(Input::ChangeMembers(changes.to_vec()))
     }
 
     pub(super) fn transfer(&mut self, to: u64) -> Result<Accepted, Refusal> {
-        self.ask(Input::TransferLeadership(NodeId(to)))
+        self.request(Input::TransferLeadership(NodeId(to)))
     }
 
-    fn ask(&mut self, input: Input<u8>) -> Result<Accepted, Refusal> {
+    fn request(&mut self, input: Input<u8>) -> Result<Accepted, Refusal> {
         self.step(input).outcome.expect("a request has an outcome")
     }
 
@@ -256,7 +255,7 @@ impl Host {
         self.mail()
     }
 
-    /// A receipt for the oldest `count` writes.
+    /// Syncs the oldest `count` writes and delivers one receipt for them.
     pub(super) fn sync(&mut self, count: usize) -> Vec<Mail> {
         for write in self.unsynced.drain(..count) {
             self.disk.apply(write);
@@ -265,7 +264,7 @@ impl Host {
         self.mail()
     }
 
-    /// Receipts one by one until nothing is unsynced, and what left with them.
+    /// Syncs all writes with one receipt each, and returns the messages that were sent.
     pub(super) fn sync_all(&mut self) -> Vec<Envelope<u8>> {
         while let Some(write) = self.unsynced.pop_front() {
             self.disk.apply(write);
@@ -274,9 +273,9 @@ impl Host {
         self.envelopes()
     }
 
-    /// The store writes a snapshot of what it applied, and the log goes up to `purge_to`.
+    /// Takes a snapshot of the applied state, and purges the log up to `purge_to`.
     pub(super) fn snapshot(&mut self, purge_to: u64, size_bytes: u64) -> EntryId {
-        let last = self.node.log().id_at(self.node.applied_index()).expect("what is applied is held");
+        let last = self.node.log().id_at(self.node.applied_index()).expect("the log knows the applied entry");
         let checksum = last.index.0 as u32;
         let purge_to = Index(purge_to);
         let _ = self.step(Input::SnapshotTaken { last, size_bytes, checksum, purge_to });
@@ -288,7 +287,7 @@ impl Host {
     fn take(&mut self, ready: Ready<u8>) {
         self.unsynced.extend(ready.write);
         for envelope in &ready.messages {
-            self.check_departure(envelope);
+            self.check_outgoing(envelope);
         }
         self.outbox.extend(ready.messages);
         self.reads.extend(ready.reads.iter().map(|read| (read.request, read.index)));
@@ -301,7 +300,7 @@ impl Host {
             }
         }
         if let Some(snapshot) = ready.load {
-            assert_eq!(self.disk.snapshot, snapshot, "only a snapshot whose mark is durable is loaded");
+            assert_eq!(self.disk.snapshot, snapshot, "a snapshot is loaded only after its record is durable");
             let last = snapshot.last.index;
             self.loaded.push(snapshot);
             if !self.is_store_slow {
@@ -312,7 +311,7 @@ impl Host {
             let entries = self.node.log().range(ready.committed.after, ready.committed.to);
             for entry in entries {
                 let durable = self.disk.entry(entry.id.index);
-                assert_eq!(durable, Some(entry), "what is handed out is durable here");
+                assert_eq!(durable, Some(entry), "an entry is applied only after it is durable");
                 self.handed.push(entry.clone());
             }
             if !self.is_store_slow {
@@ -320,19 +319,19 @@ impl Host {
             }
         }
         if !self.is_disk_slow && !self.unsynced.is_empty() {
-            let write = self.unsynced.pop_front().expect("it is not empty");
+            let write = self.unsynced.pop_front().expect("a write is unsynced");
             self.disk.apply(write);
             let _ = self.step(Input::Persisted(1));
         }
     }
 
-    /// What leaves depends on nothing that a crash could take back.
-    fn check_departure(&self, envelope: &Envelope<u8>) {
+    /// Asserts that an outgoing message depends on no state that a crash could lose.
+    fn check_outgoing(&self, envelope: &Envelope<u8>) {
         let durable = self.disk.hard_state;
-        assert!(envelope.term <= durable.term, "{envelope:?} left while {durable:?} was durable");
+        assert!(envelope.term <= durable.term, "{envelope:?} was sent while {durable:?} was durable");
         match &envelope.message {
             RequestVote { .. } => {
-                assert_eq!(durable.voted_for, Some(envelope.from), "the own vote is durable")
+                assert_eq!(durable.voted_for, Some(envelope.from), "the candidate's own vote is durable")
             }
             RequestVoteResponse { granted: true } => {
                 assert_eq!(durable, HardState { term: envelope.term, voted_for: Some(envelope.to) });
@@ -340,13 +339,13 @@ impl Host {
             AppendAccepted { matched } => {
                 assert!(
                     *matched <= self.disk.last().index,
-                    "{envelope:?} left before its entries were durable"
+                    "{envelope:?} was sent before its entries were durable"
                 );
             }
             InstallSnapshotResponse { last, installed: true, .. } => {
                 assert!(
                     self.disk.last().index >= last.index,
-                    "{envelope:?} left before the mark was durable"
+                    "{envelope:?} was sent before the snapshot record was durable"
                 );
             }
             _ => {}
@@ -354,11 +353,11 @@ impl Host {
     }
 }
 
-/// Nodes that talk to each other, with immediate disks and stores.
+/// A network of nodes whose disks and stores respond immediately.
 pub(super) struct Net {
     pub(super) hosts: BTreeMap<u64, Host>,
-    wires: VecDeque<Envelope<u8>>,
-    /// Links that lose everything.
+    in_flight: VecDeque<Envelope<u8>>,
+    /// Links that drop every message.
     cut: BTreeSet<(u64, u64)>,
     /// Everything that was delivered.
     pub(super) delivered: Vec<Envelope<u8>>,
@@ -368,7 +367,7 @@ impl Net {
     /// Nodes that start from the given disks.
     pub(super) fn of(disks: impl IntoIterator<Item = (u64, Durable<u8>)>) -> Net {
         let hosts = disks.into_iter().map(|(id, disk)| (id, Host::new(id, disk))).collect();
-        Net { hosts, wires: VecDeque::new(), cut: BTreeSet::new(), delivered: Vec::new() }
+        Net { hosts, in_flight: VecDeque::new(), cut: BTreeSet::new(), delivered: Vec::new() }
     }
 
     /// A fixed cluster with an elected leader and every log committed and equal.
@@ -379,7 +378,7 @@ impl Net {
     }
 
     pub(super) fn host(&mut self, id: u64) -> &mut Host {
-        self.hosts.get_mut(&id).expect("a host of this id")
+        self.hosts.get_mut(&id).expect("the host exists")
     }
 
     pub(super) fn node(&self, id: u64) -> &Node<u8> {
@@ -395,7 +394,7 @@ impl Net {
         self.host(id).crash(usize::MAX);
     }
 
-    /// The minimum election timeout passes without contact: everybody may vote for somebody else.
+    /// Lets the minimum election timeout pass on every node, so that each may vote for a new leader.
     pub(super) fn let_leases_lapse(&mut self) {
         for host in self.hosts.values_mut() {
             host.fire(Timer::LeaderFresh);
@@ -408,7 +407,7 @@ impl Net {
         assert!(self.node(id).is_leader(), "{}", self.node(id));
     }
 
-    /// Elects `id` before anybody but `voter` hears of it.
+    /// Elects `id` with the vote of `voter`, and drops all messages to and from the other nodes.
     pub(super) fn elect_with_vote_of(&mut self, id: u64, voter: u64) {
         self.let_leases_lapse();
         let _ = self.host(id).step(Input::Timeout(Timer::Election));
@@ -417,7 +416,7 @@ impl Net {
         assert!(self.node(id).is_leader(), "{}", self.node(id));
     }
 
-    /// A timer fires, and messages are delivered until nothing moves.
+    /// Fires a timer, and delivers messages until none is in flight.
     pub(super) fn fire(&mut self, id: u64, timer: Timer) {
         let _ = self.host(id).step(Input::Timeout(timer));
         self.settle();
@@ -447,12 +446,12 @@ impl Net {
         self.settle_without(|_| false);
     }
 
-    /// Delivers in order until nothing moves, losing what `loses` says.
+    /// Delivers messages in order until none is in flight. Drops those for which `loses` returns true.
     pub(super) fn settle_without(&mut self, mut loses: impl FnMut(&Envelope<u8>) -> bool) {
         for delivered in 0.. {
-            assert!(delivered < 10_000, "the network never becomes quiet");
+            assert!(delivered < 10_000, "the network does not quiesce");
             self.collect();
-            let Some(envelope) = self.wires.pop_front() else { break };
+            let Some(envelope) = self.in_flight.pop_front() else { break };
             let is_cut = self.cut.contains(&(envelope.from.0, envelope.to.0));
             if is_cut || loses(&envelope) || !self.hosts.contains_key(&envelope.to.0) {
                 continue;
@@ -465,7 +464,7 @@ impl Net {
 
     fn collect(&mut self) {
         for host in self.hosts.values_mut() {
-            self.wires.extend(host.envelopes());
+            self.in_flight.extend(host.envelopes());
         }
     }
 
@@ -480,7 +479,7 @@ impl Net {
         }
     }
 
-    /// The ids of the entries that each node holds.
+    /// The ids of the entries in the log of node `id`.
     pub(super) fn log(&self, id: u64) -> Vec<EntryId> {
         self.node(id).log().entries().map(|entry| entry.id).collect()
     }

@@ -21,7 +21,7 @@ fn changing(index: u64) -> Result<Accepted, Refusal> {
     Ok(Accepted::MembersChanging { entry: at(index, 4) })
 }
 
-fn addressees(mail: &[(u64, Message<u8>)]) -> Vec<u64> {
+fn recipients(mail: &[(u64, Message<u8>)]) -> Vec<u64> {
     mail.iter().map(|(to, _)| *to).collect()
 }
 
@@ -43,9 +43,9 @@ fn a_configuration_is_in_force_when_it_is_appended() {
 #[test]
 fn a_change_of_voters_is_joint_and_goes_to_both_configurations() {
     let mut host = leader(with_learners(voters(THREE), &[4]));
-    host.change(&[Promote(n(4)), Remove(n(3))]).expect("it leads");
+    host.change(&[Promote(n(4)), Remove(n(3))]).expect("the node is the leader");
     assert_eq!(*host.node.configuration(), joint(THREE, &[1, 2, 4]));
-    assert_eq!(addressees(&host.mail()), [2, 3, 4]);
+    assert_eq!(recipients(&host.mail()), [2, 3, 4]);
 }
 
 /// §6: agreement in the joint phase needs separate majorities of both configurations.
@@ -53,7 +53,8 @@ fn a_change_of_voters_is_joint_and_goes_to_both_configurations() {
 fn a_joint_commitment_needs_both_majorities() {
     for (first, second) in [([2, 3], 4), ([4, 5], 2)] {
         let mut host = leader(with_learners(voters(THREE), &[4, 5]));
-        host.change(&[Promote(n(4)), Promote(n(5)), Remove(n(2)), Remove(n(3))]).expect("it leads");
+        host.change(&[Promote(n(4)), Promote(n(5)), Remove(n(2)), Remove(n(3))])
+            .expect("the node is the leader");
         assert_eq!(*host.node.configuration(), joint(THREE, &[1, 4, 5]));
         for from in first {
             host.receive(from, 4, accepted(2));
@@ -69,13 +70,13 @@ fn a_joint_commitment_needs_both_majorities() {
 #[test]
 fn a_joint_election_needs_both_majorities() {
     let mut host = Host::new(1, disk_of(joint(THREE, &[1, 4, 5]), 3, &[]));
-    assert_eq!(addressees(&host.fire(Timer::Election)), [4, 5, 2, 3]);
+    assert_eq!(recipients(&host.fire(Timer::Election)), [4, 5, 2, 3]);
     for from in [2, 3] {
         host.receive(from, 3, PreVoteResponse { asked_in: t(3), granted: true });
     }
     assert!(matches!(host.node.role(), Role::PreCandidate { .. }));
     let mail = host.receive(4, 3, PreVoteResponse { asked_in: t(3), granted: true });
-    assert_eq!(addressees(&mail), [4, 5, 2, 3]);
+    assert_eq!(recipients(&mail), [4, 5, 2, 3]);
     for from in [4, 5] {
         host.receive(from, 4, RequestVoteResponse { granted: true });
     }
@@ -84,7 +85,7 @@ fn a_joint_election_needs_both_majorities() {
     assert!(host.node.is_leader());
 }
 
-/// Diss. §6.2 with §6: a joint leader needs to hear both majorities.
+/// Diss. §6.2 with §6: during a joint phase, the leader must hear from both majorities.
 #[test]
 fn a_joint_leader_checks_both_quorums() {
     let mut host = leader(joint(THREE, &[1, 4, 5]));
@@ -100,14 +101,14 @@ fn a_joint_leader_checks_both_quorums() {
 #[test]
 fn the_joint_phase_is_left_when_it_is_committed() {
     let mut host = leader(with_learners(voters(THREE), &[4]));
-    host.change(&[Promote(n(4))]).expect("it leads");
+    host.change(&[Promote(n(4))]).expect("the node is the leader");
     host.receive(2, 4, accepted(2));
-    assert!(host.node.configuration().is_joint(), "2 of 4 is no majority of the new configuration");
+    assert!(host.node.configuration().is_joint(), "2 of 4 is not a majority of the new configuration");
     host.receive(4, 4, accepted(2));
     assert_eq!(host.node.log().last(), at(3, 4));
     assert_eq!(*host.node.configuration(), voters(&[1, 2, 3, 4]));
     host.receive(2, 4, accepted(3));
-    assert_eq!(host.node.commit_index(), i(2), "C_new decides about itself");
+    assert_eq!(host.node.commit_index(), i(2), "committing C_new needs a majority of C_new");
     host.receive(4, 4, accepted(3));
     assert_eq!(host.node.commit_index(), i(3));
 }
@@ -116,7 +117,7 @@ fn the_joint_phase_is_left_when_it_is_committed() {
 #[test]
 fn the_joint_phase_outlasts_the_commitment_of_earlier_entries() {
     let mut host = leader(with_learners(voters(THREE), &[4]));
-    host.propose(&[2]).expect("it leads");
+    host.propose(&[2]).expect("the node is the leader");
     assert_eq!(host.change(&[Promote(n(4))]), changing(3));
     host.receive(2, 4, accepted(2));
     host.receive(3, 4, accepted(2));
@@ -125,7 +126,7 @@ fn the_joint_phase_outlasts_the_commitment_of_earlier_entries() {
     assert_eq!(host.node.log().last(), at(3, 4));
 }
 
-/// §6: a joint phase that a leader did not survive is left by the next one.
+/// §6: if a leader fails during a joint phase, the next leader completes it.
 #[test]
 fn the_next_leader_leaves_the_joint_phase() {
     let mut disk = disk(THREE, 3, &[1]);
@@ -141,7 +142,7 @@ fn the_next_leader_leaves_the_joint_phase() {
 #[test]
 fn one_change_at_a_time() {
     let mut host = leader(with_learners(voters(THREE), &[4]));
-    host.change(&[Promote(n(4))]).expect("it leads");
+    host.change(&[Promote(n(4))]).expect("the node is the leader");
     assert_eq!(host.change(&[Remove(n(3))]), Err(Refusal::ChangeInProgress));
     host.receive(2, 4, accepted(2));
     host.receive(4, 4, accepted(2));
@@ -161,13 +162,16 @@ fn no_change_before_a_commitment_of_the_own_term() {
     assert_eq!(host.change(&[Remove(n(3))]), Err(Refusal::ChangeInProgress));
     host.receive(2, 4, accepted(3));
     assert_eq!(host.change(&[Remove(n(3))]), changing(4));
-    let mut founder = Host::founded(1, THREE, 1);
-    assert_eq!(founder.change(&[Remove(n(3))]), Err(Refusal::ChangeInProgress));
-    founder.receive(2, 1, accepted(1));
-    assert!(founder.change(&[Remove(n(3))]).is_ok(), "the refusal appended the no-op that a retry needs");
+    let mut bootstrap_leader = Host::bootstrapped(1, THREE, 1);
+    assert_eq!(bootstrap_leader.change(&[Remove(n(3))]), Err(Refusal::ChangeInProgress));
+    bootstrap_leader.receive(2, 1, accepted(1));
+    assert!(
+        bootstrap_leader.change(&[Remove(n(3))]).is_ok(),
+        "the refusal appended the no-op that a retry needs"
+    );
 }
 
-/// §6: a server always uses the latest configuration in its log, so it falls back when that is cut off.
+/// §6: a server always uses the latest configuration in its log, so it falls back if that entry is truncated.
 #[test]
 fn a_configuration_falls_back_when_its_entry_is_cut_off() {
     let mut disk = disk(THREE, 3, &[1]);
@@ -181,7 +185,7 @@ fn a_configuration_falls_back_when_its_entry_is_cut_off() {
     assert_eq!(*host.node.configuration(), voters(THREE));
 }
 
-/// A change that makes no sense is refused, and nothing is appended.
+/// An invalid change is refused, and nothing is appended.
 #[test]
 fn a_senseless_change_is_refused() {
     let mut host = leader(with_learners(voters(THREE), &[4]));
@@ -198,21 +202,21 @@ fn a_senseless_change_is_refused() {
 
 // --- learners -----------------------------------------------------------------------------------
 
-/// Diss. §4.2.1: a new server first joins without a vote; that takes no joint phase.
+/// Diss. §4.2.1: a new server first joins as a learner, which needs no joint phase.
 #[test]
 fn a_learner_joins_in_one_step() {
     let mut host = leader(voters(THREE));
     assert_eq!(host.change(&[AddLearner(n(4))]), changing(2));
     assert_eq!(*host.node.configuration(), with_learners(voters(THREE), &[4]));
-    assert_eq!(addressees(&host.mail()), [2, 3, 4]);
+    assert_eq!(recipients(&host.mail()), [2, 3, 4]);
 }
 
 /// Diss. §4.2.1: a learner receives the log and is not counted.
 #[test]
 fn a_learner_is_not_counted() {
     let mut host = leader(with_learners(voters(THREE), &[4, 5]));
-    host.propose(&[1]).expect("it leads");
-    assert_eq!(addressees(&host.mail()), [2, 3, 4, 5]);
+    host.propose(&[1]).expect("the node is the leader");
+    assert_eq!(recipients(&host.mail()), [2, 3, 4, 5]);
     host.receive(4, 4, accepted(2));
     host.receive(5, 4, accepted(2));
     assert_eq!(host.node.commit_index(), i(1));
@@ -223,10 +227,10 @@ fn a_learner_is_not_counted() {
         host.receive(from, 4, HeartbeatResponse { round: 0 });
     }
     host.fire(Timer::CheckQuorum);
-    assert!(is_follower(&host.node), "nor for the leader's quorum");
+    assert!(is_follower(&host.node), "learners do not count for check-quorum either");
 }
 
-/// Diss. §4.2.1: a learner does not campaign, and nobody asks it for a vote.
+/// Diss. §4.2.1: a learner does not campaign, and gets no vote requests.
 #[test]
 fn a_learner_takes_no_part_in_elections() {
     let configuration = with_learners(voters(&[1, 2]), &[3]);
@@ -234,12 +238,12 @@ fn a_learner_takes_no_part_in_elections() {
     assert_eq!(learner.fire(Timer::Election), []);
     assert!(is_follower(&learner.node));
     let mut voter = Host::new(1, disk_of(configuration, 3, &[]));
-    assert_eq!(addressees(&voter.fire(Timer::Election)), [2]);
+    assert_eq!(recipients(&voter.fire(Timer::Election)), [2]);
     voter.receive(3, 3, PreVoteResponse { asked_in: t(3), granted: true });
-    assert!(matches!(voter.node.role(), Role::PreCandidate { .. }), "its word would not count");
+    assert!(matches!(voter.node.role(), Role::PreCandidate { .. }), "a learner's pre-vote does not count");
 }
 
-/// A learner that became a voter without knowing yet answers like a voter; the cluster may depend on it.
+/// A learner grants votes, because it may have been promoted without knowing it. An election may depend on its vote.
 #[test]
 fn a_learner_answers_vote_requests() {
     let mut learner = Host::new(3, disk_of(with_learners(voters(&[1, 2]), &[3]), 3, &[]));
@@ -249,7 +253,11 @@ fn a_learner_answers_vote_requests() {
     assert_eq!(vote, [(1, RequestVoteResponse { granted: true })]);
     let mut empty = Host::new(9, Durable::empty());
     let vote = empty.receive(1, 4, RequestVote { last_log: at(5, 3), transfer: false });
-    assert_eq!(vote, [(1, RequestVoteResponse { granted: true })], "even one that knows no configuration");
+    assert_eq!(
+        vote,
+        [(1, RequestVoteResponse { granted: true })],
+        "a node without a configuration votes too"
+    );
 }
 
 /// Diss. §4.2.1: a new server starts empty, is caught up, and then votes.
@@ -270,7 +278,7 @@ fn a_server_is_added() {
     net.isolate(2);
     net.propose(1, 6);
     assert_eq!(net.node(4).commit_index(), net.node(1).log().last().index);
-    net.host(1).transfer(4).expect("it is a voter now");
+    net.host(1).transfer(4).expect("node 4 is a voter");
     net.settle();
     assert!(net.node(4).is_leader());
 }
@@ -280,7 +288,7 @@ fn a_server_is_added() {
 fn a_voter_is_demoted() {
     let mut net = Net::led_by(1, THREE);
     net.isolate(2);
-    net.host(1).change(&[AddLearner(n(3))]).expect("it leads");
+    net.host(1).change(&[AddLearner(n(3))]).expect("the node is the leader");
     let demoting = with_learners(joint(THREE, &[1, 2]), &[3]);
     assert_eq!(*net.node(1).configuration(), demoting);
     net.settle();
@@ -294,7 +302,7 @@ fn a_voter_is_demoted() {
 
 // --- removal ------------------------------------------------------------------------------------
 
-/// §6: a removed server is told that its removal is committed, then no longer spoken to.
+/// §6: the leader tells a removed server that its removal is committed, and then sends it nothing more.
 #[test]
 fn a_removed_server_is_let_go() {
     let mut net = Net::led_by(1, THREE);
@@ -304,33 +312,33 @@ fn a_removed_server_is_let_go() {
     net.propose(1, 7);
     net.fire(1, Timer::Heartbeat);
     assert!(net.delivered.iter().all(|sent| sent.to != n(3)));
-    assert!(!net.node(1).progress().expect("it leads").contains_key(&n(3)));
+    assert!(!net.node(1).progress().expect("the node is the leader").contains_key(&n(3)));
     net.fire(3, Timer::LeaderFresh);
     net.fire(3, Timer::Election);
-    assert!(is_follower(net.node(3)), "it knows that it is out, and is quiet");
+    assert!(is_follower(net.node(3)), "a server that knows of its removal does not campaign");
 }
 
 /// §6: a leader that is not part of C_new manages it without counting itself.
 #[test]
 fn a_leader_outside_the_new_configuration_does_not_count_itself() {
     let mut host = leader(voters(THREE));
-    host.change(&[Remove(n(1))]).expect("it leads");
+    host.change(&[Remove(n(1))]).expect("the node is the leader");
     host.receive(2, 4, accepted(2));
     host.receive(3, 4, accepted(2));
     assert_eq!(*host.node.configuration(), voters(&[2, 3]));
     host.receive(2, 4, accepted(3));
-    assert_eq!(host.node.commit_index(), i(2), "itself and node 2 would be two, but it is out");
+    assert_eq!(host.node.commit_index(), i(2), "the leader does not count itself in C_new");
     assert!(host.node.is_leader());
     host.read(1);
     host.receive(2, 4, HeartbeatResponse { round: 1 });
-    assert_eq!(host.reads, [], "nor for reads");
+    assert_eq!(host.reads, [], "the leader does not count itself for reads either");
 }
 
 /// §6: such a leader steps down when C_new is committed, and not before.
 #[test]
 fn a_removed_leader_steps_down_once_its_removal_is_committed() {
     let mut host = leader(voters(THREE));
-    host.change(&[Remove(n(1))]).expect("it leads");
+    host.change(&[Remove(n(1))]).expect("the node is the leader");
     for from in [2, 3] {
         host.receive(from, 4, accepted(2));
     }
@@ -338,13 +346,16 @@ fn a_removed_leader_steps_down_once_its_removal_is_committed() {
     assert!(host.node.is_leader());
     let mail = host.receive(3, 4, accepted(3));
     assert!(is_follower(&host.node));
-    let told = |id| (id, Heartbeat { commit: i(3), round: 0 });
-    assert!(mail.contains(&told(2)) && mail.contains(&told(3)), "its last word is the commitment: {mail:?}");
+    let heartbeat_to = |id| (id, Heartbeat { commit: i(3), round: 0 });
+    assert!(
+        mail.contains(&heartbeat_to(2)) && mail.contains(&heartbeat_to(3)),
+        "its last heartbeats carry the commit index: {mail:?}"
+    );
     host.fire(Timer::Election);
-    assert!(is_follower(&host.node), "and it does not come back");
+    assert!(is_follower(&host.node), "the removed leader does not campaign");
 }
 
-/// §6: the cluster goes on without its leader.
+/// §6: the remaining servers elect a leader after the old one is removed.
 #[test]
 fn the_remaining_servers_elect_another_leader() {
     let mut net = Net::led_by(1, THREE);
@@ -356,13 +367,13 @@ fn the_remaining_servers_elect_another_leader() {
     assert!(net.node(1).log().last() < net.node(3).log().last());
 }
 
-/// Diss. §4.2.2: a server outside its own latest configuration still starts elections while that is not
-/// committed, since nobody else may be able to win (its figure 4.6); its own vote does not count.
+/// Diss. §4.2.2: a server outside its latest configuration still campaigns until that configuration is committed,
+/// because it may be the only one that can win (figure 4.6). Its own vote does not count.
 #[test]
 fn a_leaving_server_campaigns_until_its_removal_is_committed() {
     let mut net = Net::of([(1, disk(&[1, 2], 0, &[])), (2, disk(&[1, 2], 0, &[]))]);
     net.elect(1);
-    net.host(1).change(&[Remove(n(1))]).expect("it leads");
+    net.host(1).change(&[Remove(n(1))]).expect("the node is the leader");
     let is_last = |entries: &[dkv::raft::Entry<u8>]| entries.iter().any(|entry| entry.id.index >= i(3));
     net.settle_without(|sent| matches!(&sent.message, AppendEntries { entries, .. } if is_last(entries)));
     assert_eq!(*net.node(1).configuration(), voters(&[2]), "only node 1 has C_new");
@@ -387,9 +398,12 @@ fn a_leaving_candidate_does_not_count_itself() {
     disk.entries.push_back(configured(1, 3, joint(THREE, &[2, 3])));
     disk.entries.push_back(configured(2, 3, voters(&[2, 3])));
     let mut host = Host::new(1, disk);
-    assert_eq!(addressees(&host.fire(Timer::Election)), [2, 3]);
+    assert_eq!(recipients(&host.fire(Timer::Election)), [2, 3]);
     host.receive(2, 3, PreVoteResponse { asked_in: t(3), granted: true });
-    assert!(matches!(host.node.role(), Role::PreCandidate { .. }), "itself and one of two is no majority");
+    assert!(
+        matches!(host.node.role(), Role::PreCandidate { .. }),
+        "one of two is not a majority, and its own vote does not count"
+    );
     host.receive(3, 3, PreVoteResponse { asked_in: t(3), granted: true });
     host.receive(2, 4, RequestVoteResponse { granted: true });
     assert!(matches!(host.node.role(), Role::Candidate { .. }));
@@ -401,7 +415,7 @@ fn a_leaving_candidate_does_not_count_itself() {
     assert!(is_follower(&host.node));
 }
 
-/// A learner whose own addition is not committed yet was never a voter and does not campaign either.
+/// A learner whose addition is not yet committed was never a voter, so it does not campaign.
 #[test]
 fn a_learner_that_is_being_added_does_not_campaign() {
     let mut disk = disk(&[1, 2], 3, &[]);
@@ -427,29 +441,30 @@ fn a_removed_server_that_missed_it_does_not_disrupt() {
     assert_eq!(net.node(1).term(), term);
 }
 
-/// Diss. §3.10 with §6: a transfer to a server that is voted out meanwhile is given up.
+/// Diss. §3.10 with §6: leadership cannot go to a server that is being removed. The target of a transfer can be removed
+/// after the transfer times out.
 #[test]
 fn a_transfer_to_a_removed_server_is_given_up() {
     let mut host = leader(voters(THREE));
-    host.change(&[Remove(n(3))]).expect("it leads");
-    host.transfer(3).expect_err("it is no voter of the new configuration");
+    host.change(&[Remove(n(3))]).expect("the node is the leader");
+    host.transfer(3).expect_err("node 3 is not a voter of the new configuration");
     host.transfer(2).expect("node 2 stays");
     host.receive(2, 4, accepted(2));
     assert_eq!(host.node.transferee(), Some(n(2)));
     let mut other = leader(voters(THREE));
-    other.transfer(3).expect("it is a voter");
+    other.transfer(3).expect("the target is a voter");
     let _ = other.step(Input::Timeout(Timer::Transfer));
     assert_eq!(other.change(&[Remove(n(3))]), changing(2));
 }
 
-/// §6: the joint phase survives a change of leader in the middle, whoever has which part of it.
+/// §6: a membership change survives the loss of its leader, however far its entries were replicated.
 #[test]
 fn a_change_survives_its_leader_at_every_point() {
     for lost_from in 2..=4 {
         let mut net = Net::led_by(1, &[1, 2, 3]);
         net.join(4);
         net.change(1, &[AddLearner(n(4))]);
-        net.host(1).change(&[Promote(n(4)), Remove(n(1))]).expect("it leads");
+        net.host(1).change(&[Promote(n(4)), Remove(n(1))]).expect("the node is the leader");
         let first_lost = i(lost_from + 1);
         let loses =
             |entries: &[dkv::raft::Entry<u8>]| entries.iter().any(|entry| entry.id.index >= first_lost);

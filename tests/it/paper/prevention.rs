@@ -35,13 +35,17 @@ fn a_pre_candidate_keeps_its_term_until_a_majority_would_vote_for_it() {
     assert_eq!(host.disk.hard_state, HardState { term: t(4), voted_for: Some(n(1)) });
 }
 
-/// Diss. §9.6: granting a pre-vote binds the voter to nothing.
+/// Diss. §9.6: granting a pre-vote does not change the voter's state.
 #[test]
 fn a_pre_vote_changes_nothing_at_the_voter() {
     let mut host = Host::new(1, disk(THREE, 3, &[]));
     let before = host.node.clone();
     assert_eq!(host.receive(2, 7, pre_vote(0, 0)), [(2, answer(7, true))]);
-    assert_eq!(host.receive(3, 7, pre_vote(0, 0)), [(3, answer(7, true))], "it may be granted to many");
+    assert_eq!(
+        host.receive(3, 7, pre_vote(0, 0)),
+        [(3, answer(7, true))],
+        "several nodes may get a pre-vote"
+    );
     assert_eq!(host.node, before);
 }
 
@@ -55,7 +59,7 @@ fn no_pre_vote_while_the_leader_is_fresh() {
     assert_eq!(host.receive(3, 3, pre_vote(9, 3)), [(3, answer(3, true))]);
 }
 
-/// Diss. §9.6: a leader hears itself.
+/// Diss. §9.6: a leader counts as its own active leader, so it ignores pre-vote requests.
 #[test]
 fn no_pre_vote_from_a_leader() {
     let mut host = Host::leader(1, disk(THREE, 3, &[]));
@@ -85,7 +89,7 @@ fn a_pre_candidate_in_an_older_term_learns_the_newer_one() {
         term: t(3),
         message: pre_vote(9, 3),
     }));
-    let refusal = voter.envelopes().pop().expect("it answers");
+    let refusal = voter.envelopes().pop().expect("the voter responds");
     assert_eq!((refusal.term, &refusal.message), (t(7), &answer(3, false)));
     let mut host = Host::new(1, disk(THREE, 3, &[1, 2, 3]));
     host.fire(Timer::Election);
@@ -94,7 +98,7 @@ fn a_pre_candidate_in_an_older_term_learns_the_newer_one() {
     assert_eq!(host.node.term(), t(7));
 }
 
-/// Diss. §9.6: a voter in an older term may grant a pre-vote, and its word counts.
+/// Diss. §9.6: a voter in an older term may grant a pre-vote, and that pre-vote counts.
 #[test]
 fn a_pre_vote_from_an_older_term_counts() {
     let mut host = Host::new(1, disk(THREE, 5, &[]));
@@ -104,7 +108,7 @@ fn a_pre_vote_from_an_older_term_counts() {
     assert_eq!(host.node.term(), t(6));
 }
 
-/// Diss. §9.6: what was granted for an earlier campaign does not start a later one.
+/// Diss. §9.6: a pre-vote for an earlier campaign does not count in a later one.
 #[test]
 fn a_pre_vote_for_another_term_does_not_count() {
     let mut host = Host::new(1, disk(THREE, 5, &[]));
@@ -134,8 +138,8 @@ fn a_returning_server_does_not_depose_the_leader() {
     assert_eq!(net.log(3), net.log(1));
 }
 
-/// A server that came to a higher term than everyone, with a shorter log, neither stays stuck nor keeps
-/// the others from electing a leader (diss. §9.6, §4.2.3).
+/// A server with the highest term and a shorter log neither stays stuck nor keeps the others from electing a leader
+/// (diss. §9.6, §4.2.3).
 #[test]
 fn a_server_with_a_higher_term_gets_unstuck() {
     let mut net =
@@ -145,7 +149,7 @@ fn a_server_with_a_higher_term_gets_unstuck() {
     assert_eq!(net.node(1).term(), t(3));
     net.heal();
     net.fire(1, Timer::Heartbeat);
-    assert_eq!(net.node(1).term(), t(8), "the answer to a heartbeat tells the leader");
+    assert_eq!(net.node(1).term(), t(8), "the heartbeat response carries the higher term");
     net.elect(1);
     net.fire(1, Timer::Heartbeat);
     assert_eq!(net.log(3), net.log(1));
@@ -181,7 +185,7 @@ fn a_vote_request_while_the_leader_is_fresh_changes_nothing() {
     assert!(leader.node.is_leader());
 }
 
-/// Diss. §4.2.3: a request that a leadership transfer caused is served in spite of a fresh leader.
+/// Diss. §4.2.3: a vote request for a leadership transfer is granted even while the leader is fresh.
 #[test]
 fn a_transfer_may_disrupt_a_fresh_leader() {
     let mut host = Host::new(1, disk(THREE, 3, &[]));
@@ -198,7 +202,7 @@ fn a_transfer_may_disrupt_a_fresh_leader() {
 fn a_leader_without_a_quorum_steps_down() {
     let mut host = Host::leader(1, disk(FIVE, 3, &[]));
     host.fire(Timer::CheckQuorum);
-    assert!(host.node.is_leader(), "the votes of late voters were heard");
+    assert!(host.node.is_leader(), "the late votes count as contact");
     host.receive(2, 4, HeartbeatResponse { round: 0 });
     host.fire(Timer::CheckQuorum);
     assert!(is_follower(&host.node), "one of four others is not enough");
@@ -207,7 +211,7 @@ fn a_leader_without_a_quorum_steps_down() {
     assert!(host.node.timers().contains(Timer::Election));
 }
 
-/// Diss. §6.2: any current answer counts, and each period starts anew.
+/// Diss. §6.2: any response of the current term counts, but only for the period in which it arrives.
 #[test]
 fn every_period_needs_a_new_quorum() {
     let mut host = Host::leader(1, disk(THREE, 3, &[]));
@@ -217,33 +221,33 @@ fn every_period_needs_a_new_quorum() {
     assert!(host.node.timers().contains(Timer::CheckQuorum));
     host.receive(2, 3, HeartbeatResponse { round: 0 });
     host.fire(Timer::CheckQuorum);
-    assert!(is_follower(&host.node), "an answer of an older term is none");
+    assert!(is_follower(&host.node), "a response of an older term does not count");
 }
 
-/// A follower that was not heard for a whole period may have lost everything in flight: sending starts
-/// over at what it acknowledged.
+/// A follower that was silent for a whole period may have lost all appends in flight. The leader probes again after the
+/// last acknowledged entry.
 #[test]
 fn a_silent_follower_is_probed_again() {
     let mut host = Host::leader(1, disk(THREE, 3, &[]));
     host.receive(2, 4, accepted(1));
     host.receive(3, 4, accepted(1));
-    host.propose(&[1]).expect("it leads");
+    host.propose(&[1]).expect("the node is the leader");
     host.fire(Timer::CheckQuorum);
     host.receive(2, 4, accepted(2));
     host.fire(Timer::CheckQuorum);
-    let progress = &host.node.progress().expect("it leads")[&n(3)];
+    let progress = &host.node.progress().expect("the node is the leader")[&n(3)];
     assert_eq!((progress.next_index, &progress.flow), (i(2), &Flow::Probe { waiting: false }));
     host.mail();
     let mail = host.receive(3, 4, HeartbeatResponse { round: 0 });
     assert_eq!(only!(mail, AppendEntries { .. }).len(), 1, "contact resumes the appends");
 }
 
-/// Diss. §6.2: clients of a partitioned leader are let go, and a new one is elected on the other side.
+/// Diss. §6.2: a partitioned leader steps down, and the majority elects a new one.
 #[test]
 fn a_partitioned_leader_gives_way() {
     let mut net = Net::led_by(1, THREE);
     net.isolate(1);
-    net.host(1).propose(&[9]).expect("it does not know yet");
+    net.host(1).propose(&[9]).expect("the leader has not noticed the partition");
     net.elect(2);
     net.propose(2, 7);
     net.fire(1, Timer::CheckQuorum);
@@ -268,23 +272,23 @@ fn a_transfer_waits_for_the_targets_log() {
     assert_eq!(only!(host.receive(2, 4, accepted(1)), TimeoutNow), [(2, TimeoutNow)]);
 }
 
-/// Diss. §3.10: a target whose log is complete is told at once.
+/// Diss. §3.10: a target with a complete log gets `TimeoutNow` at once.
 #[test]
 fn a_transfer_to_a_complete_log_begins_at_once() {
     let mut host = Host::leader(1, disk(THREE, 3, &[]));
     host.receive(2, 4, accepted(1));
-    host.transfer(2).expect("it leads");
+    host.transfer(2).expect("the node is the leader");
     assert_eq!(only!(host.mail(), TimeoutNow), [(2, TimeoutNow)]);
 }
 
-/// Diss. §3.10: the target starts an election at once, without waiting for a timeout or asking first.
+/// Diss. §3.10: the target starts an election at once, without a timeout or a pre-vote.
 #[test]
 fn the_target_campaigns_at_once() {
     let mut host = Host::new(1, disk(THREE, 3, &[3]));
     let request = RequestVote { last_log: at(1, 3), transfer: true };
     assert_eq!(host.receive(2, 3, TimeoutNow), [(2, request.clone()), (3, request)]);
     assert_eq!(host.disk.hard_state, HardState { term: t(4), voted_for: Some(n(1)) });
-    assert_eq!(host.receive(2, 3, TimeoutNow), [], "a repeated one is of an older term");
+    assert_eq!(host.receive(2, 3, TimeoutNow), [], "the duplicate belongs to an older term");
     assert_eq!(host.node.term(), t(4));
 }
 
@@ -292,7 +296,7 @@ fn the_target_campaigns_at_once() {
 #[test]
 fn requests_are_refused_during_a_transfer() {
     let mut host = Host::leader(1, disk(THREE, 3, &[]));
-    host.transfer(2).expect("it leads");
+    host.transfer(2).expect("the node is the leader");
     assert_eq!(host.propose(&[1]), Err(Refusal::Transferring));
     assert_eq!(host.change(&[dkv::raft::MemberChange::AddLearner(n(4))]), Err(Refusal::Transferring));
     assert_eq!(host.transfer(3), Err(Refusal::Transferring));
@@ -304,12 +308,16 @@ fn requests_are_refused_during_a_transfer() {
 #[test]
 fn a_transfer_that_takes_too_long_is_given_up() {
     let mut host = Host::leader(1, disk(THREE, 3, &[]));
-    host.transfer(2).expect("it leads");
+    host.transfer(2).expect("the node is the leader");
     assert!(host.node.timers().contains(Timer::Transfer));
     host.fire(Timer::Transfer);
     assert_eq!(host.node.transferee(), None);
     assert!(host.propose(&[1]).is_ok());
-    assert_eq!(only!(host.receive(2, 4, accepted(2)), TimeoutNow), [], "a late answer does not revive it");
+    assert_eq!(
+        only!(host.receive(2, 4, accepted(2)), TimeoutNow),
+        [],
+        "a late response does not resume the transfer"
+    );
     assert!(host.transfer(3).is_ok());
 }
 
@@ -319,7 +327,7 @@ fn leadership_goes_to_voters_only() {
     let mut host = Host::leader(1, disk_of(with_learners(voters(THREE), &[4]), 3, &[]));
     assert_eq!(host.transfer(4), Err(Refusal::NotVoter));
     assert_eq!(host.transfer(9), Err(Refusal::NotVoter));
-    assert_eq!(host.transfer(1), Ok(Accepted::Transferring), "it leads already");
+    assert_eq!(host.transfer(1), Ok(Accepted::Transferring), "the target is already the leader");
     assert!(host.propose(&[1]).is_ok());
     let mut follower = Host::new(2, disk(THREE, 3, &[]));
     assert_eq!(follower.transfer(1), Err(Refusal::NotLeader { hint: None }));
@@ -332,7 +340,7 @@ fn leadership_goes_to_voters_only() {
 fn a_transfer_hands_leadership_over() {
     let mut net = Net::led_by(1, THREE);
     net.propose(1, 5);
-    net.host(1).transfer(3).expect("it leads");
+    net.host(1).transfer(3).expect("the node is the leader");
     net.settle();
     assert!(net.node(3).is_leader() && is_follower(net.node(1)));
     assert_eq!(net.node(1).leader(), Some(n(3)));
@@ -347,7 +355,7 @@ fn a_transfer_hands_leadership_over() {
 fn a_transfer_to_a_dead_server_fails_harmlessly() {
     let mut net = Net::led_by(1, THREE);
     net.isolate(3);
-    net.host(1).transfer(3).expect("it leads");
+    net.host(1).transfer(3).expect("the node is the leader");
     net.settle();
     net.fire(1, Timer::Transfer);
     net.propose(1, 4);

@@ -37,12 +37,12 @@ fn a_read_is_served_after_a_round_of_heartbeats() {
     assert_eq!(host.read(1), [2, 3, 4, 5].map(|to| (to, beat(1, 1))));
     host.receive(2, 4, answer(1));
     host.receive(2, 4, answer(1));
-    assert_eq!(host.reads, [], "one follower twice is no majority");
+    assert_eq!(host.reads, [], "a repeated response counts once");
     host.receive(3, 4, answer(1));
     assert_eq!(host.reads, [served(1, 1)]);
 }
 
-/// What a leader has confirmed can be looked at: conformance does, and nobody else has any reads under way.
+/// A leader exposes the reads of its open round, for the conformance checker. Other roles have no open reads.
 #[test]
 fn a_leader_says_which_reads_its_round_confirms() {
     let mut host = leader(THREE);
@@ -54,7 +54,7 @@ fn a_leader_says_which_reads_its_round_confirms() {
     host.receive(2, 4, answer(2));
     assert_eq!(host.node.open_reads().1, []);
     host.receive(2, 5, beat(1, 1));
-    assert_eq!(host.node.open_reads(), (Index::ZERO, &[][..]), "it follows");
+    assert_eq!(host.node.open_reads(), (Index::ZERO, &[][..]), "a follower has no open reads");
 }
 
 /// Diss. §6.4: the index is the commit index when the round began.
@@ -62,7 +62,7 @@ fn a_leader_says_which_reads_its_round_confirms() {
 fn the_read_index_is_the_commit_index_when_the_round_began() {
     let mut host = leader(THREE);
     host.read(1);
-    host.propose(&[1]).expect("it leads");
+    host.propose(&[1]).expect("the node is the leader");
     host.receive(2, 4, accepted(2));
     assert_eq!(host.node.commit_index(), i(2));
     host.receive(2, 4, answer(1));
@@ -77,30 +77,30 @@ fn a_read_waits_for_a_commitment_of_the_own_term() {
     assert_eq!(host.read(1), []);
     host.receive(2, 4, answer(0));
     host.receive(2, 4, accepted(2));
-    assert_eq!(host.reads, [], "entries of older terms tell nothing");
+    assert_eq!(host.reads, [], "committing needs an entry of the leader's term");
     let mail = host.receive(2, 4, accepted(3));
-    assert!(mail.contains(&(2, beat(3, 1))), "the round begins with the commitment: {mail:?}");
+    assert!(mail.contains(&(2, beat(3, 1))), "the round begins at the commit: {mail:?}");
     host.receive(2, 4, answer(1));
     assert_eq!(host.reads, [served(1, 3)]);
 }
 
-/// §8: a founding leader has no entry of its own yet, so a read makes it append its no-op; a proposal
-/// does the same service.
+/// §8: a bootstrapped leader has no entry of its term, so the first read makes it append a no-op. An earlier proposal
+/// makes the no-op unnecessary.
 #[test]
 fn a_founding_leader_appends_its_no_op_for_the_first_read() {
-    let mut host = Host::founded(1, THREE, 1);
+    let mut host = Host::bootstrapped(1, THREE, 1);
     let mail = only!(host.read(1), AppendEntries { .. });
     assert_eq!(mail.len(), 2);
     assert_eq!(host.node.log().last(), at(1, 1));
     host.read(2);
-    assert_eq!(host.node.log().last(), at(1, 1), "once");
+    assert_eq!(host.node.log().last(), at(1, 1), "only one no-op is appended");
     host.receive(2, 1, accepted(1));
     host.receive(2, 1, answer(1));
     assert_eq!(host.reads, [served(1, 1), served(2, 1)]);
-    let mut busy = Host::founded(1, THREE, 1);
-    busy.propose(&[5]).expect("it leads");
+    let mut busy = Host::bootstrapped(1, THREE, 1);
+    busy.propose(&[5]).expect("the node is the leader");
     busy.read(1);
-    assert_eq!(busy.node.log().last(), at(1, 1), "the proposal is of the own term");
+    assert_eq!(busy.node.log().last(), at(1, 1), "the proposal is an entry of the leader's term");
 }
 
 /// Diss. §6.4: one round serves any number of reads, and reads that arrive meanwhile share the next.
@@ -108,7 +108,7 @@ fn a_founding_leader_appends_its_no_op_for_the_first_read() {
 fn reads_share_rounds() {
     let mut host = leader(THREE);
     host.read(1);
-    assert_eq!(host.read(2), [], "it came after the round began");
+    assert_eq!(host.read(2), [], "the read arrived after the round began");
     assert_eq!(host.read(3), []);
     let mail = host.receive(2, 4, answer(1));
     assert_eq!(host.reads, [served(1, 1)]);
@@ -117,7 +117,7 @@ fn reads_share_rounds() {
     assert_eq!(host.reads, [served(1, 1), served(2, 1), served(3, 1)]);
 }
 
-/// Diss. §6.4: an answer to a heartbeat that left before the read arrived confirms nothing.
+/// Diss. §6.4: a response to a heartbeat that was sent before the read arrived does not confirm the read.
 #[test]
 fn an_answer_to_an_earlier_round_confirms_nothing() {
     let mut host = leader(THREE);
@@ -145,7 +145,7 @@ fn confirmed_rounds_are_reported() {
     assert_eq!(hear(3), None);
 }
 
-/// Diss. §6.4: heartbeats that were lost are repeated with the round.
+/// Diss. §6.4: periodic heartbeats repeat the open round, in case its first heartbeats were lost.
 #[test]
 fn the_next_heartbeat_carries_the_open_round() {
     let mut host = leader(THREE);
@@ -155,22 +155,26 @@ fn the_next_heartbeat_carries_the_open_round() {
     assert_eq!(host.reads, [served(1, 1)]);
 }
 
-/// There may be hundreds of rounds between two heartbeats, and what a follower lacks is large. That it is sent again is for
-/// heartbeats.
+/// Hundreds of read rounds may fit between two heartbeats, and the entries that a follower lacks may be large. Only a
+/// periodic heartbeat therefore makes the leader resend them.
 #[test]
 fn reads_do_not_ask_for_entries_once_more() {
     let mut host = Host::leader(1, disk(THREE, 3, &[]));
     host.receive(2, 4, accepted(1));
     for round in 1..=3 {
         host.read(round);
-        assert_eq!(host.receive(3, 4, answer(round)), [], "its entry is under way");
+        assert_eq!(host.receive(3, 4, answer(round)), [], "the follower's entry is in flight");
     }
     assert_eq!(host.reads.len(), 3);
     host.fire(Timer::Heartbeat);
-    assert_eq!(only!(host.receive(3, 4, answer(3)), AppendEntries { .. }).len(), 1, "it may be lost");
+    assert_eq!(
+        only!(host.receive(3, 4, answer(3)), AppendEntries { .. }).len(),
+        1,
+        "the entry may have been lost"
+    );
 }
 
-/// Diss. §6.4: a leader alone is its own majority.
+/// Diss. §6.4: a sole voter is its own majority.
 #[test]
 fn a_single_voter_serves_reads_at_once() {
     let mut host = Host::leader(1, disk(&[1], 3, &[]));
@@ -194,7 +198,7 @@ fn a_follower_forwards_its_read() {
     assert_eq!(follower.reads, [served(7, 1)]);
 }
 
-/// A follower in an older term may ask as well: the term of who asks does not matter.
+/// The leader serves a read index request from a follower in an older term.
 #[test]
 fn a_read_from_an_older_term_is_served() {
     let mut host = leader(THREE);
@@ -202,7 +206,7 @@ fn a_read_from_an_older_term_is_served() {
     assert_eq!(only!(host.receive(3, 4, answer(1)), ReadIndexResponse { index: Some(_), .. }).len(), 1);
 }
 
-/// What an earlier leader confirmed after the read was asked for stays confirmed, whatever the term is by then.
+/// A read index that a leader confirmed after the read arrived stays valid in later terms.
 #[test]
 fn an_answer_of_an_earlier_term_serves_the_read() {
     let mut follower = Host::new(2, disk(THREE, 4, &[]));
@@ -214,7 +218,7 @@ fn an_answer_of_an_earlier_term_serves_the_read() {
     assert_eq!(follower.reads, [served(7, 1)]);
 }
 
-/// Diss. §6.4: without a leader there is nobody to ask; a forwarded read is not forwarded again.
+/// Diss. §6.4: a node that knows no leader refuses a read. A forwarded read is not forwarded again.
 #[test]
 fn a_read_without_a_leader_is_refused() {
     let request = RequestId(7);
@@ -227,10 +231,10 @@ fn a_read_without_a_leader_is_refused() {
     host.receive(2, 3, ReadIndexResponse { request, index: None });
     assert_eq!(host.reads[1], (request, Err(Refusal::NotLeader { hint: Some(n(3)) })));
     host.receive(3, 3, ReadIndexResponse { request, index: None });
-    assert_eq!(host.reads[2], host.reads[1], "who refuses may not know yet that it leads, or no more");
+    assert_eq!(host.reads[2], host.reads[1], "the hint stays, even if the hinted node refused");
 }
 
-/// Diss. §6.2: reads in waiting are refused when leadership ends, local and forwarded ones.
+/// Diss. §6.2: pending local and forwarded reads are refused when leadership ends.
 #[test]
 fn waiting_reads_are_refused_when_leadership_ends() {
     let mut host = leader(THREE);
@@ -243,7 +247,7 @@ fn waiting_reads_are_refused_when_leadership_ends() {
     assert_eq!(host.reads, [(RequestId(1), refused), (RequestId(2), refused)]);
 }
 
-/// Diss. §6.4: a leader that was deposed and does not know never answers.
+/// Diss. §6.4: a deposed leader serves no read, even before it learns that it was deposed.
 #[test]
 fn a_deposed_leader_never_answers() {
     let mut net = Net::led_by(1, THREE);
@@ -287,8 +291,8 @@ fn a_joint_phase_needs_both_majorities_for_a_read() {
     assert_eq!(host.reads.len(), 1);
 }
 
-/// A change that leaves the leader alone also leaves nobody to answer a heartbeat: the open round is
-/// judged by the new quorum.
+/// After a change that leaves the leader as the only voter, no heartbeat response will come. The leader must check the
+/// open round against the new quorum.
 #[test]
 fn an_open_round_is_judged_anew_when_the_quorum_changes() {
     let mut host = Host::leader(1, disk(&[1, 2], 3, &[]));
@@ -300,10 +304,10 @@ fn an_open_round_is_judged_anew_when_the_quorum_changes() {
     assert_eq!(*host.node.configuration(), voters(&[1]));
     assert_eq!(host.reads, [served(1, 1)]);
     host.read(2);
-    assert_eq!(host.reads.len(), 2, "and later reads are not stuck behind it");
+    assert_eq!(host.reads.len(), 2, "later reads are not blocked");
 }
 
-/// The reads that wait are bounded.
+/// The number of pending reads is bounded.
 #[test]
 fn too_many_waiting_reads_are_refused() {
     let limits = Limits { waiting_reads_max: 2, ..Limits::default() };
@@ -316,7 +320,7 @@ fn too_many_waiting_reads_are_refused() {
     assert_eq!(mail, [(2, ReadIndexResponse { request: RequestId(4), index: None })]);
 }
 
-/// Rounds advance only for a read, so that an idle leader is the same value after every heartbeat.
+/// Only a read opens a round, so a heartbeat does not change the state of an idle leader.
 #[test]
 fn heartbeats_alone_open_no_rounds() {
     let mut host = leader(THREE);
@@ -325,7 +329,7 @@ fn heartbeats_alone_open_no_rounds() {
     assert_eq!(host.node, before);
 }
 
-/// A new leadership knows nothing of the rounds of an earlier one.
+/// A re-elected leader does not reuse the rounds of its earlier term.
 #[test]
 fn rounds_do_not_outlive_a_leadership() {
     let mut host = leader(THREE);
@@ -336,7 +340,7 @@ fn rounds_do_not_outlive_a_leadership() {
     host.receive(2, 6, accepted(2));
     host.read(2);
     host.receive(3, 4, answer(1));
-    assert_eq!(host.reads.len(), 1, "an answer to the old leadership does not confirm the new");
+    assert_eq!(host.reads.len(), 1, "a response of the old term does not confirm a round of the new one");
     host.receive(3, 6, answer(1));
     assert_eq!(host.reads[1], served(2, 2));
 }

@@ -22,14 +22,14 @@ fn settled_leader(limits: Limits) -> Host {
     host
 }
 
-/// The appends in a mail, as the index before the first entry and the number of entries.
+/// The appends to node `to`, each as the index before its first entry and its number of entries.
 fn appends(mail: Vec<(u64, Message<u8>)>, to: u64) -> Vec<(u64, usize)> {
     let appends = mail.into_iter().filter(|(id, _)| *id == to);
-    let shapes = appends.filter_map(|(_, message)| match message {
+    let ranges = appends.filter_map(|(_, message)| match message {
         AppendEntries { prev, entries, .. } => Some((prev.index.0, entries.len())),
         _ => None,
     });
-    shapes.collect()
+    ranges.collect()
 }
 
 // --- the leader's log ---------------------------------------------------------------------------
@@ -44,17 +44,18 @@ fn the_leader_appends_and_replicates() {
     assert_eq!(terms(&host), [4, 4, 4]);
 }
 
-/// A proposal of nothing, or of more than may ever wait, would never be taken, and is not asked again.
+/// An empty proposal, or one above the limit of unapplied entries, can never succeed. It is refused as invalid, so that
+/// the client does not retry it.
 #[test]
 fn proposals_that_can_never_be_taken_are_invalid() {
     let mut host = settled_leader(Limits { unapplied_entries_max: 2, ..Limits::default() });
     assert_eq!(host.propose(&[]), Err(Refusal::InvalidProposal));
     assert_eq!(host.propose(&[1, 2, 3]), Err(Refusal::InvalidProposal));
     assert!(host.propose(&[1, 2]).is_ok());
-    assert_eq!(host.propose(&[3]), Err(Refusal::Busy), "this one may be asked again");
+    assert_eq!(host.propose(&[3]), Err(Refusal::Busy), "this proposal may be retried");
 }
 
-/// §5.3: a request that is not for the leader is refused with the leader it knows (§8).
+/// §5.3, §8: a node that is not the leader refuses a proposal, and names the leader if it knows one.
 #[test]
 fn others_refuse_proposals_and_name_the_leader() {
     let mut host = Host::new(1, disk(THREE, 3, &[]));
@@ -73,7 +74,7 @@ fn a_proposal_for_another_term_is_refused() {
     assert!(matches!(host.step(propose(4)).outcome, Some(Ok(_))));
 }
 
-/// What is not applied is bounded; a batch is taken whole or not at all.
+/// The number of unapplied entries is bounded. A batch is accepted or refused as a whole.
 #[test]
 fn proposals_beyond_the_limit_are_refused_as_a_whole() {
     let mut host = settled_leader(Limits { unapplied_entries_max: 3, ..Limits::default() });
@@ -82,10 +83,11 @@ fn proposals_beyond_the_limit_are_refused_as_a_whole() {
     assert_eq!(host.node.log().last(), at(3, 4));
     assert!(host.propose(&[3]).is_ok());
     host.receive(2, 4, accepted(4));
-    assert!(host.propose(&[4]).is_ok(), "commitment makes room");
+    assert!(host.propose(&[4]).is_ok(), "committed and applied entries no longer count");
 }
 
-/// What is committed and not yet applied counts too, or a leader whose own store lags would take without an end.
+/// Committed entries count until they are applied. Otherwise a leader with a slow store would accept proposals without
+/// bound.
 #[test]
 fn a_store_that_lags_holds_proposals_up() {
     let mut host = settled_leader(Limits { unapplied_entries_max: 2, ..Limits::default() });
@@ -95,7 +97,7 @@ fn a_store_that_lags_holds_proposals_up() {
     assert_eq!(host.node.commit_index(), i(3));
     assert_eq!(host.propose(&[3]), Err(Refusal::Busy));
     let _ = host.step(Input::Applied(i(2)));
-    assert!(host.propose(&[3]).is_ok(), "an applied entry makes room");
+    assert!(host.propose(&[3]).is_ok(), "an applied entry no longer counts");
 }
 
 // --- commitment ---------------------------------------------------------------------------------
@@ -106,7 +108,7 @@ fn an_entry_is_committed_by_a_majority() {
     let mut host = Host::leader(1, disk(FIVE, 0, &[]));
     host.receive(2, 1, accepted(1));
     host.receive(2, 1, accepted(1));
-    assert_eq!(host.node.commit_index(), i(0), "one follower twice is no majority of five");
+    assert_eq!(host.node.commit_index(), i(0), "a repeated acknowledgement counts once");
     host.receive(3, 1, accepted(1));
     assert_eq!(host.node.commit_index(), i(1));
     assert_eq!(host.handed, [noop(1, 1)]);
@@ -164,7 +166,7 @@ fn the_commit_index_never_moves_back() {
     assert_eq!(host.node.commit_index(), i(3));
 }
 
-/// A heartbeat compares no logs, so it carries no more than the receiver acknowledged.
+/// A heartbeat has no consistency check, so its commit index is capped at what the follower has acknowledged.
 #[test]
 fn a_heartbeat_carries_the_commit_index_up_to_what_was_acknowledged() {
     let mut host = settled_leader(Limits::default());
@@ -176,18 +178,22 @@ fn a_heartbeat_carries_the_commit_index_up_to_what_was_acknowledged() {
     assert_eq!(follower.handed, [entry(1, 4)]);
 }
 
-/// An idle follower is told of a commitment at once, or with the next heartbeat if so configured.
+/// An idle follower learns a new commit index at once, or with the next heartbeat if `eager_commit` is off.
 #[test]
 fn an_idle_follower_learns_of_a_commitment_at_once() {
     for eager_commit in [true, false] {
         let mut host = settled_leader(Limits { eager_commit, ..Limits::default() });
         host.receive(3, 4, accepted(1));
-        host.propose(&[1]).expect("it leads");
+        host.propose(&[1]).expect("the node is the leader");
         host.mail();
-        let told = only!(host.receive(2, 4, accepted(2)), Heartbeat { .. });
+        let heartbeats = only!(host.receive(2, 4, accepted(2)), Heartbeat { .. });
         let expected = vec![(2, Heartbeat { commit: i(2), round: 0 })];
-        assert_eq!(told, if eager_commit { expected } else { vec![] });
-        assert_eq!(only!(host.receive(2, 4, accepted(2)), Heartbeat { .. }), [], "once is enough");
+        assert_eq!(heartbeats, if eager_commit { expected } else { vec![] });
+        assert_eq!(
+            only!(host.receive(2, 4, accepted(2)), Heartbeat { .. }),
+            [],
+            "the commit index is sent once"
+        );
     }
 }
 
@@ -201,8 +207,7 @@ fn refuses_an_append_after_a_gap() {
     assert_eq!((host.node.log().last(), host.node.commit_index()), (at(2, 1), i(0)));
 }
 
-/// §5.3: a follower refuses entries if the one before them has another term; it tells that term and
-/// where it begins.
+/// §5.3: a follower refuses entries if the preceding entry has another term. It reports that term and its first index.
 #[test]
 fn refuses_an_append_after_a_conflict() {
     let mut host = Host::new(2, disk(THREE, 3, &[1, 2, 2, 2]));
@@ -210,22 +215,26 @@ fn refuses_an_append_after_a_conflict() {
     assert_eq!(terms(&host), [1, 2, 2, 2], "a refused append changes nothing");
 }
 
-/// §5.3: conflicting entries are overwritten with the leader's, and all that follow them go.
+/// §5.3: a conflicting entry and all that follow it are replaced with the leader's.
 #[test]
 fn conflicting_entries_are_overwritten() {
     let mut host = Host::new(2, disk(THREE, 3, &[1, 2, 2, 2]));
     assert_eq!(host.receive(1, 4, append(at(1, 1), &[4], 0)), [(1, accepted(2))]);
     assert_eq!(terms(&host), [1, 4]);
-    assert_eq!(host.disk.last(), at(2, 4), "on the disk too");
+    assert_eq!(host.disk.last(), at(2, 4), "the disk is truncated too");
 }
 
-/// Figure 2: entries that agree are kept: a delayed append does not truncate what a later one brought.
+/// Figure 2: matching entries are kept, so a delayed append does not truncate the entries of a later one.
 #[test]
 fn a_late_append_truncates_nothing() {
     let mut host = Host::new(2, disk(THREE, 2, &[]));
     host.receive(1, 2, append(at(0, 0), &[1, 2], 0));
     host.receive(1, 2, append(at(2, 2), &[2], 0));
-    assert_eq!(host.receive(1, 2, append(at(0, 0), &[1], 0)), [(1, accepted(1))], "it proves index 1 only");
+    assert_eq!(
+        host.receive(1, 2, append(at(0, 0), &[1], 0)),
+        [(1, accepted(1))],
+        "the append matches only up to index 1"
+    );
     assert_eq!(host.receive(1, 2, append(at(0, 0), &[], 0)), [(1, accepted(0))]);
     assert_eq!(terms(&host), [1, 2, 2]);
 }
@@ -241,24 +250,24 @@ fn a_repeated_append_is_acknowledged_and_not_written_again() {
     assert!(host.unsynced.is_empty());
 }
 
-/// Figure 2: the acknowledgement says what the message proved, not how long the log is.
+/// Figure 2: an acknowledgement reports the prefix that the append matched, not the length of the log.
 #[test]
 fn acknowledges_the_matched_prefix_only() {
     let mut host = Host::new(2, disk(THREE, 2, &[1, 2, 2]));
     assert_eq!(host.receive(1, 3, append(at(1, 1), &[], 0)), [(1, accepted(1))]);
 }
 
-// --- the way back to agreement ------------------------------------------------------------------
+// --- repairing a follower's log -----------------------------------------------------------------
 
 /// §5.3: after a refusal the leader skips a whole term of the follower's that it does not have.
 #[test]
 fn the_leader_skips_a_term_it_does_not_have() {
     let mut host = Host::leader(1, disk(THREE, 6, &[1, 1, 1, 4, 4]));
     let mail = host.receive(2, 7, refused(5, Some(2), 3));
-    assert_eq!(appends(mail, 2), [(2, 4)], "right before the follower's first of term 2");
+    assert_eq!(appends(mail, 2), [(2, 4)], "the append starts at the follower's first entry of term 2");
 }
 
-/// §5.3: of a term that both have, the leader continues after its own last entry of it.
+/// §5.3: if the leader has the conflicting term too, it continues after its own last entry of that term.
 #[test]
 fn the_leader_continues_after_its_last_entry_of_the_conflicting_term() {
     let mut host = Host::leader(1, disk(THREE, 6, &[1, 4, 4, 5, 5]));
@@ -266,7 +275,7 @@ fn the_leader_continues_after_its_last_entry_of_the_conflicting_term() {
     assert_eq!(appends(mail, 2), [(3, 3)]);
 }
 
-/// §5.3: to a follower whose log is too short, the leader goes back to its end at once.
+/// §5.3: if a follower's log is too short, the leader backs up to its end in one step.
 #[test]
 fn the_leader_goes_back_to_the_end_of_a_short_log() {
     let mut host = Host::leader(1, disk(THREE, 6, &[1, 1, 1, 1, 1]));
@@ -300,23 +309,23 @@ fn the_logs_of_figure_7_become_equal() {
     }
 }
 
-/// §5.3: a late or repeated acknowledgement takes nothing back.
+/// §5.3: a late or repeated acknowledgement does not lower the match index.
 #[test]
 fn a_late_acknowledgement_changes_nothing() {
     let mut host = settled_leader(Limits::default());
-    host.propose(&[1, 2]).expect("it leads");
+    host.propose(&[1, 2]).expect("the node is the leader");
     host.receive(2, 4, accepted(3));
     host.receive(2, 4, accepted(1));
-    let progress = &host.node.progress().expect("it leads")[&n(2)];
+    let progress = &host.node.progress().expect("the node is the leader")[&n(2)];
     assert_eq!((progress.match_index, progress.next_index), (i(3), i(4)));
     assert_eq!(host.node.commit_index(), i(3));
 }
 
-/// §5.3: a late refusal neither lowers what is known to match nor stops the pipeline.
+/// §5.3: a late refusal neither lowers the match index nor stops the pipeline.
 #[test]
 fn a_late_refusal_changes_nothing() {
     let mut host = settled_leader(Limits::default());
-    host.propose(&[1, 2]).expect("it leads");
+    host.propose(&[1, 2]).expect("the node is the leader");
     host.receive(2, 4, accepted(3));
     let before = host.node.clone();
     assert_eq!(host.receive(2, 4, refused(3, None, 1)), []);
@@ -324,63 +333,67 @@ fn a_late_refusal_changes_nothing() {
     assert_eq!(host.node, before);
     let mut probing = Host::leader(1, disk(THREE, 6, &[1, 1, 1]));
     probing.receive(2, 7, refused(3, None, 2));
-    assert_eq!(probing.receive(2, 7, refused(3, None, 2)), [], "the same refusal again is of an older probe");
+    assert_eq!(probing.receive(2, 7, refused(3, None, 2)), [], "the duplicate refers to an earlier probe");
 }
 
-/// §5.3: a refusal says where logs differ, and takes back nothing of what was acknowledged.
+/// §5.3: a refusal locates a conflict, and does not lower the match index.
 #[test]
 fn a_refusal_leaves_what_is_known_to_match() {
     let mut host = settled_leader(Limits::default());
     for command in 1..=3 {
-        host.propose(&[command]).expect("it leads");
+        host.propose(&[command]).expect("the node is the leader");
     }
     host.mail();
     assert_eq!(appends(host.receive(2, 4, refused(3, None, 2)), 2), [(1, 3)]);
-    assert_eq!(host.node.progress().expect("it leads")[&n(2)].match_index, i(1));
+    assert_eq!(host.node.progress().expect("the node is the leader")[&n(2)].match_index, i(1));
 }
 
-/// Figure 2: a new leader assumes that followers hold what it holds and knows that they hold nothing.
+/// Figure 2: a new leader sets nextIndex after its last entry, and matchIndex to 0.
 #[test]
 fn a_new_leader_starts_from_its_own_end() {
     let host = Host::leader(1, disk(THREE, 3, &[1, 2]));
-    let progress = &host.node.progress().expect("it leads")[&n(2)];
+    let progress = &host.node.progress().expect("the node is the leader")[&n(2)];
     assert_eq!((progress.next_index, progress.match_index), (i(3), i(0)));
 }
 
 // --- flow ---------------------------------------------------------------------------------------
 
-/// Until the logs are known to agree, one append at a time is under way.
+/// Until the logs are known to match, only one append is in flight.
 #[test]
 fn one_append_at_a_time_while_probing() {
     let mut host = Host::leader(1, disk(THREE, 3, &[]));
-    host.propose(&[1]).expect("it leads");
-    host.propose(&[2]).expect("it leads");
-    assert_eq!(host.mail(), [], "the no-op is still under way");
+    host.propose(&[1]).expect("the node is the leader");
+    host.propose(&[2]).expect("the node is the leader");
+    assert_eq!(host.mail(), [], "the no-op is still in flight");
     assert_eq!(appends(host.receive(2, 4, accepted(1)), 2), [(1, 2)]);
 }
 
-/// Diss. §10.2.1: once they agree, appends are sent without waiting for answers.
+/// Diss. §10.2.1: once the logs match, appends are sent without waiting for responses.
 #[test]
 fn appends_are_pipelined() {
     let mut host = settled_leader(Limits::default());
     for (command, prev) in [(1, 1), (2, 2), (3, 3)] {
-        host.propose(&[command]).expect("it leads");
+        host.propose(&[command]).expect("the node is the leader");
         assert_eq!(appends(host.mail(), 2), [(prev, 1)]);
     }
 }
 
-/// The pipeline holds a bounded number of appends, and an answer makes room for as many as it covers.
+/// The number of appends in flight is bounded. An acknowledgement frees the slots of the appends that it covers.
 #[test]
 fn the_pipeline_is_bounded_in_appends() {
     let limits = Limits { append_entries_max: 2, inflight_appends_max: 2, ..Limits::default() };
     let mut host = settled_leader(limits);
-    host.propose(&[1, 2, 3, 4, 5, 6, 7]).expect("it leads");
+    host.propose(&[1, 2, 3, 4, 5, 6, 7]).expect("the node is the leader");
     assert_eq!(appends(host.mail(), 2), [(1, 2), (3, 2)]);
-    assert_eq!(appends(host.receive(2, 4, accepted(2)), 2), [], "half an append is not answered yet");
+    assert_eq!(
+        appends(host.receive(2, 4, accepted(2)), 2),
+        [],
+        "a partly acknowledged append stays in flight"
+    );
     assert_eq!(appends(host.receive(2, 4, accepted(3)), 2), [(5, 2)]);
     assert_eq!(appends(host.receive(2, 4, accepted(7)), 2), [(7, 1)]);
     host.receive(2, 4, accepted(8));
-    assert!(host.node.progress().expect("it leads")[&n(2)].is_idle());
+    assert!(host.node.progress().expect("the node is the leader")[&n(2)].is_idle());
 }
 
 /// The pipeline stops once its bytes reach the limit, and an append is bounded in bytes unless it is a
@@ -390,36 +403,40 @@ fn the_pipeline_is_bounded_in_bytes() {
     let size = entry(1, 1).size_bytes() as u64;
     let limits = Limits { append_bytes_max: 2 * size, inflight_bytes_max: 3 * size, ..Limits::default() };
     let mut host = settled_leader(limits);
-    host.propose(&[1, 2, 3, 4, 5, 6, 7]).expect("it leads");
+    host.propose(&[1, 2, 3, 4, 5, 6, 7]).expect("the node is the leader");
     assert_eq!(appends(host.mail(), 2), [(1, 2), (3, 2)], "the second one reaches the limit");
-    let progress = &host.node.progress().expect("it leads")[&n(2)];
+    let progress = &host.node.progress().expect("the node is the leader")[&n(2)];
     assert!(matches!(progress.flow, Flow::Replicate { inflight_bytes, .. } if inflight_bytes == 4 * size));
     assert_eq!(appends(host.receive(2, 4, accepted(3)), 2), [(5, 2)]);
     let full = Limits { inflight_bytes_max: 2 * size, ..limits };
     let mut full = settled_leader(full);
-    full.propose(&[1, 2, 3]).expect("it leads");
-    assert_eq!(appends(full.mail(), 2), [(1, 2)], "the first one is the limit");
+    full.propose(&[1, 2, 3]).expect("the node is the leader");
+    assert_eq!(appends(full.mail(), 2), [(1, 2)], "the first append reaches the limit");
     let mut tiny = settled_leader(Limits { append_bytes_max: 1, ..Limits::default() });
-    tiny.propose(&[1, 2]).expect("it leads");
+    tiny.propose(&[1, 2]).expect("the node is the leader");
     assert_eq!(appends(tiny.mail(), 2), [(1, 1), (2, 1)], "every append carries at least one entry");
 }
 
-/// An acknowledgement that says nothing new is an echo of an earlier append. It is answered by one append and not by
-/// a pipeline, or the echoes of each would make more and more.
+/// An acknowledgement without progress is a duplicate. The leader responds with one append and not with a pipeline,
+/// because the duplicates would otherwise multiply.
 #[test]
 fn an_echo_opens_no_pipeline() {
     let mut host = settled_leader(Limits { append_entries_max: 1, ..Limits::default() });
-    host.propose(&[1, 2, 3]).expect("it leads");
+    host.propose(&[1, 2, 3]).expect("the node is the leader");
     for _ in 0..2 {
         host.receive(3, 4, HeartbeatResponse { round: 0 });
         host.fire(Timer::CheckQuorum);
     }
-    assert_eq!(appends(host.receive(2, 4, accepted(1)), 2), [(1, 1)], "it was silent: what it has is probed");
-    assert_eq!(appends(host.receive(2, 4, accepted(1)), 2), [], "the probe is under way");
-    assert_eq!(appends(host.receive(2, 4, accepted(2)), 2), [(2, 1), (3, 1)], "that is new");
+    assert_eq!(appends(host.receive(2, 4, accepted(1)), 2), [(1, 1)], "a silent follower is probed");
+    assert_eq!(appends(host.receive(2, 4, accepted(1)), 2), [], "the probe is in flight");
+    assert_eq!(
+        appends(host.receive(2, 4, accepted(2)), 2),
+        [(2, 1), (3, 1)],
+        "progress reopens the pipeline"
+    );
 }
 
-/// §5.3: the leader retries indefinitely. A lost first append is sent again on the next sign of life.
+/// §5.3: the leader retries indefinitely. It resends a lost probe at the follower's next response.
 #[test]
 fn a_lost_probe_is_sent_again() {
     let mut host = Host::leader(1, disk(THREE, 3, &[]));
@@ -427,26 +444,26 @@ fn a_lost_probe_is_sent_again() {
     assert_eq!(appends(mail, 2), [(0, 1)]);
 }
 
-/// §5.3: lost appends in the pipeline are found out by the next heartbeat and sent again.
+/// §5.3: the next heartbeat reveals lost appends in the pipeline, and the leader resends them.
 #[test]
 fn lost_appends_in_the_pipeline_are_sent_again() {
     let mut net = Net::led_by(1, THREE);
     for command in 1..=3 {
-        net.host(1).propose(&[command]).expect("it leads");
+        net.host(1).propose(&[command]).expect("the node is the leader");
         net.settle_without(|sent| sent.to == n(2) && matches!(sent.message, AppendEntries { .. }));
     }
     assert_ne!(net.log(2), net.log(1));
     net.fire(1, Timer::Heartbeat);
     assert_eq!(net.log(2), net.log(1));
     assert_eq!(net.node(2).commit_index(), i(4));
-    assert!(net.node(1).progress().expect("it leads")[&n(2)].is_idle());
+    assert!(net.node(1).progress().expect("the node is the leader")[&n(2)].is_idle());
 }
 
-/// §5.3: the same for a hole in the middle of the pipeline.
+/// §5.3: the leader also resends an append that is lost in the middle of the pipeline.
 #[test]
 fn a_hole_in_the_pipeline_is_filled() {
     let mut net = Net::led_by(1, THREE);
-    net.host(1).propose(&[1]).expect("it leads");
+    net.host(1).propose(&[1]).expect("the node is the leader");
     net.settle_without(|sent| matches!(sent.message, AppendEntries { .. }));
     net.propose(1, 2);
     assert_eq!(net.log(2), net.log(1));
@@ -457,7 +474,7 @@ fn a_hole_in_the_pipeline_is_filled() {
 #[test]
 fn a_lost_acknowledgement_is_recovered() {
     let mut net = Net::led_by(1, THREE);
-    net.host(1).propose(&[1]).expect("it leads");
+    net.host(1).propose(&[1]).expect("the node is the leader");
     net.settle_without(|sent| matches!(sent.message, AppendAccepted { .. }));
     assert_eq!(net.node(1).commit_index(), i(1));
     net.delivered.clear();
@@ -474,23 +491,24 @@ fn reordered_appends_end_in_equal_logs() {
     let mut leader = settled_leader(Limits::default());
     let mut follower = Host::new(2, disk(THREE, 4, &[]));
     follower.receive(1, 4, AppendEntries { prev: at(0, 0), entries: vec![noop(1, 4)], leader_commit: i(0) });
-    leader.propose(&[1]).expect("it leads");
-    leader.propose(&[2]).expect("it leads");
-    let mut wires = only!(leader.mail(), AppendEntries { .. });
-    wires.retain(|(to, _)| *to == 2);
-    wires.reverse();
+    leader.propose(&[1]).expect("the node is the leader");
+    leader.propose(&[2]).expect("the node is the leader");
+    let mut in_flight = only!(leader.mail(), AppendEntries { .. });
+    in_flight.retain(|(to, _)| *to == 2);
+    in_flight.reverse();
     for round in 0..10 {
         if round == 5 {
-            // A refusal that was overtaken by an acknowledgement of what it missed is taken for a late one;
-            // the next sign of life finds out.
-            wires.extend(leader.receive(2, 4, HeartbeatResponse { round: 0 }));
+            // The leader ignores a refusal that arrives after a later acknowledgement. The next heartbeat response
+            // reveals the gap.
+            in_flight.extend(leader.receive(2, 4, HeartbeatResponse { round: 0 }));
         }
-        let answers: Vec<_> = wires.drain(..).flat_map(|(_, sent)| follower.receive(1, 4, sent)).collect();
+        let answers: Vec<_> =
+            in_flight.drain(..).flat_map(|(_, sent)| follower.receive(1, 4, sent)).collect();
         for (_, answer) in answers.into_iter().rev() {
-            wires.extend(leader.receive(2, 4, answer).into_iter().filter(|(to, _)| *to == 2));
+            in_flight.extend(leader.receive(2, 4, answer).into_iter().filter(|(to, _)| *to == 2));
         }
     }
-    assert_eq!(wires, [], "it comes to rest");
+    assert_eq!(in_flight, [], "no message is in flight");
     assert_eq!(terms(&follower), terms(&leader));
     assert_eq!(leader.node.commit_index(), i(3));
 }

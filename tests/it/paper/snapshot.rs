@@ -7,7 +7,7 @@ use dkv::raft::progress::Flow;
 use dkv::raft::{Configuration, Durable, Input, Limits, Message, SnapshotMeta, Timer};
 
 const THREE: &[u64] = &[1, 2, 3];
-/// Four bytes to a chunk, so that a snapshot of ten takes three.
+/// Chunks have four bytes, so a snapshot of ten bytes takes three.
 const CHUNKS: Limits = Limits {
     append_entries_max: 1024,
     append_bytes_max: 1 << 20,
@@ -44,8 +44,8 @@ fn send_all(host: &mut Host, index: u64, term: u64) -> Vec<(u64, Message<u8>)> {
     host.receive(1, term, chunk(index, term, 8))
 }
 
-/// A leader of term 4 with five entries committed, all of them in a snapshot and dropped up to `purge_to`;
-/// the first append to node 3, with entry 5, has no answer yet.
+/// A leader of term 4 with five committed entries in a snapshot, and a log purged up to `purge_to`. Node 3 has not yet
+/// responded to its first append, which carries entry 5.
 fn leader_purged_to(purge_to: u64) -> Host {
     let mut host = Host::leader_with_limits(1, disk(THREE, 3, &[1, 1, 2, 3]), CHUNKS);
     host.receive(2, 4, accepted(5));
@@ -71,10 +71,10 @@ fn compaction_keeps_the_name_of_the_last_entry() {
     assert_eq!(host.node.log().entries().len(), 1);
     assert_eq!(host.node.log().term_at(i(3)), Some(t(1)));
     assert_eq!(host.receive(1, 1, append(at(3, 1), &[1], 0)), [(1, accepted(4))]);
-    assert_eq!((host.disk.purged, host.disk.entries.len()), (at(3, 1), 1), "the disk has the same");
+    assert_eq!((host.disk.purged, host.disk.entries.len()), (at(3, 1), 1), "the disk is purged too");
 }
 
-/// §7: followers that lag a little are served from the log, so its tail may stay below the snapshot.
+/// §7: the log may keep entries below the snapshot, to serve followers that lag a little.
 #[test]
 fn entries_below_the_snapshot_may_stay() {
     let mut host = Host::new(2, disk(THREE, 1, &[1, 1, 1, 1]));
@@ -105,12 +105,12 @@ fn a_snapshot_holds_the_configuration_of_its_last_entry() {
     host.receive(1, 3, Heartbeat { commit: i(2), round: 0 });
     host.snapshot(2, 10);
     assert_eq!(*host.node.log().snapshot().configuration, joint(THREE, &[1, 2]));
-    assert_eq!(*host.node.configuration(), voters(&[1, 2]), "in force is the one after it");
+    assert_eq!(*host.node.configuration(), voters(&[1, 2]), "the later configuration is in force");
     host.receive(3, 4, append(at(2, 2), &[4], 0));
     assert_eq!(*host.node.configuration(), joint(THREE, &[1, 2]), "it falls back to the snapshot's");
 }
 
-/// A snapshot that a newer installed one has overtaken is of no use.
+/// A local snapshot is ignored if a newer one was installed while it was written.
 #[test]
 fn a_snapshot_taken_too_late_is_ignored() {
     let mut host = Host::with_limits(2, disk(THREE, 1, &[1, 1, 1]), CHUNKS);
@@ -138,15 +138,15 @@ fn the_leader_sends_chunks_in_order() {
     assert_eq!(host.receive(3, 4, progress(5, 4, 4)), [], "a repeated answer sends nothing");
     assert_eq!(host.receive(3, 4, progress(5, 4, 8)), [part(8, 2)]);
     assert_eq!(host.receive(3, 4, progress(5, 4, 10)), [], "now the follower verifies it");
-    host.propose(&[1]).expect("it leads");
+    host.propose(&[1]).expect("the node is the leader");
     assert!(host.mail().iter().all(|(to, _)| *to != 3), "no entries meanwhile");
     let mail = host.receive(3, 4, installed(5, 4));
     assert_eq!(only!(mail, AppendEntries { .. }).len(), 1, "appends go on after the snapshot");
-    let follower = &host.node.progress().expect("it leads")[&n(3)];
+    let follower = &host.node.progress().expect("the node is the leader")[&n(3)];
     assert_eq!(follower.match_index, i(5));
 }
 
-/// §7: a follower that needs entries the leader still holds gets entries, up to the very boundary.
+/// §7: a follower gets entries as long as the leader has them, up to the purge point.
 #[test]
 fn entries_are_preferred_at_the_boundary() {
     let mail = leader_purged_to(4).receive(3, 4, HeartbeatResponse { round: 0 });
@@ -156,7 +156,7 @@ fn entries_are_preferred_at_the_boundary() {
     assert_eq!(only!(mail, InstallSnapshot { .. }).len(), 1);
 }
 
-/// §7: chunks are idempotent; whatever is lost is sent again on the next sign of life.
+/// §7: chunks are idempotent. The leader resends a lost one at the follower's next heartbeat response.
 #[test]
 fn a_lost_chunk_is_sent_again() {
     let mut host = compacted_leader();
@@ -165,7 +165,11 @@ fn a_lost_chunk_is_sent_again() {
     assert_eq!(host.receive(3, 4, HeartbeatResponse { round: 0 }), first);
     let second = host.receive(3, 4, progress(5, 4, 4));
     assert_eq!(host.receive(3, 4, HeartbeatResponse { round: 0 }), second);
-    assert_eq!(host.receive(3, 4, progress(5, 4, 0)), first, "a follower that restarted begins anew");
+    assert_eq!(
+        host.receive(3, 4, progress(5, 4, 0)),
+        first,
+        "a restarted follower gets the first chunk again"
+    );
 }
 
 /// §7: when the leader takes a newer snapshot, that one is sent from its beginning.
@@ -174,7 +178,7 @@ fn a_newer_snapshot_replaces_the_one_being_sent() {
     let mut host = compacted_leader();
     let refusal = AppendRefused { prev: i(4), conflict_term: None, conflict_index: i(1) };
     host.receive(3, 4, refusal);
-    host.propose(&[1]).expect("it leads");
+    host.propose(&[1]).expect("the node is the leader");
     host.receive(2, 4, accepted(6));
     host.snapshot(6, 10);
     let mail = host.receive(3, 4, progress(5, 4, 4));
@@ -183,14 +187,14 @@ fn a_newer_snapshot_replaces_the_one_being_sent() {
         "{mail:?}"
     );
     let mail = host.receive(3, 4, installed(5, 4));
-    assert_eq!(mail, [], "the old one is in, but entry 6 is gone, so the newer goes on");
-    let follower = &host.node.progress().expect("it leads")[&n(3)];
+    assert_eq!(mail, [], "entry 6 is purged, so the transfer of the newer snapshot continues");
+    let follower = &host.node.progress().expect("the node is the leader")[&n(3)];
     assert_eq!((follower.match_index, &follower.flow), (i(5), &Flow::Snapshot { last: at(6, 4), offset: 0 }));
 }
 
 // --- receiving one ------------------------------------------------------------------------------
 
-/// Figure 13: chunks are staged at their offsets, and the whole is installed when the last one is there.
+/// Figure 13: chunks are staged at their offsets, and the snapshot is installed after the last one.
 #[test]
 fn chunks_are_staged_in_order_and_installed_when_complete() {
     let mut host = Host::with_limits(3, Durable::empty(), CHUNKS);
@@ -204,7 +208,7 @@ fn chunks_are_staged_in_order_and_installed_when_complete() {
     let _ = host.step(Input::SnapshotInstalled(at(5, 4)));
     assert_eq!(host.mail(), [(1, installed(5, 4))]);
     assert_eq!((host.node.log().last(), host.node.commit_index()), (at(5, 4), i(5)));
-    assert_eq!(*host.node.configuration(), voters(THREE), "the configuration comes with it");
+    assert_eq!(*host.node.configuration(), voters(THREE), "the snapshot carries the configuration");
     assert_eq!(host.loaded, [meta(5, 4)]);
 }
 
@@ -220,7 +224,7 @@ fn an_empty_snapshot_is_installed_and_nothing_staged() {
     assert_eq!(host.node.log().last(), at(5, 4));
 }
 
-/// Figure 13: chunks that are repeated or come too early change nothing; the answer says where to go on.
+/// Figure 13: repeated and early chunks change nothing. The response names the next offset.
 #[test]
 fn repeated_and_early_chunks_change_nothing() {
     let mut host = Host::with_limits(3, Durable::empty(), CHUNKS);
@@ -238,8 +242,7 @@ fn repeated_and_early_chunks_change_nothing() {
     assert_eq!(host.installs.len(), 1, "it is verified once");
 }
 
-/// What was not asked to be installed is not installed: the report of another snapshot, or of one that is not
-/// complete.
+/// The node ignores `SnapshotInstalled` for an incomplete snapshot, and for one that it is not receiving.
 #[test]
 fn only_what_was_to_be_installed_is_installed() {
     let mut host = Host::with_limits(3, Durable::empty(), CHUNKS);
@@ -250,7 +253,11 @@ fn only_what_was_to_be_installed_is_installed() {
     assert_eq!((host.mail(), host.node.log().last()), (vec![], at(0, 0)), "a chunk is missing");
     host.receive(1, 4, chunk(5, 4, 8));
     let _ = host.step(Input::SnapshotInstalled(at(4, 4)));
-    assert_eq!((host.mail(), host.node.log().last()), (vec![], at(0, 0)), "that is another one");
+    assert_eq!(
+        (host.mail(), host.node.log().last()),
+        (vec![], at(0, 0)),
+        "the report names another snapshot"
+    );
     let _ = host.step(Input::SnapshotInstalled(at(5, 4)));
     assert_eq!((host.mail(), host.node.log().last()), (vec![(1, installed(5, 4))], at(5, 4)));
 }
@@ -269,7 +276,7 @@ fn a_log_that_has_caught_up_meanwhile_is_kept() {
     assert_eq!((log.purged(), log.last(), host.node.commit_index()), (at(0, 0), at(6, 4), i(6)));
 }
 
-/// A follower that restarts has staged nothing and says so.
+/// A restarted follower has no staged chunks, and asks for offset 0.
 #[test]
 fn a_restart_begins_the_snapshot_anew() {
     let mut host = Host::with_limits(3, Durable::empty(), CHUNKS);
@@ -278,7 +285,7 @@ fn a_restart_begins_the_snapshot_anew() {
     assert_eq!(host.receive(1, 4, chunk(5, 4, 4)), [(1, progress(5, 4, 0))]);
 }
 
-/// A new leader's own snapshot replaces one that was half received.
+/// A chunk of another snapshot replaces a partly received one.
 #[test]
 fn another_snapshot_replaces_the_staged_one() {
     let mut host = Host::with_limits(3, Durable::empty(), CHUNKS);
@@ -288,7 +295,7 @@ fn another_snapshot_replaces_the_staged_one() {
     assert_eq!(
         host.receive(1, 4, chunk(5, 4, 4)),
         [(1, progress(5, 4, 0))],
-        "a late chunk costs a new start"
+        "a late chunk restarts the transfer"
     );
     assert_eq!(host.receive(1, 4, chunk(7, 4, 4)), [(1, progress(7, 4, 0))]);
     send_all(&mut host, 7, 4);
@@ -307,14 +314,14 @@ fn an_old_snapshot_is_ignored() {
     assert_eq!(host.node, before);
 }
 
-/// Figure 13, step 6: an entry with the index and term of the snapshot's last one proves what follows.
+/// Figure 13, step 6: if the log has the snapshot's last entry, the entries after it are kept.
 #[test]
 fn a_matching_suffix_is_kept() {
     let mut host = Host::with_limits(2, disk(THREE, 1, &[1, 1, 1, 1]), CHUNKS);
     let mail = send_all(&mut host, 3, 1);
     assert_eq!(mail.last(), Some(&(1, installed(3, 1))));
     assert_eq!(host.node.log().entries().cloned().collect::<Vec<_>>(), [entry(4, 1)]);
-    assert_eq!(host.node.durable_index(), i(4), "it is durable already");
+    assert_eq!(host.node.durable_index(), i(4), "the suffix is already durable");
     assert_eq!(host.disk.last(), at(4, 1));
 }
 
@@ -329,7 +336,7 @@ fn a_conflicting_suffix_is_dropped() {
     assert_eq!(host.handed, [entry(4, 2)]);
 }
 
-/// A write of the dropped suffix that is still on its way does not vouch for what comes after.
+/// A pending write of the dropped suffix does not make the entries after the snapshot durable.
 #[test]
 fn a_receipt_from_before_a_snapshot_does_not_vouch_for_later_entries() {
     let mut host = Host::with_limits(2, disk(THREE, 2, &[]), CHUNKS);
@@ -339,7 +346,7 @@ fn a_receipt_from_before_a_snapshot_does_not_vouch_for_later_entries() {
     send_all(&mut host, 3, 4);
     host.receive(1, 4, append(at(3, 4), &[4, 4], 5));
     let _ = host.sync(1);
-    assert_eq!(host.node.durable_index(), i(0), "the first write is of what is gone");
+    assert_eq!(host.node.durable_index(), i(0), "the first write holds only dropped entries");
     while !host.unsynced.is_empty() {
         host.sync(1);
     }
@@ -347,8 +354,7 @@ fn a_receipt_from_before_a_snapshot_does_not_vouch_for_later_entries() {
     assert_eq!(host.handed, [entry(4, 4), entry(5, 4)]);
 }
 
-/// §7: the answer that a snapshot is installed leaves only when its mark is durable, and the store loads
-/// it only then.
+/// §7: a follower acknowledges and loads a snapshot only after the snapshot's log record is durable.
 #[test]
 fn a_snapshot_counts_once_its_mark_is_durable() {
     let mut host = Host::with_limits(3, disk(THREE, 4, &[]), CHUNKS);
@@ -373,7 +379,7 @@ fn later_entries_wait_for_the_store_to_load() {
     assert_eq!(host.handed, [entry(6, 4)]);
 }
 
-/// A snapshot that proves damaged is asked for again, from its beginning, at whatever point that shows.
+/// A corrupt snapshot is requested again from its start, whenever the corruption is found.
 #[test]
 fn a_damaged_snapshot_is_sent_again() {
     for chunks in [1, 3] {
@@ -395,7 +401,7 @@ fn a_damaged_snapshot_is_sent_again() {
     assert_eq!(leader.receive(3, 4, progress(5, 4, 0)), first);
 }
 
-/// The log may catch up while a snapshot is verified; then nothing moves back.
+/// The log may pass a snapshot while that is being verified. The snapshot is then not installed.
 #[test]
 fn a_snapshot_that_the_log_overtook_is_not_installed() {
     let mut host = Host::with_limits(3, disk(THREE, 4, &[]), CHUNKS);
@@ -408,8 +414,8 @@ fn a_snapshot_that_the_log_overtook_is_not_installed() {
     assert_eq!((host.node.log().clone(), host.node.commit_index()), before);
 }
 
-/// A server may be elected while it verifies a snapshot whose entries reached it by another way. It then
-/// has nobody to answer, and its log stays.
+/// A server may be elected while it verifies a snapshot whose entries it has also received by appends. It then has no
+/// leader to respond to, and keeps its log.
 #[test]
 fn a_snapshot_may_be_ready_when_its_receiver_leads() {
     for is_good in [true, false] {
@@ -432,8 +438,8 @@ fn a_snapshot_may_be_ready_when_its_receiver_leads() {
     }
 }
 
-/// Node 3 in term 4, which asks for pre-votes. It has a snapshot up to entry 2, after which `members` vote, but has not
-/// loaded it.
+/// Node 3 as a pre-candidate in term 4. It has received but not installed a snapshot up to entry 2, whose voters are
+/// `members`.
 fn pre_candidate_with_snapshot(terms: &[u64], members: &[u64]) -> Host {
     let mut host = Host::with_limits(3, disk(THREE, 4, terms), CHUNKS);
     host.is_install_slow = true;
@@ -446,8 +452,7 @@ fn pre_candidate_with_snapshot(terms: &[u64], members: &[u64]) -> Host {
     host
 }
 
-/// Dissertation §4.2.2: a server that a snapshot removes while it asks for pre-votes does not campaign, though late
-/// answers elect it.
+/// Diss. §4.2.2: a pre-candidate that a snapshot removes does not campaign, even if late pre-votes give it a majority.
 #[test]
 fn a_server_that_a_snapshot_removed_does_not_campaign() {
     for (members, campaigns) in [(&[1, 2][..], false), (THREE, true)] {
@@ -460,7 +465,7 @@ fn a_server_that_a_snapshot_removed_does_not_campaign() {
     }
 }
 
-/// Dissertation §4.2.2: nor does it lead, whether the votes come after the snapshot or before it.
+/// Diss. §4.2.2: a server that a snapshot removes does not lead, whether its votes arrive before or after the snapshot.
 #[test]
 fn a_server_that_a_snapshot_removed_does_not_lead() {
     for (members, leads) in [(&[1, 2][..], false), (THREE, true)] {
@@ -479,8 +484,7 @@ fn a_server_that_a_snapshot_removed_does_not_lead() {
     }
 }
 
-/// §7: entries of an append that the receiver has compacted are committed and agree; what follows is
-/// compared as ever.
+/// §7: entries that the follower has purged are committed, so they match. The rest of the append is checked as usual.
 #[test]
 fn an_append_from_before_the_compaction_point_is_understood() {
     let mut host = Host::with_limits(2, disk(THREE, 1, &[1, 1, 1]), CHUNKS);
@@ -540,7 +544,7 @@ fn any_lost_message_of_an_installation_is_recovered() {
         net.fire(1, Timer::Heartbeat);
         net.fire(1, Timer::Heartbeat);
         assert_eq!(net.node(3).commit_index(), net.node(1).commit_index(), "without message {lost}");
-        assert!(net.node(1).progress().expect("it leads")[&n(3)].is_idle());
+        assert!(net.node(1).progress().expect("the node is the leader")[&n(3)].is_idle());
     }
 }
 

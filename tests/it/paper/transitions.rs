@@ -62,7 +62,7 @@ fn leader() -> Host {
     host
 }
 
-/// One message of each kind, and of some kinds one of each outcome.
+/// One message of each kind, with variants for the kinds that have several outcomes.
 fn messages() -> Vec<(&'static str, Message<u8>)> {
     let snapshot =
         SnapshotMeta { last: at(2, 3), configuration: Arc::new(voters(THREE)), size_bytes: 8, checksum: 1 };
@@ -122,7 +122,7 @@ fn describe(node: &Node<u8>) -> String {
     )
 }
 
-/// Messages in short; several alike to different nodes are one.
+/// Summarizes messages. Equal messages to different nodes are listed once.
 fn summarize(envelopes: &[Envelope<u8>]) -> String {
     let mut parts: Vec<(String, Vec<u64>)> = Vec::new();
     for envelope in envelopes {
@@ -150,7 +150,7 @@ fn summarize(envelopes: &[Envelope<u8>]) -> String {
     parts.iter().map(|(text, to)| format!("{text} to {}", join(to))).collect::<Vec<_>>().join("; ")
 }
 
-/// Whether the case cannot arise: only one node leads a term, and acknowledgements are of what was sent.
+/// Whether the case cannot arise, because a term has only one leader.
 fn is_impossible(host: &Host, term: u64, message: &Message<u8>) -> bool {
     host.node.is_leader() && term == TERM && message.is_from_leader()
 }
@@ -197,7 +197,7 @@ fn the_table_of_transitions_is_as_reviewed() {
     if env::var_os("UPDATE_GOLDENS").is_some() {
         fs::write(&path, &table).expect("the table can be written");
     }
-    let reviewed = fs::read_to_string(&path).expect("the table is there; UPDATE_GOLDENS=1 writes it");
+    let reviewed = fs::read_to_string(&path).expect("the table exists; UPDATE_GOLDENS=1 writes it");
     for (number, (found, expected)) in table.lines().zip(reviewed.lines()).enumerate() {
         assert_eq!(found, expected, "line {}; UPDATE_GOLDENS=1 rewrites the table for review", number + 1);
     }

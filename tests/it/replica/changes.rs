@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// A leader of three whose first entry is committed and that has begun to change its members by its second.
+/// A leader of three members. Its first entry is committed, and its second is an uncommitted membership change.
 fn changing() -> Host {
     let mut leader = Host::new(N0, &[N0, N1, N2], SnapshotPolicy::default());
     commit(&mut leader, 1);
@@ -13,20 +13,20 @@ fn changing() -> Host {
     leader
 }
 
-/// What whoever asked for the change is told when a leader of term 2 sends these entries.
-fn told_of_change(
+/// The outcome that the change's client gets when a leader of term 2 sends `entries`.
+fn outcome_of_change(
     mut deposed: Host,
     prev: EntryId,
     entries: Vec<Entry<u8>>,
     commit: u64,
 ) -> Result<Reply<u8>, Failure> {
     deposed.receive(N1, 2, Message::AppendEntries { prev, entries, leader_commit: Index(commit) });
-    let answer = deposed.answers.pop().expect("it is told");
+    let answer = deposed.answers.pop().expect("the client gets a response");
     assert_eq!((answer.request, deposed.answers.len()), (RequestId(5), 0));
     answer.outcome
 }
 
-/// Of three voters and a learner, 7, one voter and the learner have everything.
+/// The cluster has three voters and the learner 7. `N1` is up to date, and the learner catches up during the test.
 #[test]
 fn a_change_that_the_cluster_cannot_carry_should_not_begin() {
     let learner = NodeId(7);
@@ -36,41 +36,50 @@ fn a_change_that_the_cluster_cannot_carry_should_not_begin() {
     leader
         .step(Input::Request(Request::ChangeMembers(RequestId(2), vec![MemberChange::AddLearner(learner)])));
     leader.receive(N1, 1, Message::AppendAccepted { matched: leader.last() });
-    let objects =
-        |host: &Host, change, there: &[NodeId]| host.replica.objection(&[change], |id| there.contains(&id));
+    let objection = |host: &Host, change, reachable: &[NodeId]| {
+        host.replica.objection(&[change], |id| reachable.contains(&id))
+    };
     let promote = MemberChange::Promote(learner);
     let all = [N1, N2, learner];
-    assert_eq!(objects(&leader, promote, &all), Some(Objection::NotInSync), "it has nothing yet");
+    assert_eq!(
+        objection(&leader, promote, &all),
+        Some(Objection::NotInSync),
+        "the learner has no entries yet"
+    );
     leader.receive(learner, 1, Message::AppendAccepted { matched: leader.last() });
-    for (change, there, expected) in [
+    for (change, reachable, expected) in [
         (promote, &all[..], None),
         (promote, &[N1, N2], Some(Objection::NotInSync)),
         (MemberChange::Promote(N1), &all, Some(Objection::NotLearner)),
         (MemberChange::Remove(NodeId(9)), &all, Some(Objection::NotFound)),
         (MemberChange::Remove(N1), &all, None),
-        // One of two would be there.
+        // Only one of the two remaining voters is reachable.
         (MemberChange::Remove(N1), &[N1, learner], Some(Objection::TooFewStarted)),
         (MemberChange::Remove(N2), &[N1], None),
-        // The leader is there, and would not vote.
+        // The leader is reachable, but would no longer be a voter.
         (MemberChange::AddLearner(N0), &[N1, learner], Some(Objection::TooFewStarted)),
-        // Nobody who votes changes.
+        // The voters do not change.
         (MemberChange::AddLearner(NodeId(8)), &[], None),
     ] {
-        assert_eq!(objects(&leader, change, there), expected, "{change:?} with {there:?}");
+        assert_eq!(objection(&leader, change, reachable), expected, "{change:?} with {reachable:?}");
     }
-    // It may lack as many as come in a moment, and no more.
+    // A learner counts as in sync if it lags by at most 1,000 entries.
     leader.propose([5; 1_500]);
     leader.receive(N1, 1, Message::AppendAccepted { matched: leader.last() });
     let last = leader.last().0;
     for (reached, expected) in [(last - 1_001, Some(Objection::NotInSync)), (last - 1_000, None)] {
         leader.receive(learner, 1, Message::AppendAccepted { matched: Index(reached) });
-        assert_eq!(objects(&leader, promote, &all), expected, "at {reached} of {last}");
+        assert_eq!(objection(&leader, promote, &all), expected, "at {reached} of {last}");
     }
     let follower = Host::new(N1, &[N0, N1, N2], SnapshotPolicy::default());
-    assert_eq!(objects(&follower, MemberChange::Remove(NodeId(9)), &all), None, "it does not lead");
+    assert_eq!(
+        objection(&follower, MemberChange::Remove(NodeId(9)), &all),
+        None,
+        "only a leader checks changes"
+    );
 }
 
-/// Nothing is proposed, so nothing is sent to it by which it could show that it is back.
+/// The cluster is idle, so the learner gets no append that it could acknowledge. A heartbeat response must suffice.
 #[test]
 fn a_learner_that_was_away_is_in_sync_when_it_is_heard_again() {
     let learner = NodeId(7);
@@ -109,7 +118,7 @@ fn a_change_is_done_when_it_is_committed() {
     assert_eq!(leader.answers, [Answer { request: RequestId(5), outcome }]);
 }
 
-/// Both steps of a change of voters, and two commands between them; the first step is compacted away.
+/// Two commands lie between the joint and the final configuration, and the joint one is purged from the log.
 #[test]
 fn a_change_is_done_when_its_second_step_is_committed_wherever_the_first_is() {
     let mut leader =
@@ -130,18 +139,22 @@ fn a_change_is_done_when_its_second_step_is_committed_wherever_the_first_is() {
 #[test]
 fn a_change_is_lost_when_what_replaced_its_entry_is_committed() {
     let first = EntryId::new(Term(1), Index(1));
-    let told = |commit| told_of_change(changing(), first, vec![noop(2, 2)], commit);
-    assert_eq!(told(2), Err(Failure::Lost));
-    assert_eq!(told(1), Err(Failure::Unknown), "who has the entry still may be elected, and commit it");
+    let outcome = |commit| outcome_of_change(changing(), first, vec![noop(2, 2)], commit);
+    assert_eq!(outcome(2), Err(Failure::Lost));
+    assert_eq!(
+        outcome(1),
+        Err(Failure::Unknown),
+        "a member that has the entry may still be elected and commit it"
+    );
 }
 
 #[test]
 fn a_change_whose_leader_was_deposed_is_unknown() {
     let first = EntryId::new(Term(1), Index(1));
     assert_eq!(
-        told_of_change(changing(), first, vec![], 1),
+        outcome_of_change(changing(), first, vec![], 1),
         Err(Failure::Unknown),
-        "it may be completed yet"
+        "the change may still complete"
     );
 }
 
@@ -162,7 +175,7 @@ fn a_transfer_waits_until_somebody_leads() {
     leader.step(Input::Request(Request::TransferLeadership(RequestId(5), N1)));
     leader.receive(N2, 2, Message::HeartbeatResponse { round: 0 });
     assert!(!leader.replica.node().is_leader());
-    assert_eq!(leader.answers, [], "nobody is known to lead");
+    assert_eq!(leader.answers, [], "no leader is known");
     leader.receive(N1, 2, Message::Heartbeat { commit: Index(0), round: 0 });
     assert_eq!(leader.answers, [Answer { request: RequestId(5), outcome: Ok(Reply::Transferred) }]);
 }
@@ -174,5 +187,5 @@ fn a_transfer_that_was_given_up_is_unknown() {
     leader.step(Input::Timeout(Timer::Transfer));
     assert!(leader.replica.node().is_leader());
     let outcome = Err(Failure::Unknown);
-    assert_eq!(leader.answers, [Answer { request: RequestId(5), outcome }], "it may still happen");
+    assert_eq!(leader.answers, [Answer { request: RequestId(5), outcome }], "the transfer may still happen");
 }

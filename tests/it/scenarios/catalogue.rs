@@ -29,8 +29,11 @@ fn every_scenario_holds_and_ends_in_its_golden() {
         if report.output != expected && update {
             fs::write(&golden, &report.output).expect("a golden file can be written");
         } else if report.output != expected {
-            let _ =
-                write!(failures, "\n{name}: not as in its golden file\n{}", diff(&expected, &report.output));
+            let _ = write!(
+                failures,
+                "\n{name}: differs from its golden file\n{}",
+                diff(&expected, &report.output)
+            );
         }
     }
     for orphan in self::names("golden").difference(&names) {
@@ -39,7 +42,7 @@ fn every_scenario_holds_and_ends_in_its_golden() {
     assert!(names.len() >= 36, "only {} scenarios in {}", names.len(), directory().display());
     assert!(
         failures.is_empty(),
-        "{failures}\nIf all of this is meant: UPDATE_GOLDENS=1, and review the diff."
+        "{failures}\nIf these changes are intended, run with UPDATE_GOLDENS=1 and review the diff."
     );
 }
 
@@ -68,16 +71,16 @@ fn directory() -> PathBuf {
     root().join("tests/scenarios")
 }
 
-/// The names of the files with this extension; they read as a catalogue.
+/// The names of the files with this extension, which must be in snake case.
 fn names(extension: &str) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
-    for entry in fs::read_dir(directory()).expect("the catalogue is there") {
+    for entry in fs::read_dir(directory()).expect("the directory exists") {
         let path = entry.expect("the catalogue can be listed").path();
-        let name = path.file_stem().and_then(|name| name.to_str()).expect("file names are text");
+        let name = path.file_stem().and_then(|name| name.to_str()).expect("file names are UTF-8");
         if path.extension().is_some_and(|found| found == extension) {
             let is_plain =
                 name.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_');
-            assert!(is_plain, "{name:?} is not lower-case words");
+            assert!(is_plain, "{name:?} is not in snake case");
             names.insert(name.to_owned());
         }
     }
@@ -94,7 +97,7 @@ pub(super) fn scenario(text: &str) -> Scenario {
     Scenario::parse(text).unwrap_or_else(|error| panic!("{error} in\n{text}"))
 }
 
-/// The lines that differ, between what both begin and end with.
+/// The lines that differ, without the common prefix and suffix.
 fn diff(expected: &str, found: &str) -> String {
     let expected: Vec<_> = expected.lines().collect();
     let found: Vec<_> = found.lines().collect();
@@ -112,7 +115,7 @@ fn diff(expected: &str, found: &str) -> String {
             let _ = writeln!(text, "  {sign} {line}");
         }
         if lines.len() > 30 {
-            let _ = writeln!(text, "  {sign} and {} lines more", lines.len() - 30);
+            let _ = writeln!(text, "  {sign} and {} more lines", lines.len() - 30);
         }
     }
     text

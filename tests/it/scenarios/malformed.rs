@@ -3,7 +3,7 @@
 
 use dkv::cluster::scenario::{LINE_BYTES_MAX, LINES_MAX, SOURCE_BYTES_MAX, Scenario};
 
-/// The text after `# x` and `cluster nodes=3`, and the error in it: where, and the beginning of why.
+/// Each text follows `# x` and `cluster nodes=3`. Its error is given as the position and the start of the reason.
 const MALFORMED: [(&str, &str); 84] = [
     ("dance", r#"3:1 expected a command, found "dance""#),
     ("cluster nodes=3", "3:1 a scenario may have only one cluster"),

@@ -7,24 +7,24 @@ use dkv::raft::Bytes;
 use dkv::sim::history::{Call, Found, Operation, Return, Step};
 use serde_json::Value;
 
-/// What a history says.
+/// A parsed history file.
 pub(super) struct History {
-    /// All that needs an order: what was answered and what may have an effect, but for what members showed of their own.
+    /// The operations to linearize: those that were answered or may have taken effect, except serializable reads.
     pub(super) operations: Vec<Operation>,
     pub(super) answered: usize,
     pub(super) faults: usize,
 }
 
 fn bytes(value: &Value) -> Bytes {
-    Bytes::from(value.as_str().unwrap_or_else(|| panic!("{value} is no text")))
+    Bytes::from(value.as_str().unwrap_or_else(|| panic!("{value} is not a string")))
 }
 
 fn number(value: &Value) -> u64 {
-    value.as_u64().unwrap_or_else(|| panic!("{value} is no number"))
+    value.as_u64().unwrap_or_else(|| panic!("{value} is not a number"))
 }
 
 fn list(value: &Value) -> impl Iterator<Item = &Value> {
-    value.as_array().unwrap_or_else(|| panic!("{value} is no list")).iter()
+    value.as_array().unwrap_or_else(|| panic!("{value} is not a list")).iter()
 }
 
 fn step(step: &Value) -> Step {
@@ -70,7 +70,7 @@ pub(super) fn read(path: &Path) -> History {
     let mut lines = text.lines().map(|line| -> Value {
         serde_json::from_str(line).unwrap_or_else(|error| panic!("{line}: {error}"))
     });
-    assert_eq!(lines.next().expect("it has a first line")["version"], 1);
+    assert_eq!(lines.next().expect("the history has a header")["version"], 1);
     for line in lines {
         if line.get("fault").is_some() {
             history.faults += 1;
@@ -79,9 +79,9 @@ pub(super) fn read(path: &Path) -> History {
         let returned = line.get("returned").map(|time| (number(time), answer(&line["answer"])));
         history.answered += usize::from(returned.is_some() && line.get("lease_end").is_none());
         let operation = Operation { call: call(&line["call"]), invoked: number(&line["invoked"]), returned };
-        let says_nothing = operation.returned.is_none()
+        let has_no_effect = operation.returned.is_none()
             && (line.get("refused").is_some() || matches!(operation.call, Call::Read(_)));
-        if !says_nothing && line.get("serializable").is_none() {
+        if !has_no_effect && line.get("serializable").is_none() {
             history.operations.push(operation);
         }
     }

@@ -19,15 +19,15 @@ use dkv::raft::Raft;
 use super::bugs::{Bug, Injected, inject_everywhere};
 use crate::kit::programs;
 
-/// The mistake, and the arguments of a member that is to have it.
-const MISTAKE: &str = "PLANTED_MISTAKE";
+/// The environment variables with the name of the bug and the member's arguments.
+const BUG: &str = "PLANTED_MISTAKE";
 const ARGUMENTS: &str = "PLANTED_ARGUMENTS";
 
-/// A program in `folder` that serves as `dkv` does, with this mistake.
-pub(super) fn program_with(mistake: &str, folder: &Path) -> PathBuf {
+/// Writes a program to `folder` that runs like `dkv serve`, with `bug` injected.
+pub(super) fn program_with(bug: &str, folder: &Path) -> PathBuf {
     let tests = env::current_exe().unwrap_or_else(|error| panic!("{error}"));
     let text = format!(
-        "{MISTAKE}={mistake} {ARGUMENTS}=\"$*\" exec '{}' --exact \
+        "{BUG}={bug} {ARGUMENTS}=\"$*\" exec '{}' --exact \
          torture::mistaken::serves_with_a_mistake --nocapture",
         tests.display()
     );
@@ -37,48 +37,48 @@ pub(super) fn program_with(mistake: &str, folder: &Path) -> PathBuf {
 /// Writes a shell script with this one line.
 pub(super) fn script(program: &Path, line: &str) -> PathBuf {
     let text = format!("#!/bin/sh\n{line}\n");
-    // Written by somebody else: as long as any process has it open to be written, it cannot be started.
+    // A child process writes the file, because a file cannot be executed while any process has it open for writing.
     let mut write = programs::program("sh");
     write.args(["-c", "printf %s \"$1\" > \"$0\" && chmod +x \"$0\""]).arg(program).arg(text);
     assert!(write.status().is_ok_and(|status| status.success()), "{write:?}");
     program.to_owned()
 }
 
-/// Not a test but what the others start, with a mistake in the environment. Without one there is nothing to do.
+/// The entry point of the faulty servers that other tests start. It does nothing unless the environment names a bug.
 #[test]
 fn serves_with_a_mistake() {
-    let (Ok(mistake), Ok(arguments)) = (env::var(MISTAKE), env::var(ARGUMENTS)) else { return };
-    // The first one is the command.
+    let (Ok(bug), Ok(arguments)) = (env::var(BUG), env::var(ARGUMENTS)) else { return };
+    // The first argument is the subcommand.
     let arguments: Vec<OsString> = arguments.split(' ').skip(1).map(OsString::from).collect();
-    let status = if mistake == "syncs-later" {
-        serve_by::<Raft, _>(arguments, Later)
+    let status = if bug == "syncs-later" {
+        serve_by::<Raft, _>(arguments, LyingDisk)
     } else {
-        let bug = Bug::from_name(&mistake).unwrap_or_else(|| panic!("there is no bug {mistake}"));
-        inject_everywhere(bug).expect("it is the first");
+        let known = Bug::from_name(&bug).unwrap_or_else(|| panic!("there is no bug {bug}"));
+        inject_everywhere(known).expect("no other bug is injected");
         serve_by::<Injected, _>(arguments, |directory| directory)
     };
     assert_eq!(status, ExitCode::SUCCESS);
 }
 
-/// How much later.
+/// How long writes to the log are delayed.
 const DELAY: Duration = Duration::from_millis(300);
 
-/// A directory whose log is written later than it says.
-struct Later(Directory);
+/// A directory that reports log writes as synced before it performs them.
+struct LyingDisk(Directory);
 
-/// A file of it, and what is not written yet, by when it is due.
-struct Behind {
+/// A log file and its delayed writes, each with its due time and offset.
+struct DelayedLog {
     file: fs::File,
     waiting: VecDeque<(Instant, u64, Vec<u8>)>,
 }
 
-enum LaterFile {
+enum LyingFile {
     Honest(fs::File),
-    Log(Arc<Mutex<Behind>>),
+    Log(Arc<Mutex<DelayedLog>>),
 }
 
-impl Behind {
-    /// Writes all that was due then.
+impl DelayedLog {
+    /// Performs the writes that are due by `then`.
     fn catch_up(&mut self, then: Instant) -> io::Result<()> {
         while let Some((_, offset, bytes)) = self.waiting.pop_front_if(|(due, ..)| *due <= then) {
             self.file.write_at(offset, &bytes)?;
@@ -87,41 +87,41 @@ impl Behind {
     }
 }
 
-fn behind(log: &Mutex<Behind>) -> MutexGuard<'_, Behind> {
-    log.lock().expect("nobody panics with it")
+fn lock(log: &Mutex<DelayedLog>) -> MutexGuard<'_, DelayedLog> {
+    log.lock().expect("the lock is not poisoned")
 }
 
-impl Later {
-    /// A file that is written late, if the log is written to it.
-    fn file(name: &str, file: fs::File) -> LaterFile {
+impl LyingDisk {
+    /// Wraps a file, and delays its writes if it belongs to the log.
+    fn file(name: &str, file: fs::File) -> LyingFile {
         if name != "next" && !name.starts_with("log-") {
-            return LaterFile::Honest(file);
+            return LyingFile::Honest(file);
         }
-        let log = Arc::new(Mutex::new(Behind { file, waiting: VecDeque::new() }));
+        let log = Arc::new(Mutex::new(DelayedLog { file, waiting: VecDeque::new() }));
         let writes = Arc::clone(&log);
         thread::spawn(move || {
-            while Arc::strong_count(&writes) > 1 || !behind(&writes).waiting.is_empty() {
-                behind(&writes).catch_up(Instant::now()).expect("there is room");
+            while Arc::strong_count(&writes) > 1 || !lock(&writes).waiting.is_empty() {
+                lock(&writes).catch_up(Instant::now()).expect("the write succeeds");
                 thread::sleep(DELAY / 10);
             }
         });
-        LaterFile::Log(log)
+        LyingFile::Log(log)
     }
 }
 
-impl Disk for Later {
-    type File = LaterFile;
+impl Disk for LyingDisk {
+    type File = LyingFile;
 
     fn names(&self) -> io::Result<Vec<String>> {
         self.0.names()
     }
 
-    fn open(&self, name: &str) -> io::Result<LaterFile> {
-        Ok(Later::file(name, self.0.open(name)?))
+    fn open(&self, name: &str) -> io::Result<LyingFile> {
+        Ok(LyingDisk::file(name, self.0.open(name)?))
     }
 
-    fn create(&self, name: &str) -> io::Result<LaterFile> {
-        Ok(Later::file(name, self.0.create(name)?))
+    fn create(&self, name: &str) -> io::Result<LyingFile> {
+        Ok(LyingDisk::file(name, self.0.create(name)?))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -137,28 +137,28 @@ impl Disk for Later {
     }
 }
 
-impl DiskFile for LaterFile {
+impl DiskFile for LyingFile {
     fn length_bytes(&self) -> io::Result<u64> {
         match self {
-            LaterFile::Honest(file) => file.length_bytes(),
-            LaterFile::Log(log) => behind(log).file.length_bytes(),
+            LyingFile::Honest(file) => file.length_bytes(),
+            LyingFile::Log(log) => lock(log).file.length_bytes(),
         }
     }
 
     fn read_at(&self, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
         match self {
-            LaterFile::Honest(file) => file.read_at(offset, bytes),
-            LaterFile::Log(log) => behind(log).file.read_at(offset, bytes),
+            LyingFile::Honest(file) => file.read_at(offset, bytes),
+            LyingFile::Log(log) => lock(log).file.read_at(offset, bytes),
         }
     }
 
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         match self {
-            LaterFile::Honest(file) => file.write_at(offset, bytes),
-            LaterFile::Log(log) => {
-                let mut log = behind(log);
+            LyingFile::Honest(file) => file.write_at(offset, bytes),
+            LyingFile::Log(log) => {
+                let mut log = lock(log);
                 log.waiting.push_back((Instant::now() + DELAY, offset, bytes.to_vec()));
-                // A segment that has no beginning would be noticed.
+                // The header is written at once, because recovery would notice a segment without one.
                 if offset == 0 { log.catch_up(Instant::now() + DELAY) } else { Ok(()) }
             }
         }
@@ -166,8 +166,8 @@ impl DiskFile for LaterFile {
 
     fn sync(&mut self) -> io::Result<()> {
         match self {
-            LaterFile::Honest(file) => file.sync(),
-            LaterFile::Log(_) => Ok(()),
+            LyingFile::Honest(file) => file.sync(),
+            LyingFile::Log(_) => Ok(()),
         }
     }
 }

@@ -21,14 +21,14 @@ use crate::kit::programs::skip;
 use crate::kit::releases::assert_keys_remain;
 use crate::kit::{DKV, Scratch, dkv};
 
-/// Tortures a cluster, and returns the status and what was printed.
+/// Runs `dkv torture`, and returns its exit status and JSON summary.
 fn torture(out: &Path, arguments: &[&str]) -> (Option<i32>, Value) {
     let mut torture = dkv(&["torture", "--json", "--out"]);
     torture.arg(out).args(arguments);
     let output = torture.output().unwrap_or_else(|error| panic!("{error}"));
-    let said = String::from_utf8_lossy(&output.stderr);
-    println!("{torture:?}: {}\n{said}", output.status);
-    let summary = serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{error}: {said}"));
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    println!("{torture:?}: {}\n{stderr}", output.status);
+    let summary = serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{error}: {stderr}"));
     (output.status.code(), summary)
 }
 
@@ -40,13 +40,13 @@ fn what_ships_keeps_its_promises() {
     let (status, summary) = torture(&out, &["--seed", "1", "--minutes", "0.15"]);
     assert_eq!((status, &summary["findings"]), (Some(0), &Value::Array(Vec::new())), "{summary}");
     assert_eq!((&summary["seed"], &summary["members"]), (&1.into(), &3.into()));
-    let answered = summary["answered"].as_u64().expect("it is a number");
+    let answered = summary["answered"].as_u64().expect("the field is a number");
 
     let history = history::read(&out.join("history.jsonl"));
     assert_eq!(history.answered as u64, answered);
     assert!(history.faults > 0 && answered > 0, "{summary}");
-    assert!(!porcupine_refuses(&history.operations), "Porcupine shows that there is no order");
-    let checked = |what: &str| summary["checked"][what].as_u64().expect("it is a number");
+    assert!(!porcupine_refuses(&history.operations), "Porcupine finds the history not linearizable");
+    let checked = |what: &str| summary["checked"][what].as_u64().expect("the field is a number");
     assert!(checked("watches") > 0, "{summary}");
     assert!(summary["enough"] == false || (checked("events") > 0 && checked("leases") > 0), "{summary}");
     let report = fs::read_to_string(out.join("report.html")).expect("there is a report");
@@ -56,8 +56,8 @@ fn what_ships_keeps_its_promises() {
     } else {
         "too few to rely on"
     };
-    assert!(report.contains(verdict) && !report.contains("http"), "it needs nothing else");
-    assert!(!out.join("n1").exists(), "what members kept is gone, since nothing was wrong");
+    assert!(report.contains(verdict) && !report.contains("http"), "the report is self-contained");
+    assert!(!out.join("n1").exists(), "a clean run removes the data directories");
 }
 
 #[test]
@@ -69,7 +69,7 @@ fn a_sharded_run_checks_transactions_while_slots_move() {
     let (status, summary) = torture(&out, &arguments.split(' ').collect::<Vec<_>>());
     assert_keys_remain("torture-shards", &summary);
     // How much happens in that time depends on the machine.
-    let count = |name: &str| summary["shards"][name].as_u64().expect("it is a number");
+    let count = |name: &str| summary["shards"][name].as_u64().expect("the field is a number");
     if ["cross_group_commits", "slot_moves", "audits"].into_iter().all(|name| count(name) > 0) {
         assert_eq!(status, Some(0), "{summary}");
         assert!(!out.join("n1").exists(), "the directories of the groups are removed too");
@@ -151,14 +151,14 @@ fn spares_replace_every_voter_over_lossy_quic() {
     assert!(!out.join("certs").exists(), "the certificates are removed too");
 }
 
-/// A script that holds the level stands in for release 0.1.0, which `.ci/nightly upgrade` builds.
+/// A script that caps the feature level simulates release 0.1.0, which `.ci/nightly upgrade` builds.
 #[test]
 #[ignore = "slow"]
 fn an_upgrade_ends_with_watches_and_leases() {
     let scratch = Scratch::new("upgrade");
     let version = "[ \"$1\" = --version ] && exec echo dkv 0.1.0";
     let old = script(&scratch.join("old"), &format!("{version}\nexec '{}' \"$@\" --max-level 1", DKV));
-    let old = old.to_str().expect("it is text");
+    let old = old.to_str().expect("the path is UTF-8");
     // With this seed the first fault switches a release, so even a slow machine gets to one.
     let arguments = ["--upgrade-from", old, "--seed", "5", "--minutes", "0.15", "--faults", "kill"];
     let (status, summary) = torture(&scratch.join("out"), &arguments);
@@ -167,25 +167,25 @@ fn an_upgrade_ends_with_watches_and_leases() {
     assert!(summary["checked"]["watches"].as_u64() > Some(0), "{summary}");
 }
 
-/// Each with the faults that bring it to light.
-const MISTAKES: [(&str, &str); 4] = [
+/// Each injected bug, with the faults that expose it.
+const BUGS: [(&str, &str); 4] = [
     ("reads-unconfirmed", "pause"),
     ("syncs-later", "power-cut"),
     ("forwards-twice", "lossy"),
     ("term-forgotten", "kill"),
 ];
 
-/// How often a mistake may get away.
+/// The number of runs in which a bug must be detected at least once.
 const ATTEMPTS: u64 = 12;
 
-/// All at once, since members mostly wait.
+/// The bugs are tested in parallel, because the members mostly wait.
 #[test]
 #[ignore = "slow"]
 fn planted_mistakes_are_convicted() {
-    let convict = |(mistake, faults)| {
-        let scratch = Scratch::new(mistake);
-        let program = program_with(mistake, scratch.path());
-        let program = program.to_str().expect("it is text");
+    let detect = |(bug, faults)| {
+        let scratch = Scratch::new(bug);
+        let program = program_with(bug, scratch.path());
+        let program = program.to_str().expect("the path is UTF-8");
         let found = (0..ATTEMPTS).find_map(|seed| {
             let out = scratch.join(seed.to_string());
             let seed = seed.to_string();
@@ -195,15 +195,13 @@ fn planted_mistakes_are_convicted() {
             assert_eq!(status, Some(i32::from(is_found)), "{summary}");
             is_found.then(|| summary["findings"][0]["what"].to_string())
         });
-        println!("{mistake}: {found:?}");
-        assert!(found.is_some(), "{mistake} got away {ATTEMPTS} times");
+        println!("{bug}: {found:?}");
+        assert!(found.is_some(), "{bug} was missed in {ATTEMPTS} runs");
     };
-    thread::scope(|scope| {
-        MISTAKES.into_iter().for_each(|mistake| drop(scope.spawn(move || convict(mistake))))
-    });
+    thread::scope(|scope| BUGS.into_iter().for_each(|bug| drop(scope.spawn(move || detect(bug)))));
 }
 
-/// That nothing is known must not look like a mistake of the system, nor like its innocence.
+/// A failure of the harness has its own exit status, so that it is mistaken for neither a violation nor a pass.
 #[test]
 fn a_harness_that_fails_says_so() {
     let scratch = Scratch::new("harness");
@@ -213,10 +211,10 @@ fn a_harness_that_fails_says_so() {
         (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
     };
     for program in ["/nowhere/dkv", "/bin/false"] {
-        let (status, said) = run(&["--server", program]);
+        let (status, stderr) = run(&["--server", program]);
         assert!(
-            status == Some(3) && said.contains("the harness failed: the cluster does not start"),
-            "{said}"
+            status == Some(3) && stderr.contains("the harness failed: the cluster does not start"),
+            "{stderr}"
         );
     }
     assert_eq!(run(&["--faults", "earthquake"]).0, Some(2));
@@ -227,11 +225,11 @@ fn a_harness_that_fails_says_so() {
         ("--loss 5", "--loss needs --peer-transport quic"),
         ("--peer-transport quic --upgrade-from old", "release 0.1.0 has no QUIC"),
     ] {
-        let (status, said) = run(&arguments.split(' ').collect::<Vec<_>>());
-        assert!(status == Some(2) && said.contains(expected), "{said}");
+        let (status, stderr) = run(&arguments.split(' ').collect::<Vec<_>>());
+        assert!(status == Some(2) && stderr.contains(expected), "{stderr}");
     }
-    fs::remove_dir_all(scratch.join("out")).expect("it was made");
-    fs::create_dir_all(scratch.join("out/mine")).expect("there is room");
-    let (status, said) = run(&[]);
-    assert!(status == Some(2) && said.contains("is not empty and holds no earlier run"), "{said}");
+    fs::remove_dir_all(scratch.join("out")).expect("the directory exists");
+    fs::create_dir_all(scratch.join("out/mine")).expect("a directory can be made");
+    let (status, stderr) = run(&[]);
+    assert!(status == Some(2) && stderr.contains("is not empty and holds no earlier run"), "{stderr}");
 }

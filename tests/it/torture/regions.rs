@@ -39,7 +39,7 @@ fn lease_reads_are_linearizable_and_counted() {
     let (status, summary, _) =
         run(&scratch, "--seed 1 --minutes 0.1 --clients 7 --read-lease 500ms --faults pause,transfer");
     assert_keys_remain("torture-leader-reads", &summary);
-    let count = |name: &str| summary["leader_reads"][name].as_u64().expect("it is a number");
+    let count = |name: &str| summary["leader_reads"][name].as_u64().expect("the field is a number");
     // On a slow machine a lease may expire before it is committed.
     let expected = if count("lease") > count("quorum") {
         (Some(0), None)

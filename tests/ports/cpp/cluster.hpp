@@ -1,10 +1,10 @@
 // A cluster in one process: a leader, its followers, and the commands that a majority of them has stored.
 //
-// Replica 0 leads at term 1 for ever. Nobody else appends, so a follower's log is always the beginning of
+// Replica 0 always leads, at term 1. Only the leader appends, so a follower's log is always a prefix of
 // the leader's: there is nothing to elect and nothing to truncate. What is left of Raft is replication,
 // commitment by a majority, and catching up.
 //
-// Broken invariants throw std::logic_error. They are no assert(): they must hold with NDEBUG, too.
+// Broken invariants throw std::logic_error. They do not use assert(), so that NDEBUG builds check them too.
 #pragma once
 
 #include <algorithm>
@@ -39,7 +39,7 @@ struct Entry {
     Command<Key, Value> command;
 };
 
-// One member: its log, and the store that the committed beginning of the log has produced.
+// One member: its log, and the store that the committed prefix of the log has produced.
 template <class Key, class Value>
 class Replica {
 public:
@@ -59,7 +59,7 @@ public:
         }
     }
 
-    // Applies what has become committed up to `index`; an index that was passed before says nothing new.
+    // Applies the committed entries up to `index`. Ignores an index that does not advance.
     void commit(Index index) {
         if (index > last_index()) throw std::logic_error("the commit index is beyond the end of the log");
         while (commit_index_ < index) apply(log_[commit_index_++].command);
@@ -105,13 +105,13 @@ public:
         return entry.index;
     }
 
-    // Separates each of `ids` from everyone else. It also stands for a node that is down: a follower acts on
-    // messages only, and its log outlives a restart.
+    // Isolates each of `ids` from all other replicas. This also models a node that is down, because a follower only
+    // reacts to messages and keeps its log across a restart.
     void partition(std::initializer_list<std::size_t> ids) {
         for (const auto id : ids) connected_.at(id) = false;
     }
 
-    // Reconnects everyone; whoever was cut off catches up.
+    // Reconnects all replicas, and lets the isolated ones catch up.
     void heal() {
         connected_.assign(size(), true);
         deliver();
@@ -129,9 +129,8 @@ private:
         for_each_reachable([&](Member& follower) { follower.commit(committed); });
     }
 
-    // A majority of all members, not only of those within reach. A follower that was cut off after it had
-    // stored an entry still counts for it. Every entry is of the leader's own term, as commitment by
-    // counting demands.
+    // A majority of all members, reachable or not. A follower that stored an entry before it was isolated still counts.
+    // Every entry is of the leader's term, so counting replicas is enough to commit it.
     bool has_quorum(Index index) const {
         const auto has_it = [index](const Member& replica) { return replica.last_index() >= index; };
         const auto stored = std::ranges::count_if(replicas_, has_it);

@@ -1,5 +1,5 @@
-// Runs one exam of dkv against a cluster written in C++ and prints the SHA-256 of what it leaves behind. It
-// shares no code with the Rust implementation: that both leave the same bytes is the point.
+// Runs one of dkv's exams on a cluster written in C++, and prints the SHA-256 hash of the final state. It shares no
+// code with the Rust implementation, and must produce the same bytes.
 #include "workload.hpp"
 
 #include <charconv>
@@ -25,7 +25,7 @@ struct Arguments {
     std::optional<std::string> out;
 };
 
-// Decimal digits and nothing else.
+// Accepts only decimal digits.
 template <class Number>
 Number number(const std::string& option, const std::string& text, Number min) {
     Number value{};

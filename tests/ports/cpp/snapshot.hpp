@@ -1,4 +1,4 @@
-// The two byte formats. Integers are little-endian, and nothing stands between the fields.
+// The two byte formats. Integers are little-endian, and fields have no padding.
 #pragma once
 
 #include "cluster.hpp"
@@ -13,14 +13,14 @@ using Bytes = std::string;
 using StringCluster = Cluster<Bytes, Bytes>;                  // of five replicas in the exams
 using IntegerCluster = Cluster<std::int64_t, std::int64_t>;  // of three nodes
 
-// DSEDKV20: the store of one replica and how far it has come.
+// DSEDKV20: the store of one replica, with its position in the log.
 Bytes snapshot(const StringCluster::Member& replica);
 
 // DSEDIST2: one node with its whole log, committed or not, and its store.
 Bytes snapshot(std::uint8_t id, const IntegerCluster::Member& node);
 
-// The answers of the exams: the leader's snapshot, which must be everyone's (std::runtime_error if it is
-// not), and the snapshots of all nodes one after the other.
+// The results of the exams: the leader's snapshot, which all replicas must share (or std::runtime_error is thrown), and
+// the concatenated snapshots of all nodes.
 Bytes answer(const StringCluster& cluster);
 Bytes answer(const IntegerCluster& cluster);
 

@@ -24,7 +24,7 @@ void expect(std::string_view what, const Got& got, const Want& want) {
 
 const Command<Bytes, Bytes> put_a{Kind::put, "a", "v"};
 
-// The complaint about the replica that differs, or nothing if all agree.
+// The error about a replica that differs, or nothing if all agree.
 std::string disagreement(const StringCluster& cluster) {
     try {
         answer(cluster);
@@ -167,7 +167,7 @@ void del_removes_and_a_later_put_is_fresh() {
     expect("commit index", cluster.leader().commit_index(), 4u);
 }
 
-// Whatever the operation count: among the small ones the two points of an outage coincide, or there is none.
+// For any number of operations. With few operations, an outage is empty or does not occur.
 void faults_leave_no_trace() {
     for (std::uint32_t ops = 0; ops < 24; ++ops) {
         using enum Scenario;

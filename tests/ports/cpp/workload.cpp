@@ -68,7 +68,7 @@ std::optional<Scenario> scenario_named(std::string_view name) {
 Bytes run(const Workload& workload) {
     const std::uint64_t ops = workload.ops;
     const auto no_faults = [](auto&, std::uint64_t) {};
-    // Where the two points of an outage coincide, the cut comes first and the heal at once after it.
+    // If an outage starts and ends at the same operation, the partition comes first and the heal right after it.
     const auto partition = [ops](StringCluster& cluster, std::uint64_t i) {
         if (i == ops / 4) cluster.partition({1, 2});
         if (i == 3 * ops / 4) cluster.heal();

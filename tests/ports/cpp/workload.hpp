@@ -30,7 +30,7 @@ struct Workload {
     Scenario scenario;
 };
 
-// The bytes that the workload leaves behind. Throws if replicas end up different.
+// Returns the final state as bytes. Throws if the replicas differ.
 Bytes run(const Workload& workload);
 
 }  // namespace dkv

@@ -22,7 +22,7 @@ const (
 	Noop Kind = 2
 )
 
-// Key is what both systems use as a key: both have an order, and the snapshots follow it.
+// Key is the key type of either system. Snapshots list the keys in ascending order.
 type Key interface{ string | int64 }
 
 // Command is what a client proposes.
@@ -32,7 +32,7 @@ type Command[K Key, V any] struct {
 	Value V
 }
 
-// Entry is a command in its place in the log.
+// Entry is a command with its position in the log.
 type Entry[K Key, V any] struct {
 	Term, Index uint64
 	Command     Command[K, V]
@@ -60,7 +60,7 @@ func (r *Replica[K, V]) handleAppendEntries(prevIndex uint64, entries []Entry[K,
 	return r.lastIndex()
 }
 
-// advanceCommit applies what has newly become committed. An index that does not advance is old news.
+// advanceCommit applies the newly committed entries. It ignores an index that does not advance.
 func (r *Replica[K, V]) advanceCommit(index uint64) {
 	for r.commitIndex < index {
 		r.apply(r.log[r.commitIndex].Command)
@@ -119,8 +119,8 @@ func (c *Cluster[K, V]) Propose(command Command[K, V]) uint64 {
 	return index
 }
 
-// Partition cuts the given replicas off from all others. A replica that is down is the same thing to this
-// cluster: followers do nothing by themselves, and what they have stored survives.
+// Partition isolates the given replicas from all others. It also models a replica that is down, because followers only
+// react to messages and keep their state.
 func (c *Cluster[K, V]) Partition(ids ...int) {
 	for _, id := range ids {
 		c.isCut[id] = true
@@ -135,8 +135,7 @@ func (c *Cluster[K, V]) Heal() {
 	c.replicate()
 }
 
-// replicate leaves nothing unsaid: entries first, and if they brought a new commit index about, that index
-// too.
+// replicate sends the new entries, and then the commit index if it has advanced.
 func (c *Cluster[K, V]) replicate() {
 	c.broadcast()
 	before := c.leader().commitIndex
@@ -146,7 +145,7 @@ func (c *Cluster[K, V]) replicate() {
 	}
 }
 
-// broadcast sends each follower within reach what its log lacks.
+// broadcast sends each reachable follower the entries that it lacks.
 func (c *Cluster[K, V]) broadcast() {
 	leader := c.leader()
 	for id, follower := range c.replicas {
@@ -158,9 +157,8 @@ func (c *Cluster[K, V]) broadcast() {
 	}
 }
 
-// quorumIndex is the highest index that a majority has stored: in descending order, the match index at
-// which the majority is complete. Every entry is of the leader's own term, so reaching a majority is enough
-// to commit.
+// quorumIndex is the highest index that a majority has stored. Every entry is of the leader's term, so a majority is
+// enough to commit it.
 func (c *Cluster[K, V]) quorumIndex() uint64 {
 	descending := append([]uint64(nil), c.matchIndex...)
 	sort.Slice(descending, func(i, j int) bool { return descending[i] > descending[j] })

@@ -1,6 +1,5 @@
-// Command workload runs one exam of dkv against a cluster written in Go and prints the SHA-256 of what it
-// leaves behind. It shares no code with the Rust implementation: that both leave the same bytes is the
-// point.
+// Command workload runs one of dkv's exams on a cluster written in Go, and prints the SHA-256 hash of the final state.
+// It shares no code with the Rust implementation, and must produce the same bytes.
 package main
 
 import (
@@ -17,7 +16,7 @@ const usage = `usage: workload --seed N --ops N --keys N --scenario default|part
 
 func main() { os.Exit(run(os.Args[1:], os.Stdout, os.Stderr)) }
 
-// run returns the exit status: 0 for an answer, 1 for a run that failed, 2 for arguments that make no sense.
+// run returns the exit status: 0 for success, 1 for a failed run, 2 for invalid arguments.
 func run(args []string, stdout, stderr io.Writer) int {
 	workload, out, err := parse(args)
 	if err != nil {

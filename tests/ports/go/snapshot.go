@@ -8,7 +8,7 @@ import (
 
 var le = binary.LittleEndian
 
-// snapshotStrings writes the DSEDKV20 format: the store of one replica, and how far it has come.
+// snapshotStrings writes the DSEDKV20 format: the store of one replica, with its position in the log.
 func snapshotStrings(r *Replica[string, string]) []byte {
 	out := []byte("DSEDKV20")
 	out = le.AppendUint64(out, r.commitIndex)
@@ -26,7 +26,7 @@ func appendBytes(out []byte, text string) []byte {
 	return append(out, text...)
 }
 
-// agreedSnapshot is the answer of the five-replica system: the leader's snapshot, which must be everyone's.
+// agreedSnapshot is the result of the five-replica system: the leader's snapshot, which all replicas must share.
 func agreedSnapshot(c *Cluster[string, string]) ([]byte, error) {
 	answer := snapshotStrings(c.leader())
 	for _, replica := range c.replicas {
@@ -62,7 +62,7 @@ func snapshotIntegers(r *Replica[int64, int64]) []byte {
 	return out
 }
 
-// snapshotNodes is the answer of the three-node system: the snapshots of all nodes, one after the other.
+// snapshotNodes is the result of the three-node system: the concatenated snapshots of all nodes.
 func snapshotNodes(c *Cluster[int64, int64]) []byte {
 	var out []byte
 	for _, node := range c.replicas {

@@ -2,8 +2,8 @@ package main
 
 import "fmt"
 
-// Generator is a variant of SplitMix64. Its first multiplier differs from the textbook's in the last byte;
-// that is part of the format and no mistake. The seed is the first state.
+// Generator is a variant of SplitMix64. The format deliberately changes the last byte of the first multiplier. The seed
+// is the initial state.
 type Generator struct{ state uint64 }
 
 // Next returns the next word.
@@ -21,8 +21,7 @@ type operation struct {
 	key, value uint64
 }
 
-// operation draws three words, also where the third is not used: a Del must not shift the operations after
-// it.
+// operation always draws three words, so that a Del does not shift the operations after it.
 func (g *Generator) operation(keys uint64) operation {
 	r1, r2, r3 := g.Next(), g.Next(), g.Next()
 	kind := Put
@@ -47,7 +46,7 @@ func (o operation) integerCommand() Command[int64, int64] {
 	return command
 }
 
-// Workload is everything an exam's answer depends on.
+// Workload holds all the inputs of an exam.
 type Workload struct {
 	Seed, Ops, Keys uint64
 	Scenario        string
@@ -86,8 +85,8 @@ func (w Workload) runIntegers(o outage) []byte {
 	return snapshotNodes(c)
 }
 
-// drive proposes every operation in turn. The place after the last operation counts too, so an outage that
-// reaches the end of the run (with no operation at all, for one) is healed there and none outlives the run.
+// drive proposes every operation in turn. It also checks for faults after the last operation, so an outage that lasts
+// until the end of the run is healed.
 func drive[K Key, V any](c *Cluster[K, V], w Workload, o outage, command func(operation) Command[K, V]) {
 	generator := Generator{w.Seed}
 	for i := uint64(0); ; i++ {

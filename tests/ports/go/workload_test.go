@@ -173,8 +173,8 @@ func TestDelRemovesAndALaterPutIsFresh(t *testing.T) {
 	expect(t, "commit index", c.leader().commitIndex, 4)
 }
 
-// Faults must not reach the answer, whatever the operation count; the small counts are those where the
-// points at which an outage begins and ends coincide with each other or with the end of the run.
+// Faults must not change the result, for any number of operations. With few operations, the start and end of an outage
+// coincide with each other or with the end of the run.
 func TestFaultsLeaveNoTrace(t *testing.T) {
 	for ops := uint64(0); ops < 24; ops++ {
 		for healthy, faulty := range map[string]string{"default": "partition", "normal": "fault"} {
