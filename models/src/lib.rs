@@ -136,12 +136,15 @@ old_modules! {
     ceiling = {search::baseline::{*, Baseline as Ceiling}};
     check = {checker::check::*, checker::report::{Report, Verdict}, suite::{Order, check_all}};
     commands = {inputs::commands::*, cluster::member::{Machine, Node, Subject}};
-    gallery = {explorer::counterexamples::{*, CounterexampleBrowser as Gallery}};
+    gallery = {explorer::counterexamples::{*, BrowserState as Moment, CounterexampleBrowser as Gallery}};
     hunt = {bug_search::{*, detectable_bugs as quarry, search as hunt, search_all as hunt_all}};
     layers = {suite::auxiliary::{*, AuxiliaryModel as Layer}};
-    local = {cluster::local::*, cluster::member::{Effects, Event, Input, Outcome, Told}};
+    local = {
+        cluster::local::{*, ObservedInput as Seen},
+        cluster::member::{ClientAnswer as Told, Effects, Event, Input, Outcome},
+    };
     meaning = {properties::reference::{*, ReferenceStore as Meaning}};
-    progress = {search::progress::{*, Progress as Pace}};
+    progress = {search::progress::{*, Progress as Pace, RunGuard as Watched}};
     state = {
         cluster::member::{Executor, Member, MemberSummary as Standing},
         cluster::state::State,

@@ -282,6 +282,6 @@ fn list_configurations() {
         print_row(name, set, pinned.map(|(states, _)| states), reason);
     }
     for model in auxiliary::ALL {
-        print_row(model.name, model.set, Some(model.frozen.0), model.reason);
+        print_row(model.name, model.set, Some(model.pinned.0), model.reason);
     }
 }

@@ -13,7 +13,7 @@
 //! and budgets. Every transition must also be a step of the [abstract cluster](crate::refinement). A
 //! transition that violates a property leads to a state that records the violation and has no successors.
 //!
-//! Unless the model is [told to cache steps](System::remembering), every transition runs the production code
+//! Unless the model is [told to cache steps](System::with_step_cache), every transition runs the production code
 //! again. That makes it an independent check of the [direct model](crate::direct::model), which caches them.
 //!
 //! Left out: unsynced writes, one-way cuts, answers to clients, reads and membership changes. Bare replicas also
@@ -32,11 +32,11 @@ pub use self::member::{Member, Server};
 pub use self::process::{Event, Process, Runner, Value};
 use self::properties::{Converged, Links, Verdict, committed_never_lost, healed_replicas_converge};
 use crate::bugs::{self, Bug, with_bug};
-use crate::checker::exhaust::{Counters, Explored};
+use crate::checker::exhaust::{Counters, Exhaustible};
 use crate::cluster::diagram;
 use crate::refinement::spec;
-use crate::refinement::{Shown, observe};
-use crate::support::cache::Remembered;
+use crate::refinement::{LogView, observe};
+use crate::support::cache::Cache;
 use crate::support::guard::guarded;
 use crate::support::hashed::Hashed;
 
@@ -215,7 +215,7 @@ pub enum Action<P: Process = Server<Raft>> {
 }
 
 impl<P: Process> Action<P> {
-    /// The index of this action's kind in [`Explored::KINDS`].
+    /// The index of this action's kind in [`Exhaustible::KINDS`].
     fn kind(&self) -> usize {
         match self {
             Action::Move(ActorModelAction::Deliver { .. }) => 0,
@@ -237,11 +237,11 @@ pub struct System<P: Process> {
     witnesses: Vec<Sometimes<P>>,
     only: Option<&'static str>,
     /// Caches the abstract cluster after a member's step.
-    abstract_step: Remembered<AbstractStep<P::Command>>,
+    abstract_step: Cache<AbstractStep<P::Command>>,
     /// Caches the abstract cluster after a partition or a heal.
-    relinked: Remembered<Abstract<P::Command>>,
+    relinked: Cache<Abstract<P::Command>>,
     /// Caches the outcomes of fair runs. It is always on, because every transition starts a fair run.
-    converged: Remembered<Converged<P>>,
+    converged: Cache<Converged<P>>,
     counters: Counters,
     bug: Option<Bug>,
 }
@@ -269,7 +269,7 @@ impl<P: Process> System<P> {
         restrictions: Restrictions,
         witnesses: Vec<Sometimes<P>>,
     ) -> System<P> {
-        let member = |_| Runner { setup: setup.clone(), steps: Remembered::default() };
+        let member = |_| Runner { setup: setup.clone(), steps: Cache::default() };
         let ghost =
             Ghost { cluster: spec::Cluster::new(members).into(), spent: Budgets::default(), violated: None };
         let inner = ActorModel::new((), ghost)
@@ -281,9 +281,9 @@ impl<P: Process> System<P> {
             restrictions,
             witnesses,
             only: None,
-            abstract_step: Remembered::default(),
-            relinked: Remembered::default(),
-            converged: Remembered::everything(),
+            abstract_step: Cache::default(),
+            relinked: Cache::default(),
+            converged: Cache::everything(),
             counters: Counters::default(),
             bug: bugs::active(),
         }
@@ -291,11 +291,11 @@ impl<P: Process> System<P> {
 
     /// Turns on the step cache, so that each distinct step of a member or of the abstract cluster is computed once.
     #[must_use]
-    pub fn remembering(mut self) -> System<P> {
+    pub fn with_step_cache(mut self) -> System<P> {
         for member in &mut self.inner.actors {
-            member.steps = Remembered::everything();
+            member.steps = Cache::everything();
         }
-        System { abstract_step: Remembered::everything(), relinked: Remembered::everything(), ..self }
+        System { abstract_step: Cache::everything(), relinked: Cache::everything(), ..self }
     }
 
     /// Checks only one of [`PROPERTIES`], or all of them for `None`.
@@ -419,8 +419,8 @@ impl<P: Process> System<P> {
         let abstract_step = self.abstract_step.of(&(&*cluster, server, is_down), || {
             let before = &cluster.replicas[&id];
             let shown = match is_down {
-                true => Shown::by_disk(server.disk()),
-                false => Shown::by_node(server.node(), before.prefix + before.tail.len()),
+                true => LogView::by_disk(server.disk()),
+                false => LogView::by_node(server.node(), before.prefix + before.tail.len()),
             };
             Ok(observe(cluster, id, shown)?.map(|(_, after)| after.into()))
         });
@@ -539,7 +539,7 @@ impl<P: Process> Model for System<P> {
     }
 }
 
-impl<P: Process> Explored for System<P> {
+impl<P: Process> Exhaustible for System<P> {
     const KINDS: &'static [&'static str] =
         &["deliver", "timeout", "propose", "partition", "heal", "crash", "restart"];
 

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use dkv::raft::{self, Durable, Entry, Index, Node, Timer};
 use stateright::actor::{self, Actor, Id, Out, model_timeout};
 
-use crate::support::cache::Remembered;
+use crate::support::cache::Cache;
 use crate::support::hashed::Hashed;
 
 /// The bounds that stateright requires of every part of a state.
@@ -117,7 +117,7 @@ pub(super) struct Step<P: Process> {
 /// The stateright actor whose state is a [`Process`].
 pub struct Runner<P: Process> {
     pub(super) setup: P::Setup,
-    pub(super) steps: Remembered<Arc<Step<P>>>,
+    pub(super) steps: Cache<Arc<Step<P>>>,
 }
 
 impl<P: Process> Runner<P> {

@@ -8,7 +8,7 @@ use stateright::actor::{self, Id};
 
 use super::process::{Event, Process, Runner};
 use crate::cluster::shorthand;
-use crate::support::cache::Remembered;
+use crate::support::cache::Cache;
 use crate::support::hashed::Hashed;
 
 pub(super) type Servers<P> = [Arc<Hashed<P>>];
@@ -83,7 +83,7 @@ pub(super) fn healed_replicas_converge<P: Process>(
     servers: &Servers<P>,
     links: &Links<P>,
     committed: &Log<P>,
-    cache: &Remembered<Converged<P>>,
+    cache: &Cache<Converged<P>>,
 ) -> Verdict {
     let log = converge_within(DELIVERIES_MAX, actors, servers, links, cache)?;
     if log.starts_with(committed) {
@@ -108,7 +108,7 @@ fn converge_within<P: Process>(
     actors: &[Runner<P>],
     servers: &Servers<P>,
     links: &Links<P>,
-    cache: &Remembered<Converged<P>>,
+    cache: &Cache<Converged<P>>,
 ) -> Converged<P> {
     cache.of(&(servers, links), || {
         let mut run = FairRun { actors, servers: servers.to_vec(), links: links.clone() };

@@ -29,11 +29,11 @@ use stateright::{Model, Property};
 use super::bugs::{AuthBug, with_bug};
 use super::probes::{Audit, Machine, Probes, Requests, check_unchanged, secret};
 use super::watching::Watching;
-use crate::checker::exhaust::{Counters, Explored, witnesses};
+use crate::checker::exhaust::{Counters, Exhaustible, witnesses};
 use crate::machine::prepared::prepare;
 use crate::machine::script::{self, number};
 use crate::machine::{IN_MEMORY, Violation, account_changes, checked, ensure, invariants, shown, sizes};
-use crate::support::cache::Remembered;
+use crate::support::cache::Cache;
 
 #[derive(Debug)]
 pub(super) struct Setup {
@@ -183,7 +183,7 @@ pub(super) struct AccountsModel {
     requests: Requests,
     /// The accounts of the meta group after each of its changes.
     copies: Vec<Accounts>,
-    audits: Remembered<Result<(), Anomaly>>,
+    audits: Cache<Result<(), Anomaly>>,
 }
 
 impl AccountsModel {
@@ -198,7 +198,7 @@ impl AccountsModel {
         let alphabet = script::expand(setup.alphabet);
         let requests = Requests::new(setup.probes);
         let counters = Counters::default();
-        let audits = Remembered::everything();
+        let audits = Cache::everything();
         AccountsModel { setup, bug, counters, alphabet, requests, copies, audits }
     }
 
@@ -288,7 +288,7 @@ impl Model for AccountsModel {
     }
 }
 
-impl Explored for AccountsModel {
+impl Exhaustible for AccountsModel {
     const KINDS: &'static [&'static str] = &["refused", "step"];
 
     fn counters(&self) -> &Counters {

@@ -12,7 +12,7 @@ use stateright::{Model, Property};
 
 use super::bugs::{AuthBug, Injected, with_bug};
 use super::requests::{Admin, LEASE, Request, Rights, USER, setup};
-use crate::checker::exhaust::{Counters, Explored, witnesses};
+use crate::checker::exhaust::{Counters, Exhaustible, witnesses};
 use crate::machine::{IN_MEMORY, invariants, shown};
 
 const KEYS: [&str; 2] = ["a", "b"];
@@ -250,7 +250,7 @@ impl Model for AuthModel {
     }
 }
 
-impl Explored for AuthModel {
+impl Exhaustible for AuthModel {
     const KINDS: &'static [&'static str] = &["free", "budgeted"];
 
     fn counters(&self) -> &Counters {

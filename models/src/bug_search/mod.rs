@@ -10,7 +10,7 @@
 //! A finding is saved as a [`Trace`] shortened by breadth-first search, or as a scenario shrunk from a
 //! simulation run.
 //!
-//! Left out: bugs that violate no guarantee ([`Bug::killed_by`] is empty). They only cost messages or time.
+//! Left out: bugs that violate no guarantee ([`Bug::detected_by`] is empty). They only cost messages or time.
 
 pub mod table;
 
@@ -25,7 +25,7 @@ use dkv::cluster::scenario::{Report, Scenario};
 use dkv::sim::replay::{replay, reproduce};
 use dkv::sim::script::script;
 use dkv::sim::shrink::{Step, shrink};
-use dkv::sim::world::Failure;
+use dkv::sim::system::Failure;
 use dkv::sim::{BriefSessions, Run};
 
 use crate::bugs::{Bug, Injected, with_bug};
@@ -33,7 +33,7 @@ use crate::checker::check::{Truncated, first_violation, shorten};
 use crate::checker::trace::{End, Trace};
 use crate::configurations::{Configuration, Set, all};
 use crate::inputs::actions::Action;
-use crate::properties::{BEGINS, NO_PANIC};
+use crate::properties::{NO_PANIC, SETUP_IS_ENABLED};
 use crate::support::guard::guarded;
 
 /// The length of a simulation run's fault phase, in steps.
@@ -175,7 +175,7 @@ impl Evidence {
 /// The bugs that violate a property. No search can find the others.
 #[must_use]
 pub fn detectable_bugs() -> Vec<Bug> {
-    Bug::ALL.iter().copied().filter(|bug| !bug.killed_by().is_empty()).collect()
+    Bug::ALL.iter().copied().filter(|bug| !bug.detected_by().is_empty()).collect()
 }
 
 /// Searches for one bug. Polls `is_stopped` before each configuration and each simulation run.
@@ -251,7 +251,7 @@ fn exhaust(bug: Bug, configuration: &Configuration) -> Result<Option<Found>, Tru
 
     let first =
         Counterexample::of(bug, configuration, actions).expect("the checker's path ends in a violation");
-    if first.trace.property == BEGINS {
+    if first.trace.property == SETUP_IS_ENABLED {
         // The bug only disables a setup step, which does not show what property it violates.
         return Ok(None);
     }
@@ -284,10 +284,10 @@ impl Counterexample {
     fn of(bug: Bug, configuration: &Configuration, actions: Vec<Action>) -> Option<Counterexample> {
         let mut trace =
             Trace { configuration: configuration.clone(), bug: Some(bug), property: String::new(), actions };
-        let played = trace.play::<Injected>();
-        let End::Broken(broken) = played.end else { return None };
+        let playback = trace.play::<Injected>();
+        let End::Broken(broken) = playback.end else { return None };
         trace.property = broken.property.to_owned();
-        let ends_in_violation = played.states.last().is_some_and(|state| state.violated.is_some());
+        let ends_in_violation = playback.states.last().is_some_and(|state| state.violated.is_some());
         Some(Counterexample { trace, detail: broken.detail, ends_in_violation })
     }
 
@@ -308,9 +308,9 @@ fn simulate(bug: Bug, seeds: Range<u64>, is_stopped: &dyn Fn() -> bool) -> Optio
         let mut run: Run<Injected, BriefSessions<Injected>> = Run::new(seed, RUN_STEPS);
         let failure = match guarded(|| run.finish()) {
             Ok(report) => report.failure,
-            Err(detail) => Some(Failure { name: NO_PANIC, detail, step: run.world().steps() }),
+            Err(detail) => Some(Failure { name: NO_PANIC, detail, step: run.system().steps() }),
         };
-        steps += run.world().steps();
+        steps += run.system().steps();
 
         let Some(failure) = failure else { continue };
         let duration = start.elapsed();

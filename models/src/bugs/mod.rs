@@ -76,20 +76,20 @@ pub fn with_bug<T>(bug: Option<Bug>, body: impl FnOnce() -> T) -> T {
 
 /// A check that can detect a bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Killer {
+pub enum Detector {
     /// An invariant is violated.
     Broken(Invariant),
     /// An assertion of the core fails.
     Panic,
 }
 
-impl Killer {
+impl Detector {
     /// The name of the violated property.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
-            Killer::Broken(invariant) => invariant.name(),
-            Killer::Panic => NO_PANIC,
+            Detector::Broken(invariant) => invariant.name(),
+            Detector::Panic => NO_PANIC,
         }
     }
 }
@@ -100,7 +100,7 @@ struct Row {
     summary: &'static str,
     seen_in: &'static [&'static str],
     rules: &'static [&'static str],
-    killed_by: &'static [Killer],
+    detected_by: &'static [Detector],
 }
 
 impl Bug {
@@ -136,8 +136,8 @@ impl Bug {
 
     /// The checks that may detect the bug. Empty if it violates no property.
     #[must_use]
-    pub fn killed_by(self) -> &'static [Killer] {
-        self.row().killed_by
+    pub fn detected_by(self) -> &'static [Detector] {
+        self.row().detected_by
     }
 }
 
@@ -149,20 +149,20 @@ impl fmt::Display for Bug {
 
 // --- the table -----------------------------------------------------------------------------------------
 
-const ES: Killer = Killer::Broken(Invariant::ElectionSafety);
-const LM: Killer = Killer::Broken(Invariant::LogMatching);
-const LC: Killer = Killer::Broken(Invariant::LeaderCompleteness);
-const SM: Killer = Killer::Broken(Invariant::StateMachineSafety);
-const TM: Killer = Killer::Broken(Invariant::TermMonotonic);
-const VS: Killer = Killer::Broken(Invariant::VoteStability);
-const STABLE: Killer = Killer::Broken(Invariant::LeaderStability);
-const CM: Killer = Killer::Broken(Invariant::CommitMonotonic);
-const CQ: Killer = Killer::Broken(Invariant::CommittedOnQuorum);
-const LOST: Killer = Killer::Broken(Invariant::CommittedNeverLost);
-const LIVE: Killer = Killer::Broken(Invariant::HealedReplicasConverge);
-const LIN: Killer = Killer::Broken(Invariant::Linearizable);
-const XO: Killer = Killer::Broken(Invariant::ExactlyOnce);
-const PANIC: Killer = Killer::Panic;
+const ES: Detector = Detector::Broken(Invariant::ElectionSafety);
+const LM: Detector = Detector::Broken(Invariant::LogMatching);
+const LC: Detector = Detector::Broken(Invariant::LeaderCompleteness);
+const SM: Detector = Detector::Broken(Invariant::StateMachineSafety);
+const TM: Detector = Detector::Broken(Invariant::TermMonotonic);
+const VS: Detector = Detector::Broken(Invariant::VoteStability);
+const STABLE: Detector = Detector::Broken(Invariant::LeaderStability);
+const CM: Detector = Detector::Broken(Invariant::CommitMonotonic);
+const CQ: Detector = Detector::Broken(Invariant::CommittedOnQuorum);
+const LOST: Detector = Detector::Broken(Invariant::CommittedNeverLost);
+const LIVE: Detector = Detector::Broken(Invariant::HealedReplicasConverge);
+const LIN: Detector = Detector::Broken(Invariant::Linearizable);
+const XO: Detector = Detector::Broken(Invariant::ExactlyOnce);
+const PANIC: Detector = Detector::Panic;
 
 macro_rules! bugs {
     ($($bug:ident $name:literal $summary:literal seen $seen:tt rules $rules:tt by $killers:tt)*) => {
@@ -183,7 +183,7 @@ macro_rules! bugs {
                         summary: $summary,
                         seen_in: &$seen,
                         rules: &$rules,
-                        killed_by: &$killers,
+                        detected_by: &$killers,
                     }),*
                 }
             }
@@ -525,3 +525,8 @@ bugs! {
         "A cut link still delivers messages. This bug tests the checks of the simulated network."
         seen [] rules ["carries"] by []
 }
+
+// The name of release 0.1.0.
+#[doc(hidden)]
+#[allow(unused_imports, reason = "tests/it/torture includes this file")]
+pub use self::Detector as Killer;

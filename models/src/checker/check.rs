@@ -23,7 +23,7 @@ use crate::direct::{converge, coverage, environment};
 use crate::inputs::actions::Action;
 use crate::inputs::budgets::{Budget, Counts};
 use crate::properties::witnesses::Witness;
-use crate::properties::{Broken, CONVERGENCE};
+use crate::properties::{CONVERGENCE, PropertyFailure};
 use crate::search::progress::{Progress, Watch, resident_bytes, thread_seconds};
 use crate::search::visited::Visited;
 use crate::search::{Extent, Space, depth_first};
@@ -76,7 +76,7 @@ pub(crate) fn run_noting_limits<P: Subject>(
     let waived = configuration.waived_witnesses();
     space.unseen.extend(waived);
     let initial = space.initial_state();
-    let mut visited = Visited::with_room_for(expected.unwrap_or(0).min(space.steps_max));
+    let mut visited = Visited::with_capacity(expected.unwrap_or(0).min(space.steps_max));
     let (extent, end) = depth_first(&mut space, initial, &mut visited);
     drop(watched);
 
@@ -139,7 +139,7 @@ pub(crate) fn first_violation<P: Subject>(
     let mut space =
         ClusterSpace::<P>::new(configuration, Stepping::Memoised, NonZeroUsize::new(states_max), &progress);
     let initial = space.initial_state();
-    let (extent, end) = depth_first(&mut space, initial, &mut Visited::with_room_for(0));
+    let (extent, end) = depth_first(&mut space, initial, &mut Visited::with_capacity(0));
     match end {
         // The fair run escapes this cycle, so no trace could reproduce it.
         Some((state, _))
@@ -188,14 +188,14 @@ impl<'a, P: Subject> ClusterSpace<'a, P> {
     ) -> ClusterSpace<'a, P> {
         let raised = configuration.raised();
         ClusterSpace {
-            configuration: configuration.kept(),
+            configuration: configuration.leaked(),
             memo: Memo::new(stepping),
             progress,
             steps_max: states_max.map_or(usize::MAX, NonZeroUsize::get),
             actions: [0; Action::KINDS.len()],
             represented: 0,
             convergence: (0, 0),
-            unseen: configuration.shows.to_vec(),
+            unseen: configuration.witnesses.to_vec(),
             unspent: raised.clone(),
             unreached: raised,
             spent_before: Counts::default(),
@@ -206,7 +206,7 @@ impl<'a, P: Subject> ClusterSpace<'a, P> {
 
     /// Bootstraps the cluster and runs the setup steps.
     pub(crate) fn initial_state(&mut self) -> State<P> {
-        let state = environment::found(&mut self.memo, self.configuration);
+        let state = environment::initial_state(&mut self.memo, self.configuration);
         self.spent_before = state.spent;
         state
     }
@@ -218,7 +218,7 @@ impl<'a, P: Subject> ClusterSpace<'a, P> {
 
     /// The names of the required witnesses that were not reached.
     fn unseen(&self) -> Vec<&'static str> {
-        let unseen = self.unseen.iter().filter(|witness| !self.memo.noted.has(**witness));
+        let unseen = self.unseen.iter().filter(|witness| !self.memo.witnesses.has(**witness));
         unseen.map(|witness| witness.name()).collect()
     }
 
@@ -245,11 +245,11 @@ impl<'a, P: Subject> ClusterSpace<'a, P> {
     fn note_witnesses(&mut self, state: &State<P>) {
         let memo = &mut self.memo;
         self.unseen.retain(|witness| {
-            if memo.noted.has(*witness) {
+            if memo.witnesses.has(*witness) {
                 return false;
             }
             let Some(shows) = coverage::predicate::<P>(*witness) else { return true };
-            !with_bug(memo.bug(), || memo.ahead(|memo| shows(memo, state)).0)
+            !with_bug(memo.bug(), || memo.look_ahead(|memo| shows(memo, state)).0)
         });
     }
 }
@@ -260,7 +260,7 @@ impl<P: Subject> Space for ClusterSpace<'_, P> {
 
     fn expand(&mut self, state: &State<P>, extent: &Extent, actions: &mut Vec<Action>) -> ControlFlow<()> {
         self.is_violated = !self.holds(state, extent.expanded);
-        if self.is_violated || !self.progress.goes_on(extent) || extent.transitions >= self.steps_max {
+        if self.is_violated || !self.progress.record(extent) || extent.transitions >= self.steps_max {
             return ControlFlow::Break(());
         }
 
@@ -339,7 +339,7 @@ fn livelock<P: Subject>(
         let property = broken.property.to_owned();
         Box::new(Trace { configuration, bug: active(), property, actions })
     });
-    Verdict::Violated { broken: Broken { property: CONVERGENCE, detail }, path, trace }
+    Verdict::Violated { broken: PropertyFailure { property: CONVERGENCE, detail }, path, trace }
 }
 
 /// Searches breadth-first for the shortest path to a violation. The convergence check is off unless `property` is
@@ -349,7 +349,7 @@ pub(crate) fn shorten<P: Subject>(
     configuration: &Configuration,
     property: &str,
     states_max: usize,
-) -> Option<(Broken, Vec<Action>)> {
+) -> Option<(PropertyFailure, Vec<Action>)> {
     let mut configuration = configuration.clone();
     if property != CONVERGENCE {
         configuration.converge_every = 0;
@@ -367,13 +367,14 @@ pub(crate) fn shorten<P: Subject>(
 }
 
 /// The violation in a state that failed a check.
-fn explain<P: Subject>(configuration: &Configuration, state: &State<P>) -> Broken {
+fn explain<P: Subject>(configuration: &Configuration, state: &State<P>) -> PropertyFailure {
     if let Some(broken) = &state.violated {
-        return Broken::clone(broken);
+        return PropertyFailure::clone(broken);
     }
     let rounds = converge::healed(&mut Memo::new(Stepping::Plain), state);
     // If the state converges here, then a step of the fair run differed under a permutation of member ids.
     let asymmetric = || configuration.symmetry.then(|| symmetry::asymmetric("a step has a different result"));
-    let unknown = || Broken { property: HOLDS, detail: format!("in configuration {}", configuration.name) };
+    let unknown =
+        || PropertyFailure { property: HOLDS, detail: format!("in configuration {}", configuration.name) };
     rounds.err().or_else(asymmetric).unwrap_or_else(unknown)
 }

@@ -60,7 +60,7 @@ impl States {
         let mut space =
             ClusterSpace::<P>::new(&without_convergence(configuration), Stepping::Memoised, None, &progress);
         let initial = space.initial_state();
-        let mut visited = Visited::with_room_for(expected.unwrap_or(0));
+        let mut visited = Visited::with_capacity(expected.unwrap_or(0));
         let (_, end) = depth_first(&mut space, initial, &mut visited);
         end.is_none().then_some(States(visited))
     }
@@ -105,7 +105,7 @@ impl States {
             )));
         }
 
-        let mut visited = Visited::with_room_for(usize::try_from(count).map_err(io::Error::other)?);
+        let mut visited = Visited::with_capacity(usize::try_from(count).map_err(io::Error::other)?);
         let mut word = [0; size_of::<u64>()];
         for _ in 0..count {
             buffered.read_exact(&mut word)?;

@@ -16,7 +16,7 @@ use stateright::{Checker, CheckerBuilder, Expectation, HasDiscoveries, Model, Pa
 use crate::checker::report::{Report, Verdict};
 use crate::direct::memo::Sizes;
 use crate::direct::model::HOLDS;
-use crate::properties::Broken;
+use crate::properties::PropertyFailure;
 use crate::search::progress::{Progress, Watch, joined, resident_bytes};
 
 /// The maximum number of states that the search for a shorter path generates.
@@ -45,7 +45,7 @@ impl Counters {
 }
 
 /// A model that [`exhaust`] can check and report on.
-pub trait Explored: Model {
+pub trait Exhaustible: Model {
     /// The names of the kinds of action.
     const KINDS: &'static [&'static str];
 
@@ -158,7 +158,7 @@ where
 #[must_use]
 pub fn exhaust<M>(name: &'static str, states_max: Option<NonZeroUsize>, make: impl Fn() -> M) -> Report
 where
-    M: Explored + Send + Sync + 'static,
+    M: Exhaustible + Send + Sync + 'static,
     M::State: Debug + Hash + Send + Sync + Clone + PartialEq,
     M::Action: Debug + Send + Sync + Clone + PartialEq,
 {
@@ -176,7 +176,7 @@ pub(crate) fn watched<M>(
     make: &dyn Fn() -> M,
 ) -> Report
 where
-    M: Explored + Send + Sync + 'static,
+    M: Exhaustible + Send + Sync + 'static,
     M::State: Debug + Hash + Send + Sync + Clone + PartialEq,
     M::Action: Debug + Send + Sync + Clone + PartialEq,
 {
@@ -211,7 +211,7 @@ where
             let wrong = tracker.model.wrong(path.last_state());
             let path = path.into_actions().iter().map(|action| tracker.model.format_action(action)).collect();
             let detail = wrong.unwrap_or_else(|| format!("in model {name}"));
-            Verdict::Violated { broken: Broken { property, detail }, path, trace: None }
+            Verdict::Violated { broken: PropertyFailure { property, detail }, path, trace: None }
         }
         None if expanded != distinct_states as u64 => Verdict::Truncated,
         None if !unseen.is_empty() => Verdict::Vacuous(unseen),
@@ -234,3 +234,7 @@ where
         verdict,
     }
 }
+
+// The name of release 0.1.0.
+#[doc(hidden)]
+pub use self::Exhaustible as Explored;

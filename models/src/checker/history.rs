@@ -33,7 +33,7 @@ use dkv::raft::{EntryId, Index, Payload, RequestId, Term};
 use dkv::replica::{Failure, Reply, StateMachine};
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester, SequentialSpec};
 
-use crate::cluster::member::{Subject, Told};
+use crate::cluster::member::{ClientAnswer, Subject};
 use crate::configurations::Configuration;
 use crate::direct::environment;
 use crate::direct::memo::{Memo, Stepping};
@@ -41,7 +41,7 @@ use crate::inputs::actions::Action;
 use crate::inputs::budgets::{Budget, Counts};
 use crate::inputs::commands::{Command, Letters, View};
 use crate::inputs::requests;
-use crate::properties::{ANSWERS_ARE_TRUE, Broken};
+use crate::properties::{ANSWERS_ARE_TRUE, PropertyFailure};
 
 /// The maximum number of clients in a history.
 pub const CLIENTS_MAX: usize = 4;
@@ -107,7 +107,7 @@ pub struct History {
     /// Operations that are known to have had no effect.
     void: Vec<Operation>,
     /// The violation at the end of the path, if any.
-    pub broken: Option<Broken>,
+    pub broken: Option<PropertyFailure>,
     /// Whether the reads that were answered last saw exactly the data committed when they began. Such a read can have
     /// missed only entries without effect.
     pub misses_nothing: bool,
@@ -118,14 +118,14 @@ impl History {
     /// active bug.
     #[must_use]
     pub fn of<P: Subject>(configuration: &Configuration, path: &[Action]) -> History {
-        let configuration = configuration.kept();
+        let configuration = configuration.leaked();
         let mut memo = Memo::<P>::new(Stepping::Memoised);
-        let mut state = environment::found(&mut memo, configuration);
+        let mut state = environment::initial_state(&mut memo, configuration);
         let store = store_at(&Letters::default(), state.ledger(), state.ledger().last().index);
         let mut attempts = Attempts::default();
         let mut committed_store = store.clone();
         let mut enabled = Vec::new();
-        memo.heard = Some(Vec::new());
+        memo.answers = Some(Vec::new());
         let mut misses_nothing = false;
 
         for action in path {
@@ -147,9 +147,9 @@ impl History {
                 }
             }
 
-            let heard = std::mem::take(memo.heard.as_mut().expect("answers are being collected"));
+            let answers = std::mem::take(memo.answers.as_mut().expect("answers are being collected"));
             // One step may answer several clients.
-            let mut reads = heard.iter().filter_map(|told| {
+            let mut reads = answers.iter().filter_map(|told| {
                 let read = requests::read_of(told.answer.request)?;
                 Some((u64::from(state.promises.floors[read].saturating_sub(1)), &told.view.as_ref()?.1))
             });
@@ -158,14 +158,14 @@ impl History {
                     .all(|(floor, view)| *view == store_at(&store, state.ledger(), Index(floor)).query(&()));
             }
             if next.violated.as_ref().is_none_or(|broken| concerns_clients(broken)) {
-                for told in heard {
+                for told in answers {
                     attempts.respond(told);
                 }
             }
             state = next;
         }
 
-        let broken = state.violated.as_ref().map(|broken| Broken::clone(broken));
+        let broken = state.violated.as_ref().map(|broken| PropertyFailure::clone(broken));
         let void = attempts.void();
         History { configuration, store, events: attempts.events, void, broken, misses_nothing }
     }
@@ -246,7 +246,7 @@ fn store_at(store: &Letters<kv::Shipped>, ledger: &Ledger<Command>, to: Index) -
 }
 
 /// Whether the violated property is about the answers to clients.
-fn concerns_clients(broken: &Broken) -> bool {
+fn concerns_clients(broken: &PropertyFailure) -> bool {
     let names = [Invariant::Linearizable.name(), Invariant::ExactlyOnce.name(), ANSWERS_ARE_TRUE];
     names.contains(&broken.property)
 }
@@ -309,7 +309,7 @@ impl Attempts {
         }
     }
 
-    fn respond(&mut self, told: Told) {
+    fn respond(&mut self, told: ClientAnswer) {
         let Some(operation) = operation_of(told.answer.request) else { return };
         let Some(attempt) = self.open.get_mut(&operation) else { return };
         let outcome = match (told.answer.outcome, told.view) {

@@ -53,26 +53,26 @@ fn open(path: &Path) -> Result<impl Source, String> {
 /// A state of the recorded members. Replicas are deterministic, so the number of steps that each has taken identifies
 /// the state.
 #[derive(Clone)]
-pub struct Moment {
+pub struct RecordedState {
     taken: Vec<u32>,
     together: Together,
     violated: Option<Arc<(&'static str, String)>>,
 }
 
-impl PartialEq for Moment {
-    fn eq(&self, other: &Moment) -> bool {
+impl PartialEq for RecordedState {
+    fn eq(&self, other: &RecordedState) -> bool {
         self.taken == other.taken && self.violated == other.violated
     }
 }
 
-impl Hash for Moment {
+impl Hash for RecordedState {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.taken.hash(state);
         self.violated.hash(state);
     }
 }
 
-impl fmt::Debug for Moment {
+impl fmt::Debug for RecordedState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{}", self.together)?;
         match &self.violated {
@@ -95,7 +95,7 @@ pub struct Next {
 pub struct Window {
     plan: Plan,
     members: Vec<NodeId>,
-    begin: Moment,
+    begin: RecordedState,
     /// Each member's steps within the window.
     steps: Vec<Vec<Happening>>,
     /// The number of the window's first step in the whole run, counted from 1.
@@ -129,41 +129,41 @@ impl Window {
         }
 
         let mut reels = Reels::new(&plan, read);
-        let mut moment = Moment { taken: begin(), together: Together::default(), violated: None };
+        let mut state = RecordedState { taken: begin(), together: Together::default(), violated: None };
         let next = |taken: &[u32]| plan.next(taken).expect("the step is within the counted range");
         for number in 1..first {
-            let member = next(&moment.taken);
-            moment.take(member, members[member], reels.next(member).map_err(broken)?);
-            if let Some(violated) = &moment.violated {
+            let member = next(&state.taken);
+            state.take(member, members[member], reels.next(member).map_err(broken)?);
+            if let Some(violated) = &state.violated {
                 return Err(format!("step {number} violates {}: {}", violated.0, violated.1));
             }
         }
 
-        let mut taken = moment.taken.clone();
+        let mut taken = state.taken.clone();
         let mut steps = vec![Vec::new(); members.len()];
         for _ in first..=to {
             let member = next(&taken);
             steps[member].push(reels.next(member).map_err(broken)?);
             taken[member] += 1;
         }
-        Ok(Window { members, begin: moment, steps, first, plan })
+        Ok(Window { members, begin: state, steps, first, plan })
     }
 
     /// Runs the window in the order of the members' clocks. Returns each step with the state after it, and the
     /// Explorer's URL fragment for the last state.
     #[must_use]
-    pub fn path(&self) -> (Vec<(String, Moment)>, String) {
+    pub fn path(&self) -> (Vec<(String, RecordedState)>, String) {
         let mut steps = Vec::new();
         let mut fragment = "/#/steps/0".to_owned();
-        let mut moment = self.begin.clone();
+        let mut state = self.begin.clone();
         loop {
             let mut possible = Vec::new();
-            self.actions(&moment, &mut possible);
-            let next = self.plan.next(&moment.taken);
+            self.actions(&state, &mut possible);
+            let next = self.plan.next(&state.taken);
             let Some(choice) = possible.iter().position(|action| Some(action.member) == next) else { break };
-            moment = self.next_state(&moment, possible[choice]).expect("an enabled step has a successor");
+            state = self.next_state(&state, possible[choice]).expect("an enabled step has a successor");
             fragment.push_str(&format!("/{choice}"));
-            steps.push((self.format_action(&possible[choice]), moment.clone()));
+            steps.push((self.format_action(&possible[choice]), state.clone()));
         }
         (steps, fragment)
     }
@@ -201,7 +201,7 @@ impl Window {
     }
 }
 
-impl Moment {
+impl RecordedState {
     fn take(&mut self, member: usize, id: NodeId, step: Happening) {
         self.taken[member] += 1;
         let verdict = guarded(|| self.together.happen(id, step));
@@ -214,14 +214,14 @@ impl Moment {
 }
 
 impl Model for Window {
-    type State = Moment;
+    type State = RecordedState;
     type Action = Next;
 
-    fn init_states(&self) -> Vec<Moment> {
+    fn init_states(&self) -> Vec<RecordedState> {
         vec![self.begin.clone()]
     }
 
-    fn actions(&self, state: &Moment, actions: &mut Vec<Next>) {
+    fn actions(&self, state: &RecordedState, actions: &mut Vec<Next>) {
         if state.violated.is_some() {
             return;
         }
@@ -230,7 +230,7 @@ impl Model for Window {
         actions.extend(possible.map(next).filter(|next| self.step(*next).is_some()));
     }
 
-    fn next_state(&self, last_state: &Moment, action: Next) -> Option<Moment> {
+    fn next_state(&self, last_state: &RecordedState, action: Next) -> Option<RecordedState> {
         let step = self.step(action)?.clone();
         let mut next = last_state.clone();
         next.take(action.member, self.members[action.member], step);
@@ -242,28 +242,32 @@ impl Model for Window {
         format!("{}: {what}", self.members[action.member])
     }
 
-    fn format_step(&self, last_state: &Moment, action: Next) -> Option<String> {
+    fn format_step(&self, last_state: &RecordedState, action: Next) -> Option<String> {
         self.next_state(last_state, action).map(|next| format!("{next:?}"))
     }
 
     fn properties(&self) -> Vec<Property<Window>> {
         /// A property's condition is a function pointer and cannot capture the invariant, so it is a const parameter.
-        fn holds<const I: usize>(_: &Window, moment: &Moment) -> bool {
-            moment.violated.as_ref().is_none_or(|violated| violated.0 != Invariant::ALL[I].name())
+        fn holds<const I: usize>(_: &Window, state: &RecordedState) -> bool {
+            state.violated.as_ref().is_none_or(|violated| violated.0 != Invariant::ALL[I].name())
         }
         macro_rules! per_number {
             ($($number:literal)*) => { [$(holds::<$number>),*] };
         }
-        let conditions: [fn(&Window, &Moment) -> bool; Invariant::ALL.len()] =
+        let conditions: [fn(&Window, &RecordedState) -> bool; Invariant::ALL.len()] =
             per_number!(0 1 2 3 4 5 6 7 8 9 10 11 12 13 14);
         let named = Invariant::ALL.iter().zip(conditions);
         // A recording can end at any moment, so its members need not have converged.
         let checked = named.filter(|(invariant, _)| **invariant != Invariant::HealedReplicasConverge);
         let mut properties: Vec<_> =
             checked.map(|(invariant, holds)| Property::always(invariant.name(), holds)).collect();
-        properties.push(Property::always(NO_PANIC, |_, moment: &Moment| {
-            moment.violated.as_ref().is_none_or(|violated| violated.0 != NO_PANIC)
+        properties.push(Property::always(NO_PANIC, |_, state: &RecordedState| {
+            state.violated.as_ref().is_none_or(|violated| violated.0 != NO_PANIC)
         }));
         properties
     }
 }
+
+// The name of release 0.1.0.
+#[doc(hidden)]
+pub use self::RecordedState as Moment;

@@ -10,7 +10,7 @@ use crate::checker::trace::Trace;
 use crate::configurations::counts;
 use crate::direct::memo::Sizes;
 use crate::inputs::budgets::Budget;
-use crate::properties::Broken;
+use crate::properties::PropertyFailure;
 use crate::search::progress::{per_second, speed_text};
 
 /// The cargo alias that started this program, for use in hints. The two aliases have separate, slow builds, so a hint
@@ -38,7 +38,7 @@ pub enum Verdict {
     /// A property is violated.
     Violated {
         /// The property and the description of its violation.
-        broken: Broken,
+        broken: PropertyFailure,
         /// The counterexample, one line per action.
         path: Vec<String>,
         /// The counterexample in replayable form. Only the direct model has traces.

@@ -33,7 +33,7 @@ use crate::direct::memo::{Memo, Stepping};
 use crate::direct::model::{HOLDS, Replication};
 use crate::inputs::actions::Action;
 use crate::inputs::budgets::Budget;
-use crate::properties::{BEGINS, Broken, CONVERGENCE, STEPWISE};
+use crate::properties::{CONVERGENCE, PropertyFailure, SETUP_IS_ENABLED, STEPWISE};
 
 /// The maximum number of actions in a trace file.
 const ACTIONS_MAX: usize = 100_000;
@@ -52,7 +52,7 @@ pub struct Trace {
 }
 
 /// The result of replaying a trace.
-pub struct Played<P: Subject> {
+pub struct Playback<P: Subject> {
     /// The state before each action and after the last.
     pub states: Vec<State<P>>,
     /// The index of each action among the enabled ones.
@@ -67,7 +67,7 @@ pub enum End {
     /// Every property holds in every state, and the last one converges.
     Holds,
     /// The last state or its convergence check violates a property.
-    Broken(Broken),
+    Broken(PropertyFailure),
     /// The next action is not enabled.
     Impossible,
 }
@@ -76,7 +76,7 @@ impl Trace {
     /// Replays the trace under the rules of `P`, up to the first violation or the first action that is not enabled.
     #[must_use]
     #[inline(never)]
-    pub fn play<P: Subject>(&self) -> Played<P> {
+    pub fn play<P: Subject>(&self) -> Playback<P> {
         let model = Replication::<P>::new(self.configuration.clone(), Stepping::Memoised);
         let mut states = model.init_states();
         let mut choices = Vec::new();
@@ -88,7 +88,7 @@ impl Trace {
             let mut enabled = Vec::new();
             model.actions(state, &mut enabled);
             let Some(choice) = enabled.iter().position(|other| other == action) else {
-                return Played { states, choices, end: End::Impossible };
+                return Playback { states, choices, end: End::Impossible };
             };
             let next = model.next_state(state, *action).expect("an enabled action has a successor");
             choices.push(choice);
@@ -97,10 +97,10 @@ impl Trace {
 
         let last = states.last().expect("a model has an initial state");
         let broken = match &last.violated {
-            Some(broken) => Some(Broken::clone(broken)),
+            Some(broken) => Some(PropertyFailure::clone(broken)),
             None => converge::healed(&mut Memo::new(Stepping::Plain), last).err(),
         };
-        Played { end: broken.map_or(End::Holds, End::Broken), states, choices }
+        Playback { end: broken.map_or(End::Holds, End::Broken), states, choices }
     }
 
     /// Saves the trace in `folder` as `NAME.trace`.
@@ -115,14 +115,14 @@ impl Trace {
     }
 }
 
-impl<P: Subject> Played<P> {
+impl<P: Subject> Playback<P> {
     /// The Explorer's URL fragment for the last state.
     #[must_use]
     pub fn fragment(&self) -> String {
         self.fragment_from(0)
     }
 
-    /// Like [`Played::fragment`], for a model in which the path starts at the initial state with index `first`.
+    /// Like [`Playback::fragment`], for a model in which the path starts at the initial state with index `first`.
     pub(crate) fn fragment_from(&self, first: usize) -> String {
         let choices = [first].into_iter().chain(self.choices.iter().copied());
         choices.fold("/#/steps".to_owned(), |fragment, choice| format!("{fragment}/{choice}"))
@@ -147,7 +147,7 @@ impl fmt::Display for Trace {
 }
 
 fn is_property(name: &str) -> bool {
-    STEPWISE.contains(&name) || [BEGINS, CONVERGENCE, SYMMETRY, HOLDS].contains(&name)
+    STEPWISE.contains(&name) || [SETUP_IS_ENABLED, CONVERGENCE, SYMMETRY, HOLDS].contains(&name)
 }
 
 /// Parses a budget and its new value, such as `crashes=2`.
@@ -208,3 +208,7 @@ impl FromStr for Trace {
         })
     }
 }
+
+// The name of release 0.1.0.
+#[doc(hidden)]
+pub use self::Playback as Played;

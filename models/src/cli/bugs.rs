@@ -22,7 +22,7 @@ pub(crate) fn search(
     save: Option<&Path>,
     threads: NonZeroUsize,
 ) -> u8 {
-    if let Some(harmless) = bugs.iter().find(|bug| bug.killed_by().is_empty()) {
+    if let Some(harmless) = bugs.iter().find(|bug| bug.detected_by().is_empty()) {
         tell!("{harmless} violates no property, so no search can find it: {}", harmless.summary());
         return 2;
     }

@@ -19,7 +19,7 @@ use dkv_models::configurations::{self, Configuration, Set};
 use dkv_models::direct::memo::Stepping;
 use dkv_models::direct::model::Replication;
 use dkv_models::inputs::budgets::Budget;
-use dkv_models::properties::BEGINS;
+use dkv_models::properties::SETUP_IS_ENABLED;
 use dkv_models::search::baseline::{self, Baseline};
 use dkv_models::search::progress::{Watch, peak_bytes, per_second, process_seconds, speed_text};
 use dkv_models::suite::auxiliary::{self, AuxiliaryModel};
@@ -512,7 +512,7 @@ fn run(
         on_report(report);
         // A failed setup step, like changed counts, does not show what is wrong. Keep looking for a real violation.
         if selection.fail_fast
-            && matches!(&report.verdict, Verdict::Violated { broken, .. } if broken.property != BEGINS)
+            && matches!(&report.verdict, Verdict::Violated { broken, .. } if broken.property != SETUP_IS_ENABLED)
         {
             watch.stop();
         }

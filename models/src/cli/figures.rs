@@ -200,7 +200,7 @@ fn with_totals(mut document: String, new: &BTreeMap<&str, Pinned>) -> String {
     for (command, set) in [("check --quick", Set::Quick), ("check", Set::Ci), ("check --deep", Set::Deep)] {
         let direct = configurations::of_set(set);
         let counts = direct.iter().filter_map(|known| new.get(known.name).copied().or(known.pinned));
-        let others = auxiliary::ALL.iter().filter(|model| model.set <= set).map(|model| model.frozen);
+        let others = auxiliary::ALL.iter().filter(|model| model.set <= set).map(|model| model.pinned);
         let states: Vec<u64> = counts.chain(others).map(|(states, _)| states as u64).collect();
         let cells = Cells::from([
             ("configurations", states.len().to_string()),

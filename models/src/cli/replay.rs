@@ -14,7 +14,7 @@ use dkv_models::bug_search;
 use dkv_models::bugs::{Bug, Injected, with_bug};
 use dkv_models::checker::recorded;
 use dkv_models::checker::report::program;
-use dkv_models::checker::trace::{End, Played, Trace};
+use dkv_models::checker::trace::{End, Playback, Trace};
 use dkv_models::cluster::member::Subject;
 use dkv_models::explorer::{TRACES, walkthrough};
 use dkv_models::properties::NO_PANIC;
@@ -83,10 +83,10 @@ pub(crate) fn replay(files: &[PathBuf], window: &Window, shipped: bool, states: 
 fn recordings(files: &[PathBuf], wanted: &Window, states: bool) -> Result<u8, String> {
     let window = recorded::Window::of(files, wanted.from, wanted.to)?;
     let (steps, _) = window.path();
-    for (number, (action, moment)) in (window.first..).zip(&steps) {
+    for (number, (action, state)) in (window.first..).zip(&steps) {
         say(&format!("{number:>8} {action}"));
         if states {
-            say(&format!("{moment:?}"));
+            say(&format!("{state:?}"));
         }
     }
     if let Some((_, last)) = steps.last().filter(|_| !states) {
@@ -122,7 +122,7 @@ fn play(file: &Path, shipped: bool, states: bool) -> u8 {
         let bug = file.to_str().and_then(Bug::from_name);
         let error = match bug {
             None => "no such file or bug; `cargo model list --bugs` shows all bugs".to_owned(),
-            Some(bug) if bug.killed_by().is_empty() => {
+            Some(bug) if bug.detected_by().is_empty() => {
                 "this bug violates no property, so it has no counterexample".to_owned()
             }
             Some(bug) => format!(
@@ -188,13 +188,13 @@ fn play_scenario(file: &Path, text: &str, shipped: bool, states: bool) -> Result
 }
 
 /// Prints the steps of a replayed trace, and returns the exit status: 0 if the outcome is the expected one.
-fn print_replay<P: Subject>(trace: &Trace, played: &Played<P>, bug: Option<Bug>, states: bool) -> u8 {
+fn print_replay<P: Subject>(trace: &Trace, playback: &Playback<P>, bug: Option<Bug>, states: bool) -> u8 {
     let name = trace.configuration.name;
     say(&bug.map_or(format!("{name}, with no injected bug"), |bug| {
         format!("{name} with {bug}: {}", bug.summary())
     }));
-    say(&walkthrough::tell(trace, played, states));
-    if played.end == End::Impossible && bug != trace.bug {
+    say(&walkthrough::describe(trace, playback, states));
+    if playback.end == End::Impossible && bug != trace.bug {
         say("without the bug the run takes a different path; the steps up to that point violate nothing");
     }
 
@@ -203,10 +203,10 @@ fn print_replay<P: Subject>(trace: &Trace, played: &Played<P>, bug: Option<Bug>,
     say(&format!(
         "`{} explore {name}{options}` shows it at http://127.0.0.1:3000{}",
         program(),
-        played.fragment()
+        playback.fragment()
     ));
 
-    match &played.end {
+    match &playback.end {
         End::Broken(broken) => u8::from(bug.is_none() || broken.property != trace.property),
         End::Holds => u8::from(bug.is_some()),
         End::Impossible => 3,

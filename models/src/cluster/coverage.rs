@@ -8,7 +8,7 @@ use dkv::raft::{
 };
 use dkv::replica::{Failure, Reply};
 
-use crate::cluster::member::{Event, Member, MemberSummary, Node, Subject, Told};
+use crate::cluster::member::{ClientAnswer, Event, Member, MemberSummary, Node, Subject};
 use crate::inputs::commands::{Command, Packet, sequence_of};
 use crate::inputs::requests;
 use crate::properties::witnesses::Witness::{self, *};
@@ -42,7 +42,7 @@ pub(crate) fn witnesses_of_step<P: Subject>(
     after: &Member<P>,
     event: &Event,
     sent: &[Shared<Packet>],
-    told: &[Told],
+    told: &[ClientAnswer],
 ) -> WitnessSet {
     let mut witnesses = WitnessSet::default();
     let mut note_if = |is_seen: bool, witness: Witness| {
@@ -192,7 +192,7 @@ fn is_demotion(old: &Log<Command>, commit: Index, settled: &Members) -> bool {
 fn note_answer<P: Subject>(
     before: &Vitals,
     after: &Node<P>,
-    told: &Told,
+    told: &ClientAnswer,
     note_if: &mut impl FnMut(bool, Witness),
 ) {
     let request = told.answer.request;

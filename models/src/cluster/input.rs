@@ -1,10 +1,10 @@
 //! The input of one member in one step, which can be run again under an observer.
 
-use crate::cluster::local::{self, Seen};
+use crate::cluster::local::{self, ObservedInput};
 use crate::cluster::member::{Event, Member, Subject};
 use crate::cluster::state::State;
 use crate::configurations::{Configuration, DiskSync};
-use crate::properties::Broken;
+use crate::properties::PropertyFailure;
 use crate::support::interned::Shared;
 
 /// The event that one member received in one step, with all that is needed to repeat the step.
@@ -35,8 +35,8 @@ impl<P: Subject> MemberInput<P> {
     pub fn observe(
         &self,
         configuration: &Configuration,
-        observer: &mut dyn FnMut(&Seen<'_, P>),
-    ) -> Result<Member<P>, Broken> {
+        observer: &mut dyn FnMut(&ObservedInput<'_, P>),
+    ) -> Result<Member<P>, PropertyFailure> {
         let mut member = Member::clone(&self.before);
         local::observe(configuration, self.sync, &mut member, &self.event, observer)?;
         Ok(member)

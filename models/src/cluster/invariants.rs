@@ -14,12 +14,12 @@ use dkv::kv;
 use dkv::raft::invariants::{self, Invariant, Verdict, Vitals, ensure, state_machine_safety};
 use dkv::raft::{Configuration as Members, EntryId, NodeId, Payload, SnapshotMeta};
 
-use crate::cluster::member::{Member, MemberSummary, Subject, Told};
+use crate::cluster::member::{ClientAnswer, Member, MemberSummary, Subject};
 use crate::cluster::oracle;
 use crate::cluster::state::State;
 use crate::cluster::topology::{id_of, index_of};
 use crate::inputs::commands::Command;
-use crate::properties::Broken;
+use crate::properties::PropertyFailure;
 use crate::properties::committed::Replay;
 
 /// Creates the ledger of a newly bootstrapped cluster, and records its first leader.
@@ -44,10 +44,10 @@ pub(crate) fn check_cluster<P: Subject>(
     midway: Option<&Member<P>>,
     id: usize,
     state: &State<P>,
-    told: &[Told],
+    told: &[ClientAnswer],
     ledger: &mut Ledger<Command>,
     replay: &mut Replay<kv::Shipped>,
-) -> Result<(), Broken> {
+) -> Result<(), PropertyFailure> {
     let member = state.member(id);
     let disks = |id: NodeId| Some(state.member(index_of(id)).synced());
     let hard_state = before.synced.hard_state;
@@ -132,7 +132,7 @@ fn check_snapshot_membership<P: Subject>(
         Payload::Noop | Payload::Command(_) => None,
     });
     let expected = configurations.last().cloned().unwrap_or_else(|| {
-        Arc::new(Members::of_voters((0..usize::from(state.configuration.founders)).map(id_of)))
+        Arc::new(Members::of_voters((0..usize::from(state.configuration.initial_voters)).map(id_of)))
     });
     ensure(*configuration == expected, Invariant::StateMachineSafety, || {
         format!("the snapshot up to {last} has the membership {configuration}, but the log gives {expected}")

@@ -22,11 +22,11 @@ use dkv::replica::{Answer, Reply, Request, StateMachine};
 
 use crate::bugs::Injected;
 use crate::cluster::coverage::{self, PreState};
-use crate::cluster::member::{Effects, Event, Executor, Input, Member, Outcome, Subject, Told};
+use crate::cluster::member::{ClientAnswer, Effects, Event, Executor, Input, Member, Outcome, Subject};
 use crate::configurations::{Configuration, DiskSync};
 use crate::inputs::commands::Packet;
 use crate::inputs::requests;
-use crate::properties::{Broken, NO_PANIC};
+use crate::properties::{NO_PANIC, PropertyFailure};
 use crate::support::guard::guarded;
 
 /// Implements [`Subject`] for a type, given the rules of its store.
@@ -52,7 +52,7 @@ subject!(Shipped, kv::Shipped);
 subject!(Injected, Injected);
 
 /// One input of a replica and its effects, as an observer sees them before the effects are executed.
-pub struct Seen<'a, P: Subject> {
+pub struct ObservedInput<'a, P: Subject> {
     /// The input, or `None` if the member has just started.
     pub input: Option<&'a Input>,
     /// The effects that the replica requests.
@@ -61,7 +61,7 @@ pub struct Seen<'a, P: Subject> {
     pub executor: &'a Executor<P>,
 }
 
-type Observer<'a, P> = &'a mut dyn FnMut(&Seen<'_, P>);
+type Observer<'a, P> = &'a mut dyn FnMut(&ObservedInput<'_, P>);
 
 /// Runs `event` on `member` and overwrites `outcome`. A panic becomes a violation in `outcome`, and leaves `member` in
 /// an invalid state.
@@ -85,7 +85,7 @@ pub fn observe<P: Subject>(
     member: &mut Member<P>,
     event: &Event,
     observer: Observer<'_, P>,
-) -> Result<(), Broken> {
+) -> Result<(), PropertyFailure> {
     let mut outcome = Outcome::default();
     run_observed(configuration, sync, member, event, &mut outcome, Some(observer));
     outcome.verdict
@@ -121,7 +121,8 @@ fn run_observed<P: Subject>(
     };
 
     if let Err(detail) = guarded(run) {
-        *outcome = Outcome { verdict: Err(Broken { property: NO_PANIC, detail }), ..Outcome::default() };
+        *outcome =
+            Outcome { verdict: Err(PropertyFailure { property: NO_PANIC, detail }), ..Outcome::default() };
     }
 }
 
@@ -217,7 +218,7 @@ impl<P: Subject> StepRunner<'_, '_, P> {
     /// Checks the local invariants, and then executes the effects of one input.
     fn check_and_execute(&mut self, before: &Before, input: Option<&Input>, effects: &mut Effects) {
         if let Some(observer) = &mut self.observer {
-            observer(&Seen { input, effects, executor: self.executor });
+            observer(&ObservedInput { input, effects, executor: self.executor });
         }
 
         let id = before.vitals.id;
@@ -232,7 +233,7 @@ impl<P: Subject> StepRunner<'_, '_, P> {
         if let Err(violation) = check()
             && self.outcome.verdict.is_ok()
         {
-            self.outcome.verdict = Err(Broken::from(violation));
+            self.outcome.verdict = Err(PropertyFailure::from(violation));
         }
 
         let is_persisted = effects.write.is_some() && self.sync == DiskSync::Instant;
@@ -259,7 +260,7 @@ impl<P: Subject> StepRunner<'_, '_, P> {
             let answer = Answer { request: requests::known_as(id, answer.request), ..answer };
             let is_read = matches!(answer.outcome, Ok(Reply::Read { .. }));
             let view = is_read.then(|| (machine.applied(), machine.query(&())));
-            self.outcome.told.push(Told { answer, view });
+            self.outcome.told.push(ClientAnswer { answer, view });
         }
     }
 
@@ -273,7 +274,7 @@ impl<P: Subject> StepRunner<'_, '_, P> {
     fn record_fault(&mut self, fault: &str) {
         if self.outcome.verdict.is_ok() {
             self.outcome.verdict =
-                Err(Broken { property: NO_PANIC, detail: format!("the replica stopped: {fault}") });
+                Err(PropertyFailure { property: NO_PANIC, detail: format!("the replica stopped: {fault}") });
         }
     }
 }

@@ -16,7 +16,7 @@ use dkv::replica::{self, Answer, Replica};
 use crate::configurations::{Configuration, DiskSync};
 use crate::inputs::commands::{Command, Letters, Packet, View};
 use crate::inputs::requests;
-use crate::properties::Broken;
+use crate::properties::PropertyFailure;
 use crate::properties::witnesses::WitnessSet;
 use crate::support::interned::Shared;
 
@@ -229,7 +229,7 @@ impl Event {
 
 /// An answer to a client, with the data that a read saw.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Told {
+pub struct ClientAnswer {
     /// The answer.
     pub answer: Answer<Response>,
     /// For a served read: the last applied entry, and the contents of the store.
@@ -246,11 +246,11 @@ pub struct Outcome<P: Subject> {
     /// The packets sent, in order.
     pub sent: Vec<Shared<Packet>>,
     /// The answers to clients.
-    pub told: Vec<Told>,
+    pub told: Vec<ClientAnswer>,
     /// The witnesses that the step shows.
     pub noted: WitnessSet,
     /// The result of the local checks.
-    pub verdict: Result<(), Broken>,
+    pub verdict: Result<(), PropertyFailure>,
     /// The executor's reports that the replica has yet to receive.
     pub(super) inputs: VecDeque<Input>,
 }

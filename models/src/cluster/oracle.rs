@@ -17,7 +17,7 @@ use dkv::raft::{
 };
 use dkv::replica::{Failure, Reply, StateMachine};
 
-use crate::cluster::member::{Machine, Member, Subject, Told};
+use crate::cluster::member::{ClientAnswer, Machine, Member, Subject};
 use crate::cluster::promises::is_dead;
 use crate::cluster::shorthand;
 use crate::cluster::state::State;
@@ -27,7 +27,7 @@ use crate::inputs::budgets::Budget;
 use crate::inputs::commands::{Command, Letters};
 use crate::inputs::requests;
 use crate::properties::committed::{Replay, Replayed};
-use crate::properties::{ANSWERS_ARE_TRUE, Broken};
+use crate::properties::{ANSWERS_ARE_TRUE, PropertyFailure};
 
 /// The command and the revision of a put that took effect. Only a retry proposes the same command twice.
 fn effect(command: Command, response: &Response) -> Option<(Command, Revision)> {
@@ -41,7 +41,7 @@ pub(crate) fn check_machine<P: Subject>(
     machine: &Machine<P>,
     ledger: &Ledger<Command>,
     replay: &mut Replay<kv::Shipped>,
-    told: &[Told],
+    told: &[ClientAnswer],
     state: &State<P>,
 ) -> Verdict {
     // `before` was checked in an earlier step, and the committed log only grows.
@@ -108,8 +108,8 @@ fn keeps_other_roles(changes: &[MemberChange], before: &Members, members: &Membe
 
 /// Whether some committed membership change made all of `changes`, and no others.
 fn is_made<P: Subject>(changes: &[MemberChange], ledger: &Ledger<Command>, state: &State<P>) -> bool {
-    let founders = Members::of_voters((0..usize::from(state.configuration.founders)).map(id_of));
-    let mut before = &founders;
+    let initial_voters = Members::of_voters((0..usize::from(state.configuration.initial_voters)).map(id_of));
+    let mut before = &initial_voters;
     ledger.entries().any(|entry| match &entry.payload {
         Payload::Configuration(members) if !members.is_joint() => {
             let before = std::mem::replace(&mut before, members);
@@ -185,7 +185,7 @@ fn must_know<P: Subject>(
 
     // Otherwise it may miss the outcome: it forwarded the request, left the cluster, or installed a snapshot that
     // covers the entry.
-    let may_miss = configuration.ask_anybody
+    let may_miss = configuration.ask_followers
         || configuration.budgets.get(Budget::Changes) > 0
         || node.log().snapshot().last.index > Index::ZERO;
     !may_miss || node.log().entries().any(is_known)
@@ -193,12 +193,12 @@ fn must_know<P: Subject>(
 
 /// Checks that an answer to a client is true. `member` gave the answer.
 pub(crate) fn check_answer<P: Subject>(
-    told: &Told,
+    told: &ClientAnswer,
     member: &Member<P>,
     ledger: &Ledger<Command>,
     replay: &mut Replay<kv::Shipped>,
     state: &State<P>,
-) -> Result<(), Broken> {
+) -> Result<(), PropertyFailure> {
     let request = told.answer.request;
     let describe = || shorthand::told(member.node().map(|node| node.id()), told);
     if let Some(read) = requests::read_of(request) {
@@ -224,7 +224,7 @@ pub(crate) fn check_answer<P: Subject>(
         Ok(Reply::Read { .. }) => false,
         Err(failure) => is_failure_true(*failure, request, member, ledger, state),
     };
-    if is_true { Ok(()) } else { Err(Broken { property: ANSWERS_ARE_TRUE, detail: describe() }) }
+    if is_true { Ok(()) } else { Err(PropertyFailure { property: ANSWERS_ARE_TRUE, detail: describe() }) }
 }
 
 /// Whether `entry` carries `command`.
@@ -318,7 +318,7 @@ fn is_failure_true<P: Subject>(
 /// read began, or 0 if the read is not pending.
 fn check_read(
     floor: u8,
-    told: &Told,
+    told: &ClientAnswer,
     ledger: &Ledger<Command>,
     replay: &mut Replay<kv::Shipped>,
     detail: impl Fn() -> String,

@@ -6,11 +6,11 @@ use dkv::cluster::invariants::Ledger;
 use dkv::raft::{Entry, EntryId, Message, Payload};
 use dkv::replica::{Failure, Forward};
 
-use crate::cluster::member::Told;
+use crate::cluster::member::ClientAnswer;
 use crate::configurations::{Configuration, LAST_PROPOSAL, READS_MAX};
 use crate::inputs::commands::{Command, Packet};
 use crate::inputs::requests;
-use crate::properties::{ANSWERS_ARE_TRUE, Broken};
+use crate::properties::{ANSWERS_ARE_TRUE, PropertyFailure};
 
 /// The guarantees that clients hold.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -48,7 +48,7 @@ impl Promises {
     /// Records an answer to a client, given the committed log and the packets in flight.
     pub(crate) fn answer<'a>(
         &mut self,
-        told: &Told,
+        told: &ClientAnswer,
         configuration: &Configuration,
         ledger: &Ledger<Command>,
         mut packets: impl Iterator<Item = &'a Packet>,
@@ -72,11 +72,19 @@ impl Promises {
 
     /// Checks that no denied proposal is committed.
     #[inline]
-    pub(crate) fn check(self, configuration: &Configuration, ledger: &Ledger<Command>) -> Result<(), Broken> {
+    pub(crate) fn check(
+        self,
+        configuration: &Configuration,
+        ledger: &Ledger<Command>,
+    ) -> Result<(), PropertyFailure> {
         if self.denied == 0 { Ok(()) } else { self.check_denied(configuration, ledger) }
     }
 
-    fn check_denied(self, configuration: &Configuration, ledger: &Ledger<Command>) -> Result<(), Broken> {
+    fn check_denied(
+        self,
+        configuration: &Configuration,
+        ledger: &Ledger<Command>,
+    ) -> Result<(), PropertyFailure> {
         let is_committed = |proposal: &u8| {
             let asked = configuration.command(*proposal);
             ledger.entries().any(|entry| is_of(entry, asked))
@@ -86,7 +94,7 @@ impl Promises {
         denied.find(is_committed).map_or(Ok(()), |proposal| {
             let detail =
                 format!("proposal {proposal} is committed, but its client was told that it never would be");
-            Err(Broken { property: ANSWERS_ARE_TRUE, detail })
+            Err(PropertyFailure { property: ANSWERS_ARE_TRUE, detail })
         })
     }
 }

@@ -5,7 +5,7 @@ use std::fmt;
 use dkv::raft::{self, Entry, Message, NodeId, Payload, RequestId};
 use dkv::replica::{Failure, Forward, Packet, Reply};
 
-use crate::cluster::member::Told;
+use crate::cluster::member::ClientAnswer;
 use crate::inputs::commands::{self, Command};
 use crate::inputs::requests;
 
@@ -106,7 +106,7 @@ pub(crate) fn entries_by<'a, C: 'a>(
 }
 
 /// Formats an answer, such as `n0 told its client that read 1 was served from the state at 2@2`.
-pub(crate) fn told(member: Option<NodeId>, told: &Told) -> String {
+pub(crate) fn told(member: Option<NodeId>, told: &ClientAnswer) -> String {
     let member = member.map_or_else(|| "a member that is down".to_owned(), |id| id.to_string());
     let what = match (&told.answer.outcome, &told.view) {
         (Ok(Reply::Applied { id, response }), _) => format!("took effect at {id}, with {response:?}"),

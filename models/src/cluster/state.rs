@@ -16,7 +16,7 @@ use crate::cluster::topology::{AROUND, DIRECTIONS, MEMBERS_MAX, link_between};
 use crate::configurations::Configuration;
 use crate::inputs::budgets::Counts;
 use crate::inputs::commands::{Command, Packet};
-use crate::properties::Broken;
+use crate::properties::PropertyFailure;
 use crate::support::interned::{content_hash, row_hash};
 
 /// A state of the whole cluster.
@@ -35,7 +35,7 @@ pub struct State<P: Subject> {
     /// Ghost state: the guarantees given to clients.
     pub promises: Promises,
     /// The property that the step into this state violated. Such a state has no successors.
-    pub violated: Option<Arc<Broken>>,
+    pub violated: Option<Arc<PropertyFailure>>,
 }
 
 /// Both methods name every field, so that a new field cannot be forgotten.

@@ -37,20 +37,20 @@ use dkv::raft::{
 use dkv::replica::{Answer, Failure, Forward, Reply};
 
 use crate::cluster::links::LinkSet;
-use crate::cluster::member::{Event, Subject, Told};
+use crate::cluster::member::{ClientAnswer, Event, Subject};
 use crate::cluster::parts::Row;
 use crate::cluster::topology::{MEMBERS_MAX, id_of, index_of};
 use crate::inputs::commands::{Command, Packet};
 use crate::inputs::requests;
-use crate::properties::Broken;
+use crate::properties::PropertyFailure;
 use crate::support::interned::{Interned, Shared, row_hash};
 
 /// The property that the code treats all member ids alike. Only configurations with symmetry reduction check it.
 pub const SYMMETRY: &str = "symmetry";
 
 /// Builds a violation of [`SYMMETRY`].
-pub(crate) fn asymmetric(detail: &str) -> Broken {
-    Broken { property: SYMMETRY, detail: format!("{detail}, under some renaming of the members") }
+pub(crate) fn asymmetric(detail: &str) -> PropertyFailure {
+    PropertyFailure { property: SYMMETRY, detail: format!("{detail}, under some renaming of the members") }
 }
 
 /// A permutation of the member ids.
@@ -141,7 +141,7 @@ impl Renamings {
 
     /// Records that `images`, the images of one value under all renamings, are images of each other. Fails if one of
     /// them already has different images.
-    pub(crate) fn relate<T>(&self, images: &[Interned<T>]) -> Result<(), Broken> {
+    pub(crate) fn relate<T>(&self, images: &[Interned<T>]) -> Result<(), PropertyFailure> {
         for (first, value) in images.iter().enumerate() {
             let orbit = self.composed.iter().map(|second| images[second[first]].content_hash());
             if !value.has_orbit(orbit) {
@@ -281,7 +281,7 @@ impl Renaming {
     }
 
     /// The image of an answer to a client.
-    pub(crate) fn told(&self, told: &Told) -> Told {
+    pub(crate) fn told(&self, told: &ClientAnswer) -> ClientAnswer {
         let outcome = match &told.answer.outcome {
             Ok(Reply::MembersChanged(members)) => Ok(Reply::MembersChanged(self.members(members))),
             Err(failure) => Err(self.failure(*failure)),
@@ -289,7 +289,7 @@ impl Renaming {
                 told.answer.outcome.clone()
             }
         };
-        Told { answer: Answer { request: told.answer.request, outcome }, view: told.view.clone() }
+        ClientAnswer { answer: Answer { request: told.answer.request, outcome }, view: told.view.clone() }
     }
 }
 

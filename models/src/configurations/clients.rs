@@ -37,7 +37,7 @@ fn reads_across_terms() -> Vec<Configuration> {
         Configuration {
             set: Set::Quick,
             budgets: Counts::of(&[(Proposals, 1), (Reads, 1), (Heartbeats, 1), (Partitions, 1)]),
-            shows: &[ReadServed],
+            witnesses: &[ReadServed],
             ..base("quick-read", "a read at the first leader, which may be partitioned")
         },
         Configuration {
@@ -49,11 +49,11 @@ fn reads_across_terms() -> Vec<Configuration> {
                 (Elections, 1),
             ]),
             prelude: vec![Action::Propose { at: 0 }],
-            shows: &[ReadServed, ReadServedInALaterTerm, StaleReadRefused, TwoLeadersOfDifferentTerms],
+            witnesses: &[ReadServed, ReadServedInALaterTerm, StaleReadRefused, TwoLeadersOfDifferentTerms],
             ..base("reads", "reads and a write at a deposed leader and at its successor")
         },
         Configuration {
-            ask_anybody: true,
+            ask_followers: true,
             budgets: Counts::of(&[
                 (Proposals, 1),
                 (Reads, 1),
@@ -62,11 +62,11 @@ fn reads_across_terms() -> Vec<Configuration> {
                 (Elections, 1),
             ]),
             prelude: vec![Action::Propose { at: 0 }],
-            shows: &[ReadServed, ReadServedAtFollower, ReadServedInALaterTerm, StaleReadRefused],
+            witnesses: &[ReadServed, ReadServedAtFollower, ReadServedInALaterTerm, StaleReadRefused],
             ..base("follower-reads", "reads at followers, forwarded to a deposed leader or to its successor")
         },
         Configuration {
-            ask_anybody: true,
+            ask_followers: true,
             budgets: Counts::of(&[
                 (Proposals, 1),
                 (Reads, 2),
@@ -75,7 +75,7 @@ fn reads_across_terms() -> Vec<Configuration> {
                 (Elections, 1),
             ]),
             prelude: vec![Action::Propose { at: 0 }],
-            shows: &[ReadServed, ReadServedAtFollower, ReadServedInALaterTerm, StaleReadRefused],
+            witnesses: &[ReadServed, ReadServedAtFollower, ReadServedInALaterTerm, StaleReadRefused],
             ..base("two-reads", "two reads anywhere, forwarded to a deposed leader or to its successor")
         },
     ]
@@ -86,7 +86,7 @@ fn exactly_once() -> Vec<Configuration> {
     vec![
         Configuration {
             set: Set::Deep,
-            ask_anybody: true,
+            ask_followers: true,
             budgets: Counts::of(&[
                 (Proposals, 2),
                 (Retries, 1),
@@ -96,14 +96,14 @@ fn exactly_once() -> Vec<Configuration> {
             ]),
             commands: SESSION,
             prelude: vec![Action::Propose { at: 0 }],
-            shows: &[RetryAnswered, LeaderElected, ProposalLost],
+            witnesses: &[RetryAnswered, LeaderElected, ProposalLost],
             ..base("sessions", "a retried request takes effect once, even across a leader change")
         },
         Configuration {
             set: Set::Quick,
             budgets: Counts::of(&[(Proposals, 2), (Partitions, 1)]),
             commands: &[NESTED, 1],
-            shows: &[ClientIsAnswered],
+            witnesses: &[ClientIsAnswered],
             ..base(
                 "quick-transaction",
                 "a nested transaction, whose compares must not see earlier operations",
@@ -111,7 +111,7 @@ fn exactly_once() -> Vec<Configuration> {
         },
         Configuration {
             set: Set::Quick,
-            ask_anybody: true,
+            ask_followers: true,
             budgets: Counts::of(&[
                 (Proposals, 1),
                 (Duplicates, 1),
@@ -119,7 +119,7 @@ fn exactly_once() -> Vec<Configuration> {
                 (Staleness, 1),
                 (Elections, 1),
             ]),
-            shows: &[ClientIsAnswered, LeaderElected, DeposedByCheckQuorum],
+            witnesses: &[ClientIsAnswered, LeaderElected, DeposedByCheckQuorum],
             ..base("stale-forwards", "a duplicate of a forwarded request reaches a deposed leader")
         },
         Configuration {
@@ -127,7 +127,7 @@ fn exactly_once() -> Vec<Configuration> {
             budgets: Counts::of(&[(Proposals, 3), (Retries, 1), (Partitions, 1)]),
             commands: SESSION,
             prelude: vec![Action::Propose { at: 0 }],
-            shows: &[RetryAnswered],
+            witnesses: &[RetryAnswered],
             converge_every: 1,
             ..base("quick-session", "a request retried before or after the next request takes effect once")
         },
@@ -150,7 +150,7 @@ fn sessions_in_snapshots() -> Vec<Configuration> {
             commands: SESSION,
             limits: Limits { chunk_bytes_max: CHUNK_BYTES, ..Limits::default() },
             prelude: vec![Action::Propose { at: 0 }],
-            shows: &[RetryAnswered, SnapshotInstalled, LeaderElected],
+            witnesses: &[RetryAnswered, SnapshotInstalled, LeaderElected],
             ..base("session-snapshot", "a retry reaches a member that restored the session from a snapshot")
         },
         Configuration {
@@ -174,7 +174,7 @@ fn sessions_in_snapshots() -> Vec<Configuration> {
                 Action::Heal,
                 Action::Fire { id: 0, timer: Timer::Heartbeat },
             ],
-            shows: &[RetryAnswered, LeaderElected],
+            witnesses: &[RetryAnswered, LeaderElected],
             ..base(
                 "quick-session-snapshot",
                 "a retry reaches a member that knows the request only from a snapshot",
@@ -190,14 +190,14 @@ fn reads_and_crashes() -> Vec<Configuration> {
             set: Set::Quick,
             sync: DiskSync::Explicit,
             budgets: Counts::of(&[(Proposals, 1), (Reads, 1), (Heartbeats, 1)]),
-            shows: &[ReadServed, CommittedBeforeTheLeaderSynced],
+            witnesses: &[ReadServed, CommittedBeforeTheLeaderSynced],
             ..base("read-disk", "reads while the leader has committed entries that it has not synced")
         },
         Configuration {
             set: Set::Quick,
             budgets: Counts::of(&[(Proposals, 1), (Reads, 1), (Staleness, 1), (Elections, 1), (Crashes, 1)]),
             prelude: vec![Action::Propose { at: 0 }],
-            shows: &[ReadServed, ReadServedInALaterTerm],
+            witnesses: &[ReadServed, ReadServedInALaterTerm],
             ..base("quick-read-crash", "reads at a leader that crashes, and at its successor")
         },
         Configuration {
@@ -220,7 +220,7 @@ fn reads_and_crashes() -> Vec<Configuration> {
                  deliver AppendEntries n0→n1
                  deliver AppendAccepted n1→n0",
             ),
-            shows: &[ReadServed, LeaderElected],
+            witnesses: &[ReadServed, LeaderElected],
             ..base(
                 "quick-late-round",
                 "a re-elected leader receives read confirmations from its earlier term",
@@ -228,7 +228,7 @@ fn reads_and_crashes() -> Vec<Configuration> {
         },
         Configuration {
             set: Set::Quick,
-            ask_anybody: true,
+            ask_followers: true,
             budgets: Counts::of(&[
                 (Proposals, 1),
                 (Reads, 2),
@@ -247,7 +247,7 @@ fn reads_and_crashes() -> Vec<Configuration> {
                 ][..],
             ]
             .concat(),
-            shows: &[ReadServed, ReadServedAtFollower, ReadServedInALaterTerm],
+            witnesses: &[ReadServed, ReadServedAtFollower, ReadServedInALaterTerm],
             converge_every: 1,
             ..base("quick-late-asker", "a follower and local clients send reads to the former leader")
         },
@@ -259,7 +259,7 @@ fn overwritten_proposals() -> Vec<Configuration> {
     vec![
         Configuration {
             set: Set::Quick,
-            together: 4,
+            batch_size: 4,
             budgets: Counts::of(&[
                 (Proposals, 5),
                 (Partitions, 1),
@@ -283,7 +283,7 @@ fn overwritten_proposals() -> Vec<Configuration> {
                  deliver RequestVote n0→n2
                  deliver RequestVoteResponse n2→n0",
             ),
-            shows: &[ClientIsAnswered, ProposalLost],
+            witnesses: &[ClientIsAnswered, ProposalLost],
             converge_every: 1,
             ..base(
                 "quick-led-again",
@@ -292,7 +292,7 @@ fn overwritten_proposals() -> Vec<Configuration> {
         },
         Configuration {
             set: Set::Quick,
-            together: 2,
+            batch_size: 2,
             budgets: Counts::of(&[
                 (Proposals, 3),
                 (Partitions, 2),
@@ -302,7 +302,7 @@ fn overwritten_proposals() -> Vec<Configuration> {
             ]),
             prelude: vec![Action::Partition { id: 0 }, Action::Propose { at: 0 }],
             opening: [n1_is_elected(), actions("propose at n1\nheal\npartition n1")].concat(),
-            shows: &[ClientIsAnswered, ProposalLost, LeaderElected],
+            witnesses: &[ClientIsAnswered, ProposalLost, LeaderElected],
             converge_every: 1,
             ..base("quick-older-entry", "an entry of an older term overwrites one of a newer term")
         },
@@ -313,16 +313,16 @@ fn overwritten_proposals() -> Vec<Configuration> {
 fn delayed_answers() -> Vec<Configuration> {
     vec![
         Configuration {
-            ask_anybody: true,
+            ask_followers: true,
             budgets: Counts::of(&[(Proposals, 2), (QuorumChecks, 2), (Elections, 1), (Heartbeats, 1)]),
-            shows: &[DeposedByCheckQuorum, ClientIsAnswered],
+            witnesses: &[DeposedByCheckQuorum, ClientIsAnswered],
             ..pair("quick-late-forward", "a forwarded request arrives after the leader has stepped down")
         },
         Configuration {
-            ask_anybody: true,
+            ask_followers: true,
             budgets: Counts::of(&[(Reads, 3), (QuorumChecks, 2), (Heartbeats, 1)]),
             prelude: vec![Action::Read { at: 0 }],
-            shows: &[DeposedByCheckQuorum, ReadServed, ReadServedAtFollower],
+            witnesses: &[DeposedByCheckQuorum, ReadServed, ReadServedAtFollower],
             ..pair(
                 "quick-unconfirmed-reads",
                 "a leader is deposed while reads wait for the current and the next ReadIndex round",
@@ -330,17 +330,17 @@ fn delayed_answers() -> Vec<Configuration> {
         },
         Configuration {
             set: Set::Quick,
-            ask_anybody: true,
+            ask_followers: true,
             sync: DiskSync::Explicit,
             budgets: Counts::of(&[(Proposals, 2)]),
-            shows: &[ClientIsAnswered, CommittedBeforeTheLeaderSynced],
+            witnesses: &[ClientIsAnswered, CommittedBeforeTheLeaderSynced],
             ..base("quick-own-writes", "a follower answers a forwarded write only after applying it locally")
         },
         Configuration {
-            ask_anybody: true,
+            ask_followers: true,
             late_work: true,
             budgets: Counts::of(&[(Proposals, 2), (Transfers, 1)]),
-            shows: &[ClientIsAnswered, TransferCompleted],
+            witnesses: &[ClientIsAnswered, TransferCompleted],
             ..pair(
                 "quick-late-handover",
                 "a leader transfers leadership before applying the entries that its clients wait for",
@@ -349,8 +349,8 @@ fn delayed_answers() -> Vec<Configuration> {
         Configuration {
             set: Set::Quick,
             replicas: 2,
-            founders: 1,
-            ask_anybody: true,
+            initial_voters: 1,
+            ask_followers: true,
             late_work: true,
             budgets: Counts::of(&[
                 (Proposals, 2),
@@ -362,7 +362,7 @@ fn delayed_answers() -> Vec<Configuration> {
             ]),
             changes: &[&[MemberChange::AddLearner(NodeId(1))]],
             prelude: vec![Action::Propose { at: 0 }, Action::Change { at: 0 }],
-            shows: &[ClientIsAnswered, ReadServedAtFollower, SnapshotInstalled],
+            witnesses: &[ClientIsAnswered, ReadServedAtFollower, SnapshotInstalled],
             converge_every: 1,
             ..base(
                 "quick-late-follower",
@@ -377,23 +377,23 @@ fn abandoned_requests() -> Vec<Configuration> {
     vec![
         Configuration {
             set: Set::Quick,
-            ask_anybody: true,
+            ask_followers: true,
             budgets: Counts::of(&[(Proposals, 1), (Reads, 1), (GiveUps, 1), (Partitions, 1)]),
-            shows: &[ClientIsAnswered, ReadServedAtFollower],
+            witnesses: &[ClientIsAnswered, ReadServedAtFollower],
             ..base("quick-give-up", "a client gives up on its request, at the leader or at a follower")
         },
         Configuration {
             set: Set::Quick,
-            ask_anybody: true,
+            ask_followers: true,
             budgets: Counts::of(&[(Proposals, 2), (GiveUps, 1)]),
-            shows: &[ClientIsAnswered, CommittedThoughGivenUp],
+            witnesses: &[ClientIsAnswered, CommittedThoughGivenUp],
             ..base(
                 "quick-equal-numbers",
                 "a client gives up on a request whose id equals one at another member",
             )
         },
         Configuration {
-            ask_anybody: true,
+            ask_followers: true,
             budgets: Counts::of(&[
                 (Proposals, 1),
                 (GiveUps, 1),
@@ -401,7 +401,7 @@ fn abandoned_requests() -> Vec<Configuration> {
                 (Staleness, 1),
                 (Elections, 1),
             ]),
-            shows: &[CommittedThoughGivenUp, ProposalLost, LeaderElected],
+            witnesses: &[CommittedThoughGivenUp, ProposalLost, LeaderElected],
             ..base("give-up", "clients give up during a leader change")
         },
     ]
@@ -412,19 +412,19 @@ fn batches() -> Vec<Configuration> {
     vec![
         Configuration {
             set: Set::Quick,
-            ask_anybody: true,
-            together: 2,
+            ask_followers: true,
+            batch_size: 2,
             budgets: Counts::of(&[(Proposals, 2), (Partitions, 1), (Heartbeats, 1)]),
-            shows: &[SeveralInOneAppend, CommitsWhileOneIsCutOff],
+            witnesses: &[SeveralInOneAppend, CommitsWhileOneIsCutOff],
             ..base(
                 "quick-together",
                 "a batch of two commands, proposed together at the leader or forwarded one by one",
             )
         },
         Configuration {
-            together: 2,
+            batch_size: 2,
             budgets: Counts::of(&[(Proposals, 4), (Partitions, 1), (Staleness, 1), (Elections, 1)]),
-            shows: &[SeveralInOneAppend, SuffixOverwritten, ProposalLost, TwoLeadersOfDifferentTerms],
+            witnesses: &[SeveralInOneAppend, SuffixOverwritten, ProposalLost, TwoLeadersOfDifferentTerms],
             ..base("together", "batches of two commands at a deposed leader and at its successor")
         },
     ]
@@ -437,31 +437,31 @@ fn waiting_reads() -> Vec<Configuration> {
             set: Set::Quick,
             budgets: Counts::of(&[(Proposals, 2), (Reads, 2)]),
             limits: NARROW,
-            shows: &[RefusedAsBusy, ReadServed],
+            witnesses: &[RefusedAsBusy, ReadServed],
             ..base(
                 "quick-narrow",
                 "minimal limits: one entry per append, one append in flight, one pending proposal and read",
             )
         },
         Configuration {
-            ask_anybody: true,
+            ask_followers: true,
             budgets: Counts::of(&[(Proposals, 1), (Reads, 2), (Heartbeats, 1)]),
             limits: Limits { waiting_reads_max: 1, ..Limits::default() },
             prelude: vec![Action::Propose { at: 0 }],
-            shows: &[RefusedAsBusy, ReadServedAtFollower],
+            witnesses: &[RefusedAsBusy, ReadServedAtFollower],
             ..pair(
                 "quick-busy-reads",
                 "a follower's read reaches a leader that is at its limit of pending reads",
             )
         },
         Configuration {
-            ask_anybody: true,
+            ask_followers: true,
             budgets: Counts::of(&[(Proposals, 1), (Reads, 2), (Transfers, 1), (TransferTimers, 1)]),
-            shows: &[ReadServedAtFollower, TransferCompleted],
+            witnesses: &[ReadServedAtFollower, TransferCompleted],
             ..pair("quick-askers", "a follower's clients are answered across a leadership transfer")
         },
         Configuration {
-            ask_anybody: true,
+            ask_followers: true,
             sync: DiskSync::Explicit,
             budgets: Counts::of(&[(Reads, 1), (Staleness, 1), (Elections, 1), (Transfers, 1)]),
             opening: actions(
@@ -477,7 +477,7 @@ fn waiting_reads() -> Vec<Configuration> {
                  deliver RequestVote n1→n0
                  deliver AppendEntries n1→n0",
             ),
-            shows: &[ReadServedAtFollower, TransferCompleted],
+            witnesses: &[ReadServedAtFollower, TransferCompleted],
             converge_every: 1,
             ..base(
                 "late-question",
@@ -494,11 +494,11 @@ fn unapplied_limit() -> Vec<Configuration> {
             late_work: true,
             budgets: Counts::of(&[(Proposals, 3)]),
             limits: Limits { unapplied_entries_max: 1, ..Limits::default() },
-            shows: &[RefusedAsBusy],
+            witnesses: &[RefusedAsBusy],
             ..pair("quick-busy-machine", "a leader whose state machine lags behind the commit index")
         },
         Configuration {
-            together: 2,
+            batch_size: 2,
             budgets: Counts::of(&[(Proposals, 2)]),
             limits: Limits { unapplied_entries_max: 1, ..Limits::default() },
             ..pair(
@@ -509,7 +509,7 @@ fn unapplied_limit() -> Vec<Configuration> {
         Configuration {
             budgets: Counts::of(&[(Proposals, 3), (Partitions, 1), (Staleness, 1), (Elections, 1)]),
             limits: Limits { unapplied_entries_max: 3, ..NARROW },
-            shows: &[SuffixOverwritten, LeaderElected, AppendRefused],
+            witnesses: &[SuffixOverwritten, LeaderElected, AppendRefused],
             ..base("narrow", "a log replicated one entry at a time, including to a deposed leader")
         },
     ]

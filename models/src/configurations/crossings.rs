@@ -22,14 +22,14 @@ fn duplicates() -> Vec<Configuration> {
             budgets: Counts::of(&[(Crashes, 2), (Elections, 2), (Duplicates, 1)]),
             prelude: all_restarted(2),
             opening: actions("fire Election of n0\n deliver PreVote n0→n1\n deliver PreVoteResponse n1→n0"),
-            shows: &[LeaderElected],
+            witnesses: &[LeaderElected],
             ..pair("quick-doubled-vote", "a duplicate vote request arrives while the vote is being synced")
         },
         Configuration {
             network: Network::Unordered,
-            ask_anybody: true,
+            ask_followers: true,
             budgets: Counts::of(&[(Proposals, 1), (Duplicates, 1), (Compactions, 1)]),
-            shows: &[ClientIsAnswered],
+            witnesses: &[ClientIsAnswered],
             ..pair(
                 "quick-compacted-forward",
                 "a duplicate of a forwarded request arrives after its entry is compacted",
@@ -43,7 +43,7 @@ fn reads() -> Vec<Configuration> {
     vec![
         Configuration {
             replicas: 4,
-            ask_anybody: true,
+            ask_followers: true,
             budgets: Counts::of(&[(Proposals, 1), (Changes, 1), (Cuts, 4), (Reads, 3), (Staleness, 1), (Elections, 1)]),
             changes: &[&[MemberChange::AddLearner(NodeId(3))]],
             prelude: [actions("propose at n0\n change members at n0"), cut_between(&[0], &[2]), cut_between(&[1], &[3])].concat(),
@@ -54,7 +54,7 @@ fn reads() -> Vec<Configuration> {
                 actions("deliver AppendEntries n1→n2\n deliver AppendAccepted n2→n1"),
             ]
             .concat(),
-            shows: &[TwoLeadersOfDifferentTerms, ReadServed, StaleReadRefused],
+            witnesses: &[TwoLeadersOfDifferentTerms, ReadServed, StaleReadRefused],
             ..quick("quick-deposed-round", "new reads reach a deposed leader whose last ReadIndex round is about to be confirmed")
         },
         Configuration {
@@ -65,15 +65,15 @@ fn reads() -> Vec<Configuration> {
                 n1_is_elected(),
             ]
             .concat(),
-            shows: &[EarlierTermCommitted, ReadServedInALaterTerm],
+            witnesses: &[EarlierTermCommitted, ReadServedInALaterTerm],
             ..quick("quick-read-at-snapshot", "a read at a new leader whose commit index is still at its snapshot")
         },
         Configuration {
             late_work: true,
-            ask_anybody: true,
+            ask_followers: true,
             budgets: Counts::of(&[(Proposals, 2), (Reads, 2)]),
             opening: actions("propose at n0\n deliver AppendEntries n0→n1\n deliver AppendAccepted n1→n0\n read at n1"),
-            shows: &[ReadServedAtFollower],
+            witnesses: &[ReadServedAtFollower],
             ..pair("quick-read-behind-read", "a write between two reads at a follower whose state machine lags")
         },
     ]
@@ -93,7 +93,7 @@ fn slow_disks() -> Vec<Configuration> {
             ]),
             prelude: actions("partition n0\n propose at n0\n heal\n fire LeaderFresh of n2"),
             opening: actions("fire Election of n1"),
-            shows: &[SuffixOverwritten, ProposalLost],
+            witnesses: &[SuffixOverwritten, ProposalLost],
             ..quick(
                 "quick-replaced-given-up",
                 "a client gives up on an entry that is overwritten in memory but still on disk",
@@ -104,7 +104,7 @@ fn slow_disks() -> Vec<Configuration> {
             budgets: Counts::of(&[(Proposals, 1), (Changes, 1), (QuorumChecks, 2)]),
             changes: &[&[MemberChange::AddLearner(NodeId(1))]],
             prelude: actions("propose at n0"),
-            shows: &[DeposedByCheckQuorum, VoterDemoted],
+            witnesses: &[DeposedByCheckQuorum, VoterDemoted],
             ..pair("quick-unsynced-change", "a leader is deposed before it has synced a membership change")
         },
     ]

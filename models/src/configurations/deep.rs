@@ -17,12 +17,12 @@ fn cuts_and_reads() -> Vec<Configuration> {
     vec![
         Configuration {
             budgets: Counts::of(&[(Proposals, 2), (Cuts, 3), (Heartbeats, 2)]),
-            shows: AFTER_A_CUT_WITH_TWO,
+            witnesses: AFTER_A_CUT_WITH_TWO,
             converge_every: 1,
             ..large("deep-one-way", "three one-way link failures")
         },
         Configuration {
-            ask_anybody: true,
+            ask_followers: true,
             budgets: Counts::of(&[
                 (Proposals, 1),
                 (Reads, 1),
@@ -30,14 +30,14 @@ fn cuts_and_reads() -> Vec<Configuration> {
                 (Staleness, 1),
                 (Elections, 1),
             ]),
-            shows: &[ReadServed, ReadServedAtFollower, ReadServedInALaterTerm, StaleReadRefused],
+            witnesses: &[ReadServed, ReadServedAtFollower, ReadServedInALaterTerm, StaleReadRefused],
             ..large("deep-reads", "reads and a write at a deposed leader, at its successor and at followers")
         },
         Configuration {
             late_work: true,
-            ask_anybody: true,
+            ask_followers: true,
             budgets: Counts::of(&[(Proposals, 1), (Reads, 1), (Partitions, 1), (Heartbeats, 1)]),
-            shows: &[ReadServed, ReadServedAtFollower],
+            witnesses: &[ReadServed, ReadServedAtFollower],
             ..large("deep-late-reads", "reads that wait for their index to be applied, with lost responses")
         },
         Configuration {
@@ -49,7 +49,7 @@ fn cuts_and_reads() -> Vec<Configuration> {
                 Action::Change { at: 0 },
                 Action::Fire { id: 2, timer: Timer::LeaderFresh },
             ],
-            shows: &[ReadServed, LeaderElected, TwoLeadersOfDifferentTerms],
+            witnesses: &[ReadServed, LeaderElected, TwoLeadersOfDifferentTerms],
             ..large("deep-joint-reads", "a read while most voters are removed and may follow another leader")
         },
     ]
@@ -61,14 +61,14 @@ fn slow_disks() -> Vec<Configuration> {
         Configuration {
             sync: DiskSync::Explicit,
             budgets: Counts::of(&[(Proposals, 2), (Partitions, 2), (Heartbeats, 2)]),
-            shows: AFTER_A_CUT_WITH_TWO_ON_DISKS,
+            witnesses: AFTER_A_CUT_WITH_TWO_ON_DISKS,
             converge_every: 1,
             ..large("deep-disk", "overlapping partitions with slow disks")
         },
         Configuration {
             sync: DiskSync::Explicit,
             budgets: Counts::of(&[(Proposals, 2), (Crashes, 1), (Staleness, 1), (Elections, 1)]),
-            shows: &[UnsyncedWritesLost, LeaderElected, EarlierTermCommitted, SuffixOverwritten],
+            witnesses: &[UnsyncedWritesLost, LeaderElected, EarlierTermCommitted, SuffixOverwritten],
             ..large("deep-crash", "a leader crashes with unsynced entries, and a successor is elected")
         },
         Configuration {
@@ -80,7 +80,7 @@ fn slow_disks() -> Vec<Configuration> {
                 (Staleness, 1),
                 (Elections, 1),
             ]),
-            shows: &[TransferCompleted, UnsyncedWritesLost, SuffixOverwritten],
+            witnesses: &[TransferCompleted, UnsyncedWritesLost, SuffixOverwritten],
             ..large("deep-transfer-crash", "a crash and a competing election during a leadership transfer")
         },
     ]
@@ -98,7 +98,7 @@ fn leader_removals() -> Vec<Configuration> {
                 (Elections, 1),
             ]),
             changes: &[&[MemberChange::Remove(NodeId(0))]],
-            shows: &[JointLeaderOutside, LeaderRemoved, LeaderElected, SuffixOverwritten],
+            witnesses: &[JointLeaderOutside, LeaderRemoved, LeaderElected, SuffixOverwritten],
             ..large("deep-removal", "a leader removes itself with proposals in flight, under two partitions")
         },
         Configuration {
@@ -112,7 +112,7 @@ fn leader_removals() -> Vec<Configuration> {
             ]),
             changes: &[&[MemberChange::Remove(NodeId(0))]],
             prelude: vec![Action::Propose { at: 0 }],
-            shows: &[JointLeaderOutside, LeaderRemoved, LeaderElected, UnsyncedWritesLost],
+            witnesses: &[JointLeaderOutside, LeaderRemoved, LeaderElected, UnsyncedWritesLost],
             ..large(
                 "deep-removal-crash",
                 "a crash and a competing election while the first leader removes itself",
@@ -136,7 +136,7 @@ fn snapshots_and_crashes() -> Vec<Configuration> {
             commands: SESSION,
             limits: Limits { chunk_bytes_max: CHUNK_BYTES, ..Limits::default() },
             prelude: vec![Action::Propose { at: 0 }],
-            shows: &[RetryAnswered, UnsyncedWritesLost, RestartedFromSnapshot],
+            witnesses: &[RetryAnswered, UnsyncedWritesLost, RestartedFromSnapshot],
             ..large("deep-session-crash", "a session whose requests are in a snapshot, and a crash")
         },
         Configuration {
@@ -146,7 +146,7 @@ fn snapshots_and_crashes() -> Vec<Configuration> {
             changes: &[&[MemberChange::AddLearner(NodeId(3)), MemberChange::Remove(NodeId(2))]],
             limits: Limits { chunk_bytes_max: CHUNK_BYTES, ..Limits::default() },
             prelude: vec![Action::Propose { at: 0 }],
-            shows: &[RestartedFromSnapshot, SnapshotInstalled, UnsyncedWritesLost],
+            witnesses: &[RestartedFromSnapshot, SnapshotInstalled, UnsyncedWritesLost],
             ..large(
                 "deep-snapshot-joint",
                 "a snapshot during a membership change, and a crash before or after it is durable",

@@ -23,14 +23,14 @@ fn appends_and_reads() -> Vec<Configuration> {
         Configuration {
             set: Set::Quick,
             budgets: Counts::of(&[(Proposals, 1), (Duplicates, 1), (Drops, 1), (Heartbeats, 1)]),
-            shows: &[ClientIsAnswered],
+            witnesses: &[ClientIsAnswered],
             converge_every: 16,
             ..unordered("quick-duplicates", "one duplicated message and one lost message")
         },
         Configuration {
             sync: DiskSync::Explicit,
             budgets: Counts::of(&[(Proposals, 2), (Duplicates, 1), (Heartbeats, 1)]),
-            shows: &[ClientIsAnswered],
+            witnesses: &[ClientIsAnswered],
             ..unordered_pair(
                 "quick-late-answers",
                 "append responses reach the leader duplicated and out of order",
@@ -40,16 +40,16 @@ fn appends_and_reads() -> Vec<Configuration> {
             set: Set::Quick,
             sync: DiskSync::Explicit,
             budgets: Counts::of(&[(Proposals, 1), (Duplicates, 1), (Crashes, 1)]),
-            shows: &[ClientIsAnswered, UnsyncedWritesLost],
+            witnesses: &[ClientIsAnswered, UnsyncedWritesLost],
             ..unordered(
                 "quick-disorderly-crash",
                 "messages sent before a crash arrive after it, possibly twice",
             )
         },
         Configuration {
-            together: 2,
+            batch_size: 2,
             budgets: Counts::of(&[(Proposals, 2), (Duplicates, 1), (Compactions, 1)]),
-            shows: &[PurgedSentAgain],
+            witnesses: &[PurgedSentAgain],
             ..unordered_pair(
                 "quick-late-append",
                 "a duplicate append reaches a follower that has compacted its entries",
@@ -61,23 +61,23 @@ fn appends_and_reads() -> Vec<Configuration> {
             limits: Limits { eager_commit: false, ..Limits::default() },
             budgets: Counts::of(&[(Proposals, 3), (Duplicates, 1), (Compactions, 1)]),
             prelude: vec![Action::Propose { at: 0 }],
-            shows: &[SnapshotInstalled, AppendRefused],
+            witnesses: &[SnapshotInstalled, AppendRefused],
             ..unordered(
                 "quick-needless-snapshot",
                 "a snapshot reaches a follower whose log is already past it",
             )
         },
         Configuration {
-            ask_anybody: true,
+            ask_followers: true,
             budgets: Counts::of(&[(Proposals, 2), (Reads, 1), (Duplicates, 1)]),
             prelude: vec![Action::Propose { at: 0 }],
-            shows: &[ReadServed, ReadServedAtFollower],
+            witnesses: &[ReadServed, ReadServedAtFollower],
             ..unordered("disorderly-reads", "read confirmations that are duplicated, delayed or reordered")
         },
         Configuration {
             set: Set::Deep,
             budgets: Counts::of(&[(Proposals, 2), (Duplicates, 1), (Drops, 1), (Heartbeats, 1)]),
-            shows: &[ClientIsAnswered, AppendRefused],
+            witnesses: &[ClientIsAnswered, AppendRefused],
             ..unordered("duplicates", "appends and responses that are duplicated, lost and reordered")
         },
     ]
@@ -88,24 +88,24 @@ fn duplicated_forwards() -> Vec<Configuration> {
     vec![
         Configuration {
             set: Set::Quick,
-            ask_anybody: true,
+            ask_followers: true,
             budgets: Counts::of(&[(Proposals, 1), (Duplicates, 2), (Heartbeats, 1)]),
-            shows: &[ClientIsAnswered],
+            witnesses: &[ClientIsAnswered],
             ..unordered("doubled-forwards", "a duplicated forwarded request is proposed once")
         },
         Configuration {
-            ask_anybody: true,
+            ask_followers: true,
             limits: Limits { remembered_forwards_max: 1, ..Limits::default() },
             budgets: Counts::of(&[(Proposals, 2), (Duplicates, 2)]),
-            shows: &[ClientIsAnswered],
+            witnesses: &[ClientIsAnswered],
             ..unordered_pair(
                 "quick-forgotten-forwards",
                 "a duplicate of a forwarded request that the leader no longer remembers",
             )
         },
         Configuration {
-            ask_anybody: true,
-            together: 3,
+            ask_followers: true,
+            batch_size: 3,
             limits: Limits { remembered_forwards_max: 1, ..Limits::default() },
             budgets: Counts::of(&[(Proposals, 3), (Duplicates, 1)]),
             opening: actions(
@@ -113,26 +113,26 @@ fn duplicated_forwards() -> Vec<Configuration> {
                  deliver Forward n1→n0 position 2
                  duplicate Forward n1→n0",
             ),
-            shows: &[ClientIsAnswered],
+            witnesses: &[ClientIsAnswered],
             ..unordered_pair(
                 "quick-three-forwards",
                 "a duplicate of one of three forwarded requests, when the leader remembers one",
             )
         },
         Configuration {
-            ask_anybody: true,
+            ask_followers: true,
             budgets: Counts::of(&[(Proposals, 1), (Duplicates, 1), (Crashes, 1), (Elections, 1)]),
-            shows: &[ClientIsAnswered, LeaderElected],
+            witnesses: &[ClientIsAnswered, LeaderElected],
             ..unordered_pair(
                 "quick-forward-and-crash",
                 "a duplicate of a forwarded request reaches a leader that has restarted",
             )
         },
         Configuration {
-            ask_anybody: true,
+            ask_followers: true,
             limits: Limits { unapplied_entries_max: 1, ..Limits::default() },
             budgets: Counts::of(&[(Proposals, 2), (Duplicates, 1)]),
-            shows: &[RefusedAsBusy, ClientIsAnswered],
+            witnesses: &[RefusedAsBusy, ClientIsAnswered],
             ..unordered_pair(
                 "quick-busy-forwards",
                 "a duplicate of a forwarded request that a busy leader has refused",
@@ -149,7 +149,7 @@ fn flow_control() -> Vec<Configuration> {
             budgets: Counts::of(&[(Proposals, 4), (Drops, 1), (Heartbeats, 1)]),
             // A leader sends one append at a time until the follower has responded once.
             prelude: vec![Action::Propose { at: 0 }],
-            shows: &[ClientIsAnswered],
+            witnesses: &[ClientIsAnswered],
             ..pair("quick-window", "an append response is lost, and the next one acknowledges two appends")
         },
         Configuration {
@@ -165,7 +165,7 @@ fn flow_control() -> Vec<Configuration> {
                  compact n0
                  heal",
             ),
-            shows: &[SnapshotInstalled],
+            witnesses: &[SnapshotInstalled],
             converge_every: 1,
             ..base(
                 "quick-compacted-window",
@@ -175,10 +175,10 @@ fn flow_control() -> Vec<Configuration> {
         Configuration {
             // Two entries take 36 bytes.
             limits: Limits { append_bytes_max: 40, ..Limits::default() },
-            together: 3,
+            batch_size: 3,
             budgets: Counts::of(&[(Proposals, 6), (Drops, 1), (Heartbeats, 1)]),
             prelude: vec![Action::Propose { at: 0 }],
-            shows: &[SeveralInOneAppend, ClientIsAnswered],
+            witnesses: &[SeveralInOneAppend, ClientIsAnswered],
             ..pair("quick-two-of-three", "three entries, of which two fit into an append")
         },
         Configuration {
@@ -186,7 +186,7 @@ fn flow_control() -> Vec<Configuration> {
             budgets: Counts::of(&[(Proposals, 2), (Changes, 1), (Drops, 1), (Heartbeats, 1)]),
             changes: &[&[MemberChange::AddLearner(NodeId(1))]],
             prelude: vec![Action::Propose { at: 0 }],
-            shows: &[ClientIsAnswered],
+            witnesses: &[ClientIsAnswered],
             ..pair(
                 "quick-byte-window",
                 "a small and a large append against the limit of bytes in flight, with one loss",
@@ -202,18 +202,18 @@ fn votes() -> Vec<Configuration> {
             set: Set::Deep,
             budgets: Counts::of(&[(Crashes, 3), (Elections, 2)]),
             prelude: all_restarted(3),
-            shows: &[LeaderElected, SplitVote, StaleMessage],
+            witnesses: &[LeaderElected, SplitVote, StaleMessage],
             ..unordered("late-votes", "votes that arrive in a later term")
         },
         Configuration {
             set: Set::Deep,
             replicas: 4,
-            founders: 4,
+            initial_voters: 4,
             network: Network::Fifo,
             symmetry: true,
             budgets: Counts::of(&[(Crashes, 4), (Elections, 2), (Duplicates, 2)]),
             prelude: all_restarted(4),
-            shows: &[LeaderElected, SplitVote],
+            witnesses: &[LeaderElected, SplitVote],
             ..unordered("double-votes", "two duplicated messages in elections among four voters")
         },
     ]
@@ -223,35 +223,35 @@ fn votes() -> Vec<Configuration> {
 fn late_duplicates() -> Vec<Configuration> {
     vec![
         Configuration {
-            ask_anybody: true,
-            together: 3,
+            ask_followers: true,
+            batch_size: 3,
             limits: Limits { remembered_forwards_max: 2, eager_commit: false, ..Limits::default() },
             budgets: Counts::of(&[(Proposals, 3), (Duplicates, 1)]),
             opening: actions(
                 "propose at n1
                  duplicate Forward n1→n0",
             ),
-            shows: &[ClientIsAnswered],
+            witnesses: &[ClientIsAnswered],
             ..unordered_pair(
                 "quick-two-remembered",
                 "a duplicate of one of three forwarded requests, when the leader remembers two",
             )
         },
         Configuration {
-            together: 3,
+            batch_size: 3,
             budgets: Counts::of(&[(Proposals, 3), (Duplicates, 1), (Compactions, 1)]),
-            shows: &[PurgedSentAgain, SeveralInOneAppend],
+            witnesses: &[PurgedSentAgain, SeveralInOneAppend],
             ..unordered_pair(
                 "quick-late-long-append",
                 "a duplicate append of three entries reaches a follower that has compacted them",
             )
         },
         Configuration {
-            ask_anybody: true,
+            ask_followers: true,
             budgets: Counts::of(&[(Proposals, 2), (Duplicates, 1), (Changes, 1)]),
             changes: &[&[MemberChange::Remove(NodeId(1))]],
             prelude: vec![Action::Propose { at: 0 }],
-            shows: &[ClientIsAnswered],
+            witnesses: &[ClientIsAnswered],
             ..unordered_pair(
                 "quick-farewell-copy",
                 "a duplicate of a request forwarded by a member that has since been removed",

@@ -25,37 +25,37 @@ fn campaigns() -> Vec<Configuration> {
             set: Set::Quick,
             budgets: Counts::of(&[(Crashes, 3), (Elections, 2)]),
             prelude: all_restarted(3),
-            shows: &[LeaderElected, SplitVote, TwoLeadersOfDifferentTerms],
+            witnesses: &[LeaderElected, SplitVote, TwoLeadersOfDifferentTerms],
             converge_every: 16,
             ..base("quick-election", "two campaigns after a cold start")
         },
         Configuration {
             set: Set::Quick,
             budgets: Counts::of(&[(Partitions, 1), (Staleness, 1), (Elections, 1), (QuorumChecks, 1)]),
-            shows: &[PreVoteIgnored, DeposedByCheckQuorum, TwoLeadersOfDifferentTerms],
+            witnesses: &[PreVoteIgnored, DeposedByCheckQuorum, TwoLeadersOfDifferentTerms],
             converge_every: 16,
-            one_stays_deaf: true,
+            checks_deaf_member: true,
             ..base("quick-pre-vote", "a partitioned leader and its successor")
         },
         Configuration {
             set: Set::Deep,
             budgets: Counts::of(&[(Crashes, 3), (Elections, 3), (Proposals, 1)]),
             prelude: all_restarted(3),
-            shows: &[LeaderElected, SplitVote, TwoLeadersOfDifferentTerms, ClientIsAnswered],
+            witnesses: &[LeaderElected, SplitVote, TwoLeadersOfDifferentTerms, ClientIsAnswered],
             ..base("deep-election", "three campaigns and a proposal after a cold start")
         },
         Configuration {
             budgets: Counts::of(&[(Crashes, 3), (Elections, 3)]),
             prelude: all_restarted(3),
-            shows: &[LeaderElected, SplitVote, TwoLeadersOfDifferentTerms, StaleMessage],
+            witnesses: &[LeaderElected, SplitVote, TwoLeadersOfDifferentTerms, StaleMessage],
             ..base("election-3", "three campaigns after a cold start: split votes, a leader deposed")
         },
         Configuration {
             replicas: 4,
-            founders: 4,
+            initial_voters: 4,
             budgets: Counts::of(&[(Crashes, 4), (Elections, 2)]),
             prelude: all_restarted(4),
-            shows: &[LeaderElected, SplitVote],
+            witnesses: &[LeaderElected, SplitVote],
             ..base("election-4", "elections among an even number of voters")
         },
         Configuration {
@@ -67,14 +67,14 @@ fn campaigns() -> Vec<Configuration> {
                 (QuorumChecks, 1),
                 (Heartbeats, 1),
             ]),
-            shows: &[
+            witnesses: &[
                 PreVoteIgnored,
                 DeposedByCheckQuorum,
                 TwoLeadersOfDifferentTerms,
                 SuffixOverwritten,
                 EarlierTermCommitted,
             ],
-            one_stays_deaf: true,
+            checks_deaf_member: true,
             ..base("pre-vote", "a partitioned leader and its successor, with pre-vote and check-quorum")
         },
     ]
@@ -88,7 +88,7 @@ fn durable_state() -> Vec<Configuration> {
             sync: DiskSync::Explicit,
             budgets: Counts::of(&[(Crashes, 4), (Elections, 1), (Proposals, 1)]),
             prelude: all_restarted(3),
-            shows: &[LeaderElected, UnsyncedWritesLost, VoteKeptOverACrash],
+            witnesses: &[LeaderElected, UnsyncedWritesLost, VoteKeptOverACrash],
             ..base("crash", "a crash between any two writes of an election and a commit")
         },
         Configuration {
@@ -97,7 +97,7 @@ fn durable_state() -> Vec<Configuration> {
             keeps_commit: true,
             budgets: Counts::of(&[(Crashes, 4), (Elections, 1), (Proposals, 2)]),
             prelude: [vec![Action::Propose { at: 0 }], all_restarted(3)].concat(),
-            shows: &[LeaderElected, UnsyncedWritesLost, RestartedWithCommitted],
+            witnesses: &[LeaderElected, UnsyncedWritesLost, RestartedWithCommitted],
             ..base("quick-kept-commit", "members restart with a persisted commit index")
         },
         Configuration {
@@ -108,7 +108,7 @@ fn durable_state() -> Vec<Configuration> {
                 (QuorumChecks, 1),
                 (Cuts, 1),
             ]),
-            shows: &[LeaderElected, DeposedByCheckQuorum],
+            witnesses: &[LeaderElected, DeposedByCheckQuorum],
             ..pair("two", "two voters: one has the longer log, the other the higher term")
         },
     ]
@@ -120,7 +120,7 @@ fn five_members() -> Vec<Configuration> {
         Configuration {
             set: Set::Quick,
             replicas: 5,
-            founders: 5,
+            initial_voters: 5,
             budgets: Counts::of(&[
                 (Proposals, 1),
                 (Cuts, 12),
@@ -137,7 +137,7 @@ fn five_members() -> Vec<Configuration> {
                 ],
             ]
             .concat(),
-            shows: &[PreVoteIgnored],
+            witnesses: &[PreVoteIgnored],
             ..base(
                 "quick-minority",
                 "two of five members lag after a partition; one election, with duplicated messages",
@@ -146,9 +146,9 @@ fn five_members() -> Vec<Configuration> {
         Configuration {
             set: Set::Quick,
             replicas: 5,
-            founders: 5,
+            initial_voters: 5,
             sync: DiskSync::Explicit,
-            together: 2,
+            batch_size: 2,
             limits: Limits { eager_commit: false, ..Limits::default() },
             budgets: Counts::of(&[
                 (Proposals, 2),
@@ -166,14 +166,14 @@ fn five_members() -> Vec<Configuration> {
                 ],
             ]
             .concat(),
-            shows: &[TwoLeadersOfDifferentTerms, SuffixOverwritten],
+            witnesses: &[TwoLeadersOfDifferentTerms, SuffixOverwritten],
             ..base("quick-parts", "five members in two partitions, each with a leader, until the links heal")
         },
         Configuration {
             replicas: 5,
-            founders: 5,
+            initial_voters: 5,
             sync: DiskSync::Explicit,
-            together: 2,
+            batch_size: 2,
             limits: Limits { eager_commit: false, ..Limits::default() },
             budgets: Counts::of(&[(Proposals, 2), (Cuts, 6), (Staleness, 2), (Elections, 1)]),
             prelude: [
@@ -184,7 +184,7 @@ fn five_members() -> Vec<Configuration> {
                 ],
             ]
             .concat(),
-            shows: &[TwoLeadersOfDifferentTerms, SuffixOverwritten],
+            witnesses: &[TwoLeadersOfDifferentTerms, SuffixOverwritten],
             ..base("bridge", "five members, one of which hears both the old leader and its successor")
         },
     ]
@@ -204,7 +204,7 @@ fn figure_8() -> Vec<Configuration> {
             ]),
             limits: Limits { append_entries_max: 1, ..Limits::default() },
             prelude: isolated_leader(),
-            shows: &[SuffixOverwritten, EarlierTermCommitted, TwoLeadersOfDifferentTerms],
+            witnesses: &[SuffixOverwritten, EarlierTermCommitted, TwoLeadersOfDifferentTerms],
             ..base(
                 "figure-8",
                 "Raft's Figure 8: two successive leaders, each with an entry that the others lack",
@@ -221,7 +221,7 @@ fn figure_8() -> Vec<Configuration> {
             ]),
             limits: Limits { append_entries_max: 1, ..Limits::default() },
             prelude: isolated_leader(),
-            shows: &[SuffixOverwritten, EarlierTermCommitted, TwoLeadersOfDifferentTerms],
+            witnesses: &[SuffixOverwritten, EarlierTermCommitted, TwoLeadersOfDifferentTerms],
             ..base("deep-figure-8", "Raft's Figure 8 with a third election")
         },
     ]
@@ -234,7 +234,7 @@ fn slow_disks() -> Vec<Configuration> {
             sync: DiskSync::Explicit,
             budgets: Counts::of(&[(Crashes, 4), (Elections, 2)]),
             prelude: all_restarted(3),
-            shows: &[LeaderElected, SplitVote, UnsyncedWritesLost, VoteKeptOverACrash],
+            witnesses: &[LeaderElected, SplitVote, UnsyncedWritesLost, VoteKeptOverACrash],
             ..base("vote-crash", "two campaigns, with a crash between any two of their writes")
         },
         Configuration {
@@ -256,7 +256,7 @@ fn slow_disks() -> Vec<Configuration> {
                 Action::Fire { id: 1, timer: Timer::Election },
                 Action::Heal,
             ],
-            shows: &[SuffixOverwritten, UnsyncedWritesLost],
+            witnesses: &[SuffixOverwritten, UnsyncedWritesLost],
             ..base("quick-overwrite", "a crash while a deposed leader's suffix is overwritten")
         },
         Configuration {
@@ -280,7 +280,7 @@ fn slow_disks() -> Vec<Configuration> {
                 Action::Fire { id: 1, timer: Timer::CheckQuorum },
                 Action::Heal,
             ],
-            shows: &[SuffixOverwritten],
+            witnesses: &[SuffixOverwritten],
             converge_every: 1,
             ..base(
                 "quick-overlap",
@@ -291,8 +291,8 @@ fn slow_disks() -> Vec<Configuration> {
             set: Set::Quick,
             sync: DiskSync::Explicit,
             budgets: Counts::of(&[(Proposals, 1), (Partitions, 1), (Elections, 1), (Crashes, 1)]),
-            shows: &[UnsyncedWritesLost],
-            one_stays_deaf: true,
+            witnesses: &[UnsyncedWritesLost],
+            checks_deaf_member: true,
             converge_every: 1,
             ..base(
                 "quick-odd-pair",
@@ -310,7 +310,7 @@ fn symmetric() -> Vec<Configuration> {
             symmetry: true,
             budgets: Counts::of(&[(Crashes, 3), (Elections, 2)]),
             prelude: all_restarted(3),
-            shows: &[LeaderElected, SplitVote, TwoLeadersOfDifferentTerms],
+            witnesses: &[LeaderElected, SplitVote, TwoLeadersOfDifferentTerms],
             converge_every: 16,
             ..base("quick-symmetry", "two campaigns after a cold start, with symmetry reduction")
         },
@@ -319,7 +319,7 @@ fn symmetric() -> Vec<Configuration> {
             symmetry: true,
             budgets: Counts::of(&[(Crashes, 3), (Elections, 3), (Proposals, 1)]),
             prelude: all_restarted(3),
-            shows: &[LeaderElected, SplitVote, TwoLeadersOfDifferentTerms, ClientIsAnswered],
+            witnesses: &[LeaderElected, SplitVote, TwoLeadersOfDifferentTerms, ClientIsAnswered],
             ..base(
                 "symmetric-election",
                 "three campaigns and a proposal after a cold start, with symmetry reduction",
@@ -328,11 +328,11 @@ fn symmetric() -> Vec<Configuration> {
         Configuration {
             set: Set::Deep,
             replicas: 4,
-            founders: 4,
+            initial_voters: 4,
             symmetry: true,
             budgets: Counts::of(&[(Crashes, 4), (Elections, 2), (Proposals, 1)]),
             prelude: all_restarted(4),
-            shows: &[LeaderElected, SplitVote, TwoLeadersOfDifferentTerms],
+            witnesses: &[LeaderElected, SplitVote, TwoLeadersOfDifferentTerms],
             ..base(
                 "deep-election-4",
                 "two campaigns and a proposal among four voters, with symmetry reduction",

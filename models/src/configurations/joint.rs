@@ -33,7 +33,7 @@ fn replacements() -> Vec<Configuration> {
             // The commit index travels with the next append, which saves messages.
             limits: Limits { eager_commit: false, ..Limits::default() },
             prelude: vec![Action::Propose { at: 0 }, Action::Change { at: 0 }],
-            shows: &[JointLeaderOutside, LearnerPromoted, LeaderRemoved, LeaderElected],
+            witnesses: &[JointLeaderOutside, LearnerPromoted, LeaderRemoved, LeaderElected],
             ..base("joint", "one change replaces a voter, with an election during the joint phase")
         },
         Configuration {
@@ -47,7 +47,7 @@ fn replacements() -> Vec<Configuration> {
                 Action::Change { at: 0 },
                 Action::Fire { id: 2, timer: Timer::LeaderFresh },
             ],
-            shows: &[LeaderElected, TwoLeadersOfDifferentTerms],
+            witnesses: &[LeaderElected, TwoLeadersOfDifferentTerms],
             ..base(
                 "quick-replacement",
                 "one change removes most voters, and the outgoing voters may elect a leader",
@@ -60,7 +60,7 @@ fn replacements() -> Vec<Configuration> {
             changes: REPLACEMENT,
             limits: Limits { eager_commit: false, ..Limits::default() },
             prelude: vec![Action::Propose { at: 0 }, Action::Change { at: 0 }],
-            shows: &[LearnerPromoted],
+            witnesses: &[LearnerPromoted],
             ..base("quick-joint-in-flight", "an entry is being replicated when a change removes most voters")
         },
     ]
@@ -75,8 +75,8 @@ fn replacements_with_a_deaf_member() -> Vec<Configuration> {
             budgets: Counts::of(&[(Proposals, 1), (Changes, 2)]),
             changes: REPLACE_FOLLOWER,
             prelude: vec![Action::Propose { at: 0 }, Action::Change { at: 0 }],
-            shows: &[LearnerPromoted],
-            one_stays_deaf: true,
+            witnesses: &[LearnerPromoted],
+            checks_deaf_member: true,
             converge_every: 1,
             ..base(
                 "quick-joint-and-deaf",
@@ -101,8 +101,8 @@ fn replacements_with_a_deaf_member() -> Vec<Configuration> {
                  deliver AppendEntries n0→n2
                  partition n0",
             ),
-            shows: &[CutOffLeaderHasUncommittedTail],
-            one_stays_deaf: true,
+            witnesses: &[CutOffLeaderHasUncommittedTail],
+            checks_deaf_member: true,
             converge_every: 1,
             ..base(
                 "quick-heir-leaves",
@@ -140,7 +140,7 @@ fn rival_leaders() -> Vec<Configuration> {
                 Action::Fire { id: 2, timer: Timer::Election },
                 Action::Heal,
             ],
-            shows: &[LeaderElected, TwoLeadersOfDifferentTerms],
+            witnesses: &[LeaderElected, TwoLeadersOfDifferentTerms],
             ..base("quick-rivals", "outgoing and incoming voters hold elections in the same term")
         },
         Configuration {
@@ -164,7 +164,7 @@ fn rival_leaders() -> Vec<Configuration> {
                  deliver RequestVote n1→n2
                  deliver RequestVoteResponse n2→n1",
             ),
-            shows: &[StaleReadRefused, TwoLeadersOfDifferentTerms],
+            witnesses: &[StaleReadRefused, TwoLeadersOfDifferentTerms],
             ..base(
                 "quick-joint-read",
                 "a read at a leader in a joint phase whose outgoing majority has another leader",
@@ -180,7 +180,7 @@ fn rival_leaders() -> Vec<Configuration> {
                 Action::Change { at: 0 },
                 Action::Fire { id: 2, timer: Timer::LeaderFresh },
             ],
-            shows: &[LeaderElected, TwoLeadersOfDifferentTerms],
+            witnesses: &[LeaderElected, TwoLeadersOfDifferentTerms],
             ..base(
                 "replacement",
                 "one change removes most voters, so only the joint phase links the old and new quorums",
@@ -219,7 +219,7 @@ fn interrupted_changes() -> Vec<Configuration> {
                  crash n0 keeping 0
                  restart n0",
             ),
-            shows: &[LeaderElected],
+            witnesses: &[LeaderElected],
             ..pair(
                 "quick-inherited-change",
                 "the next leader already knows that the joint entry is committed",
@@ -227,7 +227,7 @@ fn interrupted_changes() -> Vec<Configuration> {
         },
         Configuration {
             set: Set::Quick,
-            founders: 2,
+            initial_voters: 2,
             budgets: Counts::of(&[
                 (Proposals, 1),
                 (Changes, 2),
@@ -245,7 +245,7 @@ fn interrupted_changes() -> Vec<Configuration> {
                 Action::Cut { from: 0, to: 1 },
                 Action::Cut { from: 1, to: 0 },
             ],
-            shows: &[DeposedByCheckQuorum],
+            witnesses: &[DeposedByCheckQuorum],
             ..base(
                 "quick-joint-quorum",
                 "a leader hears from the incoming voters, but not from an outgoing majority",
@@ -268,7 +268,7 @@ fn first_changes() -> Vec<Configuration> {
     vec![Configuration {
         set: Set::Quick,
         replicas: 2,
-        founders: 1,
+        initial_voters: 1,
         budgets: Counts::of(&[(Changes, 3), (Transfers, 1)]),
         changes: &[
             &[MemberChange::AddLearner(NodeId(1))],
@@ -295,7 +295,7 @@ fn superseded_leaders() -> Vec<Configuration> {
             budgets: Counts::of(&[(Proposals, 2), (Reads, 1), (Changes, 1), (Elections, 1)]),
             changes: &[&[MemberChange::Remove(NodeId(0))]],
             prelude: vec![Action::Propose { at: 0 }],
-            shows: &[LeaderRemoved, ReadServed],
+            witnesses: &[LeaderRemoved, ReadServed],
             ..pair(
                 "quick-last-leader-reads",
                 "a read at a leader that removes itself, when the remaining voter already leads",
@@ -313,7 +313,7 @@ fn superseded_leaders() -> Vec<Configuration> {
             ]),
             changes: &[&[MemberChange::Remove(NodeId(1)), MemberChange::Remove(NodeId(2))]],
             prelude: actions("propose at n0\n partition n0\n change members at n0\n fire LeaderFresh of n2"),
-            shows: &[TwoLeadersOfDifferentTerms, StaleReadRefused],
+            witnesses: &[TwoLeadersOfDifferentTerms, StaleReadRefused],
             ..base(
                 "quick-sole-voter-reads",
                 "a read at a leader that is becoming the only voter, while the others elect a new leader",
@@ -333,7 +333,7 @@ fn superseded_leaders() -> Vec<Configuration> {
                 actions("change members at n0\n fire LeaderFresh of n2"),
             ]
             .concat(),
-            shows: &[TwoLeadersOfDifferentTerms, SuffixOverwritten],
+            witnesses: &[TwoLeadersOfDifferentTerms, SuffixOverwritten],
             ..base(
                 "quick-swap",
                 "a voter is replaced while the old and the new majority are partitioned from each other",
@@ -346,7 +346,7 @@ fn superseded_leaders() -> Vec<Configuration> {
 /// campaign, and the setup steps in `then` follow.
 fn two_join(name: &'static str, reason: &'static str, then: &str) -> Configuration {
     Configuration {
-        founders: 1,
+        initial_voters: 1,
         sync: DiskSync::Explicit,
         budgets: Counts::of(&[(Proposals, 1), (Changes, 2), (Crashes, 1), (Staleness, 1), (Elections, 2)]),
         changes: &[

@@ -28,7 +28,7 @@ fn basic_changes() -> Vec<Configuration> {
             budgets: Counts::of(&[(Proposals, 1), (Changes, 2)]),
             changes: &[&[MemberChange::AddLearner(NodeId(3))], &[MemberChange::Promote(NodeId(3))]],
             prelude: vec![Action::Propose { at: 0 }],
-            shows: &[LearnerPromoted],
+            witnesses: &[LearnerPromoted],
             ..base("quick-learner", "a learner catches up and is promoted")
         },
         Configuration {
@@ -37,7 +37,7 @@ fn basic_changes() -> Vec<Configuration> {
             budgets: Counts::of(&[(Proposals, 1), (Changes, 2), (Partitions, 1), (Heartbeats, 1)]),
             changes: &[&[MemberChange::AddLearner(NodeId(3))], &[MemberChange::Promote(NodeId(3))]],
             prelude: vec![Action::Propose { at: 0 }],
-            shows: &[LearnerPromoted, AppendRefused],
+            witnesses: &[LearnerPromoted, AppendRefused],
             ..base("learner", "a learner catches up and is promoted, with a partition")
         },
         Configuration {
@@ -45,7 +45,7 @@ fn basic_changes() -> Vec<Configuration> {
             budgets: Counts::of(&[(Proposals, 1), (Changes, 2), (Partitions, 1), (Heartbeats, 1)]),
             changes: &[&[MemberChange::AddLearner(NodeId(3))], &[MemberChange::Promote(NodeId(3))]],
             prelude: vec![Action::Propose { at: 0 }, Action::Change { at: 0 }],
-            shows: &[LearnerPromoted],
+            witnesses: &[LearnerPromoted],
             ..base("learner-cut", "a learner is promoted while one member is partitioned")
         },
         Configuration {
@@ -53,7 +53,7 @@ fn basic_changes() -> Vec<Configuration> {
             budgets: Counts::of(&[(Proposals, 2), (Changes, 1)]),
             changes: &[&[MemberChange::Remove(NodeId(0))]],
             prelude: vec![Action::Propose { at: 0 }],
-            shows: &[JointLeaderOutside, LeaderRemoved],
+            witnesses: &[JointLeaderOutside, LeaderRemoved],
             ..base("quick-removal", "a leader removes itself while a client request is pending")
         },
         Configuration {
@@ -65,7 +65,7 @@ fn basic_changes() -> Vec<Configuration> {
                 &[MemberChange::AddLearner(NodeId(1)), MemberChange::Promote(NodeId(1))],
             ],
             prelude: vec![Action::Propose { at: 0 }],
-            shows: &[ClientIsAnswered],
+            witnesses: &[ClientIsAnswered],
             ..pair("quick-refused-changes", "invalid membership changes have no effect")
         },
     ]
@@ -86,7 +86,7 @@ fn lost_changes() -> Vec<Configuration> {
             changes: &[&[MemberChange::Remove(NodeId(2))]],
             // The cut-off leader's change lies beyond the end of the log that replaces its own.
             prelude: isolated_change(),
-            shows: &[SuffixOverwritten],
+            witnesses: &[SuffixOverwritten],
             ..base("quick-lost-change", "a membership change that only a deposed leader has in its log")
         },
         Configuration {
@@ -108,7 +108,7 @@ fn lost_changes() -> Vec<Configuration> {
                 Action::Fire { id: 2, timer: Timer::LeaderFresh },
                 Action::Heal,
             ],
-            shows: &[SuffixOverwritten],
+            witnesses: &[SuffixOverwritten],
             ..base(
                 "quick-overwritten-change",
                 "a membership change is overwritten by an entry that may never commit",
@@ -123,7 +123,7 @@ fn last_voter() -> Vec<Configuration> {
         Configuration {
             set: Set::Quick,
             replicas: 2,
-            founders: 1,
+            initial_voters: 1,
             sync: DiskSync::Explicit,
             limits: Limits { append_entries_max: 1, ..Limits::default() },
             budgets: Counts::of(&[
@@ -147,7 +147,7 @@ fn last_voter() -> Vec<Configuration> {
                  fire Election of n0
                  sync 1 of n0",
             ),
-            shows: &[SuffixOverwritten],
+            witnesses: &[SuffixOverwritten],
             converge_every: 1,
             ..base(
                 "quick-last-word",
@@ -158,7 +158,7 @@ fn last_voter() -> Vec<Configuration> {
             sync: DiskSync::Explicit,
             budgets: Counts::of(&[(Reads, 2), (Changes, 1), (Heartbeats, 1)]),
             changes: &[&[MemberChange::Remove(NodeId(1))]],
-            shows: &[ReadServed],
+            witnesses: &[ReadServed],
             ..pair(
                 "quick-last-voter",
                 "reads while the only other voter is removed, so no peer is left to confirm them",
@@ -169,7 +169,7 @@ fn last_voter() -> Vec<Configuration> {
             budgets: Counts::of(&[(Proposals, 1), (Changes, 1), (Crashes, 2), (Elections, 2)]),
             changes: &[&[MemberChange::Remove(NodeId(0))]],
             prelude: vec![Action::Propose { at: 0 }],
-            shows: &[LeaderRemoved, LeaderElected, UnsyncedWritesLost],
+            witnesses: &[LeaderRemoved, LeaderElected, UnsyncedWritesLost],
             ..pair(
                 "quick-last-voter-crash",
                 "the last voter elects itself and crashes before syncing its vote",
@@ -184,7 +184,7 @@ fn joining_and_leaving() -> Vec<Configuration> {
         // This has as many states as `quick-last-voter-crash`, because a member's state does not show whether it
         // bootstrapped the cluster.
         Configuration {
-            founders: 1,
+            initial_voters: 1,
             sync: DiskSync::Explicit,
             budgets: Counts::of(&[
                 (Proposals, 1),
@@ -199,7 +199,7 @@ fn joining_and_leaving() -> Vec<Configuration> {
                 &[MemberChange::Remove(NodeId(1))],
             ],
             prelude: actions("propose at n0\n change members at n0\n change members at n0\n transfer n0→n1"),
-            shows: &[LeaderRemoved, LeaderElected, UnsyncedWritesLost],
+            witnesses: &[LeaderRemoved, LeaderElected, UnsyncedWritesLost],
             ..pair(
                 "quick-newcomer-leaves",
                 "an added member becomes leader and removes itself, with two crashes",
@@ -220,7 +220,7 @@ fn joining_and_leaving() -> Vec<Configuration> {
                 &[MemberChange::Promote(NodeId(1))],
             ],
             prelude: actions("propose at n0\n change members at n0"),
-            shows: &[LearnerPromoted, UnsyncedWritesLost],
+            witnesses: &[LearnerPromoted, UnsyncedWritesLost],
             ..pair(
                 "quick-comes-back",
                 "a removed member is added again, and its vote is needed before it knows that",
@@ -234,7 +234,7 @@ fn promotions_with_failures() -> Vec<Configuration> {
     vec![
         Configuration {
             replicas: 4,
-            founders: 3,
+            initial_voters: 3,
             budgets: Counts::of(&[
                 (Proposals, 1),
                 (Changes, 2),
@@ -256,8 +256,8 @@ fn promotions_with_failures() -> Vec<Configuration> {
                  deliver Heartbeat n0→n3
                  deliver AppendEntries n0→n3",
             ),
-            shows: &[LeaderElected],
-            one_stays_deaf: true,
+            witnesses: &[LeaderElected],
+            checks_deaf_member: true,
             ..pair(
                 "quick-unknown-heir",
                 "only a new voter has the full log, a needed voter has not seen its promotion, and one member fails",
@@ -265,7 +265,7 @@ fn promotions_with_failures() -> Vec<Configuration> {
         },
         Configuration {
             set: Set::Quick,
-            founders: 2,
+            initial_voters: 2,
             budgets: Counts::of(&[
                 (Proposals, 1),
                 (Changes, 3),
@@ -278,20 +278,20 @@ fn promotions_with_failures() -> Vec<Configuration> {
                 &[MemberChange::Promote(NodeId(2)), MemberChange::Remove(NodeId(0))],
             ],
             prelude: vec![Action::Propose { at: 0 }, Action::Change { at: 0 }],
-            shows: &[JointLeaderOutside, LearnerPromoted, LeaderRemoved],
+            witnesses: &[JointLeaderOutside, LearnerPromoted, LeaderRemoved],
             converge_every: 1,
             ..base("quick-leader-replaced", "the leader of two voters is replaced, with a crash")
         },
         Configuration {
             set: Set::Quick,
-            founders: 2,
+            initial_voters: 2,
             budgets: Counts::of(&[(Proposals, 1), (Changes, 2), (Partitions, 1), (Crashes, 1)]),
             changes: &[
                 &[MemberChange::AddLearner(NodeId(2))],
                 &[MemberChange::Promote(NodeId(2)), MemberChange::Remove(NodeId(1))],
             ],
             prelude: vec![Action::Propose { at: 0 }, Action::Change { at: 0 }],
-            shows: &[LearnerPromoted],
+            witnesses: &[LearnerPromoted],
             converge_every: 1,
             ..base("quick-follower-replaced", "the follower of two voters is replaced, with a crash")
         },
@@ -306,7 +306,7 @@ fn quorum_sizes() -> Vec<Configuration> {
             budgets: Counts::of(&[(Proposals, 1), (Changes, 1), (Staleness, 1), (Elections, 1)]),
             changes: &[&[MemberChange::Remove(NodeId(1)), MemberChange::Remove(NodeId(2))]],
             prelude: vec![Action::Propose { at: 0 }],
-            shows: &[LeaderElected, TwoLeadersOfDifferentTerms],
+            witnesses: &[LeaderElected, TwoLeadersOfDifferentTerms],
             ..base(
                 "quick-two-leave",
                 "one change removes two of three voters, which may elect one of themselves",
@@ -322,7 +322,7 @@ fn quorum_sizes() -> Vec<Configuration> {
             ]),
             changes: &[&[MemberChange::AddLearner(NodeId(1))], &[MemberChange::Promote(NodeId(1))]],
             prelude: vec![Action::Propose { at: 0 }],
-            shows: &[VoterDemoted, LearnerPromoted],
+            witnesses: &[VoterDemoted, LearnerPromoted],
             ..pair(
                 "quick-demotion",
                 "one of two voters is demoted and promoted again, with a partition and a crash",
@@ -331,11 +331,11 @@ fn quorum_sizes() -> Vec<Configuration> {
         Configuration {
             set: Set::Quick,
             replicas: 2,
-            founders: 1,
+            initial_voters: 1,
             sync: DiskSync::Explicit,
             budgets: Counts::of(&[(Proposals, 1), (Changes, 2), (Crashes, 2), (Elections, 1)]),
             changes: &[&[MemberChange::AddLearner(NodeId(1))], &[MemberChange::Promote(NodeId(1))]],
-            shows: &[LearnerPromoted, LeaderElected, UnsyncedWritesLost],
+            witnesses: &[LearnerPromoted, LeaderElected, UnsyncedWritesLost],
             ..base("quick-lone-voter", "a cluster grows from one voter to two, and either may crash")
         },
         Configuration {
@@ -359,7 +359,7 @@ fn quorum_sizes() -> Vec<Configuration> {
                 ],
             ]
             .concat(),
-            shows: &[TwoLeadersOfDifferentTerms, StaleReadRefused],
+            witnesses: &[TwoLeadersOfDifferentTerms, StaleReadRefused],
             ..base("quick-learners-confirm", "a read at a deposed leader that can reach only learners")
         },
     ]
@@ -386,7 +386,7 @@ fn leader_removals() -> Vec<Configuration> {
                  fire LeaderFresh of n2
                  fire Election of n1",
             ),
-            shows: &[LeaderElected],
+            witnesses: &[LeaderElected],
             ..base(
                 "quick-change-inherited",
                 "the member that proposed a membership change learns the outcome from the next leader",
@@ -402,7 +402,7 @@ fn leader_removals() -> Vec<Configuration> {
             ]),
             changes: &[&[MemberChange::Remove(NodeId(0))]],
             prelude: vec![Action::Propose { at: 0 }],
-            shows: &[JointLeaderOutside, LeaderRemoved, LeaderElected],
+            witnesses: &[JointLeaderOutside, LeaderRemoved, LeaderElected],
             ..base("removal", "a leader removes itself, and a successor is elected during the change")
         },
     ]
@@ -414,11 +414,11 @@ fn successive_changes() -> Vec<Configuration> {
         Configuration {
             set: Set::Quick,
             replicas: 4,
-            founders: 2,
+            initial_voters: 2,
             budgets: Counts::of(&[(Proposals, 2), (Changes, 2), (Heartbeats, 1)]),
             changes: &[&[MemberChange::AddLearner(NodeId(2))], &[MemberChange::AddLearner(NodeId(3))]],
             prelude: vec![Action::Propose { at: 0 }, Action::Change { at: 0 }, Action::Change { at: 0 }],
-            shows: &[ClientIsAnswered],
+            witnesses: &[ClientIsAnswered],
             converge_every: 1,
             ..base(
                 "quick-learners",
@@ -428,7 +428,7 @@ fn successive_changes() -> Vec<Configuration> {
         Configuration {
             set: Set::Quick,
             replicas: 4,
-            founders: 4,
+            initial_voters: 4,
             budgets: Counts::of(&[
                 (Partitions, 1),
                 (Changes, 2),
@@ -445,7 +445,7 @@ fn successive_changes() -> Vec<Configuration> {
                 Action::Fire { id: 0, timer: Timer::CheckQuorum },
                 Action::Heal,
             ],
-            shows: &[LeaderElected],
+            witnesses: &[LeaderElected],
             ..base(
                 "two-removals",
                 "a removal before the leader's first commit is refused, and the next leader removes another voter",
@@ -461,44 +461,44 @@ fn changes_with_clients() -> Vec<Configuration> {
             budgets: Counts::of(&[(Proposals, 2), (Reads, 1), (Changes, 1), (GiveUps, 2)]),
             changes: &[&[MemberChange::AddLearner(NodeId(1))]],
             prelude: vec![Action::Propose { at: 0 }],
-            shows: &[VoterDemoted],
+            witnesses: &[VoterDemoted],
             ..pair("quick-others-give-up", "a membership change while clients give up")
         },
         Configuration {
             budgets: Counts::of(&[(Proposals, 2), (Changes, 1), (Elections, 1), (Heartbeats, 1)]),
             changes: &[&[MemberChange::AddLearner(NodeId(0))]],
             prelude: vec![Action::Propose { at: 0 }],
-            shows: &[VoterDemoted, JointLeaderOutside, LeaderElected],
+            witnesses: &[VoterDemoted, JointLeaderOutside, LeaderElected],
             ..pair("quick-leader-demoted", "the leader of two voters demotes itself to a learner")
         },
         Configuration {
             set: Set::Quick,
             replicas: 2,
-            founders: 1,
-            ask_anybody: true,
+            initial_voters: 1,
+            ask_followers: true,
             budgets: Counts::of(&[(Proposals, 2), (Reads, 2), (Changes, 1), (Heartbeats, 1)]),
             changes: &[&[MemberChange::AddLearner(NodeId(1))]],
             prelude: vec![Action::Propose { at: 0 }, Action::Change { at: 0 }],
-            shows: &[ReadServedAtFollower, ClientIsAnswered],
+            witnesses: &[ReadServedAtFollower, ClientIsAnswered],
             converge_every: 1,
             ..base("quick-learner-clients", "clients read and write through a learner")
         },
         Configuration {
             set: Set::Quick,
-            founders: 2,
+            initial_voters: 2,
             budgets: Counts::of(&[(Proposals, 2), (Changes, 2), (Heartbeats, 1)]),
             changes: &[&[MemberChange::AddLearner(NodeId(2))], &[MemberChange::Remove(NodeId(1))]],
             prelude: vec![Action::Propose { at: 0 }, Action::Change { at: 0 }],
-            shows: &[ClientIsAnswered],
+            witnesses: &[ClientIsAnswered],
             converge_every: 1,
             ..base("quick-bystander", "a learner stays in the cluster when a voter is removed")
         },
         Configuration {
-            ask_anybody: true,
+            ask_followers: true,
             budgets: Counts::of(&[(Proposals, 2), (Changes, 1), (Elections, 1)]),
             changes: &[&[MemberChange::Remove(NodeId(0))]],
             prelude: vec![Action::Propose { at: 0 }],
-            shows: &[LeaderRemoved, LeaderElected],
+            witnesses: &[LeaderRemoved, LeaderElected],
             ..pair("quick-left-behind", "a leader removes itself while forwarded requests are pending")
         },
     ]
@@ -542,18 +542,18 @@ fn removed_members() -> Vec<Configuration> {
                  crash n0 keeping 0
                  restart n0",
             ),
-            shows: &[SnapshotInstalled, LeaderElected],
+            witnesses: &[SnapshotInstalled, LeaderElected],
             ..pair(
                 "quick-late-farewell",
                 "a member is removed and added again, and campaigns before it learns of either change",
             )
         },
         Configuration {
-            ask_anybody: true,
+            ask_followers: true,
             budgets: Counts::of(&[(Proposals, 2), (Reads, 1), (Changes, 1), (Heartbeats, 1)]),
             changes: &[&[MemberChange::Remove(NodeId(1))]],
             prelude: vec![Action::Propose { at: 0 }],
-            shows: &[ReadServed, ReadServedAtFollower],
+            witnesses: &[ReadServed, ReadServedAtFollower],
             ..pair(
                 "quick-last-read",
                 "a read at a removed member waits for entries that the leader will no longer send",
@@ -569,7 +569,7 @@ fn changes_with_crashes_or_reads() -> Vec<Configuration> {
             sync: DiskSync::Explicit,
             budgets: Counts::of(&[(Changes, 1), (Crashes, 1), (Staleness, 1), (Elections, 1)]),
             changes: &[&[MemberChange::Remove(NodeId(0))]],
-            shows: &[JointLeaderOutside, LeaderRemoved, LeaderElected, UnsyncedWritesLost],
+            witnesses: &[JointLeaderOutside, LeaderRemoved, LeaderElected, UnsyncedWritesLost],
             ..base("removal-crash", "a crash between any two writes while a leader removes itself")
         },
         Configuration {
@@ -578,15 +578,15 @@ fn changes_with_crashes_or_reads() -> Vec<Configuration> {
             budgets: Counts::of(&[(Proposals, 1), (Changes, 2), (Crashes, 1)]),
             changes: &[&[MemberChange::AddLearner(NodeId(3))], &[MemberChange::Promote(NodeId(3))]],
             prelude: vec![Action::Propose { at: 0 }],
-            shows: &[LearnerPromoted, UnsyncedWritesLost],
+            witnesses: &[LearnerPromoted, UnsyncedWritesLost],
             ..base("learner-crash", "a crash between any two writes while a learner is promoted")
         },
         Configuration {
             budgets: Counts::of(&[(Proposals, 1), (Reads, 1), (Changes, 1), (Staleness, 1), (Elections, 1)]),
             changes: &[&[MemberChange::Remove(NodeId(2))]],
-            ask_anybody: true,
+            ask_followers: true,
             prelude: vec![Action::Propose { at: 0 }],
-            shows: &[ReadServed, ReadServedAtFollower, LeaderElected],
+            witnesses: &[ReadServed, ReadServedAtFollower, LeaderElected],
             ..base(
                 "change-reads",
                 "reads at any member while a follower is removed and the read quorum changes",

@@ -77,7 +77,7 @@ pub struct Configuration {
     /// The number of replicas.
     pub replicas: u8,
     /// The number of replicas that bootstrap the cluster. The others start with empty disks and wait to be added.
-    pub founders: u8,
+    pub initial_voters: u8,
     /// When disk writes become durable.
     pub sync: DiskSync,
     /// Whether applying entries, and loading and writing snapshots, are separate actions. Otherwise that work completes
@@ -88,7 +88,7 @@ pub struct Configuration {
     /// The order in which links deliver packets.
     pub network: Network,
     /// Whether clients may also send requests to followers, which forward them to the leader.
-    pub ask_anybody: bool,
+    pub ask_followers: bool,
     /// How often each kind of action may happen, including the setup steps.
     pub budgets: Counts,
     /// Whether states that differ only by a permutation of member ids count as one. All members must start equal.
@@ -99,9 +99,9 @@ pub struct Configuration {
     /// The commands of the proposals, in order. A proposal beyond this list puts a letter.
     pub commands: &'static [Command],
     /// The number of proposals that a client submits in one batch.
-    pub together: u8,
+    pub batch_size: u8,
     /// Whether the convergence check also runs once for each member, with that member unable to receive.
-    pub one_stays_deaf: bool,
+    pub checks_deaf_member: bool,
     /// The membership changes that the operator requests, in order. The list repeats after its last change.
     pub changes: &'static [&'static [MemberChange]],
     /// The replicas' flow-control limits.
@@ -113,7 +113,7 @@ pub struct Configuration {
     /// The setup steps after the prelude. The cluster does not quiesce, so their messages stay in flight.
     pub opening: Vec<Action>,
     /// The witnesses that an exhausted run must reach.
-    pub shows: &'static [Witness],
+    pub witnesses: &'static [Witness],
     /// Convergence is checked from every healed, quiescent state, and from one in this many other states. 0 turns the
     /// check off.
     pub converge_every: u64,
@@ -124,7 +124,7 @@ pub struct Configuration {
 impl Configuration {
     /// Leaks a copy, because every state refers to its configuration and may outlive the search. The leak is small: a
     /// run makes only a few copies.
-    pub(crate) fn kept(&self) -> &'static Configuration {
+    pub(crate) fn leaked(&self) -> &'static Configuration {
         Box::leak(Box::new(self.clone()))
     }
 
@@ -167,24 +167,24 @@ fn base(name: &'static str, reason: &'static str) -> Configuration {
         reason,
         set: Set::Ci,
         replicas: 3,
-        founders: 3,
+        initial_voters: 3,
         sync: DiskSync::Instant,
         late_work: false,
         keeps_commit: false,
         network: Network::Fifo,
-        ask_anybody: false,
+        ask_followers: false,
         budgets: Counts::default(),
         symmetry: false,
         any_successor: false,
         commands: &[],
-        together: 1,
-        one_stays_deaf: false,
+        batch_size: 1,
+        checks_deaf_member: false,
         changes: &[],
         limits: Limits::default(),
         snapshots: SnapshotPolicy::default(),
         prelude: Vec::new(),
         opening: Vec::new(),
-        shows: &[],
+        witnesses: &[],
         converge_every: 32,
         pinned: None,
     }
@@ -192,7 +192,7 @@ fn base(name: &'static str, reason: &'static str) -> Configuration {
 
 /// Two voters, in the quick set. There are so few states that convergence is checked from each one.
 fn pair(name: &'static str, reason: &'static str) -> Configuration {
-    Configuration { set: Set::Quick, replicas: 2, founders: 2, converge_every: 1, ..base(name, reason) }
+    Configuration { set: Set::Quick, replicas: 2, initial_voters: 2, converge_every: 1, ..base(name, reason) }
 }
 
 // The witnesses of propose, partition and heal: with at least two proposals, with slow disks, and with both.
@@ -299,7 +299,7 @@ pub fn all() -> Vec<Configuration> {
 
         // The check with a deaf member relies on the sample, so such a configuration keeps its own interval.
         let is_sampled = configuration.converge_every > 1;
-        if configuration.set == Set::Deep && is_sampled && !configuration.one_stays_deaf {
+        if configuration.set == Set::Deep && is_sampled && !configuration.checks_deaf_member {
             configuration.converge_every = DEEP_CONVERGE_EVERY;
         }
     }

@@ -18,15 +18,15 @@ fn propose_partition_heal() -> Vec<Configuration> {
         Configuration {
             set: Set::Quick,
             budgets: Counts::of(&[(Proposals, 2), (Partitions, 1), (Heartbeats, 1)]),
-            shows: AFTER_A_CUT_WITH_TWO,
-            one_stays_deaf: true,
+            witnesses: AFTER_A_CUT_WITH_TWO,
+            checks_deaf_member: true,
             ..converging("quick", "propose, partition and heal, with a convergence check from every state")
         },
         Configuration {
             set: Set::Quick,
             sync: DiskSync::Explicit,
             budgets: Counts::of(&[(Proposals, 1), (Partitions, 1), (Heartbeats, 1)]),
-            shows: AFTER_A_CUT_ON_DISKS,
+            witnesses: AFTER_A_CUT_ON_DISKS,
             ..converging("quick-disk", "propose, partition and heal with slow disks")
         },
         Configuration {
@@ -35,7 +35,7 @@ fn propose_partition_heal() -> Vec<Configuration> {
             budgets: Counts::of(&[(Proposals, 3), (Partitions, 1), (Heartbeats, 1)]),
             // A leader sends one append at a time until the follower has responded once.
             prelude: vec![Action::Propose { at: 0 }],
-            shows: AFTER_A_CUT_WITH_TWO_ON_DISKS,
+            witnesses: AFTER_A_CUT_WITH_TWO_ON_DISKS,
             ..converging("quick-pipeline", "several appends in flight, some of them lost")
         },
     ]
@@ -53,13 +53,13 @@ fn split_appends() -> Vec<Configuration> {
                 &[Action::Propose { at: 0 }; 3][..],
             ]
             .concat(),
-            shows: &[AppendRefused, ClientIsAnswered],
+            witnesses: &[AppendRefused, ClientIsAnswered],
             ..pair("quick-lost-again", "retransmitted appends are lost again")
         },
         Configuration {
             set: Set::Quick,
             replicas: 2,
-            founders: 1,
+            initial_voters: 1,
             // One byte less than a command and a membership change together.
             limits: Limits { append_bytes_max: 50, ..Limits::default() },
             budgets: Counts::of(&[(Proposals, 3), (Changes, 1), (Partitions, 1), (Heartbeats, 2)]),
@@ -71,7 +71,7 @@ fn split_appends() -> Vec<Configuration> {
                 Action::Propose { at: 0 },
                 Action::Heal,
             ],
-            shows: &[ClientIsAnswered],
+            witnesses: &[ClientIsAnswered],
             ..converging(
                 "quick-uneven-entries",
                 "a small, a large and a small entry that do not fit into one append",
@@ -85,32 +85,32 @@ fn more_faults() -> Vec<Configuration> {
     vec![
         Configuration {
             budgets: Counts::of(&[(Proposals, 2), (Partitions, 2), (Heartbeats, 2)]),
-            shows: AFTER_A_CUT_WITH_TWO,
-            one_stays_deaf: true,
+            witnesses: AFTER_A_CUT_WITH_TWO,
+            checks_deaf_member: true,
             ..converging("replication", "overlapping and successive partitions that lose responses")
         },
         Configuration {
             sync: DiskSync::Explicit,
             budgets: Counts::of(&[(Proposals, 2), (Partitions, 1), (Heartbeats, 1)]),
-            shows: AFTER_A_CUT_WITH_TWO_ON_DISKS,
+            witnesses: AFTER_A_CUT_WITH_TWO_ON_DISKS,
             ..converging("disk", "acknowledgement and commit under every order of disk syncs")
         },
         Configuration {
             budgets: Counts::of(&[(Proposals, 2), (Cuts, 2), (Heartbeats, 2)]),
-            shows: AFTER_A_CUT_WITH_TWO,
+            witnesses: AFTER_A_CUT_WITH_TWO,
             ..converging("one-way", "one-way link failures")
         },
         Configuration {
-            ask_anybody: true,
+            ask_followers: true,
             budgets: Counts::of(&[(Proposals, 2), (Partitions, 1), (Heartbeats, 1)]),
-            shows: AFTER_A_CUT_WITH_TWO,
+            witnesses: AFTER_A_CUT_WITH_TWO,
             ..converging("forwarding", "requests forwarded by followers, with lost requests and responses")
         },
         Configuration {
             set: Set::Quick,
             sync: DiskSync::Explicit,
             budgets: Counts::of(&[(Proposals, 1), (Partitions, 1), (Heartbeats, 1), (Crashes, 1)]),
-            shows: AFTER_A_CUT_ON_DISKS,
+            witnesses: AFTER_A_CUT_ON_DISKS,
             ..converging(
                 "quick-cut-crash",
                 "a member crashes during a partition and restarts before or after it heals",
@@ -118,10 +118,10 @@ fn more_faults() -> Vec<Configuration> {
         },
         Configuration {
             replicas: 4,
-            founders: 4,
+            initial_voters: 4,
             sync: DiskSync::Explicit,
             budgets: Counts::of(&[(Proposals, 1), (Partitions, 1), (Heartbeats, 1)]),
-            shows: AFTER_A_CUT_ON_DISKS,
+            witnesses: AFTER_A_CUT_ON_DISKS,
             ..converging("four", "an even number of voters: half is not a majority")
         },
     ]

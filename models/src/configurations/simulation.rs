@@ -24,7 +24,7 @@ fn five(name: &'static str, reason: &'static str) -> Configuration {
     Configuration {
         set: Set::Simulation,
         replicas: 5,
-        founders: 5,
+        initial_voters: 5,
         converge_every: 1024,
         ..base(name, reason)
     }
@@ -44,7 +44,7 @@ fn leader_changes() -> Vec<Configuration> {
                 (Crashes, 11),
             ]),
             prelude: all_restarted(5),
-            shows: &[
+            witnesses: &[
                 LeaderElected,
                 SplitVote,
                 TwoLeadersOfDifferentTerms,
@@ -65,7 +65,7 @@ fn leader_changes() -> Vec<Configuration> {
                 (Staleness, 6),
                 (QuorumChecks, 3),
             ]),
-            shows: &[
+            witnesses: &[
                 LeaderElected,
                 TwoLeadersOfDifferentTerms,
                 SuffixOverwritten,
@@ -83,7 +83,7 @@ fn leader_changes() -> Vec<Configuration> {
 fn members_and_clients() -> Vec<Configuration> {
     vec![
         Configuration {
-            founders: 3,
+            initial_voters: 3,
             sync: DiskSync::Explicit,
             budgets: Counts::of(&[
                 (Proposals, 4),
@@ -97,7 +97,7 @@ fn members_and_clients() -> Vec<Configuration> {
                 (QuorumChecks, 2),
             ]),
             changes: GROW_AND_SHRINK,
-            shows: &[
+            witnesses: &[
                 LearnerPromoted,
                 JointLeaderOutside,
                 LeaderRemoved,
@@ -111,7 +111,7 @@ fn members_and_clients() -> Vec<Configuration> {
             )
         },
         Configuration {
-            ask_anybody: true,
+            ask_followers: true,
             budgets: Counts::of(&[
                 (Proposals, 5),
                 (Retries, 3),
@@ -125,7 +125,7 @@ fn members_and_clients() -> Vec<Configuration> {
             ]),
             commands: SESSION,
             prelude: vec![Action::Propose { at: 0 }],
-            shows: &[
+            witnesses: &[
                 ReadServed,
                 ReadServedAtFollower,
                 ReadServedInALaterTerm,
@@ -154,12 +154,12 @@ fn snapshot_transfers() -> Vec<Configuration> {
                 (Staleness, 6),
                 (QuorumChecks, 2),
             ]),
-            shows: &[ChunkStaged, SnapshotInstalled, RestartedFromSnapshot, SuffixOverwritten],
+            witnesses: &[ChunkStaged, SnapshotInstalled, RestartedFromSnapshot, SuffixOverwritten],
             ..five("five-snapshots", "followers need snapshots, across several terms and crashes")
         },
         Configuration {
             late_work: true,
-            ask_anybody: true,
+            ask_followers: true,
             budgets: Counts::of(&[
                 (Proposals, 5),
                 (Reads, 2),
@@ -169,7 +169,7 @@ fn snapshot_transfers() -> Vec<Configuration> {
                 (Elections, 3),
                 (Staleness, 4),
             ]),
-            shows: &[SnapshotInstalled, SnapshotBeforeWork, LedBeforeApplied, ReadServedInALaterTerm],
+            witnesses: &[SnapshotInstalled, SnapshotBeforeWork, LedBeforeApplied, ReadServedInALaterTerm],
             ..five("five-late-work", "slow state machines and snapshot files, across several terms")
         },
     ]
@@ -191,16 +191,16 @@ fn unordered_links() -> Vec<Configuration> {
                 (Transfers, 1),
                 (TransferTimers, 1),
             ]),
-            shows: &[LeaderElected, StaleMessage, SuffixOverwritten, AppendRefused, TransferCompleted],
+            witnesses: &[LeaderElected, StaleMessage, SuffixOverwritten, AppendRefused, TransferCompleted],
             ..five("five-disorder", "duplicated, lost and reordered messages, across several terms")
         },
         Configuration {
             replicas: 4,
-            founders: 3,
+            initial_voters: 3,
             sync: DiskSync::Explicit,
             network: Network::Unordered,
             late_work: true,
-            ask_anybody: true,
+            ask_followers: true,
             limits: Limits { chunk_bytes_max: CHUNK_BYTES, ..Limits::default() },
             budgets: Counts::of(&[
                 (Proposals, 6),
@@ -225,7 +225,7 @@ fn unordered_links() -> Vec<Configuration> {
                 &[MemberChange::Promote(NodeId(3)), MemberChange::Remove(NodeId(0))],
             ],
             prelude: vec![Action::Propose { at: 0 }, Action::Change { at: 0 }],
-            shows: &[
+            witnesses: &[
                 ReadServedInALaterTerm,
                 SnapshotInstalled,
                 TransferCompleted,

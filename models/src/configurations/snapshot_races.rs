@@ -28,9 +28,9 @@ pub(super) fn all() -> Vec<Configuration> {
 fn with_learner(name: &'static str, reason: &'static str) -> Configuration {
     Configuration {
         replicas: 2,
-        founders: 1,
+        initial_voters: 1,
         changes: &[&[MemberChange::AddLearner(NodeId(1))]],
-        shows: &[ClientIsAnswered],
+        witnesses: &[ClientIsAnswered],
         converge_every: 1,
         ..chunked(name, reason)
     }
@@ -98,7 +98,7 @@ fn disturbed_snapshots() -> Vec<Configuration> {
             budgets: Counts::of(&[(Proposals, 1), (Changes, 1), (Compactions, 1), (Crashes, 1)]),
             changes: &[&[MemberChange::AddLearner(NodeId(3)), MemberChange::Remove(NodeId(2))]],
             prelude: vec![Action::Propose { at: 0 }],
-            shows: &[RestartedFromSnapshot, SnapshotInstalled],
+            witnesses: &[RestartedFromSnapshot, SnapshotInstalled],
             ..chunked("snapshot-joint", "a snapshot during a membership change, followed by a crash")
         },
         Configuration {
@@ -113,7 +113,7 @@ fn disturbed_snapshots() -> Vec<Configuration> {
                 (Heartbeats, 1),
             ]),
             prelude: vec![Action::Propose { at: 0 }, Action::Compact { id: 0 }],
-            shows: &[SnapshotInstalled, ChunkStaged],
+            witnesses: &[SnapshotInstalled, ChunkStaged],
             ..with_learner(
                 "quick-many-chunks",
                 "a snapshot transfer restarts after the receiver has staged some chunks",
@@ -121,7 +121,7 @@ fn disturbed_snapshots() -> Vec<Configuration> {
         },
         Configuration {
             set: Set::Quick,
-            one_stays_deaf: true,
+            checks_deaf_member: true,
             budgets: Counts::of(&[(Proposals, 1), (Partitions, 1), (Compactions, 1), (Heartbeats, 1)]),
             prelude: vec![
                 Action::Partition { id: 2 },
@@ -129,7 +129,7 @@ fn disturbed_snapshots() -> Vec<Configuration> {
                 Action::Compact { id: 0 },
                 Action::Heal,
             ],
-            shows: &[SnapshotInstalled],
+            witnesses: &[SnapshotInstalled],
             converge_every: 1,
             ..chunked("quick-snapshot-and-deaf", "any one member stops receiving during a snapshot transfer")
         },
@@ -138,7 +138,7 @@ fn disturbed_snapshots() -> Vec<Configuration> {
             late_work: true,
             budgets: Counts::of(&[(Proposals, 1), (Compactions, 1), (Changes, 1)]),
             prelude: vec![Action::Propose { at: 0 }],
-            shows: &[SnapshotInstalled],
+            witnesses: &[SnapshotInstalled],
             ..with_learner(
                 "quick-members-of-then",
                 "the membership changes while a snapshot of the earlier state is being taken",
@@ -168,7 +168,7 @@ fn overlapping_snapshots() -> Vec<Configuration> {
                 Action::Compact { id: 0 },
                 Action::Heal,
             ],
-            shows: &[SnapshotInstalled],
+            witnesses: &[SnapshotInstalled],
             ..with_learner(
                 "quick-overtaken-snapshot",
                 "a newer snapshot arrives while the receiver writes its own",
@@ -186,7 +186,7 @@ fn overlapping_snapshots() -> Vec<Configuration> {
                 (Damages, 1),
             ]),
             prelude: vec![Action::Propose { at: 0 }, Action::Compact { id: 0 }],
-            shows: &[SnapshotInstalled, SnapshotRejected],
+            witnesses: &[SnapshotInstalled, SnapshotRejected],
             ..with_learner("quick-late-rejection", "a snapshot is found corrupt while a newer one arrives")
         },
     ]
@@ -223,7 +223,7 @@ fn elections_during_transfers() -> Vec<Configuration> {
                  deliver Heartbeat n0→n2
                  deliver HeartbeatResponse n2→n0",
             ),
-            shows: &[SnapshotInstalled, SnapshotRejected, LeaderElected],
+            witnesses: &[SnapshotInstalled, SnapshotRejected, LeaderElected],
             converge_every: 1,
             ..chunked("quick-leader-installs", "a member is elected while it verifies a received snapshot")
         },
@@ -239,7 +239,7 @@ fn elections_during_transfers() -> Vec<Configuration> {
             ]),
             prelude: actions("partition n2\n propose at n0\n compact n1\n propose at n0\n compact n0"),
             opening: actions("heal\n fire Heartbeat of n0"),
-            shows: &[SnapshotInstalled, ChunkStaged, LeaderElected],
+            witnesses: &[SnapshotInstalled, ChunkStaged, LeaderElected],
             converge_every: 1,
             ..chunked(
                 "quick-older-snapshot",

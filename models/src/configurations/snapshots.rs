@@ -36,7 +36,7 @@ fn catching_up() -> Vec<Configuration> {
         Configuration {
             set: Set::Quick,
             budgets: Counts::of(&[(Proposals, 1), (Partitions, 1), (Compactions, 1), (Heartbeats, 1)]),
-            shows: &[SnapshotInstalled, ChunkStaged],
+            witnesses: &[SnapshotInstalled, ChunkStaged],
             ..chunked("quick-snapshot", "a follower receives a snapshot in chunks after a partition")
         },
         Configuration {
@@ -48,20 +48,20 @@ fn catching_up() -> Vec<Configuration> {
                 (Compactions, 1),
                 (Heartbeats, 1),
             ]),
-            shows: &[SnapshotInstalled, SnapshotOverConflict, ChunkStaged],
+            witnesses: &[SnapshotInstalled, SnapshotOverConflict, ChunkStaged],
             ..chunked("snapshot", "a snapshot for a deposed leader, whose log conflicts with it")
         },
         Configuration {
             set: Set::Quick,
             late_work: true,
             budgets: Counts::of(&[(Proposals, 1), (Partitions, 1), (Compactions, 1), (Heartbeats, 1)]),
-            shows: &[SnapshotInstalled, ChunkStaged],
+            witnesses: &[SnapshotInstalled, ChunkStaged],
             ..chunked("quick-late-work", "a slow state machine and slow snapshot files")
         },
         Configuration {
             set: Set::Quick,
             replicas: 2,
-            founders: 1,
+            initial_voters: 1,
             limits: Limits { append_entries_max: 1, ..Limits::default() },
             budgets: Counts::of(&[
                 (Proposals, 2),
@@ -72,7 +72,7 @@ fn catching_up() -> Vec<Configuration> {
             ]),
             changes: &[&[MemberChange::AddLearner(NodeId(1))]],
             prelude: vec![Action::Propose { at: 0 }],
-            shows: &[RestartedFromSnapshot],
+            witnesses: &[RestartedFromSnapshot],
             converge_every: 1,
             ..chunked(
                 "quick-early-snapshot",
@@ -82,12 +82,12 @@ fn catching_up() -> Vec<Configuration> {
         Configuration {
             set: Set::Quick,
             replicas: 2,
-            founders: 1,
+            initial_voters: 1,
             late_work: true,
             budgets: Counts::of(&[(Proposals, 1), (Compactions, 1), (Changes, 1), (Heartbeats, 3)]),
             changes: &[&[MemberChange::AddLearner(NodeId(1))]],
             prelude: vec![Action::Propose { at: 0 }, Action::Compact { id: 0 }],
-            shows: &[SnapshotInstalled, ChunkStaged],
+            witnesses: &[SnapshotInstalled, ChunkStaged],
             converge_every: 1,
             ..chunked("quick-slow-install", "heartbeats while a snapshot is verified")
         },
@@ -100,12 +100,12 @@ fn lagging_state_machines() -> Vec<Configuration> {
         Configuration {
             late_work: true,
             budgets: Counts::of(&[(Proposals, 1), (Reads, 2), (Heartbeats, 1)]),
-            shows: &[ReadServed],
+            witnesses: &[ReadServed],
             ..chunked_pair("quick-late-reads", "two reads and a write with a slow state machine")
         },
         Configuration {
             set: Set::Quick,
-            ask_anybody: true,
+            ask_followers: true,
             budgets: Counts::of(&[
                 (Proposals, 3),
                 (Reads, 1),
@@ -122,14 +122,14 @@ fn lagging_state_machines() -> Vec<Configuration> {
                 Action::Compact { id: 0 },
                 Action::Heal,
             ],
-            shows: &[SnapshotInstalled, ReadServedAtFollower],
+            witnesses: &[SnapshotInstalled, ReadServedAtFollower],
             ..chunked("quick-snapshot-reads", "reads and a write at a follower that installs a snapshot")
         },
         Configuration {
             set: Set::Deep,
             late_work: true,
             budgets: Counts::of(&[(Proposals, 2), (Partitions, 1), (Compactions, 2), (Heartbeats, 1)]),
-            shows: &[SnapshotInstalled, ChunkStaged, SnapshotBeforeWork],
+            witnesses: &[SnapshotInstalled, ChunkStaged, SnapshotBeforeWork],
             ..chunked(
                 "late-work",
                 "a snapshot arrives before earlier entries are applied or an earlier snapshot is loaded",
@@ -138,14 +138,14 @@ fn lagging_state_machines() -> Vec<Configuration> {
         Configuration {
             late_work: true,
             budgets: Counts::of(&[(Proposals, 1), (Compactions, 1), (Staleness, 1), (Elections, 1)]),
-            shows: &[LeaderElected, LedBeforeApplied],
+            witnesses: &[LeaderElected, LedBeforeApplied],
             ..chunked("late-work-election", "a leader is elected before it has applied its log")
         },
         Configuration {
             late_work: true,
-            ask_anybody: true,
+            ask_followers: true,
             budgets: Counts::of(&[(Proposals, 1), (Reads, 1)]),
-            shows: &[ReadServed, ReadServedAtFollower],
+            witnesses: &[ReadServed, ReadServedAtFollower],
             ..chunked("late-reads", "reads at any member wait for their index to be applied")
         },
     ]
@@ -164,14 +164,14 @@ fn link_and_disk_faults() -> Vec<Configuration> {
                 (Drops, 1),
                 (Heartbeats, 1),
             ]),
-            shows: &[SnapshotInstalled, ChunkStaged],
+            witnesses: &[SnapshotInstalled, ChunkStaged],
             ..chunked("disorderly-snapshot", "snapshot chunks that are lost, duplicated and reordered")
         },
         Configuration {
             sync: DiskSync::Explicit,
             late_work: true,
             budgets: Counts::of(&[(Proposals, 2), (Compactions, 1), (Crashes, 1)]),
-            shows: &[RestartedFromSnapshot, UnsyncedWritesLost, WorkLost],
+            witnesses: &[RestartedFromSnapshot, UnsyncedWritesLost, WorkLost],
             ..chunked(
                 "late-work-crash",
                 "a crash between taking a snapshot, writing its file and logging its record",
@@ -180,14 +180,14 @@ fn link_and_disk_faults() -> Vec<Configuration> {
         Configuration {
             sync: DiskSync::Explicit,
             budgets: Counts::of(&[(Proposals, 2), (Compactions, 1), (Crashes, 1), (Heartbeats, 1)]),
-            shows: &[RestartedFromSnapshot, UnsyncedWritesLost],
+            witnesses: &[RestartedFromSnapshot, UnsyncedWritesLost],
             ..chunked("snapshot-crash", "a crash between a snapshot, its log record and the entries after it")
         },
         Configuration {
             sync: DiskSync::Explicit,
             limits: Limits::default(),
             budgets: Counts::of(&[(Proposals, 2), (Compactions, 1), (QuorumChecks, 1), (Heartbeats, 1)]),
-            shows: &[SnapshotInstalled, CommittedBeforeLoaded],
+            witnesses: &[SnapshotInstalled, CommittedBeforeLoaded],
             ..chunked(
                 "snapshot-slow-disk",
                 "a snapshot for a follower that has the entries, but whose slow disk delays its responses",
@@ -196,7 +196,7 @@ fn link_and_disk_faults() -> Vec<Configuration> {
         Configuration {
             set: Set::Quick,
             replicas: 2,
-            founders: 1,
+            initial_voters: 1,
             sync: DiskSync::Explicit,
             limits: Limits::default(),
             budgets: Counts::of(&[
@@ -208,7 +208,7 @@ fn link_and_disk_faults() -> Vec<Configuration> {
             ]),
             changes: &[&[MemberChange::AddLearner(NodeId(1))]],
             prelude: vec![Action::Propose { at: 0 }, Action::Change { at: 0 }],
-            shows: &[SnapshotInstalled, CommittedBeforeLoaded],
+            witnesses: &[SnapshotInstalled, CommittedBeforeLoaded],
             ..chunked(
                 "quick-slow-learner",
                 "a snapshot for a learner that has the entries, but whose slow disk delays its responses",
@@ -241,7 +241,7 @@ fn overtaken_by_snapshots() -> Vec<Configuration> {
                 Action::Compact { id: 1 },
                 Action::Heal,
             ],
-            shows: &[SnapshotInstalled],
+            witnesses: &[SnapshotInstalled],
             converge_every: 1,
             ..chunked(
                 "quick-silent-snapshot",
@@ -252,11 +252,11 @@ fn overtaken_by_snapshots() -> Vec<Configuration> {
             set: Set::Quick,
             sync: DiskSync::Explicit,
             limits: Limits::default(),
-            together: 4,
+            batch_size: 4,
             budgets: Counts::of(&[(Proposals, 8), (Partitions, 1), (Heartbeats, 2), (Crashes, 1)]),
             snapshots: SnapshotPolicy { every_entries: 1, ..SnapshotPolicy::default() },
             prelude: vec![Action::Partition { id: 2 }, Action::Propose { at: 0 }, Action::Heal],
-            shows: &[SnapshotOverSnapshot, RestartedFromSnapshot, UnsyncedWritesLost],
+            witnesses: &[SnapshotOverSnapshot, RestartedFromSnapshot, UnsyncedWritesLost],
             ..chunked(
                 "snapshot-twice",
                 "a newer snapshot arrives before the older one's log record is durable, with a crash",
@@ -285,7 +285,7 @@ fn conflicting_logs() -> Vec<Configuration> {
                 Action::Fire { id: 1, timer: Timer::Election },
                 Action::Compact { id: 1 },
             ],
-            shows: &[SnapshotInstalled, SnapshotOverConflict],
+            witnesses: &[SnapshotInstalled, SnapshotOverConflict],
             ..chunked("quick-snapshot-over-tail", "a snapshot replaces a longer log that is not yet synced")
         },
         Configuration {
@@ -306,7 +306,7 @@ fn conflicting_logs() -> Vec<Configuration> {
                 vec![Action::Fire { id: 1, timer: Timer::Election }, Action::Compact { id: 1 }],
             ]
             .concat(),
-            shows: &[SnapshotInstalled, SnapshotOverConflict],
+            witnesses: &[SnapshotInstalled, SnapshotOverConflict],
             converge_every: 1,
             ..chunked(
                 "quick-snapshot-over-change",
@@ -335,7 +335,7 @@ fn corruption() -> Vec<Configuration> {
                 Action::Compact { id: 0 },
                 Action::Heal,
             ],
-            shows: &[SnapshotInstalled, ChunkStaged, SnapshotRejected],
+            witnesses: &[SnapshotInstalled, ChunkStaged, SnapshotRejected],
             converge_every: 1,
             ..chunked("quick-damage", "a crash or corruption while snapshot chunks arrive")
         },
@@ -357,7 +357,7 @@ fn corruption() -> Vec<Configuration> {
                 Action::Compact { id: 0 },
                 Action::Heal,
             ],
-            shows: &[SnapshotInstalled, ChunkStaged, SnapshotRejected],
+            witnesses: &[SnapshotInstalled, ChunkStaged, SnapshotRejected],
             converge_every: 1,
             ..chunked(
                 "quick-late-damage",
@@ -373,7 +373,7 @@ fn retained_entries() -> Vec<Configuration> {
         Configuration {
             budgets: Counts::of(&[(Proposals, 2), (Partitions, 1), (Staleness, 1), (Elections, 1)]),
             snapshots: SnapshotPolicy { every_entries: 1, keep_entries: 1, ..SnapshotPolicy::default() },
-            shows: &[KeptEntrySent, SnapshotInstalled, LeaderElected],
+            witnesses: &[KeptEntrySent, SnapshotInstalled, LeaderElected],
             ..chunked(
                 "kept-entries",
                 "the log retains one entry before each snapshot, for followers that lag slightly",
@@ -387,7 +387,7 @@ fn retained_entries() -> Vec<Configuration> {
             prelude: actions(
                 "partition n2\n propose at n0\n propose at n0\n propose at n0\n propose at n0\n heal",
             ),
-            shows: &[SnapshotInstalled],
+            witnesses: &[SnapshotInstalled],
             ..chunked(
                 "quick-own-after-installed",
                 "a member takes a snapshot after installing one, and lacks the entries that it should retain",
@@ -398,7 +398,7 @@ fn retained_entries() -> Vec<Configuration> {
             keeps_commit: true,
             budgets: Counts::of(&[(Proposals, 3), (Crashes, 2), (Elections, 1)]),
             snapshots: SnapshotPolicy { every_entries: 2, keep_entries: 1, ..SnapshotPolicy::default() },
-            shows: &[RestartedFromSnapshot, RestartedWithCommitted],
+            witnesses: &[RestartedFromSnapshot, RestartedWithCommitted],
             ..chunked_pair(
                 "quick-kept-restart",
                 "a member restarts with a snapshot, a retained entry and a later commit index",
@@ -407,7 +407,7 @@ fn retained_entries() -> Vec<Configuration> {
         Configuration {
             budgets: Counts::of(&[(Proposals, 5), (Compactions, 2)]),
             snapshots: SnapshotPolicy { keep_entries: 9, log_bytes: 1, ..SnapshotPolicy::default() },
-            shows: &[ClientIsAnswered],
+            witnesses: &[ClientIsAnswered],
             ..chunked_pair(
                 "quick-snapshots-near",
                 "a second snapshot soon after one whose retained log was limited by bytes",
@@ -423,7 +423,7 @@ fn automatic_snapshots() -> Vec<Configuration> {
             limits: Limits::default(),
             budgets: Counts::of(&[(Proposals, 6), (Partitions, 1), (Heartbeats, 1)]),
             snapshots: SnapshotPolicy { every_entries: 2, by_size: true, log_bytes: 100, keep_entries: 1 },
-            shows: &[SnapshotInstalled],
+            witnesses: &[SnapshotInstalled],
             ..chunked_pair(
                 "quick-snapshot-by-size",
                 "a snapshot is triggered when the log grows as large as the previous snapshot",
@@ -450,7 +450,7 @@ fn automatic_snapshots() -> Vec<Configuration> {
                  deliver AppendAccepted n1→n0
                  work of n0's machine",
             ),
-            shows: &[SnapshotInstalled],
+            witnesses: &[SnapshotInstalled],
             converge_every: 1,
             ..chunked(
                 "quick-kept-entry",

@@ -19,7 +19,7 @@ fn basic_transfers() -> Vec<Configuration> {
         Configuration {
             set: Set::Quick,
             budgets: Counts::of(&[(Transfers, 2), (TransferTimers, 1)]),
-            shows: &[TransferCompleted],
+            witnesses: &[TransferCompleted],
             ..base("quick-transfer", "a leadership transfer completes or times out")
         },
         Configuration {
@@ -28,12 +28,12 @@ fn basic_transfers() -> Vec<Configuration> {
             budgets: Counts::of(&[(Proposals, 2), (Transfers, 2), (TransferTimers, 1), (Changes, 1)]),
             changes: &[&[MemberChange::AddLearner(NodeId(2))]],
             prelude: vec![Action::Propose { at: 0 }, Action::Change { at: 0 }],
-            shows: &[TransferCompleted, ClientIsAnswered],
+            witnesses: &[TransferCompleted, ClientIsAnswered],
             ..pair("quick-odd-successor", "leadership transfers to the leader itself and to a learner")
         },
         Configuration {
             budgets: Counts::of(&[(Proposals, 1), (Reads, 1), (Transfers, 1), (GiveUps, 1)]),
-            shows: &[TransferCompleted, CommittedThoughGivenUp],
+            witnesses: &[TransferCompleted, CommittedThoughGivenUp],
             ..pair("quick-transfer-given-up", "a client gives up during a leadership transfer")
         },
         Configuration {
@@ -44,7 +44,7 @@ fn basic_transfers() -> Vec<Configuration> {
                 (Partitions, 1),
                 (Heartbeats, 1),
             ]),
-            shows: &[TransferCompleted],
+            witnesses: &[TransferCompleted],
             ..pair("quick-lost-transfer", "the TimeoutNow message of a leadership transfer is lost")
         },
     ]
@@ -58,14 +58,14 @@ fn changing_targets() -> Vec<Configuration> {
             budgets: Counts::of(&[(Proposals, 1), (Transfers, 2), (TransferTimers, 1), (Changes, 1)]),
             changes: &[&[MemberChange::Remove(NodeId(1))]],
             prelude: vec![Action::Propose { at: 0 }],
-            shows: &[TransferCompleted],
+            witnesses: &[TransferCompleted],
             ..pair("quick-late-transfer", "the transfer target is removed before TimeoutNow arrives")
         },
         Configuration {
             budgets: Counts::of(&[(Proposals, 2), (Transfers, 1), (TransferTimers, 1), (Changes, 1)]),
             changes: &[&[MemberChange::AddLearner(NodeId(1))]],
             prelude: vec![Action::Propose { at: 0 }],
-            shows: &[TransferCompleted, VoterDemoted],
+            witnesses: &[TransferCompleted, VoterDemoted],
             ..pair("quick-demoted-target", "the transfer target is being demoted to a learner")
         },
         Configuration {
@@ -73,13 +73,13 @@ fn changing_targets() -> Vec<Configuration> {
             budgets: Counts::of(&[(Proposals, 1), (Transfers, 1), (TransferTimers, 1), (Changes, 1)]),
             changes: &[&[MemberChange::AddLearner(NodeId(1))]],
             prelude: vec![Action::Propose { at: 0 }],
-            shows: &[TransferCompleted, VoterDemoted],
+            witnesses: &[TransferCompleted, VoterDemoted],
             ..pair("quick-late-demotion", "the transfer target is already a learner when TimeoutNow arrives")
         },
         Configuration {
             set: Set::Quick,
             replicas: 2,
-            founders: 1,
+            initial_voters: 1,
             budgets: Counts::of(&[
                 (Proposals, 1),
                 (Transfers, 1),
@@ -89,7 +89,7 @@ fn changing_targets() -> Vec<Configuration> {
             ]),
             changes: &[&[MemberChange::AddLearner(NodeId(1))], &[MemberChange::Promote(NodeId(1))]],
             prelude: vec![Action::Propose { at: 0 }, Action::Change { at: 0 }],
-            shows: &[TransferCompleted, LearnerPromoted],
+            witnesses: &[TransferCompleted, LearnerPromoted],
             converge_every: 1,
             ..base(
                 "quick-idle-change",
@@ -114,7 +114,7 @@ fn lagging_members() -> Vec<Configuration> {
                 (TransferTimers, 1),
             ]),
             prelude: actions("partition n2\n propose at n0\n compact n0\n heal"),
-            shows: &[TransferCompleted, SnapshotInstalled],
+            witnesses: &[TransferCompleted, SnapshotInstalled],
             converge_every: 1,
             ..base("quick-heir-behind", "a leadership transfer to a member that needs a snapshot")
         },
@@ -126,24 +126,24 @@ fn lagging_members() -> Vec<Configuration> {
                 (Transfers, 1),
                 (TransferTimers, 1),
             ]),
-            shows: &[TransferCompleted, DeposedByCheckQuorum],
+            witnesses: &[TransferCompleted, DeposedByCheckQuorum],
             ..pair("quick-unheard-transfer", "a partitioned leader starts a leadership transfer")
         },
         Configuration {
             network: Network::Unordered,
-            ask_anybody: true,
+            ask_followers: true,
             budgets: Counts::of(&[(Proposals, 1), (Duplicates, 1), (Transfers, 1), (TransferTimers, 1)]),
-            shows: &[TransferCompleted, ClientIsAnswered],
+            witnesses: &[TransferCompleted, ClientIsAnswered],
             ..pair("quick-doubled-transfer", "a duplicated request during a leadership transfer")
         },
         Configuration {
             set: Set::Quick,
-            ask_anybody: true,
+            ask_followers: true,
             budgets: Counts::of(&[(Proposals, 2), (Reads, 1), (Transfers, 1), (TransferTimers, 1)]),
             // The target becomes leader before it has learned the commit index.
             limits: Limits { eager_commit: false, ..Limits::default() },
             prelude: vec![Action::Propose { at: 0 }],
-            shows: &[
+            witnesses: &[
                 TransferCompleted,
                 ReadServed,
                 ReadServedAtFollower,
@@ -161,14 +161,14 @@ fn competing_elections() -> Vec<Configuration> {
         Configuration {
             set: Set::Quick,
             budgets: Counts::of(&[(Transfers, 1), (Staleness, 1), (Elections, 1)]),
-            shows: &[TransferCompleted, TwoLeadersOfDifferentTerms],
+            witnesses: &[TransferCompleted, TwoLeadersOfDifferentTerms],
             converge_every: 1,
             ..base("quick-other-successor", "a member other than the transfer target wins the election")
         },
         Configuration {
             network: Network::Unordered,
             budgets: Counts::of(&[(Transfers, 1), (Duplicates, 1), (Staleness, 1), (Elections, 1)]),
-            shows: &[TransferCompleted],
+            witnesses: &[TransferCompleted],
             ..pair("quick-late-call", "TimeoutNow reaches the transfer target in a later term")
         },
         Configuration {
@@ -181,7 +181,7 @@ fn competing_elections() -> Vec<Configuration> {
             ]),
             prelude: vec![Action::Propose { at: 0 }],
             opening: n1_is_elected(),
-            shows: &[ReadServed, StaleReadRefused],
+            witnesses: &[ReadServed, StaleReadRefused],
             ..base("deposed-transfer", "a read at a deposed leader that starts a leadership transfer")
         },
     ]
@@ -192,19 +192,19 @@ fn transfers_with_faults() -> Vec<Configuration> {
     vec![
         Configuration {
             budgets: Counts::of(&[(Proposals, 2), (Transfers, 1), (TransferTimers, 1), (Partitions, 1)]),
-            shows: &[TransferCompleted, TwoLeadersOfDifferentTerms, SuffixOverwritten],
+            witnesses: &[TransferCompleted, TwoLeadersOfDifferentTerms, SuffixOverwritten],
             ..base("transfer", "a leadership transfer with proposals and a partition")
         },
         Configuration {
             sync: DiskSync::Explicit,
             budgets: Counts::of(&[(Proposals, 1), (Transfers, 1), (TransferTimers, 1), (Crashes, 1)]),
-            shows: &[TransferCompleted, UnsyncedWritesLost],
+            witnesses: &[TransferCompleted, UnsyncedWritesLost],
             ..base("transfer-crash", "a crash between any two writes of a leadership transfer")
         },
         Configuration {
             budgets: Counts::of(&[(Proposals, 1), (Changes, 1), (Transfers, 1), (TransferTimers, 1)]),
             changes: &[&[MemberChange::Remove(NodeId(1))]],
-            shows: &[TransferCompleted],
+            witnesses: &[TransferCompleted],
             ..base(
                 "change-transfer",
                 "a leadership transfer during a membership change, possibly to the member being removed",

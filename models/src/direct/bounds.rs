@@ -17,7 +17,7 @@ impl Configuration {
     /// What the setup steps spend of each budget.
     #[must_use]
     fn spent_before(&self) -> Counts {
-        environment::found(&mut Memo::<Shipped>::new(Stepping::Memoised), self.kept()).spent
+        environment::initial_state(&mut Memo::<Shipped>::new(Stepping::Memoised), self.leaked()).spent
     }
 
     /// What the setup steps leave of each budget, as [`with`](Configuration::with) takes it.
@@ -28,13 +28,13 @@ impl Configuration {
 
     /// The witnesses that the configuration of this name requires, if a lowered budget has waived them.
     pub(crate) fn waived_witnesses(&self) -> &'static [Witness] {
-        if self.pinned.is_some() || !self.shows.is_empty() {
+        if self.pinned.is_some() || !self.witnesses.is_empty() {
             return &[];
         }
         let is_lowered = |original: &Configuration| {
             Budget::ALL.into_iter().any(|budget| self.budgets.get(budget) < original.budgets.get(budget))
         };
-        named(self.name).filter(is_lowered).map_or(&[], |original| original.shows)
+        named(self.name).filter(is_lowered).map_or(&[], |original| original.witnesses)
     }
 
     /// Returns this configuration with `number` actions of `budget` allowed after the setup steps.
@@ -55,10 +55,16 @@ impl Configuration {
             return Err(format!("at most {room} {} are possible in {}", budget.name(), self.name));
         }
         let bound = before + number;
-        let shows = if bound < self.budgets.get(budget) { &[] } else { self.shows };
+        let witnesses = if bound < self.budgets.get(budget) { &[] } else { self.witnesses };
         // A transfer names its target, which breaks the symmetry.
         let symmetry = self.symmetry && (budget != Budget::Transfers || number == 0);
-        Ok(Configuration { budgets: self.budgets.with(budget, bound), shows, symmetry, pinned: None, ..self })
+        Ok(Configuration {
+            budgets: self.budgets.with(budget, bound),
+            witnesses,
+            symmetry,
+            pinned: None,
+            ..self
+        })
     }
 
     /// The budgets that differ from those of the named configuration, as [`with`](Configuration::with) takes them.

@@ -41,7 +41,7 @@ use crate::inputs::actions::Action;
 use crate::inputs::budgets::{Budget, Counts};
 use crate::inputs::requests;
 use crate::properties::witnesses::Witness;
-use crate::properties::{Broken, CONVERGENCE};
+use crate::properties::{CONVERGENCE, PropertyFailure};
 
 /// The number of rounds within which the replicas must converge.
 ///
@@ -64,9 +64,9 @@ pub(crate) fn is_checked<P: Subject>(state: &State<P>, number: u64) -> bool {
 /// # Errors
 /// The replicas do not converge in time, or a step of a run violates a property.
 #[inline(never)]
-pub fn healed<P: Subject>(memo: &mut Memo<P>, state: &State<P>) -> Result<u32, Broken> {
+pub fn healed<P: Subject>(memo: &mut Memo<P>, state: &State<P>) -> Result<u32, PropertyFailure> {
     // These runs exceed the budgets, so their witnesses must not count for the configuration.
-    let (most, _) = memo.ahead(|memo| {
+    let (most, _) = memo.look_ahead(|memo| {
         let rounds = runs(state).map(|deaf| match run_on(memo, &mut state.clone(), deaf)? {
             1.. if is_undisturbed(state, deaf) => {
                 Err(stuck("no message was lost, but the replicas needed a heartbeat to converge"))
@@ -75,7 +75,7 @@ pub fn healed<P: Subject>(memo: &mut Memo<P>, state: &State<P>) -> Result<u32, B
         });
         rounds.reduce(|one, other| Ok(one?.max(other?))).expect("there is one run")
     });
-    most.map_err(|broken| Broken {
+    most.map_err(|broken| PropertyFailure {
         detail: format!("after healing, with no further faults: {}", broken.detail),
         ..broken
     })
@@ -83,7 +83,7 @@ pub fn healed<P: Subject>(memo: &mut Memo<P>, state: &State<P>) -> Result<u32, B
 
 /// The fair runs to make from a state. Each item is the member that stays deaf in that run, if any.
 pub(crate) fn runs<P: Subject>(state: &State<P>) -> impl Iterator<Item = Option<usize>> + use<P> {
-    let deaf = if state.configuration.one_stays_deaf { state.count() } else { 0 };
+    let deaf = if state.configuration.checks_deaf_member { state.count() } else { 0 };
     std::iter::once(None).chain((0..deaf).map(Some))
 }
 
@@ -94,7 +94,7 @@ pub(crate) fn run_on<P: Subject>(
     memo: &mut Memo<P>,
     state: &mut State<P>,
     deaf: Option<usize>,
-) -> Result<u32, Broken> {
+) -> Result<u32, PropertyFailure> {
     act(memo, DiskSync::Instant, state, Action::Heal)?;
     if let Some(deaf) = deaf {
         for from in (0..state.count()).filter(|from| *from != deaf) {
@@ -160,7 +160,7 @@ fn finish_run<P: Subject>(
     memo: &mut Memo<P>,
     state: &mut State<P>,
     deaf: Option<usize>,
-) -> Result<u32, Broken> {
+) -> Result<u32, PropertyFailure> {
     match make_progress(memo, state, deaf) {
         Err(broken)
             if broken.property == CONVERGENCE && deaf.is_some_and(|deaf| quorum_needs(state, deaf)) =>
@@ -189,7 +189,7 @@ fn make_progress<P: Subject>(
     memo: &mut Memo<P>,
     state: &mut State<P>,
     deaf: Option<usize>,
-) -> Result<u32, Broken> {
+) -> Result<u32, PropertyFailure> {
     let rounds = until_converged(memo, state, deaf)?;
     let Some(leader) = leader(state) else { return Err(stuck("no leader is elected")) };
 
@@ -207,7 +207,7 @@ fn make_progress<P: Subject>(
     // A state can track only `READS_MAX` reads.
     if usize::from(state.spent.get(Budget::Reads)) < READS_MAX {
         let leader = self::leader(state).expect("a converged cluster has a leader");
-        let (read, shown) = memo.ahead(|memo| {
+        let (read, shown) = memo.look_ahead(|memo| {
             act(memo, DiskSync::Instant, state, Action::Read { at: leader })?;
             until_converged(memo, state, deaf)
         });
@@ -224,7 +224,7 @@ fn until_converged<P: Subject>(
     memo: &mut Memo<P>,
     state: &mut State<P>,
     deaf: Option<usize>,
-) -> Result<u32, Broken> {
+) -> Result<u32, PropertyFailure> {
     for round in 0..=ROUNDS_MAX {
         settle(memo, state)?;
         match check(state, deaf) {
@@ -243,7 +243,11 @@ fn leader<P: Subject>(state: &State<P>) -> Option<usize> {
 }
 
 /// Fires the timers of one round.
-fn fire_timers<P: Subject>(memo: &mut Memo<P>, state: &mut State<P>, round: u32) -> Result<(), Broken> {
+fn fire_timers<P: Subject>(
+    memo: &mut Memo<P>,
+    state: &mut State<P>,
+    round: u32,
+) -> Result<(), PropertyFailure> {
     let ids = 0..state.count();
     if leader(state).is_some() {
         let is_timeout = round % ROUNDS_IN_A_TIMEOUT == ROUNDS_IN_A_TIMEOUT - 1;
@@ -266,7 +270,7 @@ fn fire_timers<P: Subject>(memo: &mut Memo<P>, state: &mut State<P>, round: u32)
 }
 
 /// Checks that a quiescent cluster has converged.
-fn check<P: Subject>(state: &State<P>, deaf: Option<usize>) -> Result<(), Broken> {
+fn check<P: Subject>(state: &State<P>, deaf: Option<usize>) -> Result<(), PropertyFailure> {
     if deaf.is_some_and(|deaf| state.member(deaf).is_leader()) {
         return Err(stuck("a leader that receives no messages does not step down"));
     }
@@ -303,7 +307,7 @@ fn check<P: Subject>(state: &State<P>, deaf: Option<usize>) -> Result<(), Broken
     healed_replicas_converge(&members, longest.max(state.ledger().last().index))?;
 
     // After a change of leader, a forwarded request may have been lost. Its client times out by itself.
-    let may_wait = state.configuration.ask_anybody && state.ledger().leaders().len() > 1;
+    let may_wait = state.configuration.ask_followers && state.ledger().leaders().len() > 1;
     let has_stuck_client = leader.waiting_requests() > 0 && !may_wait;
     if state.ledger().last().index < longest || has_stuck_client {
         return Err(stuck("an entry is never committed, or a client of the leader waits forever"));
@@ -317,7 +321,7 @@ fn check_nothing_pending<P: Subject>(
     member: &Member<P>,
     is_member: bool,
     is_lossless: bool,
-) -> Result<(), Broken> {
+) -> Result<(), PropertyFailure> {
     // A removed member that has not learned of its removal cannot tell that it should give up.
     let must_answer = || is_member || knows_it_left(member);
     if member.waiting_here() > 0 && must_answer() {
@@ -348,6 +352,6 @@ fn knows_it_left<P: Subject>(member: &Member<P>) -> bool {
     })
 }
 
-fn stuck(detail: &str) -> Broken {
-    Broken { property: CONVERGENCE, detail: detail.to_owned() }
+fn stuck(detail: &str) -> PropertyFailure {
+    PropertyFailure { property: CONVERGENCE, detail: detail.to_owned() }
 }

@@ -18,11 +18,11 @@ use crate::cluster::state::State;
 use crate::cluster::topology::{MEMBERS_MAX, id_of};
 use crate::configurations::{Configuration, DiskSync, Network, READS_MAX};
 use crate::direct::memo::Memo;
-use crate::inputs::actions::{Action, Asked, Kind, Way};
+use crate::inputs::actions::{Action, ClientRequest, Kind, PacketRef};
 use crate::inputs::budgets::{Budget, Left};
 use crate::inputs::commands::{Command, sequence_of};
 use crate::inputs::requests;
-use crate::properties::{BEGINS, Broken, CONVERGENCE, NO_PANIC};
+use crate::properties::{CONVERGENCE, NO_PANIC, PropertyFailure, SETUP_IS_ENABLED};
 
 /// The limit on delivery passes within one round. A cluster that needs more is in a livelock.
 pub(crate) const STEPS_MAX: u32 = 1000;
@@ -30,16 +30,19 @@ pub(crate) const STEPS_MAX: u32 = 1000;
 /// Returns the initial state: the cluster bootstraps from genesis disks with member 0 leading term 1, and then runs the
 /// configuration's prelude and opening. The witnesses of these setup steps do not count.
 #[inline(never)]
-pub(crate) fn found<P: Subject>(memo: &mut Memo<P>, configuration: &'static Configuration) -> State<P> {
-    with_bug(memo.bug(), || memo.ahead(|memo| bootstrap(memo, configuration)).0)
+pub(crate) fn initial_state<P: Subject>(
+    memo: &mut Memo<P>,
+    configuration: &'static Configuration,
+) -> State<P> {
+    with_bug(memo.bug(), || memo.look_ahead(|memo| bootstrap(memo, configuration)).0)
 }
 
 fn bootstrap<P: Subject>(memo: &mut Memo<P>, configuration: &'static Configuration) -> State<P> {
     // The members are not symmetric until the setup steps have run.
     memo.rename_by(None);
 
-    let founders = usize::from(configuration.founders);
-    let voters = Members::of_voters((0..founders).map(id_of));
+    let initial_voters = usize::from(configuration.initial_voters);
+    let voters = Members::of_voters((0..initial_voters).map(id_of));
     let genesis = Durable::genesis(id_of(0), voters.clone());
     let members: Vec<_> = (0..usize::from(configuration.replicas))
         .map(|id| start_member(configuration, id, &genesis))
@@ -60,7 +63,7 @@ fn start_member<P: Subject>(
     genesis: &Durable<Command>,
 ) -> Member<P> {
     let Configuration { limits, snapshots, .. } = *configuration;
-    let is_founder = id < usize::from(configuration.founders);
+    let is_founder = id < usize::from(configuration.initial_voters);
     let disk = if is_founder { genesis.clone() } else { Durable::empty() };
     let mut executor =
         Executor::<P>::new(Disk::new(disk), configuration.late_work).remembering(configuration.keeps_commit);
@@ -75,7 +78,7 @@ fn start_member<P: Subject>(
 }
 
 /// Runs the configuration's prelude and opening, and then turns on symmetry reduction if it is wanted.
-fn run_setup<P: Subject>(memo: &mut Memo<P>, state: &mut State<P>) -> Result<(), Broken> {
+fn run_setup<P: Subject>(memo: &mut Memo<P>, state: &mut State<P>) -> Result<(), PropertyFailure> {
     let configuration = state.configuration;
     for action in &configuration.prelude {
         setup_step(memo, DiskSync::Instant, state, *action)?;
@@ -98,7 +101,7 @@ fn setup_step<P: Subject>(
     sync: DiskSync,
     state: &mut State<P>,
     action: Action,
-) -> Result<(), Broken> {
+) -> Result<(), PropertyFailure> {
     let mut possible = Vec::new();
     let before = state.clone();
     enabled(state, &mut possible);
@@ -109,7 +112,10 @@ fn setup_step<P: Subject>(
     if *state != before {
         return Ok(());
     }
-    Err(Broken { property: BEGINS, detail: format!("`{action}` is not enabled or changes nothing") })
+    Err(PropertyFailure {
+        property: SETUP_IS_ENABLED,
+        detail: format!("`{action}` is not enabled or changes nothing"),
+    })
 }
 
 /// Appends all enabled actions, in a fixed order.
@@ -117,19 +123,19 @@ pub(crate) fn enabled<P: Subject>(state: &State<P>, actions: &mut Vec<Action>) {
     if state.violated.is_some() {
         return;
     }
-    let outlook = &Outlook::of(state);
+    let allowance = &Allowance::of(state);
     for link in state.parts.busy().iter() {
-        on_link(state, outlook, link, actions);
+        on_link(state, allowance, link, actions);
     }
     for id in 0..state.count() {
-        at_member(state, outlook, id, actions);
+        at_member(state, allowance, id, actions);
     }
-    between_members(state, outlook, actions);
+    between_members(state, allowance, actions);
 }
 
 /// The part of a state, apart from the member or link itself, that decides which actions are enabled there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Outlook {
+pub(crate) struct Allowance {
     left: Left,
     /// The timers whose budget is not exhausted.
     timers: TimerSet,
@@ -138,15 +144,20 @@ pub(crate) struct Outlook {
     asked: [u8; 4],
 }
 
-impl Outlook {
+impl Allowance {
     #[inline]
-    pub(crate) fn of<P: Subject>(state: &State<P>) -> Outlook {
+    pub(crate) fn of<P: Subject>(state: &State<P>) -> Allowance {
         let State { spent, cut, .. } = state;
         let asked = [Budget::Proposals, Budget::Reads, Budget::Changes, Budget::Transfers]
             .map(|budget| spent.get(budget));
         let left = spent.left_of(&state.configuration.budgets);
         let timers = Timer::ALL.map(|timer| left.has(Budget::of_timer(timer)).then_some(timer).into());
-        Outlook { left, timers: timers.into_iter().fold(TimerSet::default(), BitOr::bitor), cut: *cut, asked }
+        Allowance {
+            left,
+            timers: timers.into_iter().fold(TimerSet::default(), BitOr::bitor),
+            cut: *cut,
+            asked,
+        }
     }
 
     fn may(&self, budget: Budget) -> bool {
@@ -154,33 +165,33 @@ impl Outlook {
     }
 
     /// All requests that were sent so far.
-    fn asked(&self) -> impl Iterator<Item = Asked> {
+    fn asked(&self) -> impl Iterator<Item = ClientRequest> {
         let [proposals, reads, changes, transfers] = self.asked;
-        let proposals = (1..=proposals).map(Asked::Proposal);
+        let proposals = (1..=proposals).map(ClientRequest::Proposal);
         proposals
-            .chain((1..=reads).map(Asked::Read))
-            .chain((1..=changes).map(Asked::Change))
-            .chain((1..=transfers).map(Asked::Transfer))
+            .chain((1..=reads).map(ClientRequest::Read))
+            .chain((1..=changes).map(ClientRequest::Change))
+            .chain((1..=transfers).map(ClientRequest::Transfer))
     }
 }
 
-/// Appends the enabled actions of one link. They depend only on its packets and on `outlook`.
+/// Appends the enabled actions of one link. They depend only on its packets and on `allowance`.
 #[inline(always)]
 pub(crate) fn on_link<P: Subject>(
     state: &State<P>,
-    outlook: &Outlook,
+    allowance: &Allowance,
     link: usize,
     actions: &mut Vec<Action>,
 ) {
     let (from, to) = state.direction(link);
     let Some(queue) = state.parts.queue(link) else { return };
     let mut push = |kind, position| {
-        let way = Way { from, to, kind, position };
+        let way = PacketRef { from, to, kind, position };
         actions.push(Action::Deliver(way));
-        if outlook.may(Budget::Duplicates) {
+        if allowance.may(Budget::Duplicates) {
             actions.push(Action::Duplicate(way));
         }
-        if outlook.may(Budget::Drops) {
+        if allowance.may(Budget::Drops) {
             actions.push(Action::Drop(way));
         }
     };
@@ -190,17 +201,17 @@ pub(crate) fn on_link<P: Subject>(
     }
 }
 
-/// Appends the enabled actions of one member. They depend only on the member and on `outlook`.
+/// Appends the enabled actions of one member. They depend only on the member and on `allowance`.
 #[inline(always)]
 pub(crate) fn at_member<P: Subject>(
     state: &State<P>,
-    outlook: &Outlook,
+    allowance: &Allowance,
     id: usize,
     actions: &mut Vec<Action>,
 ) {
     let configuration = state.configuration;
     let member = state.member(id);
-    let may = |budget| outlook.may(budget);
+    let may = |budget| allowance.may(budget);
     let pending = member.pending();
     let Some(node) = member.node() else {
         return actions.push(Action::Restart { id });
@@ -216,12 +227,12 @@ pub(crate) fn at_member<P: Subject>(
     }
 
     // All other actions need a budget.
-    if outlook.left.is_empty() {
+    if allowance.left.is_empty() {
         return;
     }
 
-    client_actions(state, outlook, id, actions);
-    for timer in (node.timers() & outlook.timers).iter() {
+    client_actions(state, allowance, id, actions);
+    for timer in (node.timers() & allowance.timers).iter() {
         actions.push(Action::Fire { id, timer });
     }
     if may(Budget::Compactions) {
@@ -250,20 +261,20 @@ pub(crate) fn at_member<P: Subject>(
 
 /// Appends the requests that clients may send to the member `id`, or cancel there.
 #[inline(always)]
-fn client_actions<P: Subject>(state: &State<P>, outlook: &Outlook, id: usize, actions: &mut Vec<Action>) {
+fn client_actions<P: Subject>(state: &State<P>, allowance: &Allowance, id: usize, actions: &mut Vec<Action>) {
     let configuration = state.configuration;
     let member = state.member(id);
-    let may = |budget| outlook.may(budget);
+    let may = |budget| allowance.may(budget);
 
-    let is_asked = member.is_leader() || configuration.ask_anybody;
+    let is_asked = member.is_leader() || configuration.ask_followers;
     if may(Budget::Proposals) && is_asked {
         actions.push(Action::Propose { at: id });
     }
     if may(Budget::Retries) && is_asked {
         // Only a command of a session is safe to send twice.
         let is_tagged = |of: &u8| sequence_of(configuration.command(*of)).is_some();
-        let retries = outlook.asked().filter_map(|asked| match asked {
-            Asked::Proposal(of) if is_tagged(&of) => Some(Action::Retry { at: id, of }),
+        let retries = allowance.asked().filter_map(|asked| match asked {
+            ClientRequest::Proposal(of) if is_tagged(&of) => Some(Action::Retry { at: id, of }),
             _ => None,
         });
         actions.extend(retries);
@@ -272,14 +283,18 @@ fn client_actions<P: Subject>(state: &State<P>, outlook: &Outlook, id: usize, ac
         actions.push(Action::Read { at: id });
     }
     if may(Budget::GiveUps) {
-        let waiting = outlook.asked().filter(|of| waiting_at(member, *of).is_some());
+        let waiting = allowance.asked().filter(|of| waiting_at(member, *of).is_some());
         actions.extend(waiting.map(|of| Action::GiveUp { at: id, of }));
     }
 }
 
 /// Appends the enabled cuts and the heal.
-pub(crate) fn between_members<P: Subject>(state: &State<P>, outlook: &Outlook, actions: &mut Vec<Action>) {
-    if outlook.may(Budget::Cuts) {
+pub(crate) fn between_members<P: Subject>(
+    state: &State<P>,
+    allowance: &Allowance,
+    actions: &mut Vec<Action>,
+) {
+    if allowance.may(Budget::Cuts) {
         let connected = state.directions().filter(|(from, to)| !state.is_cut(*from, *to));
         actions.extend(connected.map(|(from, to)| Action::Cut { from, to }));
     }
@@ -289,13 +304,13 @@ pub(crate) fn between_members<P: Subject>(state: &State<P>, outlook: &Outlook, a
 }
 
 /// The id of a request, if it is pending at this member.
-fn waiting_at<P: Subject>(member: &Member<P>, asked: Asked) -> Option<RequestId> {
+fn waiting_at<P: Subject>(member: &Member<P>, asked: ClientRequest) -> Option<RequestId> {
     let if_waiting = |request| member.is_waiting(request).then_some(request);
     match asked {
-        Asked::Proposal(number) => if_waiting(requests::proposal(number, 0)),
-        Asked::Read(number) => if_waiting(requests::read(number - 1)),
-        Asked::Change(number) => if_waiting(requests::change(number - 1)),
-        Asked::Transfer(number) => {
+        ClientRequest::Proposal(number) => if_waiting(requests::proposal(number, 0)),
+        ClientRequest::Read(number) => if_waiting(requests::read(number - 1)),
+        ClientRequest::Change(number) => if_waiting(requests::change(number - 1)),
+        ClientRequest::Transfer(number) => {
             (0..MEMBERS_MAX).find_map(|to| if_waiting(requests::transfer(number - 1, id_of(to))))
         }
     }
@@ -335,7 +350,7 @@ pub(crate) fn go_on<P: Subject>(memo: &mut Memo<P>, state: &State<P>, action: Ac
 
 /// Records the violation of the step from `state` to `next`.
 #[cold]
-fn record_violation<P: Subject>(state: &State<P>, broken: Broken, next: &mut State<P>) {
+fn record_violation<P: Subject>(state: &State<P>, broken: PropertyFailure, next: &mut State<P>) {
     if broken.property == NO_PANIC {
         // A panic leaves the member half updated, so report it on the state before the step.
         next.clone_from(state);
@@ -350,7 +365,7 @@ pub(crate) fn act<P: Subject>(
     sync: DiskSync,
     state: &mut State<P>,
     action: Action,
-) -> Result<(), Broken> {
+) -> Result<(), PropertyFailure> {
     act_inline(memo, sync, state, action)
 }
 
@@ -361,7 +376,7 @@ fn act_inline<P: Subject>(
     sync: DiskSync,
     state: &mut State<P>,
     action: Action,
-) -> Result<(), Broken> {
+) -> Result<(), PropertyFailure> {
     let Some((id, event)) = prepare_event(memo, state, action) else { return Ok(()) };
     let makes_difference = memo.step(sync, state, id, &event)?;
 
@@ -384,16 +399,16 @@ fn prepare_event<P: Subject>(
     action: Action,
 ) -> Option<(usize, Event)> {
     Some(match action {
-        Action::Deliver(Way { from, to, position, .. }) => {
+        Action::Deliver(PacketRef { from, to, position, .. }) => {
             (to, Event::Packet(memo.take(state, from, to, position)))
         }
-        Action::Duplicate(Way { from, to, position, .. }) => {
+        Action::Duplicate(PacketRef { from, to, position, .. }) => {
             state.spent.spend(Budget::Duplicates);
             let queue = state.queue(from, to).expect("a duplicated packet is in flight");
             let packet = queue.packets[usize::from(position)].clone();
             (to, Event::Packet(packet))
         }
-        Action::Drop(Way { from, to, position, .. }) => {
+        Action::Drop(PacketRef { from, to, position, .. }) => {
             state.spent.spend(Budget::Drops);
             memo.take(state, from, to, position);
             return None;
@@ -446,7 +461,7 @@ fn start_proposals<P: Subject>(state: &mut State<P>) -> Event {
     let configuration = state.configuration;
     let number = state.spent.spend(Budget::Proposals);
     let left = configuration.budgets.get(Budget::Proposals).saturating_sub(number);
-    let count = configuration.together.min(left + 1);
+    let count = configuration.batch_size.min(left + 1);
     for _ in 1..count {
         state.spent.spend(Budget::Proposals);
     }
@@ -485,13 +500,13 @@ pub(crate) fn fire_if_set<P: Subject>(
     state: &mut State<P>,
     id: usize,
     timer: Timer,
-) -> Result<(), Broken> {
+) -> Result<(), PropertyFailure> {
     let is_set = state.member(id).node().is_some_and(|node| node.timers().contains(timer));
     if is_set { act(memo, DiskSync::Instant, state, Action::Fire { id, timer }) } else { Ok(()) }
 }
 
 /// Syncs disks, runs workers and delivers packets in a fixed order, until the cluster is quiescent.
-pub(crate) fn settle<P: Subject>(memo: &mut Memo<P>, state: &mut State<P>) -> Result<(), Broken> {
+pub(crate) fn settle<P: Subject>(memo: &mut Memo<P>, state: &mut State<P>) -> Result<(), PropertyFailure> {
     for _ in 0..STEPS_MAX {
         if !settle_once(memo, state)? {
             return Ok(());
@@ -502,7 +517,10 @@ pub(crate) fn settle<P: Subject>(memo: &mut Memo<P>, state: &mut State<P>) -> Re
 
 /// Syncs all disks, runs all pending jobs, and delivers one packet on each busy link. Returns whether any packet was
 /// delivered.
-pub(crate) fn settle_once<P: Subject>(memo: &mut Memo<P>, state: &mut State<P>) -> Result<bool, Broken> {
+pub(crate) fn settle_once<P: Subject>(
+    memo: &mut Memo<P>,
+    state: &mut State<P>,
+) -> Result<bool, PropertyFailure> {
     for id in 0..state.count() {
         let pending = state.member(id).pending();
         if pending > 0 && state.member(id).node().is_some() {
@@ -521,13 +539,13 @@ pub(crate) fn settle_once<P: Subject>(memo: &mut Memo<P>, state: &mut State<P>) 
         let (from, to) = state.direction(link);
 
         // A delivery ignores `kind`, which is only for display.
-        let way = Way { from, to, kind: Kind::Answer, position: 0 };
+        let way = PacketRef { from, to, kind: Kind::Answer, position: 0 };
         act(memo, DiskSync::Instant, state, Action::Deliver(way))?;
     }
     Ok(!busy.is_empty())
 }
 
 /// The violation of a cluster whose messages never stop.
-pub(crate) fn livelock() -> Broken {
-    Broken { property: CONVERGENCE, detail: "members never stop sending messages".to_owned() }
+pub(crate) fn livelock() -> PropertyFailure {
+    PropertyFailure { property: CONVERGENCE, detail: "members never stop sending messages".to_owned() }
 }

@@ -25,7 +25,7 @@ use crate::direct::memo::{Memo, Stepping};
 use crate::direct::{converge, coverage, environment};
 use crate::inputs::actions::Action;
 use crate::properties::witnesses::Witness;
-use crate::properties::{Broken, CONVERGENCE, STEPWISE};
+use crate::properties::{CONVERGENCE, PropertyFailure, STEPWISE};
 
 /// The condition of a stateright property.
 type Condition<P> = fn(&Replication<P>, &State<P>) -> bool;
@@ -52,7 +52,7 @@ impl<P: Subject> Replication<P> {
     #[inline(never)]
     pub fn new(configuration: Configuration, stepping: Stepping) -> Replication<P> {
         Replication {
-            configuration: configuration.kept(),
+            configuration: configuration.leaked(),
             expanded: AtomicU64::new(0),
             reported: AtomicU64::new(0),
             memo: Mutex::new(Memo::new(stepping)),
@@ -117,7 +117,7 @@ fn converges<P: Subject>(model: &Replication<P>, state: &State<P>) -> bool {
     if !converge::is_checked(state, expanded) {
         return true;
     }
-    let is_reported = |broken: &Broken| !model.is_itemised || broken.property == CONVERGENCE;
+    let is_reported = |broken: &PropertyFailure| !model.is_itemised || broken.property == CONVERGENCE;
     match converge::healed(&mut model.memo(), state) {
         Err(broken) if is_reported(&broken) => !model.fails(CONVERGES),
         _ => true,
@@ -157,7 +157,7 @@ fn is_shown_by_a_step<P: Subject>(memo: &mut Memo<P>, witness: Witness, state: &
     let mut actions = Vec::new();
     environment::enabled(state, &mut actions);
     actions.into_iter().any(|action| {
-        let (_, shown) = memo.ahead(|memo| environment::step(memo, state, action));
+        let (_, shown) = memo.look_ahead(|memo| environment::step(memo, state, action));
         shown.has(witness)
     })
 }
@@ -168,7 +168,7 @@ impl<P: Subject> Model for Replication<P> {
 
     #[inline(never)]
     fn init_states(&self) -> Vec<State<P>> {
-        vec![environment::found(&mut self.memo(), self.configuration)]
+        vec![environment::initial_state(&mut self.memo(), self.configuration)]
     }
 
     fn actions(&self, state: &State<P>, actions: &mut Vec<Action>) {
@@ -215,7 +215,7 @@ impl<P: Subject> Model for Replication<P> {
             list.push(Property::always(SYMMETRY, is_symmetric::<P>));
         }
         let conditions = witness_conditions();
-        for witness in self.configuration.shows {
+        for witness in self.configuration.witnesses {
             list.push(Property::sometimes(witness.name(), conditions[*witness as usize]));
         }
         list

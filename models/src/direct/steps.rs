@@ -27,8 +27,8 @@ impl<P: Subject> Steps<P> {
     }
 
     /// Returns the initial state, and the inputs that the members received in the setup steps.
-    pub fn found(&mut self) -> (State<P>, Vec<MemberInput<P>>) {
-        let state = environment::found(&mut self.memo, self.configuration);
+    pub fn initial_state(&mut self) -> (State<P>, Vec<MemberInput<P>>) {
+        let state = environment::initial_state(&mut self.memo, self.configuration);
         (state, self.given())
     }
 

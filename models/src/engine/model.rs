@@ -7,7 +7,7 @@ use super::bugs::{EngineBug, with_bug};
 use super::member::{Member, Store, Work};
 use super::rows::Log;
 use super::transfer::{Copier, Event, Leader};
-use crate::checker::exhaust::{Counters, Explored, witnesses};
+use crate::checker::exhaust::{Counters, Exhaustible, witnesses};
 
 /// A copy without writes and faults takes fewer steps than this.
 const FAIR_STEPS_MAX: usize = 100;
@@ -325,7 +325,7 @@ impl Model for EngineModel {
     }
 }
 
-impl Explored for EngineModel {
+impl Exhaustible for EngineModel {
     const KINDS: &'static [&'static str] = &["free", "budgeted"];
 
     fn counters(&self) -> &Counters {

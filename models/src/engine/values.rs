@@ -7,7 +7,7 @@ use dkv::sim::servers::{Step, ValueStore, Write};
 use stateright::{Model, Property};
 
 use super::bugs::{EngineBug, Injected, with_bug};
-use crate::checker::exhaust::{Counters, Explored, witnesses};
+use crate::checker::exhaust::{Counters, Exhaustible, witnesses};
 
 /// The bounds of a scenario.
 #[derive(Debug)]
@@ -102,7 +102,7 @@ impl Model for ValuesModel {
     }
 }
 
-impl Explored for ValuesModel {
+impl Exhaustible for ValuesModel {
     const KINDS: &'static [&'static str] = &["free", "budgeted"];
 
     fn counters(&self) -> &Counters {

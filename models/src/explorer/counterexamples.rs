@@ -28,14 +28,14 @@ struct Counterexample {
 
 /// A state of one counterexample's model.
 #[derive(Clone, PartialEq)]
-pub struct Moment {
+pub struct BrowserState {
     /// The index of the counterexample.
     example: usize,
     bug: Option<Bug>,
     state: State<Injected>,
 }
 
-impl Hash for Moment {
+impl Hash for BrowserState {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         self.example.hash(hasher);
         self.state.hash(hasher);
@@ -43,7 +43,7 @@ impl Hash for Moment {
 }
 
 /// The text of a state includes a convergence run, which must run under the counterexample's bug.
-impl fmt::Debug for Moment {
+impl fmt::Debug for BrowserState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         with_bug(self.bug, || self.state.fmt(f))
     }
@@ -66,51 +66,51 @@ impl CounterexampleBrowser {
     /// Each trace, with the URL fragment at which the Explorer shows its last state.
     pub fn links(&self) -> impl Iterator<Item = (&Trace, String)> {
         self.0.iter().enumerate().map(|(at, Counterexample { trace, .. })| {
-            let played = with_bug(trace.bug, || trace.play::<Injected>());
-            (trace, played.fragment_from(at))
+            let playback = with_bug(trace.bug, || trace.play::<Injected>());
+            (trace, playback.fragment_from(at))
         })
     }
 
-    fn moment(&self, example: usize, state: State<Injected>) -> Moment {
-        Moment { example, bug: self.0[example].trace.bug, state }
+    fn browser_state(&self, example: usize, state: State<Injected>) -> BrowserState {
+        BrowserState { example, bug: self.0[example].trace.bug, state }
     }
 
-    fn holds(&self, moment: &Moment) -> bool {
-        let model = &self.0[moment.example].model;
-        let holds = |property: &Property<_>| (property.condition)(model, &moment.state);
-        with_bug(moment.bug, || model.properties().iter().all(holds))
+    fn holds(&self, current: &BrowserState) -> bool {
+        let model = &self.0[current.example].model;
+        let holds = |property: &Property<_>| (property.condition)(model, &current.state);
+        with_bug(current.bug, || model.properties().iter().all(holds))
     }
 }
 
 impl Model for CounterexampleBrowser {
-    type State = Moment;
+    type State = BrowserState;
     type Action = Action;
 
-    fn init_states(&self) -> Vec<Moment> {
-        self.0.iter().enumerate().map(|(at, example)| self.moment(at, example.first.clone())).collect()
+    fn init_states(&self) -> Vec<BrowserState> {
+        self.0.iter().enumerate().map(|(at, example)| self.browser_state(at, example.first.clone())).collect()
     }
 
-    fn actions(&self, moment: &Moment, actions: &mut Vec<Action>) {
-        self.0[moment.example].model.actions(&moment.state, actions);
+    fn actions(&self, current: &BrowserState, actions: &mut Vec<Action>) {
+        self.0[current.example].model.actions(&current.state, actions);
     }
 
-    fn next_state(&self, moment: &Moment, action: Action) -> Option<Moment> {
-        let next = self.0[moment.example].model.next_state(&moment.state, action)?;
-        Some(self.moment(moment.example, next))
+    fn next_state(&self, current: &BrowserState, action: Action) -> Option<BrowserState> {
+        let next = self.0[current.example].model.next_state(&current.state, action)?;
+        Some(self.browser_state(current.example, next))
     }
 
     fn format_action(&self, action: &Action) -> String {
         action.to_string()
     }
 
-    fn format_step(&self, moment: &Moment, action: Action) -> Option<String> {
-        self.next_state(moment, action).map(|next| format!("{next:?}"))
+    fn format_step(&self, current: &BrowserState, action: Action) -> Option<String> {
+        self.next_state(current, action).map(|next| format!("{next:?}"))
     }
 
-    fn as_svg(&self, path: Path<Moment, Action>) -> Option<String> {
+    fn as_svg(&self, path: Path<BrowserState, Action>) -> Option<String> {
         let path = path.into_vec();
         let bug = path.first()?.0.bug;
-        let states: Vec<_> = path.into_iter().map(|(moment, action)| (moment.state, action)).collect();
+        let states: Vec<_> = path.into_iter().map(|(current, action)| (current.state, action)).collect();
         Some(with_bug(bug, || diagram::svg(&states)))
     }
 

@@ -215,7 +215,7 @@ pub fn guide(configuration: &Configuration, bug: Option<Bug>, address: SocketAdd
                 "the bug's saved trace needs {there} with its default budgets; run `{program} explore --bug {bug}`"
             )
         }
-        None if bug.killed_by().is_empty() => {
+        None if bug.detected_by().is_empty() => {
             "this bug violates no property, so it has no saved trace".to_owned()
         }
         None if Path::new(TRACES).join(bug.name()).with_extension("scn").exists() => {

@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 
 use stateright::Model as _;
 
-use crate::checker::trace::{End, Played, Trace};
+use crate::checker::trace::{End, Playback, Trace};
 use crate::cluster::input::MemberInput;
 use crate::cluster::member::{Event, Subject};
 use crate::cluster::shorthand;
@@ -24,32 +24,32 @@ const ROUND_LINES_MAX: usize = 30;
 /// Describes a trace that was replayed under the rules of `P`. It prints the final state, or every state if
 /// `with_states` is set. The last line is the verdict.
 #[must_use]
-pub fn tell<P: Subject>(trace: &Trace, played: &Played<P>, with_states: bool) -> String {
+pub fn describe<P: Subject>(trace: &Trace, playback: &Playback<P>, with_states: bool) -> String {
     let mut report = String::new();
     let mut line = |text: &str| _ = writeln!(report, "{text}");
-    let first = &played.states[0];
-    let last = &played.states[played.states.len() - 1];
+    let first = &playback.states[0];
+    let last = &playback.states[playback.states.len() - 1];
 
     for action in setup_steps::<P>(&trace.configuration, first) {
         line(&format!("   –  {action}"));
     }
     line(&cluster_text(first));
-    for (number, (action, state)) in (1..).zip(trace.actions.iter().zip(&played.states[1..])) {
+    for (number, (action, state)) in (1..).zip(trace.actions.iter().zip(&playback.states[1..])) {
         line(&format!("{number:>4}  {action}"));
         if with_states {
             line(&format!("{state:?}\n"));
         }
     }
 
-    let is_shown = with_states || played.choices.is_empty();
+    let is_shown = with_states || playback.choices.is_empty();
     if !is_shown {
         line(&format!("final state:\n{}", cluster_text(last)));
     }
 
-    match &played.end {
+    match &playback.end {
         End::Holds => line("every property holds"),
         End::Impossible => {
-            let done = played.choices.len();
+            let done = playback.choices.len();
             line(&format!("step {} is not enabled: {}", done + 1, trace.actions[done]));
         }
         End::Broken(broken) => {
@@ -158,3 +158,7 @@ fn event_line(id: usize, event: &Event) -> String {
         other => format!("{other:?} at n{id}"),
     }
 }
+
+// The name of release 0.1.0.
+#[doc(hidden)]
+pub use self::describe as tell;

@@ -11,7 +11,7 @@ use dkv::sim::links::{PREFIX, Region, Writes, unlink, write};
 use dkv::sim::variants::assert_all;
 use stateright::{Model, Property};
 
-use crate::checker::exhaust::{Counters, Explored};
+use crate::checker::exhaust::{Counters, Exhaustible};
 use crate::machine::{IN_MEMORY, Violation, checked, ensure, invariants, script, shown, sizes};
 
 /// `link NAME ID PREFIX…`, where the id `own` is that of this cluster, and the prefix `long` has 257 bytes.
@@ -443,7 +443,7 @@ impl Model for LinksModel {
     }
 }
 
-impl Explored for LinksModel {
+impl Exhaustible for LinksModel {
     const KINDS: &'static [&'static str] = &["refused", "step"];
 
     fn counters(&self) -> &Counters {

@@ -14,9 +14,9 @@ use stateright::{Model, Property};
 use super::bugs::{GeoBug, Injected, with_bug};
 use super::checks::{check_acknowledgements, check_batch, check_source};
 use super::scenarios::{Script, Step};
-use crate::checker::exhaust::{Counters, Explored, witnesses};
+use crate::checker::exhaust::{Counters, Exhaustible, witnesses};
 use crate::machine::{IN_MEMORY, checked, ensure, invariants, script, sizes};
-use crate::support::cache::Remembered;
+use crate::support::cache::Cache;
 use crate::support::hashed::Hashed;
 use crate::support::interned::content_hash;
 
@@ -87,12 +87,12 @@ pub(super) struct GeoModel {
     bug: Option<GeoBug>,
     counters: Counters,
     // Caches of steps and checks. Many states share the regions that they depend on.
-    batches: Remembered<Option<Hashed<Batch>>>,
-    is_tidy_due: Remembered<bool>,
-    executed: Remembered<Result<Executed, Anomaly>>,
-    acknowledgements: Remembered<Result<(), Anomaly>>,
-    sources: Remembered<Result<(), Anomaly>>,
-    ends: Remembered<Result<(), Anomaly>>,
+    batches: Cache<Option<Hashed<Batch>>>,
+    is_tidy_due: Cache<bool>,
+    executed: Cache<Result<Executed, Anomaly>>,
+    acknowledgements: Cache<Result<(), Anomaly>>,
+    sources: Cache<Result<(), Anomaly>>,
+    ends: Cache<Result<(), Anomaly>>,
 }
 
 impl State {
@@ -129,12 +129,12 @@ impl GeoModel {
             script,
             bug,
             counters: Counters::default(),
-            batches: Remembered::everything(),
-            is_tidy_due: Remembered::everything(),
-            executed: Remembered::everything(),
-            acknowledgements: Remembered::everything(),
-            sources: Remembered::everything(),
-            ends: Remembered::everything(),
+            batches: Cache::everything(),
+            is_tidy_due: Cache::everything(),
+            executed: Cache::everything(),
+            acknowledgements: Cache::everything(),
+            sources: Cache::everything(),
+            ends: Cache::everything(),
         }
     }
 
@@ -572,7 +572,7 @@ fn all_witnesses() -> Vec<Property<GeoModel>> {
     ]
 }
 
-impl Explored for GeoModel {
+impl Exhaustible for GeoModel {
     const KINDS: &'static [&'static str] = &["script", "replication"];
 
     fn counters(&self) -> &Counters {

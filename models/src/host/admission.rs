@@ -13,7 +13,7 @@ use dkv::sim::servers::Property::{OwnDirectoryAdmitted, StaleDirectoryRefused, S
 use stateright::{Model, Property};
 
 use super::bugs::{HostBug, Injected, with_bug};
-use crate::checker::exhaust::{Counters, Explored};
+use crate::checker::exhaust::{Counters, Exhaustible};
 
 type Admission = admission::Admission<Injected>;
 
@@ -374,7 +374,7 @@ impl Model for AdmissionModel {
     }
 }
 
-impl Explored for AdmissionModel {
+impl Exhaustible for AdmissionModel {
     const KINDS: &'static [&'static str] = &["handshake"];
 
     fn counters(&self) -> &Counters {

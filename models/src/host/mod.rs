@@ -26,7 +26,7 @@ use stateright::{Model, Property};
 use self::bugs::{HostBug, Injected, with_bug};
 use self::scenarios::{ELECTION, FAST_CLOCKS, HEARTBEAT, Step, Subject};
 pub use self::scenarios::{SCENARIOS, Scenario};
-use crate::checker::exhaust::{Counters, Explored, watched};
+use crate::checker::exhaust::{Counters, Exhaustible, watched};
 use crate::checker::report::Report;
 use crate::search::progress::Watch;
 
@@ -270,7 +270,7 @@ impl Model for HostModel {
     }
 }
 
-impl Explored for HostModel {
+impl Exhaustible for HostModel {
     const KINDS: &'static [&'static str] = &["environment", "scripted"];
 
     fn counters(&self) -> &Counters {

@@ -13,7 +13,7 @@ use dkv::sim::servers::Property::{OneCluster, Progress};
 use stateright::{Model, Property};
 
 use super::bugs::{HostBug, Injected, with_bug};
-use crate::checker::exhaust::{Counters, Explored};
+use crate::checker::exhaust::{Counters, Exhaustible};
 
 type Bootstrap = seeds::Bootstrap<Injected>;
 type List = Vec<Candidate>;
@@ -276,7 +276,7 @@ impl Model for SeedsModel {
     }
 }
 
-impl Explored for SeedsModel {
+impl Exhaustible for SeedsModel {
     const KINDS: &'static [&'static str] = &["bootstrap"];
 
     fn counters(&self) -> &Counters {

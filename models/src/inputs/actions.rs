@@ -15,11 +15,11 @@ use crate::inputs::commands::Packet;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Action {
     /// A packet arrives: the oldest on a FIFO link, or any on an unordered link.
-    Deliver(Way),
+    Deliver(PacketRef),
     /// A packet arrives, and a copy stays on the link.
-    Duplicate(Way),
+    Duplicate(PacketRef),
     /// A packet is lost.
-    Drop(Way),
+    Drop(PacketRef),
     /// A member's disk syncs its oldest writes.
     Sync {
         /// The member.
@@ -56,7 +56,7 @@ pub enum Action {
         /// The member that has the request.
         at: usize,
         /// The request.
-        of: Asked,
+        of: ClientRequest,
     },
     /// A timer fires.
     Fire {
@@ -117,7 +117,7 @@ pub enum Action {
 
 /// A client request: its kind and its number, counted from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Asked {
+pub enum ClientRequest {
     /// The first attempt of a proposal.
     Proposal(u8),
     /// A read.
@@ -130,7 +130,7 @@ pub enum Asked {
 
 /// Identifies a packet in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Way {
+pub struct PacketRef {
     /// The sender.
     pub from: usize,
     /// The receiver.
@@ -220,7 +220,7 @@ impl Action {
     #[must_use]
     pub fn member(self) -> Option<usize> {
         match self {
-            Action::Deliver(Way { to, .. }) | Action::Duplicate(Way { to, .. }) => Some(to),
+            Action::Deliver(PacketRef { to, .. }) | Action::Duplicate(PacketRef { to, .. }) => Some(to),
             Action::Sync { id, .. }
             | Action::Work { id, .. }
             | Action::Fire { id, .. }
@@ -250,9 +250,9 @@ impl fmt::Display for Kind {
     }
 }
 
-impl fmt::Display for Way {
+impl fmt::Display for PacketRef {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Way { from, to, kind, position } = self;
+        let PacketRef { from, to, kind, position } = self;
         write!(f, "{kind} n{from}→n{to}")?;
         if *position > 0 { write!(f, " position {position}") } else { Ok(()) }
     }
@@ -269,10 +269,14 @@ impl fmt::Display for Action {
             Action::Propose { at } => write!(f, "propose at n{at}"),
             Action::Retry { at, of } => write!(f, "retry {of} at n{at}"),
             Action::Read { at } => write!(f, "read at n{at}"),
-            Action::GiveUp { at, of: Asked::Proposal(of) } => write!(f, "give up proposal {of} at n{at}"),
-            Action::GiveUp { at, of: Asked::Read(of) } => write!(f, "give up read {of} at n{at}"),
-            Action::GiveUp { at, of: Asked::Change(of) } => write!(f, "give up change {of} at n{at}"),
-            Action::GiveUp { at, of: Asked::Transfer(of) } => write!(f, "give up transfer {of} at n{at}"),
+            Action::GiveUp { at, of: ClientRequest::Proposal(of) } => {
+                write!(f, "give up proposal {of} at n{at}")
+            }
+            Action::GiveUp { at, of: ClientRequest::Read(of) } => write!(f, "give up read {of} at n{at}"),
+            Action::GiveUp { at, of: ClientRequest::Change(of) } => write!(f, "give up change {of} at n{at}"),
+            Action::GiveUp { at, of: ClientRequest::Transfer(of) } => {
+                write!(f, "give up transfer {of} at n{at}")
+            }
             Action::Fire { id, timer } => write!(f, "fire {timer:?} of n{id}"),
             Action::Crash { id, keep } => write!(f, "crash n{id} keeping {keep}"),
             Action::Restart { id } => write!(f, "restart n{id}"),
@@ -305,7 +309,7 @@ fn parse(words: &[&str]) -> Option<Action> {
     };
     let way = |kind: &str, ends_word: &str, position: &str| {
         let (from, to) = ends(ends_word)?;
-        Some(Way { from, to, kind: kind_named(kind)?, position: position.parse().ok()? })
+        Some(PacketRef { from, to, kind: kind_named(kind)?, position: position.parse().ok()? })
     };
     Some(match *words {
         ["deliver", kind, ends] => Action::Deliver(way(kind, ends, "0")?),
@@ -325,10 +329,10 @@ fn parse(words: &[&str]) -> Option<Action> {
         ["give", "up", what, of, "at", at] => {
             let of = of.parse().ok()?;
             let of = match what {
-                "proposal" => Asked::Proposal(of),
-                "read" => Asked::Read(of),
-                "change" => Asked::Change(of),
-                "transfer" => Asked::Transfer(of),
+                "proposal" => ClientRequest::Proposal(of),
+                "read" => ClientRequest::Read(of),
+                "change" => ClientRequest::Change(of),
+                "transfer" => ClientRequest::Transfer(of),
                 _ => return None,
             };
             Action::GiveUp { at: id(at)?, of }
@@ -354,3 +358,7 @@ fn kind_named(name: &str) -> Option<Kind> {
     let raft = MessageKind::ALL.into_iter().map(Kind::Raft);
     raft.chain([Kind::Forward, Kind::Answer]).find(|kind| kind.to_string() == name)
 }
+
+// The names of release 0.1.0.
+#[doc(hidden)]
+pub use self::{ClientRequest as Asked, PacketRef as Way};

@@ -11,7 +11,7 @@ use super::checks::{invariants, shown, sizes, violation_of};
 use super::reference::IN_MEMORY;
 use super::script;
 use super::subscriber::{Violation, require};
-use crate::checker::exhaust::{Counters, Explored};
+use crate::checker::exhaust::{Counters, Exhaustible};
 
 const FED: StreamId = 1;
 
@@ -177,7 +177,7 @@ impl Model for AdmissionModel {
     }
 }
 
-impl Explored for AdmissionModel {
+impl Exhaustible for AdmissionModel {
     const KINDS: &'static [&'static str] = &["request"];
 
     fn counters(&self) -> &Counters {

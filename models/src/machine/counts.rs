@@ -9,7 +9,7 @@ use dkv::raft::Bytes;
 use stateright::{Model, Property};
 
 use super::bugs::{Injected, MachineBug, with_bug};
-use crate::checker::exhaust::{Counters, Explored};
+use crate::checker::exhaust::{Counters, Exhaustible};
 
 const BUCKET_KEYS_MAX: u32 = 4;
 
@@ -93,7 +93,7 @@ impl Model for CountsModel {
     }
 }
 
-impl Explored for CountsModel {
+impl Exhaustible for CountsModel {
     const KINDS: &'static [&'static str] = &["insert", "remove"];
 
     fn counters(&self) -> &Counters {

@@ -35,7 +35,7 @@ use super::prepared::prepare;
 use super::{
     IN_MEMORY, Violation, account_changes, checked, ensure, invariants, released, script, shown, witnesses,
 };
-use crate::checker::exhaust::{Counters, Explored};
+use crate::checker::exhaust::{Counters, Exhaustible};
 
 const IDENTIFY: geo::Command = geo::Command::Identify(1);
 
@@ -344,7 +344,7 @@ impl Model for EntriesModel {
     }
 }
 
-impl Explored for EntriesModel {
+impl Exhaustible for EntriesModel {
     const KINDS: &'static [&'static str] = &["entry"];
 
     fn counters(&self) -> &Counters {

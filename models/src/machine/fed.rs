@@ -22,7 +22,7 @@ use super::reference::{IN_MEMORY, Reference};
 use super::script::{self, Member};
 use super::subscriber::{Phase, Subscriber, Violation, require};
 use super::watch::{WatchRequest, create};
-use crate::checker::exhaust::{Counters, Explored, witnesses};
+use crate::checker::exhaust::{Counters, Exhaustible, witnesses};
 
 /// A fair run needs fewer rounds than this.
 const FAIR_ROUNDS: usize = 12;
@@ -379,7 +379,7 @@ impl Model for FedModel {
     }
 }
 
-impl Explored for FedModel {
+impl Exhaustible for FedModel {
     const KINDS: &'static [&'static str] = &["other", "page"];
 
     fn counters(&self) -> &Counters {

@@ -16,7 +16,7 @@ use super::reports::{check_older_sweep, check_reports, check_restore, check_sele
 use super::script::{self, Member};
 use super::subscriber::{Violation, require};
 use super::{invariants, witnesses};
-use crate::checker::exhaust::{Counters, Explored};
+use crate::checker::exhaust::{Counters, Exhaustible};
 
 /// The logs to explore, in the notation of [`script`].
 #[derive(Debug)]
@@ -298,7 +298,7 @@ fn all_witnesses() -> Vec<Property<HistoryModel>> {
     ]
 }
 
-impl Explored for HistoryModel {
+impl Exhaustible for HistoryModel {
     const KINDS: &'static [&'static str] = &["local", "entry"];
 
     fn counters(&self) -> &Counters {

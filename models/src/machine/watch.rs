@@ -27,7 +27,7 @@ use super::reference::{IN_MEMORY, Reference};
 use super::stores::{self, Step, Store};
 use super::subscriber::{Phase, Subscriber, Violation, require};
 use super::{invariants, script, witnesses};
-use crate::checker::exhaust::{Counters, Explored};
+use crate::checker::exhaust::{Counters, Exhaustible};
 
 /// No scenario has enough work for this many calls of `advance` in a row.
 const ADVANCES_MAX: usize = 64;
@@ -538,7 +538,7 @@ fn all_witnesses() -> Vec<Property<WatchModel>> {
     ]
 }
 
-impl Explored for WatchModel {
+impl Exhaustible for WatchModel {
     const KINDS: &'static [&'static str] = &["store", "watchers", "client"];
 
     fn counters(&self) -> &Counters {

@@ -23,7 +23,7 @@ pub const ANSWERS_ARE_TRUE: &str = "answers_are_true";
 pub const CONVERGENCE: &str = "healed_replicas_converge";
 /// Each setup step of a configuration is enabled and changes the state. Otherwise the code behaves differently than
 /// when the steps were chosen, and the configuration no longer reaches the situation that it exists for.
-pub const BEGINS: &str = "first_steps_are_possible";
+pub const SETUP_IS_ENABLED: &str = "first_steps_are_possible";
 
 /// The names of the properties that are checked after each step.
 pub const STEPWISE: [&str; 16] = [
@@ -47,7 +47,7 @@ pub const STEPWISE: [&str; 16] = [
 
 /// For each property, the witnesses without which it would hold vacuously, in whole or in part. Some configuration
 /// [requires](crate::configurations::Configuration::shows) each of them, so exhausting the configurations reaches all.
-pub const TWINS: [(&str, &[Witness]); STEPWISE.len() + 1] = [
+pub const WITNESSES_BY_PROPERTY: [(&str, &[Witness]); STEPWISE.len() + 1] = [
     (NO_PANIC, &[StaleMessage, UnsyncedWritesLost, AppendRefused]),
     (ANSWERS_ARE_TRUE, &[ClientIsAnswered, ProposalLost, CommittedThoughGivenUp]),
     ("election_safety", &[SplitVote, TwoLeadersOfDifferentTerms]),
@@ -75,21 +75,25 @@ pub const TWINS: [(&str, &[Witness]); STEPWISE.len() + 1] = [
 
 /// A violation of a property.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Broken {
+pub struct PropertyFailure {
     /// The property's name.
     pub property: &'static str,
     /// A description of the violation.
     pub detail: String,
 }
 
-impl fmt::Display for Broken {
+impl fmt::Display for PropertyFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.property, self.detail)
     }
 }
 
-impl From<Violation> for Broken {
-    fn from(violation: Violation) -> Broken {
-        Broken { property: violation.invariant.name(), detail: violation.detail }
+impl From<Violation> for PropertyFailure {
+    fn from(violation: Violation) -> PropertyFailure {
+        PropertyFailure { property: violation.invariant.name(), detail: violation.detail }
     }
 }
+
+// The names of release 0.1.0.
+#[doc(hidden)]
+pub use self::{PropertyFailure as Broken, SETUP_IS_ENABLED as BEGINS, WITNESSES_BY_PROPERTY as TWINS};

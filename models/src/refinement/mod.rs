@@ -23,7 +23,7 @@ use crate::refinement::spec::{Action, Cluster, Electorate, Links, Replica};
 
 /// The view of a member's log that the refinement mapping reads.
 #[derive(Clone, Debug)]
-pub struct Shown<'a, V> {
+pub struct LogView<'a, V> {
     /// The number of purged entries. All of them must be committed.
     purged: usize,
     entries: Vec<&'a V>,
@@ -32,13 +32,13 @@ pub struct Shown<'a, V> {
     configuration: Option<&'a Members>,
 }
 
-impl<'a, C: Command> Shown<'a, Entry<C>> {
+impl<'a, C: Command> LogView<'a, Entry<C>> {
     /// The view of a member that is up. `before` is the length of its log before its latest step. It counted its quorum
     /// in the configuration at that index, not in one that the step appended.
     pub fn by_node<R: Rules>(node: &'a Node<C, R>, before: usize) -> Self {
         let log = node.log();
         let counted_at = Index(before as u64).max(log.snapshot().last.index);
-        Shown {
+        LogView {
             purged: position(log.purged().index),
             entries: log.entries().collect(),
             known: position(node.commit_index()),
@@ -48,7 +48,7 @@ impl<'a, C: Command> Shown<'a, Entry<C>> {
 
     /// The view of a member that is down.
     pub fn by_disk(disk: &'a Durable<C>) -> Self {
-        Shown {
+        LogView {
             purged: position(disk.purged.index),
             entries: disk.entries.iter().collect(),
             known: position(disk.snapshot.last.index),
@@ -74,7 +74,7 @@ fn electorate(configuration: &Members) -> Electorate {
 ///
 /// # Errors
 /// The member has purged entries that are not committed.
-pub fn project<V: Clone + Eq>(shown: &Shown<V>, committed: &[V]) -> Result<Replica<V>, String> {
+pub fn project<V: Clone + Eq>(shown: &LogView<V>, committed: &[V]) -> Result<Replica<V>, String> {
     let rest = committed.get(shown.purged..).ok_or("the replica compacted uncommitted entries")?;
     let agreeing = shown.entries.iter().zip(rest).take_while(|(own, committed)| *own == committed).count();
     let tail = shown.entries[agreeing..].iter().copied().cloned().collect();
@@ -91,7 +91,7 @@ pub type Step<V> = (Action<V>, Cluster<V>);
 pub fn observe<'a, V: Clone + Debug + Ord + Hash>(
     cluster: &'a Cluster<V>,
     at: usize,
-    mut shown: Shown<'a, V>,
+    mut shown: LogView<'a, V>,
 ) -> Result<Option<Step<V>>, String> {
     let before = cluster.replicas.get(&at).ok_or("the replica is not in the abstract cluster")?;
     let len = cluster.committed.len();
@@ -175,8 +175,8 @@ pub fn observe_cluster<M: StateMachine, P: Policies>(
     for (id, member) in real.members() {
         let replica = &cluster.replicas[&number(*id)];
         let shown = match member.replica() {
-            Some(up) => Shown::by_node(up.node(), replica.prefix + replica.tail.len()),
-            None => Shown::by_disk(member.disk().synced()),
+            Some(up) => LogView::by_node(up.node(), replica.prefix + replica.tail.len()),
+            None => LogView::by_disk(member.disk().synced()),
         };
         if let Some((action, after)) = observe(cluster, number(*id), shown)? {
             actions.push(action);
@@ -185,3 +185,7 @@ pub fn observe_cluster<M: StateMachine, P: Policies>(
     }
     Ok(actions)
 }
+
+// The name of release 0.1.0.
+#[doc(hidden)]
+pub use self::LogView as Shown;

@@ -153,7 +153,7 @@ pub fn of_the_search(states: usize) -> Baseline {
     timed("the direct model's search", || {
         let most = bound_for(states);
         let expected = (usize::from(most) + 1).pow(COUNTERS as u32);
-        let mut visited = Visited::with_room_for(expected);
+        let mut visited = Visited::with_capacity(expected);
         let (extent, _) = depth_first(&mut Counting { most }, [0; COUNTERS], &mut visited);
         (extent.distinct_states, extent.transitions)
     })

@@ -185,7 +185,7 @@ pub(crate) fn nearest<S: Space>(
     if is_wanted(fingerprint) {
         return (1, Some((start, Vec::new())));
     }
-    let mut visited = Visited::with_room_for(0);
+    let mut visited = Visited::with_capacity(0);
     let mut extent = Extent::default();
     let mut actions = Vec::new();
     visited.insert(fingerprint);
@@ -325,7 +325,7 @@ mod tests {
         #[test]
         fn every_cycle_is_closed_and_nothing_else(graph in graph()) {
             let mut graph = Graph { end: usize::MAX, ..graph };
-            depth_first(&mut graph, 0, &mut Visited::with_room_for(0));
+            depth_first(&mut graph, 0, &mut Visited::with_capacity(0));
             let Graph { mut edges, closed, expanded, .. } = graph;
             for (from, to) in &closed {
                 prop_assert!(reachable(&edges, *to).contains(from), "{from} to {to} is on no cycle");
@@ -339,7 +339,7 @@ mod tests {
 
         #[test]
         fn every_state_is_expanded_once_unless_the_search_is_ended(mut graph in graph()) {
-            let (extent, end) = depth_first(&mut graph, 0, &mut Visited::with_room_for(0));
+            let (extent, end) = depth_first(&mut graph, 0, &mut Visited::with_capacity(0));
             let reachable = reachable(&graph.edges, 0);
             let expanded: BTreeSet<usize> = graph.expanded.iter().copied().collect();
             prop_assert_eq!((expanded.len(), extent.expanded), (graph.expanded.len(), expanded.len()));

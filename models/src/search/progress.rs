@@ -50,7 +50,7 @@ impl Progress {
     }
 
     /// Records the statistics of a search. Returns whether the search should continue.
-    pub(crate) fn goes_on(&self, extent: &Extent) -> bool {
+    pub(crate) fn record(&self, extent: &Extent) -> bool {
         let Extent { expanded, waiting, depth, .. } = *extent;
         self.expanded.store(expanded as u64, Ordering::Relaxed);
         self.queue.store(waiting as u64, Ordering::Relaxed);
@@ -85,12 +85,12 @@ struct Running {
 }
 
 /// Keeps a run registered until it is dropped.
-pub struct Watched<'a> {
+pub struct RunGuard<'a> {
     watch: &'a Watch,
     progress: Arc<Progress>,
 }
 
-impl Drop for Watched<'_> {
+impl Drop for RunGuard<'_> {
     fn drop(&mut self) {
         self.watch.running().retain(|running| !Arc::ptr_eq(&running.progress, &self.progress));
     }
@@ -114,11 +114,11 @@ impl Watch {
         name: &'static str,
         expected: Option<usize>,
         progress: &Arc<Progress>,
-    ) -> Watched<'_> {
+    ) -> RunGuard<'_> {
         let mut running = self.running();
         running.push(Running { name, expected, progress: progress.clone(), start: Instant::now() });
         progress.stopped.store(self.stopped.load(Ordering::SeqCst), Ordering::Relaxed);
-        Watched { watch: self, progress: progress.clone() }
+        RunGuard { watch: self, progress: progress.clone() }
     }
 
     /// Stops all runs, including those that begin later. They are reported as truncated.

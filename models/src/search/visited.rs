@@ -29,7 +29,7 @@ pub(crate) struct Visited {
 
 impl Visited {
     /// Creates an empty set that holds `len` fingerprints without growing.
-    pub(crate) fn with_room_for(len: usize) -> Visited {
+    pub(crate) fn with_capacity(len: usize) -> Visited {
         let capacity = len.max(CAPACITY_MIN);
         Visited { slots: vec![0; slots_for(capacity)], len: 0, capacity, recent: vec![0; RECENT].into() }
     }
@@ -140,7 +140,7 @@ mod tests {
     proptest! {
         #[test]
         fn it_is_a_set_and_grows(fingerprints in fingerprints()) {
-            let mut visited = Visited::with_room_for(0);
+            let mut visited = Visited::with_capacity(0);
             let mut set = HashSet::new();
             for fingerprint in fingerprints {
                 let is_new = visited.ask(fingerprint) && visited.insert(fingerprint);
@@ -156,7 +156,7 @@ mod tests {
 
     #[test]
     fn a_set_within_its_capacity_does_not_grow() {
-        let mut visited = Visited::with_room_for(2 * CAPACITY_MIN);
+        let mut visited = Visited::with_capacity(2 * CAPACITY_MIN);
         let slots = visited.slots.len();
         for number in 1..=2 * CAPACITY_MIN as u64 {
             assert!(visited.insert(number.wrapping_mul(0x9e37_79b9_7f4a_7c15)));

@@ -39,7 +39,7 @@ fn model(
     bug: Option<ServerBug>,
 ) -> Servers {
     let setup = workload.setup(bug);
-    System::of(setup.servers.len(), &setup, budgets, restrictions, witnesses.to_vec()).remembering()
+    System::of(setup.servers.len(), &setup, budgets, restrictions, witnesses.to_vec()).with_step_cache()
 }
 
 /// A model without restrictions or witnesses. The proposals that follow those of the workload are puts.

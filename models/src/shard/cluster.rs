@@ -16,8 +16,8 @@ use dkv::{auth, geo};
 use super::bugs::Injected;
 use super::history::{IN_MEMORY, clear_revisions};
 use crate::machine::script;
-use crate::properties::Broken;
-use crate::support::cache::Remembered;
+use crate::properties::PropertyFailure;
+use crate::support::cache::Cache;
 use crate::support::hashed::Hashed;
 
 pub(super) const DATA_GROUPS: [GroupId; 2] = [GroupId(1), GroupId(2)];
@@ -122,13 +122,13 @@ impl Group {
 
 /// The results of the groups' steps. Many states share each of them.
 pub(super) struct Steps {
-    calls: Remembered<(Hashed<Reply>, Option<Hashed<Group>>)>,
-    restarts: Remembered<Hashed<Group>>,
+    calls: Cache<(Hashed<Reply>, Option<Hashed<Group>>)>,
+    restarts: Cache<Hashed<Group>>,
 }
 
 impl Steps {
     pub(super) fn new() -> Steps {
-        Steps { calls: Remembered::everything(), restarts: Remembered::everything() }
+        Steps { calls: Cache::everything(), restarts: Cache::everything() }
     }
 }
 
@@ -287,9 +287,12 @@ impl Cluster {
     }
 
     /// After a fair run no move, lock, record or hidden key is left, and the groups agree with the map.
-    pub(super) fn check_clean(&self) -> Result<(), Broken> {
+    pub(super) fn check_clean(&self) -> Result<(), PropertyFailure> {
         let left = |what| {
-            Err(Broken { property: "fair_run_ends_clean", detail: format!("a fair run leaves {what}") })
+            Err(PropertyFailure {
+                property: "fair_run_ends_clean",
+                detail: format!("a fair run leaves {what}"),
+            })
         };
         if let Some(intent) = self.map().moves.first() {
             return left(format!("the move of epoch {}", intent.epoch));
@@ -307,27 +310,28 @@ impl Cluster {
     }
 
     /// No slot is served by both groups. Otherwise each could accept a write that the other never sees.
-    pub(super) fn check_owners(&self) -> Result<(), Broken> {
+    pub(super) fn check_owners(&self) -> Result<(), PropertyFailure> {
         let [first, second] = DATA_GROUPS.map(|id| &self.group(id).served);
         if first.intersects(second) {
             let detail = format!("both groups serve the slots {}", first.intersection(second));
-            return Err(Broken { property: "one_owner", detail });
+            return Err(PropertyFailure { property: "one_owner", detail });
         }
         Ok(())
     }
 
     /// No group holds more locks than its limit allows.
-    pub(super) fn check_locks(&self) -> Result<(), Broken> {
+    pub(super) fn check_locks(&self) -> Result<(), PropertyFailure> {
         match self.data_groups().find(|(_, group)| group.locks.len() > group.engine().sizes().locks_max) {
-            Some((id, _)) => {
-                Err(Broken { property: "locks_are_limited", detail: format!("{id:?} has too many locks") })
-            }
+            Some((id, _)) => Err(PropertyFailure {
+                property: "locks_are_limited",
+                detail: format!("{id:?} has too many locks"),
+            }),
             None => Ok(()),
         }
     }
 
     /// No transactions wait for each other in a cycle.
-    pub(super) fn check_deadlocks(&self) -> Result<(), Broken> {
+    pub(super) fn check_deadlocks(&self) -> Result<(), PropertyFailure> {
         let mut waits: Vec<(TxnId, TxnId)> = Vec::new();
         for (txn, group) in self.open_transactions() {
             let blockers = shard::blockers(self.group(group).engine(), txn).expect(IN_MEMORY);
@@ -343,12 +347,12 @@ impl Cluster {
         if waits.is_empty() {
             Ok(())
         } else {
-            Err(Broken { property: "no_deadlock", detail: format!("{waits:?} wait") })
+            Err(PropertyFailure { property: "no_deadlock", detail: format!("{waits:?} wait") })
         }
     }
 
     /// A transaction commits at most once, and no abort releases a lock that its record names.
-    pub(super) fn check_decisions(&self) -> Result<(), Broken> {
+    pub(super) fn check_decisions(&self) -> Result<(), PropertyFailure> {
         let mut committed = BTreeSet::new();
         for (txn, record) in self.data_groups().flat_map(|(_, group)| &group.decisions) {
             let detail = match record.iter().find(|it| self.group(it.group).aborted.contains(&it.prepared)) {
@@ -356,18 +360,18 @@ impl Cluster {
                 None if committed.insert(txn) => continue,
                 None => format!("{txn:?} has committed twice"),
             };
-            return Err(Broken { property: "one_decision", detail });
+            return Err(PropertyFailure { property: "one_decision", detail });
         }
         Ok(())
     }
 
     /// A key's record changes only to one with a higher revision.
-    pub(super) fn check_revisions(&self) -> Result<(), Broken> {
+    pub(super) fn check_revisions(&self) -> Result<(), PropertyFailure> {
         for (id, group) in self.data_groups() {
             if let Some(kv) = group.keys.iter().find(|kv| group.serves(kv) && self.newest[&kv.key] != **kv) {
                 let [now, before] = [kv, &self.newest[&kv.key]].map(|kv| kv.record.mod_revision.0);
                 let detail = format!("{id:?} serves {:?} at revision {now} after revision {before}", kv.key);
-                return Err(Broken { property: "revisions_grow", detail });
+                return Err(PropertyFailure { property: "revisions_grow", detail });
             }
         }
         Ok(())

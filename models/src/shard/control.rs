@@ -10,7 +10,7 @@ use dkv::sim::control::{self, Action};
 use stateright::{Model, Property};
 
 use super::bugs::{Injected, ShardBug, with_bug};
-use crate::checker::exhaust::{Counters, Explored, witnesses};
+use crate::checker::exhaust::{Counters, Exhaustible, witnesses};
 use crate::machine::{Violation, invariants};
 use crate::support::guard::guarded;
 use crate::support::interned::content_hash;
@@ -161,7 +161,7 @@ impl Model for ControlModel {
     }
 }
 
-impl Explored for ControlModel {
+impl Exhaustible for ControlModel {
     const KINDS: &'static [&'static str] = &["step", "event"];
 
     fn counters(&self) -> &Counters {

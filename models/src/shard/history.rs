@@ -10,7 +10,7 @@ use dkv::raft::{EntryId, Term};
 use dkv::shard::TxnError;
 
 use crate::machine::script;
-use crate::properties::Broken;
+use crate::properties::PropertyFailure;
 
 pub(super) const IN_MEMORY: &str = "the engine is in memory";
 
@@ -153,7 +153,7 @@ impl Reference {
 
     /// Looks for a serial order that ends with `content` and explains the history. Each property narrows the orders
     /// that the one before it leaves, so the weakest broken one is reported.
-    pub(super) fn check(&self, history: &History, content: &[KeyValue]) -> Result<(), Broken> {
+    pub(super) fn check(&self, history: &History, content: &[KeyValue]) -> Result<(), PropertyFailure> {
         let mut orders: Vec<&Serial> = self.0.iter().collect();
         let mut require = |property, what: &str, holds: &dyn Fn(&Serial) -> bool| {
             orders.retain(|serial| holds(serial));
@@ -161,7 +161,7 @@ impl Reference {
                 return Ok(());
             }
             let content = list(content.iter().map(record));
-            Err(Broken { property, detail: format!("a fair run ends with {content}, which {what}") })
+            Err(PropertyFailure { property, detail: format!("a fair run ends with {content}, which {what}") })
         };
         let answered = answered(history);
         require("all_or_nothing", "no order of whole requests gives", &|serial| serial.content == content)?;

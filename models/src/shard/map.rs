@@ -16,7 +16,7 @@ use dkv::state_machine::{Proposal, StateMachine};
 use stateright::{Model, Property};
 
 use super::slots::{check_keys, check_sets};
-use crate::checker::exhaust::{Counters, Explored, witnesses};
+use crate::checker::exhaust::{Counters, Exhaustible, witnesses};
 use crate::machine::{IN_MEMORY, Violation, checked, ensure, invariants, script};
 
 #[derive(Debug)]
@@ -488,7 +488,7 @@ impl Model for MapModel {
     }
 }
 
-impl Explored for MapModel {
+impl Exhaustible for MapModel {
     const KINDS: &'static [&'static str] = &["change"];
 
     fn counters(&self) -> &Counters {

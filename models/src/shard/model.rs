@@ -12,10 +12,10 @@ use super::cluster::{Cluster, DATA_GROUPS, Steps};
 use super::history::{History, Reference, Status, answered, parse};
 use super::situations::{move_witnesses, transaction_witnesses};
 use super::task::{Progress, Role, Stepped, Task};
-use crate::checker::exhaust::{Counters, Explored, witnesses};
+use crate::checker::exhaust::{Counters, Exhaustible, witnesses};
 use crate::machine::sizes;
-use crate::properties::Broken;
-use crate::support::cache::Remembered;
+use crate::properties::PropertyFailure;
+use crate::support::cache::Cache;
 use crate::support::guard::guarded;
 use crate::support::hashed::Hashed;
 use crate::support::interned::content_hash;
@@ -71,7 +71,7 @@ pub(crate) struct State {
     pub(super) history: Hashed<History>,
     pub(super) moves_begun: usize,
     pub(super) budget: Budget,
-    pub(super) violation: Option<Hashed<Broken>>,
+    pub(super) violation: Option<Hashed<PropertyFailure>>,
 }
 
 /// What happens to a call.
@@ -174,9 +174,9 @@ pub(crate) struct ShardModel {
     reference: Reference,
     steps: Steps,
     // Caches of results that many states share.
-    tasks: Remembered<Arc<Stepped>>,
-    fair_runs: Remembered<Cluster>,
-    verdicts: Remembered<Option<Hashed<Broken>>>,
+    tasks: Cache<Arc<Stepped>>,
+    fair_runs: Cache<Cluster>,
+    verdicts: Cache<Option<Hashed<PropertyFailure>>>,
 }
 
 impl Setup {
@@ -241,9 +241,9 @@ impl ShardModel {
             counters: Counters::default(),
             reference: Reference::new(&setup.prefix(), &setup.requests()),
             steps: Steps::new(),
-            tasks: Remembered::everything(),
-            fair_runs: Remembered::everything(),
-            verdicts: Remembered::everything(),
+            tasks: Cache::everything(),
+            fair_runs: Cache::everything(),
+            verdicts: Cache::everything(),
         }
     }
 
@@ -419,7 +419,7 @@ impl ShardModel {
     }
 
     /// Checks every state as a crash point of all procedures, whatever is left of the budget.
-    fn violation(&self, State { cluster, history, .. }: &State) -> Option<Hashed<Broken>> {
+    fn violation(&self, State { cluster, history, .. }: &State) -> Option<Hashed<PropertyFailure>> {
         let check = || {
             cluster.check_owners()?;
             cluster.check_decisions()?;
@@ -492,7 +492,7 @@ impl Model for ShardModel {
         };
         let violation = with_bug(self.bug, || guarded(step));
         next.violation =
-            violation.unwrap_or_else(|detail| Some(Broken { property: "no_panic", detail }.into()));
+            violation.unwrap_or_else(|detail| Some(PropertyFailure { property: "no_panic", detail }.into()));
         self.counters.count(usize::from(next.budget != state.budget));
         Some(next)
     }
@@ -517,7 +517,7 @@ impl Model for ShardModel {
     }
 }
 
-impl Explored for ShardModel {
+impl Exhaustible for ShardModel {
     const KINDS: &'static [&'static str] = &["free", "budgeted"];
 
     fn counters(&self) -> &Counters {

@@ -20,9 +20,9 @@ use super::cluster::{Cluster, DATA_GROUPS, Group, Steps};
 use super::history::{IN_MEMORY, apply, content, parse, raised, without_revisions};
 use super::stale::{self, Replicas};
 use super::task::{Progress, Task};
-use crate::checker::exhaust::{Counters, Explored, witnesses};
+use crate::checker::exhaust::{Counters, Exhaustible, witnesses};
 use crate::machine::{Violation, checked, ensure, invariants, script, sizes};
-use crate::support::cache::Remembered;
+use crate::support::cache::Cache;
 
 /// The base of the values that puts write. With ten digits, a value is long enough to end a step of a purge.
 const VALUE: usize = 1_000_000_000;
@@ -152,7 +152,7 @@ pub(super) struct RequestsModel {
     /// Any scope. Its type has no constructor.
     scope: Scope,
     steps: Steps,
-    audits: Remembered<Result<(), Anomaly>>,
+    audits: Cache<Result<(), Anomaly>>,
 }
 
 impl RequestsModel {
@@ -164,7 +164,7 @@ impl RequestsModel {
         let scope = dkv::codec::from_bytes(&[0; 12]).expect("these bytes are an empty scope");
         let counters = Counters::default();
         let steps = Steps::new();
-        let audits = Remembered::everything();
+        let audits = Cache::everything();
         RequestsModel { setup, bug, counters, probes, scope, steps, audits }
     }
 
@@ -583,7 +583,7 @@ impl Model for RequestsModel {
     }
 }
 
-impl Explored for RequestsModel {
+impl Exhaustible for RequestsModel {
     const KINDS: &'static [&'static str] = &["other", "mover"];
 
     fn counters(&self) -> &Counters {

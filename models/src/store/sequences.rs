@@ -26,9 +26,9 @@ use dkv::raft::{Bytes, EntryId, NodeId, Term};
 use dkv::replica::StateMachine;
 use stateright::{Model, Property};
 
-use crate::checker::exhaust::{Counters, Explored};
+use crate::checker::exhaust::{Counters, Exhaustible};
 use crate::properties::reference::ReferenceStore;
-use crate::support::cache::Remembered;
+use crate::support::cache::Cache;
 use crate::support::guard::guarded;
 
 /// A session survives two entries that do not use it, and expires with the third.
@@ -260,7 +260,7 @@ fn queries() -> Command {
 
 /// A state of the model: the store, the reference model, and their first difference.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Told<R: Rules = Shipped> {
+pub struct StoreState<R: Rules = Shipped> {
     store: Store<BTreeEngine, R>,
     reference: ReferenceStore,
     wrong: Option<String>,
@@ -284,13 +284,13 @@ impl LogEntry {
     }
 }
 
-impl<R: Rules> Told<R>
+impl<R: Rules> StoreState<R>
 where
     Store<BTreeEngine, R>: StateMachine<Command = Bytes, Response = dkv::kv::Response>,
 {
-    fn begin() -> Told<R> {
+    fn begin() -> StoreState<R> {
         let store = Store::open(BTreeEngine::new(TTL_ENTRIES));
-        let mut state = Told { store, reference: ReferenceStore::new(TTL_ENTRIES), wrong: None };
+        let mut state = StoreState { store, reference: ReferenceStore::new(TTL_ENTRIES), wrong: None };
         for op in setup() {
             let verdict = state.apply(&LogEntry::new(Command::new(op)));
             state.wrong = state.wrong.take().or(verdict.err());
@@ -356,7 +356,7 @@ pub struct Sequences {
     commands: Vec<LogEntry>,
     queries: LogEntry,
     /// Caches the verdict of the queries, because many sequences lead to the same store.
-    answered: Remembered<Result<(), String>>,
+    answered: Cache<Result<(), String>>,
     counters: Counters,
 }
 
@@ -367,28 +367,28 @@ impl Sequences {
         let mut commands: Vec<LogEntry> = commands().into_iter().map(LogEntry::new).collect();
         commands.push(LogEntry::without_command());
         let queries = LogEntry::new(queries());
-        let answered = Remembered::everything();
+        let answered = Cache::everything();
         Sequences { length: u64::from(length), commands, queries, answered, counters: Counters::default() }
     }
 }
 
 impl Model for Sequences {
-    type State = Told;
+    type State = StoreState;
     /// The index of the command in the alphabet.
     type Action = usize;
 
-    fn init_states(&self) -> Vec<Told> {
-        vec![Told::begin()]
+    fn init_states(&self) -> Vec<StoreState> {
+        vec![StoreState::begin()]
     }
 
-    fn actions(&self, state: &Told, actions: &mut Vec<usize>) {
+    fn actions(&self, state: &StoreState, actions: &mut Vec<usize>) {
         let is_over = state.store.applied().index.0 >= setup().len() as u64 + self.length;
         if self.counters.expand() && !is_over && state.wrong.is_none() {
             actions.extend(0..self.commands.len());
         }
     }
 
-    fn next_state(&self, state: &Told, action: usize) -> Option<Told> {
+    fn next_state(&self, state: &StoreState, action: usize) -> Option<StoreState> {
         let mut next = state.clone();
         let verdict = guarded(|| next.check(&self.commands[action], self));
         next.wrong = verdict.and_then(|verdict| verdict).err();
@@ -403,24 +403,30 @@ impl Model for Sequences {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always("commands_do_what_they_mean", |_, state: &Told| state.wrong.is_none()),
-            Property::sometimes("all_keys_are_gone", |_, state: &Told| state.reference.len().0 == 0),
-            Property::sometimes("all_sessions_are_over", |_, state: &Told| state.reference.len().1 == 0),
+            Property::always("commands_do_what_they_mean", |_, state: &StoreState| state.wrong.is_none()),
+            Property::sometimes("all_keys_are_gone", |_, state: &StoreState| state.reference.len().0 == 0),
+            Property::sometimes("all_sessions_are_over", |_, state: &StoreState| {
+                state.reference.len().1 == 0
+            }),
         ]
     }
 }
 
-impl Explored for Sequences {
+impl Exhaustible for Sequences {
     const KINDS: &'static [&'static str] = &["apply"];
 
     fn counters(&self) -> &Counters {
         &self.counters
     }
 
-    fn wrong(&self, state: &Told) -> Option<String> {
+    fn wrong(&self, state: &StoreState) -> Option<String> {
         state.wrong.clone()
     }
 }
+
+// The name of release 0.1.0.
+#[doc(hidden)]
+pub use self::StoreState as Told;
 
 #[cfg(test)]
 mod tests {
@@ -428,7 +434,7 @@ mod tests {
     use crate::bugs::{Bug, Injected, with_bug};
 
     /// Whether some sequence of up to `length` more commands makes the store differ from the reference model.
-    fn finds_violation(state: &Told<Injected>, sequences: &Sequences, length: u8) -> bool {
+    fn finds_violation(state: &StoreState<Injected>, sequences: &Sequences, length: u8) -> bool {
         state.wrong.is_some()
             || (length > 0
                 && sequences.commands.iter().any(|entry| {
@@ -440,7 +446,8 @@ mod tests {
 
     #[test]
     fn sequences_of_two_commands_detect_wrong_stores() {
-        let is_detected = |bug| with_bug(bug, || finds_violation(&Told::begin(), &Sequences::new(2), 2));
+        let is_detected =
+            |bug| with_bug(bug, || finds_violation(&StoreState::begin(), &Sequences::new(2), 2));
         assert!(!is_detected(None));
         let bugs = [
             Bug::RetriesApplied,

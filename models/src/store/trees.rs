@@ -20,7 +20,7 @@ use std::ops::Bound;
 use dkv::kv::{Key, Tree};
 use stateright::{Model, Property};
 
-use crate::checker::exhaust::{Counters, Explored};
+use crate::checker::exhaust::{Counters, Exhaustible};
 use crate::support::guard::guarded;
 
 /// The capacity of a node, in keys.
@@ -82,7 +82,7 @@ impl Shape {
 
 /// A state of the model: the tree, its expected contents, and their first difference.
 #[derive(Clone, Debug)]
-pub struct Grown {
+pub struct TreeState {
     shape: Shape,
     changes: Vec<Change>,
     tree: Tree<u16>,
@@ -90,13 +90,13 @@ pub struct Grown {
     wrong: Option<String>,
 }
 
-impl PartialEq for Grown {
-    fn eq(&self, other: &Grown) -> bool {
+impl PartialEq for TreeState {
+    fn eq(&self, other: &TreeState) -> bool {
         (self.shape, &self.changes) == (other.shape, &other.changes)
     }
 }
 
-impl Hash for Grown {
+impl Hash for TreeState {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (self.shape, &self.changes).hash(state);
     }
@@ -116,11 +116,11 @@ fn key(number: u16) -> Key {
     Key::from(format!("{folder}/{number:05}").as_str())
 }
 
-impl Grown {
-    fn begin(shape: Shape) -> Grown {
+impl TreeState {
+    fn begin(shape: Shape) -> TreeState {
         let tree = Tree::new();
         let expected = BTreeMap::new();
-        let mut state = Grown { shape, changes: Vec::new(), tree, expected, wrong: None };
+        let mut state = TreeState { shape, changes: Vec::new(), tree, expected, wrong: None };
         let verdict = guarded(|| {
             let changes = shape.changes().into_iter();
             changes.enumerate().try_for_each(|(at, change)| state.apply(change, at as u16))?;
@@ -199,20 +199,20 @@ impl Trees {
 }
 
 impl Model for Trees {
-    type State = Grown;
+    type State = TreeState;
     type Action = Change;
 
-    fn init_states(&self) -> Vec<Grown> {
-        Shape::ALL.map(Grown::begin).into()
+    fn init_states(&self) -> Vec<TreeState> {
+        Shape::ALL.map(TreeState::begin).into()
     }
 
-    fn actions(&self, state: &Grown, actions: &mut Vec<Change>) {
+    fn actions(&self, state: &TreeState, actions: &mut Vec<Change>) {
         if self.counters.expand() && state.changes.len() < self.changes && state.wrong.is_none() {
             actions.extend(state.shape.keys().flat_map(|key| [Change::Put(key), Change::Remove(key)]));
         }
     }
 
-    fn next_state(&self, state: &Grown, change: Change) -> Option<Grown> {
+    fn next_state(&self, state: &TreeState, change: Change) -> Option<TreeState> {
         let mut next = state.clone();
         next.change(change);
         self.counters.count(usize::from(matches!(change, Change::Remove(_))));
@@ -220,18 +220,22 @@ impl Model for Trees {
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        vec![Property::always("trees_hold_what_they_should", |_, state: &Grown| state.wrong.is_none())]
+        vec![Property::always("trees_hold_what_they_should", |_, state: &TreeState| state.wrong.is_none())]
     }
 }
 
-impl Explored for Trees {
+impl Exhaustible for Trees {
     const KINDS: &'static [&'static str] = &["put", "remove"];
 
     fn counters(&self) -> &Counters {
         &self.counters
     }
 
-    fn wrong(&self, state: &Grown) -> Option<String> {
+    fn wrong(&self, state: &TreeState) -> Option<String> {
         state.wrong.clone()
     }
 }
+
+// The name of release 0.1.0.
+#[doc(hidden)]
+pub use self::TreeState as Grown;

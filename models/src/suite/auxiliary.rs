@@ -33,7 +33,7 @@ pub struct AuxiliaryModel {
     /// The smallest set that includes the configuration.
     pub set: Set,
     /// The pinned numbers of distinct states and transitions. Other counts mean that the code or the model has changed.
-    pub frozen: Pinned,
+    pub pinned: Pinned,
     bounds: Bound,
 }
 
@@ -71,161 +71,161 @@ pub const ALL: [AuxiliaryModel; 23] = [
         name: "actors-conflict",
         reason: "the actor model: a cut-off leader's entry is overwritten, and a committed one survives",
         set: Set::Quick,
-        frozen: (120_431, 294_408),
+        pinned: (120_431, 294_408),
         bounds: Bound::Actors(configurations::CONFLICT, None),
     },
     AuxiliaryModel {
         name: "actors-conflict-wide",
         reason: "the actor model: two proposals, two partitions of any members, and a leader change",
         set: Set::Ci,
-        frozen: (600_619, 1_793_758),
+        pinned: (600_619, 1_793_758),
         bounds: Bound::Actors(configurations::CONFLICT_WIDE, None),
     },
     AuxiliaryModel {
         name: "actors-five",
         reason: "the actor model: three of five replicas commit, two do not, and all converge",
         set: Set::Quick,
-        frozen: (283_856, 1_232_578),
+        pinned: (283_856, 1_232_578),
         bounds: Bound::Actors(configurations::FIVE, None),
     },
     AuxiliaryModel {
         name: "actors-five-wide",
         reason: "the actor model: five replicas, with partitions at any moment",
         set: Set::Ci,
-        frozen: (510_031, 2_325_537),
+        pinned: (510_031, 2_325_537),
         bounds: Bound::Actors(configurations::FIVE_WIDE, None),
     },
     AuxiliaryModel {
         name: "actors-three-quick",
         reason: "the actor model: three proposals, with a partition only while no packet is in flight",
         set: Set::Quick,
-        frozen: (572_283, 1_693_114),
+        pinned: (572_283, 1_693_114),
         bounds: Bound::Actors(configurations::THREE_QUICK, None),
     },
     AuxiliaryModel {
         name: "actors-three-proposals",
         reason: "the actor model: three proposals, a partition and a leader change",
         set: Set::Deep,
-        frozen: (1_408_154, 3_700_566),
+        pinned: (1_408_154, 3_700_566),
         bounds: Bound::Actors(configurations::THREE_PROPOSALS, None),
     },
     AuxiliaryModel {
         name: "actors-crash-quick",
         reason: "the actor model: one proposal, a crash and a restart",
         set: Set::Quick,
-        frozen: (30_053, 68_692),
+        pinned: (30_053, 68_692),
         bounds: Bound::Actors(configurations::CRASH_QUICK, None),
     },
     AuxiliaryModel {
         name: "actors-crash",
         reason: "the actor model: two proposals, a partition, a leader change, a crash and a restart",
         set: Set::Deep,
-        frozen: (1_511_104, 4_293_863),
+        pinned: (1_511_104, 4_293_863),
         bounds: Bound::Actors(configurations::CRASH, None),
     },
     AuxiliaryModel {
         name: "servers-lease",
         reason: "the actor model over whole servers: a lease expires and the history is compacted",
         set: Set::Quick,
-        frozen: (23_094, 62_138),
+        pinned: (23_094, 62_138),
         bounds: Bound::Servers(servers::configurations::LEASE, None, None),
     },
     AuxiliaryModel {
         name: "servers-auth",
         reason: "the actor model over whole servers: a revocation races with a user's put",
         set: Set::Quick,
-        frozen: (49_447, 138_373),
+        pinned: (49_447, 138_373),
         bounds: Bound::Servers(servers::configurations::AUTH, None, None),
     },
     AuxiliaryModel {
         name: "servers-copy",
         reason: "the actor model over whole servers: a member on disk heals by a copy",
         set: Set::Quick,
-        frozen: (205_743, 582_206),
+        pinned: (205_743, 582_206),
         bounds: Bound::Servers(servers::configurations::COPY, None, None),
     },
     AuxiliaryModel {
         name: "servers-failover",
         reason: "the actor model over whole servers: members on disk change their leader",
         set: Set::Quick,
-        frozen: (37_499, 80_542),
+        pinned: (37_499, 80_542),
         bounds: Bound::Servers(servers::configurations::FAILOVER, None, None),
     },
     AuxiliaryModel {
         name: "servers-lease-wide",
         reason: "the actor model over whole servers: a lease, a compaction and a leader change",
         set: Set::Deep,
-        frozen: (450_017, 1_042_069),
+        pinned: (450_017, 1_042_069),
         bounds: Bound::Servers(servers::configurations::LEASE_WIDE, None, None),
     },
     AuxiliaryModel {
         name: "servers-renewal",
         reason: "the actor model over whole servers: a renewal races with the expiry",
         set: Set::Deep,
-        frozen: (377_368, 1_267_586),
+        pinned: (377_368, 1_267_586),
         bounds: Bound::Servers(servers::configurations::RENEWAL, None, None),
     },
     AuxiliaryModel {
         name: "servers-auth-wide",
         reason: "the actor model over whole servers: a revocation, a user's put and a leader change",
         set: Set::Deep,
-        frozen: (1_142_189, 2_932_410),
+        pinned: (1_142_189, 2_932_410),
         bounds: Bound::Servers(servers::configurations::AUTH_WIDE, None, None),
     },
     AuxiliaryModel {
         name: "servers-copy-wide",
         reason: "the actor model over whole servers: two puts, a copy and a leader change",
         set: Set::Deep,
-        frozen: (785_593, 2_068_883),
+        pinned: (785_593, 2_068_883),
         bounds: Bound::Servers(servers::configurations::COPY_WIDE, None, None),
     },
     AuxiliaryModel {
         name: "abstract-quick",
         reason: "the abstract cluster alone, with two values",
         set: Set::Quick,
-        frozen: (4_470, 75_816),
+        pinned: (4_470, 75_816),
         bounds: Bound::Abstract(3, 2),
     },
     AuxiliaryModel {
         name: "abstract",
         reason: "the abstract cluster alone, with three values: safety and convergence",
         set: Set::Ci,
-        frozen: (181_730, 6_915_286),
+        pinned: (181_730, 6_915_286),
         bounds: Bound::Abstract(3, 3),
     },
     AuxiliaryModel {
         name: "actors-quick",
         reason: "the actor model, with one partition and no heartbeat",
         set: Set::Quick,
-        frozen: (31_827, 90_817),
+        pinned: (31_827, 90_817),
         bounds: Bound::Actors(unrestricted(1, 0), None),
     },
     AuxiliaryModel {
         name: "actors",
         reason: "the actor model: propose, partition and heal over two terms, refining the abstract cluster",
         set: Set::Ci,
-        frozen: (1_426_906, 6_711_187),
+        pinned: (1_426_906, 6_711_187),
         bounds: Bound::Actors(unrestricted(3, 1), None),
     },
     AuxiliaryModel {
         name: "actors-long",
         reason: "the actor model, with more heartbeats",
         set: Set::Deep,
-        frozen: (5_458_051, 24_471_248),
+        pinned: (5_458_051, 24_471_248),
         bounds: Bound::Actors(unrestricted(1, 2), None),
     },
     AuxiliaryModel {
         name: "store",
         reason: "the store alone: every sequence of four commands matches the reference model",
         set: Set::Quick,
-        frozen: (24_778, 155_021),
+        pinned: (24_778, 155_021),
         bounds: Bound::Sequences(4),
     },
     AuxiliaryModel {
         name: "tree",
         reason: "the B+tree alone: every pair of changes to nodes that are about to split or merge",
         set: Set::Quick,
-        frozen: (3_601, 3_600),
+        pinned: (3_601, 3_600),
         bounds: Bound::Trees(2),
     },
 ];
@@ -251,7 +251,7 @@ impl AuxiliaryModel {
         pinned: Pinned,
         check: fn(&str, &Watch) -> Report,
     ) -> AuxiliaryModel {
-        AuxiliaryModel { name, reason: "", set, frozen: pinned, bounds: Bound::Scenario(Check(check)) }
+        AuxiliaryModel { name, reason: "", set, pinned, bounds: Bound::Scenario(Check(check)) }
     }
 
     /// The name of the model that this configuration belongs to.
@@ -282,7 +282,7 @@ impl AuxiliaryModel {
     #[must_use]
     pub fn cost(&self) -> usize {
         let weight = if matches!(self.bounds, Bound::Servers(..) | Bound::Scenario(_)) { 100 } else { 20 };
-        weight * self.frozen.1
+        weight * self.pinned.1
     }
 
     /// The same model, but the actor model [checks only this property](crate::actors::System::checking).
@@ -317,7 +317,7 @@ impl AuxiliaryModel {
         };
         let actors = bounds.model().checking(only);
         // Only the deep configurations cache steps, so that the others remain a check that depends on no cache.
-        if self.set == Set::Deep { actors.remembering() } else { actors }
+        if self.set == Set::Deep { actors.with_step_cache() } else { actors }
     }
 
     /// Visits every reachable state, with the currently active bug in the replicas. `states_max` caps the run as in
@@ -333,7 +333,7 @@ impl AuxiliaryModel {
                 report = self.checking(Some(NO_PANIC)).exhaust(states_max, watch);
             }
             Bound::Actors(_, Some(_)) | Bound::Servers(_, Some(_), _) => {}
-            _ if counts != self.frozen => report.verdict = Verdict::Changed { pinned: self.frozen },
+            _ if counts != self.pinned => report.verdict = Verdict::Changed { pinned: self.pinned },
             _ => {}
         }
         report
@@ -341,7 +341,7 @@ impl AuxiliaryModel {
 
     fn exhaust(&self, states_max: Option<NonZeroUsize>, watch: &Watch) -> Report {
         let name = self.name;
-        let expected = Some(self.frozen.0);
+        let expected = Some(self.pinned.0);
         match self.bounds {
             Bound::Abstract(replicas, values) => {
                 watched(name, expected, states_max, watch, &|| Bounds::new(replicas, values))

@@ -14,7 +14,7 @@ use crate::configurations::Configuration;
 use crate::direct::memo::Stepping;
 use crate::inputs::budgets::Budget;
 use crate::inputs::commands::sequence_of;
-use crate::properties::BEGINS;
+use crate::properties::SETUP_IS_ENABLED;
 use crate::search::progress::Watch;
 
 /// The result of a run with one raised budget.
@@ -58,7 +58,7 @@ pub fn widen(configuration: &Configuration, budget: Budget, cap: NonZeroUsize, w
     let without_search = |outcome| Widened { count, outcome, report: None };
     let wider = match configuration.clone().with(budget, count) {
         Ok(_) if is_never_offered(configuration, budget) => return without_search(Outcome::NoEffect),
-        Ok(wider) => Configuration { shows: &[], ..wider },
+        Ok(wider) => Configuration { witnesses: &[], ..wider },
         Err(reason) => return without_search(Outcome::CannotRaise(reason)),
     };
 
@@ -71,7 +71,7 @@ pub fn widen(configuration: &Configuration, budget: Budget, cap: NonZeroUsize, w
     let is_used = !unreached.contains(&budget);
     let outcome = match &report.verdict {
         // The setup steps were written for the original budgets, so their failure is not a bug.
-        Verdict::Violated { broken, .. } if broken.property == BEGINS => {
+        Verdict::Violated { broken, .. } if broken.property == SETUP_IS_ENABLED => {
             Outcome::CannotRaise(format!("a setup step fails: {}", broken.detail))
         }
         Verdict::Violated { .. } => Outcome::Violated,

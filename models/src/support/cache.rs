@@ -13,18 +13,18 @@ use crate::support::interned::{Map, content_hash};
 
 /// A cache of results, keyed by the hash of their arguments. The default value caches nothing.
 #[derive(Debug)]
-pub(crate) struct Remembered<V>(Option<Mutex<Map<u64, V>>>);
+pub(crate) struct Cache<V>(Option<Mutex<Map<u64, V>>>);
 
-impl<V> Default for Remembered<V> {
-    fn default() -> Remembered<V> {
-        Remembered(None)
+impl<V> Default for Cache<V> {
+    fn default() -> Cache<V> {
+        Cache(None)
     }
 }
 
-impl<V: Clone> Remembered<V> {
+impl<V: Clone> Cache<V> {
     /// Creates a cache that keeps every result.
-    pub(crate) fn everything() -> Remembered<V> {
-        Remembered(Some(Mutex::default()))
+    pub(crate) fn everything() -> Cache<V> {
+        Cache(Some(Mutex::default()))
     }
 
     /// Returns the cached result for `arguments`, or computes it. Nothing is cached if `compute` panics.
@@ -54,11 +54,11 @@ mod tests {
 
     #[test]
     fn the_first_result_of_equal_arguments_stays_if_any_does() {
-        let results = |remembered: Remembered<u8>| {
-            assert!(guarded(|| remembered.of(&"a", || panic!("no result"))).is_err());
-            [("a", 1), ("b", 2), ("a", 3)].map(|(argument, result)| remembered.of(&argument, || result))
+        let results = |cache: Cache<u8>| {
+            assert!(guarded(|| cache.of(&"a", || panic!("no result"))).is_err());
+            [("a", 1), ("b", 2), ("a", 3)].map(|(argument, result)| cache.of(&argument, || result))
         };
-        assert_eq!(results(Remembered::everything()), [1, 2, 1]);
-        assert_eq!(results(Remembered::default()), [1, 2, 3]);
+        assert_eq!(results(Cache::everything()), [1, 2, 1]);
+        assert_eq!(results(Cache::default()), [1, 2, 3]);
     }
 }

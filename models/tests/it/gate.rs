@@ -15,10 +15,10 @@ use dkv_models::cluster::state::State;
 use dkv_models::configurations::{self, Set, all, named, of_set};
 use dkv_models::direct::memo::Stepping;
 use dkv_models::direct::model::Replication;
-use dkv_models::inputs::actions::{Action, Asked, Kind, Way};
+use dkv_models::inputs::actions::{Action, ClientRequest, Kind, PacketRef};
 use dkv_models::inputs::budgets::Budget;
 use dkv_models::properties::witnesses::Witness;
-use dkv_models::properties::{BEGINS, CONVERGENCE, STEPWISE, TWINS};
+use dkv_models::properties::{CONVERGENCE, SETUP_IS_ENABLED, STEPWISE, WITNESSES_BY_PROPERTY};
 use dkv_models::search::progress::Watch;
 use dkv_models::suite::{Order, auxiliary, check_all};
 use serde_json::Value;
@@ -101,10 +101,10 @@ fn a_configuration_without_a_row_in_the_counts_fails_its_set() {
 fn a_configuration_that_cannot_begin_is_no_pass() {
     let mut configuration = named("quick").expect("a configuration of that name");
     let kind = Kind::Raft(MessageKind::TimeoutNow);
-    configuration.opening = vec![Action::Deliver(Way { from: 0, to: 1, kind, position: 0 })];
+    configuration.opening = vec![Action::Deliver(PacketRef { from: 0, to: 1, kind, position: 0 })];
     let report = check::<Shipped>(&configuration, None);
     let Verdict::Violated { broken, path, .. } = &report.verdict else { panic!("{}", report.line()) };
-    assert_eq!((broken.property, path.len(), report.distinct_states), (BEGINS, 0, 1), "{broken}");
+    assert_eq!((broken.property, path.len(), report.distinct_states), (SETUP_IS_ENABLED, 0, 1), "{broken}");
 }
 
 #[test]
@@ -144,7 +144,7 @@ fn the_results_say_how_much_is_exhausted() {
     let results = include_str!("../../RESULTS.md").replace(',', "");
     for (set, command) in [(Set::Quick, "check --quick"), (Set::Ci, "check"), (Set::Deep, "check --deep")] {
         let pinned = of_set(set).into_iter().filter_map(|configuration| configuration.pinned);
-        let others = auxiliary::ALL.into_iter().filter(|model| model.set <= set).map(|model| model.frozen);
+        let others = auxiliary::ALL.into_iter().filter(|model| model.set <= set).map(|model| model.pinned);
         let states: Vec<usize> = pinned.chain(others).map(|(states, _)| states).collect();
         let row = format!("| `{command}` | {} | {} |", states.len(), states.iter().sum::<usize>());
         assert!(results.contains(&row), "models/RESULTS.md has no row {row}");
@@ -154,10 +154,10 @@ fn the_results_say_how_much_is_exhausted() {
 #[test]
 fn every_property_has_situations_in_which_it_could_break() {
     let shown: Vec<Witness> =
-        of_set(Set::Ci).iter().flat_map(|configuration| configuration.shows).copied().collect();
+        of_set(Set::Ci).iter().flat_map(|configuration| configuration.witnesses).copied().collect();
     let properties: Vec<&str> = STEPWISE.into_iter().chain([CONVERGENCE]).collect();
-    assert_eq!(TWINS.map(|(property, _)| property).to_vec(), properties);
-    for (property, twins) in TWINS {
+    assert_eq!(WITNESSES_BY_PROPERTY.map(|(property, _)| property).to_vec(), properties);
+    for (property, twins) in WITNESSES_BY_PROPERTY {
         assert!(!twins.is_empty(), "{property} may be vacuous");
         for twin in twins {
             assert!(
@@ -185,20 +185,20 @@ fn every_kind_of_action_has_a_configuration() {
 
 #[test]
 fn an_action_can_be_read_back() {
-    let way = Way { from: 0, to: 2, kind: Kind::Raft(MessageKind::AppendEntries), position: 1 };
+    let way = PacketRef { from: 0, to: 2, kind: Kind::Raft(MessageKind::AppendEntries), position: 1 };
     let mut actions = vec![
         Action::Deliver(way),
-        Action::Deliver(Way { kind: Kind::Forward, position: 0, ..way }),
+        Action::Deliver(PacketRef { kind: Kind::Forward, position: 0, ..way }),
         Action::Duplicate(way),
-        Action::Drop(Way { kind: Kind::Answer, ..way }),
+        Action::Drop(PacketRef { kind: Kind::Answer, ..way }),
         Action::Sync { id: 1, count: 2 },
         Action::Work { id: 2, worker: Worker::Files },
         Action::Propose { at: 1 },
         Action::Retry { at: 0, of: 2 },
         Action::Read { at: 2 },
-        Action::GiveUp { at: 1, of: Asked::Proposal(2) },
-        Action::GiveUp { at: 0, of: Asked::Read(1) },
-        Action::GiveUp { at: 0, of: Asked::Transfer(1) },
+        Action::GiveUp { at: 1, of: ClientRequest::Proposal(2) },
+        Action::GiveUp { at: 0, of: ClientRequest::Read(1) },
+        Action::GiveUp { at: 0, of: ClientRequest::Transfer(1) },
         Action::Crash { id: 0, keep: 1 },
         Action::Restart { id: 0 },
         Action::Compact { id: 3 },
@@ -447,7 +447,7 @@ fn a_bug_is_found_under_the_name_of_what_it_breaks() {
             panic!("{bug}: {}", report.line())
         };
         assert_eq!(broken.property, *property, "{bug}: {path:?}");
-        let names = bug.killed_by().iter().map(|killer| killer.name());
+        let names = bug.detected_by().iter().map(|killer| killer.name());
         assert!(names.into_iter().any(|name| name == *property), "{bug} is not expected to break {property}");
         if *bug == Bug::AcknowledgesBeforeSync {
             assert!(path.len() <= 5, "the path was shortened: {path:?}");

@@ -13,9 +13,9 @@ use crate::reference::{case, run_case};
 /// because each change of the generators moves those.
 ///
 /// The list leaves out bugs that took more than 350 cases or did not show in 4000. Some violate no invariant
-/// ([`Bug::killed_by`] is empty). Some need an input that no action makes, such as a nested transaction or an outdated
-/// request. The others have counterexamples that are too long to find by chance. The models and the simulation cover
-/// them.
+/// ([`Bug::detected_by`] is empty). Some need an input that no action makes, such as a nested transaction or an
+/// outdated request. The others have counterexamples that are too long to find by chance. The models and the simulation
+/// cover them.
 const FOUND: &[(Bug, u32)] = &[
     (Bug::SmallMajority, 100),
     (Bug::MinorityIsEnough, 20),

@@ -21,9 +21,9 @@ fn on_the_way_to_what_was_mended_everything_holds() {
     for file in fs::read_dir(folder).expect("the folder exists") {
         let file = file.expect("it can be read").path();
         let trace: Trace = fs::read_to_string(&file).expect("it is text").parse().expect("it is a trace");
-        let played = trace.play::<Shipped>();
+        let playback = trace.play::<Shipped>();
         let name = file.display();
-        assert_eq!((&played.end, played.choices.len()), (&End::Holds, trace.actions.len()), "{name}");
+        assert_eq!((&playback.end, playback.choices.len()), (&End::Holds, trace.actions.len()), "{name}");
     }
 }
 
@@ -34,9 +34,9 @@ fn what_was_not_judged_once_is_judged() {
     for file in fs::read_dir(folder).expect("the folder exists") {
         let file = file.expect("it can be read").path();
         let trace: Trace = fs::read_to_string(&file).expect("it is text").parse().expect("it is a trace");
-        let played = with_bug(trace.bug, || trace.play::<Injected>());
-        let is_noticed = matches!(&played.end, End::Broken(broken) if broken.property == trace.property);
-        assert!(is_noticed, "{}: {:?}", file.display(), played.end);
+        let playback = with_bug(trace.bug, || trace.play::<Injected>());
+        let is_noticed = matches!(&playback.end, End::Broken(broken) if broken.property == trace.property);
+        assert!(is_noticed, "{}: {:?}", file.display(), playback.end);
     }
 }
 

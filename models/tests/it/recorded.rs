@@ -14,7 +14,7 @@ fn the_last_recorded_steps_are_safe_in_every_order() {
     let window = Window::of(&paths, None, None).unwrap_or_else(|error| panic!("{error}"));
     let (steps, fragment) = window.path();
     assert!(steps.len() == 60 && fragment.split('/').count() == 64, "{fragment}");
-    assert!(steps.iter().all(|(_, moment)| format!("{moment:?}").ends_with("every invariant holds")));
+    assert!(steps.iter().all(|(_, state)| format!("{state:?}").ends_with("every invariant holds")));
     let (moments, is_whole, violated) = window.exhaust();
     assert!(moments > 60 && is_whole && violated.is_empty(), "{moments} moments, {violated:?}");
 }

@@ -46,8 +46,8 @@ fn walks_find_bugs_that_exhausting_three_members_does_not() {
         );
         // The saved trace parses, and gives the same violation with the bug and none without it.
         let trace: Trace = violation.trace.to_string().parse().expect("a printed trace parses");
-        let played = with_bug(Some(*bug), || trace.play::<Injected>());
-        assert_eq!(played.end, End::Broken(violation.broken), "{bug}");
+        let playback = with_bug(Some(*bug), || trace.play::<Injected>());
+        assert_eq!(playback.end, End::Broken(violation.broken), "{bug}");
         assert!(!matches!(trace.play::<Shipped>().end, End::Broken(_)), "{bug}: it breaks without the bug");
     }
 }
@@ -167,9 +167,9 @@ fn the_last_lines_add_up_the_steps_and_name_what_did_not_pass() {
 fn what_is_compacted_as_soon_as_it_is_committed_is_no_violation() {
     let path: Trace =
         include_str!("../paths/compacts_what_it_has_just_committed.trace").parse().expect("a path");
-    let played = path.play::<Shipped>();
-    assert_eq!((played.choices.len(), &played.end), (path.actions.len(), &End::Holds));
-    let of_leader = |at: usize| played.states[at].member(0).node().expect("it is up").clone();
+    let playback = path.play::<Shipped>();
+    assert_eq!((playback.choices.len(), &playback.end), (path.actions.len(), &End::Holds));
+    let of_leader = |at: usize| playback.states[at].member(0).node().expect("it is up").clone();
     let before = of_leader(path.actions.len() - 1);
     let after = of_leader(path.actions.len());
     assert!(before.commit_index() < after.log().purged().index, "{before} became {after}");

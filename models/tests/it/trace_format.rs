@@ -41,6 +41,6 @@ fn what_is_malformed_is_refused_with_its_line() {
 fn a_path_stops_at_what_is_impossible() {
     let text = format!("{TEXT}propose at n1\n");
     let trace: Trace = text.parse().expect("it is well formed");
-    let played = trace.play::<dkv::cluster::Shipped>();
-    assert_eq!((played.end, played.choices.len(), played.states.len()), (End::Impossible, 1, 2));
+    let playback = trace.play::<dkv::cluster::Shipped>();
+    assert_eq!((playback.end, playback.choices.len(), playback.states.len()), (End::Impossible, 1, 2));
 }

@@ -90,18 +90,18 @@ fn every_path_leads_to_its_violation() {
         let trace: Trace = text.parse().unwrap_or_else(|error| panic!("{}: {error}", path.display()));
         assert_eq!(trace.bug, Some(bug));
         assert_eq!(trace.to_string(), text, "{bug}: the trace prints as its file");
-        let played = with_bug(Some(bug), || trace.play::<Injected>());
-        let explanation = with_bug(Some(bug), || walkthrough::tell(&trace, &played, false));
+        let playback = with_bug(Some(bug), || trace.play::<Injected>());
+        let explanation = with_bug(Some(bug), || walkthrough::describe(&trace, &playback, false));
         assert!(explanation.contains("\ncommitted: "), "{bug}: a state is shown: {explanation}");
-        let is_later = played.states.last().is_some_and(|state| state.violated.is_none());
+        let is_later = playback.states.last().is_some_and(|state| state.violated.is_none());
         assert_eq!(
             explanation.contains("after healing, with no further faults"),
             is_later,
             "{bug}: the text says when the violation occurs: {explanation}"
         );
-        match played.end {
+        match playback.end {
             End::Broken(broken) => assert_eq!(broken.property, trace.property, "{bug}: {broken}"),
-            end => panic!("{bug} does not show any more: {end:?} after {} steps", played.choices.len()),
+            end => panic!("{bug} does not show any more: {end:?} after {} steps", playback.choices.len()),
         }
         // Without the bug the same actions break nothing, as far as they are possible.
         let shipped = trace.play::<Shipped>();

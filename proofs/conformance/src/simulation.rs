@@ -16,7 +16,6 @@ use dkv::kv;
 use dkv::raft::{Configuration, Durable, Limits, NodeId};
 use dkv::replica::{Effects, Input, SnapshotPolicy, StateMachine};
 use dkv::sim::plan::MEMBERS_MAX;
-use dkv::sim::world::StoreOf;
 use dkv::sim::{BriefSessions, Run};
 use dkv_models::bugs::{Injected, active};
 use dkv_models::properties::NO_PANIC;
@@ -302,10 +301,7 @@ impl Simulation {
         }
     }
 
-    fn follow_under<P: Policies, K: kv::Rules>(&self, seed: u64) -> RunReport
-    where
-        StoreOf<K>: Default,
-    {
+    fn follow_under<P: Policies, K: kv::Rules>(&self, seed: u64) -> RunReport {
         let run = Run::<P, K>::followed(seed, self.steps);
         if self.explainers.is_empty() {
             return self.follow_changing(run, seed);
@@ -319,10 +315,7 @@ impl Simulation {
 
     /// Checks a run by the `membership` theory. Restarts it with a larger structure at each membership change that has
     /// no element yet.
-    fn follow_changing<P: Policies, K: kv::Rules>(&self, mut run: Run<P, K>, seed: u64) -> RunReport
-    where
-        StoreOf<K>: Default,
-    {
+    fn follow_changing<P: Policies, K: kv::Rules>(&self, mut run: Run<P, K>, seed: u64) -> RunReport {
         let mut changes = Vec::new();
         let mut path = Vec::new();
         loop {
@@ -352,15 +345,12 @@ impl Simulation {
         explainer: &dyn Explains,
         bootstrapped: &Structure,
         may_change: bool,
-    ) -> RunReport
-    where
-        StoreOf<K>: Default,
-    {
+    ) -> RunReport {
         let mut report = RunReport { seed, steps: 0, sampled: 0, end: End::Complete };
         let mut shadow = Shadow {
             explainer,
             spec: bootstrapped.clone(),
-            copies: run.world().cluster().members().clone(),
+            copies: run.system().cluster().members().clone(),
             may_change,
             names: Names::of_one_run(),
             options: run.plan().options.clone(),
@@ -385,11 +375,11 @@ impl Simulation {
                 report.sampled += u64::from(check_properties);
             }
             debug_assert!(
-                advanced.is_err() || shadow.matches_originals(run.world().cluster().members()),
+                advanced.is_err() || shadow.matches_originals(run.system().cluster().members()),
                 "a member and its copy must produce the same output from the same input"
             );
             let broken = match &advanced {
-                Ok(_) => run.world().failure().map(ToString::to_string),
+                Ok(_) => run.system().failure().map(ToString::to_string),
                 Err(panic) => Some(format!("{NO_PANIC}: {panic}")),
             };
             if let Some(broken) = broken {

@@ -98,7 +98,7 @@ fn max_count(configuration: &Configuration, budget: Budget) -> Element {
 /// Whether a configuration needs the `membership` theory.
 #[must_use]
 pub fn changes_members(configuration: &Configuration) -> bool {
-    configuration.founders != configuration.replicas || !configuration.changes.is_empty()
+    configuration.initial_voters != configuration.replicas || !configuration.changes.is_empty()
 }
 
 /// The size that each sort needs to cover every run of a configuration.
@@ -140,8 +140,8 @@ impl<P: Subject> Tracker<P> {
     pub fn new(configuration: &Configuration, changes: &[Change]) -> Result<Tracker<P>, String> {
         let sizes = sizes(configuration);
         let explainer: Box<dyn Explains> = if changes_members(configuration) {
-            let founders = (0..u64::from(configuration.founders)).map(NodeId);
-            Box::new(Members::new(&sizes, &raft::Configuration::of_voters(founders), changes)?)
+            let initial_voters = (0..u64::from(configuration.initial_voters)).map(NodeId);
+            Box::new(Members::new(&sizes, &raft::Configuration::of_voters(initial_voters), changes)?)
         } else {
             let spec = Theory::Protocol.read()?;
             Box::new(Explainer::new(Protocol::new(&spec, &sizes)?)?)
@@ -176,7 +176,7 @@ impl<P: Subject> Tracker<P> {
     pub fn initial_pair(&mut self) -> Result<Pair<P>, Finding> {
         let bootstrapped = self.explainer.bootstrapped()?;
         let mut spec = self.intern(bootstrapped);
-        let (code, given) = self.steps.found();
+        let (code, given) = self.steps.initial_state();
         for given in &given {
             spec = self.follow(&spec, given)?;
         }

@@ -47,7 +47,7 @@ use crate::checker::trace::Trace;
 use crate::cluster::member::Subject;
 use crate::configurations::Configuration;
 use crate::inputs::actions::Action;
-use crate::properties::Broken;
+use crate::properties::PropertyFailure;
 use crate::properties::witnesses::Witness;
 use crate::search::progress::{Watch, narrating, process_seconds, resident_bytes};
 pub use report::{Report, json, summary};
@@ -77,7 +77,7 @@ pub struct Violation {
     /// The length of the walk, before shortening.
     pub steps: usize,
     /// The violation at the end of the shortened path.
-    pub broken: Broken,
+    pub broken: PropertyFailure,
     /// The shortened path.
     pub trace: Trace,
 }
@@ -115,7 +115,7 @@ struct Batch {
 }
 
 impl Batches {
-    fn merge(&mut self, number: u64, batch: Batch, bound: Bound, shows: &[Witness]) {
+    fn merge(&mut self, number: u64, batch: Batch, bound: Bound, witnesses: &[Witness]) {
         self.done.insert(number, batch);
         while !self.is_over
             && let Some(batch) = self.done.remove(&self.merged)
@@ -126,14 +126,14 @@ impl Batches {
 
             // All walks start in the same state, so if these took no step, no walk will.
             let is_stuck = batch.tally.steps == 0 && batch.tally.walks > 0;
-            self.is_over = self.failure.is_some() || is_stuck || self.has_reached(bound, shows);
+            self.is_over = self.failure.is_some() || is_stuck || self.has_reached(bound, witnesses);
         }
     }
 
     /// Whether the tally has enough steps. The threads check a bound in seconds themselves.
-    fn has_reached(&self, bound: Bound, shows: &[Witness]) -> bool {
+    fn has_reached(&self, bound: Bound, witnesses: &[Witness]) -> bool {
         let Bound::Steps(steps) = bound else { return false };
-        let has_witnesses = shows.iter().all(|witness| self.tally.noted.has(*witness));
+        let has_witnesses = witnesses.iter().all(|witness| self.tally.noted.has(*witness));
         let required = if has_witnesses { steps } else { steps.saturating_mul(OVERRUN_FACTOR) };
         self.tally.steps >= required
     }
@@ -171,7 +171,7 @@ impl Shared<'_> {
             }
 
             self.steps.fetch_add(batch.tally.steps, Ordering::Relaxed);
-            self.batches().merge(number, batch, self.bound, self.configuration.shows);
+            self.batches().merge(number, batch, self.bound, self.configuration.witnesses);
         }
     }
 
@@ -194,11 +194,11 @@ impl<P: Subject> Walks<P> {
     /// Creates the walks. If `P` has injected rules, members have the currently active bug.
     #[must_use]
     pub fn new(configuration: &Configuration, seed: u64) -> Walks<P> {
-        Walks { walker: Walker::new(configuration.kept()), seed }
+        Walks { walker: Walker::new(configuration.leaked()), seed }
     }
 
     /// Runs walk `number`. Returns its actions, and the violation that ended it, if any.
-    pub fn walk(&mut self, number: u64) -> (Vec<Action>, Option<Broken>) {
+    pub fn walk(&mut self, number: u64) -> (Vec<Action>, Option<PropertyFailure>) {
         self.walker.stop_caching_if_full();
         let failure = self.walker.walk(self.seed, number, &mut Tally::default());
         (self.walker.path().to_vec(), failure.map(|failure| failure.broken))
@@ -217,7 +217,7 @@ pub fn simulate<P: Subject>(
     watch: &Watch,
 ) -> Report {
     // Every state refers to the configuration, so it must be `'static`.
-    let configuration = configuration.kept();
+    let configuration = configuration.leaked();
     let start = Instant::now();
     let start_core = process_seconds();
     let bug = active();
@@ -254,7 +254,7 @@ pub fn simulate<P: Subject>(
     });
 
     let noted = batches.tally.noted;
-    let unseen = configuration.shows.iter().filter(|witness| !noted.has(**witness));
+    let unseen = configuration.witnesses.iter().filter(|witness| !noted.has(**witness));
     Report {
         name: configuration.name,
         seed,

@@ -9,7 +9,7 @@ use crate::configurations::Configuration;
 use crate::direct::memo::{Memo, Stepping};
 use crate::direct::{converge, environment};
 use crate::inputs::actions::Action;
-use crate::properties::Broken;
+use crate::properties::PropertyFailure;
 
 /// The maximum number of replays spent on one counterexample.
 const TRIES_MAX: usize = 5_000;
@@ -28,7 +28,7 @@ impl<P: Subject> Shortener<P> {
     fn play(&mut self, actions: &[Action]) -> Option<Failure> {
         self.tries += 1;
         let memo = &mut self.memo;
-        let mut state = environment::found(memo, self.configuration);
+        let mut state = environment::initial_state(memo, self.configuration);
         let mut played = Vec::new();
         let mut enabled = Vec::new();
         for action in actions {
@@ -44,7 +44,7 @@ impl<P: Subject> Shortener<P> {
         }
 
         let broken = match &state.violated {
-            Some(broken) => Some(Broken::clone(broken)),
+            Some(broken) => Some(PropertyFailure::clone(broken)),
             None if self.checks_convergence => converge::healed(memo, &state).err(),
             None => None,
         };

@@ -12,11 +12,11 @@ use crate::cluster::member::Subject;
 use crate::cluster::state::State;
 use crate::cluster::topology::MEMBERS_MAX;
 use crate::configurations::{Configuration, Network, Set};
-use crate::direct::environment::{self, Outlook};
+use crate::direct::environment::{self, Allowance};
 use crate::direct::memo::{Memo, Stepping};
 use crate::direct::{converge, coverage};
 use crate::inputs::actions::Action;
-use crate::properties::Broken;
+use crate::properties::PropertyFailure;
 use crate::properties::witnesses::WitnessSet;
 use crate::support::interned::content_hash;
 
@@ -38,7 +38,7 @@ const CACHED_MAX: usize = 400_000;
 pub(super) struct Failure {
     /// The actions up to the violation.
     pub(super) actions: Vec<Action>,
-    pub(super) broken: Broken,
+    pub(super) broken: PropertyFailure,
 }
 
 /// The weight of each kind of action in one walk.
@@ -72,7 +72,7 @@ const NEVER_OMITTED: [&str; 6] = ["deliver", "sync", "work", "restart", "electio
 /// few links.
 #[derive(Default)]
 struct Choices {
-    outlook: Option<Outlook>,
+    allowance: Option<Allowance>,
     /// The total weight of the actions on one packet. It is the same for every packet, so a draw counts the packets and
     /// lists only the actions of the chosen link.
     packet_weight: Option<u32>,
@@ -130,16 +130,16 @@ impl Choices {
         }
 
         // Only the member that took the step has new actions, unless the cluster-wide conditions have changed too.
-        let outlook = &Outlook::of(state);
-        let has_changed = self.outlook.as_ref() != Some(outlook) || after.is_none();
+        let allowance = &Allowance::of(state);
+        let has_changed = self.allowance.as_ref() != Some(allowance) || after.is_none();
         for id in if has_changed { 0..state.count() } else { stepped } {
-            let find = |actions: &mut _| environment::at_member(state, outlook, id, actions);
+            let find = |actions: &mut _| environment::at_member(state, allowance, id, actions);
             self.groups[FIRST_MEMBER + id].refresh(weights, find);
         }
         if has_changed {
-            let find = |actions: &mut _| environment::between_members(state, outlook, actions);
+            let find = |actions: &mut _| environment::between_members(state, allowance, actions);
             self.groups[BETWEEN].refresh(weights, find);
-            self.outlook = Some(*outlook);
+            self.allowance = Some(*allowance);
             self.packet_weight = None;
         }
     }
@@ -151,11 +151,11 @@ impl Choices {
         weights: &Weights,
         random: &mut Random,
     ) -> Option<Action> {
-        let outlook = self.outlook.as_ref()?;
+        let allowance = self.allowance.as_ref()?;
         let busy = state.parts.busy();
         let [on_link, others @ ..] = &mut self.groups;
         let list_link = |link, group: &mut Group| {
-            group.refresh(weights, |actions| environment::on_link(state, outlook, link, actions));
+            group.refresh(weights, |actions| environment::on_link(state, allowance, link, actions));
         };
         let is_fifo = state.configuration.network == Network::Fifo;
         let packets_on = |link| if is_fifo { 1 } else { state.parts.queue(link).map_or(0, Queue::distinct) };
@@ -217,10 +217,10 @@ impl<P: Subject> Walker<P> {
 
     fn stepping(configuration: &'static Configuration, stepping: Stepping) -> Walker<P> {
         let mut memo = Memo::new(stepping);
-        let initial = environment::found(&mut memo, configuration);
+        let initial = environment::initial_state(&mut memo, configuration);
         let mut state_witnesses = WitnessSet::default();
         let in_states =
-            configuration.shows.iter().filter(|witness| coverage::predicate::<P>(**witness).is_some());
+            configuration.witnesses.iter().filter(|witness| coverage::predicate::<P>(**witness).is_some());
         for witness in in_states {
             state_witnesses.note(*witness);
         }
@@ -240,13 +240,13 @@ impl<P: Subject> Walker<P> {
         let mut random = Random::new(content_hash(&(self.configuration.name, seed, number)));
         let weights = Weights::draw(&mut random, number);
         self.path.clear();
-        self.memo.noted = tally.noted;
+        self.memo.witnesses = tally.noted;
         let mut state = self.initial.clone();
         let every = self.configuration.converge_every;
 
         let broken = loop {
             if let Some(broken) = &state.violated {
-                break Some(Broken::clone(broken));
+                break Some(PropertyFailure::clone(broken));
             }
             self.note_witnesses(&state);
             match self.advance(&mut state, &mut random, &weights, tally) {
@@ -266,7 +266,7 @@ impl<P: Subject> Walker<P> {
             }
         };
 
-        tally.noted.add(self.memo.noted);
+        tally.noted.add(self.memo.witnesses);
         tally.walked(self.path.len());
         broken.map(|broken| Failure { actions: self.path.clone(), broken })
     }
@@ -284,7 +284,7 @@ impl<P: Subject> Walker<P> {
         random: &mut Random,
         weights: &Weights,
         tally: &mut Tally,
-    ) -> Result<bool, Broken> {
+    ) -> Result<bool, PropertyFailure> {
         if self.path.len() >= STEPS_MAX {
             tally.cut_short += 1;
             return Ok(false);
@@ -309,7 +309,7 @@ impl<P: Subject> Walker<P> {
         Ok(false)
     }
 
-    fn converge(&mut self, state: &State<P>, tally: &mut Tally) -> Option<Broken> {
+    fn converge(&mut self, state: &State<P>, tally: &mut Tally) -> Option<PropertyFailure> {
         let result = converge::healed(&mut self.memo, state);
         tally.converged(result.as_ref().ok().copied());
         result.err()
@@ -317,17 +317,17 @@ impl<P: Subject> Walker<P> {
 
     /// Records the witnesses that `state` satisfies, until all of them have been reached.
     fn note_witnesses(&mut self, state: &State<P>) {
-        if self.memo.noted.covers(self.state_witnesses) {
+        if self.memo.witnesses.covers(self.state_witnesses) {
             return;
         }
-        for witness in self.configuration.shows.iter().copied() {
-            if self.memo.noted.has(witness) {
+        for witness in self.configuration.witnesses.iter().copied() {
+            if self.memo.witnesses.has(witness) {
                 continue;
             }
             let Some(shows) = coverage::predicate::<P>(witness) else { continue };
-            let (is_shown, _) = with_bug(self.memo.bug(), || self.memo.ahead(|memo| shows(memo, state)));
+            let (is_shown, _) = with_bug(self.memo.bug(), || self.memo.look_ahead(|memo| shows(memo, state)));
             if is_shown {
-                self.memo.noted.note(witness);
+                self.memo.witnesses.note(witness);
             }
         }
     }

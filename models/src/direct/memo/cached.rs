@@ -60,14 +60,14 @@ pub(super) struct CachedStep<P: Subject> {
     pub(super) sent: Box<[(usize, Interned<Packet>)]>,
     /// `None` if the step changes no summary and answers no client, so that it needs no cluster-wide check.
     pub(super) moved: Option<Interned<Move<P>>>,
-    pub(super) broken: Option<Box<Broken>>,
+    pub(super) broken: Option<Box<PropertyFailure>>,
     pub(super) noted: WitnessSet,
 }
 
 /// The part of a step that its cluster-wide verdict depends on.
 #[derive(PartialEq, Eq, Hash)]
 pub(super) struct Move<P: Subject> {
-    pub(super) told: Vec<Told>,
+    pub(super) told: Vec<ClientAnswer>,
     id: usize,
     /// The hash of the member's summary after the step.
     summary: u64,
@@ -82,7 +82,7 @@ pub(super) struct Move<P: Subject> {
 pub(super) type VerdictKey = (u64, u64);
 
 /// The context after a step, or the step's violation.
-pub(super) type StepVerdict = Result<CheckContext, Broken>;
+pub(super) type StepVerdict = Result<CheckContext, PropertyFailure>;
 
 impl<P: Subject> Default for Tables<P> {
     fn default() -> Tables<P> {
@@ -127,7 +127,7 @@ impl<P: Subject> Tables<P> {
         id: usize,
         midway: Option<Interned<Member<P>>>,
         after: &Member<P>,
-        told: Vec<Told>,
+        told: Vec<ClientAnswer>,
     ) -> Interned<Move<P>> {
         let leader = after.node().filter(|_| !told.is_empty()).and_then(|node| node.leader());
         self.moves.intern(Move { told, id, summary: after.summary.content_hash(), midway, leader })
@@ -242,7 +242,7 @@ impl<P: Subject> Memo<P> {
         state: &mut State<P>,
         id: usize,
         event: &Event,
-    ) -> Result<bool, Broken> {
+    ) -> Result<bool, PropertyFailure> {
         let configuration = state.configuration;
         let dropping_links = self.dropping_links(state);
         let row = state.parts.row_mut();
@@ -256,7 +256,7 @@ impl<P: Subject> Memo<P> {
             }
         };
 
-        self.noted.add(known.noted);
+        self.witnesses.add(known.noted);
         for (link, packet) in &known.sent {
             if !dropping_links.contains(*link) {
                 row.put(*link, self.tables.push(configuration.network, row.link(*link), *packet));
@@ -264,7 +264,7 @@ impl<P: Subject> Memo<P> {
         }
         row.place(id, known.member);
         if let Some(broken) = &known.broken {
-            return Err(Broken::clone(broken));
+            return Err(PropertyFailure::clone(broken));
         }
 
         let Some(moved) = known.moved else {
@@ -275,7 +275,7 @@ impl<P: Subject> Memo<P> {
             None => self.cache_verdict(before, moved, state),
         };
         let verdict = context.map(|context| state.parts.row_mut().enter(context));
-        finish_step(&mut self.heard, state, verdict, &moved.told).map(|()| true)
+        finish_step(&mut self.answers, state, verdict, &moved.told).map(|()| true)
     }
 
     #[cold]
@@ -287,7 +287,7 @@ impl<P: Subject> Memo<P> {
         id: usize,
         before: Interned<Member<P>>,
         event: &Event,
-    ) -> Result<(), Broken> {
+    ) -> Result<(), PropertyFailure> {
         self.steps.extend(with_bug(self.bug, || match self.tables.renamings {
             None => Ok(vec![self.tables.run(configuration, sync, id, before, event)]),
             Some(renamings) => self.tables.run_images(renamings, configuration, sync, id, before, event),

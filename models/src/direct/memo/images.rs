@@ -11,7 +11,7 @@ impl<P: Subject> CachedStep<P> {
         sent.sort_by_key(Packet::to);
         others.sort_by_key(|packet| packet.to());
         let told = |known: &CachedStep<P>| known.moved.map_or(Vec::new(), |moved| moved.told.clone());
-        let told_now: Vec<Told> = told(self).iter().map(|told| renaming.told(told)).collect();
+        let told_now: Vec<ClientAnswer> = told(self).iter().map(|told| renaming.told(told)).collect();
         sent.iter().eq(others)
             && told_now == told(other)
             && (self.noted, self.moved.is_some()) == (other.noted, other.moved.is_some())
@@ -50,7 +50,7 @@ impl<P: Subject> Tables<P> {
         id: usize,
         before: Interned<Member<P>>,
         event: &Event,
-    ) -> Result<Vec<(StepKey, CachedStep<P>)>, Broken> {
+    ) -> Result<Vec<(StepKey, CachedStep<P>)>, PropertyFailure> {
         let mut images: Vec<(StepKey, CachedStep<P>)> = Vec::new();
         for (number, renaming) in renamings.iter() {
             let before = self.members.named(before.image_hash(number));
@@ -78,8 +78,8 @@ impl<P: Subject> Tables<P> {
         before: Interned<Member<P>>,
         id: usize,
         state: &State<P>,
-        told: &[Told],
-    ) -> Result<Vec<(VerdictKey, StepVerdict)>, Broken> {
+        told: &[ClientAnswer],
+    ) -> Result<Vec<(VerdictKey, StepVerdict)>, PropertyFailure> {
         let mut images: Vec<(VerdictKey, StepVerdict)> = Vec::new();
         for (number, renaming) in renamings.iter() {
             let mut image = state.clone();

@@ -47,7 +47,7 @@ use crate::bugs::{self, Bug, with_bug};
 use crate::cluster::input::MemberInput;
 use crate::cluster::invariants::check_cluster;
 use crate::cluster::links::{Link, LinkSet, Queue};
-use crate::cluster::member::{Event, Member, MemberSummary, Outcome, Subject, Told};
+use crate::cluster::member::{ClientAnswer, Event, Member, MemberSummary, Outcome, Subject};
 use crate::cluster::parts::{CheckContext, Owned, Parts, Row};
 use crate::cluster::state::State;
 use crate::cluster::symmetry::{Renaming, Renamings, asymmetric};
@@ -56,7 +56,7 @@ use crate::configurations::{Configuration, DiskSync, Network};
 use crate::inputs::commands::{Command, Packet};
 use crate::properties::committed::Replay;
 use crate::properties::witnesses::WitnessSet;
-use crate::properties::{Broken, NO_PANIC};
+use crate::properties::{NO_PANIC, PropertyFailure};
 use crate::support::guard::guarded;
 use crate::support::interned::{Interned, Shared, Table, content_hash, placed_hash};
 
@@ -79,9 +79,9 @@ pub struct Memo<P: Subject> {
     /// Whether cut links still carry packets. Only an injected bug sets this.
     cut_links_carry: bool,
     /// The witnesses of all steps so far.
-    pub(crate) noted: WitnessSet,
+    pub(crate) witnesses: WitnessSet,
     /// If set, collects the answers to clients.
-    pub(crate) heard: Option<Vec<Told>>,
+    pub(crate) answers: Option<Vec<ClientAnswer>>,
     /// If set, collects the inputs of the members.
     pub(crate) given: Option<Vec<MemberInput<P>>>,
     /// A placeholder that is swapped with a state's ledger while a check updates that ledger.
@@ -126,8 +126,8 @@ impl<P: Subject> Memo<P> {
             stepping,
             bug: bugs::active(),
             cut_links_carry: P::Links::carries(true),
-            noted: WitnessSet::default(),
-            heard: None,
+            witnesses: WitnessSet::default(),
+            answers: None,
             given: None,
             spare_ledger: Ledger::new(&Members::default()),
             outcome: Outcome::default(),
@@ -139,11 +139,11 @@ impl<P: Subject> Memo<P> {
     }
 
     /// Runs `look` as a look-ahead, and returns its result and its witnesses. The search has not reached those states,
-    /// so their witnesses are not added to `noted`.
-    pub(crate) fn ahead<T>(&mut self, look: impl FnOnce(&mut Memo<P>) -> T) -> (T, WitnessSet) {
-        let noted = std::mem::take(&mut self.noted);
+    /// so their witnesses are not added to `witnesses`.
+    pub(crate) fn look_ahead<T>(&mut self, look: impl FnOnce(&mut Memo<P>) -> T) -> (T, WitnessSet) {
+        let witnesses = std::mem::take(&mut self.witnesses);
         let found = look(self);
-        (found, std::mem::replace(&mut self.noted, noted))
+        (found, std::mem::replace(&mut self.witnesses, witnesses))
     }
 
     /// The sizes of the cache.
@@ -160,7 +160,7 @@ impl<P: Subject> Memo<P> {
 
     /// Whether fair runs may be cached. They may not while answers are collected, because a cached run gives none.
     pub(crate) fn caches_fair_runs(&self) -> bool {
-        self.stepping == Stepping::Memoised && self.heard.is_none()
+        self.stepping == Stepping::Memoised && self.answers.is_none()
     }
 
     /// The injected bug of the members.
@@ -202,7 +202,7 @@ impl<P: Subject> Memo<P> {
 
     /// Turns on symmetry reduction, and records the members of `state` as images of each other. Fails if a link is cut
     /// or a packet is in flight.
-    pub(crate) fn relate(&mut self, state: &State<P>) -> Result<(), Broken> {
+    pub(crate) fn relate(&mut self, state: &State<P>) -> Result<(), PropertyFailure> {
         assert!(self.stepping == Stepping::Memoised, "symmetry reduction needs the step cache");
         if !state.cut.is_empty() || state.packets().next().is_some() {
             return Err(asymmetric("a link is cut or a message is in flight in the initial state"));
@@ -250,7 +250,7 @@ impl<P: Subject> Memo<P> {
         state: &mut State<P>,
         id: usize,
         event: &Event,
-    ) -> Result<bool, Broken> {
+    ) -> Result<bool, PropertyFailure> {
         if let Some(given) = &mut self.given {
             given.push(MemberInput::to(state, id, event, sync));
         }
@@ -267,20 +267,20 @@ impl<P: Subject> Memo<P> {
 }
 
 /// Runs a check. A panic in the check becomes a violation too.
-fn guarded_check(check: impl FnOnce() -> Result<(), Broken>) -> Result<(), Broken> {
-    guarded(check).unwrap_or_else(|detail| Err(Broken { property: NO_PANIC, detail }))
+fn guarded_check(check: impl FnOnce() -> Result<(), PropertyFailure>) -> Result<(), PropertyFailure> {
+    guarded(check).unwrap_or_else(|detail| Err(PropertyFailure { property: NO_PANIC, detail }))
 }
 
 /// Ends a step: checks the earlier promises to clients, and records those that the step's answers make.
 #[inline(always)]
 fn finish_step<P: Subject>(
-    heard: &mut Option<Vec<Told>>,
+    answers: &mut Option<Vec<ClientAnswer>>,
     state: &mut State<P>,
-    verdict: Result<(), Broken>,
-    told: &[Told],
-) -> Result<(), Broken> {
-    if let Some(heard) = heard {
-        heard.extend_from_slice(told);
+    verdict: Result<(), PropertyFailure>,
+    told: &[ClientAnswer],
+) -> Result<(), PropertyFailure> {
+    if let Some(answers) = answers {
+        answers.extend_from_slice(told);
     }
     verdict?;
     state.promises.check(state.configuration, state.ledger())?;
@@ -291,7 +291,7 @@ fn finish_step<P: Subject>(
 }
 
 #[inline(never)] // most steps answer no client
-fn promise<P: Subject>(state: &mut State<P>, told: &Told) {
+fn promise<P: Subject>(state: &mut State<P>, told: &ClientAnswer) {
     let mut promises = state.promises;
     promises.answer(told, state.configuration, state.ledger(), state.packets());
     state.promises = promises;

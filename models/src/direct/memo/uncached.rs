@@ -11,7 +11,7 @@ impl<P: Subject> Memo<P> {
         state: &mut State<P>,
         id: usize,
         event: &Event,
-    ) -> Result<bool, Broken> {
+    ) -> Result<bool, PropertyFailure> {
         let bug = self.bug;
         let configuration = state.configuration;
         let count = state.count();
@@ -34,7 +34,7 @@ impl<P: Subject> Memo<P> {
 
         with_bug(bug, || P::run(configuration, sync, member, event, &mut self.outcome));
         let Outcome { before, midway, sent, told, noted, verdict, .. } = &mut self.outcome;
-        self.noted.add(*noted);
+        self.witnesses.add(*noted);
         let needs_check = before.is_some() || !told.is_empty();
         let is_visible = needs_check || !sent.is_empty();
 
@@ -56,7 +56,7 @@ impl<P: Subject> Memo<P> {
                 || guarded_check(|| check_cluster(before, midway.as_deref(), id, state, told, known, replay));
             let verdict = with_bug(bug, check);
             std::mem::swap(&mut state.parts.owned_mut().ledger, &mut self.spare_ledger);
-            finish_step(&mut self.heard, state, verdict, told)?;
+            finish_step(&mut self.answers, state, verdict, told)?;
         }
         Ok(is_visible || hash_before.is_none_or(|before| before != hash(state.member(id))))
     }

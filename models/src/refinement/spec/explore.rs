@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use stateright::{Model, Property};
 
 use super::{Action, Cluster, Links, Replica};
-use crate::checker::exhaust::{Counters, Explored};
+use crate::checker::exhaust::{Counters, Exhaustible};
 
 /// The abstract cluster as a stateright model, with bounded replicas and values. The values are 1, 2, … in the order of
 /// proposal.
@@ -199,7 +199,7 @@ impl Model for Bounds {
     }
 }
 
-impl Explored for Bounds {
+impl Exhaustible for Bounds {
     const KINDS: &'static [&'static str] = &Action::<u8>::KINDS;
 
     fn counters(&self) -> &Counters {

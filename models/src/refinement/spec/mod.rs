@@ -46,9 +46,9 @@ pub enum Order<V> {
 
 /// The actor of an abstract replica. It only applies the orders that it receives.
 #[derive(Clone, Copy, Debug)]
-pub struct Obey<V>(pub PhantomData<V>);
+pub struct ReplicaActor<V>(pub PhantomData<V>);
 
-impl<V: Clone + Debug + Ord + Hash> Actor for Obey<V> {
+impl<V: Clone + Debug + Ord + Hash> Actor for ReplicaActor<V> {
     type Msg = Order<V>;
     type State = Replica<V>;
     type Timer = ();
@@ -118,7 +118,7 @@ impl<V: Clone + Debug + Ord + Hash> Cluster<V> {
         let open = BTreeSet::new();
         let cuts = Links::new();
         let electorate = vec![(0..count).collect()];
-        let start = |id: usize| (id, Obey(PhantomData).on_start(id.into(), &None, &mut Out::new()));
+        let start = |id: usize| (id, ReplicaActor(PhantomData).on_start(id.into(), &None, &mut Out::new()));
         Cluster { committed, open, cuts, replicas: (0..count).map(start).collect(), electorate }
     }
 
@@ -136,7 +136,7 @@ impl<V: Clone + Debug + Ord + Hash> Cluster<V> {
 
     fn tell(&mut self, id: usize, order: Order<V>) {
         let mut state = Cow::Borrowed(&self.replicas[&id]);
-        Obey(PhantomData).on_msg(id.into(), &mut state, id.into(), order, &mut Out::new());
+        ReplicaActor(PhantomData).on_msg(id.into(), &mut state, id.into(), order, &mut Out::new());
         let state = state.into_owned();
         self.replicas.insert(id, state);
     }
@@ -167,7 +167,7 @@ impl<V: Clone + Debug + Ord + Hash> Cluster<V> {
             Action::Cut(links) => self.cuts.extend(links),
             Action::Restore(links) => self.cuts.retain(|link| !links.contains(link)),
             Action::Join(id) => {
-                let start = Obey(PhantomData).on_start(id.into(), &None, &mut Out::new());
+                let start = ReplicaActor(PhantomData).on_start(id.into(), &None, &mut Out::new());
                 ensure(self.replicas.insert(id, start).is_none(), "joins twice")?;
             }
             Action::Leave(id) => {
@@ -232,3 +232,7 @@ impl<V: Clone + Debug + Ord + Hash> Cluster<V> {
         self.take(at, log)
     }
 }
+
+// The name of release 0.1.0.
+#[doc(hidden)]
+pub use self::ReplicaActor as Obey;

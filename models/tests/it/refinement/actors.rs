@@ -17,7 +17,7 @@ use dkv_models::configurations::{self, Configuration};
 use dkv_models::direct::memo::Stepping;
 use dkv_models::direct::model::Replication;
 use dkv_models::inputs::budgets::{Budget, Counts};
-use dkv_models::refinement::{Shown, project, spec};
+use dkv_models::refinement::{LogView, project, spec};
 use dkv_models::search::progress::Watch;
 use dkv_models::suite::auxiliary::{self, budgets};
 use stateright::Model;
@@ -46,7 +46,7 @@ fn what_was_cut_short_or_shows_nothing_does_not_pass() {
     let model = auxiliary::named("actors-quick").expect("it exists");
     assert_eq!(model.check(NonZeroUsize::new(5_000), &Watch::default()).verdict, Verdict::Truncated);
     let mut other = model;
-    other.frozen = (31_827, 90_816);
+    other.pinned = (31_827, 90_816);
     assert_eq!(
         other.check(None, &Watch::default()).status(),
         1,
@@ -98,9 +98,9 @@ fn what_is_remembered_changes_no_count_and_no_verdict() {
     for bug in FOUND.iter().map(|(bug, ..)| Some(*bug)).chain([None]) {
         let make = || Actors::<Injected>::new(3, Limits::default(), budgets(1, 1, 1, 0));
         let computed = with_bug(bug, || exhaust("actors", None, make));
-        let remembered = with_bug(bug, || exhaust("actors", None, || make().remembering()));
-        assert_eq!(counts(&remembered), counts(&computed), "{bug:?}");
-        assert_eq!((remembered.actions, remembered.verdict), (computed.actions, computed.verdict), "{bug:?}");
+        let cached = with_bug(bug, || exhaust("actors", None, || make().with_step_cache()));
+        assert_eq!(counts(&cached), counts(&computed), "{bug:?}");
+        assert_eq!((cached.actions, cached.verdict), (computed.actions, computed.verdict), "{bug:?}");
     }
 }
 
@@ -163,7 +163,7 @@ fn view_of_direct(state: &state::State<Shipped>) -> (Abstract, Concrete) {
     let cuts = state.directions().filter(|(from, to)| state.is_cut(*from, *to)).collect();
     let replicas = state
         .nodes()
-        .map(|node| project(&Shown::by_node(node, usize::MAX), &committed).expect("nothing is compacted"))
+        .map(|node| project(&LogView::by_node(node, usize::MAX), &committed).expect("nothing is compacted"))
         .collect();
     let links = state.directions().filter_map(|(from, to)| {
         let queue = state.queue(from, to)?;

@@ -17,7 +17,7 @@ use dkv::raft::{Bytes, Entry, EntryId, Index, NodeId, Payload, RequestId, Term, 
 use dkv::replica::Failure;
 use dkv_models::bugs::{Bug, Injected, with_bug};
 use dkv_models::refinement::spec::{Action, Cluster, Replica};
-use dkv_models::refinement::{Shown, project};
+use dkv_models::refinement::{LogView, project};
 use proptest::prelude::*;
 use proptest::sample::Index as Choice;
 use proptest::test_runner::{Config, RngSeed, TestRunner};
@@ -361,8 +361,8 @@ impl<P: Policies> Pair<P> {
         assert!(cuts.eq(self.model.cuts.iter().copied()), "the cut links");
         for (id, member) in self.real.members() {
             let shown = match member.replica() {
-                Some(replica) => Shown::by_node(replica.node(), usize::MAX),
-                None => Shown::by_disk(member.disk().synced()),
+                Some(replica) => LogView::by_node(replica.node(), usize::MAX),
+                None => LogView::by_disk(member.disk().synced()),
             };
             let shown = project(&shown, &self.model.committed);
             assert_eq!(shown.as_ref(), Ok(&self.model.replicas[&(id.0 as usize)]), "the log of {id}");
