@@ -1,4 +1,4 @@
-//! Authentication on real members: what a comparison with one etcd does not show.
+//! Authentication on real members, in the cases that the comparison with a single etcd cannot cover.
 
 use std::fs;
 
@@ -29,11 +29,11 @@ fn enforces_the_role(member: &Member, app: &str) {
 
 fn a_revocation_ends_a_watch(cluster: &Cluster, [root, app]: &[String; 2]) {
     let mut watch = stream(cluster.member(2), app, "watch", &json!({ "create_request": key("a-watched") }));
-    let created = watch.next().expect("it is created");
+    let created = watch.next().expect("the watcher is created");
     assert_eq!([&created["result"]["created"], &created["result"]["canceled"]], [&json!(true), &Value::Null]);
     change(cluster.member(0), root, "user/revoke", json!({ "name": "app", "role": "app" }));
     eventually("a put", || call(cluster.member(0), root, "kv/put", &key("a-watched")).ok());
-    let last = watch.next().expect("it is cancelled");
+    let last = watch.next().expect("the watcher is cancelled");
     assert!(last["result"]["cancel_reason"].to_string().contains("permission denied"), "{last}");
     denies(cluster.member(1), app, "kv/put", &key("a0"), "permission denied");
 }
@@ -76,13 +76,13 @@ fn every_member_enforces_the_accounts() {
 
     let pages = ["metrics", "status"]
         .map(|page| String::from_iter(cluster.member(0).get(&format!("/{page}")).lines()));
-    let status: Value = serde_json::from_str(&pages[1]).expect("it is JSON");
+    let status: Value = serde_json::from_str(&pages[1]).expect("the text is JSON");
     assert_eq!([&status["hash"], &status["is_hash_hidden"]], [&Value::Null, &json!(true)]);
     cluster.members.truncate(1);
     cluster.text(0, &format!("snapshot save without-quorum --user root:{PASSWORD}"));
     cluster.members.clear();
-    let log = fs::read_to_string(cluster.dkv.path("a.log")).expect("it has a log");
-    let dump = String::from_utf8(cluster.dkv.succeed("wal dump a")).expect("it is text");
+    let log = fs::read_to_string(cluster.dkv.path("a.log")).expect("the file exists");
+    let dump = String::from_utf8(cluster.dkv.succeed("wal dump a")).expect("the output is UTF-8");
     assert!(log.contains("Authenticate") || log.contains("authenticate"));
     assert!(dump.contains("AddUser"));
     for text in pages.iter().chain([&log, &dump]) {
@@ -124,7 +124,7 @@ fn a_new_member_serves_no_keys_from_before_authentication() {
 fn apply(machine: &mut StateMachine, command: Vec<u8>) -> Option<Reply> {
     let id = EntryId::new(Term(1), machine.applied().index.next());
     let entry = Entry { id, payload: Payload::Command(command.into()) };
-    shard::Command::reply(machine.apply(&entry).expect("it applies")?)
+    shard::Command::reply(machine.apply(&entry).expect("the entry applies")?)
 }
 
 #[test]
@@ -133,7 +133,9 @@ fn a_group_confirms_new_accounts_only_after_its_earlier_transactions() {
     let then = (4..16).map(|key| Op::Put(Put::new(key.to_string().as_str(), "1"))).collect();
     let mut coordinator: Coordinator =
         Coordinator::new(Txn { compares: Vec::new(), then, otherwise: Vec::new() }, 1);
-    let Next::Round(calls) = coordinator.step(&map, Vec::new()).next else { panic!("it has a first round") };
+    let Next::Round(calls) = coordinator.step(&map, Vec::new()).next else {
+        panic!("the coordinator starts no round")
+    };
     let (home, Request::Propose(prepare @ shard::Command::Prepare { txn, .. })) = &calls[0] else {
         panic!("{calls:?}")
     };
@@ -142,7 +144,8 @@ fn a_group_confirms_new_accounts_only_after_its_earlier_transactions() {
     apply(&mut group, shard::Command::Found(map.initial_slots(*home)).to_entry());
     let mut meta = group.clone();
     apply(&mut meta, auth::Command::Change(Caller::Anonymous, Change::AddRole("app".to_owned())).to_entry());
-    let copy = auth::Command::Copy(Accounts::of(meta.engine()).expect("it is in memory")).to_entry();
+    let copy = auth::Command::Copy(Accounts::of(meta.engine()).expect("an engine in memory does not fail"))
+        .to_entry();
     apply(&mut group, prepare.to_entry());
     assert_eq!(apply(&mut group, copy.clone()), Some(Reply::Conflict));
     apply(&mut group, shard::Command::Abort(*txn).to_entry());

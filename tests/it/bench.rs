@@ -19,7 +19,7 @@ fn new_scratch() -> Scratch {
     Scratch::new(&format!("bench-{}", free_port()))
 }
 
-/// Lets `run` run a benchmark, and checks that no data is left.
+/// Runs a benchmark through `run`, and checks that no data is left.
 fn bench<T>(arguments: &str, run: impl FnOnce(&mut Command) -> T) -> T {
     let _ports = arguments.starts_with("large").then(|| PORTS.lock().unwrap_or_else(PoisonError::into_inner));
     let directory = new_scratch();
@@ -138,10 +138,10 @@ fn an_interrupted_large_benchmark_removes_its_data() {
     let status = bench("large --engine fjall --data-bytes 128MiB --first-bytes 64KiB --sequential", |dkv| {
         let mut child = dkv.stdout(Stdio::piped()).spawn().expect("the binary starts");
         let mut lines =
-            BufReader::new(child.stdout.take().expect("it is piped")).lines().map_while(Result::ok);
+            BufReader::new(child.stdout.take().expect("the output is piped")).lines().map_while(Result::ok);
         assert!(lines.any(|line| line.contains("data MiB")));
         succeed(kill().args(["-INT", &child.id().to_string()]));
-        child.wait().expect("it is a child")
+        child.wait().expect("the process is a child")
     });
     assert_eq!(status.code(), Some(130));
 }
@@ -157,8 +157,8 @@ fn the_engine_benchmark_measures_and_draws_every_figure() {
     let names: Vec<_> = figures.iter().map(|figure| &figure["name"]).collect();
     assert_eq!(names, ["level-0", "cache", "bloom-tables", "bloom-latency", "flush", "engines"]);
     for figure in figures {
-        let text = |value: &Value| value.as_str().expect("it is a string").to_owned();
-        let svg = fs::read_to_string(plots.join(text(&figure["name"]) + ".svg")).expect("it was drawn");
+        let text = |value: &Value| value.as_str().expect("the value is a string").to_owned();
+        let svg = fs::read_to_string(plots.join(text(&figure["name"]) + ".svg")).expect("the file exists");
         assert!(svg.contains(&text(&figure["title"])) && svg.contains(&text(&figure["y_label"])), "{svg}");
         assert!(!svg.contains("NaN") && !svg.contains("inf") && svg.len() < 10_000, "{svg}");
         for series in list(&figure["series"]) {
@@ -175,9 +175,9 @@ fn the_engine_benchmark_measures_and_draws_every_figure() {
     assert!(hit_rates[0] < 50.0 && hit_rates[6] > 80.0 && hit_rates[6] <= 100.0, "{hit_rates:?}");
     // At this size a run covers only most of the keys.
     let skipped = values(2, 0);
-    let in_vain = values(2, 1);
+    let false_positives = values(2, 1);
     assert!(skipped[0] <= 1.0 && skipped[7] > 16.0 && skipped[7] <= 33.0, "{skipped:?}");
-    assert!(in_vain.iter().all(|tables| *tables < 1.0), "{in_vain:?}");
+    assert!(false_positives.iter().all(|tables| *tables < 1.0), "{false_positives:?}");
     assert_eq!(list(&figures[4]["x"]), [4, 8, 12, 16, 20, 24, 28, 32]);
     assert_eq!(&list(&figures[5]["x"])[..3], ["memory", "redb", "fjall"]);
     assert!((0..5).flat_map(|series| values(5, series)).all(|rate| rate > 0.0), "{report}");

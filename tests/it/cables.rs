@@ -17,23 +17,23 @@ use crate::kit::{DKV, Member, Scratch, succeed};
 const MEMBERS: [&str; 3] = ["a", "b", "c"];
 const CLIENTS: &str = "bridge";
 
-/// Three members may be connected here, until it is dropped.
+/// The network namespaces of three members and their clients. Dropping it deletes them.
 struct Network;
 
-/// The name of a place is known to the whole system.
-fn namespace(place: &str) -> String {
-    format!("dkv-{}-{place}", process::id())
+/// Namespace names are global, so each one includes the process id.
+fn namespace(host: &str) -> String {
+    format!("dkv-{}-{host}", process::id())
 }
 
-/// `dkv`, run at a place.
-fn dkv(place: &str, arguments: &[&str]) -> Command {
+/// A `dkv` command that runs in the namespace of `host`.
+fn dkv(host: &str, arguments: &[&str]) -> Command {
     let mut command = program("ip");
-    command.args(["netns", "exec", &namespace(place), DKV]).args(arguments);
+    command.args(["netns", "exec", &namespace(host), DKV]).args(arguments);
     command
 }
 
-fn ip(place: &str, arguments: &str) {
-    succeed(program("ip").args(["-n", &namespace(place)]).args(arguments.split(' ')));
+fn ip(host: &str, arguments: &str) {
+    succeed(program("ip").args(["-n", &namespace(host)]).args(arguments.split(' ')));
 }
 
 fn address(member: usize) -> String {
@@ -41,12 +41,12 @@ fn address(member: usize) -> String {
 }
 
 impl Network {
-    /// Nothing where this is not allowed.
+    /// Skips the test if it may not create network namespaces.
     fn new() -> Option<Network> {
         if !has("ip") {
             return None;
         }
-        let add = |place: &str| program("ip").args(["netns", "add", &namespace(place)]).output();
+        let add = |host: &str| program("ip").args(["netns", "add", &namespace(host)]).output();
         if !add(CLIENTS).expect("ip runs").status.success() {
             skip_even_in_ci("needs the right to add network namespaces");
             return None;
@@ -56,7 +56,7 @@ impl Network {
         ip(CLIENTS, "addr add 10.0.0.100/24 dev middle");
         ip(CLIENTS, "link set middle up");
         for (member, name) in MEMBERS.iter().enumerate() {
-            assert!(add(name).is_ok_and(|added| added.status.success()), "there was room for one");
+            assert!(add(name).is_ok_and(|added| added.status.success()), "cannot add the namespace {name}");
             ip(CLIENTS, &format!("link add name {name} type veth peer name cable netns {}", namespace(name)));
             ip(CLIENTS, &format!("link set dev {name} master middle up"));
             ip(name, &format!("addr add {}/24 dev cable", address(member)));
@@ -77,35 +77,38 @@ impl Network {
 
 impl Drop for Network {
     fn drop(&mut self) {
-        for place in MEMBERS.iter().chain([&CLIENTS]) {
-            drop(program("ip").args(["netns", "del", &namespace(place)]).output());
+        for host in MEMBERS.iter().chain([&CLIENTS]) {
+            drop(program("ip").args(["netns", "del", &namespace(host)]).output());
         }
     }
 }
 
-/// What a client at a place is told by the members there, and whether he got what he wanted.
-fn asked(place: &str, members: &[usize], arguments: &[&str]) -> (bool, String) {
+/// Runs a client on `host` against these members. Returns whether it succeeded, and all that it printed.
+fn run_client(host: &str, members: &[usize], arguments: &[&str]) -> (bool, String) {
     let endpoints: Vec<_> = members.iter().map(|member| format!("{}:2379", address(*member))).collect();
-    let mut command = dkv(place, arguments);
+    let mut command = dkv(host, arguments);
     let output = command.args(["--endpoints", &endpoints.join(",")]).output();
     let output = output.unwrap_or_else(|error| panic!("{command:?}: {error}"));
-    let said = [output.stdout, output.stderr].concat();
-    (output.status.success(), String::from_utf8_lossy(&said).into_owned())
+    let printed = [output.stdout, output.stderr].concat();
+    (output.status.success(), String::from_utf8_lossy(&printed).into_owned())
 }
 
-/// Puts a value until it is acknowledged, and returns the revision that a read of it has.
+/// Repeats a put until it is acknowledged, and returns the revision that the first of `members` then reports.
 fn put(members: &[usize], value: &str) -> String {
-    assert!((0..5).any(|_| asked(CLIENTS, members, &["put", "key", value]).0), "nobody takes {value}");
-    let (_, status) = asked(CLIENTS, &members[..1], &["status", "--json"]);
+    assert!(
+        (0..5).any(|_| run_client(CLIENTS, members, &["put", "key", value]).0),
+        "no member accepts the put of {value}"
+    );
+    let (_, status) = run_client(CLIENTS, &members[..1], &["status", "--json"]);
     let status: Value = serde_json::from_str(&status).unwrap_or_else(|error| panic!("{status}: {error}"));
     status[0]["revision"].to_string()
 }
 
 fn leader() -> usize {
-    let (_, status) = asked(CLIENTS, &[0], &["status", "--json"]);
+    let (_, status) = run_client(CLIENTS, &[0], &["status", "--json"]);
     let status: Value = serde_json::from_str(&status).unwrap_or_else(|error| panic!("{status}: {error}"));
     let id = status[0]["leader"].as_str().and_then(|id| id.parse::<usize>().ok());
-    id.unwrap_or_else(|| panic!("nobody leads: {status}")) - 1
+    id.unwrap_or_else(|| panic!("there is no leader: {status}")) - 1
 }
 
 #[test]
@@ -129,20 +132,20 @@ fn a_leader_whose_cable_is_pulled_serves_nothing_stale_and_follows_when_it_is_ba
         let others: Vec<usize> = (0..3).filter(|member| *member != old).collect();
         network.pull(old);
         let revision = put(&others, value);
-        // Beside it there is a client who has noticed nothing.
-        let (is_served, said) = asked(MEMBERS[old], &[old], &["get", "key"]);
-        assert!(!is_served, "{said}");
-        let (is_served, said) = asked(MEMBERS[old], &[old], &["get", "key", "--serializable"]);
+        // A client on the old leader's host can still reach it, but must get no linearizable read.
+        let (is_served, printed) = run_client(MEMBERS[old], &[old], &["get", "key"]);
+        assert!(!is_served, "{printed}");
+        let (is_served, printed) = run_client(MEMBERS[old], &[old], &["get", "key", "--serializable"]);
         assert!(
-            is_served && !said.contains(value),
-            "what it has is older, and is told to who wants that: {said}"
+            is_served && !printed.contains(value),
+            "a serializable read returns the older value: {printed}"
         );
 
         network.plug(old);
         let start = Instant::now();
-        while !asked(CLIENTS, &[old], &["get", "key", "--at-least", &revision]).0 {
-            assert!(start.elapsed() < Duration::from_secs(60), "it never comes back");
+        while !run_client(CLIENTS, &[old], &["get", "key", "--at-least", &revision]).0 {
+            assert!(start.elapsed() < Duration::from_secs(60), "the old leader does not catch up");
         }
-        assert_eq!(asked(CLIENTS, &[old], &["get", "key"]), (true, format!("key\n{value}\n")));
+        assert_eq!(run_client(CLIENTS, &[old], &["get", "key"]), (true, format!("key\n{value}\n")));
     }
 }

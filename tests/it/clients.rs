@@ -18,9 +18,10 @@ fn transactions_can_be_typed() {
     let lock = ["txn", "if", "version(lock) = 0", "then", "put lock me", "else", "get lock"];
     assert_eq!(up.dkv(&lock), "SUCCESS\n\nOK\n");
     assert_eq!(up.dkv(&lock), "FAILURE\n\nlock\nme\n");
-    let told: Value = serde_json::from_str(&up.dkv(&[&lock[..], &["--json"]].concat())).expect("it is JSON");
+    let reply: Value =
+        serde_json::from_str(&up.dkv(&[&lock[..], &["--json"]].concat())).expect("the text is JSON");
     let key = json!({ "key": "lock", "value": "me", "version": 1, "create_revision": 2, "mod_revision": 2 });
-    assert_eq!(told, json!({ "succeeded": false, "revision": 2, "responses": [{ "get": [key] }] }));
+    assert_eq!(reply, json!({ "succeeded": false, "revision": 2, "responses": [{ "get": [key] }] }));
 
     let endpoints = up.endpoints.join(",");
     let txn = || dkv(&["txn", "--endpoints", &endpoints]);
@@ -32,7 +33,7 @@ fn transactions_can_be_typed() {
     assert!(String::from_utf8_lossy(&output.stderr).contains("not a condition"), "{output:?}");
 }
 
-/// Members know where clients find the others, also after they came back elsewhere.
+/// Each member lists the client URLs of all members, even after a restart on other ports.
 #[test]
 fn etcdctl_finds_every_member_by_one() {
     if !has("etcdctl") {
@@ -44,22 +45,23 @@ fn etcdctl_finds_every_member_by_one() {
     };
     let mut up = Up::start("members");
     for port in [cluster_ports(), cluster_ports()] {
-        let mut places: Vec<_> = up.endpoints.iter().map(|endpoint| format!("http://{endpoint}")).collect();
-        places.sort();
-        // Each tells the others as soon as somebody leads.
+        let mut expected_urls: Vec<_> =
+            up.endpoints.iter().map(|endpoint| format!("http://{endpoint}")).collect();
+        expected_urls.sort();
+        // Each member publishes its URL as soon as there is a leader.
         let listed = || {
             let list = etcdctl(&up.endpoints[0], &["member", "list", "--write-out=json"]);
-            let list: Value = serde_json::from_str(&list).expect("it is JSON");
-            let members = list["members"].as_array().expect("it has members").clone();
+            let list: Value = serde_json::from_str(&list).expect("the text is JSON");
+            let members = list["members"].as_array().expect("the reply has members").clone();
             let urls =
                 members.iter().filter_map(|member| member["clientURLs"][0].as_str().map(str::to_owned));
             urls.collect::<Vec<_>>()
         };
-        wait_while(|| listed() != places);
+        wait_while(|| listed() != expected_urls);
         let status = etcdctl(&up.endpoints[0], &["endpoint", "status", "--cluster"]);
-        let mut asked: Vec<_> = status.lines().filter_map(|line| line.split(',').next()).collect();
-        asked.sort_unstable();
-        assert_eq!(asked, places, "{status}");
+        let mut reported_urls: Vec<_> = status.lines().filter_map(|line| line.split(',').next()).collect();
+        reported_urls.sort_unstable();
+        assert_eq!(reported_urls, expected_urls, "{status}");
         up = up.again(port);
     }
 }
@@ -80,25 +82,25 @@ fn one_command_compares_dkv_with_etcd() {
     compare.args(["bench", "compare", "--seconds=1", "--rounds=1", "--keys=600", "--rate=100", "--json"]);
     let names = size("put,sget", "put,put-one,get,sget,txn,get-own,put-tls,kubernetes,put-rate");
     compare.args(["--load", names, "--svg"]).arg(&plot).arg("--data").arg(&data);
-    let report: Value = serde_json::from_str(&succeed(&mut compare)).expect("it is JSON");
+    let report: Value = serde_json::from_str(&succeed(&mut compare)).expect("the text is JSON");
     assert_keys_remain("bench-compare", &report);
-    let loads = report["loads"].as_array().expect("there are some");
+    let loads = report["loads"].as_array().expect("the report has loads");
     assert_eq!(loads.len(), names.split(',').count());
-    let drawing = fs::read_to_string(&plot).expect("the plot exists");
+    let svg = fs::read_to_string(&plot).expect("the plot exists");
     for load in loads {
-        let figure = |system: &str, name: &str| load[system][name].as_f64().expect("it is a number");
+        let figure = |system: &str, name: &str| load[system][name].as_f64().expect("the value is a number");
         for name in ["answered", "cpu_micros", "peak_mib"] {
             assert!(figure("dkv", name) > 0.0 && figure("etcd", name) > 0.0, "{load}");
         }
         for (name, above, below) in [("per_second", "dkv", "etcd"), ("cpu_micros", "etcd", "dkv")] {
-            let advantage = load["advantage"][name]["median"].as_f64().expect("it is a number");
+            let advantage = load["advantage"][name]["median"].as_f64().expect("the value is a number");
             assert!((advantage - figure(above, name) / figure(below, name)).abs() < 1e-6, "{load}");
         }
         assert_eq!(load["cpu_over_floor"]["median"].as_f64() > Some(0.0), load["name"] == "sget", "{load}");
-        assert!(drawing.contains(load["load"].as_str().expect("it is text")), "{drawing}");
+        assert!(svg.contains(load["load"].as_str().expect("the load is a string")), "{svg}");
     }
     fs::remove_file(plot).expect("the plot exists");
-    // Nothing is left behind, or this fails.
+    // This fails if the benchmark has left a file behind.
     fs::remove_dir(&data).unwrap_or_else(|error| panic!("{}: {error}", data.display()));
 }
 
@@ -122,9 +124,9 @@ fn the_comparison_counts_the_work_of_a_baseline_too() {
         "--json",
     ]);
     compare.args(["--baseline", dkv, "--max-regression=10000", "--data"]).arg(&data);
-    let report: Value = serde_json::from_str(&succeed(&mut compare)).expect("it is JSON");
+    let report: Value = serde_json::from_str(&succeed(&mut compare)).expect("the text is JSON");
     let load = &report["loads"][0];
-    let figure = |system: &str, name: &str| load[system][name].as_f64().expect("it is a number");
+    let figure = |system: &str, name: &str| load[system][name].as_f64().expect("the value is a number");
     assert_eq!(load["connections"], "own");
     for system in ["dkv", "etcd", "baseline"] {
         // A put is synced by a majority, and a lone client's put shares no sync, packet or wake-up.
@@ -133,12 +135,12 @@ fn the_comparison_counts_the_work_of_a_baseline_too() {
             "{load}"
         );
     }
-    let gain = load["gain"]["cpu_micros"]["median"].as_f64().expect("it is a number");
+    let gain = load["gain"]["cpu_micros"]["median"].as_f64().expect("the value is a number");
     assert!((gain - figure("baseline", "cpu_micros") / figure("dkv", "cpu_micros")).abs() < 1e-6, "{load}");
     fs::remove_dir(&data).unwrap_or_else(|error| panic!("{}: {error}", data.display()));
 }
 
-/// A script must be able to tell a mistake from a regression, whose exit code is 1.
+/// A script must be able to tell a usage error from a regression, whose exit code is 1.
 #[test]
 fn a_comparison_that_cannot_check_for_a_regression_is_a_usage_error() {
     let dkv = DKV;
@@ -155,7 +157,7 @@ fn a_comparison_that_cannot_check_for_a_regression_is_a_usage_error() {
     }
 }
 
-/// A stopped process gets the signal together with a tick of its progress. Half of the runs lost it then.
+/// A paused process that resumes sees the signal and a progress tick at once. It must not lose the signal.
 #[test]
 fn a_load_stops_at_ctrl_c() {
     let up = Up::start("interrupted-load");
@@ -166,10 +168,13 @@ fn a_load_stops_at_ctrl_c() {
     });
     for load in &loads {
         let catches_interrupts = || {
-            let status = fs::read_to_string(format!("/proc/{}/status", load.id())).expect("it runs");
-            let caught =
-                status.lines().find_map(|line| line.strip_prefix("SigCgt:")).expect("Linux lists them");
-            u64::from_str_radix(caught.trim(), 16).expect("it is a mask") & 2 != 0
+            let status =
+                fs::read_to_string(format!("/proc/{}/status", load.id())).expect("the load is running");
+            let caught = status
+                .lines()
+                .find_map(|line| line.strip_prefix("SigCgt:"))
+                .expect("the status lists the caught signals");
+            u64::from_str_radix(caught.trim(), 16).expect("the signal mask is hexadecimal") & 2 != 0
         };
         while !catches_interrupts() {
             thread::sleep(Duration::from_millis(10));
@@ -180,8 +185,8 @@ fn a_load_stops_at_ctrl_c() {
         thread::sleep(Duration::from_millis(pause_ms));
     }
     for load in loads {
-        let report: Value =
-            serde_json::from_slice(&load.wait_with_output().expect("it ends").stdout).expect("it is JSON");
+        let report: Value = serde_json::from_slice(&load.wait_with_output().expect("the load exits").stdout)
+            .expect("the report is JSON");
         assert!(report["seconds"].as_f64() < Some(89.0), "the load ran to its end: {report}");
     }
 }

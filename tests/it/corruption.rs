@@ -58,7 +58,7 @@ fn pass_checks(dkv: &Dkv, members: &[Peer; 3], count: u64, mut work: impl FnMut(
     eventually("the checks pass", || {
         work();
         for member in members {
-            let log = fs::read_to_string(dkv.path(&format!("{}.log", member.name))).expect("it exists");
+            let log = fs::read_to_string(dkv.path(&format!("{}.log", member.name))).expect("the file exists");
             assert!(!log.contains("CORRUPT") && !log.contains("no majority agrees"), "{log}");
         }
         members.iter().zip(before).all(|(member, before)| member.metric(PASSED) >= before + count)
@@ -73,7 +73,7 @@ fn load(dkv: &Dkv, member: &Peer) -> Guard {
 
 fn compact(dkv: &Dkv, member: &Peer) {
     member.ask(dkv, "put other value");
-    let status: serde_json::Value = serde_json::from_str(&page(member, "/status")).expect("it is JSON");
+    let status: serde_json::Value = serde_json::from_str(&page(member, "/status")).expect("the text is JSON");
     member.ask(dkv, &format!("compact {}", status["revision"]));
 }
 
@@ -108,7 +108,7 @@ fn the_member_that_differs_raises_the_alarm_and_stops_serving() {
     await_output(["alarm", "list"], "memberID:3 alarm:CORRUPT");
     await_output(["alarm", "disarm"], "cannot be disarmed");
     await_output(["move-leader", "3"], "Leadership transferred");
-    eventually("it resigns", || {
+    eventually("the corrupt member resigns", || {
         (a.metric("etcd_server_is_leader") + b.metric("etcd_server_is_leader") == 1).then_some(())
     });
 }
@@ -160,7 +160,7 @@ fn load_compaction_lag_mixed_engines_and_a_restore_raise_no_alarm() {
     let cluster = initial_cluster(&[("a", ports[0]), ("b", ports[1]), ("c", ports[2])]);
     let token = "--initial-cluster-token second";
     for name in ["a", "b", "c"] {
-        fs::remove_dir_all(dkv.path(name)).expect("it exists");
+        fs::remove_dir_all(dkv.path(name)).expect("the directory exists");
         dkv.succeed(&format!("snapshot restore backup --name {name} --data-dir {name} {cluster} {token}"));
     }
     pass_checks(&dkv, &trio(&dkv, ports, |name| format!("{} {token}", flags(name))), 2, || ());
@@ -184,7 +184,7 @@ fn moving_slots_raise_no_alarm() {
 fn the_initial_check_does_not_wait_for_silent_peers() {
     let dkv = Dkv::new("corruption-silent");
     let silent = [(); 2].map(|()| std::net::TcpListener::bind("127.0.0.1:0").expect("a port is free"));
-    let [b, c] = silent.each_ref().map(|listener| listener.local_addr().expect("it is bound").port());
+    let [b, c] = silent.each_ref().map(|listener| listener.local_addr().expect("the socket is bound").port());
     let cluster = initial_cluster(&[("a", three_ports()[0]), ("b", b), ("c", c)]);
     let member = dkv.serve("a", &format!("{cluster} --initial-corrupt-check"), &[]);
     dkv.retry(&member, "get key --serializable");

@@ -16,43 +16,44 @@ use crate::kit::{
     Cluster, Member, Scratch, SmallDisk, change_file, copy_files, dkv, eventually, free_port, get, succeed,
 };
 
-/// What the doctor says of these places: each problem with where it is, and whether all is well.
+/// Runs `dkv doctor`. Returns each finding as `[problem, place, reason]`, and whether the verdict is healthy.
 fn doctor(arguments: &[&str]) -> (Vec<[String; 3]>, bool) {
-    let output = dkv(&["doctor"]).args(arguments).arg("--json").output().expect("it runs");
+    let output = dkv(&["doctor"]).args(arguments).arg("--json").output().expect("dkv runs");
     let error = String::from_utf8_lossy(&output.stderr);
-    let told: Value =
+    let report: Value =
         serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{arguments:?}: {error}"));
-    let is_well = told["well"] == true;
-    assert_eq!(output.status.code(), Some(i32::from(!is_well)), "{told}");
-    let findings = told["findings"].as_array().expect("it is a list").iter().map(|finding| {
+    let is_healthy = report["well"] == true;
+    assert_eq!(output.status.code(), Some(i32::from(!is_healthy)), "{report}");
+    let findings = report["findings"].as_array().expect("the findings are a list").iter().map(|finding| {
         assert!(finding["remedy"].as_str().is_some_and(|remedy| !remedy.is_empty()), "{finding}");
-        ["problem", "place", "reason"].map(|key| finding[key].as_str().expect("it is text").to_owned())
+        ["problem", "place", "reason"]
+            .map(|key| finding[key].as_str().expect("the field is a string").to_owned())
     });
-    (findings.collect(), is_well)
+    (findings.collect(), is_healthy)
 }
 
-/// Asserts that it finds this one problem, and that it shows like this.
-fn finds(arguments: &[&str], problem: &str, shows: &str) {
-    let (findings, is_well) = doctor(arguments);
+/// Asserts that the doctor finds only this problem, with a reason that contains `expected_reason`.
+fn assert_finds(arguments: &[&str], problem: &str, expected_reason: &str) {
+    let (findings, is_healthy) = doctor(arguments);
     let [[found, _, reason]] = &findings[..] else { panic!("{arguments:?}: {findings:?}") };
-    assert!(found == problem && reason.contains(shows), "{findings:?}");
-    assert_eq!(is_well, problem == "torn-tail");
+    assert!(found == problem && reason.contains(expected_reason), "{findings:?}");
+    assert_eq!(is_healthy, problem == "torn-tail");
 }
 
 fn text(path: &Path) -> &str {
-    path.to_str().expect("it is text")
+    path.to_str().expect("the path is UTF-8")
 }
 
-/// The directory of a member to which this has happened. They are those whose every byte is known.
-fn damaged(mishap: &str) -> Scratch {
+/// A copy of the data directory `tests/fixtures/v1/FIXTURE`.
+fn damaged(fixture: &str) -> Scratch {
     // Tests that run at the same time copy the same fixture.
     static COPIES: AtomicU32 = AtomicU32::new(0);
-    let scratch = Scratch::new(&format!("doctor-{}-{mishap}", COPIES.fetch_add(1, Ordering::Relaxed)));
-    copy_files(&Path::new("tests/fixtures/v1").join(mishap), scratch.path());
+    let scratch = Scratch::new(&format!("doctor-{}-{fixture}", COPIES.fetch_add(1, Ordering::Relaxed)));
+    copy_files(&Path::new("tests/fixtures/v1").join(fixture), scratch.path());
     scratch
 }
 
-/// Until it has an effect: whoever led may have been stopped.
+/// Retries a put, because the leader may have been stopped.
 fn put(member: &Member) {
     assert!((0..5).any(|_| member.succeeds(&["put", "key", "value"])));
 }
@@ -67,43 +68,52 @@ fn nothing_is_wrong_with_a_cluster_that_works() {
     assert_eq!(doctor(&[&members[0].address, a, b, c]), (vec![], true));
 
     drop(members);
-    let (_, said) =
-        Member::try_start(&cluster.directory(1), free_port(), &["--name", "b"]).err().expect("it has others");
-    assert!(said.contains("belongs to a cluster with several members: pass --initial-cluster"), "{said}");
+    let (_, log) = Member::try_start(&cluster.directory(1), free_port(), &["--name", "b"])
+        .err()
+        .expect("the member refuses to start alone");
+    assert!(log.contains("belongs to a cluster with several members: pass --initial-cluster"), "{log}");
 }
 
 #[test]
 fn a_torn_tail_is_harmless() {
-    finds(&[text(&damaged("torn-tail").0)], "torn-tail", "was never acknowledged");
+    assert_finds(&[text(&damaged("torn-tail").0)], "torn-tail", "was never acknowledged");
 }
 
 #[test]
 fn a_flipped_bit_is_found() {
-    finds(&[text(&damaged("flipped-bit").0)], "damaged-bytes", "is corrupt, and valid batch");
-    finds(&[text(&damaged("short-snapshot").0)], "damaged-bytes", "100 bytes");
-    finds(&[text(&damaged("damaged-member").0)], "damaged-bytes", "both slots of the file are corrupt");
+    assert_finds(&[text(&damaged("flipped-bit").0)], "damaged-bytes", "is corrupt, and valid batch");
+    assert_finds(&[text(&damaged("short-snapshot").0)], "damaged-bytes", "100 bytes");
+    assert_finds(
+        &[text(&damaged("damaged-member").0)],
+        "damaged-bytes",
+        "both slots of the file are corrupt",
+    );
 }
 
-/// The other place may say how many starts there were before the last one.
+/// The corrupt slot may have recorded a later start than the intact one.
 #[test]
 fn a_member_that_may_have_forgotten_its_last_start_is_found() {
     let half = damaged("sound");
-    // Something newer was written there than what is in the other place.
+    // Makes the first slot look like a newer write that was damaged.
     change_file(&half.join("member"), |bytes| bytes[0] = 2);
-    finds(&[text(half.path())], "damaged-bytes", "one of the two slots in the file `member` is corrupt");
+    assert_finds(
+        &[text(half.path())],
+        "damaged-bytes",
+        "one of the two slots in the file `member` is corrupt",
+    );
 }
 
-/// A part of what the member had applied is still there, so no file is gone.
+/// Part of the last applied batch remains, so the cause is not a missing segment.
 #[test]
 fn a_log_that_is_cut_off_within_its_last_batch_is_damaged() {
-    // Within what says how long the batch is, and behind that.
+    // The cuts fall inside the batch's length field, and after it.
     for left in [3, 9, 40] {
         let cut = damaged("sound");
         let batches = batches(cut.path());
-        let [.., (file, last), _] = &batches[..] else { panic!("there are several") };
+        let [.., (file, last), _] = &batches[..] else { panic!("the log has fewer than two batches") };
         change_file(file, |bytes| bytes.truncate(last + left));
         write_committed(cut.path(), 7, EntryId::new(Term(2), Index(16)));
-        finds(
+        assert_finds(
             &[text(cut.path())],
             "damaged-bytes",
             "ends at entry 15@2, but the member had applied entry 16@2",
@@ -114,8 +124,8 @@ fn a_log_that_is_cut_off_within_its_last_batch_is_damaged() {
 #[test]
 fn the_members_of_a_whole_cluster_are_found_below_its_directory() {
     let data = Scratch::new("doctor-below");
-    for (member, mishap) in [("n1", "sound"), ("n2", "flipped-bit")] {
-        copy_files(&Path::new("tests/fixtures/v1").join(mishap), &data.join(member));
+    for (member, fixture) in [("n1", "sound"), ("n2", "flipped-bit")] {
+        copy_files(&Path::new("tests/fixtures/v1").join(fixture), &data.join(member));
     }
     let (findings, _) = doctor(&[text(data.path())]);
     let [[problem, place, _]] = &findings[..] else { panic!("{findings:?}") };
@@ -124,16 +134,20 @@ fn the_members_of_a_whole_cluster_are_found_below_its_directory() {
 
 #[test]
 fn a_missing_segment_is_found() {
-    finds(&[text(&damaged("missing-segment").0)], "missing-segment", "is missing before this one");
-    finds(&[text(&damaged("no-log").0)], "missing-segment", "the write-ahead log is missing");
+    assert_finds(&[text(&damaged("missing-segment").0)], "missing-segment", "is missing before this one");
+    assert_finds(&[text(&damaged("no-log").0)], "missing-segment", "the write-ahead log is missing");
     let first = damaged("sound");
-    let mut segments: Vec<_> =
-        fs::read_dir(first.path()).expect("it is there").flatten().map(|entry| entry.path()).collect();
+    let mut segments: Vec<_> = fs::read_dir(first.path())
+        .expect("the directory exists")
+        .flatten()
+        .map(|entry| entry.path())
+        .collect();
     segments.sort();
-    let oldest = segments.iter().find(|path| text(path).contains("/log-")).expect("it has a log");
-    fs::remove_file(oldest).expect("it is there");
-    finds(&[text(first.path())], "missing-segment", "a gap");
-    finds(
+    let oldest =
+        segments.iter().find(|path| text(path).contains("/log-")).expect("the directory has a segment");
+    fs::remove_file(oldest).expect("the segment exists");
+    assert_finds(&[text(first.path())], "missing-segment", "a gap");
+    assert_finds(
         &[text(&damaged("lost-end").0)],
         "missing-segment",
         "ends at entry 13@2, but the member had applied entry 16@2",
@@ -142,7 +156,11 @@ fn a_missing_segment_is_found() {
 
 #[test]
 fn another_version_is_named() {
-    finds(&[text(&damaged("later-version").0)], "version-mismatch", "unsupported log format version 99");
+    assert_finds(
+        &[text(&damaged("later-version").0)],
+        "version-mismatch",
+        "unsupported log format version 99",
+    );
 }
 
 #[test]
@@ -150,18 +168,18 @@ fn a_foreign_directory_is_recognized() {
     let member = Cluster::new("doctor-foreign");
     let one = format!("a=127.0.0.1:{}", member.ports[0].peer);
     let start = ["--name", "a", "--initial-cluster", &one];
-    let runs = Member::start(&member.directory(0), member.ports[0].client, &start);
-    put(&runs);
+    let running = Member::start(&member.directory(0), member.ports[0].client, &start);
+    put(&running);
     let foreign = damaged("sound");
-    let nobodys = Scratch::new("doctor-nobodys");
-    finds(
-        &[&runs.address, text(foreign.path())],
+    let etcd_directory = Scratch::new("doctor-nobodys");
+    assert_finds(
+        &[&running.address, text(foreign.path())],
         "foreign-directory",
         "belongs to member 2 of cluster 00000000000000c1",
     );
-    fs::create_dir_all(nobodys.join("member/wal")).expect("there is room");
-    finds(&[text(nobodys.path())], "foreign-directory", "not a dkv data directory");
-    finds(&[text(&damaged("foreign-segment").0)], "foreign-directory", "belongs to another log");
+    fs::create_dir_all(etcd_directory.join("member/wal")).expect("the disk has space");
+    assert_finds(&[text(etcd_directory.path())], "foreign-directory", "not a dkv data directory");
+    assert_finds(&[text(&damaged("foreign-segment").0)], "foreign-directory", "belongs to another log");
 }
 
 #[test]
@@ -173,7 +191,7 @@ fn a_member_that_is_behind_or_comes_with_a_copy_is_stale() {
     let b = cluster.start_member(1, &[0, 2]);
     put(&a);
     let c = cluster.start_member(2, &[]);
-    finds(&[&a.address, &c.address], "stale-member", "this member has no leader");
+    assert_finds(&[&a.address, &c.address], "stale-member", "this member has no leader");
     drop((a, b, c));
 
     let a = cluster.start_member(0, &[1, 2]);
@@ -183,14 +201,18 @@ fn a_member_that_is_behind_or_comes_with_a_copy_is_stale() {
     let c = cluster.start_member(2, &[0, 1]);
     put(&c);
     drop(c);
-    fs::rename(cluster.directory(2), cluster.dkv.path("newer")).expect("it is there");
-    fs::rename(older, cluster.directory(2)).expect("it is there");
-    let said = cluster.refusal(2, &[0, 1]);
-    assert!(said.contains("an older copy"), "{said}");
-    finds(&[&a.address], "stale-member", "its directory is an older copy");
-    // The others' directories remember it, too.
+    fs::rename(cluster.directory(2), cluster.dkv.path("newer")).expect("the directory exists");
+    fs::rename(older, cluster.directory(2)).expect("the directory exists");
+    let log = cluster.refusal(2, &[0, 1]);
+    assert!(log.contains("an older copy"), "{log}");
+    assert_finds(&[&a.address], "stale-member", "its directory is an older copy");
+    // The data directory of another member also shows that the copy is stale.
     let directories = [2, 0].map(|member| cluster.directory(member));
-    finds(&directories.each_ref().map(|path| text(path)), "stale-member", "its directory is an older copy");
+    assert_finds(
+        &directories.each_ref().map(|path| text(path)),
+        "stale-member",
+        "its directory is an older copy",
+    );
     a.retry(&["member", "remove", "c"]);
     eventually("the doctor finds nothing", || doctor(&[&a.address]).1.then_some(()));
 }
@@ -205,10 +227,10 @@ fn the_directory_of_a_removed_member_is_recognized() {
     let removed = cluster.directory(2);
     let neighbour = cluster.directory(0);
     let reason = "which was removed from the cluster";
-    finds(&[&a.address, text(&removed)], "foreign-directory", reason);
+    assert_finds(&[&a.address, text(&removed)], "foreign-directory", reason);
     put(&a);
     drop((a, b));
-    finds(&[text(&neighbour), text(&removed)], "foreign-directory", reason);
+    assert_finds(&[text(&neighbour), text(&removed)], "foreign-directory", reason);
 }
 
 #[test]
@@ -222,12 +244,12 @@ fn a_full_disk_is_found_by_its_member_and_by_its_directory() {
     let peers = format!("default=127.0.0.1:{}", free_port());
     let mut member = Member::start(&directory, free_port(), &["--initial-cluster", &peers]);
     put(&member);
-    fs::write(&ballast, vec![1; 10 << 20]).expect("there is room for it");
+    fs::write(&ballast, vec![1; 10 << 20]).expect("the disk has space");
     let value = "v".repeat(100_000);
     while member.succeeds(&["put", "key", &value]) {}
     member.await_log("the disk is full");
-    finds(&[&member.address], "full-disk", "gives up leadership or rejects writes");
-    finds(&[text(&directory)], "full-disk", "MiB are free");
+    assert_finds(&[&member.address], "full-disk", "gives up leadership or rejects writes");
+    assert_finds(&[text(&directory)], "full-disk", "MiB are free");
     let health = |path| {
         let response = member.get(path);
         (response.status, response.text())
@@ -245,13 +267,13 @@ fn one_full_disk_of_three_stops_nobody() {
     };
     let cluster = Cluster::new("doctor-one-full");
     let ballast = disk.join("ballast");
-    let kept = disk.join("member");
-    fs::create_dir(&kept).expect("there is room");
-    symlink(kept, cluster.directory(0)).expect("nothing is there yet");
+    let data_dir = disk.join("member");
+    fs::create_dir(&data_dir).expect("the disk has space");
+    symlink(data_dir, cluster.directory(0)).expect("the path is unused");
     let mut members = [0, 1, 2].map(|member| cluster.start_member(member, &[0, 1, 2]));
     put(&members[0]);
     eventually("a leads", || members[0].succeeds(&["move-leader", "a"]));
-    fs::write(&ballast, vec![1; 10 << 20]).expect("there is room for it");
+    fs::write(&ballast, vec![1; 10 << 20]).expect("the disk has space");
     let value = "v".repeat(100_000);
     let port = members[0].port();
     let status = || get(port, "/status").text();
@@ -266,7 +288,7 @@ fn one_full_disk_of_three_stops_nobody() {
         |status: String| [2, 3].iter().any(|id| status.contains(&format!(r#""leader":{id},"#)));
     eventually("a follows another member", || is_following(status()));
     members.iter().for_each(put);
-    assert!(!members[1].succeeds(&["move-leader", "a"]), "it could write nothing");
+    assert!(!members[1].succeeds(&["move-leader", "a"]), "a member with a full disk must not lead");
     members.iter().for_each(put);
     if !has("etcdctl") {
         return;
@@ -279,9 +301,9 @@ fn one_full_disk_of_three_stops_nobody() {
 #[test]
 fn a_clock_that_went_back_is_seen_by_what_was_written_before() {
     let scratch = damaged("sound");
-    let file = File::options().write(true).open(scratch.join("member")).expect("it is there");
-    file.set_modified(SystemTime::now() + Duration::from_secs(3600)).expect("it is ours");
-    finds(&[text(scratch.path())], "clock-step", "ahead of this machine's clock");
+    let file = File::options().write(true).open(scratch.join("member")).expect("the member file exists");
+    file.set_modified(SystemTime::now() + Duration::from_secs(3600)).expect("the test owns the file");
+    assert_finds(&[text(scratch.path())], "clock-step", "ahead of this machine's clock");
 }
 
 #[test]
@@ -290,26 +312,26 @@ fn a_lost_quorum_is_told_from_members_that_do_not_answer() {
     let a = cluster.start_member(0, &[1, 2]);
     let b = cluster.start_member(1, &[0, 2]);
     put(&a);
-    finds(&[&a.address], "silent-member", "no reachable member knows its client address");
+    assert_finds(&[&a.address], "silent-member", "no reachable member knows its client address");
     drop(b);
-    finds(&[&a.address], "lost-quorum", "no leader: 1 of 3 voters reachable, quorum is 2");
-    let place = a.address.clone();
+    assert_finds(&[&a.address], "lost-quorum", "no leader: 1 of 3 voters reachable, quorum is 2");
+    let address = a.address.clone();
     drop(a);
-    finds(&[&place], "silent-member", "no member answers at");
+    assert_finds(&[&address], "silent-member", "no member answers at");
 }
 
-/// Nobody is gone, and whoever began anew with this one would only have a third cluster.
+/// No member is lost. An operator who forced a new cluster from this member would only create a third cluster.
 #[test]
 #[ignore = "slow"]
 fn members_that_run_as_another_cluster_are_no_lost_quorum() {
     let cluster = Cluster::new("doctor-elsewhere");
     let mut a = cluster.start_member(0, &[1, 2]);
-    // They do not look for the first one, or they would not found another cluster.
-    let founds = |member, finds: &[usize]| {
-        let started = cluster.try_start_member(member, finds, &["--initial-cluster-token", "another"]);
-        started.unwrap_or_else(|said| panic!("{said}"))
+    // These two must not reach the first member, or they would refuse to bootstrap another cluster.
+    let bootstrap = |member, reaches: &[usize]| {
+        let started = cluster.try_start_member(member, reaches, &["--initial-cluster-token", "another"]);
+        started.unwrap_or_else(|log| panic!("{log}"))
     };
-    let _others = [founds(1, &[2]), founds(2, &[1])];
+    let _others = [bootstrap(1, &[2]), bootstrap(2, &[1])];
     for _ in 0..2 {
         a.await_log("a member of another cluster is there");
     }
@@ -321,20 +343,20 @@ fn members_that_run_as_another_cluster_are_no_lost_quorum() {
 #[test]
 fn a_missing_certificate_is_no_lost_quorum() {
     let scratch = Scratch::new("doctor-tls");
-    let place = |name: &str| scratch.join(name).to_str().expect("it is text").to_owned();
-    succeed(&mut dkv(&["cert", "--directory", &place(""), "a=127.0.0.1"]));
+    let path = |name: &str| scratch.join(name).to_str().expect("the path is UTF-8").to_owned();
+    succeed(&mut dkv(&["cert", "--directory", &path(""), "a=127.0.0.1"]));
     let files = [("--cert-file", "a.crt"), ("--key-file", "a.key"), ("--trusted-ca-file", "ca.crt")];
-    let files = files.map(|(flag, name)| format!("{flag}={}", place(name)));
+    let files = files.map(|(flag, name)| format!("{flag}={}", path(name)));
     let peers = format!("--initial-cluster=default=127.0.0.1:{}", free_port());
     let arguments: Vec<&str> = files.iter().chain([&peers]).map(String::as_str).collect();
     let member = Member::start(&scratch.join("member"), free_port(), &arguments);
-    finds(&[&member.address], "no-access", "the server closed the connection");
-    finds(
-        &[&member.address, "--cacert", &place("ca.crt")],
+    assert_finds(&[&member.address], "no-access", "the server closed the connection");
+    assert_finds(
+        &[&member.address, "--cacert", &path("ca.crt")],
         "no-access",
         "the server may require a client certificate",
     );
-    let [authority, certificate, key] = ["ca.crt", "client.crt", "client.key"].map(place);
+    let [authority, certificate, key] = ["ca.crt", "client.crt", "client.key"].map(path);
     let all = ["--cacert", &authority, "--cert", &certificate, "--key", &key];
     assert_eq!(doctor(&[&[member.address.as_str()][..], &all].concat()), (vec![], true));
 }
@@ -342,27 +364,27 @@ fn a_missing_certificate_is_no_lost_quorum() {
 #[test]
 fn an_expired_certificate_is_named_by_its_member_and_to_whoever_asks_it() {
     let scratch = Scratch::new("doctor-expired");
-    let place = |name: &str| scratch.join(name).to_str().expect("it is text").to_owned();
-    succeed(&mut dkv(&["cert", "--directory", &place(""), "a=127.0.0.1"]));
-    let read = |name: &str| fs::read_to_string(place(name)).expect("it was written");
-    let key = |name: &str| KeyPair::from_pem(&read(name)).expect("it is one");
-    let mut about = CertificateParams::new(vec!["127.0.0.1".to_owned()]).expect("it is an address");
-    about.not_after = date_time_ymd(2024, 2, 29);
+    let path = |name: &str| scratch.join(name).to_str().expect("the path is UTF-8").to_owned();
+    succeed(&mut dkv(&["cert", "--directory", &path(""), "a=127.0.0.1"]));
+    let read = |name: &str| fs::read_to_string(path(name)).expect("the file exists");
+    let key = |name: &str| KeyPair::from_pem(&read(name)).expect("the key is valid");
+    let mut params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).expect("the address is valid");
+    params.not_after = date_time_ymd(2024, 2, 29);
     let mut authority = CertificateParams::default();
     authority.distinguished_name = DistinguishedName::new();
     authority.distinguished_name.push(DnType::CommonName, "dkv");
     let authority = Issuer::new(authority, key("ca.key"));
-    let expired = about.signed_by(&key("a.key"), &authority).expect("nothing is missing");
-    fs::write(place("a.crt"), expired.pem()).expect("there is room");
+    let expired = params.signed_by(&key("a.key"), &authority).expect("the CA signs the certificate");
+    fs::write(path("a.crt"), expired.pem()).expect("the disk has space");
 
-    let certificate = place("a.crt");
-    let key = place("a.key");
-    let authority = place("ca.crt");
+    let certificate = path("a.crt");
+    let key = path("a.key");
+    let authority = path("ca.crt");
     let peers = format!("default=127.0.0.1:{}", free_port());
     let arguments = ["--initial-cluster", &peers, "--cert-file", &certificate, "--key-file", &key];
     let mut member = Member::start(&scratch.join("member"), free_port(), &arguments);
     member.await_log("expired on Feb 29 00:00:00 2024");
-    finds(
+    assert_finds(
         &[&member.address, "--cacert", &authority],
         "expired-certificate",
         "the remote certificate has expired",
@@ -371,15 +393,19 @@ fn an_expired_certificate_is_named_by_its_member_and_to_whoever_asks_it() {
 
 #[test]
 fn certificates_expire() {
-    finds(&["tests/fixtures/expired.pem"], "expired-certificate", "CN=dkv.example expired on");
-    finds(&["tests/fixtures/v1/answers.txt"], "unusable-certificate", "the file contains no certificate");
+    assert_finds(&["tests/fixtures/expired.pem"], "expired-certificate", "CN=dkv.example expired on");
+    assert_finds(
+        &["tests/fixtures/v1/answers.txt"],
+        "unusable-certificate",
+        "the file contains no certificate",
+    );
     assert_eq!(doctor(&["tests/fixtures/valid.pem"]), (vec![], true));
 }
 
 #[test]
 fn what_is_not_there_is_no_finding() {
     for arguments in [&["doctor", "nowhere"][..], &["doctor"]] {
-        let output = dkv(arguments).output().expect("it runs");
+        let output = dkv(arguments).output().expect("dkv runs");
         assert_eq!(output.status.code(), Some(2), "{output:?}");
     }
 }

@@ -11,7 +11,7 @@ use crate::kit::{
     JSON, Member, Scratch, Up, change_file, dkv, free_address, free_port, get, http, port_of, succeed,
 };
 
-/// A value that a store holds as it is, because it does not repeat itself.
+/// A value that the store cannot compress, because it has no repetition.
 const VALUE: &str = "sphinx-of-black-quartz:judge_my_vow/0123456789";
 
 fn json(arguments: &[&str]) -> Value {
@@ -20,10 +20,10 @@ fn json(arguments: &[&str]) -> Value {
 }
 
 fn text(path: &Path) -> &str {
-    path.to_str().expect("it is text")
+    path.to_str().expect("the path is UTF-8")
 }
 
-/// The command of a member that is alone and takes a snapshot after a few entries.
+/// The command for a single member that takes a snapshot after a few entries.
 fn serve(directory: &Path) -> (Command, String) {
     let clients = free_address();
     let mut serve = dkv(&["serve", "--data-dir", text(directory), "--listen-client-urls", &clients]);
@@ -53,7 +53,8 @@ fn files_below(path: &Path) -> Vec<PathBuf> {
 }
 
 fn store(directory: &Path) -> PathBuf {
-    let mut paths = fs::read_dir(directory).expect("it exists").flatten().map(|entry| entry.path());
+    let mut paths =
+        fs::read_dir(directory).expect("the directory exists").flatten().map(|entry| entry.path());
     paths.find(|path| text(path).contains("/store-")).expect("there is a store")
 }
 
@@ -114,12 +115,12 @@ fn the_store_of_a_stopped_member_is_verified() {
         // fjall's journal is large, sparse and unused.
         for file in files_below(&store).iter().filter(|file| !text(file).ends_with(".jnl")) {
             change_file(file, |bytes| {
-                let places = bytes.windows(6).enumerate().filter(|(_, part)| *part == b"quartz");
-                let places: Vec<_> = places.map(|(at, _)| at).collect();
-                places.into_iter().for_each(|at| bytes[at] ^= 1);
+                let offsets = bytes.windows(6).enumerate().filter(|(_, part)| *part == b"quartz");
+                let offsets: Vec<_> = offsets.map(|(at, _)| at).collect();
+                offsets.into_iter().for_each(|at| bytes[at] ^= 1);
             });
         }
-        finds("damaged-bytes", text(Path::new(store.file_name().expect("it has a name"))));
+        finds("damaged-bytes", text(Path::new(store.file_name().expect("the path has a file name"))));
         fs::rename(&store, directory.with_extension("moved")).expect("the directory is writable");
         finds("missing-segment", "the store is missing");
     });
@@ -166,7 +167,7 @@ fn the_engine_can_come_from_the_file_and_the_environment() {
     let directory = scratch.join("member");
     let file = scratch.join("dkv.toml");
     fs::write(&file, "engine = \"redb\"\ncache-bytes = \"2MiB\"\ndirect-io = false\n")
-        .expect("it is writable");
+        .expect("the file is writable");
     let member = start(&directory, &["--config-file", text(&file)]);
     assert_eq!(member.metric("dkv_engine_info{engine=\"redb\"}"), 1);
     member.stop();
@@ -183,7 +184,7 @@ fn up_gives_each_member_its_engine_and_converts() {
     let engines = |up: &Up| {
         let engine = |endpoint: &String| {
             let status = get(port_of(endpoint), "/status").text();
-            serde_json::from_str::<Value>(&status).expect("it is JSON")["engine"].clone()
+            serde_json::from_str::<Value>(&status).expect("the text is JSON")["engine"].clone()
         };
         up.endpoints.iter().map(engine).collect::<Vec<_>>()
     };
@@ -199,8 +200,10 @@ fn up_gives_each_member_its_engine_and_converts() {
 
     let scratch = Scratch::new("up-two-engines");
     for command in [["up", "--data"], ["torture", "--out"]] {
-        let output =
-            dkv(&command).args([text(scratch.path()), "--engine", "redb,fjall"]).output().expect("it exists");
+        let output = dkv(&command)
+            .args([text(scratch.path()), "--engine", "redb,fjall"])
+            .output()
+            .expect("the program starts");
         let error = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.code() == Some(2) && error.contains("--engine lists 2 engines"), "{error}");
     }

@@ -51,7 +51,7 @@ async fn start_all(cluster: &Cluster) -> [Member; 3] {
 /// Returns the revision of the put.
 async fn write(member: &Member, request: PutRequest) -> Result<i64, Status> {
     let response: PutResponse = member.call("/etcdserverpb.KV/Put", request).await?;
-    Ok(response.header.expect("it has a header").revision)
+    Ok(response.header.expect("the response has a header").revision)
 }
 
 async fn transact(member: &Member, request: TxnRequest) -> Result<TxnResponse, Status> {
@@ -67,7 +67,10 @@ async fn compact(member: &Member, revision: i64, physical: bool) -> Result<(), S
 }
 
 async fn defragment(member: &Member) {
-    member.call::<(), ()>("/etcdserverpb.Maintenance/Defragment", ()).await.expect("it defragments");
+    member
+        .call::<(), ()>("/etcdserverpb.Maintenance/Defragment", ())
+        .await
+        .expect("the defragmentation succeeds");
 }
 
 async fn hash(member: &Member, revision: i64) -> Result<HashKvResponse, Status> {
@@ -75,11 +78,11 @@ async fn hash(member: &Member, revision: i64) -> Result<HashKvResponse, Status> 
 }
 
 async fn compacted(member: &Member) -> i64 {
-    hash(member, 0).await.expect("it hashes").compact_revision
+    hash(member, 0).await.expect("the member returns a hash").compact_revision
 }
 
 async fn status(member: &Member) -> StatusResponse {
-    member.call("/etcdserverpb.Maintenance/Status", StatusRequest {}).await.expect("it answers")
+    member.call("/etcdserverpb.Maintenance/Status", StatusRequest {}).await.expect("the member responds")
 }
 
 fn at(revision: i64) -> RangeRequest {
@@ -101,7 +104,7 @@ async fn fill(member: &Member, numbers: impl Iterator<Item = usize>, value_bytes
     let mut revision = 0;
     for puts in puts.chunks((1_000_000 / value_bytes).min(128)) {
         let response = transact(member, txn(puts.to_vec())).await.expect("the keys are written");
-        revision = response.header.expect("it has a header").revision;
+        revision = response.header.expect("the response has a header").revision;
     }
     revision
 }
@@ -116,10 +119,10 @@ impl Recorded {
         for round in 0..12 {
             let key = format!("k/{}", round % 3);
             let change = if round % 4 == 3 { delete(one(&key)) } else { Request::Put(put(&key, round)) };
-            transact(member, txn([change])).await.expect("it writes");
+            transact(member, txn([change])).await.expect("the write succeeds");
             states.push((
-                read(member, at(0)).await.expect("it reads"),
-                hash(member, 0).await.expect("it hashes"),
+                read(member, at(0)).await.expect("the read succeeds"),
+                hash(member, 0).await.expect("the member returns a hash"),
             ));
         }
         Recorded(states)
@@ -135,8 +138,8 @@ impl Recorded {
                 assert_refused(found, Code::OutOfRange, COMPACTED);
                 assert_refused(hashed, Code::OutOfRange, COMPACTED);
             } else {
-                let found = found.expect("it reads");
-                let hashed = hashed.expect("it hashes");
+                let found = found.expect("the read succeeds");
+                let hashed = hashed.expect("the member returns a hash");
                 assert_eq!((&found.kvs, found.count), (&keys.kvs, keys.count), "at revision {revision}");
                 assert_eq!((hashed.hash, hashed.hash_revision), (*expected, *revision));
             }
@@ -152,7 +155,7 @@ async fn history_survives_a_restart_from_the_log_and_from_a_snapshot() {
     assert_eq!(compacted(&member).await, -1);
     recorded.check(&member, 0).await;
     for (oldest, takes_snapshot) in [(4, false), (5, true), (9, false)] {
-        compact(&member, oldest, false).await.expect("it compacts");
+        compact(&member, oldest, false).await.expect("the compaction succeeds");
         if takes_snapshot {
             defragment(&member).await;
         }
@@ -171,22 +174,22 @@ async fn a_lagging_follower_gets_the_history_in_a_snapshot() {
     c.stop();
     eventually_async("a member leads", async || read(&a, at(0)).await.is_ok()).await;
     let recorded = Recorded::write(&a).await;
-    compact(&b, 5, false).await.expect("it compacts");
+    compact(&b, 5, false).await.expect("the compaction succeeds");
     // A member keeps its last entries for followers, unless they are large. These change no key.
     let large = TxnRequest { failure: txn([Request::Put(put("x", 1_000_000))]).success, ..txn([]) };
     for _ in 0..5 {
-        transact(&a, large.clone()).await.expect("it is logged");
+        transact(&a, large.clone()).await.expect("the transaction succeeds");
     }
     for member in [&a, &b] {
-        read(member, at(0)).await.expect("it has applied them");
+        read(member, at(0)).await.expect("the member has applied the writes");
         defragment(member).await;
     }
     // The leader still has appends in its queue for the follower, which could make a snapshot needless.
     drop((a, b));
     let [_a, _b, c] = start_all(&cluster).await;
-    eventually_async("it catches up", async || read(&c, at(13)).await.is_ok()).await;
+    eventually_async("the follower catches up", async || read(&c, at(13)).await.is_ok()).await;
     recorded.check(&c, 5).await;
-    let mut files = fs::read_dir(cluster.directory(2)).expect("it exists").flatten();
+    let mut files = fs::read_dir(cluster.directory(2)).expect("the directory exists").flatten();
     assert!(files.any(|file| file.file_name().to_string_lossy().starts_with("snapshot-")));
 }
 
@@ -195,7 +198,7 @@ async fn a_backup_has_the_history_unless_the_revision_is_bumped() {
     let scratch = Scratch::new("history-backup");
     let old = start(&scratch.join("old"), &[]).await;
     let recorded = Recorded::write(&old).await;
-    compact(&old, 5, false).await.expect("it compacts");
+    compact(&old, 5, false).await.expect("the compaction succeeds");
     succeed_in(scratch.path(), &format!("snapshot save backup --endpoints {}", old.address));
 
     succeed_in(scratch.path(), &format!("{RESTORE} --data-dir restored"));
@@ -203,11 +206,11 @@ async fn a_backup_has_the_history_unless_the_revision_is_bumped() {
 
     succeed_in(scratch.path(), &format!("{RESTORE} --data-dir bumped --bump-revision 1000"));
     let bumped = start(&scratch.join("bumped"), &[]).await;
-    assert_eq!(write(&bumped, put("k/0", 100)).await.expect("it writes"), 1014);
+    assert_eq!(write(&bumped, put("k/0", 100)).await.expect("the write succeeds"), 1014);
     recorded.check(&bumped, 1013).await;
     assert_refused(read(&bumped, at(1012)).await, Code::OutOfRange, COMPACTED);
     let kept = read(&bumped, at(1013)).await.expect("new history is kept");
-    assert_eq!(kept.kvs, read(&old, at(0)).await.expect("it reads").kvs);
+    assert_eq!(kept.kvs, read(&old, at(0)).await.expect("the read succeeds").kvs);
 }
 
 #[tokio::test]
@@ -216,10 +219,10 @@ async fn every_member_shows_a_client_its_own_write_and_compaction() {
     let members = start_all(&cluster).await;
     for (round, member) in members.iter().cycle().take(30).enumerate() {
         let local = |revision| RangeRequest { serializable: true, ..at(revision) };
-        let revision = write(member, put("k/0", round)).await.expect("it writes");
+        let revision = write(member, put("k/0", round)).await.expect("the write succeeds");
         let found = read(member, local(revision)).await.expect("the revision was acknowledged");
         assert_eq!(found.kvs[0].value.len(), round);
-        compact(member, revision, round % 10 == 0).await.expect("it compacts");
+        compact(member, revision, round % 10 == 0).await.expect("the compaction succeeds");
         assert_refused(read(member, local(revision - 1)).await, Code::OutOfRange, COMPACTED);
         assert_refused(read(member, local(revision + 1)).await, Code::OutOfRange, FUTURE);
     }
@@ -245,7 +248,7 @@ async fn without_automatic_compaction_history_fills_the_quota_until_it_is_compac
     overwrite().await.expect("there is space again");
 }
 
-/// The sweep that frees the memory applies no entry, and a waiting put once slept through it.
+/// The sweep that frees the memory applies no entry, but it must still wake a waiting put.
 #[tokio::test]
 #[ignore = "slow"]
 async fn a_put_that_waits_for_a_compaction_goes_on_after_the_sweep() {
@@ -255,7 +258,7 @@ async fn a_put_that_waits_for_a_compaction_goes_on_after_the_sweep() {
         for number in 0..14 {
             write(&member, put(&format!("k/{}", number % 7), 100_000)).await.expect("the live keys fit");
         }
-        transact(&member, txn([delete(at(0))])).await.expect("it deletes");
+        transact(&member, txn([delete(at(0))])).await.expect("the delete succeeds");
     }
 }
 
@@ -271,7 +274,7 @@ async fn by_default_history_gives_way_to_live_keys() {
         assert_eq!(errors, [""; 0]);
     }
     for _ in 0..2 {
-        transact(&member, txn([delete(at(0))])).await.expect("it deletes");
+        transact(&member, txn([delete(at(0))])).await.expect("the delete succeeds");
         for number in 0..10 {
             write(&member, put(&format!("k/{number}"), 100_000))
                 .await
@@ -291,9 +294,9 @@ async fn by_default_history_gives_way_to_live_keys() {
 async fn periodic_retention_compacts_what_is_older_than_the_period() {
     let scratch = Scratch::new("history-periodic");
     let member = start(scratch.path(), &["--auto-compaction-retention=2s"]).await;
-    write(&member, put("k/0", 1)).await.expect("it writes");
+    write(&member, put("k/0", 1)).await.expect("the write succeeds");
     let replaced = Instant::now();
-    write(&member, put("k/0", 2)).await.expect("it writes");
+    write(&member, put("k/0", 2)).await.expect("the write succeeds");
     eventually_async("an idle store is compacted", async || compacted(&member).await == 3).await;
     assert!(replaced.elapsed() >= Duration::from_secs(2));
     assert_refused(read(&member, at(2)).await, Code::OutOfRange, COMPACTED);
@@ -305,8 +308,8 @@ async fn revision_retention_keeps_that_many_revisions() {
     let member =
         start(scratch.path(), &["--auto-compaction-mode=revision", "--auto-compaction-retention=20"]).await;
     for _ in 0..99 {
-        let revision = write(&member, put("k/0", 1)).await.expect("it writes");
-        read(&member, at(1.max(revision - 20))).await.expect("it is kept");
+        let revision = write(&member, put("k/0", 1)).await.expect("the write succeeds");
+        read(&member, at(1.max(revision - 20))).await.expect("the revision is not compacted");
     }
     eventually_async("at most a tenth more stays", async || compacted(&member).await >= 100 - 22).await;
 }
@@ -319,7 +322,9 @@ async fn read_in_chunks(member: &Member, request: RangeRequest) -> Result<(Range
     while let Some(RangeStreamResponse { range_response }) = chunks.message().await? {
         let is_open = merged.header.is_none() && !merged.more && merged.count == 0;
         assert!(is_open, "only the last chunk has more than keys");
-        merged.merge(&range_response.expect("no chunk is empty").encode_to_vec()[..]).expect("it decodes");
+        merged
+            .merge(&range_response.expect("no chunk is empty").encode_to_vec()[..])
+            .expect("the message decodes");
         count += 1;
     }
     Ok((merged, count))
@@ -333,16 +338,16 @@ async fn ranges_and_their_streams_skip_the_keys_of_other_revisions() {
     fill(&member, 0..1500, 1).await;
     transact(&member, txn([delete(RangeRequest { key: "k/00010".into(), ..at(0) })]))
         .await
-        .expect("it deletes");
+        .expect("the delete succeeds");
     fill(&member, 3000..3600, 1).await;
     let old = fill(&member, 4000..4008, 100_000).await;
-    let expected = read(&member, at(0)).await.expect("it reads").kvs;
+    let expected = read(&member, at(0)).await.expect("the read succeeds").kvs;
     assert_eq!(expected.len(), 618);
     fill(&member, 1500..3100, 2).await;
-    transact(&member, txn([delete(one("k/00003"))])).await.expect("it deletes");
+    transact(&member, txn([delete(one("k/00003"))])).await.expect("the delete succeeds");
 
     for limit in [0, 1, 10, 11, 256, 257, 617, 618, 619] {
-        let found = read(&member, RangeRequest { limit, ..at(old) }).await.expect("it reads");
+        let found = read(&member, RangeRequest { limit, ..at(old) }).await.expect("the read succeeds");
         let length = if limit == 0 { 618 } else { limit.min(618) as usize };
         assert_eq!((&found.kvs[..], found.more, found.count), (&expected[..length], length < 618, 618));
         for request in [
@@ -352,16 +357,19 @@ async fn ranges_and_their_streams_skip_the_keys_of_other_revisions() {
             RangeRequest { count_only: true, ..at(old) },
         ] {
             let request = RangeRequest { limit, ..request };
-            let (merged, _) = read_in_chunks(&member, request.clone()).await.expect("it streams");
-            assert!(merged == read(&member, request.clone()).await.expect("it reads"), "{request:?}");
+            let (merged, _) = read_in_chunks(&member, request.clone()).await.expect("the stream succeeds");
+            assert!(
+                merged == read(&member, request.clone()).await.expect("the read succeeds"),
+                "{request:?}"
+            );
         }
     }
-    assert_eq!(read_in_chunks(&member, at(old)).await.expect("it streams").1, 5);
-    let (empty, chunks) = read_in_chunks(&member, at(1)).await.expect("it streams");
-    assert_eq!((empty, chunks), (read(&member, at(1)).await.expect("it reads"), 1));
+    assert_eq!(read_in_chunks(&member, at(old)).await.expect("the stream succeeds").1, 5);
+    let (empty, chunks) = read_in_chunks(&member, at(1)).await.expect("the stream succeeds");
+    assert_eq!((empty, chunks), (read(&member, at(1)).await.expect("the read succeeds"), 1));
 
     let descending = RangeRequest { sort_order: SortOrder::Descend.into(), limit: 20, ..at(old) };
-    let found = read(&member, descending.clone()).await.expect("it reads");
+    let found = read(&member, descending.clone()).await.expect("the read succeeds");
     assert!(found.kvs.iter().eq(expected.iter().rev().take(20)));
     assert_refused(read_in_chunks(&member, descending).await, Code::Unimplemented, "sort orders");
     let filtered = RangeRequest { min_mod_revision: 2, ..at(0) };
@@ -375,7 +383,7 @@ async fn the_limits_on_a_write_count_the_history_that_it_reads() {
     let member = start(scratch.path(), &[]).await;
     fill(&member, 0..1000, 1).await;
     let old = fill(&member, 1000..1001, 1_000_000).await;
-    transact(&member, txn([delete(at(0))])).await.expect("it deletes");
+    transact(&member, txn([delete(at(0))])).await.expect("the delete succeeds");
     let reading = async |request, count| {
         let reads = Request::Txn(txn([Request::Txn(txn(vec![Request::Range(request); 40]))]));
         transact(&member, txn(vec![reads; count].into_iter().chain([Request::Put(put("x", 1))]))).await
@@ -384,8 +392,8 @@ async fn the_limits_on_a_write_count_the_history_that_it_reads() {
     assert_refused(reading(at(old), 2).await, Code::ResourceExhausted, "could exceed 64 MiB");
     assert_refused(reading(counting(old), 30).await, Code::ResourceExhausted, "overlap too much");
     reading(at(0), 30).await.expect("the latest revision has no keys");
-    reading(counting(old), 1).await.expect("it is within the limits");
-    compact(&member, old + 1, false).await.expect("it compacts");
+    reading(counting(old), 1).await.expect("the request is within the limits");
+    compact(&member, old + 1, false).await.expect("the compaction succeeds");
     assert_refused(reading(at(old), 2).await, Code::OutOfRange, COMPACTED);
 }
 
@@ -404,13 +412,14 @@ async fn transactions_nest_128_levels_deep() {
     let members = start_all(&cluster).await;
     let nested =
         |levels, innermost| (1..levels).fold(txn([innermost]), |inner, _| txn([Request::Txn(inner)]));
-    let peel = |bytes: &[u8]| Layer::decode(bytes).expect("it decodes");
+    let peel = |bytes: &[u8]| Layer::decode(bytes).expect("the message decodes");
     for (revision, member) in (2..).zip(&members) {
         for innermost in [Request::Put(put("k/0", 1)), Request::Range(at(revision))] {
             let outer: Layer =
-                member.call(TXN, nested(128, innermost)).await.expect("it is within the limit");
+                member.call(TXN, nested(128, innermost)).await.expect("the request is within the limits");
             let inner = (1..127).fold(outer, |layer, _| peel(&peel(&layer.responses[0]).txn));
-            let mut last = TxnResponse::decode(&peel(&inner.responses[0]).txn[..]).expect("it decodes");
+            let mut last =
+                TxnResponse::decode(&peel(&inner.responses[0]).txn[..]).expect("the message decodes");
             match last.responses.remove(0).response {
                 Some(Response::Put(put)) => {
                     assert_eq!(put.header.map(|header| header.revision), Some(revision))
@@ -428,7 +437,7 @@ async fn transactions_nest_128_levels_deep() {
 async fn level_1_keeps_only_the_latest_revision() {
     let scratch = Scratch::new("history-level-1");
     let member = Member::alone(scratch.path(), &["--max-level=1"]);
-    eventually_async("it leads", async || read(&member, at(0)).await.is_ok()).await;
+    eventually_async("the member serves reads", async || read(&member, at(0)).await.is_ok()).await;
     let recorded = Recorded::write(&member).await;
     recorded.check(&member, 13).await;
     assert_eq!(compacted(&member).await, 13);
@@ -452,17 +461,22 @@ async fn level_1_keeps_only_the_latest_revision() {
     let compare = vec![Compare { key: "missing".into(), ..Compare::default() }];
     let response =
         transact(&member, TxnRequest { compare, failure: txn([leased]).success, ..reading(13) }).await;
-    let Some(Response::Txn(mut nested)) = response.expect("it writes").responses.remove(1).response else {
+    let Some(Response::Txn(mut nested)) = response.expect("the write succeeds").responses.remove(1).response
+    else {
         panic!("the second operation is a transaction")
     };
-    let Some(Response::Range(found)) = nested.responses.remove(0).response else { panic!("it is a read") };
+    let Some(Response::Range(found)) = nested.responses.remove(0).response else {
+        panic!("the response is not a range")
+    };
     assert_eq!(found.kvs, recorded.0[11].0.kvs);
 
     // The history begins where the level rises.
     drop(member);
     let member = start(scratch.path(), &[]).await;
-    assert_eq!(write(&member, put("k/new", 2)).await.expect("it writes"), 15);
+    assert_eq!(write(&member, put("k/new", 2)).await.expect("the write succeeds"), 15);
     assert_refused(read(&member, at(13)).await, Code::OutOfRange, COMPACTED);
-    let before = read(&member, RangeRequest { revision: 14, ..one("k/new") }).await.expect("it is kept");
+    let before = read(&member, RangeRequest { revision: 14, ..one("k/new") })
+        .await
+        .expect("the revision is not compacted");
     assert_eq!(before.kvs[0].value.len(), 1);
 }

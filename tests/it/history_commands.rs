@@ -61,7 +61,7 @@ fn a_watch_and_a_keep_alive_outlive_their_member() {
 
     cluster.members[0] = None;
     cluster.json(1, "put k1 after");
-    let last = cluster.json(1, "put k2 after")["revision"].as_u64().expect("it is a number");
+    let last = cluster.json(1, "put k2 after")["revision"].as_u64().expect("the value is a number");
     // A put that was retried may have taken two revisions.
     for revision in 3..=last {
         assert_eq!(early.json()["kv"]["mod_revision"], revision);
@@ -135,10 +135,10 @@ fn a_cluster_at_level_1_refuses_leases_and_the_doctor_says_why() {
         assert!(cluster.error(line).contains("needs feature level 2"), "{line}");
     }
     let doctor = format!("doctor {}", cluster.member(0).address);
-    let text = String::from_utf8(cluster.dkv.succeed(&doctor)).expect("it is text");
+    let text = String::from_utf8(cluster.dkv.succeed(&doctor)).expect("the output is UTF-8");
     assert!(text.contains("at feature level 1.") && text.contains("runs with --max-level 1"), "{text}");
     let report: Value =
-        serde_json::from_slice(&cluster.dkv.succeed(&format!("{doctor} --json"))).expect("it is JSON");
+        serde_json::from_slice(&cluster.dkv.succeed(&format!("{doctor} --json"))).expect("the text is JSON");
     assert_eq!([&report["levels"]["cluster"], &report["levels"]["members"][0]["highest"]], [1, 1]);
     let status: String = cluster.member(0).get("/status").lines().collect();
     assert!(status.contains("\"level\":1,") && status.contains("\"max_level\":1,"), "{status}");

@@ -86,11 +86,12 @@ fn a_joiner_keeps_its_ports_and_can_correct_its_address() {
     let run = || {
         let mut command =
             dkv.command(&format!("serve --until-input-ends --data-dir b {SHORT_TIMEOUTS} {flags}"));
-        let (process, line) = Guard::spawn_until(&mut command, " serves clients on ").expect("it starts");
+        let (process, line) =
+            Guard::spawn_until(&mut command, " serves clients on ").expect("the program starts");
         (process, line.split(", pid").next().map(str::to_owned))
     };
     let (process, first) = run();
-    eventually("it has caught up", || seed.ask(&dkv, "member list").contains("member-2"));
+    eventually("the seed lists the new member", || seed.ask(&dkv, "member list").contains("member-2"));
     drop(process);
     assert_eq!(run().1, first);
 }

@@ -22,8 +22,8 @@ fn accepts(member: &Member, token: &str) -> bool {
 
 fn part(token: &str, at: usize) -> Vec<u8> {
     BASE64_URL_SAFE_NO_PAD
-        .decode(token.split('.').nth(at).expect("it has three parts"))
-        .expect("it is base64")
+        .decode(token.split('.').nth(at).expect("the token has three parts"))
+        .expect("the text is base64")
 }
 
 fn signed(name: &str, algorithm: hmac::Algorithm, claims: &Value) -> String {
@@ -43,7 +43,7 @@ fn a_token_holds_for_its_algorithm_cluster_password_and_time() {
     let member = dkv.serve("a", &flags, &[]);
     let [root, app] = enable(&member);
     let claims: Value = serde_json::from_slice(&part(&app, 1)).expect("the claims are JSON");
-    let now = SystemTime::UNIX_EPOCH.elapsed().expect("it is after 1970").as_secs();
+    let now = SystemTime::UNIX_EPOCH.elapsed().expect("the clock is after 1970").as_secs();
     assert!(claims["exp"].as_u64().is_some_and(|exp| (now + 3000..=now + 3600).contains(&exp)), "{claims}");
     let with = |name: &str, value: Value| {
         let mut claims = claims.clone();
@@ -53,7 +53,7 @@ fn a_token_holds_for_its_algorithm_cluster_password_and_time() {
     assert!(accepts(&member, &format!("Bearer {app}")) && accepts(&member, &with("username", json!("app"))));
     let none = signed("none", hmac::HMAC_SHA256, &claims);
     for token in [
-        none[..=none.rfind('.').expect("it has a signature")].to_owned(),
+        none[..=none.rfind('.').expect("the token has a signature")].to_owned(),
         none,
         signed("HS512", hmac::HMAC_SHA512, &claims),
         with("dkv_cluster", json!("1")),
@@ -112,9 +112,9 @@ fn keys_of_openssl_sign_and_verify() {
         let earlier = std::mem::replace(&mut token, login(&member, "app"));
         assert!(accepts(&member, &token) && !accepts(&member, &earlier), "{options}");
     }
-    fs::write(dkv.path("message"), token.rsplit_once('.').expect("it has a signature").0)
-        .expect("it is writable");
-    fs::write(dkv.path("signature"), part(&token, 2)).expect("it is writable");
+    fs::write(dkv.path("message"), token.rsplit_once('.').expect("the token has a signature").0)
+        .expect("the file is writable");
+    fs::write(dkv.path("signature"), part(&token, 2)).expect("the file is writable");
     openssl("dgst -sha512 -verify rsa.pub -signature signature message");
 
     let member = dkv.serve("a", &flags("RS512,pub-key=rsa.pub"), &[]);

@@ -13,23 +13,23 @@ use crate::kit::{Cluster, eventually, free_port, initial_cluster};
 
 impl Cluster {
     fn remaining(&self, at: usize, id: &str) -> i64 {
-        self.json(at, &format!("lease timetolive {id}"))["ttl"].as_i64().expect("it is a number")
+        self.json(at, &format!("lease timetolive {id}"))["ttl"].as_i64().expect("the value is a number")
     }
 
     async fn channel(&self, at: usize) -> Channel {
         let endpoint = Endpoint::from_shared(format!("http://{}", self.member(at).address));
-        endpoint.expect("it is an address").connect().await.expect("the member listens")
+        endpoint.expect("the address is valid").connect().await.expect("the member listens")
     }
 }
 
 async fn client(channel: &Channel) -> Grpc<Channel> {
     let mut client = Grpc::new(channel.clone());
-    client.ready().await.expect("it is connected");
+    client.ready().await.expect("the connection is open");
     client
 }
 
 async fn grant(channel: &Channel, id: i64, ttl: i64) -> Result<(i64, i64), Code> {
-    let path = "/etcdserverpb.Lease/LeaseGrant".parse().expect("it is a path");
+    let path = "/etcdserverpb.Lease/LeaseGrant".parse().expect("the path is valid");
     let request = Request::new(LeaseGrantRequest { ttl, id });
     let granted = client(channel).await.unary(request, path, ProstCodec::default()).await;
     let granted: LeaseGrantResponse = granted.map_err(|status| status.code())?.into_inner();
@@ -90,7 +90,7 @@ async fn a_follower_answers_keep_alives_in_order_and_batches_them() {
     let renew = async |offset| {
         let ids = (offset..offset + REQUESTS).map(|count| count % 5);
         let requests = tokio_stream::iter(ids.clone().map(|id| LeaseKeepAliveRequest { id }));
-        let path = "/etcdserverpb.Lease/LeaseKeepAlive".parse().expect("it is a path");
+        let path = "/etcdserverpb.Lease/LeaseKeepAlive".parse().expect("the path is valid");
         let responses =
             client(&channel).await.streaming(Request::new(requests), path, ProstCodec::default()).await;
         let mut responses = responses.expect("the stream opens").into_inner();
@@ -152,8 +152,8 @@ fn a_backup_holds_leases_and_history() {
         cluster.json(0, &line);
     }
     cluster.text(0, "snapshot save backup");
-    let summary: Value =
-        serde_json::from_slice(&cluster.dkv.succeed("snapshot verify backup --json")).expect("it is JSON");
+    let summary: Value = serde_json::from_slice(&cluster.dkv.succeed("snapshot verify backup --json"))
+        .expect("the text is JSON");
     assert_eq!([&summary["level"], &summary["oldest_revision"], &summary["leases"]], [3, 2, 1]);
 
     let flags = format!("{} --initial-cluster-token restored", initial_cluster(&[("r", free_port())]));

@@ -1,4 +1,4 @@
-//! Links between clusters of real processes, and what an operator sees of links and regions.
+//! Links between clusters of real processes, and the reports on links and regions.
 
 mod fakes;
 
@@ -58,7 +58,7 @@ fn awaits(member: &Member, line: &str, expected: &str) {
 }
 
 fn json(member: &Member, line: &str) -> Value {
-    serde_json::from_str(&run(member, &format!("{line} --json"))).expect("it is JSON")
+    serde_json::from_str(&run(member, &format!("{line} --json"))).expect("the text is JSON")
 }
 
 fn link(member: &Member, name: &str, urls: &str) -> String {
@@ -83,10 +83,10 @@ fn converge(one: &Member, other: &Member) -> String {
 
 /// Puts a key, and returns the time of its stamp.
 async fn stamped_put(member: &Member, key: &str) -> Option<Duration> {
-    let endpoint =
-        tonic::transport::Endpoint::from_shared(format!("http://{}", member.address)).expect("it is a URL");
+    let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{}", member.address))
+        .expect("the URL is valid");
     let mut client = tonic::client::Grpc::new(endpoint.timeout(TIMEOUT).connect_lazy());
-    client.ready().await.expect("it connects");
+    client.ready().await.expect("the connection is open");
     let put =
         tonic::Request::new(PutRequest { key: key.into(), value: b"1".to_vec(), ..PutRequest::default() });
     let path = http::uri::PathAndQuery::from_static("/etcdserverpb.KV/Put");
@@ -111,14 +111,14 @@ async fn writes_travel_both_ways_and_reach_watchers() {
     watch.create(WatchCreateRequest { key: b"g/new".to_vec(), ..WatchCreateRequest::default() }).await;
     assert_eq!(stamped_put(&eu, "local").await, None);
     assert!(Some(fakes::now() - Duration::from_micros(1)) <= stamped_put(&eu, "g/new").await);
-    assert_eq!(watch.next().await.events[0].kv.as_ref().expect("it has a key").value, b"1");
+    assert_eq!(watch.next().await.events[0].kv.as_ref().expect("the event has a key").value, b"1");
     assert!(us.succeeds(&["txn", "then", "del g/old", "put g/us 2"]));
     assert_eq!(converge(&eu, &us), "g/new 1 g/us 2");
     assert_eq!(run(&us, "get local"), "");
     [&eu, &us].into_iter().for_each(|member| awaits(member, "geo status", " 0 tombstones"));
 
     let lease = json(&eu, "lease grant 600")["id"].take();
-    let leased = format!("put g/leased 3 --lease {}", lease.as_str().expect("it is text"));
+    let leased = format!("put g/leased 3 --lease {}", lease.as_str().expect("the value is a string"));
     refuses(&eu, &leased, "cannot have leases");
     refuses(&eu, "geo forget g/", "unlink them first");
     assert_eq!(json_line(&run(&eu, "geo unlink us --json"))["prefixes"], json!(["g/"]));
@@ -136,7 +136,7 @@ async fn writes_travel_both_ways_and_reach_watchers() {
 
 /// The document on the first line. Notes follow it.
 fn json_line(output: &str) -> Value {
-    serde_json::from_str(output.lines().next().unwrap_or_default()).expect("it is JSON")
+    serde_json::from_str(output.lines().next().unwrap_or_default()).expect("the text is JSON")
 }
 
 #[test]

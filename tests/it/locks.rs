@@ -53,7 +53,8 @@ async fn await_waiting(member: &Member, calls: u64) {
 async fn candidates(connection: &Connection) -> Vec<String> {
     let range =
         RangeRequest { key: b"name/".to_vec(), range_end: b"name0".to_vec(), ..RangeRequest::default() };
-    let found: RangeResponse = connection.call("/etcdserverpb.KV/Range", range).await.expect("it answers");
+    let found: RangeResponse =
+        connection.call("/etcdserverpb.KV/Range", range).await.expect("the member responds");
     found.kvs.into_iter().map(|kv| String::from_utf8(kv.key).expect("the key is text")).collect()
 }
 
@@ -154,7 +155,7 @@ async fn etcdctl_and_the_service_exclude_each_other() {
     let mut etcdctl = etcdctl.spawn().expect("etcdctl starts");
     member.await_metric(WATCHERS, |count| count == 1).await;
     unlock(&connection, "name/1").await.expect("the lock is released");
-    let mut lines = BufReader::new(etcdctl.stdout.take().expect("it is piped")).lines();
+    let mut lines = BufReader::new(etcdctl.stdout.take().expect("the output is piped")).lines();
     let key = lines.next().and_then(Result::ok).expect("etcdctl prints its key");
     await_waiting(&member, 0).await;
     let waiter = lock(&connection, 1).await;
@@ -170,7 +171,7 @@ async fn candidates_lead_in_the_order_of_their_arrival() {
     let connection = connect(&member, &[1, 2, 3]).await;
     let name = || LeaderRequest { name: b"name".to_vec() };
     let leader = async || connection.call::<LeaderResponse>("/v3electionpb.Election/Leader", name()).await;
-    let value = |response: LeaderResponse| response.kv.expect("it names the leader").value;
+    let value = |response: LeaderResponse| response.kv.expect("the response names the leader").value;
     let proclaim = async |leader: &Option<LeaderKey>, value: &[u8]| {
         let request = ProclaimRequest { leader: leader.clone(), value: value.to_vec() };
         connection.call::<()>("/v3electionpb.Election/Proclaim", request).await
@@ -189,7 +190,7 @@ async fn candidates_lead_in_the_order_of_their_arrival() {
         await_candidates(&connection, campaigns.len()).await;
     }
     for (lease, campaign) in campaigns {
-        let key = campaign.reply().await.expect("it is elected").leader;
+        let key = campaign.reply().await.expect("the candidate is elected").leader;
         assert_eq!(
             key.as_ref().map(|key| (key.lease, key.key.clone())),
             Some((lease, format!("name/{lease}").into()))
@@ -197,10 +198,10 @@ async fn candidates_lead_in_the_order_of_their_arrival() {
         assert_eq!(leader().await.map(value).ok(), Some(vec![lease as u8]));
         assert_eq!(value(observer.next().await), [lease as u8]);
         for proclaimed in [b"a", b"b"] {
-            proclaim(&key, proclaimed).await.expect("it leads");
+            proclaim(&key, proclaimed).await.expect("the candidate is the leader");
         }
         let resign = ResignRequest { leader: key.clone() };
-        connection.call::<()>("/v3electionpb.Election/Resign", resign).await.expect("it resigns");
+        connection.call::<()>("/v3electionpb.Election/Resign", resign).await.expect("the leader resigns");
         assert_refused(proclaim(&key, b"late").await, Code::Unknown, "election: not leader");
         assert_eq!([value(observer.next().await), value(observer.next().await)], [b"a", b"b"]);
     }
@@ -222,7 +223,7 @@ async fn a_lock_without_a_lease_gets_one_and_bad_requests_are_refused() {
     let id = i64::from_str_radix(&key["name/".len()..], 16).expect("the key ends with the lease");
     let request = LeaseTimeToLiveRequest { id, keys: true };
     let lease: LeaseTimeToLiveResponse =
-        connection.call("/etcdserverpb.Lease/LeaseTimeToLive", request).await.expect("it answers");
+        connection.call("/etcdserverpb.Lease/LeaseTimeToLive", request).await.expect("the member responds");
     assert_eq!((lease.granted_ttl, lease.keys), (60, vec![key.into_bytes()]));
 }
 

@@ -113,7 +113,8 @@ fn commands_log_in_and_renew_their_tokens() {
     shell.shows(&format!("get /app/a {app}:{PASSWORD}"), "first");
     shell.shows(&format!("get /app/a {app} --password {PASSWORD}"), "first");
     let granted = run(shell.dkv(&format!("lease grant 12 --json --endpoints {at}")).env("DKV_USER", "app"));
-    let granted: Value = serde_json::from_str(&granted.expect("users grant leases")).expect("it is JSON");
+    let granted: Value =
+        serde_json::from_str(&granted.expect("users grant leases")).expect("the text is JSON");
     let lease = granted["id"].as_str().expect("a lease has an id");
     let mut renewals =
         Process::start("keep-alive", &mut shell.dkv(&format!("lease keep-alive {lease} {app}")));
@@ -148,7 +149,7 @@ fn incomplete_credentials_are_refused_without_being_shown() {
         (format!("serve --listen-client-urls {at} --geo-user-file user"), "expected one line NAME:PASSWORD"),
     ] {
         let Output { status, stderr, .. } =
-            shell.dkv(&line).env_remove("DKV_PASSWORD").output().expect("it starts");
+            shell.dkv(&line).env_remove("DKV_PASSWORD").output().expect("the program starts");
         let text = String::from_utf8_lossy(&stderr);
         assert!(
             status.code() == Some(2) && text.contains(expected) && !text.contains("hunter"),

@@ -14,85 +14,88 @@ fn etcdctl_looks_after_members() {
     }
     let up = Up::start("operator");
     let scratch = Scratch::new("operator-files");
-    let says = |arguments: &[&str]| {
+    let etcdctl_output = |arguments: &[&str]| {
         let output = up.etcdctl(arguments);
-        let [said, error] =
+        let [printed, error] =
             [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
         assert!(output.status.success(), "{arguments:?}: {error}");
-        said
+        printed
     };
     for round in 0..20 {
-        says(&["put", &format!("key {round}"), &"v".repeat(100_000)]);
+        etcdctl_output(&["put", &format!("key {round}"), &"v".repeat(100_000)]);
     }
-    // A member hears of the last write when it hears from the leader.
+    // A member learns of the last write with the leader's next message.
     let hashes = || {
-        let all = says(&["endpoint", "hashkv"]);
+        let all = etcdctl_output(&["endpoint", "hashkv"]);
         all.lines().filter_map(|line| line.split(", ").nth(1).map(str::to_owned)).collect::<Vec<_>>()
     };
     wait_while(|| hashes().iter().any(|hash| *hash != hashes()[0]));
     assert_eq!(hashes().len(), 3);
     let refused = up.etcdctl(&["endpoint", "hashkv", "--rev=99"]);
     assert!(String::from_utf8_lossy(&refused.stderr).contains("future revision"), "{refused:?}");
-    says(&["compaction", "4"]);
+    etcdctl_output(&["compaction", "4"]);
     // A linearizable read waits until that member has applied the compaction.
     for endpoint in &up.endpoints {
         succeed(&mut dkv(&["get", "none", "--endpoints", endpoint]));
     }
-    says(&["endpoint", "hashkv", "--rev=4"]);
+    etcdctl_output(&["endpoint", "hashkv", "--rev=4"]);
     let refused = up.etcdctl(&["endpoint", "hashkv", "--rev=3"]);
     assert!(String::from_utf8_lossy(&refused.stderr).contains("has been compacted"), "{refused:?}");
 
-    assert_eq!(says(&["alarm", "list"]), "");
-    assert_eq!(says(&["alarm", "disarm"]), "");
-    assert_eq!(says(&["defrag"]).matches("Finished defragmenting").count(), 3);
+    assert_eq!(etcdctl_output(&["alarm", "list"]), "");
+    assert_eq!(etcdctl_output(&["alarm", "disarm"]), "");
+    assert_eq!(etcdctl_output(&["defrag"]).matches("Finished defragmenting").count(), 3);
 
     let file = scratch.join("backup");
-    let path = file.to_str().expect("it is text");
+    let path = file.to_str().expect("the path is UTF-8");
     let mut etcdctl = program("etcdctl");
     let saved =
         etcdctl.env("ETCDCTL_API", "3").args(["--endpoints", &up.endpoints[1], "snapshot", "save", path]);
-    let saved = saved.output().expect("it runs");
+    let saved = saved.output().expect("the program starts");
     assert!(saved.status.success(), "{saved:?}");
     let verify = |file: &str| {
         let output = dkv(&["snapshot", "verify", file, "--json"]).output();
-        let output = output.expect("it runs");
-        let told: Value = serde_json::from_slice(&output.stdout).expect("it is JSON");
-        (output.status.code(), told)
+        let output = output.expect("the program starts");
+        let report: Value = serde_json::from_slice(&output.stdout).expect("the text is JSON");
+        (output.status.code(), report)
     };
-    let (status, told) = verify(path);
-    assert_eq!((status, &told["keys"], &told["revision"]), (Some(0), &20.into(), &21.into()), "{told}");
-    assert_eq!(told["hash"].to_string(), hashes()[0], "as the members say");
+    let (status, report) = verify(path);
+    assert_eq!((status, &report["keys"], &report["revision"]), (Some(0), &20.into(), &21.into()), "{report}");
+    assert_eq!(report["hash"].to_string(), hashes()[0], "the backup has the same hash as the members");
 
-    let mut bytes = fs::read(&file).expect("it is there");
+    let mut bytes = fs::read(&file).expect("the file exists");
     bytes[1_000_000] ^= 1;
-    fs::write(&file, bytes).expect("there is room");
-    let (status, told) = verify(path);
-    assert_eq!((status, &told["whole"]), (Some(1), &false.into()), "{told}");
+    fs::write(&file, bytes).expect("the disk has space");
+    let (status, report) = verify(path);
+    assert_eq!((status, &report["whole"]), (Some(1), &false.into()), "{report}");
 }
 
-/// A write is read from every member that is asked for its revision, and one that is to come is waited for.
+/// Every member serves a write to a read that requires its revision. A read that requires a future revision waits.
 #[test]
 #[ignore = "slow"]
 fn a_read_names_what_it_has_to_see() {
     let up = Up::start("levels");
     let get = |endpoint: &str, arguments: &[&str]| {
-        let output = dkv(&["get", "key", "--endpoints", endpoint]).args(arguments).output().expect("it runs");
-        let said = [output.stdout, output.stderr].concat();
-        (output.status.code(), String::from_utf8_lossy(&said).into_owned())
+        let output = dkv(&["get", "key", "--endpoints", endpoint])
+            .args(arguments)
+            .output()
+            .expect("the program starts");
+        let printed = [output.stdout, output.stderr].concat();
+        (output.status.code(), String::from_utf8_lossy(&printed).into_owned())
     };
     for round in 0..10 {
-        let told = up.dkv(&["txn", "--json", "then", &format!("put key {round}")]);
-        let told: Value = serde_json::from_str(&told).expect("it is JSON");
-        let revision = told["revision"].to_string();
+        let report = up.dkv(&["txn", "--json", "then", &format!("put key {round}")]);
+        let report: Value = serde_json::from_str(&report).expect("the text is JSON");
+        let revision = report["revision"].to_string();
         for endpoint in &up.endpoints {
             assert_eq!(get(endpoint, &["--at-least", &revision]), (Some(0), format!("key\n{round}\n")));
         }
     }
     assert_eq!(get(&up.endpoints[0], &["--serializable"]).0, Some(0));
-    let (status, said) = get(&up.endpoints[0], &["--at-least", "99"]);
+    let (status, printed) = get(&up.endpoints[0], &["--at-least", "99"]);
     assert!(
         status == Some(1)
-            && said.contains("timed out waiting for revision 99: this member is at revision 11"),
-        "{said}"
+            && printed.contains("timed out waiting for revision 99: this member is at revision 11"),
+        "{printed}"
     );
 }

@@ -135,7 +135,10 @@ fn the_manual_uses_only_commands_and_flags_that_exist() {
         let pages = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs").join(folder));
         for page in pages.expect("the folder exists").flatten().map(|entry| entry.path()) {
             if page.extension().is_some_and(|extension| extension == "md") {
-                unknown.extend(unknown_commands(&fs::read_to_string(page).expect("it is text"), &reference));
+                unknown.extend(unknown_commands(
+                    &fs::read_to_string(page).expect("the file is UTF-8"),
+                    &reference,
+                ));
             }
         }
     }

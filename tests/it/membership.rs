@@ -18,31 +18,32 @@ use crate::kit::{Member, Scratch, dkv, eventually, free_address, free_port, succ
 
 const WRITERS: usize = 8;
 
-/// Before a writer goes to another member, so that all take part.
-const REQUESTS_AT_ONE: usize = 50;
+/// A writer moves to the next member after this many requests, so that all members get writes.
+const REQUESTS_PER_MEMBER: usize = 50;
 
 /// A cluster whose members come and go.
 struct Cluster {
     scratch: Scratch,
-    founders: String,
-    /// By name the line that starts each member, and where it serves clients then.
+    initial_cluster: String,
+    /// Each member's command line and client address, by name.
     lines: BTreeMap<String, (String, String)>,
     running: BTreeMap<String, Member>,
 }
 
 impl Cluster {
-    /// Three members that found it.
+    /// Bootstraps a cluster of three members.
     fn start(name: &str) -> Cluster {
-        let founders = ["a", "b", "c"].map(|name| format!("{name}=127.0.0.1:{}", free_port())).join(",");
+        let initial_cluster =
+            ["a", "b", "c"].map(|name| format!("{name}=127.0.0.1:{}", free_port())).join(",");
         let scratch = Scratch::new(name);
         let lines = BTreeMap::new();
         let running = BTreeMap::new();
-        let mut cluster = Cluster { scratch, founders, lines, running };
+        let mut cluster = Cluster { scratch, initial_cluster, lines, running };
         for name in ["a", "b", "c"] {
-            let founders = &cluster.founders;
+            let initial_cluster = &cluster.initial_cluster;
             let clients = free_address();
             let line = format!(
-                "dkv serve --name {name} --initial-cluster {founders} --listen-client-urls {clients} --snapshot-count 1000"
+                "dkv serve --name {name} --initial-cluster {initial_cluster} --listen-client-urls {clients} --snapshot-count 1000"
             );
             cluster.lines.insert(name.to_owned(), (line, clients));
             cluster.run(name);
@@ -50,21 +51,22 @@ impl Cluster {
         cluster
     }
 
-    /// Starts a member with its line.
+    /// Starts a member with its command line.
     fn run(&mut self, name: &str) {
         let (line, clients) = &self.lines[name];
         let mut words = line.split(' ');
         assert_eq!(words.next(), Some("dkv"));
         let mut serve = dkv(&[]);
         let member = Member::try_launch(serve.args(words).current_dir(self.scratch.path()), clients.clone());
-        self.running.insert(name.to_owned(), member.unwrap_or_else(|(_, said)| panic!("{name}: {said}")));
+        self.running
+            .insert(name.to_owned(), member.unwrap_or_else(|(_, message)| panic!("{name}: {message}")));
     }
 
     /// Starts a member with the variables that `etcdctl member add` has printed.
-    fn serve_as_told(&self, added: &str, clients: u16) -> Member {
+    fn serve_with_variables(&self, added: &str, clients: u16) -> Member {
         let mut serve = dkv(&[]);
         for line in added.lines().filter(|line| line.starts_with("ETCD_")) {
-            let (setting, value) = line.split_once('=').expect("it is a setting");
+            let (setting, value) = line.split_once('=').expect("the line assigns a variable");
             serve.env(setting, value.trim_matches('"'));
         }
         let clients = format!("127.0.0.1:{clients}");
@@ -76,27 +78,27 @@ impl Cluster {
         self.running.values().map(|member| member.address.as_str()).collect::<Vec<_>>().join(",")
     }
 
-    /// What `dkv` prints as JSON, once it succeeds: whoever leads may have been stopped.
+    /// Runs a client command that must succeed, and returns its JSON output.
     fn dkv(&self, arguments: &[&str]) -> Value {
         let mut dkv = dkv(arguments);
         dkv.args(["--json", "--endpoints", &self.endpoints()]);
         let output = dkv.output().unwrap_or_else(|error| panic!("{error}"));
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "{arguments:?}: {said}");
+        let message = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{arguments:?}: {message}");
         serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{arguments:?}: {error}"))
     }
 
-    /// Adds a member, starts it with the very line that was printed for that, and waits until it votes.
+    /// Adds a member, starts it with the command line that `member add` prints, and waits until it is a voter.
     fn join(&mut self, name: &str, address: &str) {
         let clients = free_address();
         let added = self.dkv(&["member", "add", name, address, "--clients", &clients]);
-        let line = added["start"].as_str().expect("it is a line").to_owned();
+        let line = added["start"].as_str().expect("the start command is a string").to_owned();
         self.lines.insert(name.to_owned(), (line, clients));
         self.run(name);
         wait_while(|| !self.list().iter().any(|member| member["name"] == name && member["learner"] == false));
     }
 
-    /// What `dkv wal` says of what a member keeps.
+    /// The report of `dkv wal verify` on a member's data directory.
     fn log(&self, name: &str) -> Value {
         let mut wal = dkv(&["wal", "verify", "--json"]);
         wal.arg(self.scratch.join(format!("{name}.dkv")));
@@ -104,26 +106,29 @@ impl Cluster {
     }
 
     fn list(&self) -> Vec<Value> {
-        self.dkv(&["member", "list"])["members"].as_array().expect("it is a list").clone()
+        self.dkv(&["member", "list"])["members"].as_array().expect("the members are a list").clone()
     }
 
     fn names(&self) -> Vec<String> {
-        self.list().iter().map(|member| member["name"].as_str().expect("it is text").to_owned()).collect()
+        self.list()
+            .iter()
+            .map(|member| member["name"].as_str().expect("the name is a string").to_owned())
+            .collect()
     }
 
-    /// Removes a member, which says so and ends.
+    /// Removes a member, and checks that it logs its removal and exits.
     fn leave(&mut self, name: &str) {
-        let leaves = self.running.remove(name).expect("it runs");
+        let leaving = self.running.remove(name).expect("the member is running");
         self.dkv(&["member", "remove", name]);
-        let (status, said) = leaves.await_exit();
+        let (status, message) = leaving.await_exit();
         assert!(
-            status.code() == Some(1) && said.contains("this member was removed from the cluster"),
-            "{status}: {said}"
+            status.code() == Some(1) && message.contains("this member was removed from the cluster"),
+            "{status}: {message}"
         );
     }
 }
 
-/// What is said to those who ask while somebody else becomes the leader.
+/// The errors that a client may get during a leader change.
 const LEADER_CHANGES: [&str; 3] = [
     "etcdserver: no leader",
     "etcdserver: leader changed",
@@ -133,20 +138,20 @@ const LEADER_CHANGES: [&str; 3] = [
 /// How many puts of [`write`] have succeeded.
 static ACKNOWLEDGED: AtomicUsize = AtomicUsize::new(0);
 
-/// Puts one key after the other, at one member after the other, until there is none. Returns the keys that were acknowledged,
-/// and why the others were not: it may only be that somebody else leads, or that the member is gone.
+/// Puts new keys at each member in turn, until `members` is empty. Returns the acknowledged keys and the errors. A put
+/// may fail only because the leader changes, or because its member was removed.
 async fn write(writer: usize, members: Arc<Mutex<Vec<String>>>) -> (Vec<String>, Vec<String>) {
     let mut written = Vec::new();
     let mut failures = Vec::new();
     for number in writer.. {
-        let place = {
-            let members = members.lock().expect("nobody panics with it");
-            let Some(place) = members.get(number % members.len().max(1)) else { break };
-            place.clone()
+        let address = {
+            let members = members.lock().expect("the lock is not poisoned");
+            let Some(address) = members.get(number % members.len().max(1)) else { break };
+            address.clone()
         };
-        let url = format!("http://{place}");
-        let channel = Endpoint::from_shared(url).expect("it is an address").connect_lazy();
-        for request in 0..REQUESTS_AT_ONE {
+        let url = format!("http://{address}");
+        let channel = Endpoint::from_shared(url).expect("the address is valid").connect_lazy();
+        for request in 0..REQUESTS_PER_MEMBER {
             let key = format!("{writer}-{number}-{request}");
             let put = PutRequest {
                 key: key.clone().into_bytes(),
@@ -155,7 +160,7 @@ async fn write(writer: usize, members: Arc<Mutex<Vec<String>>>) -> (Vec<String>,
             };
             if let Err(status) = call_kv::<_, PutResponse>(channel.clone(), "Put", put).await {
                 // Only the connection to a member that was removed may end.
-                let is_gone = || !members.lock().expect("nobody panics with it").contains(&place);
+                let is_gone = || !members.lock().expect("the lock is not poisoned").contains(&address);
                 assert!(
                     LEADER_CHANGES.contains(&status.message()) || (status.source().is_some() && is_gone()),
                     "{status:?}"
@@ -170,7 +175,7 @@ async fn write(writer: usize, members: Arc<Mutex<Vec<String>>>) -> (Vec<String>,
     (written, failures)
 }
 
-/// Writes from several places at once, in a thread of its own.
+/// Runs all writers concurrently on the calling thread.
 fn load(members: Arc<Mutex<Vec<String>>>) -> (Vec<String>, Vec<String>) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.expect("a runtime can be built").block_on(async {
@@ -179,7 +184,7 @@ fn load(members: Arc<Mutex<Vec<String>>>) -> (Vec<String>, Vec<String>) {
         let mut written = Vec::new();
         let mut failures = Vec::new();
         for writer in writers {
-            let (keys, reasons) = writer.await.expect("it does not panic");
+            let (keys, reasons) = writer.await.expect("the writer does not panic");
             written.extend(keys);
             failures.extend(reasons);
         }
@@ -187,39 +192,42 @@ fn load(members: Arc<Mutex<Vec<String>>>) -> (Vec<String>, Vec<String>) {
     })
 }
 
-/// None of the first members is left in the end, and everything that was acknowledged is still there.
+/// No initial member remains at the end, and no acknowledged write is lost.
 #[test]
 #[ignore = "slow"]
 fn all_members_are_replaced_one_by_one_under_load() {
     let mut cluster = Cluster::start("replaced");
-    let places = |cluster: &Cluster| cluster.running.values().map(|member| member.address.clone()).collect();
-    let members: Arc<Mutex<Vec<String>>> = Arc::new(Mutex::new(places(&cluster)));
+    let addresses =
+        |cluster: &Cluster| cluster.running.values().map(|member| member.address.clone()).collect();
+    let members: Arc<Mutex<Vec<String>>> = Arc::new(Mutex::new(addresses(&cluster)));
     let to_members = Arc::clone(&members);
     let load = thread::spawn(|| load(to_members));
-    // What the first members keep of the log is not to reach back to its beginning, so that others need a snapshot.
-    let is_whole = |name: &&str| cluster.log(name)["entries"][0].as_u64().is_none_or(|first| first == 1);
+    // The initial members must have purged the start of their logs, so that new members need a snapshot.
+    let has_whole_log = |name: &&str| cluster.log(name)["entries"][0].as_u64().is_none_or(|first| first == 1);
     // That takes thousands of writes, so the deadline is on their progress.
-    for steps in (1..=100).take_while(|_| ["a", "b", "c"].iter().any(is_whole)) {
+    for steps in (1..=100).take_while(|_| ["a", "b", "c"].iter().any(has_whole_log)) {
         wait_while(|| ACKNOWLEDGED.load(Ordering::Relaxed) < 500 * steps);
     }
     for (old, new) in [("a", "d"), ("b", "e"), ("c", "f")] {
         cluster.join(new, &free_address());
-        assert!(cluster.log(new)["snapshot"]["index"].as_u64() > Some(0), "it began with a snapshot");
+        assert!(cluster.log(new)["snapshot"]["index"].as_u64() > Some(0), "the member joined by snapshot");
         let left = cluster.running.iter().filter(|(name, _)| *name != old);
-        *members.lock().expect("nobody panics with it") =
+        *members.lock().expect("the lock is not poisoned") =
             left.map(|(_, member)| member.address.clone()).collect();
         cluster.leave(old);
     }
     assert_eq!(cluster.names(), ["d", "e", "f"]);
-    members.lock().expect("nobody panics with it").clear();
-    let (written, failures) = load.join().expect("it does not panic");
+    members.lock().expect("the lock is not poisoned").clear();
+    let (written, failures) = load.join().expect("the load does not panic");
     println!("{} keys were written, and these requests were not: {failures:#?}", written.len());
     let log = succeed(dkv(&["wal", "dump"]).arg(cluster.scratch.join("f.dkv")));
-    let notes = log.matches("metadata of member").count();
-    assert!(notes < 60, "members published their metadata {notes} times");
-    // None of them was there in the beginning, and each is told of others that are gone when it starts.
+    let updates = log.matches("metadata of member").count();
+    assert!(updates < 60, "members published their metadata {updates} times");
+    // All members restart. None is an initial member, and their flags name members that have been removed.
     let names: Vec<_> = std::mem::take(&mut cluster.running).into_keys().collect();
-    names.iter().for_each(|name| cluster.run(name));
+    for name in &names {
+        cluster.run(name);
+    }
     wait_while(|| !cluster.running["d"].succeeds(&["get", "0"]));
     for member in cluster.running.values() {
         let of_writer = |writer: usize| {
@@ -237,39 +245,40 @@ fn all_members_are_replaced_one_by_one_under_load() {
 #[test]
 fn a_member_whose_directory_is_lost_is_replaced() {
     let mut cluster = Cluster::start("lost-and-replaced");
-    let address = cluster.founders.rsplit('=').next().expect("it is c's").to_owned();
+    let address =
+        cluster.initial_cluster.rsplit('=').next().expect("the last address is that of c").to_owned();
     drop(cluster.running.remove("c"));
-    let place = cluster.scratch.join("c.dkv");
+    let directory = cluster.scratch.join("c.dkv");
     let kept = cluster.scratch.join("kept");
-    std::fs::rename(&place, &kept).expect("it is there");
+    std::fs::rename(&directory, &kept).expect("the directory exists");
     cluster.dkv(&["member", "remove", "c"]);
     cluster.join("c", &address);
     assert_eq!(cluster.names(), ["a", "b", "c"]);
-    assert_eq!(cluster.list()[2]["id"], "4", "its id is a new one");
+    assert_eq!(cluster.list()[2]["id"], "4", "the replacement has a new id");
 
-    // Whoever was not added is told what to do.
-    let others = format!("{},x=127.0.0.1:{}", cluster.founders, free_port());
+    // A member that was never added gets an error that says how to add it.
+    let others = format!("{},x=127.0.0.1:{}", cluster.initial_cluster, free_port());
     let arguments = ["--name", "x", "--initial-cluster-state", "existing", "--initial-cluster", &others];
-    let (status, said) = Member::try_start(&cluster.scratch.join("x"), free_port(), &arguments)
+    let (status, message) = Member::try_start(&cluster.scratch.join("x"), free_port(), &arguments)
         .err()
-        .expect("nobody knows it");
+        .expect("the unknown member is refused");
     assert!(
-        status.code() == Some(1) && said.contains("add it first, with `dkv member add`"),
-        "{status}: {said}"
+        status.code() == Some(1) && message.contains("add it first, with `dkv member add`"),
+        "{status}: {message}"
     );
 
-    // The old one turns up again.
+    // The removed member returns with its old directory.
     let arguments =
-        ["--name", "c", "--initial-cluster", &cluster.founders, "--listen-peer-urls", "127.0.0.1:0"];
-    let (status, said) =
-        Member::try_start(&kept, free_port(), &arguments).err().expect("it must not take part");
+        ["--name", "c", "--initial-cluster", &cluster.initial_cluster, "--listen-peer-urls", "127.0.0.1:0"];
+    let (status, message) =
+        Member::try_start(&kept, free_port(), &arguments).err().expect("the removed member is refused");
     assert!(
-        status.code() == Some(1) && said.contains("this member was removed from the cluster"),
-        "{status}: {said}"
+        status.code() == Some(1) && message.contains("this member was removed from the cluster"),
+        "{status}: {message}"
     );
 }
 
-/// As its documentation has it; what is refused is refused in etcd's words.
+/// Follows etcd's documented procedure. Each refusal has etcd's message.
 #[test]
 #[ignore = "slow"]
 fn etcdctl_changes_the_members() {
@@ -282,66 +291,74 @@ fn etcdctl_changes_the_members() {
         etcdctl.env("ETCDCTL_API", "3").args(["--endpoints", &cluster.endpoints()]).args(arguments);
         etcdctl.output().unwrap_or_else(|error| panic!("etcdctl: {error}"))
     };
-    let says = |cluster: &Cluster, arguments: &[&str]| {
+    let succeeds = |cluster: &Cluster, arguments: &[&str]| {
         let output = etcdctl(cluster, arguments);
         assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8_lossy(&output.stdout).into_owned()
     };
-    let refuses = |cluster: &Cluster, arguments: &[&str], reason: &str| {
+    let assert_refused = |cluster: &Cluster, arguments: &[&str], reason: &str| {
         let output = etcdctl(cluster, arguments);
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert!(!output.status.success() && said.contains(reason), "{arguments:?}: {said}");
+        let message = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && message.contains(reason), "{arguments:?}: {message}");
     };
     wait_while(|| cluster.names() != ["a", "b", "c"]);
-    let listed = says(&cluster, &["member", "list"]);
+    let listed = succeeds(&cluster, &["member", "list"]);
     assert!(listed.starts_with("1, started, a, http://127.0.0.1:"), "{listed}");
 
     let peers = free_port();
     let clients = free_port();
     let url = format!("--peer-urls=http://127.0.0.1:{peers}");
-    let added = says(&cluster, &["member", "add", "d", "--learner", &url]);
+    let added = succeeds(&cluster, &["member", "add", "d", "--learner", &url]);
     assert!(added.contains(" 4 added to cluster "), "{added}");
-    refuses(&cluster, &["member", "add", "e", "--learner", &url], "etcdserver: Peer URLs already exists");
-    refuses(
+    assert_refused(
+        &cluster,
+        &["member", "add", "e", "--learner", &url],
+        "etcdserver: Peer URLs already exists",
+    );
+    assert_refused(
         &cluster,
         &["member", "promote", "4"],
         "etcdserver: can only promote a learner member which is in sync with leader",
     );
-    refuses(&cluster, &["member", "promote", "1"], "etcdserver: can only promote a learner member");
-    refuses(&cluster, &["member", "remove", "99"], "etcdserver: member not found");
-    refuses(&cluster, &["member", "update", "99", "--peer-urls=http://x:1"], "etcdserver: member not found");
-    refuses(&cluster, &["move-leader", "4"], "etcdserver: bad leader transferee");
+    assert_refused(&cluster, &["member", "promote", "1"], "etcdserver: can only promote a learner member");
+    assert_refused(&cluster, &["member", "remove", "99"], "etcdserver: member not found");
+    assert_refused(
+        &cluster,
+        &["member", "update", "99", "--peer-urls=http://x:1"],
+        "etcdserver: member not found",
+    );
+    assert_refused(&cluster, &["move-leader", "4"], "etcdserver: bad leader transferee");
 
-    let member = cluster.serve_as_told(&added, clients);
+    let member = cluster.serve_with_variables(&added, clients);
     cluster.running.insert("d".to_owned(), member);
     wait_while(|| !etcdctl(&cluster, &["member", "promote", "4"]).status.success());
-    let moved = says(&cluster, &["move-leader", "4"]);
+    let moved = succeeds(&cluster, &["move-leader", "4"]);
     assert!(moved.starts_with("Leadership transferred from "), "{moved}");
     assert_eq!(cluster.dkv(&["member", "list"])["leader"], "4");
     cluster.dkv(&["move-leader", "b"]);
     assert_eq!(cluster.dkv(&["member", "list"])["leader"], "2");
 
     let url = format!("http://127.0.0.2:{peers}");
-    let updated = says(&cluster, &["member", "update", "4", &format!("--peer-urls={url}")]);
+    let updated = succeeds(&cluster, &["member", "update", "4", &format!("--peer-urls={url}")]);
     assert!(updated.contains(" 4 updated in cluster "), "{updated}");
     assert_eq!(cluster.list()[3]["peer_urls"][0], url.as_str());
-    let removed = cluster.running.remove("d").expect("it runs");
-    assert!(says(&cluster, &["member", "remove", "4"]).contains(" 4 removed from cluster "));
-    let (_, said) = removed.await_exit();
-    assert!(said.contains("this member was removed from the cluster"), "{said}");
+    let removed = cluster.running.remove("d").expect("the member is running");
+    assert!(succeeds(&cluster, &["member", "remove", "4"]).contains(" 4 removed from cluster "));
+    let (_, message) = removed.await_exit();
+    assert!(message.contains("this member was removed from the cluster"), "{message}");
     assert_eq!(cluster.names(), ["a", "b", "c"]);
 
-    // Those that have not started have no names yet, and the last one is told of the others.
+    // Members that have not started have no names yet, but appear in the initial cluster of the last one.
     let add = |name| {
         let url = format!("--peer-urls=http://127.0.0.1:{}", free_port());
-        says(&cluster, &["member", "add", name, "--learner", &url])
+        succeeds(&cluster, &["member", "add", name, "--learner", &url])
     };
     let [.., added] = ["e", "f", "g"].map(add);
     assert!(added.contains(",=http://"), "{added}");
-    cluster.serve_as_told(&added, free_port());
+    cluster.serve_with_variables(&added, free_port());
 }
 
-/// The same commands for another cluster.
+/// The `dkv member` commands also work against etcd.
 #[test]
 fn members_of_etcd_are_changed_as_well() {
     if !has("etcd") {
@@ -361,24 +378,28 @@ fn members_of_etcd_are_changed_as_well() {
         let output = dkv(arguments).args(["--json", "--endpoints", &clients]).output();
         serde_json::from_slice(&output.unwrap_or_else(|error| panic!("{error}")).stdout).ok()
     };
-    // It answers before it leads.
+    // etcd responds before it has elected itself.
     let leads = |listed: &Value| {
         let one = &listed["members"][0];
         one["name"] == "one" && one["id"] == listed["leader"]
     };
     let listed = eventually("the member leads", || dkv(&["member", "list"]).filter(leads));
-    let added = dkv(&["member", "add", "two", "127.0.0.1:1", "--learner"]).expect("it is added");
-    let id = added["member"]["id"].as_str().expect("it has one").to_owned();
-    let updated = dkv(&["member", "update", &id, "127.0.0.1:2"]).expect("it is updated");
+    let added = dkv(&["member", "add", "two", "127.0.0.1:1", "--learner"]).expect("etcd adds the member");
+    let id = added["member"]["id"].as_str().expect("the member has an id").to_owned();
+    let updated = dkv(&["member", "update", &id, "127.0.0.1:2"]).expect("etcd updates the member");
     let promoted = dkv(&["member", "promote", &id]);
-    let removed = dkv(&["member", "remove", &id]).expect("it is removed");
-    let moved = dkv(&["move-leader", "one"]).expect("it leads already");
-    program.kill().and_then(|()| program.wait()).expect("it runs");
+    let removed = dkv(&["member", "remove", &id]).expect("etcd removes the member");
+    let moved = dkv(&["move-leader", "one"]).expect("the member is the leader already");
+    program.kill().and_then(|()| program.wait()).expect("etcd is running");
     assert_eq!((&updated["updated"], &removed["removed"]), (&added["member"]["id"], &added["member"]["id"]));
-    assert_eq!((promoted, &moved["leader"]), (None, &listed["leader"]), "it has not even started");
+    assert_eq!(
+        (promoted, &moved["leader"]),
+        (None, &listed["leader"]),
+        "a learner that never started is not promoted"
+    );
 }
 
-/// What an operator says of where it is outweighs what the member was told once.
+/// `member update` overrides the peer address in the member's original flags.
 #[test]
 fn a_member_moves_to_another_address() {
     let mut cluster = Cluster::start("moved");
@@ -386,13 +407,13 @@ fn a_member_moves_to_another_address() {
     drop(cluster.running.remove("c"));
     let address = free_address();
     let update = ["member", "update", "c", &address];
-    // It may have led.
+    // The stopped member may have been the leader.
     wait_while(|| !cluster.running["a"].succeeds(&update));
     let (line, clients) = &cluster.lines["c"];
     let moved = (format!("{line} --listen-peer-urls {address}"), clients.clone());
     cluster.lines.insert("c".to_owned(), moved);
     cluster.run("c");
-    // It can only answer once whoever leads has found it.
+    // The put can succeed only after the leader has reached the new address.
     wait_while(|| !cluster.running["c"].succeeds(&["put", "moved", "yes"]));
     assert_eq!(cluster.list()[2]["peer_urls"][0], format!("http://{address}"));
 }

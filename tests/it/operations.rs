@@ -9,11 +9,11 @@ use std::process::Command;
 use crate::kit::programs::{has, program};
 use crate::kit::{Member, Scratch, Up, dkv, free_port, http, parse, port_of, succeed};
 
-/// Fails, and says this.
-fn refused(command: &mut Command, why: &str) {
+/// Asserts that a command fails, and that its standard error contains `reason`.
+fn assert_refused(command: &mut Command, reason: &str) {
     let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(!output.status.success() && said.contains(why), "{command:?}: {said}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && stderr.contains(reason), "{command:?}: {stderr}");
 }
 
 /// The status of a plain HTTP/1.1 response, and its text with the headers.
@@ -39,11 +39,11 @@ fn a_cluster_speaks_tls_with_clients_that_have_a_certificate() {
     assert_eq!(up.dkv(&["get", "secret"]), "secret\n1\n");
     let member = &up.endpoints[0];
     let authority = &up.credentials[..2];
-    refused(&mut dkv(&["get", "secret", "--endpoints", member]), "this port requires TLS");
-    refused(dkv(&["get", "secret", "--endpoints", member]).args(authority), "a client certificate");
-    refused(&mut dkv(&["get", "secret", "--endpoints", &format!("https://{member}")]), "--cacert");
-    let (status, told) = get(member, "/health", "");
-    assert!(status == 400 && told.contains("this port requires TLS"), "{told}");
+    assert_refused(&mut dkv(&["get", "secret", "--endpoints", member]), "this port requires TLS");
+    assert_refused(dkv(&["get", "secret", "--endpoints", member]).args(authority), "a client certificate");
+    assert_refused(&mut dkv(&["get", "secret", "--endpoints", &format!("https://{member}")]), "--cacert");
+    let (status, response) = get(member, "/health", "");
+    assert!(status == 400 && response.contains("this port requires TLS"), "{response}");
 
     if has("curl") {
         let curl = |arguments: &[String]| {
@@ -54,14 +54,14 @@ fn a_cluster_speaks_tls_with_clients_that_have_a_certificate() {
             curl
         };
         assert_eq!(succeed(&mut curl(&up.credentials)), "ok\n");
-        refused(&mut curl(authority), "curl: ");
+        assert_refused(&mut curl(authority), "curl: ");
     }
     if !has("etcdctl") {
         return;
     }
     let output = up.etcdctl(&["get", "secret"]);
     assert_eq!(String::from_utf8_lossy(&output.stdout), "secret\n1\n", "{output:?}");
-    // It finds all of them by what they say of themselves, so these must be URLs with https.
+    // etcdctl finds the members by their advertised URLs, so these must use https.
     let output = up.etcdctl(&["endpoint", "health", "--cluster"]);
     assert!(output.status.success(), "{output:?}");
 }
@@ -70,9 +70,9 @@ fn a_cluster_speaks_tls_with_clients_that_have_a_certificate() {
 fn nobody_joins_without_a_certificate_of_the_members() {
     let certificates = Scratch::in_memory("certificates");
     let [ours, theirs] = ["ours", "theirs"].map(|name| certificates.join(name).display().to_string());
-    let here = ["a=127.0.0.1", "b=127.0.0.1", "c=127.0.0.1"];
+    let hosts = ["a=127.0.0.1", "b=127.0.0.1", "c=127.0.0.1"];
     for directory in [&ours, &theirs] {
-        succeed(dkv(&["cert", "--directory", directory]).args(here));
+        succeed(dkv(&["cert", "--directory", directory]).args(hosts));
     }
     let names = ["a", "b", "c"];
     let peers = names.map(|_| free_port());
@@ -98,64 +98,64 @@ fn nobody_joins_without_a_certificate_of_the_members() {
         member
     };
     let _members = [0, 1].map(|at| start(at, Some(format!("{ours}/{}", names[at]))));
-    let [first, stranger] = [clients[0], clients[2]].map(|port| format!("127.0.0.1:{port}"));
+    let [first, outsider] = [clients[0], clients[2]].map(|port| format!("127.0.0.1:{port}"));
     assert_eq!(succeed(&mut dkv(&["put", "a", "1", "--endpoints", &first])), "OK\n");
-    for (certificate, why) in [
+    for (certificate, reason) in [
         (Some(format!("{theirs}/c")), "received fatal alert"),
         (Some(format!("{ours}/client")), "its certificate is one for clients alone"),
         (None, "members there speak TLS"),
     ] {
         let mut member = start(2, certificate);
-        member.await_log_parts(&["cannot connect to peer ", &format!(": {why}")]);
-        let (status, told) = get(&stranger, "/readyz", "");
+        member.await_log_parts(&["cannot connect to peer ", &format!(": {reason}")]);
+        let (status, response) = get(&outsider, "/readyz", "");
         assert!(
-            status == 503 && told.contains("[-]linearizable_read failed: etcdserver: no leader"),
-            "{told}"
+            status == 503 && response.contains("[-]linearizable_read failed: etcdserver: no leader"),
+            "{response}"
         );
-        assert_eq!(get(&stranger, "/livez", "").0, 200);
+        assert_eq!(get(&outsider, "/livez", "").0, 200);
     }
 }
 
-/// Somebody who is paused takes connections, and never ends a handshake.
+/// A paused server accepts connections, but never finishes a handshake.
 #[test]
 #[ignore = "slow"]
 fn who_never_ends_a_handshake_holds_up_nobody() {
     let certificates = Scratch::in_memory("handshakes");
     let directory = certificates.path().display().to_string();
     succeed(&mut dkv(&["cert", "--directory", &directory, "a=127.0.0.1"]));
-    let silent = TcpListener::bind("127.0.0.1:0").expect("there are free ports");
-    let silent = silent.local_addr().expect("it is bound").to_string();
+    let silent = TcpListener::bind("127.0.0.1:0").expect("a port is free");
+    let silent = silent.local_addr().expect("the socket is bound").to_string();
     let [authority, certificate, key] =
         ["ca.crt", "client.crt", "client.key"].map(|name| format!("{directory}/{name}"));
     let credentials = ["--cacert", &authority, "--cert", &certificate, "--key", &key];
     for command in [&["doctor", &silent][..], &["get", "key", "--endpoints", &silent]] {
-        let output = dkv(command).args(credentials).output().expect("the program is there");
-        let told = String::from_utf8_lossy(&output.stderr);
-        let text = String::from_utf8_lossy(&output.stdout);
-        assert_eq!(output.status.code(), Some(1), "{told}");
-        assert!(format!("{told}{text}").contains("(timed out)"), "{told}{text}");
+        let output = dkv(command).args(credentials).output().expect("the program exists");
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        let stdout = String::from_utf8_lossy(&output.stdout);
+        assert_eq!(output.status.code(), Some(1), "{stderr}");
+        assert!(format!("{stderr}{stdout}").contains("(timed out)"), "{stderr}{stdout}");
     }
 }
 
 #[test]
 fn nobody_founds_a_member_among_other_things() {
     let directory = Scratch::in_memory("strange");
-    fs::write(directory.join("letters.txt"), "dear").expect("there is room");
-    let place = directory.path().to_str().expect("it is text");
-    let mut serve = dkv(&["serve", "--data-dir", place, "--listen-client-urls=127.0.0.1:0"]);
-    refused(
+    fs::write(directory.join("letters.txt"), "dear").expect("the disk has space");
+    let path = directory.path().to_str().expect("the path is UTF-8");
+    let mut serve = dkv(&["serve", "--data-dir", path, "--listen-client-urls=127.0.0.1:0"]);
+    assert_refused(
         serve.arg("--initial-cluster=default=127.0.0.1:0"),
         "is not a dkv data directory (it contains \"letters.txt\")",
     );
-    assert_eq!(fs::read_dir(directory.path()).expect("it is there").count(), 1, "nothing was added");
+    assert_eq!(fs::read_dir(directory.path()).expect("the directory exists").count(), 1, "nothing was added");
 }
 
 #[test]
 fn certificates_are_made_once() {
     let directory = Scratch::in_memory("once");
-    let place = directory.path().to_str().expect("it is text");
+    let path = directory.path().to_str().expect("the path is UTF-8");
     let cert = |members: &[&str]| {
-        let mut cert = dkv(&["cert", "--directory", place]);
+        let mut cert = dkv(&["cert", "--directory", path]);
         cert.args(members);
         cert
     };
@@ -163,52 +163,52 @@ fn certificates_are_made_once() {
     let content =
         |name: &str| fs::read(directory.join(name)).unwrap_or_else(|error| panic!("{name}: {error}"));
     let before = ["ca.crt", "ca.key", "client.crt", "a.crt"].map(content);
-    refused(&mut cert(&["b=10.0.0.2", "a=10.0.0.1"]), "is not overwritten");
-    assert!(!directory.join("b.crt").exists(), "it is all or nothing");
+    assert_refused(&mut cert(&["b=10.0.0.2", "a=10.0.0.1"]), "is not overwritten");
+    assert!(!directory.join("b.crt").exists(), "a refused command writes no certificate");
     succeed(&mut cert(&["b=10.0.0.2"]));
     assert_eq!(["ca.crt", "ca.key", "client.crt", "a.crt"].map(content), before);
-    refused(&mut cert(&["client"]), "is not overwritten");
+    assert_refused(&mut cert(&["client"]), "is not overwritten");
     for name in ["client.crt", "client.key"] {
         fs::remove_file(directory.join(name)).expect("the file exists");
     }
     assert!(succeed(&mut cert(&["client"])).starts_with("A client connects with"));
     assert!(content("client.crt") != before[2] && content("ca.crt") == before[0]);
     for key in ["ca.key", "a.key", "b.key", "client.key"] {
-        let mode = fs::metadata(directory.join(key)).expect("it is there").permissions().mode();
+        let mode = fs::metadata(directory.join(key)).expect("the key exists").permissions().mode();
         assert_eq!(mode & 0o777, 0o600, "{key}");
     }
-    for (member, why) in [("a", "is not NAME=HOST"), ("../a=b", "invalid name"), ("c=", "empty host")] {
-        let output = cert(&[member]).output().expect("the program is there");
+    for (member, reason) in [("a", "is not NAME=HOST"), ("../a=b", "invalid name"), ("c=", "empty host")] {
+        let output = cert(&[member]).output().expect("the program exists");
         assert_eq!(output.status.code(), Some(2), "{member}");
-        assert!(String::from_utf8_lossy(&output.stderr).contains(why), "{output:?}");
+        assert!(String::from_utf8_lossy(&output.stderr).contains(reason), "{output:?}");
     }
 }
 
-/// The values of a page for Prometheus, by name and labels. Each must have a kind.
+/// The values of `/metrics`, by name and labels. Each metric must have a type.
 fn metrics(address: &str) -> BTreeMap<String, f64> {
     let (status, answer) = get(address, "/metrics", "");
     assert_eq!(status, 200);
-    let mut kinds = BTreeMap::new();
+    let mut types = BTreeMap::new();
     let mut values = BTreeMap::new();
-    for line in answer.split_once("\r\n\r\n").expect("it has a header").1.lines() {
+    for line in answer.split_once("\r\n\r\n").expect("the response has headers").1.lines() {
         let words: Vec<_> = line.splitn(4, ' ').collect();
         match words[..] {
             ["#", "HELP", _, _] => {}
             ["#", "TYPE", name, kind] => {
                 assert!(["counter", "gauge", "histogram"].contains(&kind), "{line}");
-                assert!(kinds.insert(name.to_owned(), kind.to_owned()).is_none(), "{name} is there twice");
+                assert!(types.insert(name.to_owned(), kind.to_owned()).is_none(), "{name} has two types");
             }
             [key, value] => {
-                let name = key.split('{').next().expect("it begins with a name");
+                let name = key.split('{').next().expect("the line starts with a name");
                 let of_histogram =
                     ["_bucket", "_sum", "_count"].iter().find_map(|part| name.strip_suffix(part));
-                let has_kind = kinds.contains_key(name)
+                let has_type = types.contains_key(name)
                     || of_histogram
-                        .is_some_and(|name| kinds.get(name).is_some_and(|kind| kind == "histogram"));
-                assert!(has_kind, "{line}");
+                        .is_some_and(|name| types.get(name).is_some_and(|kind| kind == "histogram"));
+                assert!(has_type, "{line}");
                 values.insert(key.to_owned(), value.parse().unwrap_or_else(|_| panic!("{line}")));
             }
-            _ => panic!("{line:?} is no line for Prometheus"),
+            _ => panic!("{line:?} is not in Prometheus's text format"),
         }
     }
     values
@@ -218,7 +218,7 @@ fn metrics(address: &str) -> BTreeMap<String, f64> {
 fn metrics_count_what_happens() {
     let up = Up::start("metrics");
     let member = &up.endpoints[0];
-    // Once somebody has written there is a leader, which this member knows.
+    // After a write, this member knows the leader.
     up.dkv(&["put", "a", "1"]);
     let before = metrics(member);
     up.dkv(&["put", "a", "2"]);
@@ -255,7 +255,7 @@ fn metrics_count_what_happens() {
     assert!(exchanged("sent", "To") > 0.0 && exchanged("received", "From") > 0.0);
     let members: Vec<_> = up.endpoints.iter().map(|member| metrics(member)).collect();
     let leaders: Vec<_> = members.iter().filter(|member| member["etcd_server_is_leader"] == 1.0).collect();
-    let [leader] = leaders[..] else { panic!("{} lead", leaders.len()) };
+    let [leader] = leaders[..] else { panic!("{} members are leaders", leaders.len()) };
     let is_round_trip =
         |(name, _): &(&String, &f64)| name.starts_with("etcd_network_peer_round_trip_time_seconds_count{To=");
     let round_trips: Vec<_> = leader.iter().filter(is_round_trip).collect();
@@ -266,7 +266,7 @@ fn metrics_count_what_happens() {
 
 #[test]
 fn a_member_tells_how_it_is_and_names_each_request() {
-    let [clients, peers, watchers] =
+    let [clients, peers, monitoring] =
         [free_port(), free_port(), free_port()].map(|port| format!("127.0.0.1:{port}"));
     let mut member = spawn_member(
         "alone",
@@ -274,7 +274,7 @@ fn a_member_tells_how_it_is_and_names_each_request() {
         &[
             format!("--initial-cluster=alone={peers}"),
             format!("--listen-client-urls={clients}"),
-            format!("--listen-metrics-urls=http://{watchers}"),
+            format!("--listen-metrics-urls=http://{monitoring}"),
             "--log-level=debug".to_owned(),
             "--log-format=json".to_owned(),
         ],
@@ -294,11 +294,11 @@ fn a_member_tells_how_it_is_and_names_each_request() {
     assert_eq!(next("shop-17")["method"], "/version");
 
     let ready = "[+]data_corruption ok\n[+]serializable_read ok\n[+]linearizable_read ok\n[+]non_learner ok\n[+]thread_progress ok\n[+]snapshot_transfer ok\nok\n";
-    let (status, answer) = get(&watchers, "/readyz?verbose", "");
+    let (status, answer) = get(&monitoring, "/readyz?verbose", "");
     assert!(status == 200 && answer.ends_with(&format!("\r\n\r\n{ready}")), "{answer}");
-    assert_eq!(get(&watchers, "/readyz/linearizable_read", "").0, 200);
-    assert_eq!(get(&watchers, "/livez", "").0, 200);
-    assert!(metrics(&watchers).len() > 20);
-    let elsewhere = dkv(&["get", "a", "--endpoints", &watchers]).output().expect("the program is there");
-    assert!(!elsewhere.status.success(), "the store is not to be found here: {elsewhere:?}");
+    assert_eq!(get(&monitoring, "/readyz/linearizable_read", "").0, 200);
+    assert_eq!(get(&monitoring, "/livez", "").0, 200);
+    assert!(metrics(&monitoring).len() > 20);
+    let elsewhere = dkv(&["get", "a", "--endpoints", &monitoring]).output().expect("the program exists");
+    assert!(!elsewhere.status.success(), "the metrics port must not serve keys: {elsewhere:?}");
 }

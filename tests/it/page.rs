@@ -13,14 +13,14 @@ use crate::kit::browser::Browser;
 use crate::kit::programs::{has, program};
 use crate::kit::{Dkv, Guard, Up, eventually, free_port, http, initial_cluster};
 
-/// The elements of all members, for scripts.
+/// A JavaScript expression for the elements of all members.
 const MEMBERS: &str = "[...document.querySelectorAll('.member')]";
 
-/// How far a member has committed, for scripts.
+/// A JavaScript function that returns a member's commit index.
 const COMMITTED: &str =
     "(member) => Number(member.querySelectorAll('dd')[1].textContent.replaceAll(',', ''))";
 
-/// A button that stands above the members.
+/// The XPath of a button above the members.
 fn button(text: &str) -> String {
     format!("//section[@id='stage']//button[.='{text}']")
 }
@@ -48,7 +48,7 @@ fn a_person_sees_a_minority_starve_and_all_become_equal() {
     browser.await_true(&format!("{MEMBERS}.every((member) => ({COMMITTED})(member) > 8)"));
     browser.click(&button("Partition"));
     browser.await_true("document.querySelectorAll('.apart').length === 1");
-    // Somebody else leads, goes on, and leaves the other one behind, for which writes wait.
+    // The majority has a leader and keeps committing. The isolated member falls behind, and its writes stay pending.
     browser.await_true(&format!(
         "document.querySelector('.leader:not(.apart)')
          && document.querySelector('.apart .writes').textContent.includes('pending')
@@ -62,9 +62,9 @@ fn a_person_sees_a_minority_starve_and_all_become_equal() {
     browser.await_true("document.querySelectorAll('.apart').length === 0");
     browser.await_text("All 3 members have the same state.");
 
-    // The one that leads is killed, and another one takes its place.
+    // The leader is killed, and another member is elected.
     let leader = browser.run("return document.querySelector('.leader h2').textContent");
-    let leader = leader.as_str().expect("it has a name");
+    let leader = leader.as_str().expect("the leader has a name");
     browser.click(&format!("//li[.//h2[.='{leader}']]//button[.='Kill']"));
     browser.await_true(&format!(
         "document.querySelector('.fault h2')?.textContent === '{leader}'
@@ -73,13 +73,13 @@ fn a_person_sees_a_minority_starve_and_all_become_equal() {
     browser.click(&button("Heal"));
     browser.await_text("All 3 members have the same state.");
 
-    // A member shows the same, without buttons.
+    // A member serves the same page, without buttons.
     browser.open(&format!("http://{}/", up.endpoints[2]));
     browser.await_text("All 3 members have the same state.");
     assert_eq!(browser.run("return document.querySelectorAll('button').length"), json!(0));
 }
 
-/// The row of a member in the table of sizes and loads, for scripts.
+/// A JavaScript expression for a member's row in the usage table.
 fn row(name: &str) -> String {
     let rows = "[...document.querySelectorAll('#usage tbody tr')]";
     format!("{rows}.find((row) => row.querySelector('.figure').textContent === {})", json!(name))
@@ -91,7 +91,7 @@ fn await_cell(browser: &Browser, name: &str, selector: &str, pattern: &str) {
         .await_true(&format!("{}?.querySelector('{selector}')?.textContent.match(/{pattern}/)", row(name)));
 }
 
-/// The names whose text leaves its own box or crosses another, for scripts.
+/// A JavaScript expression for the names whose text leaves its own box or crosses another.
 const OVERLAPS: &str = "[...document.querySelectorAll('.member h2, #usage th .figure')].filter((name) => {
     const range = document.createRange();
     range.selectNodeContents(name);
@@ -185,14 +185,18 @@ fn a_sharded_member_shows_the_sum_of_its_replicas() {
     browser.await_true(&format!("{}?.querySelector('rect.writes')", row("a")));
 }
 
-/// The status of an answer to a request with these fields.
-fn status(port: u16, request: &str, fields: &str) -> u16 {
+/// Sends a request with these headers, and returns the status of the response.
+fn status(port: u16, request: &str, headers: &str) -> u16 {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).expect("the page is served");
-    write!(stream, "{request} HTTP/1.1\r\nConnection: close\r\n{fields}Content-Length: 0\r\n\r\n")
-        .expect("it reads");
+    write!(stream, "{request} HTTP/1.1\r\nConnection: close\r\n{headers}Content-Length: 0\r\n\r\n")
+        .expect("the server reads the request");
     let mut answer = String::new();
-    stream.read_to_string(&mut answer).expect("it answers in text");
-    answer.split_whitespace().nth(1).and_then(|status| status.parse().ok()).expect("it has a status")
+    stream.read_to_string(&mut answer).expect("the response is UTF-8");
+    answer
+        .split_whitespace()
+        .nth(1)
+        .and_then(|status| status.parse().ok())
+        .expect("the response has a status")
 }
 
 #[test]
@@ -200,37 +204,43 @@ fn nobody_else_breaks_the_cluster() {
     let port = free_port().to_string();
     let up = Up::start_with("buttons", &["--demo", "--demo-port", &port]);
     let (address, secret) = up.page.split_once("/#").expect("the secret comes last");
-    let host = address.strip_prefix("http://").expect("it is a URL");
-    assert_eq!(host, format!("127.0.0.1:{port}"), "it is where it was to be");
-    let port = host.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).expect("it has a port");
-    let own = format!("Host: {host}\r\n");
-    let knows = format!("Authorization: Bearer {secret}\r\n");
+    let host = address.strip_prefix("http://").expect("the page has an HTTP URL");
+    assert_eq!(host, format!("127.0.0.1:{port}"), "the page uses --demo-port");
+    let port = host.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).expect("the host has a port");
+    let own_host = format!("Host: {host}\r\n");
+    let authorization = format!("Authorization: Bearer {secret}\r\n");
     let write = "POST /write/n1";
-    assert_eq!(status(port, "GET /", &own), 200);
-    assert_eq!(status(port, write, &format!("{own}{knows}")), 200);
-    assert_eq!(status(port, write, &format!("{own}{knows}Origin: http://{host}\r\n")), 200);
-    assert_eq!(status(port, write, &own), 403, "without the secret");
-    assert_eq!(status(port, write, &format!("{own}Authorization: Bearer \r\n")), 403);
-    assert_eq!(status(port, write, &format!("{own}{knows}Origin: http://example.org\r\n")), 403);
-    let elsewhere = format!("Host: example.org:{port}\r\n");
-    assert_eq!(status(port, write, &format!("{elsewhere}{knows}")), 403, "by a name that leads here");
-    assert_eq!(status(port, "GET /", &elsewhere), 403);
-    assert_eq!(status(port, "PUT /faults", &format!("{own}{knows}")), 400, "nothing is no list");
-    assert_eq!(status(port, "POST /write/n9", &format!("{own}{knows}")), 404);
+    assert_eq!(status(port, "GET /", &own_host), 200);
+    assert_eq!(status(port, write, &format!("{own_host}{authorization}")), 200);
+    assert_eq!(status(port, write, &format!("{own_host}{authorization}Origin: http://{host}\r\n")), 200);
+    assert_eq!(status(port, write, &own_host), 403, "without the secret");
+    assert_eq!(status(port, write, &format!("{own_host}Authorization: Bearer \r\n")), 403);
+    assert_eq!(status(port, write, &format!("{own_host}{authorization}Origin: http://example.org\r\n")), 403);
+    let other_host = format!("Host: example.org:{port}\r\n");
+    assert_eq!(status(port, write, &format!("{other_host}{authorization}")), 403, "after DNS rebinding");
+    assert_eq!(status(port, "GET /", &other_host), 403);
+    assert_eq!(
+        status(port, "PUT /faults", &format!("{own_host}{authorization}")),
+        400,
+        "an empty body is not a list of faults"
+    );
+    assert_eq!(status(port, "POST /write/n9", &format!("{own_host}{authorization}")), 404);
 
-    let member: u16 =
-        up.endpoints[0].rsplit_once(':').and_then(|(_, port)| port.parse().ok()).expect("a port");
-    // Any page may have a browser send that.
+    let member: u16 = up.endpoints[0]
+        .rsplit_once(':')
+        .and_then(|(_, port)| port.parse().ok())
+        .expect("the endpoint has a port");
+    // Any web page can make a browser send this request.
     let simple = "Host: x\r\nContent-Type: text/plain\r\n";
-    assert_eq!(status(member, "POST /etcdserverpb.KV/Put", simple), 405, "this is no call");
+    assert_eq!(status(member, "POST /etcdserverpb.KV/Put", simple), 405, "the request is not gRPC");
     let response = http(member, "GET /status HTTP/1.1", "", "");
     let status = response.status;
     let body = response.text();
-    let told: Value = serde_json::from_str(&body).expect("JSON");
-    assert_eq!((status, &told["id"], &told["has_room"]), (200, &json!(1), &json!(true)), "{body}");
+    let report: Value = serde_json::from_str(&body).expect("the status is JSON");
+    assert_eq!((status, &report["id"], &report["has_room"]), (200, &json!(1), &json!(true)), "{body}");
 }
 
-/// Members show each other their certificates, so one of them tells of all.
+/// Members authenticate to each other with their certificates, so one member can report the status of all.
 #[test]
 fn one_member_tells_of_all_over_tls() {
     if !has("curl") {
@@ -241,14 +251,14 @@ fn one_member_tells_of_all_over_tls() {
     let mut curl = program("curl");
     curl.args(["--silent", "--no-buffer"]).arg(format!("{}events", up.page)).args(&up.credentials);
     let mut curl = Guard::spawn(curl.stdout(Stdio::piped()));
-    let events = BufReader::new(curl.0.stdout.take().expect("it is piped"));
+    let events = BufReader::new(curl.0.stdout.take().expect("the output is piped"));
     let mut missing = vec!["n1", "n2", "n3"];
     for line in events.lines() {
-        let line = line.expect("it is text");
+        let line = line.expect("the event is UTF-8");
         missing.retain(|name| !line.starts_with(&format!("data: {{\"name\":\"{name}\",\"status\":")));
         if missing.is_empty() {
             return;
         }
     }
-    panic!("nothing is said of {missing:?}");
+    panic!("no status of {missing:?}");
 }

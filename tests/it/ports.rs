@@ -21,7 +21,7 @@ fn go_leaves_the_same_bytes() {
     let go = |arguments: &[&OsStr]| {
         let mut command = program("go");
         command.args(arguments).current_dir(sources("go"));
-        // Nothing of the user's own Go settings, caches and version control, and nothing from the network.
+        // The build ignores the user's Go settings, caches and version control, and does not use the network.
         command.env("GOCACHE", build.join("cache")).env("GOPATH", build.join("path"));
         command.env("GOENV", "off").env("GOFLAGS", "-mod=mod -buildvcs=false");
         command.env("GOPROXY", "off").env("GOTOOLCHAIN", "local").env("CGO_ENABLED", "0");
@@ -52,7 +52,7 @@ fn cpp_leaves_the_same_bytes() {
     compare_with(&build.join("workload"), &build);
 }
 
-/// One run, as all three programs take it on their command line.
+/// The arguments of one run, which all three programs accept.
 struct Workload {
     seed: u64,
     ops: u64,
@@ -69,8 +69,8 @@ const EXAMS: [Workload; 4] = [
     Workload { seed: 7, ops: 2000, keys: 128, scenario: "fault" },
 ];
 
-/// The exams, then each scenario: at the counts where the points of an outage coincide and at random ones; with
-/// one key, with a few, and with all that fit 64 bits (where signed and unsigned order differ).
+/// The frozen workloads, followed by variations of each scenario. The operation counts are random, or so small that the
+/// steps of an outage coincide. The key counts are one, a few, and `u64::MAX`, where signed and unsigned order differ.
 fn workloads() -> Vec<Workload> {
     let mut random = Random(0x5EED);
     let mut workloads = Vec::from(EXAMS);
@@ -85,7 +85,7 @@ fn workloads() -> Vec<Workload> {
     workloads
 }
 
-/// Marsaglia's xorshift: another generator than the one under test.
+/// Marsaglia's xorshift, which is independent of the generator under test.
 struct Random(u64);
 
 impl Random {
@@ -130,7 +130,7 @@ fn compare_with(port: &Path, build: &Path) {
             assert_eq!(output.status.code(), Some(2), "{command:?} is not refused");
             assert!(
                 output.stdout.is_empty() && !output.stderr.is_empty(),
-                "{command:?} is refused in the wrong place"
+                "{command:?} must print its error only to standard error"
             );
         }
     }
@@ -140,7 +140,7 @@ fn sources(port: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/ports").join(port)
 }
 
-/// Where a port is built. What an earlier run has left there is kept: it is a cache to both build tools.
+/// The build directory of a port. It is kept between runs, as a cache for both build tools.
 fn build_dir(port: &str) -> PathBuf {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("ports").join(port);
     fs::create_dir_all(&dir).expect("the build directory can be created");

@@ -159,7 +159,7 @@ fn a_spare_joins_only_at_an_address_that_its_certificate_names() {
     // Without its last flag, the process would advertise 127.0.0.1.
     let arguments = machines.arguments("join", 3);
     let Err((_, log)) = machines.start_with(&arguments[..arguments.len() - 2], 3) else {
-        panic!("it has joined")
+        panic!("the member joined without an advertised address")
     };
     assert!(log.contains("d.crt is not valid for the peer address 127.0.0.1:"), "{log}");
     assert_eq!(machines.operate("dkv member list --json").1.matches(r#""learner":"#).count(), 3);

@@ -41,7 +41,7 @@ fn regions_replicate_stop_and_restart() {
         let [eu, us] = ["eu", "us-east"].map(|region| {
             let row = text.lines().find_map(|line| line.strip_prefix(&format!("  {region} ")));
             row.and_then(|row| row.split(' ').find(|word| word.starts_with("127.0.0.1:")))
-                .expect("it has an endpoint")
+                .expect("the row has an endpoint")
         });
         let has = |at, key: &str| {
             dkv_line(&format!("get {key} --endpoints {at}"))
@@ -82,7 +82,7 @@ fn invalid_flags_are_refused_before_anything_starts() {
         ("bench regions lag --svg plots", "--svg draws latencies"),
     ] {
         assert_refused(line, scratch.path(), 2, message);
-        assert_eq!(fs::read_dir(scratch.path()).expect("it exists").count(), 1, "{line}");
+        assert_eq!(fs::read_dir(scratch.path()).expect("the directory exists").count(), 1, "{line}");
     }
 }
 
@@ -93,7 +93,7 @@ fn the_benchmark_sees_the_delays() {
     let mut bench = dkv_line("bench regions 1+1+1 lag partition --rtt eu-us=20,us-ap=30,eu-ap=40 --json");
     bench.args("--samples 1 --rate 30 --seconds 1 --partition-seconds 1".split(' '));
     let text = succeed(bench.arg("--data").arg(scratch.join("data")).arg("--svg").arg(scratch.path()));
-    let report: Value = serde_json::from_str(&text).expect("it is JSON");
+    let report: Value = serde_json::from_str(&text).expect("the text is JSON");
     assert_keys_remain("bench-regions", &report);
     let at_least = |value: &Value, bound| assert!(value.as_f64() >= Some(bound), "{value} < {bound}: {text}");
     for row in (0..4).map(|row| &report["latency"][row]) {
@@ -108,7 +108,7 @@ fn the_benchmark_sees_the_delays() {
         at_least(&link["p50_ms"], 10.0);
     }
     assert_eq!(report["partition"]["keys"], 30);
-    let plot = fs::read_to_string(scratch.join("regions-get.svg")).expect("it was drawn");
+    let plot = fs::read_to_string(scratch.join("regions-get.svg")).expect("the file exists");
     assert!(plot.contains(">1+1+1, learners, lease<"), "{plot}");
     fs::remove_dir(scratch.join("data")).expect("no data is left");
 }

@@ -64,7 +64,7 @@ fn a_distant_learner_serves_local_reads_without_the_voters() {
     voters[0].ask(&dkv, "config set open-join on");
     let learner = start(&dkv, "ap1", free_port(), &format!("{} --learner", seeds(&[voters[0].peer_port])));
     let written: Value =
-        serde_json::from_str(&voters[0].ask(&dkv, "put key second --json")).expect("it is JSON");
+        serde_json::from_str(&voters[0].ask(&dkv, "put key second --json")).expect("the text is JSON");
     let read = format!("get key --at-least {}", written["revision"]);
     assert_eq!(learner.ask(&dkv, &read), "key\nsecond\n");
     drop(voters);
@@ -80,7 +80,7 @@ fn a_spare_of_the_same_region_replaces_a_dead_voter() {
     let _spares = ["sa1", "ap2"].map(|name| {
         let spare = start(&dkv, name, free_port(), &format!("{} --spare", seeds(&[members[0].peer_port])));
         let has_region = |member: &Value| member["name"] == name && member["region"] == name[..2];
-        eventually("it has announced itself", || spare.members(&dkv).into_iter().find(has_region));
+        eventually("the spare announces itself", || spare.members(&dkv).into_iter().find(has_region));
         spare
     });
     members.pop();

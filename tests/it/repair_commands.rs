@@ -1,4 +1,4 @@
-//! What an operator sees of gossip, spares and QUIC: `dkv config`, `dkv member list`, `dkv doctor` and `dkv up`.
+//! Gossip, spares and QUIC, as `dkv config`, `dkv member list`, `dkv doctor` and `dkv up` show them.
 
 use serde_json::{Value, json};
 
@@ -16,14 +16,19 @@ fn await_value(expected: &Value, look: impl Fn() -> Value) {
 
 /// The name, the liveness and the spare flag of each of a document's `members`, ordered by name.
 fn states(document: &str) -> Value {
-    let mut members = parse(document)["members"].as_array().expect("it has members").clone();
+    let mut members = parse(document)["members"].as_array().expect("the document has members").clone();
     members.sort_by_key(|member| member["name"].to_string());
     members.iter().map(|member| json!([member["name"], member["liveness"], member["spare"]])).collect()
 }
 
 fn problems(endpoint: &str) -> Value {
     let report = parse(&output(&mut dkv(&["doctor", "--json", endpoint])).stdout);
-    report["findings"].as_array().expect("it has findings").iter().map(|one| one["problem"].clone()).collect()
+    report["findings"]
+        .as_array()
+        .expect("the report has findings")
+        .iter()
+        .map(|one| one["problem"].clone())
+        .collect()
 }
 
 fn alone(scratch: &Scratch, arguments: &[&str]) -> Member {
@@ -103,8 +108,13 @@ fn a_local_cluster_on_quic_replaces_a_member_and_restarts() {
     if up.endpoints.len() < 4 {
         // A slow spare is announced later.
         let line = up.line(|line| line.contains("dkv get hello") && line.matches(',').count() == 3);
-        up.endpoints =
-            line.split_whitespace().last().expect("it has words").split(',').map(str::to_owned).collect();
+        up.endpoints = line
+            .split_whitespace()
+            .last()
+            .expect("the line is not empty")
+            .split(',')
+            .map(str::to_owned)
+            .collect();
     }
     let list = |up: &Up| states(&up.dkv(&["member", "list", "--json"]));
     let alive = |name, is_spare| json!([name, "alive", is_spare]);
@@ -113,8 +123,12 @@ fn a_local_cluster_on_quic_replaces_a_member_and_restarts() {
     await_value(&all, || states(&get(port_of(&up.endpoints[3]), "/status").text()));
     await_value(&json!([]), || problems(&up.endpoints[0]));
     let table = up.dkv(&["member", "list"]);
-    let spare: Vec<_> =
-        table.lines().find(|line| line.contains(" n4 ")).expect("it is listed").split_whitespace().collect();
+    let spare: Vec<_> = table
+        .lines()
+        .find(|line| line.contains(" n4 "))
+        .expect("the table lists the member")
+        .split_whitespace()
+        .collect();
     assert!(spare[2] == "spare" && spare[3].starts_with("https://"), "{table}");
     await_value(&json!(true), || {
         json!(

@@ -27,9 +27,9 @@ fn what_was_acknowledged_survives_the_death_of_every_member() {
     assert_eq!(up.dkv(&["get", "l", "--prefix"]), "");
 }
 
-/// What `dkv up` says of these arguments before it ends.
+/// Runs `dkv up` with arguments that it must refuse, and returns its standard error.
 fn refused(data: &Path, arguments: &[&str]) -> String {
-    let output = dkv(&["up", "--data"]).arg(data).args(arguments).output().expect("the program is there");
+    let output = dkv(&["up", "--data"]).arg(data).args(arguments).output().expect("the program exists");
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
@@ -43,20 +43,20 @@ fn a_cluster_on_one_machine_is_not_mistaken_for_another() {
     up.stop();
     assert!(refused(&up.data, &["--nodes", "5"]).contains("holds a cluster of 3 members"));
 
-    // It has forgotten what it promised. The others do without it, and nobody waits for it.
-    fs::remove_dir_all(up.data.join("n3")).expect("it is there");
+    // Member n3 loses its data. The other two keep serving, and `dkv up` does not wait for it.
+    fs::remove_dir_all(up.data.join("n3")).expect("the directory exists");
     let port = cluster_ports();
     up.begin(port);
     assert!(up.line(|line| line.contains("members, data in")).starts_with("2 of 3 members"));
-    let told = up.line(|line| line.contains("etcdctl"));
+    let hint = up.line(|line| line.contains("etcdctl"));
     assert!(
-        told.contains(&format!(" --endpoints 127.0.0.1:{port},127.0.0.1:{} ", port + 10)),
-        "only who serves is named: {told}"
+        hint.contains(&format!(" --endpoints 127.0.0.1:{port},127.0.0.1:{} ", port + 10)),
+        "the hint names only the running members: {hint}"
     );
     up.endpoints = vec![format!("127.0.0.1:{port}")];
     assert_eq!(up.dkv(&["get", "key"]), "key\nvalue\n");
 
-    // It is replaced, and stays who it is then.
+    // The member is replaced, and keeps its new identity across restarts.
     up.dkv(&["member", "remove", "n3"]);
     up.dkv(&["member", "add", "n3", &format!("127.0.0.1:{}", port + 21)]);
     for _ in 0..2 {
@@ -74,31 +74,31 @@ fn etcdctl_works_as_it_is() {
         return;
     }
     let up = Up::start("etcdctl");
-    let says = |arguments: &[&str], expected: &str| {
+    let assert_prints = |arguments: &[&str], expected: &str| {
         let output = up.etcdctl(arguments);
         let error = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{arguments:?}: {error}");
         assert_eq!(String::from_utf8_lossy(&output.stdout), expected, "{arguments:?}: {error}");
     };
-    says(&["put", "a", "1"], "OK\n");
-    says(&["put", "b", "2", "--prev-kv"], "OK\n");
-    says(&["put", "b", "3", "--prev-kv"], "OK\nb\n2\n");
-    says(&["get", "a", "--from-key"], "a\n1\nb\n3\n");
-    says(&["get", "a", "--from-key", "--sort-by=MODIFY", "--order=DESCEND", "--limit=1"], "b\n3\n");
-    says(&["get", "", "--prefix", "--keys-only"], "a\n\nb\n\n");
-    says(&["get", "b", "--consistency=s", "--print-value-only"], "3\n");
-    says(&["del", "a", "b"], "1\n");
+    assert_prints(&["put", "a", "1"], "OK\n");
+    assert_prints(&["put", "b", "2", "--prev-kv"], "OK\n");
+    assert_prints(&["put", "b", "3", "--prev-kv"], "OK\nb\n2\n");
+    assert_prints(&["get", "a", "--from-key"], "a\n1\nb\n3\n");
+    assert_prints(&["get", "a", "--from-key", "--sort-by=MODIFY", "--order=DESCEND", "--limit=1"], "b\n3\n");
+    assert_prints(&["get", "", "--prefix", "--keys-only"], "a\n\nb\n\n");
+    assert_prints(&["get", "b", "--consistency=s", "--print-value-only"], "3\n");
+    assert_prints(&["del", "a", "b"], "1\n");
     let refused = up.etcdctl(&["get", "b", "--rev=99"]);
     assert!(String::from_utf8_lossy(&refused.stderr).contains("required revision is a future revision"));
-    says(&["lease", "list"], "found 0 leases\n");
-    says(&["role", "add", "app"], "Role app created\n");
-    says(&["role", "list"], "app\n");
+    assert_prints(&["lease", "list"], "found 0 leases\n");
+    assert_prints(&["role", "add", "app"], "Role app created\n");
+    assert_prints(&["role", "list"], "app\n");
 
     let mut txn = program("etcdctl");
     txn.env("ETCDCTL_API", "3").args(["--endpoints", &up.endpoints[2], "txn"]);
     let mut txn =
         txn.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap_or_else(|error| panic!("{error}"));
-    let mut input = txn.stdin.take().expect("it is piped");
+    let mut input = txn.stdin.take().expect("the input is piped");
     input
         .write_all(b"value(\"b\") = \"3\"\n\nput b 4\nget b\n\nget a\n\n")
         .unwrap_or_else(|error| panic!("{error}"));

@@ -29,9 +29,10 @@ fn error(dkv: &Dkv, member: &Member, line: &str) -> String {
 
 /// The reports of all replicas that run.
 fn replicas(dkv: &Dkv, member: &Member) -> Vec<Value> {
-    let list: Value = serde_json::from_slice(&dkv.retry(member, "shard list --json")).expect("it is JSON");
+    let list: Value =
+        serde_json::from_slice(&dkv.retry(member, "shard list --json")).expect("the text is JSON");
     let groups = list["groups"].as_array().into_iter().flatten();
-    let all = groups.flat_map(|group| group["replicas"].as_array().expect("it is a list"));
+    let all = groups.flat_map(|group| group["replicas"].as_array().expect("the value is a list"));
     all.filter(|replica| replica["state"].is_object()).cloned().collect()
 }
 
@@ -39,7 +40,7 @@ fn voters_on(dkv: &Dkv, member: &Member, name: &str) -> usize {
     // A busy member may miss the time limit of one report.
     let own = eventually("the member's report", || {
         let list: Value =
-            serde_json::from_slice(&dkv.retry(member, "shard list --json")).expect("it is JSON");
+            serde_json::from_slice(&dkv.retry(member, "shard list --json")).expect("the text is JSON");
         let all = items(&list["groups"]).iter().flat_map(|group| items(&group["replicas"]));
         let own = Vec::from_iter(all.filter(|replica| replica["name"] == name).cloned());
         (own.is_empty() || own.iter().any(|replica| replica["state"].is_object())).then_some(own)
@@ -56,7 +57,7 @@ fn await_level_3(member: &Member) {
     eventually("level 3", || metrics().find(|line| line == r#"dkv_feature_level{group="0"} 3"#));
 }
 
-/// Puts so many values of 100 KB under a tag.
+/// Puts the given number of values of 100 KB under a tag.
 fn fill(dkv: &Dkv, member: &Member, tag: &str, count: usize) {
     (0..count).for_each(|number| {
         drop(dkv.retry(member, &format!("put {{{tag}}}{number} {}", "v".repeat(100_000))))
@@ -111,7 +112,7 @@ fn a_move_is_refused_cancelled_and_undone() {
         await_line(&dkv, &a, "waiting for a leader in group 2");
         let flags = flags.replace("2000000", "1000000");
         let _back = ["d", "e"].map(|name| dkv.serve(name, &flags, &[]));
-        assert!(moving.join().expect("it ends").contains("group 2 had no space"));
+        assert!(moving.join().expect("the thread does not panic").contains("group 2 had no space"));
         dkv.retry(&a, "put x 1");
         eventually("six keys in each replica", || {
             replicas(&dkv, &a).iter().all(|it| it["state"]["keys"] == 6)
@@ -127,10 +128,10 @@ fn one_of_three_members_is_replaced_at_its_address() {
     let serve = |name, flags: &str| dkv.serve(name, &format!("{} {flags}", initial_cluster(&peers)), &[]);
     let [a, b, mut c] = ["a", "b", "c"].map(|name| serve(name, "--shards 2"));
     ["put a 1", "put x 1"].iter().for_each(|line| drop(dkv.retry(&a, line)));
-    // The second time, the replicas of `c` are no founders.
+    // The second time, the replicas of `c` are not initial members of their groups.
     for _ in 0..2 {
         drop(c);
-        fs::remove_dir_all(dkv.path("c")).expect("it is writable");
+        fs::remove_dir_all(dkv.path("c")).expect("the directory is writable");
         dkv.retry(&a, "member remove c");
         await_line(&dkv, &a, "waits for another running voter");
         dkv.retry(&a, &format!("member add c 127.0.0.1:{}", peers[2].1));
@@ -140,7 +141,10 @@ fn one_of_three_members_is_replaced_at_its_address() {
             let waiting = scope.spawn(|| (dkv.retry(&b, "shard wait"), voters_on(&dkv, &b, "c")).1);
             let c = serve("c", "--initial-cluster-state existing");
             await_ready(&c);
-            assert_eq!([voters_on(&dkv, &c, "c"), waiting.join().expect("it ends")], [2, 2]);
+            assert_eq!(
+                [voters_on(&dkv, &c, "c"), waiting.join().expect("the thread does not panic")],
+                [2, 2]
+            );
             c
         });
     }
@@ -166,7 +170,7 @@ fn a_vacancy_waits_for_a_member_with_space() {
         dkv.retry(&a, &format!("put {tag} {}", "v".repeat(25_000)));
     }
     drop(d);
-    fs::remove_dir_all(dkv.path("d")).expect("it is writable");
+    fs::remove_dir_all(dkv.path("d")).expect("the directory is writable");
     dkv.retry(&a, "member remove d");
     await_line(&dkv, &a, "waits for another running voter with space");
     dkv.retry(&a, &format!("member add d 127.0.0.1:{}", peers[3].1));
@@ -190,11 +194,17 @@ fn a_command_fails_if_its_move_of_a_replica_is_cancelled() {
         await_line(&dkv, &a, "waiting for the replica on e to start");
         let mut command = dkv.command(&format!("member remove b --endpoints {}", a.address));
         let mut removal = Guard::spawn(command.stderr(Stdio::piped()));
-        let mut lines =
-            BufReader::new(removal.0.stderr.take().expect("it is piped")).lines().map_while(Result::ok);
+        let mut lines = BufReader::new(removal.0.stderr.take().expect("the output is piped"))
+            .lines()
+            .map_while(Result::ok);
         assert_eq!(lines.next().as_deref(), Some("b is giving up its replicas"));
         dkv.retry(&a, "shard cancel");
-        assert!(moving.join().expect("it ends").contains("was cancelled, and group 1 stays on b"));
+        assert!(
+            moving
+                .join()
+                .expect("the thread does not panic")
+                .contains("was cancelled, and group 1 stays on b")
+        );
         assert!(lines.any(|line| line.contains("member b was not removed")));
     });
     drop(d);

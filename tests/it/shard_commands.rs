@@ -16,7 +16,7 @@ fn put_all(value: &str) -> String {
 
 /// One field of each element of a list.
 fn column(list: &Value, pointer: &str) -> Value {
-    list.as_array().expect("it is a list").iter().map(|row| row.pointer(pointer).cloned()).collect()
+    list.as_array().expect("the value is a list").iter().map(|row| row.pointer(pointer).cloned()).collect()
 }
 
 /// The error of a command that must exit with this status.
@@ -39,8 +39,8 @@ fn groups_are_changed_watched_and_diagnosed() {
     let mut cluster = Cluster::start("shard-commands", 3, "--shards 2");
     assert_eq!(cluster.json(0, "get k --prefix"), json!({ "kvs": [], "revision": null }));
     assert_eq!(column(&cluster.json(1, "shard list")["groups"], "/slots"), json!(["0-2047", "2048-4095"]));
-    let place = cluster.json(1, "shard list {123456789}");
-    assert_eq!([&place["slot"], &place["group"]], [643, 1]);
+    let location = cluster.json(1, "shard list {123456789}");
+    assert_eq!([&location["slot"], &location["group"]], [643, 1]);
 
     let watch = Running::start(&cluster, "watch k --prefix --json", usize::MAX);
     eventually("both streams", || {
@@ -87,7 +87,7 @@ fn groups_are_changed_watched_and_diagnosed() {
             .contains("of group 2 has been")
     );
 
-    let log = String::from_utf8(cluster.dkv.succeed("wal dump a/groups/2")).expect("it is text");
+    let log = String::from_utf8(cluster.dkv.succeed("wal dump a/groups/2")).expect("the output is UTF-8");
     assert!(log.contains("found the group with slots 2048-4095") && !log.contains("invalid"), "{log}");
     for directory in ["a", "a/groups/2"] {
         let line = format!("recover {directory} --force-new-cluster --yes");
@@ -145,7 +145,7 @@ fn a_backup_is_restored_into_groups() {
     let moved = parse(&dkv.retry(&members[0], "shard rebalance --without w --json"));
     assert_eq!(moved["complete"], true);
     let groups = parse(&dkv.retry(&members[0], "shard list --json"));
-    for group in groups["groups"].as_array().expect("it is a list") {
+    for group in groups["groups"].as_array().expect("the value is a list") {
         let holders = column(&group["replicas"], "/name");
         assert_eq!(
             BTreeSet::from_iter(holders.as_array().into_iter().flatten().filter_map(Value::as_str)),

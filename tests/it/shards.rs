@@ -24,8 +24,13 @@ fn etcdctl(member: &Member, line: &str) -> Command {
 /// The words that `etcdctl` prints, or its error.
 fn words(member: &Member, line: &str, input: &str) -> Result<String, String> {
     let mut process = etcdctl(member, line).spawn().expect("etcdctl is installed");
-    process.stdin.take().expect("it is piped").write_all(input.as_bytes()).expect("it reads its input");
-    let output = process.wait_with_output().expect("it ends");
+    process
+        .stdin
+        .take()
+        .expect("the input is piped")
+        .write_all(input.as_bytes())
+        .expect("the program reads its input");
+    let output = process.wait_with_output().expect("the process exits");
     let text = |bytes| String::from_utf8_lossy(bytes).split_whitespace().collect::<Vec<_>>().join(" ");
     if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
 }
@@ -50,7 +55,8 @@ fn etcdctl_works_across_groups_and_is_told_what_does_not() {
     assert_eq!(run("get a z --order DESCEND --keys-only --limit 2"), Ok("eel dog".to_owned()));
     assert_eq!(run("del b e"), Ok("2".to_owned()));
     let revision = |line| {
-        let reply: Value = serde_json::from_str(&run(line).expect("it reads")).expect("it is JSON");
+        let reply: Value =
+            serde_json::from_str(&run(line).expect("the read succeeds")).expect("the text is JSON");
         reply["header"]["revision"].as_u64()
     };
     assert!(revision("get a z -w json").is_none() && revision("get ant -w json") > Some(1));
@@ -67,28 +73,30 @@ fn etcdctl_works_across_groups_and_is_told_what_does_not() {
     }
 
     // A watch of one tag is complete until its slot moves.
-    run("put {t}/1 first").expect("it commits");
+    run("put {t}/1 first").expect("the write commits");
     let mut watch = Guard::spawn(&mut etcdctl(cluster.member(0), "watch {t}/ --prefix --rev 1"));
-    let mut lines = BufReader::new(watch.0.stdout.take().expect("it is piped")).lines().map_while(Result::ok);
-    run("del {t}/ --prefix").expect("it commits");
+    let mut lines =
+        BufReader::new(watch.0.stdout.take().expect("the output is piped")).lines().map_while(Result::ok);
+    run("del {t}/ --prefix").expect("the write commits");
     assert_eq!(Vec::from_iter(lines.by_ref().take(6)).join(" "), "PUT {t}/1 first DELETE {t}/1 ");
-    let place = cluster.json(0, "shard list {t}");
-    let to = place["group"].as_u64().expect("it is a number") % 4 + 1;
+    let location = cluster.json(0, "shard list {t}");
+    let to = location["group"].as_u64().expect("the value is a number") % 4 + 1;
     let at_target = (0..).map(|number| format!("k{number}x")).find(|key| group(key) == to.to_string());
     // A target that is ahead of the source cannot continue its revisions.
     (0..12).for_each(|_| drop(run(&format!("put {} 1", at_target.as_ref().expect("the search is endless")))));
-    cluster.json(0, &format!("shard move --slots {} --to {to}", place["slot"]));
-    let error = std::io::read_to_string(watch.0.stderr.take().expect("it is piped")).expect("it is text");
+    cluster.json(0, &format!("shard move --slots {} --to {to}", location["slot"]));
+    let error = std::io::read_to_string(watch.0.stderr.take().expect("the output is piped"))
+        .expect("the output is UTF-8");
     assert!(error.contains("required revision has been compacted"), "{error}");
 }
 
 /// Puts two keys in each transaction until `stop`. Returns the numbers of the acknowledged transactions.
 fn write_pairs(endpoint: &str, stop: &AtomicBool, acknowledged: &AtomicU64) -> Vec<u64> {
     let runtime =
-        tokio::runtime::Builder::new_current_thread().enable_all().build().expect("it can be built");
+        tokio::runtime::Builder::new_current_thread().enable_all().build().expect("the runtime starts");
     runtime.block_on(async {
         let channel =
-            Endpoint::from_shared(format!("http://{endpoint}")).expect("it is valid").connect_lazy();
+            Endpoint::from_shared(format!("http://{endpoint}")).expect("the address is valid").connect_lazy();
         let mut written = Vec::new();
         for number in (0..).take_while(|_| !stop.load(Ordering::Relaxed)) {
             let put = |side| {
@@ -132,7 +140,8 @@ fn a_cluster_grows_to_six_members_and_shrinks_again_under_load() {
         members.push(serve(at, "--initial-cluster-state existing"));
     }
     let router = &members[3];
-    let replicas = |name: &str| fs::read_dir(dkv.path(name).join("groups")).expect("it is sharded").count();
+    let replicas =
+        |name: &str| fs::read_dir(dkv.path(name).join("groups")).expect("the member is sharded").count();
     let stop = AtomicBool::new(false);
     let acknowledged = AtomicU64::new(0);
     let written = thread::scope(|scope| {
@@ -158,11 +167,11 @@ fn a_cluster_grows_to_six_members_and_shrinks_again_under_load() {
     drop(members);
     let members = [3, 4, 5].map(|at| serve(at, ""));
     let found = dkv.retry(&members[1], "get k/ --prefix --json");
-    let found: Value = serde_json::from_slice(&found).expect("it is JSON");
+    let found: Value = serde_json::from_slice(&found).expect("the text is JSON");
     let mut sides = BTreeMap::<u64, usize>::new();
-    for kv in found["kvs"].as_array().expect("it is a list") {
+    for kv in found["kvs"].as_array().expect("the value is a list") {
         let number = kv["key"].as_str().and_then(|key| key.split('/').nth(1)?.parse().ok());
-        *sides.entry(number.expect("it is a key of the load")).or_default() += 1;
+        *sides.entry(number.expect("the key belongs to the load")).or_default() += 1;
     }
     assert!(written.iter().all(|number| sides.contains_key(number)), "an acknowledged write is lost");
     assert!(sides.values().all(|count| *count == 2), "a transaction took effect in part");
@@ -174,7 +183,7 @@ fn a_lost_replica_is_replaced_and_a_lost_majority_does_not_start_again() {
     let dkv = Dkv::new("shards-lost");
     let flags = format!("{} --shards 1", initial_cluster(&["a", "b", "c"].map(|name| (name, free_port()))));
     let serve = |name| dkv.serve(name, &flags, &[]);
-    let lose = |name| fs::remove_dir_all(dkv.path(name).join("groups/1")).expect("it has a replica");
+    let lose = |name| fs::remove_dir_all(dkv.path(name).join("groups/1")).expect("the member has a replica");
     let error = |member: &Member, line: &str| {
         let output = dkv.run(&format!("{line} --endpoints {}", member.address));
         assert!(!output.status.success(), "{line}: {output:?}");
@@ -222,12 +231,12 @@ fn sharding_is_chosen_at_the_first_start() {
 
     dkv.retry(&dkv.serve("a", &flags, &[]), "put k v");
     assert!(error("a", "--shards 2", 1).contains("the cluster is not sharded"));
-    fs::create_dir(dkv.path("a/groups")).expect("it is writable");
+    fs::create_dir(dkv.path("a/groups")).expect("the directory is writable");
     assert!(error("a", "", 1).contains("this member's cluster is not sharded"));
 
-    fs::remove_dir_all(dkv.path("a")).expect("it is writable");
+    fs::remove_dir_all(dkv.path("a")).expect("the directory is writable");
     dkv.retry(&dkv.serve("a", &format!("{flags} --shards 2"), &[]), "put k v");
     assert_eq!(dkv.retry(&dkv.serve("a", &flags, &[]), "get k"), b"k\nv\n");
-    fs::remove_dir_all(dkv.path("a/groups")).expect("it is writable");
+    fs::remove_dir_all(dkv.path("a/groups")).expect("the directory is writable");
     assert!(error("a", "", 1).contains("groups is missing"));
 }

@@ -43,10 +43,12 @@ fn is_refused(dkv: &Dkv, member: &Member, name: &str) -> bool {
 
 /// A revocation list with the certificate of `name`.
 fn revoking(dkv: &Dkv, name: &str) -> rcgen::CertificateRevocationList {
-    let der = CertificateDer::from_pem_file(dkv.path(&format!("certs/{name}.crt"))).expect("it was issued");
-    let serial = x509_parser::parse_x509_certificate(&der).expect("it is valid").1.raw_serial().to_vec();
-    let key = fs::read_to_string(dkv.path("certs/ca.key")).expect("it was issued");
-    let issuer = Issuer::new(CertificateParams::default(), KeyPair::from_pem(&key).expect("it is valid"));
+    let der = CertificateDer::from_pem_file(dkv.path(&format!("certs/{name}.crt"))).expect("the file exists");
+    let serial =
+        x509_parser::parse_x509_certificate(&der).expect("the certificate is valid").1.raw_serial().to_vec();
+    let key = fs::read_to_string(dkv.path("certs/ca.key")).expect("the file exists");
+    let issuer =
+        Issuer::new(CertificateParams::default(), KeyPair::from_pem(&key).expect("the key is valid"));
     let [this_update, next_update] = [2020, 2120].map(|year| rcgen::date_time_ymd(year, 1, 1));
     let revoked = RevokedCertParams {
         serial_number: serial.into(),
@@ -71,9 +73,9 @@ fn negotiate(dkv: &Dkv, member: &Member, version: &'static SupportedProtocolVers
     roots.add_parsable_certificates(CertificateDer::from_pem_file(dkv.path(SELF_SIGNED)));
     #[expect(deprecated, reason = "it selects ring, as the server does")]
     let config = ClientConfig::builder_with_protocol_versions(&[version]).with_root_certificates(roots);
-    let host = "localhost".try_into().expect("it is a name");
-    let mut client =
-        ClientConnection::new(Arc::new(config.with_no_client_auth()), host).expect("it is valid");
+    let host = "localhost".try_into().expect("the host name is valid");
+    let mut client = ClientConnection::new(Arc::new(config.with_no_client_auth()), host)
+        .expect("the TLS configuration is valid");
     client.complete_io(&mut connect(member.port())).ok()?;
     client.negotiated_cipher_suite()?.suite().as_str()
 }
@@ -105,7 +107,7 @@ fn a_self_signed_certificate_lasts_until_the_hosts_change() {
             |flags| {
                 let member = alone(&dkv, &format!("--auto-tls {flags}"));
                 dkv.retry(&member, &format!("get key --serializable --cacert {SELF_SIGNED}"));
-                fs::read(dkv.path(SELF_SIGNED)).expect("it was issued")
+                fs::read(dkv.path(SELF_SIGNED)).expect("the file exists")
             },
         );
     assert!(first == second && second != third);
@@ -136,7 +138,7 @@ fn a_client_needs_an_allowed_name_and_a_changed_revocation_list_takes_effect() {
     assert!(is_refused(&dkv, &member, "a") && is_refused(&dkv, &member, "c"));
     dkv.await_log("a", "has no allowed name");
 
-    write(revoking(&dkv, "b").pem().expect("it is valid").as_bytes());
+    write(revoking(&dkv, "b").pem().expect("the revocation list encodes").as_bytes());
     dkv.retry(&member, &read_as("a"));
     write(b"");
     dkv.await_log("a", "the previous files stay in use");
@@ -181,7 +183,7 @@ fn peers_connect_with_their_client_certificate() {
             format!("{} {pair} {names} --peer-transport {transport}", files("peer-", name))
         });
         members[0].ask(&dkv, "put key value");
-        let log = fs::read_to_string(dkv.path("a.log")).expect("it exists");
+        let log = fs::read_to_string(dkv.path("a.log")).expect("the file exists");
         assert!(!log.contains("rejected connection"), "{log}");
         assert_eq!(log.contains("is for clients only"), names.is_empty(), "{log}");
     }
@@ -190,11 +192,12 @@ fn peers_connect_with_their_client_certificate() {
 #[test]
 fn files_from_windows_read_the_same() {
     let dkv = with_certificates("tls-windows");
-    let list = revoking(&dkv, "c").pem().expect("it is valid");
+    let list = revoking(&dkv, "c").pem().expect("the revocation list encodes");
     fs::write(dkv.path("certs/crl"), list).expect("there is space");
     for (position, file) in ["a.crt", "a.key", "b.key", "b.crt", "ca.crt", "crl"].iter().enumerate() {
         let path = dkv.path(&format!("certs/{file}"));
-        let text = format!("\u{feff}{}", fs::read_to_string(&path).expect("it exists").replace('\n', "\r\n"));
+        let text =
+            format!("\u{feff}{}", fs::read_to_string(&path).expect("the file exists").replace('\n', "\r\n"));
         let bytes = if position % 2 == 0 {
             text.encode_utf16().flat_map(u16::to_le_bytes).collect()
         } else {
@@ -254,12 +257,13 @@ fn the_log_and_the_metrics_follow_the_expiry_of_the_files_in_use() {
     };
     assert_eq!(expiry("crl", "crl"), Some(4_733_510_400));
     let replace = |name: &str, key: &str, end| {
-        let key = fs::read_to_string(dkv.path(&format!("certs/{key}.key"))).expect("it was issued");
+        let key = fs::read_to_string(dkv.path(&format!("certs/{key}.key"))).expect("the file exists");
         let mut params = CertificateParams::default();
         params.distinguished_name.push(rcgen::DnType::CommonName, name);
         params.not_after = (UNIX_EPOCH + Duration::from_secs(end)).into();
-        let issued =
-            params.self_signed(&KeyPair::from_pem(&key).expect("it is valid")).expect("the key can sign");
+        let issued = params
+            .self_signed(&KeyPair::from_pem(&key).expect("the key is valid"))
+            .expect("the key can sign");
         fs::write(dkv.path(&format!("certs/{name}.crt")), issued.pem()).expect("there is space");
     };
     let end = UNIX_EPOCH.elapsed().expect("the clock is set").as_secs() + 2;

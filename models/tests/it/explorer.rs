@@ -28,26 +28,26 @@ const BUG: &str = "vote-not-written";
 const CONFIGURATION: &str = "quick-election";
 const PROPERTY: &str = "vote_stability";
 
-/// One test at a time: a port that is free for one is free for the other as well.
-fn alone() -> MutexGuard<'static, ()> {
+/// Runs the tests one at a time, because two of them could otherwise choose the same free port.
+fn run_alone() -> MutexGuard<'static, ()> {
     static TURN: Mutex<()> = Mutex::new(());
     TURN.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A port that nobody listens at now.
+/// A port that is free at this moment.
 fn free_port() -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").expect("loopback has free ports");
-    listener.local_addr().expect("it is bound").port()
+    listener.local_addr().expect("the listener is bound").port()
 }
 
-/// Asks until there is an answer or patience ends.
-fn await_some<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
-    let begun = Instant::now();
+/// Repeats `attempt` until it returns a value. Fails after [`PATIENCE`].
+fn await_some<T>(what: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
+    let start = Instant::now();
     loop {
-        if let Some(found) = ask() {
+        if let Some(found) = attempt() {
             return found;
         }
-        assert!(begun.elapsed() < PATIENCE, "{what}: not in {PATIENCE:?}");
+        assert!(start.elapsed() < PATIENCE, "timed out after {PATIENCE:?}: {what}");
         std::thread::yield_now();
     }
 }
@@ -60,32 +60,35 @@ fn get(port: u16, path: &str) -> Value {
     serde_json::from_str(&body).unwrap_or_else(|error| panic!("{path}: {error} in {body}"))
 }
 
-/// An Explorer of the bug at a port that it chooses, that port, and the choices that lead to the violation.
+/// Starts an Explorer with [`BUG`]. Returns the process, its port, and the choices that lead to the violation.
 fn explore() -> (Guard, u16, Vec<String>) {
     explore_with(&[CONFIGURATION, "--bug", BUG], BUG)
 }
 
-/// The same with other arguments, and the link that is printed for a bug.
+/// Like [`explore`], with other arguments. The choices come from the link that the Explorer prints for `bug`.
 fn explore_with(arguments: &[&str], bug: &str) -> (Guard, u16, Vec<String>) {
     let (process, port, link) =
         serve(arguments, |line| line.starts_with(&format!("{bug} ")) || line.contains(" saved trace"));
-    let (_, choices) = link.split_once("/#/steps/").expect("it leads to a step");
+    let (_, choices) = link.split_once("/#/steps/").expect("the link leads to a step");
     let choices: Vec<String> = choices.split('/').map(str::to_owned).collect();
     assert!(choices.len() > 5, "{link}");
     (process, port, choices)
 }
 
-/// An Explorer that listens, its port, and the line in which it said so.
+/// Starts an Explorer, and waits until it listens. Returns the process, its port, and the line that `is_link` accepts.
 fn serve(arguments: &[&str], is_link: impl Fn(&String) -> bool) -> (Guard, u16, String) {
     let mut child = Command::new(env!("CARGO_BIN_EXE_dkv-models"))
         .args([&["explore", "--address", "localhost:0"], arguments].concat())
         .stdout(Stdio::piped())
         .spawn()
         .expect("the program starts");
-    let output = BufReader::new(child.stdout.take().expect("it is piped"));
+    let output = BufReader::new(child.stdout.take().expect("the output is piped"));
     let process = Guard(child);
-    let link =
-        output.lines().map(|line| line.expect("it prints text")).find(is_link).expect("it says where it is");
+    let link = output
+        .lines()
+        .map(|line| line.expect("the output is UTF-8"))
+        .find(is_link)
+        .expect("the Explorer prints a link");
     let port = link.rsplit(':').next().and_then(|rest| rest.split('/').next()?.parse().ok());
     let port: u16 = port.filter(|port| *port > 0).unwrap_or_else(|| panic!("no port in {link}"));
     await_some("the Explorer listens", || TcpStream::connect(("localhost", port)).ok());
@@ -94,7 +97,7 @@ fn serve(arguments: &[&str], is_link: impl Fn(&String) -> bool) -> (Guard, u16, 
 
 #[test]
 fn it_serves_on_when_nobody_reads_what_it_prints() {
-    let _alone = alone();
+    let _turn = run_alone();
     let port = free_port();
     let child = Command::new(env!("CARGO_BIN_EXE_dkv-models"))
         .args(["explore", "quick", "--address", &format!("127.0.0.1:{port}")])
@@ -107,38 +110,45 @@ fn it_serves_on_when_nobody_reads_what_it_prints() {
 
 #[test]
 fn links_lead_to_what_is_served_and_commands_to_the_rest() {
-    let address = "127.0.0.1:3000".parse().expect("an address");
-    let told = |name: &str, bug| guide(&named(name).expect("it exists"), bug, address).join("\n");
-    let here = told(CONFIGURATION, Some(Bug::VoteNotWritten));
-    let without = told(CONFIGURATION, None);
+    let address = "127.0.0.1:3000".parse().expect("the address is valid");
+    let guide_text =
+        |name: &str, bug| guide(&named(name).expect("the configuration exists"), bug, address).join("\n");
+    let here = guide_text(CONFIGURATION, Some(Bug::VoteNotWritten));
+    let without = guide_text(CONFIGURATION, None);
     assert!(here.contains("http://127.0.0.1:3000/#/steps/0/"), "{here}");
     assert!(without.contains("quick-election at http://127.0.0.1:3000"), "{without}");
-    assert!(!without.contains("/#/steps"), "nothing is wrong there without the bug: {without}");
-    let elsewhere = told("quick", Some(Bug::VoteNotWritten));
+    assert!(!without.contains("/#/steps"), "without the bug there is no violation to link to: {without}");
+    let elsewhere = guide_text("quick", Some(Bug::VoteNotWritten));
     assert!(elsewhere.contains("needs quick-election with its default budgets"), "{elsewhere}");
     assert!(!elsewhere.contains("/#/steps"), "{elsewhere}");
-    // The links count what is possible, which is more where more may happen.
-    let wider = named(CONFIGURATION).and_then(|world| world.with(Budget::Reads, 1).ok());
-    let wider = guide(&wider.expect("there is room"), Some(Bug::VoteNotWritten), address).join("\n");
+    // A link names each step by its position among the enabled actions, and a larger budget enables more actions.
+    let wider = named(CONFIGURATION).and_then(|configuration| configuration.with(Budget::Reads, 1).ok());
+    let wider = guide(&wider.expect("the budget is valid"), Some(Bug::VoteNotWritten), address).join("\n");
     assert!(wider.contains("with its default budgets") && !wider.contains("/#/steps"), "{wider}");
-    let simulated = told("replication", Some(Bug::StaleAcknowledgement));
+    let simulated = guide_text("replication", Some(Bug::StaleAcknowledgement));
     assert!(simulated.contains("`cargo model replay stale-acknowledgement`"), "{simulated}");
 }
 
 #[test]
 fn without_a_bug_there_is_a_link_to_every_kept_path() {
-    let _alone = alone();
-    let (_guest, port, choices) = explore_with(&["quick"], BUG);
-    let worlds = get(port, "/.states");
-    let worlds = worlds.as_array().expect("a list");
-    let kept = saved_paths(Path::new(TRACES)).expect("they are there");
-    assert!(worlds.len() == kept.len() && kept.len() > 90, "{} of {}", worlds.len(), kept.len());
+    let _turn = run_alone();
+    let (_explorer, port, choices) = explore_with(&["quick"], BUG);
+    let initial_states = get(port, "/.states");
+    let initial_states = initial_states.as_array().expect("the value is a list");
+    let saved = saved_paths(Path::new(TRACES)).expect("the saved traces are readable");
+    assert!(
+        initial_states.len() == saved.len() && saved.len() > 90,
+        "{} of {}",
+        initial_states.len(),
+        saved.len()
+    );
 
-    let (last, before) = choices.split_last().expect("a path");
+    let (last, before) = choices.split_last().expect("the path has steps");
     let steps = get(port, &format!("/.states/{}", before.join("/")));
-    let step = &steps.as_array().expect("a list")[last.parse::<usize>().expect("a position")];
+    let step = &steps.as_array().expect("the value is a list")
+        [last.parse::<usize>().expect("the choice is an index")];
     for field in ["outcome", "state", "svg"] {
-        let text = step[field].as_str().expect("text");
+        let text = step[field].as_str().expect("the field is a string");
         assert!(text.contains(&format!("VIOLATED {PROPERTY}")), "{field}: {text}");
     }
 }
@@ -146,9 +156,9 @@ fn without_a_bug_there_is_a_link_to_every_kept_path() {
 #[test]
 #[ignore = "slow"]
 fn the_link_of_a_shard_bug_leads_to_its_violation() {
-    let _alone = alone();
+    let _turn = run_alone();
     let bug = "finish-ignores-index";
-    let (_guest, port, choices) = explore_with(&["--bug", bug], bug);
+    let (_explorer, port, choices) = explore_with(&["--bug", bug], bug);
     let (_, before) = choices.split_last().expect("the path has steps");
     let successors = get(port, &format!("/.states/{}", before.join("/"))).to_string();
     assert!(successors.contains("VIOLATED all_or_nothing"), "{successors}");
@@ -156,13 +166,13 @@ fn the_link_of_a_shard_bug_leads_to_its_violation() {
 
 #[test]
 fn it_speaks_http() {
-    let _alone = alone();
-    let (_guest, port, choices) = explore();
+    let _turn = run_alone();
+    let (_explorer, port, choices) = explore();
 
     let status = get(port, "/.status");
     let properties: Vec<&str> = status["properties"]
         .as_array()
-        .expect("a list")
+        .expect("the value is a list")
         .iter()
         .filter_map(|property| property[1].as_str())
         .collect();
@@ -171,7 +181,7 @@ fn it_speaks_http() {
     }
 
     let first = get(port, "/.states/0");
-    let first = first.as_array().expect("a list");
+    let first = first.as_array().expect("the value is a list");
     assert!(!first.is_empty());
     for step in first {
         let text =
@@ -181,45 +191,46 @@ fn it_speaks_http() {
         let holds = text("outcome");
         let (_, holds) = holds.split_once("every property holds:").unwrap_or_else(|| panic!("{step}"));
         for name in STEPWISE.into_iter().chain([CONVERGENCE]) {
-            assert!(holds.contains(name), "there is no verdict of {name} in {holds}");
+            assert!(holds.contains(name), "there is no verdict on {name} in {holds}");
         }
         assert!(text("svg").starts_with("<svg") && text("svg").ends_with("</svg>"), "{step}");
     }
 
-    let (last, before) = choices.split_last().expect("a path");
+    let (last, before) = choices.split_last().expect("the path has steps");
     let steps = get(port, &format!("/.states/{}", before.join("/")));
     let step = steps
         .as_array()
         .and_then(|steps| steps.iter().find(|step| step["actionIndex"].as_u64() == last.parse().ok()))
         .unwrap_or_else(|| panic!("no step {last} among {steps}"));
     for field in ["outcome", "state", "svg"] {
-        let text = step[field].as_str().expect("text");
+        let text = step[field].as_str().expect("the field is a string");
         assert!(text.contains(&format!("VIOLATED {PROPERTY}")), "{field}: {text}");
     }
 
     let status = http(port, "GET /.states/0/999", "", "").status;
     assert_eq!(status, 404, "there is no such step");
 
-    // Left to search by itself, it lists the same property as violated, whatever else it finds.
+    // A full search reports the same property as violated. It may find other violations too.
     let status = http(port, "POST /.runtocompletion", "", "").status;
     assert_eq!(status, 200);
     await_some("the violation is found", || {
         let status = get(port, "/.status");
-        let properties = status["properties"].as_array().expect("a list");
+        let properties = status["properties"].as_array().expect("the value is a list");
         properties.iter().find(|property| property[1] == PROPERTY)?[2].as_str().map(str::to_owned)
     });
 }
 
 #[test]
 fn actors_commit_while_one_is_cut_off_and_heal() {
-    let _alone = alone();
-    let (_guest, port, _) = serve(&["actors"], |line| line.starts_with("actors at "));
+    let _turn = run_alone();
+    let (_explorer, port, _) = serve(&["actors"], |line| line.starts_with("actors at "));
     let mut path = "/.states/0".to_owned();
     let mut take = |action: &str, expected: &[&str]| {
         let steps = get(port, &path);
-        let step = steps.as_array().expect("a list").iter().find(|step| step["action"] == action);
+        let step =
+            steps.as_array().expect("the value is a list").iter().find(|step| step["action"] == action);
         let step = step.unwrap_or_else(|| panic!("no `{action}` among {steps}"));
-        let state = step["state"].as_str().expect("text").to_owned();
+        let state = step["state"].as_str().expect("the field is a string").to_owned();
         for line in expected.iter().chain(&["every property holds:"]) {
             assert!(
                 state.lines().any(|shown| shown.trim() == *line),
@@ -227,21 +238,24 @@ fn actors_commit_while_one_is_cut_off_and_heal() {
             );
         }
         path = format!("{path}/{}", step["actionIndex"]);
-        (state, step["svg"].as_str().expect("text").to_owned())
+        (state, step["svg"].as_str().expect("the field is a string").to_owned())
     };
     take("propose a at n0", &["n0→n2: Append(0@0 +[1@1=a] c0)", "n0 prefix=0 known=0 tail=[1@1=a]"]);
     take("partition n2", &["cut: n0↛n2 n1↛n2 n2↛n0 n2↛n1", "spent: 1 proposals, 1 partitions"]);
     take("deliver n0→n1 Append(0@0 +[1@1=a] c0)", &["committed: []"]);
     take("deliver n1→n0 Accepted(1)", &["committed: [1@1=a]", "n1 prefix=1 known=0 tail=[]"]);
     let (state, svg) = take("heal", &["n2 prefix=0 known=0 tail=[]"]);
-    assert!(!state.contains("cut:") && !state.contains("n0→n2"), "what was on a cut link is lost: {state}");
+    assert!(
+        !state.contains("cut:") && !state.contains("n0→n2"),
+        "the packets on a cut link are lost: {state}"
+    );
     assert_eq!(svg.matches("marker-end").count(), 2, "an arrow for each packet that arrived: {svg}");
 }
 
 #[test]
 fn a_server_on_disk_heals_by_a_copy() {
-    let _alone = alone();
-    let (_guest, port, _) = serve(&["servers-copy"], |line| line.starts_with("servers-copy at "));
+    let _turn = run_alone();
+    let (_explorer, port, _) = serve(&["servers-copy"], |line| line.starts_with("servers-copy at "));
     let mut path = "/.states/0".to_owned();
     let mut taken = Vec::new();
     let mut last = Value::Null;
@@ -251,7 +265,7 @@ fn a_server_on_disk_heals_by_a_copy() {
             let steps = get(port, &path);
             let is_wanted =
                 |step: &&Value| step["action"].as_str().is_some_and(|text| text.starts_with(prefix));
-            let Some(step) = steps.as_array().expect("a list").iter().find(is_wanted) else {
+            let Some(step) = steps.as_array().expect("the value is a list").iter().find(is_wanted) else {
                 assert_ne!(prefix, action, "{steps}");
                 break;
             };
@@ -261,8 +275,8 @@ fn a_server_on_disk_heals_by_a_copy() {
         }
     }
     assert!(taken.contains(&"deliver n3→n1 FetchRows".into()), "{taken:?}");
-    let state = last["state"].as_str().expect("text");
-    let svg = last["svg"].as_str().expect("text");
+    let state = last["state"].as_str().expect("the field is a string");
+    let svg = last["svg"].as_str().expect("the field is a string");
     assert!(state.lines().any(|line| line.starts_with("  n3 k=1 ") && line.contains(" copied ")), "{state}");
     assert!(
         state.contains("every property holds:") && svg.contains(">n3<") && svg.contains(">Rows<"),
@@ -272,9 +286,10 @@ fn a_server_on_disk_heals_by_a_copy() {
 
 #[test]
 fn every_configuration_of_whole_servers_opens() {
-    let _alone = alone();
+    let _turn = run_alone();
     for model in auxiliary::ALL.iter().filter(|model| model.model() == "servers") {
-        let (_guest, port, _) = serve(&[model.name], |line| line.starts_with(&format!("{} at ", model.name)));
+        let (_explorer, port, _) =
+            serve(&[model.name], |line| line.starts_with(&format!("{} at ", model.name)));
         let status = get(port, "/.status").to_string();
         let steps = get(port, "/.states/0").to_string();
         assert!(status.contains(NEVER_LOST) && status.contains(CONVERGES), "{status}");
@@ -284,9 +299,9 @@ fn every_configuration_of_whole_servers_opens() {
 
 #[test]
 fn the_default_page_lets_a_person_propose_partition_and_heal() {
-    let _alone = alone();
+    let _turn = run_alone();
     let Some(browser) = Browser::start() else { return };
-    let (_guest, port, _) = serve(&[], |line| line.starts_with("actors-conflict-wide at "));
+    let (_explorer, port, _) = serve(&[], |line| line.starts_with("actors-conflict-wide at "));
     browser.open(&format!("http://localhost:{port}/#/steps/0"));
     browser.await_text(&format!("Always {NEVER_LOST}"));
     browser.await_text(&format!("Always {CONVERGES}"));
@@ -309,10 +324,11 @@ fn the_default_page_lets_a_person_propose_partition_and_heal() {
 #[test]
 #[ignore = "slow"]
 fn a_person_sees_actors_take_a_step_that_the_abstract_cluster_does_not_have() {
-    let _alone = alone();
+    let _turn = run_alone();
     let Some(browser) = Browser::start() else { return };
     let bug = Bug::ConflictKept.name();
-    let (_guest, port, choices) = explore_with(&["actors-quick", "--bug", bug, "--property", REFINES], bug);
+    let (_explorer, port, choices) =
+        explore_with(&["actors-quick", "--bug", bug, "--property", REFINES], bug);
     browser.open(&format!("http://localhost:{port}/#/steps/{}", choices.join("/")));
     browser.await_text(&format!("VIOLATED {REFINES}"));
     browser.await_text("commits a value that no majority holds");
@@ -331,9 +347,9 @@ fn the_steps_of_the_tutorial_lead_to_the_bug() {
         Command::new(env!("CARGO_BIN_EXE_dkv-models")).arg("replay").args(arguments("replay")).output();
     assert!(replay.expect("the program starts").status.success());
 
-    let _alone = alone();
+    let _turn = run_alone();
     let Some(browser) = Browser::start() else { return };
-    let (_guest, port, choices) = explore_with(&arguments("explore"), BUG);
+    let (_explorer, port, choices) = explore_with(&arguments("explore"), BUG);
     browser.open(&format!("http://localhost:{port}/#/steps/{}", choices.join("/")));
     let steps = ["\n1. ", "\n2. ", "\n3. "].map(|number| {
         let (_, rest) = page.split_once(number).expect("the page has the step");
@@ -356,9 +372,9 @@ fn the_steps_of_the_tutorial_lead_to_the_bug() {
 #[test]
 #[ignore = "slow"]
 fn a_person_sees_a_bug_in_a_browser() {
-    let _alone = alone();
+    let _turn = run_alone();
     let Some(browser) = Browser::start() else { return };
-    let (_guest, port, choices) = explore();
+    let (_explorer, port, choices) = explore();
 
     browser.open(&format!("http://localhost:{port}/#/steps/0"));
     browser.await_text(&format!("Always {PROPERTY}"));
@@ -369,8 +385,8 @@ fn a_person_sees_a_bug_in_a_browser() {
     );
     browser.await_text("n0@1 pre-candidate");
     browser.await_text("every property holds");
-    let place = browser.run("return window.location.hash");
-    assert!(place.as_str().is_some_and(|hash| hash.starts_with("#/steps/0/")), "{place}");
+    let fragment = browser.run("return window.location.hash");
+    assert!(fragment.as_str().is_some_and(|hash| hash.starts_with("#/steps/0/")), "{fragment}");
 
     browser.open(&format!("http://localhost:{port}/#/steps/{}", choices.join("/")));
     browser.await_text(&format!("VIOLATED {PROPERTY}"));

@@ -32,13 +32,13 @@ fn scrape(dkv: &Dkv, flags: &str) -> Vec<String> {
 
 /// Each query of the panels with the variables filled in, and its legend.
 fn queries(dashboard: &Value) -> Vec<(String, &str)> {
-    let panels = dashboard["panels"].as_array().expect("it is a list");
+    let panels = dashboard["panels"].as_array().expect("the value is a list");
     let targets = panels.iter().flat_map(|panel| {
         assert_eq!(panel["datasource"]["uid"], "${datasource}", "{panel}");
-        panel["targets"].as_array().expect("it is a list")
+        panel["targets"].as_array().expect("the value is a list")
     });
     let queries = targets.map(|target| {
-        let query = target["expr"].as_str().expect("it is a string");
+        let query = target["expr"].as_str().expect("the value is a string");
         let query = query.replace("$job", "dkv").replace("$__rate_interval", "5m");
         (query, target["legendFormat"].as_str().unwrap_or_default())
     });

@@ -36,7 +36,7 @@ fn to_json(yaml: &Yaml) -> Value {
 }
 
 fn text(value: &Value) -> &str {
-    value.as_str().expect("it is a string")
+    value.as_str().expect("the value is a string")
 }
 
 #[test]
@@ -50,7 +50,7 @@ fn systemd_accepts_the_unit() {
         let output = isolated("systemd-analyze", scratch.path())
             .args(["verify", "./dkv.service"])
             .output()
-            .expect("it starts");
+            .expect("the program starts");
         let errors = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{errors}");
         // It also reports on the units of this machine.
@@ -124,7 +124,7 @@ fn members_with_the_pods_arguments_pass_the_probes_and_export_the_alerts_metrics
     let set = documents("kubernetes.yaml").pop().expect("the StatefulSet is last");
     let container = &set["spec"]["template"]["spec"]["containers"][0];
     let mut members = [0, 1, 2].map(|pod| {
-        let arguments = container["args"].as_array().expect("it is a list").iter().map(|argument| {
+        let arguments = container["args"].as_array().expect("the value is a list").iter().map(|argument| {
             let argument = resolve(text(argument).replace("$(POD)", &format!("dkv-{pod}")));
             let argument = argument
                 .replace("0.0.0.0", &address(pod))
@@ -159,7 +159,7 @@ fn members_with_the_pods_arguments_pass_the_probes_and_export_the_alerts_metrics
         }
         metrics += &get(pod, "/metrics").expect("the member serves its metrics");
     }
-    for rule in documents("alerts.yaml")[0]["groups"][0]["rules"].as_array().expect("it is a list") {
+    for rule in documents("alerts.yaml")[0]["groups"][0]["rules"].as_array().expect("the value is a list") {
         let names: Vec<_> =
             text(&rule["expr"]).split([' ', '(']).filter_map(|word| Some(word.split_once('{')?.0)).collect();
         assert!(!names.is_empty(), "{rule}");

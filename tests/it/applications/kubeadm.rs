@@ -60,13 +60,13 @@ impl Node {
 
     /// Writes `kubeadm.yaml` with this `ClusterConfiguration`, and with all that kubeadm would otherwise look up.
     fn configure(&self, cluster: &str) {
-        let place = self.scratch.path().display();
+        let directory = self.scratch.path().display();
         let version = run(&mut self.kubeadm("version --output=short")).expect("kubeadm runs");
         let configuration = format!(
             "apiVersion: kubeadm.k8s.io/v1beta4\nkind: InitConfiguration\n\
              localAPIEndpoint: {{advertiseAddress: {ADDRESS}}}\n\
-             nodeRegistration: {{name: localhost, criSocket: 'unix://{place}/unused.sock'}}\n---\n\
-             {cluster}\nkubernetesVersion: {version}\ncertificatesDir: '{place}/pki'\n"
+             nodeRegistration: {{name: localhost, criSocket: 'unix://{directory}/unused.sock'}}\n---\n\
+             {cluster}\nkubernetesVersion: {version}\ncertificatesDir: '{directory}/pki'\n"
         );
         fs::write(self.scratch.join("kubeadm.yaml"), configuration).expect("there is space");
     }
@@ -121,9 +121,9 @@ fn dkv_starts_with_the_command_line_of_kubeadm() {
     }
     let manifest =
         fs::read_to_string(root.join("etc/kubernetes/manifests/etcd.yaml")).expect("kubeadm wrote it");
-    let pod = yaml_rust2::YamlLoader::load_from_str(&manifest).expect("it is YAML");
+    let pod = yaml_rust2::YamlLoader::load_from_str(&manifest).expect("the text is YAML");
     let line = pod[0]["spec"]["containers"][0]["command"].as_vec().expect("the container has a command");
-    let mut line = line.iter().map(|word| word.as_str().expect("it is text"));
+    let mut line = line.iter().map(|word| word.as_str().expect("the value is a string"));
 
     let program = root.join(line.next().expect("the command is not empty"));
     symlink(DKV, &program).expect("the directory is writable");

@@ -185,7 +185,7 @@ fn no_event_is_lost_when_members_are_killed(api: &Api, cluster: &mut Cluster) {
     eventually("all Secrets in the cache", || {
         let cached = versions(&api.get(&format!("{SECRETS}?resourceVersion=0"))?);
         let missing: Vec<_> = secrets.iter().filter(|secret| !cached.contains(secret)).collect();
-        if missing.is_empty() { Ok(()) } else { Err(format!("it lacks {missing:?}")) }
+        if missing.is_empty() { Ok(()) } else { Err(format!("the cache lacks {missing:?}")) }
     });
 }
 

@@ -24,7 +24,8 @@ pub(super) fn versions(list: &Value) -> Vec<Version> {
 
 /// Creates an object. If an attempt fails but takes effect, the object is read instead.
 pub(super) fn create(api: &Api, collection: &str, object: &Value) -> Value {
-    let path = format!("{collection}/{}", object["metadata"]["name"].as_str().expect("it has a name"));
+    let path =
+        format!("{collection}/{}", object["metadata"]["name"].as_str().expect("the object has a name"));
     eventually(&path, || api.create(collection, object).or_else(|error| api.get(&path).or(Err(error))))
 }
 

@@ -41,9 +41,9 @@ struct ShallowOp {
 
 impl ShallowTxn {
     pub(super) fn into_response(self) -> TxnResponse {
-        let decode = |bytes: &Vec<u8>| match ShallowOp::decode(&bytes[..]).expect("it is a response").txn {
+        let decode = |bytes: &Vec<u8>| match ShallowOp::decode(&bytes[..]).expect("the message decodes").txn {
             Some(txn) => ResponseOp { response: Some(Response::Txn(txn.into_response())) },
-            None => ResponseOp::decode(&bytes[..]).expect("it is a response"),
+            None => ResponseOp::decode(&bytes[..]).expect("the message decodes"),
         };
         let responses = self.responses.iter().map(decode).collect();
         TxnResponse { header: self.header, succeeded: self.succeeded, responses }

@@ -20,7 +20,8 @@ fn bench(arguments: &str) -> String {
 
 /// A figure of dkv and of etcd.
 fn figures(arguments: &str, name: &str) -> [f64; 2] {
-    let report: Value = serde_json::from_str(&bench(&format!("{arguments} --json"))).expect("it is JSON");
+    let report: Value =
+        serde_json::from_str(&bench(&format!("{arguments} --json"))).expect("the text is JSON");
     let command = arguments.split(' ').next().unwrap_or_default();
     assert_keys_remain(&format!("bench-{command}"), &report);
     ["dkv", "etcd"]
@@ -49,7 +50,7 @@ fn each_workload_is_measured_on_both_systems() {
 #[ignore = "slow"]
 fn each_load_is_measured_with_and_without_authentication() {
     let report: Value =
-        serde_json::from_str(&bench("auth --rounds 1 --seconds 1 --json")).expect("it is JSON");
+        serde_json::from_str(&bench("auth --rounds 1 --seconds 1 --json")).expect("the text is JSON");
     assert_keys_remain("bench-auth", &report);
     for row in [0, 1, 2].map(|load| &report["loads"][load]) {
         let [on, off, ratio, cpu] =

@@ -138,7 +138,7 @@ async fn compacted_revisions_differ_as_documented() {
             WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
         };
         let (requests, mut responses) =
-            open(channel, "/etcdserverpb.Watch/Watch", watch(1)).await.expect("it opens");
+            open(channel, "/etcdserverpb.Watch/Watch", watch(1)).await.expect("the stream opens");
         while !next::<WatchResponse>(&mut responses).await.expect("the stream goes on").canceled {}
         requests.send(watch(0)).expect("the stream goes on");
         reasons.push(next(&mut responses).await.expect("the stream goes on").cancel_reason);

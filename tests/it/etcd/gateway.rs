@@ -108,7 +108,7 @@ async fn outcome(server: &Server, line: &str) -> Value {
     let mut answer = post(server, words[0], &[], words.get(2).unwrap_or(&"")).await;
     // Some builds of etcd have an old grpc-gateway, which maps FailedPrecondition to 412.
     let mut outcome = vec![json!(if answer.status == 412 { 400 } else { answer.status })];
-    for _ in 0..words[1].parse().expect("it is a count") {
+    for _ in 0..words[1].parse().expect("the value is a number") {
         let mut reply = answer.json().await;
         mask(&mut reply);
         outcome.push(if answer.status == 200 { reply } else { json!([reply["code"], reply["message"]]) });
@@ -176,8 +176,9 @@ async fn has_metric(server: &Server, parts: &[&str]) -> bool {
 async fn a_watch_takes_requests_while_it_runs_and_ends_with_its_client() {
     let server = start_dkv(&[]).await;
     let (mut requests, body) = Channel::<Bytes>::new(4);
-    let mut write =
-        |text: &'static str| requests.try_send(hyper::body::Frame::data(text.into())).expect("it has space");
+    let mut write = |text: &'static str| {
+        requests.try_send(hyper::body::Frame::data(text.into())).expect("the channel has space")
+    };
     write(r#"{"create_request":{"key":"YQ=="}} {"cancel_re"#);
     let mut watch = send(&server, "POST", "/v3/watch", &[], Body::new(body)).await;
     assert_eq!(watch.json().await["result"]["created"], true);

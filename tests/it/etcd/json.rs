@@ -53,16 +53,16 @@ pub(super) async fn send(
 ) -> Answer {
     let stream = TcpStream::connect(("127.0.0.1", server.port)).await.expect("the server listens");
     let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.expect("it connects");
+        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.expect("the connection is open");
     tokio::spawn(connection);
     let mut request = Request::builder()
         .method(method)
         .uri(path)
         .header("host", "127.0.0.1")
         .body(body)
-        .expect("it is valid");
+        .expect("the request is valid");
     for &(name, value) in headers {
-        request.headers_mut().insert(name, value.parse().expect("it is valid"));
+        request.headers_mut().insert(name, value.parse().expect("the header value is valid"));
     }
     let response = timeout(TIMEOUT, sender.send_request(request)).await.expect("the server answers");
     let (head, body) = response.expect("the response is HTTP").into_parts();

@@ -26,7 +26,7 @@ const MISSING: &[&str] = &[
     "etcd_debugging_mvcc_db_compaction_last",
     "etcd_debugging_mvcc_db_compaction_total_",
     "etcd_debugging_mvcc_index_compaction_",
-    // A snapshot is encoded, written and received piece by piece.
+    // A snapshot is encoded, written and received in chunks.
     "etcd_debugging_snap_save_marshalling_",
     "etcd_snap_fsync_",
     "etcd_snap_db_save_total_",
@@ -62,9 +62,9 @@ async fn the_metrics_of_etcd_exist_and_count_alike() {
             ("grpc_server_msg_sent_total", "LeaseKeepAlive", " 1"),
         ] {
             println!("waiting for {start}");
-            let is_it =
+            let is_expected =
                 |line: &String| line.starts_with(start) && line.contains(method) && line.ends_with(end);
-            wait_while(|| !scrape(server).iter().any(is_it));
+            wait_while(|| !scrape(server).iter().any(is_expected));
         }
     }
     let [etcd, dkv] = servers.each_ref().map(scrape);

@@ -46,7 +46,7 @@ pub(super) fn request() -> impl Strategy<Value = Request> {
     ]
 }
 
-/// True once in `times`.
+/// True with a probability of one in `times`.
 pub(super) fn rarely(times: u32) -> impl Strategy<Value = bool> {
     prop_oneof![times - 1 => Just(false), 1 => Just(true)]
 }
@@ -125,7 +125,7 @@ fn put() -> impl Strategy<Value = PutRequest> {
     let lease = prop_oneof![4 => Just(0), 1 => lease()];
     (key(), value(), lease, any::<bool>(), rarely(6), rarely(6)).prop_map(
         |(key, value, lease, prev_kv, ignore_value, ignore_lease)| {
-            // Mostly without what contradicts it.
+            // Usually omits the fields that conflict with the option.
             let value = if ignore_value && value != b"10" { Vec::new() } else { value };
             PutRequest { key, value, lease, prev_kv, ignore_value, ignore_lease }
         },
@@ -213,31 +213,31 @@ fn txn() -> impl Strategy<Value = TxnRequest> {
         TxnRequest { success, ..TxnRequest::default() }
     });
     prop_oneof![60 => txn_of(once), 20 => txn_of(twice), 2 => deep, 1 => many].prop_map(|mut txn| {
-        if removes_endlessly(&txn) {
-            keep_nothing(&mut txn);
+        if has_open_ended_delete(&txn) {
+            clear_ignore_options(&mut txn);
         }
         txn
     })
 }
 
 /// Whether a transaction deletes a range without an end.
-fn removes_endlessly(txn: &TxnRequest) -> bool {
+fn has_open_ended_delete(txn: &TxnRequest) -> bool {
     txn.success.iter().chain(&txn.failure).any(|step| match &step.request {
         Some(Request::DeleteRange(delete)) => delete.range_end == [0],
-        Some(Request::Txn(nested)) => removes_endlessly(nested),
+        Some(Request::Txn(nested)) => has_open_ended_delete(nested),
         _ => false,
     })
 }
 
 /// Clears `ignore_value` and `ignore_lease`. etcd exits if the same transaction has just deleted the key of such a put.
-fn keep_nothing(txn: &mut TxnRequest) {
+fn clear_ignore_options(txn: &mut TxnRequest) {
     for step in txn.success.iter_mut().chain(&mut txn.failure) {
         match &mut step.request {
             Some(Request::Put(put)) => {
                 put.ignore_value = false;
                 put.ignore_lease = false;
             }
-            Some(Request::Txn(nested)) => keep_nothing(nested),
+            Some(Request::Txn(nested)) => clear_ignore_options(nested),
             _ => {}
         }
     }

@@ -32,7 +32,7 @@ impl Server {
         etcd.args(["--listen-peer-urls", &peers_url, "--initial-advertise-peer-urls", &peers_url]);
         etcd.args(["--logger", "zap", "--log-outputs", "stderr"]).args(flags);
         let mut process = Guard::spawn(etcd.stderr(Stdio::piped()));
-        let log = process.0.stderr.take().expect("it is piped");
+        let log = process.0.stderr.take().expect("the output is piped");
         await_line(log, "serving client traffic").unwrap_or_else(|log| panic!("etcd did not start:\n{log}"));
         Server::new(process, directory, clients)
     }
@@ -56,7 +56,8 @@ impl Server {
     }
 
     fn new(process: Guard, directory: Scratch, port: u16) -> Server {
-        let endpoint = Endpoint::from_shared(format!("http://127.0.0.1:{port}")).expect("it is an address");
+        let endpoint =
+            Endpoint::from_shared(format!("http://127.0.0.1:{port}")).expect("the address is valid");
         let channel = endpoint.tcp_nodelay(true).connect_lazy();
         Server { _process: process, _directory: directory, port, channel }
     }

@@ -124,7 +124,7 @@ async fn compare(operations: usize) {
 #[ignore = "slow"]
 fn a_sharded_cluster_answers_like_an_unsharded_one() {
     let operations = env::var("SHARDED_OPERATIONS")
-        .map_or(size(OPERATIONS / 8, OPERATIONS), |count| count.parse().expect("a number"));
+        .map_or(size(OPERATIONS / 8, OPERATIONS), |count| count.parse().expect("the value is a number"));
     let thread = std::thread::Builder::new().stack_size(STACK_BYTES);
     let thread = thread.spawn(move || runtime().block_on(compare(operations))).expect("a thread can start");
     thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));

@@ -56,7 +56,7 @@ pub(super) enum Step {
     },
 }
 
-/// A lease that takes a lock or stands in an election.
+/// A lease that takes a lock or campaigns in an election.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Candidate {
     pub(super) name: &'static str,

@@ -13,9 +13,9 @@ fn invalid_peer_urls_are_explained() {
         ("--listen-peer-urls=unix://peers:0".to_owned(), "only clients can use Unix sockets"),
         (format!("--listen-peer-urls=https://127.0.0.1:{port}"), "needs --peer-cert-file"),
     ] {
-        let (status, said) =
+        let (status, output) =
             Member::try_start(scratch.path(), free_port(), &["--name=a", &flag]).err().expect(&flag);
-        assert!(status.code() == Some(2) && said.contains(expected), "{flag}: {said}");
+        assert!(status.code() == Some(2) && output.contains(expected), "{flag}: {output}");
     }
 }
 
@@ -27,15 +27,15 @@ fn a_member_is_added_once_and_joins_under_another_spelling() {
     let start = |name: &str, flags: [&str; 2]| {
         let started =
             Member::try_start(&scratch.join(name), free_port(), &["--name", name, flags[0], flags[1]]);
-        started.unwrap_or_else(|(_, said)| panic!("{said}"))
+        started.unwrap_or_else(|(_, output)| panic!("{output}"))
     };
     let cluster = format!("--initial-cluster=a=127.0.0.1:{a}");
     let first = start("a", [&cluster, &format!("--initial-advertise-peer-urls=http://127.0.0.1:0{a}/")]);
     first.put("key", "value");
-    let (is_added, said) = first.run(&["member", "add", "b", &format!("LOCALHOST:{a}")]);
-    assert!(!is_added && said.contains("already"), "{said}");
-    let (is_added, said) = first.run(&["member", "add", "b", &format!("127.0.0.1:0{b}")]);
-    assert!(is_added, "{said}");
+    let (is_added, output) = first.run(&["member", "add", "b", &format!("LOCALHOST:{a}")]);
+    assert!(!is_added && output.contains("already"), "{output}");
+    let (is_added, output) = first.run(&["member", "add", "b", &format!("127.0.0.1:0{b}")]);
+    assert!(is_added, "{output}");
     let second = start("b", [&format!("{cluster},b=127.0.0.1:{b}"), "--initial-cluster-state=existing"]);
     assert!((0..50).any(|_| second.run(&["get", "key"]) == (true, "key\nvalue\n".to_owned())));
 }

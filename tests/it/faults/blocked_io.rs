@@ -100,7 +100,7 @@ fn sigterm_ends_a_member_whose_main_thread_hangs() {
     command.env(ARGUMENTS, format!("--listen-client-urls {clients} --initial-advertise-peer-urls {peers}"));
     let mut member = Guard::spawn(command.stdout(Stdio::piped()));
     let mut lines =
-        BufReader::new(member.0.stdout.take().expect("it is piped")).lines().map_while(Result::ok);
+        BufReader::new(member.0.stdout.take().expect("the output is piped")).lines().map_while(Result::ok);
     assert!(lines.any(|line| line.contains("the disk hangs")));
     assert_eq!(terminate(member).code(), Some(1));
 }

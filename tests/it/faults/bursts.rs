@@ -25,7 +25,7 @@ async fn every_put_succeeds_once(name: &str, connections: usize, count: usize, p
         let put = PutRequest { key: "k".into(), ..put.clone() };
         puts.spawn(async move {
             let reply = connection.call::<PutResponse>("/etcdserverpb.KV/Put", put).await;
-            reply.expect("the put succeeds").header.expect("it has a header").revision
+            reply.expect("the put succeeds").header.expect("the response has a header").revision
         });
     }
     let mut revisions = puts.join_all().await;

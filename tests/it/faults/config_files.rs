@@ -18,7 +18,7 @@ fn harmless_settings_get_a_notice_in_the_log_format_of_etcd() {
     dkv.await_log("a", "serves clients on");
     drop(member);
     let mut notices = 0;
-    for line in fs::read_to_string(dkv.path("a.log")).expect("it exists").lines() {
+    for line in fs::read_to_string(dkv.path("a.log")).expect("the file exists").lines() {
         let object: Value = serde_json::from_str(line).expect(line);
         let [level, ts, msg] = ["level", "ts", "msg"].map(|key| object[key].as_str().expect(line));
         assert!(object["time"] == ts && object["message"] == msg, "{line}");

@@ -28,7 +28,10 @@ fn names_paths_and_errors_are_escaped() {
         assert_escaped(&dkv.retry(&member, "member list"));
         let json = dkv.retry(&member, "member list --json");
         assert_escaped(&json);
-        assert_eq!(serde_json::from_slice::<Value>(&json).expect("it is JSON")["members"][0]["name"], TEXT);
+        assert_eq!(
+            serde_json::from_slice::<Value>(&json).expect("the text is JSON")["members"][0]["name"],
+            TEXT
+        );
         let added = dkv.retry(&member, &format!("member add b {} --learner", free_address()));
         assert!(String::from_utf8_lossy(&added).contains(&format!("--initial-cluster '{ESCAPED}=")));
         assert_escaped(&dkv.run(&format!("member remove 'x{TEXT}' --endpoints {}", member.address)).stderr);

@@ -1,4 +1,4 @@
-//! What etcd's clients and probes rely on, above all at a member that has lost its quorum.
+//! The behaviour that etcd's clients and probes rely on, especially at a member that has lost its quorum.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ const RANGE: &str = "/etcdserverpb.KV/Range";
 const TXN: &str = "/etcdserverpb.KV/Txn";
 
 async fn status(member: &Member) -> StatusResponse {
-    member.call("/etcdserverpb.Maintenance/Status", StatusRequest {}).await.expect("it answers")
+    member.call("/etcdserverpb.Maintenance/Status", StatusRequest {}).await.expect("the member responds")
 }
 
 fn range(serializable: bool) -> RangeRequest {
@@ -36,7 +36,7 @@ fn value(response: &TxnResponse) -> &[u8] {
 
 fn requiring_leader<I>(message: I) -> tonic::Request<I> {
     let mut request = tonic::Request::new(message);
-    request.metadata_mut().insert("hasleader", "true".parse().expect("it is text"));
+    request.metadata_mut().insert("hasleader", "true".parse().expect("the header value is valid"));
     request
 }
 
@@ -62,9 +62,9 @@ async fn a_member_without_a_quorum_answers_as_etcd_does() {
     let refused = a.call::<RangeRequest, ()>(RANGE, requiring_leader(range(true))).await;
     let refused = refused.expect_err("there is no leader");
     assert_eq!((refused.code(), refused.message()), (Code::Unavailable, "etcdserver: no leader"));
-    assert_eq!(value(&a.call(TXN, reading(true)).await.expect("it is a local read")), b"value");
+    assert_eq!(value(&a.call(TXN, reading(true)).await.expect("a local read needs no leader")), b"value");
     let linearizable = timeout(Duration::from_millis(200), a.call::<_, ()>(TXN, reading(false))).await;
-    assert!(!matches!(linearizable, Ok(Ok(()))), "it needs a quorum");
+    assert!(!matches!(linearizable, Ok(Ok(()))), "the request needs a quorum");
 
     let health = a.get("/health");
     assert_eq!(
@@ -75,18 +75,22 @@ async fn a_member_without_a_quorum_answers_as_etcd_does() {
     assert_eq!(a.get("/readyz/data_corruption").status, 200);
     let service = |name: &str| HealthCheckRequest { service: name.to_owned() };
     let checked: HealthCheckResponse =
-        a.call("/grpc.health.v1.Health/Check", service("")).await.expect("it answers");
+        a.call("/grpc.health.v1.Health/Check", service("")).await.expect("the member responds");
     assert_eq!(checked.status, 1);
     let mut watches = Vec::new();
     for (name, status) in [("", 1), ("unknown", 3)] {
-        let mut watch = a.stream("/grpc.health.v1.Health/Watch", service(name)).await.expect("it answers");
-        assert_eq!(watch.message().await.expect("it is open"), Some(HealthCheckResponse { status }));
-        assert!(timeout(Duration::from_millis(100), watch.message()).await.is_err(), "it stays open");
+        let mut watch =
+            a.stream("/grpc.health.v1.Health/Watch", service(name)).await.expect("the member responds");
+        assert_eq!(watch.message().await.expect("the stream is open"), Some(HealthCheckResponse { status }));
+        assert!(timeout(Duration::from_millis(100), watch.message()).await.is_err(), "the watch stays open");
         watches.push(watch);
     }
     a.signal("-TERM");
     for mut watch in watches {
-        assert_eq!(watch.message().await.expect_err("it ends").message(), "etcdserver: server stopped");
+        assert_eq!(
+            watch.message().await.expect_err("the stream ends with an error").message(),
+            "etcdserver: server stopped"
+        );
     }
 }
 
@@ -100,7 +104,7 @@ async fn reads_and_maintenance_calls_answer_as_etcd_does() {
     (0..12).for_each(|key| a.put(&key.to_string(), &large));
     a.put("key", "value");
     let before = status(&a).await.raft_index;
-    assert_eq!(value(&a.call(TXN, reading(false)).await.expect("it is a read")), b"value");
+    assert_eq!(value(&a.call(TXN, reading(false)).await.expect("the transaction only reads")), b"value");
     assert_eq!(status(&a).await.raft_index, before, "a read adds nothing to the log");
 
     let refused = a.call::<(), ()>("/etcdserverpb.Auth/Authenticate", ()).await.expect_err("no users");
@@ -108,26 +112,30 @@ async fn reads_and_maintenance_calls_answer_as_etcd_does() {
     assert_eq!(refused.message(), "etcdserver: authentication is not enabled");
 
     let add = MemberAddRequest { peer_urls: vec!["http://127.0.0.1:1/".to_owned()], is_learner: true };
-    let refused = a.call::<_, ()>("/etcdserverpb.Cluster/MemberAdd", add).await.expect_err("it has a path");
+    let refused =
+        a.call::<_, ()>("/etcdserverpb.Cluster/MemberAdd", add).await.expect_err("the URL has a path");
     assert_eq!(refused.message(), "etcdserver: given member URLs are invalid");
 
     // Both responses begin with the same two fields.
-    let whole: HashKvResponse = a.call("/etcdserverpb.Maintenance/Hash", ()).await.expect("it answers");
-    let keys: HashKvResponse =
-        a.call("/etcdserverpb.Maintenance/HashKV", HashKvRequest::default()).await.expect("it answers");
+    let whole: HashKvResponse =
+        a.call("/etcdserverpb.Maintenance/Hash", ()).await.expect("the member responds");
+    let keys: HashKvResponse = a
+        .call("/etcdserverpb.Maintenance/HashKV", HashKvRequest::default())
+        .await
+        .expect("the member responds");
     assert_eq!((whole.header, whole.hash), (keys.header, keys.hash));
 
     let backup = a.stream("/etcdserverpb.Maintenance/Snapshot", SnapshotRequest {}).await;
-    let mut backup = backup.expect("it answers");
-    let mut pieces = Vec::<SnapshotResponse>::new();
-    while let Some(piece) = backup.message().await.expect("it is whole") {
-        pieces.push(piece);
+    let mut backup = backup.expect("the member responds");
+    let mut chunks = Vec::<SnapshotResponse>::new();
+    while let Some(chunk) = backup.message().await.expect("the backup is complete") {
+        chunks.push(chunk);
     }
-    assert_eq!(pieces.pop().map(|checksum| (checksum.blob.len(), checksum.remaining_bytes)), Some((32, 0)));
+    assert_eq!(chunks.pop().map(|checksum| (checksum.blob.len(), checksum.remaining_bytes)), Some((32, 0)));
     let mut remaining_bytes = 0;
-    for piece in pieces.iter().rev() {
-        assert_eq!(piece.remaining_bytes, remaining_bytes);
-        remaining_bytes += piece.blob.len() as u64;
+    for chunk in chunks.iter().rev() {
+        assert_eq!(chunk.remaining_bytes, remaining_bytes);
+        remaining_bytes += chunk.blob.len() as u64;
     }
     assert!(remaining_bytes > 1_200_000);
 }

@@ -60,7 +60,7 @@ fn answer(member: &Member, line: &str) -> String {
 fn the_table_has_every_flag_of_etcd_and_ignores_none_about_security() {
     let Some(version) = etcd_version() else { return };
     let output = program("etcd").arg("--help").output().expect("etcd runs");
-    let help = String::from_utf8([output.stdout, output.stderr].concat()).expect("it is text");
+    let help = String::from_utf8([output.stdout, output.stderr].concat()).expect("the output is UTF-8");
     assert!(flags_in(&help).len() > 70, "{help}");
     for section in help.split("\n\n") {
         // A later release may add flags, which dkv refuses.
@@ -244,8 +244,8 @@ fn clients_connect_over_unix_sockets() {
         );
     }
     let etcdctl = |line: &str| {
-        let patient = ["--dial-timeout=60s", "--command-timeout=60s"];
-        succeed(program("etcdctl").args(patient).args(line.split(' ')).current_dir(scratch.path()))
+        let long_timeouts = ["--dial-timeout=60s", "--command-timeout=60s"];
+        succeed(program("etcdctl").args(long_timeouts).args(line.split(' ')).current_dir(scratch.path()))
     };
     assert_eq!(etcdctl("--endpoints=unix://plain:0 put k v"), "OK\n");
     assert_eq!(etcdctl("--endpoints=unixs://127.0.0.1:0 --cacert=certs/ca.crt get k"), "k\nv\n");
@@ -286,8 +286,8 @@ async fn a_member_applies_what_another_accepted_under_raised_limits() {
         );
     }
     let bytes = (10 << 20) - 32;
-    ask(&a, "KV/Txn", &wide(500)).await.expect("it is within the limit");
-    ask(&a, "KV/Put", &put("large/key", bytes)).await.expect("it is within the limit");
+    ask(&a, "KV/Txn", &wide(500)).await.expect("the request is within the limits");
+    ask(&a, "KV/Put", &put("large/key", bytes)).await.expect("the request is within the limits");
     assert!(ask(&b, "KV/Range", &prefix("large")).await.expect("replies may be large") > bytes);
     assert_eq!(answer(&members[1], "get k --prefix").lines().count(), 2 * 500);
 }
@@ -304,8 +304,10 @@ fn the_limit_on_streams_reaches_the_client() {
             &clients,
         );
         let mut stream = std::net::TcpStream::connect(&clients).expect("the member listens");
-        stream.set_read_timeout(Some(std::time::Duration::from_secs(60))).expect("it is connected");
-        stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").expect("it is connected");
+        stream.set_read_timeout(Some(std::time::Duration::from_secs(60))).expect("the connection is open");
+        stream
+            .write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0")
+            .expect("the connection is open");
         let mut header = [0; 9];
         stream.read_exact(&mut header).expect("the member sends its settings");
         let mut settings = vec![0; header[2].into()];

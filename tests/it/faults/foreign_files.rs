@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use dkv::node::disk::Directory;
-use dkv::node::member::{Identity, Record, Start};
+use dkv::node::member::{Identity, Incarnation, Record};
 use dkv::node::snapshots::Snapshots;
 use dkv::node::wal::Wal;
 use dkv::raft::{Durable, EntryId, Index, NodeId, Term};
@@ -26,7 +26,7 @@ const SIMILAR: &[&str] = &[
 
 fn write(directory: &Path, files: &[&str]) {
     for path in files.iter().map(|name| directory.join(name)) {
-        fs::create_dir_all(path.parent().expect("it has a parent")).expect("the directory is writable");
+        fs::create_dir_all(path.parent().expect("the path has a parent")).expect("the directory is writable");
         fs::write(path, "mine").expect("the directory is writable");
     }
 }
@@ -55,8 +55,8 @@ fn discarding_a_member_that_was_never_admitted_keeps_other_files() {
     let disk = Directory::take(scratch.path()).expect("the directory is writable");
     Wal::create(&disk, 1, &Durable::empty(), 4096).expect("the directory is writable");
     let identity = Identity { cluster: 1, member: NodeId(9) };
-    let start = Start { directory: 1, generation: 0, token: 0 };
-    Record { identity, start, others: [].into() }.write(&disk).expect("it is writable");
+    let start = Incarnation { directory: 1, generation: 0, token: 0 };
+    Record { identity, start, others: [].into() }.write(&disk).expect("the file is writable");
     drop(disk);
     write(scratch.path(), SIMILAR);
     Member::alone(scratch.path(), &[]).put("key", "value");
@@ -113,7 +113,7 @@ fn up_and_torture_keep_other_files() {
     let torture = "torture --server /bin/false --faults kill --out";
     let (code, output) = run_in(scratch.path(), &format!("{torture} other"));
     assert!(code == Some(2) && output.contains("holds no earlier run"), "{output}");
-    fs::write(scratch.join("out/history.jsonl"), r#"{"seed":1,"members":3}"#).expect("it is writable");
+    fs::write(scratch.join("out/history.jsonl"), r#"{"seed":1,"members":3}"#).expect("the file is writable");
     assert_eq!(run_in(scratch.path(), &format!("{torture} out")).0, Some(3));
     assert_kept(scratch.path(), &files);
 }

@@ -15,7 +15,7 @@ async fn refused_handshakes_are_logged_with_a_remedy() {
     let clients = free_address();
     let peers = free_address();
     let other = scratch.join("other");
-    fs::create_dir(&other).expect("there is room");
+    fs::create_dir(&other).expect("the disk has space");
     make_certificates(scratch.path());
     make_certificates(&other);
     let mut command = serve_command(scratch.path(), &clients, &peers);

@@ -34,9 +34,13 @@ async fn filled(level: &str) -> (Member, Channel) {
     serve.args(ENGINE).stderr(Stdio::null());
     let member = Member::launch_in_memory(&mut serve, "");
     let channel = member.connect().await;
-    ask(&channel, "Lease/LeaseGrant", &LeaseGrantRequest { ttl: 3600, id: 7 }).await.expect("it is granted");
+    ask(&channel, "Lease/LeaseGrant", &LeaseGrantRequest { ttl: 3600, id: 7 })
+        .await
+        .expect("the lease is granted");
     for at in 0..KEYS {
-        ask(&channel, "KV/Put", &PutRequest { lease: 7, ..put(&key(at), MIB) }).await.expect("it is written");
+        ask(&channel, "KV/Put", &PutRequest { lease: 7, ..put(&key(at), MIB) })
+            .await
+            .expect("the put succeeds");
     }
     (member, channel)
 }
@@ -56,7 +60,7 @@ async fn at_level_3_a_large_delete_or_revoke_needs_no_memory_for_values() {
         ask(&channel, "Lease/LeaseRevoke", &LeaseRevokeRequest { id: 7 }).await.expect("no value is read");
     };
     member.within_mib(KEYS / 4, writes).await;
-    assert!(ask(&channel, "KV/Range", &prefix("k")).await.expect("it is empty") < 100);
+    assert!(ask(&channel, "KV/Range", &prefix("k")).await.expect("the range is empty") < 100);
 }
 
 #[tokio::test]
@@ -68,7 +72,7 @@ async fn requests_on_a_large_store_stream_or_are_refused() {
 
     let sorted = RangeRequest { sort_order: SortOrder::Descend.into(), ..prefix("k") };
     let reads = async {
-        assert!(range(prefix("k")).await.expect("it streams") > KEYS * MIB);
+        assert!(range(prefix("k")).await.expect("the stream succeeds") > KEYS * MIB);
         assert!(
             range(RangeRequest { limit: 2, ..sorted.clone() }).await.expect("the list is short") > 2 * MIB
         );
@@ -95,7 +99,7 @@ async fn requests_on_a_large_store_stream_or_are_refused() {
         exhausted,
         too_much,
     );
-    ask(&channel, "KV/DeleteRange", &delete(2)).await.expect("it is below the limit");
+    ask(&channel, "KV/DeleteRange", &delete(2)).await.expect("the request is within the limits");
 
     let scratch = Scratch::new("large-store");
     streams(&scratch, &format!("snapshot save backup --endpoints {}", member.address));

@@ -63,8 +63,10 @@ async fn a_write_that_visits_keys_too_often_is_not_proposed() {
     }
     assert_eq!(applied_index(), before);
 
-    send(with_put(vec![count("k"); 103])).await.expect("it makes exactly 1,000,000 extra visits");
-    send(with_put(nested(count("empty")))).await.expect("its ranges hold no keys");
+    send(with_put(vec![count("k"); 103]))
+        .await
+        .expect("the transaction makes exactly 1,000,000 extra visits");
+    send(with_put(nested(count("empty")))).await.expect("the ranges hold no keys");
 }
 
 #[tokio::test]
@@ -83,8 +85,8 @@ async fn a_long_read_only_transaction_blocks_no_other_request() {
     let _long = tokio::spawn(begin(channel.clone(), http_request("KV/Txn", &txn(vec![compares; 63]))));
     member.await_metric_sum(&["grpc_server_started_total", "\"Txn\""], |started| started > before).await;
     for _ in 0..5 {
-        ask(&channel, "KV/Put", &put("x", 1)).await.expect("it writes");
-        ask(&channel, "KV/Range", &prefix("x")).await.expect("it reads");
+        ask(&channel, "KV/Put", &put("x", 1)).await.expect("the write succeeds");
+        ask(&channel, "KV/Range", &prefix("x")).await.expect("the read succeeds");
     }
     assert_eq!(calls("grpc_server_handled_total"), before, "the transaction still runs");
 }
@@ -100,7 +102,7 @@ fn field(number: u8, content: &[u8]) -> Vec<u8> {
 async fn long_lists_are_refused_before_they_are_decoded() {
     let member = Member::in_memory("");
     let channel = member.connect().await;
-    ask(&channel, "KV/Put", &put("k", 1)).await.expect("it writes");
+    ask(&channel, "KV/Put", &put("k", 1)).await.expect("the write succeeds");
     let send = async |encoded: Vec<u8>| {
         let length = u32::try_from(encoded.len()).expect("the request is short").to_be_bytes();
         let body = Body::new(Full::new(Bytes::from([&[0][..], &length, &encoded].concat())));
@@ -187,12 +189,12 @@ fn a_connection_has_at_most_2304_streams() {
     const RST_STREAM: u8 = 3;
     const REFUSED_STREAM: [u8; 4] = [0, 0, 0, 7];
     let member = Member::in_memory("");
-    let mut connection = connect_http2(&member.address).expect("it accepts");
+    let mut connection = connect_http2(&member.address).expect("the member accepts the connection");
     // HPACK for the method POST, the scheme http, the path and the content type. No call sends its message.
     let headers = b"\x83\x86\x04\x14/etcdserverpb.KV/Put\x0f\x10\x10application/grpc";
     let calls: Vec<_> =
         (0..2305).flat_map(|call| frame(HEADERS, END_HEADERS, 2 * call + 1, headers)).collect();
-    connection.write_all(&calls).expect("it reads");
+    connection.write_all(&calls).expect("the member reads the request");
     let reset = await_frame(&mut connection, RST_STREAM).expect("the connection stays open");
     assert_eq!(reset, (2 * 2304 + 1, REFUSED_STREAM.to_vec()));
 }
@@ -203,7 +205,9 @@ async fn headers_have_at_most_16_kib() {
     let channel = member.connect().await;
     for (kib, status) in [(15, 200), (17, 431)] {
         let mut request = http_request("KV/Put", &put("k", 1));
-        request.headers_mut().insert("padding", "x".repeat(kib << 10).parse().expect("it is text"));
+        request
+            .headers_mut()
+            .insert("padding", "x".repeat(kib << 10).parse().expect("the header value is valid"));
         assert_eq!(begin(channel.clone(), request).await.status(), status);
     }
 

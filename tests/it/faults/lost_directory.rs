@@ -45,15 +45,19 @@ fn a_deleted_or_moved_directory_stops_the_member() {
     // The preallocator may create a file during the first attempt.
     let delete = |data: &Path| assert!((0..5).any(|_| fs::remove_dir_all(data).is_ok()));
     stops("deleted", delete, "was deleted");
-    let rename = |data: &Path| fs::rename(data, data.with_extension("old")).expect("it exists");
+    let rename = |data: &Path| fs::rename(data, data.with_extension("old")).expect("the directory exists");
     stops("moved", rename, "data was deleted, moved");
 }
 
 #[test]
 fn a_deleted_file_stops_the_member() {
-    stops("segment", |data| fs::remove_file(data.join(SEGMENT)).expect("it exists"), "001 was deleted");
-    stops("member", |data| fs::remove_file(data.join("member")).expect("it exists"), "member was deleted");
-    stops("lock", |data| fs::remove_file(data.join("lock")).expect("it exists"), "lock was deleted");
+    stops("segment", |data| fs::remove_file(data.join(SEGMENT)).expect("the file exists"), "001 was deleted");
+    stops(
+        "member",
+        |data| fs::remove_file(data.join("member")).expect("the file exists"),
+        "member was deleted",
+    );
+    stops("lock", |data| fs::remove_file(data.join("lock")).expect("the file exists"), "lock was deleted");
 }
 
 #[test]

@@ -156,9 +156,10 @@ fn run_in_own_process(directory: &Path, victim: usize) -> String {
 /// In the test's own process, installs the subscriber and returns the parts of [`SETUP`].
 fn set_up_own_process() -> Option<(String, String, usize)> {
     let setup = env::var(SETUP).ok()?;
-    let [clients, peers, victim] = Vec::from_iter(setup.split(' ')).try_into().expect("it has three parts");
+    let [clients, peers, victim] =
+        Vec::from_iter(setup.split(' ')).try_into().expect("the setup has three parts");
     tracing_subscriber::registry().with(Killer).init();
-    Some((clients.to_owned(), peers.to_owned(), victim.parse().expect("it is a number")))
+    Some((clients.to_owned(), peers.to_owned(), victim.parse().expect("the value is a number")))
 }
 
 #[test]
@@ -210,8 +211,8 @@ async fn an_embedded_member_reports_any_panic_and_spares_its_process() {
         run_in_own_process(scratch.path(), 0);
         return;
     };
-    let bystander = Builder::new("bystander").start().await.expect("it starts");
-    timeout(LIMIT, bystander.ready()).await.expect("it has a quorum").expect("it runs");
+    let bystander = Builder::new("bystander").start().await.expect("the member starts");
+    timeout(LIMIT, bystander.ready()).await.expect("the member has a quorum").expect("the member is running");
     let set = |builder: Builder, (flag, value)| builder.set(flag, value);
     let builder = flags(&clients, &peers).into_iter().fold(Builder::new("data"), set);
 
@@ -226,8 +227,8 @@ async fn an_embedded_member_reports_any_panic_and_spares_its_process() {
     // The program replaces the panic hook while a member runs. Both must learn of the next panic.
     static SEEN: AtomicUsize = AtomicUsize::new(0);
     choose(None);
-    let member = builder.start().await.expect("it starts");
-    timeout(LIMIT, member.ready()).await.expect("it has a quorum").expect("it runs");
+    let member = builder.start().await.expect("the member starts");
+    timeout(LIMIT, member.ready()).await.expect("the member has a quorum").expect("the member is running");
     put(member.client_url());
     panic::set_hook(Box::new(|info| {
         SEEN.fetch_add(1, Ordering::Relaxed);
@@ -242,7 +243,7 @@ async fn an_embedded_member_reports_any_panic_and_spares_its_process() {
     assert!(SEEN.load(Ordering::Relaxed) > 0);
 
     // Neither those panics nor one of the program's own thread concern another member.
-    thread::spawn(|| panic!("the program's own panic")).join().expect_err("it panics");
+    thread::spawn(|| panic!("the program's own panic")).join().expect_err("the thread panics");
     put(bystander.client_url());
-    bystander.stop().await.expect("it has not failed");
+    bystander.stop().await.expect("the other member has not failed");
 }

@@ -1,4 +1,4 @@
-//! A condition that passes gets an answer that etcd's Go client retries.
+//! A transient condition gets an error that etcd's Go client retries.
 
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
@@ -39,7 +39,7 @@ async fn a_watch_outlasts_the_start_of_a_cluster() {
     let lenient = Connection::to(&a).await;
     let strict = lenient.with("hasleader", "true");
     let local = RangeRequest { key: b"a".to_vec(), serializable: true, ..RangeRequest::default() };
-    lenient.call::<()>("/etcdserverpb.KV/Range", local).await.expect("it needs no leader");
+    lenient.call::<()>("/etcdserverpb.KV/Range", local).await.expect("the read needs no leader");
     let (first, second, login) = tokio::join!(watch(&strict), watch(&lenient), strict.call::<()>(LOGIN, ()));
     assert_retried(first);
     assert_retried(second);
@@ -84,7 +84,7 @@ async fn a_deadline_inside_a_message_resets_the_stream() {
             method,
             &RangeRequest { key: b"a".to_vec(), range_end: b"b".to_vec(), ..RangeRequest::default() },
         );
-        request.headers_mut().insert("grpc-timeout", "4S".parse().expect("it is text"));
+        request.headers_mut().insert("grpc-timeout", "4S".parse().expect("the header value is valid"));
         let response = begin(channel.clone(), request).await;
         calls.spawn(async move {
             sleep(Duration::from_secs(10)).await;
@@ -110,7 +110,7 @@ fn only_new_guesses_count_against_a_user() {
     assert_eq!(attempt("other"), Code::Ok, "the wrong password has become right");
     let codes = std::thread::scope(|scope| {
         let guesses = Vec::from_iter((0..30).map(|guess| scope.spawn(move || attempt(&guess.to_string()))));
-        Vec::from_iter(guesses.into_iter().map(|guess| guess.join().expect("it gets a reply")))
+        Vec::from_iter(guesses.into_iter().map(|guess| guess.join().expect("the thread does not panic")))
     });
     assert!(codes.contains(&Code::Unavailable), "{codes:?}");
 }
@@ -128,7 +128,7 @@ fn a_revoked_token_ends_only_the_stream(name: &str, flags: &str) {
     let command = format!("watch a --rev 1 --user app:{PASSWORD} {}", cluster.endpoints());
     let follower = cluster.dkv.command(&command).stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
     let mut follower = Guard(follower.expect("dkv starts"));
-    let lines = BufReader::new(follower.0.stdout.take().expect("it is piped")).lines();
+    let lines = BufReader::new(follower.0.stdout.take().expect("the output is piped")).lines();
     let mut puts = lines.map_while(Result::ok).filter(|line| line == "PUT");
     let mut put = |token: &str| {
         eventually("a put", || call(member, token, "kv/put", &key("a")).ok());
@@ -143,9 +143,12 @@ fn a_revoked_token_ends_only_the_stream(name: &str, flags: &str) {
     change(member, &root, "user/changepw", json!({ "name": "app", "password": PASSWORD }));
     put(&root);
     for watch in [&mut anonymous, &mut outdated] {
-        let progress = watch.next().expect("it reports its progress")["result"].take();
+        let progress = watch.next().expect("the watch reports its progress")["result"].take();
         assert!(progress["header"]["revision"].is_string() && progress["events"].is_null(), "{progress}");
-        assert_eq!(watch.next().expect("it ends with an error")["error"]["code"], Code::Unavailable as i32);
+        assert_eq!(
+            watch.next().expect("the stream ends with an error")["error"]["code"],
+            Code::Unavailable as i32
+        );
     }
     assert!(open("").is_none() && open(&app).is_none() && open(&login(member, "app")).is_some());
     denies(member, &app, "kv/range", &key("a"), "invalid auth token");

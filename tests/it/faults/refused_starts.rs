@@ -20,8 +20,8 @@ fn the_true_directory_works_after_a_copy_was_refused_late() {
     let c = starts(2);
     c.put("key", "second");
     c.stop();
-    fs::rename(&directory, &kept).expect("it exists");
-    fs::rename(&older, &directory).expect("it exists");
+    fs::rename(&directory, &kept).expect("the directory exists");
+    fs::rename(&older, &directory).expect("the directory exists");
 
     let b = starts(1);
     b.put("key", "third");
@@ -29,11 +29,11 @@ fn the_true_directory_works_after_a_copy_was_refused_late() {
     let copied = starts(2);
     copied.put("key", "fourth");
     a.signal("-CONT");
-    let (status, said) = copied.await_exit();
-    assert!(status.code() == Some(1) && said.contains("an older copy"), "{status}: {said}");
+    let (status, log) = copied.await_exit();
+    assert!(status.code() == Some(1) && log.contains("an older copy"), "{status}: {log}");
 
-    fs::remove_dir_all(&directory).expect("it exists");
-    fs::rename(&kept, &directory).expect("it exists");
+    fs::remove_dir_all(&directory).expect("the directory exists");
+    fs::rename(&kept, &directory).expect("the directory exists");
     let c = starts(2);
     assert!((0..50).any(|_| c.run(&["get", "key"]) == (true, "key\nfourth\n".to_owned())));
     drop(a);

@@ -41,7 +41,7 @@ async fn long_ranges_are_filtered_sorted_and_limited_correctly() {
     let channel = member.connect().await;
     fill(&channel, "k", 3000, 40).await;
     let read = async |request| {
-        call_kv::<_, RangeResponse>(channel.clone(), "Range", request).await.expect("it reads")
+        call_kv::<_, RangeResponse>(channel.clone(), "Range", request).await.expect("the read succeeds")
     };
     let all = read(prefix("k")).await.kvs;
     assert!(all.iter().map(|kv| kv.key.clone()).eq((0..3000).map(|at| format!("k/{at:05}").into_bytes())));
@@ -66,7 +66,7 @@ async fn clients_that_stop_reading_block_nobody() {
     fill(&channel, "big", 4, MIB).await;
     fill(&channel, "small", 2000, 8).await;
     let stall = async {
-        // Together they ask for 4 GiB, and hold all of the member's memory for pieces.
+        // Together they request 4 GiB, and hold all of the member's memory for reply chunks.
         let mut stalled = Vec::new();
         for _ in 0..10 {
             let frozen = member.connect().await;
@@ -74,8 +74,10 @@ async fn clients_that_stop_reading_block_nobody() {
                 stalled.push(begin(frozen.clone(), http_request("KV/Range", &prefix("big"))).await);
             }
         }
-        ask(&channel, "KV/Range", &RangeRequest { limit: 1, ..prefix("small") }).await.expect("it reads");
-        assert!(ask(&channel, "KV/Range", &prefix("big")).await.expect("it reads") > 4 * MIB);
+        ask(&channel, "KV/Range", &RangeRequest { limit: 1, ..prefix("small") })
+            .await
+            .expect("the read succeeds");
+        assert!(ask(&channel, "KV/Range", &prefix("big")).await.expect("the read succeeds") > 4 * MIB);
         let ended = member.metric_sum(&["grpc_server_handled_total", "\"Range\""]);
         assert_eq!(ended, Some(2), "no stalled reply had to end first");
     };
@@ -92,7 +94,10 @@ async fn stalled_replies_give_up_their_reservations() {
     for _ in 0..4 {
         stalled.push(begin(member.connect().await, http_request("KV/Txn", &large)).await);
     }
-    assert!(ask(&channel, "KV/Txn", &large).await.expect("it gets their memory") > 60 * MIB);
+    assert!(
+        ask(&channel, "KV/Txn", &large).await.expect("the request gets the memory of the stalled replies")
+            > 60 * MIB
+    );
     member
         .await_metric_sum(&["grpc_server_handled_total", "\"Txn\"", "Unavailable"], |count| count > 0)
         .await;
@@ -143,7 +148,7 @@ async fn requests_past_a_limit_are_refused_and_change_nothing() {
 async fn cancelled_calls_leave_the_connection_open() {
     let member = Member::in_memory("");
     let channel = member.connect().await;
-    ask(&channel, "KV/Put", &put("k", 1)).await.expect("it writes");
+    ask(&channel, "KV/Put", &put("k", 1)).await.expect("the write succeeds");
     member.signal("-STOP");
     let mut reads = JoinSet::new();
     for _ in 0..200 {
@@ -154,7 +159,7 @@ async fn cancelled_calls_leave_the_connection_open() {
     let write = tokio::spawn(call_kv::<_, PutResponse>(channel, "Put", put("k", 2)));
     sleep(Duration::from_millis(100)).await;
     member.signal("-CONT");
-    write.await.expect("it does not panic").expect("the put is answered");
+    write.await.expect("the task does not panic").expect("the put is answered");
 }
 
 #[tokio::test]
@@ -166,11 +171,12 @@ async fn calls_that_time_out_or_are_cancelled_are_counted() {
     assert_eq!(member.metric_sum(&["grpc_server_started_total", "Snapshot", "server_stream"]), Some(0));
 
     // tonic would enforce the deadline itself, so this request goes over HTTP/1.
-    let mut stream = TcpStream::connect(&member.address).expect("it listens");
+    let mut stream = TcpStream::connect(&member.address).expect("the member listens");
     let head = "POST /etcdserverpb.KV/Put HTTP/1.0\r\ncontent-type: application/grpc\r\ngrpc-timeout: 500m";
-    write!(stream, "{head}\r\ncontent-length: 8\r\n\r\n\0\0\0\0\x03\x0a\x01k").expect("it reads");
+    write!(stream, "{head}\r\ncontent-length: 8\r\n\r\n\0\0\0\0\x03\x0a\x01k")
+        .expect("the member reads the request");
     let mut response = String::new();
-    stream.read_to_string(&mut response).expect("it answers");
+    stream.read_to_string(&mut response).expect("the member responds");
     assert!(response.contains("grpc-status: 4\r\n"), "{response}");
     assert_eq!(member.metric_sum(&handled("DeadlineExceeded")), Some(1));
 
@@ -187,7 +193,7 @@ async fn calls_that_time_out_or_are_cancelled_are_counted() {
 async fn a_cluster_has_at_most_126_members() {
     let member = Member::in_memory("");
     let channel = member.connect().await;
-    ask(&channel, "KV/Put", &put("k", 1)).await.expect("it writes");
+    ask(&channel, "KV/Put", &put("k", 1)).await.expect("the write succeeds");
     // The learners never start. Their addresses are on loopback, at a port that this test owns.
     let port = free_port();
     let add = async |host: u8| {

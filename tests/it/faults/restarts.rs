@@ -31,12 +31,13 @@ async fn start(id: u64, scratch: &Scratch, hub: &Hub) -> (Client, JoinHandle<Opt
             directory = Directory::take(&path);
         }
     }
-    let directory = directory.expect("it is free");
-    let server = Server::<Raft>::start_on(directory, &settings, hub.clone()).await.expect("it starts");
+    let directory = directory.expect("the directory is unlocked");
+    let server =
+        Server::<Raft>::start_on(directory, &settings, hub.clone()).await.expect("the member starts");
     (server.client.clone(), tokio::spawn(server.run(|_, _| (), pending())))
 }
 
-/// In release 0.1.0 each restart left the follower unable to write with a chance of a half or more.
+/// Release 0.1.0 left the follower unable to write after at least half of its restarts.
 #[tokio::test]
 #[ignore = "slow"]
 async fn a_follower_writes_after_restarts_although_the_leader_has_forgotten_its_old_requests() {
@@ -44,7 +45,7 @@ async fn a_follower_writes_after_restarts_although_the_leader_has_forgotten_its_
     let scratch = Scratch::new("follower-restarts");
     let (leader, _running) = start(0, &scratch, &hub).await;
     leader.add_member(vec!["b".to_owned()], true).await.expect("the learner is added");
-    let term = leader.standing().term;
+    let term = leader.raft_status().term;
     for _ in 0..5 {
         let (follower, running) = start(1, &scratch, &hub).await;
         let mut writers = JoinSet::new();
@@ -60,5 +61,5 @@ async fn a_follower_writes_after_restarts_although_the_leader_has_forgotten_its_
         running.abort();
         assert!(running.await.is_err_and(|error| error.is_cancelled()));
     }
-    assert_eq!(leader.standing().term, term);
+    assert_eq!(leader.raft_status().term, term);
 }

@@ -6,15 +6,17 @@ use std::path::Path;
 
 use dkv::kv::View;
 use dkv::node::disk::Directory;
-use dkv::node::founding::remains;
+use dkv::node::founding::remains as read_survivor;
 
 use crate::kit::backups::{RESTORE, backed_up, names};
 use crate::kit::{Member, SmallDisk, run_in, succeed_in};
 
 /// The cluster id and the revision of a stopped member.
 fn cluster_and_revision(directory: &Path) -> (u64, u64) {
-    let found = Directory::look_at(directory).and_then(|disk| remains(&disk)).expect("it holds a member");
-    (found.identity.cluster, found.state.position().revision.0)
+    let survivor = Directory::look_at(directory)
+        .and_then(|disk| read_survivor(&disk))
+        .expect("the directory holds a member");
+    (survivor.identity.cluster, survivor.state.position().revision.0)
 }
 
 #[test]
@@ -34,7 +36,8 @@ fn restore_accepts_the_directories_that_serve_accepts() {
         assert!(left.contains(name) && (is_empty || left.len() == 1), "{left:?}");
     }
     succeed_in(scratch.path(), &format!("{RESTORE} --data-dir parent/new"));
-    let mode = fs::metadata(scratch.join("parent/new")).expect("it was created").permissions().mode();
+    let mode =
+        fs::metadata(scratch.join("parent/new")).expect("the directory was created").permissions().mode();
     assert_eq!(mode & 0o777, 0o700);
 }
 
@@ -86,7 +89,8 @@ fn only_members_with_the_same_bump_form_a_cluster() {
         succeed_in(scratch.path(), &format!("{RESTORE} {cluster} --name {name} --bump-revision {bump}"));
         let directory = scratch.join(format!("{name}.dkv"));
         let snapshot = names(&directory).into_iter().find(|name| name.starts_with("snapshot-"));
-        let bytes = fs::read(directory.join(snapshot.expect("it has a snapshot"))).expect("it is readable");
+        let bytes = fs::read(directory.join(snapshot.expect("the directory has a snapshot")))
+            .expect("the file is readable");
         (cluster_and_revision(&directory).0, bytes)
     });
     assert_eq!(a, b);

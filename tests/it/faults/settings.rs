@@ -75,10 +75,11 @@ fn members_of_a_local_cluster_ignore_the_variables_of_another_server() {
         ("DKV_INITIAL_CLUSTER_STATE", "existing"),
     ]);
     let mut up = up.stdout(Stdio::piped()).spawn().expect("dkv runs");
-    let mut lines = BufReader::new(up.stdout.take().expect("it is piped")).lines().map_while(Result::ok);
+    let mut lines =
+        BufReader::new(up.stdout.take().expect("the output is piped")).lines().map_while(Result::ok);
     let serves = lines.any(|line| line.contains("etcdctl --endpoints"));
     succeed(kill().args(["-INT", &up.id().to_string()]));
-    up.wait().expect("it is a child");
+    up.wait().expect("the process is a child");
     assert!(serves);
 }
 

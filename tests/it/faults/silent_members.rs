@@ -27,7 +27,7 @@ async fn alarms_and_the_page_do_not_depend_on_the_client_port() {
     a.put("large", &"v".repeat(110_000));
     let c = cluster
         .try_start_member(2, &[0, 1, 2], &[&cert, &key, "--quota-backend-bytes=100000"])
-        .expect("it starts");
+        .expect("the member starts");
     let full = [AlarmMember { member_id: 3, alarm: AlarmType::Nospace.into() }];
     let mut attempts = 0..500;
     while alarms(&a).await.ok().is_none_or(|alarms| alarms != full) {
@@ -35,8 +35,8 @@ async fn alarms_and_the_page_do_not_depend_on_the_client_port() {
         tokio::time::sleep(std::time::Duration::from_millis(50)).await;
     }
 
-    let mut page = TcpStream::connect(&a.address).expect("it listens");
-    page.write_all(b"GET /events HTTP/1.0\r\n\r\n").expect("it reads");
+    let mut page = TcpStream::connect(&a.address).expect("the member listens");
+    page.write_all(b"GET /events HTTP/1.0\r\n\r\n").expect("the member reads the request");
     let mut events = BufReader::new(page)
         .lines()
         .map_while(Result::ok)
@@ -55,7 +55,7 @@ fn the_member_list_marks_members_that_do_not_answer() {
     let lists = |expected: [bool; 3]| {
         (0..20).any(|_| {
             let list: Value =
-                serde_json::from_str(&a.prints(&["member", "list", "--json"])).expect("it is JSON");
+                serde_json::from_str(&a.prints(&["member", "list", "--json"])).expect("the text is JSON");
             (0..3).all(|member| list["members"][member]["answers"] == expected[member])
         })
     };
@@ -66,6 +66,6 @@ fn the_member_list_marks_members_that_do_not_answer() {
     assert!(lists([true, true, false]), "a paused member still accepts connections");
     drop(c);
     let (succeeds, table) = a.run(&["member", "list"]);
-    let row = |id| table.lines().find(|row| row.starts_with(id)).expect("it is listed");
+    let row = |id| table.lines().find(|row| row.starts_with(id)).expect("the table lists the member");
     assert!(succeeds && row("3 ").ends_with("(does not answer)") && !row("1 ").contains("answer"), "{table}");
 }

@@ -27,7 +27,7 @@ impl Servers {
         assert_eq!(self.0.violation(), None);
     }
 
-    /// Lets tenths of a second pass.
+    /// Advances the time by tenths of a second.
     pub(super) fn pass(&mut self, steps: u64) {
         (0..steps).for_each(|_| self.on_all(|id| Action::Elapse(id, STEP)));
     }

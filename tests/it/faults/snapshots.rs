@@ -17,8 +17,9 @@ fn failures(member: &Member, operation: &str) -> u64 {
 }
 
 fn snapshot_file(directory: &Path) -> PathBuf {
-    let paths =
-        fs::read_dir(directory).expect("it exists").map(|entry| entry.expect("it is readable").path());
+    let paths = fs::read_dir(directory)
+        .expect("the directory exists")
+        .map(|entry| entry.expect("the directory is readable").path());
     paths.filter(|path| path.to_string_lossy().contains("/snapshot-0")).max().expect("there is a snapshot")
 }
 
@@ -34,8 +35,8 @@ fn purged_majority(cluster: &Cluster) -> [Member; 2] {
 }
 
 fn has_caught_up(member: &Member) -> bool {
-    let (succeeded, said) = member.run(&["get", "key 2", "--serializable"]);
-    succeeded && said.len() > 1_000_000
+    let (succeeded, output) = member.run(&["get", "key 2", "--serializable"]);
+    succeeded && output.len() > 1_000_000
 }
 
 /// No client writes after the damage, so the leader has nothing new to take a snapshot of.
@@ -58,8 +59,8 @@ fn a_leader_replaces_its_snapshot(name: &str, damage: fn(&Path), reason: &str) {
 #[test]
 fn a_snapshot_with_a_flipped_bit_is_replaced() {
     let flip = |path: &Path| {
-        let file = OpenOptions::new().write(true).open(path).expect("it exists");
-        file.write_all_at(b"w", 2_500_000).expect("it is writable");
+        let file = OpenOptions::new().write(true).open(path).expect("the file exists");
+        file.write_all_at(b"w", 2_500_000).expect("the file is writable");
     };
     a_leader_replaces_its_snapshot("snapshot-flipped", flip, "checksum");
 }
@@ -68,8 +69,8 @@ fn a_snapshot_with_a_flipped_bit_is_replaced() {
 #[ignore = "slow"]
 fn a_truncated_snapshot_is_replaced() {
     let truncate = |path: &Path| {
-        let file = OpenOptions::new().write(true).open(path).expect("it exists");
-        file.set_len(1_500_000).expect("it is writable");
+        let file = OpenOptions::new().write(true).open(path).expect("the file exists");
+        file.set_len(1_500_000).expect("the file is writable");
     };
     a_leader_replaces_its_snapshot("snapshot-truncated", truncate, "truncated");
 }
@@ -79,7 +80,7 @@ fn a_truncated_snapshot_is_replaced() {
 fn a_missing_snapshot_is_replaced() {
     a_leader_replaces_its_snapshot(
         "snapshot-missing",
-        |path| fs::remove_file(path).expect("it exists"),
+        |path| fs::remove_file(path).expect("the file exists"),
         "missing",
     );
 }
@@ -95,11 +96,11 @@ fn a_lost_snapshot_is_written_again_before_any_peer_needs_it() {
     member.put_large("key 2");
     assert!(defragment(&member).status.success());
     let path = snapshot_file(&directory);
-    let bytes = fs::read(&path).expect("it exists");
+    let bytes = fs::read(&path).expect("the file exists");
     let losses: [fn(&Path) -> std::io::Result<()>; 2] =
         [|path| fs::remove_file(path), |path| fs::write(path, "")];
     for lose in losses {
-        lose(&path).expect("it exists");
+        lose(&path).expect("the file exists");
         poll(SELDOM, "the file is back", || fs::read(&path).is_ok_and(|found| found == bytes));
     }
     member.await_log("is missing");
@@ -116,7 +117,7 @@ fn a_member_that_cannot_store_a_snapshot_says_so_and_recovers() {
     }
     let cluster = Cluster::new("snapshot-unstorable");
     let obstacle = cluster.directory(2).join("arriving");
-    // The member makes its directory while it has nobody to receive from.
+    // The member creates its directory while no peer can send it a snapshot.
     let mut late = cluster.start_member(2, &ALL);
     fs::create_dir(&obstacle).expect("the directory exists");
     drop(late);
@@ -129,7 +130,7 @@ fn a_member_that_cannot_store_a_snapshot_says_so_and_recovers() {
     // The member may not have published its client URL yet, so the doctor is given its address.
     poll(SELDOM, "the doctor finds it", || late.doctor().contains("failed snapshot"));
 
-    fs::remove_dir(&obstacle).expect("it exists");
+    fs::remove_dir(&obstacle).expect("the directory exists");
     poll(SELDOM, "the member catches up", || has_caught_up(&late));
     late.await_log("the snapshot transfer has succeeded");
 }
@@ -154,7 +155,7 @@ fn a_member_that_cannot_write_a_snapshot_says_so_and_recovers() {
     poll(SELDOM, "the doctor finds it", || member.doctor().contains("failed snapshot"));
     member.put_large("key");
 
-    fs::remove_dir(&obstacle).expect("it exists");
+    fs::remove_dir(&obstacle).expect("the directory exists");
     member.await_log("snapshots can be written again");
     assert!(snapshot_file(&directory).exists() && !member.get("/health").text().contains("ALARM"));
 }

@@ -9,21 +9,21 @@ use crate::kit::etcd::defragment;
 use crate::kit::programs::has;
 use crate::kit::{Member, SELDOM, Scratch, poll};
 
-/// Two log segments, a spare one, and a small snapshot.
+/// Two log segments, a preallocated one, and a small snapshot.
 const SMALL_BYTES: u64 = 52 << 20;
 
-/// So many megabytes fill more segments than that.
+/// This many megabytes need more segments than that.
 const PUTS: usize = 56;
 
 fn disk_bytes(directory: &Path) -> u64 {
-    let files = fs::read_dir(directory).expect("it exists").flatten();
+    let files = fs::read_dir(directory).expect("the directory exists").flatten();
     files.filter_map(|file| Some(file.metadata().ok()?.len())).sum()
 }
 
 /// Discards all history.
 fn compact(member: &Member) {
     let (_, output) = member.run(&["txn", "--json", "then", "get none"]);
-    let response: Value = serde_json::from_str(&output).expect("it is JSON");
+    let response: Value = serde_json::from_str(&output).expect("the text is JSON");
     let (succeeded, output) = member.run(&["compact", &response["revision"].to_string()]);
     assert!(succeeded, "{output}");
 }

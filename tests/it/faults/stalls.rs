@@ -38,7 +38,7 @@ struct Switch(Mutex<Option<Fault>>, Condvar);
 
 impl Switch {
     fn set(&self, fault: Option<Fault>) {
-        *self.0.lock().expect("it is not poisoned") = fault;
+        *self.0.lock().expect("the lock is not poisoned") = fault;
         self.1.notify_all();
     }
 }
@@ -89,8 +89,8 @@ impl<F: DiskFile> DiskFile for Faulty<F> {
             Some(Fault::HangExcept(prefix)) => !self.2.starts_with(prefix),
             _ => false,
         };
-        let fault = self.1.0.lock().expect("it is not poisoned");
-        let fault = *self.1.1.wait_while(fault, hangs).expect("it is not poisoned");
+        let fault = self.1.0.lock().expect("the lock is not poisoned");
+        let fault = *self.1.1.wait_while(fault, hangs).expect("the lock is not poisoned");
         match fault {
             Some(Fault::Full(prefix)) if self.2.starts_with(prefix) => Err(io::ErrorKind::StorageFull.into()),
             _ => self.0.write_at(offset, bytes),
@@ -118,21 +118,24 @@ impl Member {
         let settings = settings(id, Duration::from_secs(2), "unused".into(), addresses);
         let switch = Arc::new(Switch::default());
         let disk = Faulty(SimulatedDisk::new(), switch.clone(), String::new());
-        let server = Server::<Raft>::start_on(disk, &settings, transport).await.expect("it starts");
+        let server = Server::<Raft>::start_on(disk, &settings, transport).await.expect("the member starts");
         let client = server.client.clone();
         let log = Arc::new(Mutex::new(String::new()));
         let lines = log.clone();
         tokio::spawn(
-            server.run(move |_, line| lines.lock().expect("it is not poisoned").push_str(line), pending()),
+            server.run(
+                move |_, line| lines.lock().expect("the lock is not poisoned").push_str(line),
+                pending(),
+            ),
         );
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
-        let address = listener.local_addr().expect("it is bound");
+        let address = listener.local_addr().expect("the socket is bound");
         tokio::spawn(api::serve(listener, Port::default(), Arc::new(Api::new(client.clone(), 7))));
         Member { client, switch, log, address }
     }
 
     fn leads(&self) -> bool {
-        let status = self.client.standing();
+        let status = self.client.raft_status();
         status.leader == Some(status.id)
     }
 
@@ -141,10 +144,13 @@ impl Member {
     }
 
     async fn get(&self, path: &str) -> String {
-        let mut stream = TcpStream::connect(self.address).await.expect("it listens");
+        let mut stream = TcpStream::connect(self.address).await.expect("the member listens");
         let mut page = String::new();
-        stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).await.expect("it reads");
-        stream.read_to_string(&mut page).await.expect("it answers");
+        stream
+            .write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())
+            .await
+            .expect("the member reads the request");
+        stream.read_to_string(&mut page).await.expect("the member responds");
         page
     }
 }
@@ -181,7 +187,7 @@ async fn a_leader_with_a_stalled_thread_resigns_and_fails_its_probes_until_it_re
         for probe in ["/livez", "/readyz", "/health"] {
             assert!(stalled.get(probe).await.starts_with("HTTP/1.0 503"), "{probe}");
         }
-        assert!(stalled.log.lock().expect("it is not poisoned").contains(&message));
+        assert!(stalled.log.lock().expect("the lock is not poisoned").contains(&message));
         stalled.switch.set(None);
         eventually_async("recovery", async || {
             stalled.get("/livez").await.ends_with("ok\n") && stalled.put().await.is_ok()
@@ -196,7 +202,7 @@ async fn tcp() -> (Vec<String>, Vec<Tcp>) {
     let mut transports = Vec::new();
     for _ in 0..3 {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
-        addresses.push(listener.local_addr().expect("it is bound").to_string());
+        addresses.push(listener.local_addr().expect("the socket is bound").to_string());
         transports.push(Tcp::new(listener, Links::default()));
     }
     (addresses, transports)
@@ -215,7 +221,7 @@ async fn writes_to_other_files_do_not_hide_a_hung_log() {
     hung.switch.set(Some(Fault::HangExcept("told")));
     let is_reported = async || {
         other.put().await.ok();
-        let log = hung.log.lock().expect("it is not poisoned");
+        let log = hung.log.lock().expect("the lock is not poisoned");
         log.rfind("the log thread has made no progress")
             > log.rfind("the log thread is making progress again")
     };
@@ -257,7 +263,8 @@ async fn a_healthy_voter_cannot_be_removed_while_another_cannot_append() {
         .await;
         // The leader hears of a full disk with the next heartbeat.
         sleep(Duration::from_secs(1)).await;
-        let remove = async |member: &Member| leader.client.remove_member(member.client.standing().id).await;
+        let remove =
+            async |member: &Member| leader.client.remove_member(member.client.raft_status().id).await;
         let mut outcome = Ok(());
         eventually_async("a decision", async || {
             outcome = remove(healthy).await;
@@ -280,7 +287,7 @@ async fn writes_are_refused_while_most_disks_are_full() {
     members[1..].iter().for_each(|member| member.switch.set(Some(Fault::Full("spare"))));
     let refused = Err(Failure::Refused(Refusal::NoRoom));
     eventually_async("a refusal", async || members[0].put().await == refused).await;
-    assert!(members[0].client.has_room());
+    assert!(members[0].client.has_space());
     members[1].switch.set(None);
     eventually_async("a write with two free disks", async || members[0].put().await.is_ok()).await;
 }

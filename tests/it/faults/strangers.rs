@@ -24,7 +24,7 @@ fn a_recycled_address_stops_no_member_of_either_cluster() {
     second.ports[2].peer = first.ports[2].peer;
     let other_c = second.start_member(2, &[0, 1, 2]);
     a.await_log("a member of another cluster is there");
-    // A start asks the stranger too.
+    // A starting member also contacts the member of the other cluster.
     b.stop();
     let b = first.start_member(1, &[0, 1, 2]);
     for (member, owner) in [(&a, "first"), (&b, "first"), (&other_c, "second")] {
@@ -32,7 +32,7 @@ fn a_recycled_address_stops_no_member_of_either_cluster() {
     }
 }
 
-/// Release 0.1.0 does not recognize a stranger. It answers "refused" (2) or "removed" (3).
+/// Release 0.1.0 does not recognize a member of another cluster. It answers "refused" (2) or "removed" (3).
 #[test]
 fn refusals_of_an_older_stranger_stop_no_member_that_has_a_quorum() {
     let cluster = Cluster::new("old-stranger");
@@ -41,8 +41,8 @@ fn refusals_of_an_older_stranger_stop_no_member_that_has_a_quorum() {
     let listener = TcpListener::bind(("127.0.0.1", cluster.ports[2].peer)).expect("the port is free again");
     for (kind, stream) in [2, 3].repeat(4).into_iter().zip(listener.incoming()) {
         let mut stream = stream.expect("a member connects");
-        assert!(stream.read(&mut [0; 4096]).expect("it sends a handshake") > 0);
-        stream.write_all(&[kind, 0, 0, 0, 0]).expect("it waits for the verdict");
+        assert!(stream.read(&mut [0; 4096]).expect("the member sends a handshake") > 0);
+        stream.write_all(&[kind, 0, 0, 0, 0]).expect("the member waits for the verdict");
     }
     a.put("owner", "after");
     b.put("owner", "after");

@@ -86,5 +86,5 @@ fn impossible_thread_counts_are_refused_before_anything_is_written() {
         let log = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.code() == Some(code) && log.contains(reason), "{}: {log}", output.status);
     }
-    assert_eq!(fs::read_dir(scratch.path()).expect("it exists").count(), 0);
+    assert_eq!(fs::read_dir(scratch.path()).expect("the directory exists").count(), 0);
 }

@@ -28,7 +28,7 @@ impl Browser {
             return None;
         }
         let mut driver = Guard::spawn(program("chromedriver").arg("--port=0").stdout(Stdio::piped()));
-        let output = BufReader::new(driver.0.stdout.take().expect("it is piped"));
+        let output = BufReader::new(driver.0.stdout.take().expect("the output is piped"));
         // "ChromeDriver was started successfully on port 40001."
         let port = output.lines().map_while(Result::ok).find_map(|line| {
             let (_, port) = line.split_once("successfully on port ")?;
@@ -52,10 +52,12 @@ impl Browser {
             "goog:chromeOptions": { "args": arguments },
             "timeouts": { "script": PATIENCE.as_millis() },
         } } });
-        let (status, body) = ask_driver(port, "POST /session", &wanted.to_string()).expect("it answers");
+        let (status, body) =
+            ask_driver(port, "POST /session", &wanted.to_string()).expect("the driver responds");
         assert_eq!(status, 200, "{body}");
-        let answer: Value = serde_json::from_str(&body).expect("JSON");
-        let session = answer["value"]["sessionId"].as_str().expect("a session").to_owned();
+        let answer: Value = serde_json::from_str(&body).expect("the text is JSON");
+        let session =
+            answer["value"]["sessionId"].as_str().expect("the response has a session id").to_owned();
         Some(Browser { _driver: driver, port, session })
     }
 
@@ -67,7 +69,7 @@ impl Browser {
         if status != 200 {
             return Err(format!("{what}: {answer}"));
         }
-        Ok(serde_json::from_str::<Value>(&answer).expect("JSON")["value"].take())
+        Ok(serde_json::from_str::<Value>(&answer).expect("the text is JSON")["value"].take())
     }
 
     /// Sends a WebDriver command that must succeed, and returns its value.
@@ -108,8 +110,10 @@ impl Browser {
     /// Clicks the first element that an XPath selects.
     pub(crate) fn click(&self, xpath: &str) {
         let found = self.call("POST", "element", &json!({ "using": "xpath", "value": xpath }));
-        let element =
-            found.as_object().and_then(|object| object.values().next()?.as_str()).expect("an element");
+        let element = found
+            .as_object()
+            .and_then(|object| object.values().next()?.as_str())
+            .expect("the response has an element");
         self.call("POST", &format!("element/{element}/click"), &json!({}));
     }
 
@@ -122,8 +126,10 @@ impl Browser {
         let file = fs::File::create(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
         let decoder = program("base64").arg("--decode").stdin(Stdio::piped()).stdout(file).spawn();
         let mut decoder = decoder.unwrap_or_else(|error| panic!("base64: {error}"));
-        let mut input = decoder.stdin.take().expect("it is piped");
-        input.write_all(picture.as_str().expect("it is text").as_bytes()).expect("it is read");
+        let mut input = decoder.stdin.take().expect("the input is piped");
+        input
+            .write_all(picture.as_str().expect("the value is a string").as_bytes())
+            .expect("the program reads its input");
         drop(input);
         assert!(decoder.wait().is_ok_and(|status| status.success()));
     }

@@ -40,10 +40,10 @@ thread_local! {
 pub(crate) fn quietly<T>(body: impl FnOnce() -> T) -> T {
     static HOOK: std::sync::Once = std::sync::Once::new();
     HOOK.call_once(|| {
-        let loud = std::panic::take_hook();
+        let previous_hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |info| {
             if !IS_QUIET.get() {
-                loud(info);
+                previous_hook(info);
             }
         }));
     });

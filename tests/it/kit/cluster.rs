@@ -12,7 +12,7 @@ use super::{Dkv, Guard, Member, Scratch, TIMEOUT, free_address, free_port, parse
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
-/// Flags for a member that is to be refused. Before it takes part, it waits one election timeout for busy peers.
+/// Flags for a member that must be refused. A starting member waits one election timeout for busy peers to respond.
 pub(crate) const LONG_ELECTION: [&str; 2] = ["--election-timeout", "30000"];
 
 /// The flag `--initial-cluster` for members with these names and peer ports.
@@ -60,8 +60,8 @@ impl Cluster {
 
     /// Starts a member that can reach only the members in `reaches`. The error is its log.
     ///
-    /// If `reaches` is empty, the others cannot reach this member either. All founders need the same addresses, so a
-    /// member can leave out others only at a restart.
+    /// If `reaches` is empty, the others cannot reach this member either. All initial members need the same addresses,
+    /// so a member can leave out others only at a restart.
     pub(crate) fn try_start_member(
         &self,
         member: usize,
@@ -89,7 +89,7 @@ impl Cluster {
         self.try_start_member(member, reaches, &[]).unwrap_or_else(|log| panic!("{log}"))
     }
 
-    /// Returns the log of a member that must refuse to start, because a peer remembers more of it than it does.
+    /// Returns the log of a member that must refuse to start, because a peer knows that its data directory is stale.
     pub(crate) fn refusal(&self, member: usize, reaches: &[usize]) -> String {
         self.try_start_member(member, reaches, &LONG_ELECTION).err().expect("the member refuses to start")
     }

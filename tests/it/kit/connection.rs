@@ -89,7 +89,7 @@ impl Connection {
         let deadline = Instant::now() + TIMEOUT;
         loop {
             match self.call::<PutResponse>("/etcdserverpb.KV/Put", request.clone()).await {
-                Ok(response) => return response.header.expect("it has a header").revision,
+                Ok(response) => return response.header.expect("the response has a header").revision,
                 Err(status) => {
                     assert!(status.code() == Code::Unavailable && Instant::now() < deadline, "{status}")
                 }

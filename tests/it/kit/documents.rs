@@ -18,7 +18,10 @@ pub(crate) fn dump(document: &str, name: &str) -> Vec<u8> {
         let (offset, row) = line.split_once("  ").expect("an offset, two spaces, bytes");
         assert_eq!(usize::from_str_radix(offset, 16), Ok(bytes.len()), "{line}");
         let row = row.split('|').next().unwrap_or_default();
-        bytes.extend(row.split_whitespace().map(|byte| u8::from_str_radix(byte, 16).expect("a byte")));
+        bytes.extend(
+            row.split_whitespace()
+                .map(|byte| u8::from_str_radix(byte, 16).expect("the text is a hexadecimal byte")),
+        );
     }
     bytes
 }

@@ -37,5 +37,5 @@ pub(crate) fn comparable_etcd() -> Option<Version> {
 /// Runs `etcdctl defrag`. The test must have asked for `etcdctl`.
 pub(crate) fn defragment(member: &Member) -> Output {
     let arguments = ["--command-timeout=120s", "--endpoints", &member.address, "defrag"];
-    program("etcdctl").env("ETCDCTL_API", "3").args(arguments).output().expect("it runs")
+    program("etcdctl").env("ETCDCTL_API", "3").args(arguments).output().expect("the program starts")
 }

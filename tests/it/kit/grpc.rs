@@ -17,7 +17,7 @@ use tonic_prost::ProstCodec;
 use super::Member;
 
 impl Member {
-    /// A new connection. A reply that nobody reads stalls after 64 KiB.
+    /// A new connection. An unread reply stalls after 64 KiB.
     pub(crate) async fn connect(&self) -> Channel {
         let endpoint = Endpoint::from_shared(format!("http://{}", self.address)).expect("the URL is valid");
         let endpoint = endpoint.initial_stream_window_size(64 << 10).initial_connection_window_size(1 << 30);
@@ -30,9 +30,10 @@ impl Member {
         method: &'static str,
         request: impl IntoRequest<I>,
     ) -> Result<Streaming<O>, Status> {
-        let endpoint = Endpoint::from_shared(format!("http://{}", self.address)).expect("it is an address");
+        let endpoint =
+            Endpoint::from_shared(format!("http://{}", self.address)).expect("the address is valid");
         let mut client = Grpc::new(endpoint.connect().await.expect("the member listens"));
-        client.ready().await.expect("it is connected");
+        client.ready().await.expect("the connection is open");
         let method = PathAndQuery::from_static(method);
         let codec = ProstCodec::<I, O>::default();
         Ok(client.server_streaming(request.into_request(), method, codec).await?.into_inner())
@@ -52,7 +53,7 @@ impl Member {
 pub(crate) async fn prepare(channel: Channel, path: &str) -> Result<(Grpc<Channel>, PathAndQuery), Status> {
     let mut client = Grpc::new(channel).max_decoding_message_size(usize::MAX);
     client.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
-    Ok((client, PathAndQuery::try_from(path).expect("it is a path")))
+    Ok((client, PathAndQuery::try_from(path).expect("the path is valid")))
 }
 
 /// Calls a method of the KV service.

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use dkv::kv::{Command, Op, Put};
-use dkv::node::Pace;
+use dkv::node::Timeouts;
 use dkv::node::member::Identity;
-use dkv::node::notes::Note;
+use dkv::node::notes::Metadata;
 use dkv::node::server::Settings;
 use dkv::raft::NodeId;
 use dkv::replica::SnapshotPolicy;
@@ -20,21 +20,26 @@ const HEARTBEAT: Duration = Duration::from_millis(20);
 /// A short timeout for requests, after which a test sends the next one.
 pub(crate) const IMPATIENT: Duration = Duration::from_millis(500);
 
-/// The settings of the founder `id`, whose requests time out after `patience`.
-pub(crate) fn settings(id: u64, patience: Duration, directory: PathBuf, addresses: &[String]) -> Settings {
-    let found_at = |address: &String| Note {
+/// The settings of the initial member `id`, whose requests time out after `request_timeout`.
+pub(crate) fn settings(
+    id: u64,
+    request_timeout: Duration,
+    directory: PathBuf,
+    addresses: &[String],
+) -> Settings {
+    let metadata = |address: &String| Metadata {
         told: address.clone(),
         peer_urls: vec![address.clone()],
-        ..Note::default()
+        ..Metadata::default()
     };
     Settings {
         identity: Identity { cluster: 7, member: NodeId(id) },
-        members: (0..).map(NodeId).zip(addresses.iter().map(found_at)).collect(),
+        members: (0..).map(NodeId).zip(addresses.iter().map(metadata)).collect(),
         is_founder: true,
-        note: found_at(&addresses[id as usize]),
+        note: metadata(&addresses[id as usize]),
         addresses: BTreeMap::new(),
         directory,
-        pace: Pace { patience, ..Pace::new(HEARTBEAT, 10 * HEARTBEAT) },
+        pace: Timeouts { patience: request_timeout, ..Timeouts::new(HEARTBEAT, 10 * HEARTBEAT) },
         // The log is short, so a member that was cut off needs a snapshot.
         snapshots: SnapshotPolicy { every_entries: 50, keep_entries: 5, ..SnapshotPolicy::default() },
         // Segments are small, so a log has several.

@@ -27,8 +27,9 @@ pub(crate) fn write_committed(path: &Path, log: u64, EntryId { term, index }: En
 
 /// The file and the offset of each batch in a log.
 pub(crate) fn batches(path: &Path) -> Vec<(PathBuf, usize)> {
-    let disk = Directory::look_at(path).expect("it is there");
+    let disk = Directory::look_at(path).expect("the directory exists");
     let mut batches = Vec::new();
-    inspect(&disk, |batch| batches.push((path.join(batch.file), batch.offset_bytes))).expect("it is sound");
+    inspect(&disk, |batch| batches.push((path.join(batch.file), batch.offset_bytes)))
+        .expect("the log is valid");
     batches
 }

@@ -280,7 +280,7 @@ impl Member {
 async fn await_value(name: &str, read: impl Fn() -> Option<u64>, is_reached: impl Fn(u64) -> bool) {
     super::eventually_async(name, async || match read() {
         Some(value) if is_reached(value) => Ok(()),
-        value => Err(format!("it stays at {value:?}")),
+        value => Err(format!("the value stays at {value:?}")),
     })
     .await;
 }

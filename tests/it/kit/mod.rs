@@ -1,4 +1,4 @@
-//! What the integration tests share. A test imports from here, and never from another test.
+//! The shared code of the integration tests. A test imports from here, and never from another test.
 //!
 //! | a test needs | it uses |
 //! |---|---|

@@ -40,7 +40,7 @@ pub(crate) fn three_ports() -> [u16; 3] {
     [(); 3].map(|()| free_port())
 }
 
-/// Starts the founders `a`, `b` and `c` with the flags for each name.
+/// Starts the initial members `a`, `b` and `c` with the flags for each name.
 pub(crate) fn trio(dkv: &Dkv, ports: [u16; 3], flags: impl Fn(&str) -> String) -> [Peer; 3] {
     let members = [("a", ports[0]), ("b", ports[1]), ("c", ports[2])];
     let cluster = initial_cluster(&members);
@@ -62,7 +62,10 @@ impl Peer {
 
     /// The entries of `dkv member list`.
     pub(crate) fn members(&self, dkv: &Dkv) -> Vec<Value> {
-        parse(&self.ask(dkv, "member list --json"))["members"].as_array().expect("it lists members").clone()
+        parse(&self.ask(dkv, "member list --json"))["members"]
+            .as_array()
+            .expect("the document has members")
+            .clone()
     }
 
     /// Waits until the members have these roles and states, in alphabetical order.

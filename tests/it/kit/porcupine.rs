@@ -24,11 +24,11 @@ pub(crate) struct Stores;
 /// A call, and its response if it returned.
 pub(crate) type Asked = (Call, Option<Return>);
 
-fn fits(store: &Store, asked: &Asked, fits: impl Fn(&Return, &Return) -> bool) -> (bool, Store) {
-    let (call, told) = asked;
+fn fits(store: &Store, operation: &Asked, fits: impl Fn(&Return, &Return) -> bool) -> (bool, Store) {
+    let (call, response) = operation;
     let mut next = store.clone();
-    let would = next.apply(call, told.as_ref().is_some_and(|told| told.revision.is_none()));
-    (told.as_ref().is_none_or(|told| fits(told, &would)), next)
+    let expected = next.apply(call, response.as_ref().is_some_and(|response| response.revision.is_none()));
+    (response.as_ref().is_none_or(|response| fits(response, &expected)), next)
 }
 
 impl Model for Values {
@@ -51,8 +51,8 @@ impl Model for Values {
         Store::default()
     }
 
-    fn step(store: &Store, asked: &Asked) -> (bool, Store) {
-        let (fits, mut next) = fits(store, asked, values_fit);
+    fn step(store: &Store, operation: &Asked) -> (bool, Store) {
+        let (fits, mut next) = fits(store, operation, values_fit);
         // Only values count, so states that differ only in revisions are equal.
         next.revision = 1;
         next.keys.values_mut().for_each(|record| *record = (record.0.clone(), 1, 1, 1));
@@ -69,8 +69,8 @@ impl Model for Stores {
         Store::default()
     }
 
-    fn step(store: &Store, asked: &Asked) -> (bool, Store) {
-        fits(store, asked, |told, would| told == would)
+    fn step(store: &Store, operation: &Asked) -> (bool, Store) {
+        fits(store, operation, |response, expected| response == expected)
     }
 }
 
@@ -80,15 +80,15 @@ pub(crate) fn for_porcupine<M: Model<Op = Asked>>(history: &[Operation]) -> Vec<
         history.iter().filter_map(|operation| operation.returned.as_ref()).map(|(time, _)| *time).max();
     let last = last.unwrap_or(0).max(history.last().map_or(0, |operation| operation.invoked));
     let operations = history.iter().enumerate().map(|(at, operation)| {
-        let (time, told) = match &operation.returned {
-            Some((time, told)) => (*time, Some(told.clone())),
+        let (time, response) = match &operation.returned {
+            Some((time, response)) => (*time, Some(response.clone())),
             None => (last + 1 + at as u64, None),
         };
         porcupine_rs::Operation {
             client_id: None,
             call_time: operation.invoked as i64,
             return_time: time as i64,
-            op: (operation.call.clone(), told),
+            op: (operation.call.clone(), response),
             metadata: None,
         }
     });
@@ -113,46 +113,47 @@ impl Model for Numbered {
     }
 
     fn step(store: &Store, op: &Self::Op) -> (bool, Store) {
-        let (asked, unowned) = op;
-        let (revisions, last) = &**unowned;
-        if asked.1.is_none() && !revisions.contains(&(store.revision + 1)) {
+        let (operation, unclaimed) = op;
+        let (revisions, last) = &**unclaimed;
+        if operation.1.is_none() && !revisions.contains(&(store.revision + 1)) {
             // The pending operation has no effect, so it is ordered at the end.
             return (store.revision == *last, store.clone());
         }
-        let (fits, next) = fits(store, asked, |told, would| told == would);
-        (fits && (asked.1.is_some() || next.revision > store.revision), next)
+        let (fits, next) = fits(store, operation, |response, expected| response == expected);
+        (fits && (operation.1.is_some() || next.revision > store.revision), next)
     }
 }
 
 /// The time limit of a search. Each pending operation can double the number of orders to try.
-const PATIENCE: Duration = Duration::from_secs(30);
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Whether Porcupine finds that no order of these operations explains their responses, including the revisions.
 ///
 /// Every response must have a revision, and every delete must follow a read of its key in the same operation.
 pub(crate) fn porcupine_refuses(history: &[Operation]) -> bool {
-    let told =
+    let responses =
         || history.iter().filter_map(|operation| Some((&operation.call, &operation.returned.as_ref()?.1)));
-    let changes = |(call, told): &(&Call, &Return)| {
-        call.steps(told.succeeded).any(|step| match step {
+    let changes = |(call, response): &(&Call, &Return)| {
+        call.steps(response.succeeded).any(|step| match step {
             Doing::Put(..) => true,
-            Doing::Delete(key) => told.found.iter().any(|(of, found)| of == key && found.is_some()),
+            Doing::Delete(key) => response.found.iter().any(|(of, found)| of == key && found.is_some()),
             Doing::Get(_) => false,
         })
     };
-    let owned: BTreeSet<_> = told().filter(changes).filter_map(|(_, told)| told.revision).collect();
-    let last = told().filter_map(|(_, told)| told.revision).max().unwrap_or(1);
-    let left = Arc::new(((2..=last).filter(|revision| !owned.contains(revision)).collect(), last));
+    let claimed: BTreeSet<_> =
+        responses().filter(changes).filter_map(|(_, response)| response.revision).collect();
+    let last = responses().filter_map(|(_, response)| response.revision).max().unwrap_or(1);
+    let unclaimed = Arc::new(((2..=last).filter(|revision| !claimed.contains(revision)).collect(), last));
     let operations = for_porcupine::<Stores>(history).into_iter().map(|operation| porcupine_rs::Operation {
         client_id: None,
         call_time: operation.call_time,
         return_time: operation.return_time,
-        op: (operation.op, Arc::clone(&left)),
+        op: (operation.op, Arc::clone(&unclaimed)),
         metadata: None,
     });
-    let found = check_operations_timeout::<Numbered>(&operations.collect::<Vec<_>>(), PATIENCE);
+    let found = check_operations_timeout::<Numbered>(&operations.collect::<Vec<_>>(), SEARCH_TIMEOUT);
     if found == CheckResult::Unknown {
-        eprintln!("Porcupine has neither found an order nor shown that there is none, in {PATIENCE:?}");
+        eprintln!("Porcupine reached no verdict within {SEARCH_TIMEOUT:?}");
     }
     found == CheckResult::Illegal
 }

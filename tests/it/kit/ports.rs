@@ -28,7 +28,7 @@ pub(crate) fn free_port() -> u16 {
     free_ports(4)
 }
 
-/// A value for `dkv up --ports`, with room for ten members.
+/// A value for `dkv up --ports`, with enough ports for ten members.
 pub(crate) fn cluster_ports() -> u16 {
     free_ports(100)
 }

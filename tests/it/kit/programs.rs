@@ -72,11 +72,11 @@ fn is_on_path(name: &str) -> bool {
 /// Whether a program is on the [`search_path`]. Skips the test if it is not.
 pub(crate) fn has(name: &str) -> bool {
     ASKED.with_borrow_mut(|asked| asked.insert(name.to_owned()));
-    let is_there = is_on_path(name);
-    if !is_there {
+    let is_installed = is_on_path(name);
+    if !is_installed {
         skip(&format!("needs `{name}`: run .ci/install"));
     }
-    is_there
+    is_installed
 }
 
 /// Like [`has`], for several programs.

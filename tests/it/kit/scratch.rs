@@ -68,7 +68,7 @@ pub(crate) fn read_files(path: &Path) -> Vec<(String, Vec<u8>)> {
     let mut files: Vec<_> = entries
         .map(|entry| entry.unwrap_or_else(|error| panic!("{error}")).path())
         .map(|path| {
-            let name = path.file_name().expect("it has one").to_string_lossy().into_owned();
+            let name = path.file_name().expect("the path has a file name").to_string_lossy().into_owned();
             (name, fs::read(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display())))
         })
         .collect();

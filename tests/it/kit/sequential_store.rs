@@ -32,7 +32,8 @@ impl From<&Start> for Store {
 
 impl Store {
     pub(crate) fn start(&self) -> Start {
-        let keys = self.keys.keys().map(|key| (key.clone(), self.found(key).expect("it is there"))).collect();
+        let keys =
+            self.keys.keys().map(|key| (key.clone(), self.found(key).expect("the key exists"))).collect();
         Start { revision: self.revision, keys }
     }
 
@@ -68,11 +69,11 @@ impl Store {
 }
 
 /// Whether a recorded response equals the store's, apart from revisions.
-pub(crate) fn values_fit(told: &Return, would: &Return) -> bool {
+pub(crate) fn values_fit(response: &Return, expected: &Return) -> bool {
     let values = |answer: &Return| -> Vec<Option<Bytes>> {
         answer.found.iter().map(|(_, found)| found.as_ref().map(|found| found.value.clone())).collect()
     };
-    told.succeeded == would.succeeded && values(told) == values(would)
+    response.succeeded == expected.succeeded && values(response) == values(expected)
 }
 
 /// Whether some order explains the responses, as `fits` compares them. The order has every operation that returned, and
@@ -102,9 +103,9 @@ fn is_explained_without(
             continue;
         }
         let mut next = store.clone();
-        let told = returned.as_ref().map(|(_, answer)| answer);
-        let would = next.apply(call, told.is_some_and(|answer| answer.revision.is_none()));
-        if told.is_some_and(|told| !fits(told, &would)) {
+        let response = returned.as_ref().map(|(_, answer)| answer);
+        let expected = next.apply(call, response.is_some_and(|answer| answer.revision.is_none()));
+        if response.is_some_and(|response| !fits(response, &expected)) {
             continue;
         }
         done[at] = true;

@@ -17,15 +17,15 @@ impl SmallDisk {
         }
         // Several tests have one at the same time.
         static NUMBER: AtomicU32 = AtomicU32::new(0);
-        let place = Scratch::new(&format!("small-{}", NUMBER.fetch_add(1, Ordering::Relaxed)));
+        let mount_point = Scratch::new(&format!("small-{}", NUMBER.fetch_add(1, Ordering::Relaxed)));
         let size = format!("size={megabytes}m");
         let mut mount = program("mount");
-        let mounted = mount.args(["-t", "tmpfs", "-o", &size, "dkv-test"]).arg(place.path()).output();
+        let mounted = mount.args(["-t", "tmpfs", "-o", &size, "dkv-test"]).arg(mount_point.path()).output();
         if !mounted.expect("mount runs").status.success() {
             skip("needs root, to mount a small disk");
             return None;
         }
-        Some(SmallDisk(place))
+        Some(SmallDisk(mount_point))
     }
 
     pub(crate) fn path(&self) -> &Path {

@@ -61,7 +61,7 @@ impl Up {
         let mut up = dkv(&["up", "--ports", &port.to_string(), "--data"]);
         up.arg(data).args(arguments);
         let mut program = up.stdout(Stdio::piped()).spawn().unwrap_or_else(|error| panic!("dkv up: {error}"));
-        let output = BufReader::new(program.stdout.take().expect("it is piped"));
+        let output = BufReader::new(program.stdout.take().expect("the output is piped"));
         (program, output)
     }
 
@@ -117,8 +117,8 @@ impl Up {
     pub(crate) fn started(&mut self) -> Started {
         let line = self.line(|line| line.contains(" serves clients on "));
         let mut words = line.split_whitespace();
-        let name = words.next().expect("its name comes first").to_owned();
-        Started { name, process: words.next_back().expect("its process comes last").to_owned() }
+        let name = words.next().expect("the line starts with the name").to_owned();
+        Started { name, process: words.next_back().expect("the line ends with the process id").to_owned() }
     }
 
     /// Runs a client command that must succeed, and returns its output.

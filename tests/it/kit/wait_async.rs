@@ -1,4 +1,4 @@
-//! Waiting in an asynchronous test. This is apart from `wait`, which the models' tests compile without tokio.
+//! Waiting in an asynchronous test. This is separate from `wait`, which the models' tests compile without tokio.
 
 use tokio::time::{Instant, sleep, timeout};
 

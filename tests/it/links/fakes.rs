@@ -28,9 +28,10 @@ pub(super) struct Listener {
 fn listen<F: Future<Output: Send> + Send + 'static>(
     serve: impl Fn(TcpStream) -> F + Send + 'static,
 ) -> Listener {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("it starts");
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().expect("the runtime starts");
     let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).expect("loopback has free ports");
-    let url = format!("http://{}", listener.local_addr().expect("it is bound"));
+    let url = format!("http://{}", listener.local_addr().expect("the socket is bound"));
     runtime.spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             tokio::spawn(serve(stream));
@@ -68,7 +69,7 @@ async fn forward(mut client: TcpStream, target: String, is_cut: Arc<AtomicBool>)
     }
 }
 
-/// A cluster without keys, whose clock is ahead by so many seconds. With `None` it lacks the service, as etcd does.
+/// A cluster without keys, whose clock is ahead by the given seconds. With `None` it lacks the service, as etcd does.
 pub(super) fn cluster(skew_seconds: Option<Arc<AtomicI64>>) -> Listener {
     listen(move |stream| {
         let skew_seconds = skew_seconds.clone();
@@ -95,9 +96,9 @@ async fn answer(request: Request<Incoming>, skew_seconds: Option<i64>) -> Result
     let mut message = if is_hello {
         7u64.encode_to_vec()
     } else {
-        let pull: Vec<u8> = Message::decode(&body[5..]).expect("it is a request");
+        let pull: Vec<u8> = Message::decode(&body[5..]).expect("the message decodes");
         let mut batch: Batch = from_bytes(&[0; Batch::MIN_BYTES]).expect("zeros are an empty batch");
-        batch.pull = from_bytes(&pull).expect("it is a pull");
+        batch.pull = from_bytes(&pull).expect("the message decodes");
         batch.clock = clock;
         to_bytes(&batch).encode_to_vec()
     };

@@ -11,7 +11,7 @@ const LAST_SUCCESS: &str = "dkv_backup_last_success_timestamp_seconds";
 
 fn files(directory: &Path) -> BTreeSet<String> {
     let entries = fs::read_dir(directory.join("backups")).into_iter().flatten().flatten();
-    let names = entries.map(|entry| entry.file_name().into_string().expect("it is text"));
+    let names = entries.map(|entry| entry.file_name().into_string().expect("the path is UTF-8"));
     names.filter(|name| !name.contains(".verified")).collect()
 }
 
@@ -36,9 +36,10 @@ fn a_mistaken_delete_is_undone_from_a_scheduled_backup() {
     assert!(node.metric(LAST_SUCCESS) > 1e9 && node.metric("dkv_backup_interval_seconds") == 1.0);
     node.process.kill();
 
-    let audit = fs::read_to_string(scratch.join("audit.json")).expect("it exists");
-    let delete = parse(audit.lines().find(|line| line.contains("KV/DeleteRange")).expect("it was logged"));
-    let before = delete["revision"].as_u64().expect("it is a number") - 1;
+    let audit = fs::read_to_string(scratch.join("audit.json")).expect("the file exists");
+    let delete =
+        parse(audit.lines().find(|line| line.contains("KV/DeleteRange")).expect("the request was logged"));
+    let before = delete["revision"].as_u64().expect("the value is a number") - 1;
     let line = format!(
         "snapshot restore {backup} --revision {before} --data-dir restored --initial-cluster-token new"
     );
@@ -68,7 +69,7 @@ fn only_older_backups_of_the_same_cluster_are_pruned() {
     let twin = Node::start(scratch.path(), "twin", "--backup-to backups", &[]);
     let foreign = await_backup(&twin, "backups", 1, &[]);
     let copy = format!("{foreign}.keep");
-    fs::copy(scratch.join(&foreign), scratch.join(&copy)).expect("it exists");
+    fs::copy(scratch.join(&foreign), scratch.join(&copy)).expect("the file exists");
     let others = files(scratch.path());
 
     let mut node =
@@ -77,7 +78,7 @@ fn only_older_backups_of_the_same_cluster_are_pruned() {
     let old = await_backup(&node, "backups", 2, &[]);
     node.process.kill();
     fs::write(scratch.join(format!("{}.part", old.replace("-r2-", "-r9-"))), "killed")
-        .expect("it is writable");
+        .expect("the file is writable");
     node.restart();
     node.dkv("put k 2");
     let own = |files: &BTreeSet<String>| Vec::from_iter(files.difference(&others).cloned());
@@ -108,11 +109,11 @@ fn unverified_backups_displace_no_good_one() {
     // The good backup is old, and two later uploads were interrupted before their checks.
     let dated =
         |year: u32| scratch.join(format!("backups/{year}-01-01{}", &good["backups/YYYY-MM-DD".len()..]));
-    fs::rename(scratch.join(&good), dated(2001)).expect("it exists");
+    fs::rename(scratch.join(&good), dated(2001)).expect("the file exists");
     fs::rename(scratch.join(format!("{good}.verified")), dated(2001).with_extension("backup.verified"))
-        .expect("it exists");
+        .expect("the file exists");
     for year in [2000, 2002, 2003] {
-        fs::write(dated(year), "damaged").expect("it is writable");
+        fs::write(dated(year), "damaged").expect("the file is writable");
     }
     node.restart();
     await_backup(&node, "backups", 2, &[]);
@@ -129,7 +130,7 @@ fn a_failing_target_is_reported_until_it_works() {
     let doctor = || run(dkv(scratch.path()).arg("doctor").arg(format!("127.0.0.1:{}", node.port)));
     assert!(doctor().is_err_and(|findings| findings.contains("failed backup")));
     node.dkv("put k v");
-    fs::create_dir(scratch.join("volume")).expect("it is writable");
+    fs::create_dir(scratch.join("volume")).expect("the directory is writable");
     await_backup(&node, "volume/backups", 2, &[]);
     eventually("a healthy member", doctor);
 }
@@ -140,7 +141,7 @@ fn a_sharded_cluster_with_authentication_takes_backups() {
     let node =
         Node::start(scratch.path(), "data", "--shards 2 --backup-to backups --backup-interval 1s", &[]);
     for line in ["put a 1", "put b 2", "put c 3", "user add root:r", "auth enable"] {
-        node.insist(line);
+        node.retry(line);
     }
     eventually("a backup with the keys and the user", || {
         let latest =

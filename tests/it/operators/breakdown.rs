@@ -10,8 +10,9 @@ use crate::kit::{JSON, Process, Scratch, eventually, parse, try_http};
 
 /// The rows of `dkv du` as `[prefix, keys, bytes, versions, history_bytes]`, with the total first.
 fn du(node: &Node, flags: &str) -> Value {
-    let found = parse(&node.insist(&format!("du --json {flags}")));
-    let rows = [&found["total"]].into_iter().chain(found["prefixes"].as_array().expect("it is a list"));
+    let found = parse(&node.retry(&format!("du --json {flags}")));
+    let rows =
+        [&found["total"]].into_iter().chain(found["prefixes"].as_array().expect("the value is a list"));
     rows.map(|row| json!(["prefix", "keys", "bytes", "versions", "history_bytes"].map(|name| &row[name])))
         .collect()
 }
@@ -64,7 +65,7 @@ fn du_counts_each_group_of_a_sharded_cluster_once() {
     let scratch = Scratch::new("du-shards");
     // With four members, each lacks some group.
     let nodes = Node::cluster_of(scratch.path(), &["a", "b", "c", "d"], "--shards 4");
-    (10..40).for_each(|number| drop(nodes[0].insist(&format!("put /k/{number} v"))));
+    (10..40).for_each(|number| drop(nodes[0].retry(&format!("put /k/{number} v"))));
     for node in &nodes {
         let row = &du(node, "")[1];
         assert_eq!((&row[0], &row[1], &row[2]), (&json!("/k/"), &json!(30), &json!(180)));
@@ -113,7 +114,7 @@ fn top_finds_the_noisy_client_at_any_member() {
     assert_eq!(found["prefixes"][0]["name"], "/noisy/");
     assert_eq!(found["prefixes"][1]["name"], "/noisy/a/");
     assert_eq!(found["prefixes"][1]["writes"], found["total"]["writes"]);
-    assert!(nodes[0].insist("top /other/ --interval 100ms").starts_with("0.0 requests/s, 0.0 writes/s"));
+    assert!(nodes[0].retry("top /other/ --interval 100ms").starts_with("0.0 requests/s, 0.0 writes/s"));
 }
 
 #[test]

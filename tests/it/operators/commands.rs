@@ -103,14 +103,14 @@ fn users_and_roles_can_be_managed_from_start_to_end() {
 fn one_endpoint_leads_to_the_status_and_the_defragmentation_of_all_members() {
     let scratch = Scratch::new("status-cluster");
     let mut nodes = Node::cluster(scratch.path(), "--quota-backend-bytes 1048576");
-    nodes[0].insist("put k v");
+    nodes[0].retry("put k v");
     let all = eventually("three members", || {
         let all = parse(&nodes[0].attempt("status --cluster --json")?);
         if all[2]["size_bytes"].as_u64() > Some(0) { Ok(all) } else { Err(all.to_string()) }
     });
     assert_eq!([0, 1, 2].map(|at| &all[at]["name"]), ["a", "b", "c"]);
     assert_eq!(all[1]["quota_bytes"], 1 << 20);
-    assert_eq!(nodes[0].insist("defrag --cluster").matches("defragmented ").count(), 3);
+    assert_eq!(nodes[0].retry("defrag --cluster").matches("defragmented ").count(), 3);
 
     nodes[2].process.kill();
     let table = nodes[0].attempt("status --cluster").expect_err("a member is down");

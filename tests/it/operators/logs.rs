@@ -124,7 +124,7 @@ fn the_audit_log_has_each_change_with_its_keys_and_no_secret() {
     assert_eq!(put["request_bytes"], 5 + 6 + 10);
     assert!(put["response_bytes"].as_u64() > Some(5) && put["micros"].as_u64() > Some(0), "{put}");
     assert_eq!((&lines[0]["method"], &lines[0]["detail"]), (&json!("Auth/UserAdd"), &json!("user root")));
-    let mode = fs::metadata(scratch.join("audit.json")).expect("it exists").permissions().mode();
+    let mode = fs::metadata(scratch.join("audit.json")).expect("the file exists").permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
 }
 

@@ -1,4 +1,5 @@
-//! What operators use every day: the logs, `dkv top` and `dkv du`, the commands for keys and users, and scheduled backups.
+//! The daily tools of operators: the logs, `dkv top` and `dkv du`, the commands for keys and users, and scheduled
+//! backups.
 
 mod backups;
 mod breakdown;
@@ -96,7 +97,7 @@ impl Node {
     }
 
     /// Repeats a command that may meet an election.
-    fn insist(&self, line: &str) -> String {
+    fn retry(&self, line: &str) -> String {
         eventually(line, || self.attempt(line))
     }
 
@@ -115,8 +116,8 @@ impl Node {
     fn pipe(&self, line: &str, input: &[u8]) -> bool {
         let mut child =
             self.command(line).stdin(Stdio::piped()).stdout(Stdio::null()).spawn().expect("dkv runs");
-        child.stdin.take().expect("it is piped").write_all(input).expect("dkv reads its input");
-        child.wait().expect("it is a child").success()
+        child.stdin.take().expect("the input is piped").write_all(input).expect("dkv reads its input");
+        child.wait().expect("the process is a child").success()
     }
 
     /// The first sample of a metric.
@@ -147,5 +148,5 @@ fn await_backup(node: &Node, location: &str, revision: u64, variables: &[(&str, 
     let latest = listed["backups"].as_array().and_then(|all| all.iter().rfind(|it| it["verified"] == true));
     let latest = latest.expect("there is a backup");
     assert_eq!(latest["revision"], revision);
-    latest["file"].as_str().expect("it is text").to_owned()
+    latest["file"].as_str().expect("the value is a string").to_owned()
 }

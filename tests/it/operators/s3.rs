@@ -91,11 +91,12 @@ fn backups_go_to_a_bucket_over_tls_and_come_back() {
     node.process.kill();
     let backup = await_backup(&node, location, 11, &variables);
 
-    let verified = parse(&offline(&format!("snapshot verify {backup} --json"), 4).expect("it is valid"));
+    let verified =
+        parse(&offline(&format!("snapshot verify {backup} --json"), 4).expect("the backup is valid"));
     assert_eq!((&verified["keys"], &verified["file"]), (&10.into(), &backup.as_str().into()));
     assert!(offline(&format!("du --file {backup}"), 4).is_ok_and(|table| table.contains("10.00 MiB")));
     offline(&format!("snapshot restore {backup} --data-dir restored --initial-cluster-token new"), 4)
-        .expect("it is valid");
+        .expect("the backup is valid");
     let restored = Node::start(scratch.path(), "restored", "--initial-cluster-token new", &[]);
     assert_eq!(restored.dkv("get /k/ --prefix --count-only"), "10\n");
 
@@ -114,13 +115,13 @@ fn backups_go_to_a_bucket_over_tls_and_come_back() {
 /// Forwards connections to `port`. While `stalls` is set, it stops reading in the middle of each large request.
 fn proxy(port: u16, stalls: Arc<AtomicBool>, has_stalled: Arc<AtomicBool>) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
-    let own = listener.local_addr().expect("it is bound").port();
+    let own = listener.local_addr().expect("the socket is bound").port();
     thread::spawn(move || {
         let mut stalled = Vec::new();
         for mut client in listener.incoming().flatten() {
             let Ok(mut server) = TcpStream::connect(("127.0.0.1", port)) else { return };
-            let mut from = server.try_clone().expect("it is open");
-            let mut to = client.try_clone().expect("it is open");
+            let mut from = server.try_clone().expect("the socket is open");
+            let mut to = client.try_clone().expect("the socket is open");
             thread::spawn(move || io::copy(&mut from, &mut to));
             let limit = if stalls.load(Ordering::Relaxed) { 1 << 20 } else { u64::MAX };
             if io::copy(&mut (&mut client).take(limit), &mut server).is_ok_and(|bytes| bytes == limit) {
@@ -166,7 +167,8 @@ fn wrong_credentials_a_stalled_store_and_a_kill_cost_no_backup_and_no_request() 
     node.dkv("put k v");
     node.process.kill();
     let earlier = await_backup(&node, "s3://bucket", 1, &variables);
-    run(dkv(scratch.path()).args(["snapshot", "verify", &earlier]).envs(variables)).expect("it is intact");
+    run(dkv(scratch.path()).args(["snapshot", "verify", &earlier]).envs(variables))
+        .expect("the backup is intact");
 
     stalls.store(false, Ordering::Relaxed);
     node.restart();

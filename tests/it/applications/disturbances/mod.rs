@@ -1,7 +1,8 @@
 //! The comparison with etcd over time: the same long-lived [clients] go through the same disturbances on both systems.
 //!
-//! Every client must survive on dkv. The run on etcd shows that this is what clients can expect. etcd may lose a few of them
-//! in a race, which the test prints and which excuses nothing on dkv. `ALL_DISTURBANCES=1` adds the long form.
+//! Every client must survive on dkv. The run on etcd shows that this is what clients can expect. etcd may lose a few of
+//! them in a race. The test prints those, and still requires them to survive on dkv. `ALL_DISTURBANCES=1` adds the long
+//! form.
 
 mod clients;
 mod members;

@@ -49,7 +49,7 @@ fn status_prints_what_the_real_program_prints() {
     }
 
     let mut damaged = fs::read(directory.join("full.db")).expect("the snapshot exists");
-    *damaged.last_mut().expect("it is not empty") ^= 1;
+    *damaged.last_mut().expect("the file is not empty") ^= 1;
     fs::write(directory.join("damaged.db"), damaged).expect("the directory is writable");
     for (line, reason) in [
         ("snapshot status damaged.db", "SHA-256 mismatch"),
@@ -83,7 +83,7 @@ fn a_backup_job_checks_and_restores_a_backup_of_dkv() {
 
     let status = parse(&succeeds(link("etcdutl", directory, "snapshot status dkv.backup -w json")));
     let hash = &parse(&succeeds(dkv(directory, "snapshot verify dkv.backup --json")))["hash"];
-    let size_bytes = directory.join("dkv.backup").metadata().expect("it exists").len();
+    let size_bytes = directory.join("dkv.backup").metadata().expect("the file exists").len();
     assert_eq!(
         status,
         serde_json::json!({ "hash": hash, "revision": 2, "totalKey": 100, "totalSize": size_bytes })

@@ -103,12 +103,12 @@ fn etcd_gets_the_revisions_history_and_leases_of_a_random_workload() {
     }
 
     // The same writes have the same effects on both, and the compaction merges the exported pages.
-    let mut etcd = etcd.expect("it has started");
+    let mut etcd = etcd.expect("etcd has started");
     for lease in source.leases() {
         let granted = |server: &Server| {
             parse(&server.run(&format!("lease timetolive {lease} -w json")))["granted-ttl"]
                 .as_u64()
-                .expect("it exists")
+                .expect("the field exists")
         };
         assert_eq!(granted(&etcd), granted(&source));
         for server in [&source, &etcd] {
@@ -254,10 +254,13 @@ fn the_output_is_private_and_replaces_only_a_regular_file() {
     fails(dkv(directory, "snapshot export link old.db"), "would replace link");
     fs::write(directory.join("cut.backup"), [1; 544]).expect("the directory is writable");
     fails(dkv(directory, "snapshot export cut.backup old.db"), "SHA-256 mismatch");
-    assert_eq!(fs::read(directory.join("old.db")).expect("it exists"), b"old");
+    assert_eq!(fs::read(directory.join("old.db")).expect("the file exists"), b"old");
     succeeds(export("old.db"));
     succeeds(dkv(directory, "snapshot verify old.db"));
-    assert_eq!(directory.join("old.db").metadata().expect("it exists").permissions().mode() & 0o777, 0o600);
+    assert_eq!(
+        directory.join("old.db").metadata().expect("the file exists").permissions().mode() & 0o777,
+        0o600
+    );
     assert!(!has_temporary_store(directory));
 }
 
@@ -303,11 +306,12 @@ fn a_larger_backup_needs_no_more_memory_and_an_interrupt_leaves_nothing() {
     assert!((0..2).all(|at| large[at] < small[at] + 24_000_000), "{small:?} and {large:?}");
     assert!(!has_temporary_store(directory));
 
-    let mut child = dkv(directory, "snapshot export large.backup stopped.db").spawn().expect("it starts");
+    let mut child =
+        dkv(directory, "snapshot export large.backup stopped.db").spawn().expect("the program starts");
     eventually("the temporary directory", || {
-        has_temporary_store(directory).then_some(()).ok_or("it is missing".to_owned())
+        has_temporary_store(directory).then_some(()).ok_or("the directory is missing".to_owned())
     });
     run(kill().arg("-INT").arg(child.id().to_string())).expect("the process exists");
-    assert_eq!(child.wait().expect("it is a child").code(), Some(130));
+    assert_eq!(child.wait().expect("the process is a child").code(), Some(130));
     assert!(!has_temporary_store(directory) && !directory.join("stopped.db").exists());
 }

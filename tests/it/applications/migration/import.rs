@@ -126,7 +126,8 @@ fn an_import_recovers_from_a_compaction() {
 }
 
 fn grant_with_id(server: &Server, id: u8, ttl_seconds: u32) {
-    let port = server.address.rsplit(':').next().and_then(|port| port.parse().ok()).expect("it has a port");
+    let port =
+        server.address.rsplit(':').next().and_then(|port| port.parse().ok()).expect("the address has a port");
     let body = format!(r#"{{"ID":{id},"TTL":{ttl_seconds}}}"#);
     assert_eq!(http(port, "POST /v3/lease/grant", "", &body).status, 200);
 }

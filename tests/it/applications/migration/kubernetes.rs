@@ -45,7 +45,7 @@ fn objects(api: &Api) -> BTreeMap<String, Value> {
     objects
 }
 
-/// Stops the store after a snapshot, and has `replace` start another. Each new member must have the same keys.
+/// Stops the store after a snapshot, and calls `replace` to start another. Each new member must have the same keys.
 fn switch(cluster: &mut Cluster, file: &str, replace: fn(&mut Cluster, &str)) {
     let stored = parse(&succeeds(cluster.etcdctl_at(0, "get / --from-key -w json")));
     succeeds(cluster.etcdctl_at(0, &format!("snapshot save {file}")));

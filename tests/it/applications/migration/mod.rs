@@ -55,7 +55,7 @@ fn events(server: &Server, from: u64) -> Vec<Value> {
         let lists = watch.lines().into_iter().filter_map(|line| parse(&line)["Events"].as_array().cloned());
         let events = Vec::from_iter(lists.flatten());
         let is_complete = events.last().is_some_and(|event| event["kv"]["mod_revision"] == last);
-        is_complete.then_some(events).ok_or("it has not arrived".to_owned())
+        is_complete.then_some(events).ok_or("the event has not arrived".to_owned())
     })
 }
 
@@ -150,7 +150,9 @@ impl<'a> Server<'a> {
     }
 
     fn cluster_id(&self) -> u64 {
-        parse(&self.run("get key -w json"))["header"]["cluster_id"].as_u64().expect("it has an id")
+        parse(&self.run("get key -w json"))["header"]["cluster_id"]
+            .as_u64()
+            .expect("the header has a cluster id")
     }
 
     fn run_with_input(&self, line: &str, input: &str) {
@@ -173,12 +175,12 @@ impl<'a> Server<'a> {
         self.run(&format!("lease grant {ttl_seconds}"))
             .split(' ')
             .nth(1)
-            .expect("it prints the id")
+            .expect("the output has the id")
             .to_owned()
     }
 
     fn revision(&self) -> u64 {
-        parse(&self.run("get key -w json"))["header"]["revision"].as_u64().expect("it has a revision")
+        parse(&self.run("get key -w json"))["header"]["revision"].as_u64().expect("the header has a revision")
     }
 
     /// All keys at a revision. 0 is the current one.

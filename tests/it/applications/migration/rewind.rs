@@ -10,7 +10,7 @@ use crate::kit::{eventually, parse};
 fn stored_bytes(data_dir: &Path) -> Vec<u8> {
     let mut files = fs::read_dir(data_dir).expect("the directory exists").flatten();
     let snapshot = files.find(|file| file.file_name().to_string_lossy().starts_with("snap"));
-    fs::read(snapshot.expect("it has a snapshot file").path()).expect("it is readable")
+    fs::read(snapshot.expect("the directory has a snapshot").path()).expect("the file is readable")
 }
 
 fn undoes_a_delete(mut source: Server) {
@@ -39,7 +39,8 @@ fn undoes_a_delete(mut source: Server) {
         )
     };
     for revision in [0, 2, latest + 1] {
-        let output = rewind(&format!("--revision {revision}"), "refused").output().expect("it starts");
+        let output =
+            rewind(&format!("--revision {revision}"), "refused").output().expect("the program starts");
         let error = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.code() == Some(2) && error.contains(&format!("from 3 to {latest}")), "{error}");
     }
@@ -49,7 +50,7 @@ fn undoes_a_delete(mut source: Server) {
     for (revision, bump) in [(3, 0), (good, 0), (good, 50), (latest, 0)] {
         let flags = format!("--revision {revision} --bump-revision {bump}");
         let name = format!("at-{revision}-{bump}");
-        let output = rewind(&flags, &name).output().expect("it starts");
+        let output = rewind(&flags, &name).output().expect("the program starts");
         let [report, errors] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
         assert!(output.status.success(), "{errors}");
         assert_eq!(report.contains("were left out: 1."), revision == good, "{report}");
@@ -68,7 +69,7 @@ fn undoes_a_delete(mut source: Server) {
         assert!(!cluster_ids.contains(&restored.cluster_id()));
         cluster_ids.push(restored.cluster_id());
         let mut expected = source.keys(revision);
-        let lease_id = |hex: &str| i64::from_str_radix(hex, 16).expect("it is a number");
+        let lease_id = |hex: &str| i64::from_str_radix(hex, 16).expect("the value is a number");
         expected.retain(|kv| kv["lease"] != lease_id(&ended));
         assert_eq!((restored.revision(), &restored.keys(0)), (latest + bump.max(1), &expected));
         fails(restored.etcdctl(&format!("get key --rev {latest}")), "has been compacted");

@@ -170,12 +170,13 @@ fn a_larger_snapshot_needs_no_more_memory_and_leaves_no_temporary_store() {
     assert!((0..2).all(|at| large[at] < small[at] + 24_000_000), "{small:?} and {large:?}");
     assert!(!has_temporary_store(directory));
 
-    let mut child = restore(directory, "large.db --cache-bytes 1MiB", "stopped").spawn().expect("it starts");
+    let mut child =
+        restore(directory, "large.db --cache-bytes 1MiB", "stopped").spawn().expect("the program starts");
     eventually("the temporary store", || {
-        has_temporary_store(directory).then_some(()).ok_or("it is missing".to_owned())
+        has_temporary_store(directory).then_some(()).ok_or("the directory is missing".to_owned())
     });
     run(kill().arg("-INT").arg(child.id().to_string())).expect("the process exists");
-    assert_eq!(child.wait().expect("it is a child").code(), Some(130));
+    assert_eq!(child.wait().expect("the process is a child").code(), Some(130));
     assert!(!has_temporary_store(directory) && !directory.join("stopped").exists());
 }
 

@@ -1,4 +1,4 @@
-//! Random calls over few keys, leases, users and roles, so that they often meet.
+//! Random calls over few keys, leases, users and roles, so that they often conflict.
 
 use dkv::api::messages::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, Request, RequestOp, TargetUnion, TxnRequest,

@@ -121,7 +121,7 @@ impl Pair {
         answer
     }
 
-    /// A grant replaces the permission for the same range. etcd may keep both, and then the range is granted anew.
+    /// A grant replaces the permission for the same range. etcd may keep both, and then the range is granted again.
     async fn check_replacement(&mut self, grant: &Call) {
         let AuthRoleGrantPermissionRequest { name: role, perm } = grant.request.to();
         let granted = perm.expect("the grant has succeeded");

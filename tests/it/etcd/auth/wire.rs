@@ -104,7 +104,11 @@ pub(super) struct Call {
 impl Call {
     pub(super) fn new(method: &'static str, request: impl Message + std::fmt::Debug) -> Call {
         let text = format!("{method} {request:?}");
-        Call { method, request: Fields::decode(&*request.encode_to_vec()).expect("it is a message"), text }
+        Call {
+            method,
+            request: Fields::decode(&*request.encode_to_vec()).expect("the message decodes"),
+            text,
+        }
     }
 
     pub(super) async fn send(&self, channel: &Channel, token: Option<&String>) -> Answer {
