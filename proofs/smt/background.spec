@@ -7,6 +7,11 @@
 ;
 ; In the other files, a symbol marked "message" is the set of all such messages that were ever sent. A symbol marked
 ; "history" is a ghost variable, which the code does not store. "Entry (i, t)" is the entry at index i with term t.
+;
+; The last word of an `immutable` declaration plays no part in the proof, which uses only the axioms. It fixes the
+; symbol's meaning in the finite instances that mutants and conformance checks use, where each sort's elements are
+; numbered from 0. `order` is <= on those numbers. `least` is element 0, whether or not the sort is ordered. `majority`
+; makes the quorums the smallest majorities of the nodes.
 
 (sort Node)
 (sort Quorum)

@@ -27,6 +27,7 @@
   (guard committed (commit n b bt))
   (set base ((m Node) (i Index) (x Term)) (ite (= m n) (and (= i b) (= x bt)) (base m i x))))
 
+; The leader sends a snapshot that ends at a committed entry (c, x).
 (action send_snapshot ((n Node) (t Term) (c Index) (x Term) (ct Term))
   (paper §7 Figure13) (core node/snapshot::send_chunk)
   (guard is_leader (leads n t))
@@ -84,27 +85,39 @@
 
 ; --- step properties ------------------------------------------------------------------------------------------------
 
+; Only a crash moves the compaction point back.
 (step compaction_monotonic ((n Node) (i Index) (t Term) (j Index) (u Term))
   (=> (and (base n i t) (post (base n j u))) (ile i j)) (except crash))
 
 ; --- invariants ---------------------------------------------------------------------------------------------------
 
+; A log has at most one compaction point, with one commit tag.
 (invariant one_base          ((n Node) (i Index) (t Term) (j Index) (u Term))
   (=> (and (base n i t) (base n j u)) (and (= i j) (= t u))))
+; A node knows that its compaction point is committed.
 (invariant base_committed    ((n Node) (i Index) (t Term)) (=> (base n i t) (commit n i t)))
+; The compaction point in a surviving state was committed in the term of its tag.
 (invariant disk_base_committed ((n Node) (w Write) (i Index) (t Term))
   (=> (and (surviving n w) (disk_base n w i t)) (and (ile i (committed_to t)) (or (started t) (= t t0)))))
+; A surviving state has at most one compaction point, with one commit tag.
 (invariant one_disk_base     ((n Node) (w Write) (i Index) (t Term) (j Index) (u Term))
   (=> (and (surviving n w) (disk_base n w i t) (disk_base n w j u)) (and (= i j) (= t u))))
+; In a surviving state, the tag of the compaction point is at most the term.
 (invariant disk_base_in_term ((n Node) (w Write) (i Index) (t Term) (u Term))
   (=> (and (surviving n w) (disk_base n w i t) (disk_term n w u)) (tle t u)))
+; In a surviving state, the compaction point lies within the log.
 (invariant disk_base_below_last ((n Node) (w Write) (i Index) (t Term) (l Index))
   (=> (and (surviving n w) (disk_base n w i t) (disk_last n w l)) (ile i l)))
+; In a surviving state, the log up to the compaction point equals the term log of the point's tag.
 (invariant disk_base_is_term_log ((n Node) (w Write) (b Index) (t Term) (i Index) (x Term))
   (=> (and (surviving n w) (disk_base n w b t) (ile i b)) (= (disk_entry n w i x) (term_log t i x))))
+; If a snapshot with tag r replaced the log of a candidate in t, then r <= t, and the candidate campaigned with a last
+; entry that is less up to date than the highest entry that r's leader committed.
 (invariant candidate_lacks_committed ((n Node) (t Term) (i Index) (x Term) (r Term))
   (=> (and (candidate n t i x r) (not (= r t0)))
       (and (tle r t) (not (= (committed_to r) i0)) (not (tlt r x)) (not (and (= r x) (ile (committed_to r) i))))))
+; A snapshot is from an elected leader, and ends at a committed entry of its tag's term log. The tag is at most the
+; sender's term.
 (invariant snapshot_justified ((t Term) (c Index) (x Term) (u Term))
   (=> (install_snapshot t c x u)
       (and (started t) (ile c (committed_to u)) (tle u t) (or (started u) (= u t0)) (term_log u c x))))

@@ -10,6 +10,10 @@
 ;
 ; A node may write at any time, and one write may cover several changes. The code writes in the step that makes the
 ; change.
+;
+; A *surviving state* is a member of that set. The log relations `entry`, `payload`, `last` and `matched` are defined in
+; replication.spec, `commit` in commitment.spec, and the compaction point `base` in compaction.spec. A crash restores or
+; resets them. election.spec introduces term logs, commit tags and receipts.
 
 (state surviving (Node Write) Bool)          ; a crash may leave n's disk in the state of this write
 (state disk_term (Node Write Term) Bool)     ; the term in that state
@@ -93,34 +97,49 @@
 
 ; --- invariants ---------------------------------------------------------------------------------------------------
 
+; A surviving state has at most one term.
 (invariant one_disk_term ((n Node) (w Write) (t Term) (u Term))
   (=> (and (surviving n w) (disk_term n w t) (disk_term n w u)) (= t u)))
+; The term in every surviving state is at least the durable term, and above every past term.
 (invariant disk_ahead_of_receipts ((n Node) (w Write) (t Term) (u Term))
   (=> (and (surviving n w) (disk_term n w t)) (and (=> (durable_term n u) (tle u t)) (=> (past n u) (tlt u t)))))
+; The term in memory is at least the term in every surviving state.
 (invariant memory_ahead_of_disk ((n Node) (w Write) (t Term) (u Term))
   (=> (and (surviving n w) (disk_term n w u) (term n t)) (tle u t)))
+; A surviving state has at most one vote.
 (invariant one_disk_vote ((n Node) (w Write) (c Node) (d Node))
   (=> (and (surviving n w) (disk_vote n w c) (disk_vote n w d)) (= c d)))
+; A vote on disk in the node's current term is also its vote in memory.
 (invariant disk_vote_kept ((n Node) (w Write) (t Term) (c Node))
   (=> (and (surviving n w) (disk_term n w t) (disk_vote n w c) (term n t)) (voted n c)))
+; Two surviving states with the same term do not hold different votes.
 (invariant disk_votes_agree ((n Node) (w Write) (v Write) (t Term) (c Node) (d Node))
   (=> (and (surviving n w) (disk_term n w t) (disk_vote n w c) (surviving n v) (disk_term n v t) (disk_vote n v d))
       (= c d)))
+; A sent vote is in every surviving state that has the vote's term.
 (invariant vote_on_disk ((n Node) (w Write) (t Term) (c Node))
   (=> (and (surviving n w) (vote n t c) (disk_term n w t)) (disk_vote n w c)))
+; A vote on disk is for the node itself, or for a node that requested votes in that term.
 (invariant disk_voted_for_asker ((n Node) (w Write) (t Term) (c Node))
   (=> (and (surviving n w) (disk_term n w t) (disk_vote n w c)) (or (= c n) (asked c t))))
 
+; A log on disk has at most one entry at an index.
 (invariant disk_entry_unique ((n Node) (w Write) (i Index) (x Term) (y Term))
   (=> (and (surviving n w) (disk_entry n w i x) (disk_entry n w i y)) (= x y)))
+; A log on disk has at most one last index.
 (invariant disk_last_unique ((n Node) (w Write) (i Index) (j Index))
   (=> (and (surviving n w) (disk_last n w i) (disk_last n w j)) (= i j)))
+; A log on disk has no entry beyond its last index.
 (invariant disk_below_last ((n Node) (w Write) (i Index) (x Term) (l Index))
   (=> (and (surviving n w) (disk_entry n w i x) (disk_last n w l)) (ile i l)))
+; No entry in a surviving state has a term above the term of that state.
 (invariant disk_entry_term ((n Node) (w Write) (i Index) (x Term) (t Term))
   (=> (and (surviving n w) (disk_entry n w i x) (disk_term n w t)) (tle x t)))
+; Every log on disk holds the sentinel (i0, t0).
 (invariant disk_sentinel ((n Node) (w Write)) (=> (surviving n w) (disk_entry n w i0 t0)))
+; Up to an entry of term x, a log on disk equals the term log of x.
 (invariant disk_follows_term_log ((n Node) (w Write) (j Index) (x Term) (i Index) (y Term))
   (=> (and (surviving n w) (disk_entry n w j x) (ile i j)) (= (disk_entry n w i y) (term_log x i y))))
+; An entry of term x on disk has the payload that the term log of x has at that index.
 (invariant disk_payload_follows_term_log ((n Node) (w Write) (i Index) (x Term))
   (=> (and (surviving n w) (disk_entry n w i x)) (= (disk_payload n w i) (term_payload x i))))

@@ -22,6 +22,7 @@
 
 ; --- actions ------------------------------------------------------------------------------------------------------
 
+; A leader that has committed an entry of its own term accepts read r, with its commit index c as the read index.
 (action begin_read ((r Read) (n Node) (t Term) (c Index) (ct Term))
   (paper D§6.4) (core node/read::handle_read node/read::start_round)
   (guard is_leader (leads n t))
@@ -40,6 +41,7 @@
   (guard after_begin (read_index r t c))
   (set confirmed ((k Node) (w Term) (s Read)) (or (confirmed k w s) (and (= k m) (= w t) (= s r)))))
 
+; The read index is released once a quorum has confirmed the leader's term.
 (action answer_read ((r Read) (t Term) (c Index) (q Quorum))
   (paper D§6.4) (core node/read::confirm_round node/read::answer_read)
   (guard begun (read_index r t c))
@@ -48,21 +50,29 @@
 
 ; --- step properties ------------------------------------------------------------------------------------------------
 
+; Once a read has begun and no quorum can confirm it in t, that stays so.
 (step unconfirmable_is_stable ((t Term) (r Read)) (=> (and (begun r) (unconfirmable t r)) (post (unconfirmable t r))))
 
 ; --- invariants ---------------------------------------------------------------------------------------------------
 
+; A read index covers all that its own leader had committed when the read began.
 (invariant read_index_covers_own_term ((r Read) (t Term) (c Index) (i Index))
   (=> (and (read_index r t c) (seen r t i)) (ile i c)))
+; The entry at a read index is of the term of the leader that accepted the read.
 (invariant read_index_of_own_term ((r Read) (t Term) (c Index))
   (=> (read_index r t c) (and (not (= c i0)) (term_log t c t))))
+; No other relation mentions a read before it has begun.
 (invariant read_begun ((r Read) (m Node) (t Term) (i Index))
   (=> (or (answered r) (read_index r t i) (confirmed m t r) (seen r t i)) (begun r)))
+; A read has at most one term and one read index.
 (invariant read_once ((r Read) (t Term) (c Index) (u Term) (d Index))
   (=> (and (read_index r t c) (read_index r u d)) (and (= t u) (= c d))))
+; An index that a read saw as committed by t's leader is still committed by that leader.
 (invariant seen_was_committed ((r Read) (t Term) (i Index)) (=> (seen r t i) (ile i (committed_to t))))
+; If a later leader had committed an entry when a read began, no quorum can confirm the read.
 (invariant newer_commit_blocks_confirmation ((r Read) (t Term) (c Index) (u Term) (i Index))
   (=> (and (read_index r t c) (seen r u i) (not (= i i0)) (tlt t u)) (unconfirmable t r)))
+; When an answered read began, no leader of a later term than its own had committed an entry.
 (invariant answered_was_confirmed ((r Read) (t Term) (c Index) (u Term) (i Index))
   (=> (and (answered r) (read_index r t c) (seen r u i)) (or (= i i0) (tle u t))))
 

@@ -9,9 +9,12 @@
 ; which would alternate quantifiers between nodes and quorums and leave the decidable fragment. An entry that is not
 ; dead is *choosable* (Padon et al., OOPSLA 2017).
 ;
-; The core of the proof: a node keeps each entry that it acknowledged unless the entry is dead (`accepted_kept`). Voters
+; The main argument: a node keeps each entry that it acknowledged unless the entry is dead (`accepted_kept`). Voters
 ; refuse a candidate whose log is behind theirs, so every later leader holds each choosable entry
 ; (`choosable_in_later_leaders`). A committed entry is not dead, which gives `leader_completeness`.
+;
+; Two relations of later files occur here. `(commit n i t)` says that n knows the entries up to i to be committed, with
+; commit tag t (commitment.spec). `(base n b t)` says that n has purged its log up to b (compaction.spec).
 
 (state entry (Node Index Term) Bool)          ; n's log has an entry of this term at i
 (state payload (Node Index) Value)            ; the payload of that entry
@@ -162,37 +165,59 @@
 
 ; --- step properties ------------------------------------------------------------------------------------------------
 
+; A dead entry stays dead.
 (step dead_is_stable ((t Term) (i Index)) (=> (dead t i) (post (dead t i))))
+; A term log never loses or changes an entry.
 (step term_log_append_only ((t Term) (i Index) (x Term))
   (=> (term_log t i x) (and (post (term_log t i x)) (= (term_payload t i) (post (term_payload t i))))))
+; A leader never loses or changes an entry of its log while it leads.
 (step leader_append_only ((n Node) (t Term) (i Index) (x Term))
   (=> (and (leads n t) (post (leads n t)) (entry n i x))
       (and (post (entry n i x)) (= (payload n i) (post (payload n i))))))
 
 ; --- invariants: logs ---------------------------------------------------------------------------------------------
 
+; A log has at most one entry at an index.
 (invariant entry_unique      ((n Node) (i Index) (x Term) (y Term)) (=> (and (entry n i x) (entry n i y)) (= x y)))
+; A log has at most one last index.
 (invariant last_unique       ((n Node) (i Index) (j Index)) (=> (and (last n i) (last n j)) (= i j)))
+; A log has no entry beyond its last index.
 (invariant entry_below_last  ((n Node) (i Index) (x Term) (l Index)) (=> (and (entry n i x) (last n l)) (ile i l)))
+; No entry in a node's log has a term above the node's current term.
 (invariant entry_term        ((n Node) (i Index) (x Term) (t Term)) (=> (and (entry n i x) (term n t)) (tle x t)))
+; Every log holds the sentinel.
 (invariant entry_sentinel    ((n Node)) (entry n i0 t0))
+; Up to an entry of term x, a log equals the term log of x.
 (invariant log_follows_term_log ((n Node) (j Index) (x Term) (i Index) (y Term))
   (=> (and (entry n j x) (ile i j)) (= (entry n i y) (term_log x i y))))
+; An entry of term x has the payload that the term log of x has at that index.
 (invariant payload_follows_term_log ((n Node) (i Index) (x Term)) (=> (entry n i x) (= (payload n i) (term_payload x i))))
+; The term log of t0 holds only the sentinel.
 (invariant term_log_genesis  ((i Index) (x Term)) (= (term_log t0 i x) (and (= i i0) (= x t0))))
+; A term log has at most one entry at an index.
 (invariant term_log_unique   ((t Term) (i Index) (x Term) (y Term)) (=> (and (term_log t i x) (term_log t i y)) (= x y)))
+; A term log has at most one last index.
 (invariant term_last_unique  ((t Term) (i Index) (j Index)) (=> (and (term_last t i) (term_last t j)) (= i j)))
+; A term log has no entry beyond its last index.
 (invariant term_log_below_last ((t Term) (i Index) (x Term) (l Index))
   (=> (and (term_log t i x) (term_last t l)) (ile i l)))
+; The term log of t has no entry of a term above t.
 (invariant term_log_bound    ((t Term) (i Index) (x Term)) (=> (term_log t i x) (tle x t)))
+; The terms of the entries never decrease along a term log.
 (invariant term_log_monotone ((t Term) (i Index) (x Term) (j Index) (y Term))
   (=> (and (term_log t i x) (term_log t j y) (ile i j)) (tle x y)))
+; Up to an entry of term x, any term log equals the term log of x.
 (invariant term_log_nested   ((t Term) (j Index) (x Term) (i Index) (y Term))
   (=> (and (term_log t j x) (ile i j)) (= (term_log t i y) (term_log x i y))))
+; An entry of term x has the same payload in every term log that holds it as in the term log of x.
 (invariant term_payload_nested ((t Term) (i Index) (x Term)) (=> (term_log t i x) (= (term_payload t i) (term_payload x i))))
+; Apart from t0, only a term with an elected leader has entries in its term log.
 (invariant term_log_started  ((t Term) (i Index) (x Term)) (=> (and (term_log t i x) (not (= t t0))) (started t)))
+; Apart from t0, only a term with an elected leader has a last index.
 (invariant term_last_started ((t Term) (i Index)) (=> (and (term_last t i) (not (= t t0))) (started t)))
+; The term log of every elected leader holds the sentinel (i0, t0).
 (invariant term_log_sentinel ((t Term)) (=> (started t) (term_log t i0 t0)))
+; While a node leads t, its log is the term log of t, with the same last index and payloads.
 (invariant leader_log_is_term_log ((n Node) (t Term) (i Index) (x Term))
   (=> (leads n t)
       (and (= (entry n i x) (term_log t i x)) (= (last n i) (term_last t i))
@@ -205,45 +230,61 @@
 
 ; --- invariants: messages -----------------------------------------------------------------------------------------
 
+; An append is from an elected leader, whose term log holds its prev entry, and does not end before prev.
 (invariant append_is_slice   ((t Term) (p Index) (x Term) (e Index))
   (=> (append_entries t p x e) (and (started t) (ile p e) (term_log t p x))))
+; An append ends within the term log of its term.
 (invariant append_below_last ((t Term) (p Index) (x Term) (e Index) (l Index))
   (=> (and (append_entries t p x e) (term_last t l)) (ile e l)))
+; An acknowledgement in t implies that t has a leader and that the sender's durable term is at least t.
 (invariant accepted_reached  ((n Node) (t Term) (i Index)) (=> (append_accepted n t i) (and (reached n t) (started t))))
+; An acknowledged index lies within the term log of that term.
 (invariant accepted_below_last ((n Node) (t Term) (i Index) (l Index))
   (=> (and (append_accepted n t i) (term_last t l)) (ile i l)))
+; A node has matched logs only with elected leaders of its current term or of earlier terms.
 (invariant matched_in_term   ((n Node) (t Term) (i Index) (u Term))
   (=> (matched n t i) (and (started t) (=> (term n u) (tle t u)))))
+; A matched index lies within the term log of that term.
 (invariant matched_below_last ((n Node) (t Term) (i Index) (l Index)) (=> (and (matched n t i) (term_last t l)) (ile i l)))
+; While a node is in t, the prefix that it matched in t equals the term log of t.
 (invariant matched_is_term_log ((n Node) (t Term) (e Index) (i Index) (x Term))
   (=> (and (matched n t e) (term n t) (ile i e)) (= (entry n i x) (term_log t i x))))
+; The receiver of a heartbeat has acknowledged the heartbeat's commit index in that term.
 (invariant heartbeat_acknowledged ((n Node) (t Term) (i Index) (x Term)) (=> (heartbeat n t i x) (append_accepted n t i)))
 
 ; --- invariants: acknowledged entries are kept ----------------------------------------------------------------------
 
+; While a node is in t, the prefix that it acknowledged in t equals the term log of t.
 (invariant accepted_is_term_log ((n Node) (t Term) (e Index) (i Index) (x Term))
   (=> (and (append_accepted n t e) (term n t) (ile i e)) (= (entry n i x) (term_log t i x))))
+; In every surviving state with term t, the prefix that the node acknowledged in t equals the term log of t.
 (invariant accepted_is_on_disk ((n Node) (w Write) (t Term) (e Index) (i Index) (x Term))
   (=> (and (surviving n w) (append_accepted n t e) (disk_term n w t) (ile i e)) (= (disk_entry n w i x) (term_log t i x))))
+; If a node acknowledged entry (i, t) in t, every surviving state of its disk holds the entry, unless it is dead.
 (invariant accepted_survives ((n Node) (w Write) (t Term) (i Index))
   (=> (and (surviving n w) (append_accepted n t i) (term_log t i t)) (or (dead t i) (disk_entry n w i t))))
+; If a node acknowledged entry (i, t) in t, its log holds the entry, unless the entry is dead.
 (invariant accepted_kept     ((n Node) (t Term) (i Index))
   (=> (and (append_accepted n t i) (term_log t i t)) (or (dead t i) (entry n i t))))
-; If n acknowledged the choosable entry (i, t) and votes in a later term, the candidate's last entry is at least as up
-; to date as (i, t). The next three invariants say the same of a vote on disk, a campaign and a sent vote.
+; If n acknowledged the choosable entry (i, t) and holds a vote in a later term, the last entry in that candidate's
+; request is at least as up to date as (i, t).
 (invariant voted_covers_accepted ((n Node) (u Term) (c Node) (li Index) (lt Term) (t Term) (i Index))
   (=> (and (term n u) (voted n c) (request_vote c u li lt) (append_accepted n t i) (tlt t u) (term_log t i t))
       (or (dead t i) (tlt t lt) (and (= t lt) (ile i li)))))
+; As `voted_covers_accepted`, for a vote in a surviving state of n's disk.
 (invariant disk_vote_covers_accepted
     ((n Node) (w Write) (u Term) (c Node) (li Index) (lt Term) (t Term) (i Index))
   (=> (and (surviving n w) (disk_term n w u) (disk_vote n w c) (request_vote c u li lt)
            (append_accepted n t i) (tlt t u) (term_log t i t))
       (or (dead t i) (tlt t lt) (and (= t lt) (ile i li)))))
+; As `voted_covers_accepted`, for the last entry with which n itself campaigns in a later term.
 (invariant campaigned_covers_accepted ((n Node) (u Term) (li Index) (lt Term) (t Term) (i Index))
   (=> (and (campaigned n u li lt) (append_accepted n t i) (tlt t u) (term_log t i t))
       (or (dead t i) (tlt t lt) (and (= t lt) (ile i li)))))
+; As `voted_covers_accepted`, for a vote that n has sent.
 (invariant vote_covers_accepted ((n Node) (u Term) (c Node) (li Index) (lt Term) (t Term) (i Index))
   (=> (and (vote n u c) (request_vote c u li lt) (append_accepted n t i) (tlt t u) (term_log t i t))
       (or (dead t i) (tlt t lt) (and (= t lt) (ile i li)))))
+; The leader of every term after t holds each choosable entry of term t.
 (invariant choosable_in_later_leaders ((t Term) (u Term) (i Index))
   (=> (and (tlt t u) (started u) (term_log t i t)) (or (dead t i) (term_log u i t))))

@@ -245,6 +245,7 @@ impl Builder<'_> {
         self.hypotheses.is_none_or(|wanted| wanted.contains(name))
     }
 
+    /// Declares the sorts and the pre-state symbols, and assumes the axioms and the derived relations' definitions.
     fn declare_vocabulary(&mut self) {
         let spec = self.spec;
         for sort in &spec.sorts {
@@ -261,6 +262,7 @@ impl Builder<'_> {
         self.define_derived(false);
     }
 
+    /// Declares and defines each derived relation, in the post-state (with the suffix `+`) if `post` is set.
     fn define_derived(&mut self, post: bool) {
         let spec = self.spec;
         let mark = if post { "+" } else { "" };

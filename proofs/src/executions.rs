@@ -72,6 +72,7 @@ struct List {
 }
 
 impl List {
+    /// Adds one top-level form of the list. An execution uses the scope, phases and guards that precede it.
     fn add(&mut self, form: &Expr) -> Result<(), String> {
         match form.call() {
             Some(("scope", rest)) => self.sizes = sizes(rest)?,

@@ -54,6 +54,7 @@ fn not(formula: &str) -> String {
     }
 }
 
+/// Joins `parts` with the connective `head`. Parts equal to `unit` are dropped, and its negation decides the result.
 fn join(head: &str, unit: &str, parts: impl IntoIterator<Item = String>) -> String {
     let zero = not(unit);
     let mut kept = Vec::new();
@@ -105,6 +106,8 @@ impl<'a> Instance<'a> {
         Ok(instance)
     }
 
+    /// Creates an instance that satisfies the axioms and whose state is unconstrained. The quorums are the smallest
+    /// majorities, or all non-empty sets of nodes if a symbol is marked `subset`.
     fn in_any_state(spec: &'a Spec, sizes: &Sizes) -> Result<Instance<'a>, String> {
         let nodes = sizes.get("Node").copied().unwrap_or(0);
         let subsets =
@@ -279,6 +282,7 @@ impl<'a> Instance<'a> {
         self.quantified(&formula.binders, &formula.body, &mut Scope::new(), false, true)
     }
 
+    /// Expands a quantifier into a conjunction or disjunction over all values of its variables.
     fn quantified(
         &mut self,
         variables: &[Binder],
@@ -299,6 +303,7 @@ impl<'a> Instance<'a> {
         if universal { and(parts) } else { or(parts) }
     }
 
+    /// Whether `expr` denotes a truth value rather than an element of a sort.
     fn is_formula(&self, expr: &Expr, scope: &Scope) -> bool {
         let head = match (expr, expr.call()) {
             (Expr::Atom(name), _) => name,

@@ -51,6 +51,7 @@ struct Walk<'a> {
 }
 
 impl Walk<'_> {
+    /// Adds the edges of `expr`. `polarity` says whether it occurs negated, which swaps `forall` and `exists`.
     fn walk(&mut self, expr: &Expr, polarity: Polarity) {
         let Some((head, rest)) = expr.call() else { return };
         if let Some((formals, body)) = self.condition.updates.get(head) {
@@ -84,6 +85,7 @@ impl Walk<'_> {
         }
     }
 
+    /// Walks a quantifier's body. An existential adds an edge from each enclosing universal sort to each of its own.
     fn quantifier(&mut self, sorts: &[String], is_universal: bool, body: &Expr, polarity: Polarity) {
         let outer = self.universal.len();
         if is_universal {

@@ -168,6 +168,7 @@ fn main() -> ExitCode {
     }
 }
 
+/// Runs the command on each selected theory and returns the exit status. A failure outranks an interrupt.
 fn run(arguments: &Arguments, stop: &AtomicBool) -> Result<u8, String> {
     let solver = arguments.shared().solver.clone().unwrap_or_else(Solver::default_program);
     let theories = theories(arguments)?;
@@ -236,6 +237,7 @@ fn names_in(arguments: &Arguments, theory: Theory, spec: &Spec) -> Result<Vec<St
 /// Caps `--threads`, so that a huge value cannot exhaust the machine's threads.
 const THREADS_MAX: NonZeroUsize = NonZeroUsize::new(256).expect("it is not zero");
 
+/// Runs the proof or the chosen search on one theory, and returns the exit status.
 fn run_theory(
     arguments: &Arguments,
     theory: Theory,
@@ -284,6 +286,7 @@ fn run_theory(
 /// If the first this many conditions are all undecided, the solver is taken to be broken and the run stops.
 const UNANSWERED_MAX: usize = 4;
 
+/// Proves the selected conditions and prints the report. `--record` writes hints only if the run succeeds.
 fn run_proof(
     arguments: &Proof,
     theory: Theory,
@@ -332,6 +335,7 @@ fn is_named(goal: &Goal, name: &str) -> bool {
     goal.group() == name || goal.name() == name || goal.to_string() == name
 }
 
+/// Prints each condition if `list` is set and the totals otherwise, then the failures and a summary.
 fn print_report(report: &Report, settings: &Settings, list: bool) {
     // After an interrupt, partial totals could be mistaken for complete ones.
     let is_complete = report.outcomes.iter().all(|outcome| outcome.verdict != Verdict::Interrupted);

@@ -96,6 +96,7 @@ impl MutantList {
         Ok(mutant_list)
     }
 
+    /// Adds one top-level form of the list. A `scope` applies to the mutants that follow it.
     fn add(&mut self, form: &Expr, spec: &Spec) -> Result<(), String> {
         match form.call() {
             Some(("scope", rest)) => self.sizes = sizes(rest)?,
@@ -126,6 +127,7 @@ impl MutantList {
 }
 
 impl Mutant {
+    /// Adds one clause of a `mutant` form.
     fn add(&mut self, clause: &Expr, spec: &Spec) -> Result<(), String> {
         match clause.call() {
             Some(("drop", [guard])) => self.edits.push(Edit::Drop(guard.name()?.to_string())),
@@ -196,6 +198,7 @@ impl Mutant {
 }
 
 impl Edit {
+    /// Edits `action`. Fails if the guard to change, or the update to remove, does not exist.
     fn apply(&self, action: &mut Action) -> Result<(), String> {
         let guards = &mut action.guards;
         let position = |name: &String| guards.iter().position(|(guard, _)| guard == name);

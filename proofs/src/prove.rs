@@ -276,6 +276,7 @@ fn attempt_batch(
     outcomes
 }
 
+/// Tries the `ATTEMPTS` until one decides `goal`. Only a query with all hypotheses can refute it.
 fn attempt(spec: &Spec, goal: &Goal, settings: &Settings, stop: &AtomicBool) -> Outcome {
     let start = Instant::now();
     let hint = settings.hints.get(&goal.to_string());

@@ -76,6 +76,8 @@ struct Script {
 }
 
 impl Script {
+    /// Appends the scenario commands for `step`. A campaign looks in the `later` steps for the voter that it must
+    /// reach.
     fn add(&mut self, step: &TakenStep, later: &[TakenStep]) -> Result<(), String> {
         let node = || step.value("n");
         match step.action.as_str() {

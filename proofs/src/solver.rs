@@ -172,6 +172,7 @@ impl Solver {
         proved
     }
 
+    /// Runs the solver on `text` and returns its output. Kills it and returns `None` on `stop` or after the deadline.
     fn run(&self, text: &str, seconds: u32, seed: u32, stop: &AtomicBool) -> std::io::Result<Option<String>> {
         let mut command = self.command(seconds, seed);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());

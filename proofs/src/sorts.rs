@@ -107,6 +107,7 @@ impl Checker<'_> {
         if found == sort { Ok(()) } else { Err(format!("{expr} has sort {found}, expected {sort}")) }
     }
 
+    /// Returns the sort of `expr`, or an error if a name is unknown or an argument has the wrong sort.
     fn sort_of(&self, expr: &Expr, scope: &Scope) -> Result<String, String> {
         let bool = Ok(BOOL.to_string());
         if let Expr::Atom(name) = expr {

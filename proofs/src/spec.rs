@@ -137,6 +137,7 @@ fn named(rest: &[Expr]) -> Result<NamedFormula, String> {
     }
 }
 
+/// Parses the name, argument sorts and result sort of a `state` or `immutable` form.
 fn symbol(rest: &[Expr], interpretation: Option<&Expr>) -> Result<Symbol, String> {
     let [name, arguments, result] = rest else {
         return Err("expected a name, the argument sorts and the result sort".to_string());
@@ -214,6 +215,7 @@ impl Spec {
         expand(text, &self.macros)
     }
 
+    /// Adds one top-level form. A macro may not bind variables, because they could capture those of its arguments.
     fn add(&mut self, form: &Expr) -> Result<(), String> {
         let Some((head, rest)) = form.call() else {
             return Err(format!("{form} does not start with a name"));
@@ -266,6 +268,7 @@ impl Spec {
         Ok(())
     }
 
+    /// Returns every formula outside the macros, each with a label for error messages.
     fn formulas_mut(&mut self) -> Vec<(String, &mut Expr)> {
         let mut all: Vec<(String, &mut Expr)> = Vec::new();
         all.extend(self.inits.iter_mut().map(|init| ("init".to_string(), init)));
@@ -285,6 +288,7 @@ impl Spec {
         all
     }
 
+    /// Rejects duplicate names, reserved characters, and an `except` that names no action.
     fn check_names(&self) -> Result<(), String> {
         let mut taken = BTreeSet::new();
         let symbols = self.immutable.iter().chain(&self.state).map(|symbol| &symbol.name);
@@ -353,6 +357,7 @@ impl Spec {
         found
     }
 
+    /// Adds the state symbols that `expr` mentions, directly or through derived relations, to `found`.
     fn collect_symbols(&self, expr: &Expr, found: &mut BTreeSet<String>) {
         match expr {
             Expr::Atom(name) => {
@@ -373,6 +378,7 @@ impl Spec {
 }
 
 impl Action {
+    /// Adds one clause of an `action` form. An action may set each symbol only once.
     fn add(&mut self, clause: &Expr) -> Result<(), String> {
         let Some((head, rest)) = clause.call() else {
             return Err(format!("{clause} does not start with a name"));
@@ -394,6 +400,7 @@ impl Action {
     }
 }
 
+/// Replaces every macro call in `expr` with the macro's body.
 fn expand(expr: &Expr, macros: &Macros) -> Result<Expr, String> {
     let Expr::List(items) = expr else { return Ok(expr.clone()) };
     let items = items.iter().map(|item| expand(item, macros)).collect::<Result<Vec<_>, _>>()?;

@@ -106,6 +106,7 @@ pub struct LogState {
 }
 
 impl LogState {
+    /// Maps the entries after `purged` to elements, and lists the membership entries among them.
     fn new<'a, C: raft::Command + 'a>(
         purged: EntryId,
         entries: impl Iterator<Item = &'a Entry<C>>,
@@ -210,6 +211,7 @@ pub enum Body {
 }
 
 impl Message {
+    /// Maps a message to elements. One that the specification ignores, such as a refusal, gets `Body::Nothing`.
     fn of<C: raft::Command>(envelope: &Envelope<C>, names: &mut Names<C>) -> Message {
         let term = element_of(envelope.term.0);
         let body = match &envelope.message {
@@ -268,6 +270,7 @@ pub struct NodeState {
 }
 
 impl NodeState {
+    /// Maps the state that a node holds in memory to elements.
     pub(crate) fn of<C: raft::Command, R: raft::Rules>(
         node: &raft::Node<C, R>,
         names: &mut Names<C>,

@@ -48,6 +48,8 @@ pub fn exhaust(
     }
 }
 
+/// Explains every reachable step of a configuration. The search restarts with a larger instance whenever it has met
+/// membership changes that have no element yet.
 fn explain_all<P: Subject>(
     configuration: &Configuration,
     states_max: Option<NonZeroUsize>,
@@ -114,6 +116,8 @@ struct Search {
 }
 
 impl Search {
+    /// Searches the pairs breadth first. A step with an unknown membership change is noted in `unknown` and not
+    /// followed, so `Explained` is final only if `unknown` is empty.
     fn run<P: Subject>(
         &mut self,
         tracker: &mut Tracker<P>,

@@ -40,6 +40,7 @@ impl SpecStep<'_> {
         }
     }
 
+    /// Takes the specification actions that account for one input, which found the node in state `was`.
     fn explain_input(&mut self, was: &NodeState, transition: &Transition) -> Result<(), Finding> {
         let now = &transition.memory;
         match &transition.cause {
@@ -70,6 +71,7 @@ impl SpecStep<'_> {
 
     // --- incoming messages -------------------------------------------------------------------
 
+    /// Takes the actions for a received message: adopting its term, and then the vote, append or commit that it caused.
     fn receive(&mut self, message: &Message, was: &NodeState, now: &NodeState) -> Result<(), Finding> {
         let node = self.node;
         let own = self.term();
@@ -100,6 +102,7 @@ impl SpecStep<'_> {
         }
     }
 
+    /// Explains a received append as an extension or a truncation of the log, or as no action if it had no effect.
     fn receive_append(
         &mut self,
         term: Element,
@@ -148,6 +151,7 @@ impl SpecStep<'_> {
         }
     }
 
+    /// Explains an installed snapshot that ends at `last`, which either keeps the log or replaces it.
     fn install(&mut self, last: Position, was: &NodeState, now: &NodeState) -> Result<(), Finding> {
         let node = self.node;
         let own = self.term();
@@ -167,6 +171,7 @@ impl SpecStep<'_> {
 
     // --- local state changes -----------------------------------------------------------------
 
+    /// Explains a campaign, a newer term, the node's vote for itself, a won election or a step down.
     fn change_role(&mut self, was: &NodeState, transition: &Transition) -> Result<(), Finding> {
         let node = self.node;
         let now = &transition.memory;
@@ -251,6 +256,7 @@ impl SpecStep<'_> {
 
     // --- reads -------------------------------------------------------------------------------
 
+    /// On a leader, answers the reads of a confirmed round and begins those of the round in flight.
     fn read(&mut self, transition: &Transition) -> Result<(), Finding> {
         let now = &transition.memory;
         if !now.leads {
@@ -302,6 +308,7 @@ impl SpecStep<'_> {
 
     // --- outgoing messages -------------------------------------------------------------------
 
+    /// Takes the action that sends `message`, or checks the message against the specification state.
     fn send(&mut self, message: &Message) -> Result<(), Finding> {
         let Message { to, term, ref body, .. } = *message;
         let node = self.node;

@@ -97,6 +97,7 @@ impl Formula {
         if let Formula::Variable(at) = self { values[usize::from(*at)] } else { self.value(context, values) }
     }
 
+    /// Whether `variable` occurs in the formula.
     fn mentions(&self, variable: u8) -> bool {
         match self {
             Formula::Constant(_) => false,
@@ -132,6 +133,7 @@ impl Formula {
     }
 }
 
+/// Negates a formula, and pushes the negation through conjunctions, disjunctions and quantifiers.
 fn not(formula: Formula) -> Formula {
     match formula {
         Formula::Constant(truth) => Formula::Constant(1 - truth),
@@ -251,6 +253,8 @@ impl<'a> Translator<'a> {
         self.quantifier(true, variables, body, false)
     }
 
+    /// Translates a quantifier. The disjuncts under a `forall`, or the conjuncts under an `exists`, are passed on
+    /// singly.
     fn quantifier(
         &mut self,
         universal: bool,

@@ -159,6 +159,7 @@ fn main() -> ExitCode {
     }
 }
 
+/// Runs the chosen subcommand and returns the exit status.
 fn run(arguments: &Arguments, watch: &Watch) -> Result<u8, String> {
     match &arguments.command {
         None => run_exhaustive(&arguments.exhaustive, watch),
@@ -274,6 +275,7 @@ fn unknown(name: &str) -> String {
     }
 }
 
+/// Searches the selected configurations exhaustively, prints the reports and returns the exit status.
 fn run_exhaustive(arguments: &Exhaustive, watch: &Watch) -> Result<u8, String> {
     let shared = &arguments.shared;
     let mut selected: Vec<Configuration> = if arguments.configurations.is_empty() {

@@ -180,6 +180,7 @@ struct MembershipStep<'a> {
 }
 
 impl MembershipStep<'_> {
+    /// Explains a crash, if any, and each input of the step. Compares memory after each input and the disk at the end.
     fn explain(&mut self, record: &StepRecord) -> Result<(), Finding> {
         if let Some(kept) = record.crashed {
             self.crash(kept)?;
@@ -196,6 +197,7 @@ impl MembershipStep<'_> {
         }
     }
 
+    /// Takes the specification actions that account for one input, which found the node in state `was`.
     fn explain_input(&mut self, was: &NodeState, transition: &Transition) -> Result<(), Finding> {
         let now = &transition.memory;
         match &transition.cause {
@@ -232,6 +234,7 @@ impl MembershipStep<'_> {
 
     // --- incoming messages -------------------------------------------------------------------
 
+    /// Takes the actions for a received message: adopting its term, and then the vote or append that it caused.
     fn receive(&mut self, message: &Message, now: &NodeState) -> Result<(), Finding> {
         let node = self.spec.node;
         let own = self.spec.term();
@@ -265,6 +268,7 @@ impl MembershipStep<'_> {
         self.spec.take("receive_append", &parameters)
     }
 
+    /// Explains an installed snapshot that ends at `end`, as one from the earliest term that committed that entry.
     fn install(&mut self, end: Position) -> Result<(), Finding> {
         let own = self.spec.term();
         let last = self.last();
@@ -278,6 +282,7 @@ impl MembershipStep<'_> {
         self.spec.take("install_snapshot", &parameters)
     }
 
+    /// Explains a campaign, a newer term, the node's vote for itself, a won election or an abandoned campaign.
     fn change_role(&mut self, was: &NodeState, transition: &Transition) -> Result<(), Finding> {
         let node = self.spec.node;
         let now = &transition.memory;
@@ -303,6 +308,7 @@ impl MembershipStep<'_> {
 
     // --- the leader --------------------------------------------------------------------------
 
+    /// Explains what a leader did: acknowledging its own durable entries, committing, appending and serving reads.
     fn lead(&mut self, was: &NodeState, transition: &Transition) -> Result<(), Finding> {
         let now = &transition.memory;
         let term = now.term;
@@ -327,6 +333,7 @@ impl MembershipStep<'_> {
         now.reads.iter().try_for_each(|read| self.begin_read(*read, now.read_index, term))
     }
 
+    /// Takes `become_leader` with a quorum of the configuration that the node campaigned with.
     fn become_leader(&mut self, term: Element) -> Result<(), Finding> {
         let node = self.spec.node;
         let spec = &mut self.spec;
@@ -351,6 +358,7 @@ impl MembershipStep<'_> {
         self.spec.least_pair(|facts| &facts.current, &[term]).unwrap_or((0, 0))
     }
 
+    /// Extends the term log by the leader's new entries, and then lets the leader receive them like any other node.
     fn append_own(&mut self, term: Element, log: &LogState) -> Result<(), Finding> {
         let last = self.spec.least(|facts| &facts.term_last, &[term]);
         for index in last + 1..=log.last() {
@@ -393,6 +401,7 @@ impl MembershipStep<'_> {
 
     // --- reads -------------------------------------------------------------------------------
 
+    /// Begins `read` unless it has begun, checks its read index, and counts the leader's own confirmation.
     fn begin_read(&mut self, read: Element, index: Element, term: Element) -> Result<(), Finding> {
         let spec = &mut self.spec;
         if spec.holds(|facts| &facts.begun, &[read]) {
@@ -431,6 +440,8 @@ impl MembershipStep<'_> {
 
     // --- outgoing messages -------------------------------------------------------------------
 
+    /// Takes the action that sends `message`. Appends and snapshots have none here, and are checked against the term
+    /// log.
     fn send(&mut self, message: &Message) -> Result<(), Finding> {
         let Message { to, term, ref body, .. } = *message;
         let node = self.spec.node;
@@ -504,6 +515,8 @@ impl MembershipStep<'_> {
         }
     }
 
+    /// Checks that the node's memory agrees with the specification state, and that some leader committed the entry at
+    /// its commit index.
     fn compare(&self, memory: &NodeState) -> Result<(), Finding> {
         let node = self.spec.node;
         self.spec.expect_only(|facts| &facts.term, &[node], Some(memory.term))?;

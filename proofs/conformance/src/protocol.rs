@@ -239,6 +239,7 @@ fn initial(
 }
 
 impl CompiledAction {
+    /// Translates the guards and updates of `action` for evaluation in `layout`.
     fn new(spec: &Spec, layout: &Layout, action: &Action) -> Result<CompiledAction, String> {
         let parameters = action.parameters.iter().map(|(name, sort)| {
             let size = layout.size(sort)?;
@@ -262,6 +263,8 @@ impl CompiledAction {
 }
 
 impl CompiledUpdate {
+    /// Translates an update. If it changes the symbol only where an argument equals a parameter of the action, that
+    /// argument is fixed to the parameter, so that the other tuples need no evaluation.
     fn new(
         spec: &Spec,
         layout: &Layout,

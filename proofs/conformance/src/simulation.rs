@@ -338,6 +338,7 @@ impl Simulation {
         }
     }
 
+    /// Runs one simulation and explains each member step, until the run ends, exceeds a bound or yields a finding.
     fn explain<P: Policies, K: kv::Rules>(
         &self,
         mut run: Run<P, K>,
@@ -443,6 +444,7 @@ impl<M: StateMachine, P: Policies> Shadow<'_, M, P> {
         }
     }
 
+    /// Repeats a member's step on its copy and records it. Fails if the step exceeds a bound of the finite instance.
     fn record(&mut self, id: NodeId, given: &Given<M>) -> Result<StepRecord, Bound> {
         if id.0 >= NODES_MAX as u64 {
             return Err(Bound::Nodes);
@@ -546,6 +548,7 @@ impl<M: StateMachine, P: Policies> ShadowMember<'_, M, P> {
         Ok(DiskState::all(self.member, self.names))
     }
 
+    /// Records one input's transition and executes its effects, unless the node has exceeded a bound.
     fn record_and_execute(
         &mut self,
         cause: Cause,

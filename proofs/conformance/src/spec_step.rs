@@ -225,6 +225,7 @@ impl Explains for Explainer {
         step.compare_disks(disks)
     }
 
+    /// Returns the state in which the code starts: all nodes have voted for the first leader, which has won term 1.
     fn bootstrapped(&self) -> Result<Structure, Finding> {
         let mut state = self.protocol.initial().clone();
         let nodes = self.facts.voted.last_argument();

@@ -68,6 +68,7 @@ fn key(index: Element) -> String {
     format!("written by entry {index}")
 }
 
+/// Applies `entry` to the real store at `index`.
 fn apply<R: Rules>(store: &mut Store<BTreeEngine, R>, index: Element, entry: LogEntry) {
     let id = EntryId::new(Term(1), dkv::raft::Index(u64::from(index)));
     let put = || Op::Put(Put::new(key(index).as_str(), ""));
@@ -188,6 +189,7 @@ struct Step {
 }
 
 impl Sessions {
+    /// Reads the `sessions` theory, with sorts that are large enough for logs of `length` entries.
     fn new(length: u8) -> Result<Sessions, String> {
         let spec = Theory::Sessions.read()?;
         let sizes = [
@@ -279,6 +281,7 @@ impl Sessions {
         Ok(steps)
     }
 
+    /// Applies `entry` to one store, and takes the corresponding action of the specification.
     fn apply<'a, R: Rules>(
         &self,
         state: &SearchState<'a, R>,

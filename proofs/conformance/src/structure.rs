@@ -176,6 +176,7 @@ impl Layout {
         Ok(layout)
     }
 
+    /// Lays out the values of `symbol` from the first aligned bit at or after `free`, and moves `free` past them.
     fn table(&self, symbol: &Symbol, free: &mut u32) -> Result<Table, String> {
         let mask = match symbol.result.as_str() {
             "Bool" => 1,

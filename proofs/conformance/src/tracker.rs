@@ -272,6 +272,7 @@ impl<P: Subject> Tracker<P> {
         }
     }
 
+    /// Returns the position in `records` of the member's step, and records the step first if it is new.
     fn record(&mut self, given: &MemberInput<P>) -> usize {
         let key = (given.id, given.before.content_hash(), given.event.key(), given.sync);
         if let Some(number) = self.numbers.get(&key) {
@@ -284,6 +285,8 @@ impl<P: Subject> Tracker<P> {
         self.records.len() - 1
     }
 
+    /// Returns the specification state that the member's step leads to from `spec`. The result is cached, so only the
+    /// first call for a step and a state looks for the actions that explain it.
     fn follow(&mut self, spec: &SharedStructure, given: &MemberInput<P>) -> Result<SharedStructure, Finding> {
         let number = self.record(given);
         let key = (number, spec.content_hash());
@@ -334,7 +337,11 @@ impl<P: Subject> Tracker<P> {
     }
 }
 
-/// Runs a member's step again, and records its abstraction.
+/// Records a member's step in the specification's vocabulary, where nodes, terms, indexes and commands are small
+/// numbers, or *elements* ([`crate::abstraction`]). `element_of` converts a number to one.
+///
+/// The model has already taken the step, but a step may handle several inputs, and the model does not keep the states
+/// between them. So the step runs again on a copy of the member, with an observer that sees each input.
 fn record<P: Subject>(
     given: &MemberInput<P>,
     configuration: &Configuration,
@@ -347,6 +354,7 @@ fn record<P: Subject>(
         let replica = seen.executor.replica().expect("a member that took a step is running");
         transitions.push(Transition::of(cause, replica, seen.effects, names));
     });
+    // After a crash, `crashed` is the number of unsynced writes that survived. `keep` may exceed those pending.
     let crashed = match given.event {
         Event::Crash(keep) => Some(element_of(keep.min(given.before.pending()) as u64)),
         _ => None,

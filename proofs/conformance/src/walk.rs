@@ -111,6 +111,7 @@ pub fn walk(
     }
 }
 
+/// Takes random walks until they total `steps_max` steps, one yields a finding, or the run is stopped.
 fn walk_under<P: Subject>(
     configuration: &Configuration,
     seed: u64,
@@ -182,6 +183,7 @@ fn walk_under<P: Subject>(
 }
 
 impl Walks {
+    /// Takes one random walk from the initial pair.
     fn walk_once<P: Subject>(
         &mut self,
         tracker: &mut Tracker<P>,

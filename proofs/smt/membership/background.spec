@@ -12,6 +12,10 @@
 ;   majority.
 ; - Quorums of two successors of one configuration intersect. All successors of a non-joint configuration need its
 ;   majority, and all successors of a joint one have the same voters.
+;
+; The last word of an `immutable` declaration matters only in finite instances (../background.spec). `subset` makes
+; every non-empty set of nodes an element of `Quorum`, and `free` allows any relation that satisfies the axioms.
+; "Founders" in a name means the initial configuration, c0.
 
 (sort Node)
 (sort Quorum)

@@ -8,6 +8,8 @@
 ; This rules out two leaders whose configurations have disjoint quorums. Compare how newer configurations deactivate
 ; older ones in Schultz, Dardik and Tripakis, "Formal Verification of a Distributed Dynamic Reconfiguration Protocol"
 ; (CPP 2022).
+;
+; A configuration is committed *as of* t, or `agreed`, if the leader of t or of an earlier term committed it.
 
 (state committed_to (Term) Index)             ; the highest index that t's leader committed, or i0
 (state committed_by (Term) Quorum)            ; the quorum that acknowledged that index
@@ -50,55 +52,77 @@
 
 ; --- invariants: configurations -----------------------------------------------------------------------------------
 
+; The initial configuration counts as committed in every term.
 (invariant founders_agreed ((t Term)) (agreed c0 t))
+; A committed configuration is marked as used.
 (invariant agreed_is_used ((a Configuration) (t Term)) (=> (agreed a t) (used a)))
+; A configuration that is committed as of one term is committed as of all later terms.
 (invariant agreed_from_then_on ((a Configuration) (s Term) (t Term)) (=> (and (agreed a s) (tle s t)) (agreed a t)))
+; The ancestors of a committed configuration are committed as of the same term.
 (invariant agreed_with_history ((a Configuration) (c Configuration) (t Term)) (=> (and (agreed c t) (within a c)) (agreed a t)))
+; Every configuration in the prefix that t's leader committed is committed as of t.
 (invariant committed_are_agreed ((t Term) (a Configuration))
   (=> (and (not (= (committed_to t) i0)) (holds t a) (ile (place a) (committed_to t))) (agreed a t)))
 ; Only the latest configuration in a log may be uncommitted.
 (invariant in_force_after_agreed ((t Term) (i Index) (p Configuration) (c Configuration))
   (=> (and (in_force t i c) (follows p c)) (agreed p t)))
+; The predecessor of a leader's current configuration is committed as of that leader's term.
 (invariant current_after_agreed ((t Term) (p Configuration) (c Configuration))
   (=> (current t p c) (agreed p t)))
 ; The committed configurations form a chain.
 (invariant agreed_in_one_line ((a Configuration) (s Term) (b Configuration) (t Term))
   (=> (and (agreed a s) (agreed b t)) (or (within a b) (within b a))))
+; A leader held, when it was elected, every configuration that was committed in an earlier term.
 (invariant agreed_in_later_leaders ((a Configuration) (s Term) (t Term))
   (=> (and (agreed a s) (tlt s t) (started t)) (and (holds t a) (ile (place a) (inherited t)))))
 
+; Let c have a committed predecessor. If a configuration is committed as of t and is neither c nor an ancestor of c,
+; then c was outdated in t or before.
 (invariant missing_agreed_is_outdated ((p Configuration) (c Configuration) (s Term) (a Configuration) (t Term))
   (=> (and (follows p c) (agreed p s) (agreed a t) (not (within a c))) (and (outdated c) (tle (outdated_in c) t))))
+; The entry that outdates a configuration was appended and committed by the leader of term `outdated_in`.
 (invariant outdated_by_committed ((c Configuration))
   (=> (outdated c)
       (and (started (outdated_in c)) (term_log (outdated_in c) (outdated_at c) (outdated_in c))
            (ile (outdated_at c) (committed_to (outdated_in c))))))
+; Every quorum of an outdated configuration contains a node that acknowledged the entry that outdates it.
 (invariant outdated_is_witnessed ((c Configuration) (q Quorum))
   (=> (and (outdated c) (quorum_of c q))
       (exists ((m Node)) (and (member m q) (append_accepted m (outdated_in c) (outdated_at c))))))
+; From the entry that outdates c onwards, neither c nor an ancestor of c is in force in a log.
 (invariant outdated_in_no_log_with_it ((t Term) (i Index) (d Configuration) (c Configuration))
   (=> (and (in_force t i d) (outdated c) (ile (outdated_at c) i) (term_log t (outdated_at c) (outdated_in c)))
       (not (within d c))))
+; If a leader holds the entry that outdates c, its current configuration is neither c nor an ancestor of c.
 (invariant outdated_by_no_leader_with_it ((t Term) (p Configuration) (d Configuration) (c Configuration))
   (=> (and (current t p d) (outdated c) (term_log t (outdated_at c) (outdated_in c))) (not (within d c))))
 
 ; --- invariants: committed entries ----------------------------------------------------------------------------------
 
+; The highest entry that a leader committed, if any, is of its own term.
 (invariant committed_of_own_term ((t Term)) (or (= (committed_to t) i0) (and (started t) (term_log t (committed_to t) t))))
+; The quorum that a leader last counted is a quorum of `committed_as`, a configuration in that leader's log.
 (invariant committed_by_its_quorum ((t Term) (c Configuration))
   (=> (committed_as t c) (and (not (= (committed_to t) i0)) (holds t c) (quorum_of c (committed_by t)))))
+; Every node of the recorded quorum has acknowledged the highest entry that the leader committed.
 (invariant committed_acknowledged ((t Term) (m Node))
   (=> (and (not (= (committed_to t) i0)) (member m (committed_by t))) (append_accepted m t (committed_to t))))
+; No later leader lacks an entry that a leader committed in the entry's own term.
 (invariant committed_not_lost ((t Term) (i Index)) (=> (and (ile i (committed_to t)) (term_log t i t)) (not (lost t i))))
+; Let c be a successor of a configuration that t's leader committed. Then c was outdated in t or before, or each quorum
+; of c contains a node that acknowledged the highest entry that this leader committed.
 (invariant committed_is_witnessed ((t Term) (p Configuration) (c Configuration) (q Quorum))
   (=> (and (not (= (committed_to t) i0)) (holds t p) (ile (place p) (committed_to t)) (follows p c) (quorum_of c q))
       (or (and (outdated c) (tle (outdated_in c) t))
           (exists ((m Node)) (and (member m q) (append_accepted m t (committed_to t)))))))
 
+; The leader of every later term holds all entries that the leader of t committed.
 (theorem leader_completeness ((t Term) (u Term) (i Index) (x Term))
   (=> (and (tlt t u) (started u) (ile i (committed_to t)) (term_log t i x)) (term_log u i x)))
+; No two leaders commit different entries at one index.
 (theorem state_machine_safety ((t Term) (u Term) (i Index) (x Term) (y Term))
   (=> (and (ile i (committed_to t)) (ile i (committed_to u)) (term_log t i x) (term_log u i y)) (= x y)))
+; The quorum that acknowledged a leader's highest committed entry holds it in every surviving disk state.
 (theorem committed_on_quorum ((t Term) (c Configuration) (m Node) (w Write) (a Index) (b Term))
   (=> (committed_as t c)
       (and (quorum_of c (committed_by t))
@@ -112,6 +136,7 @@
   (=> (and (committed_as t c) (= i (committed_to t)) (member n (committed_by t))
            (post (surviving n w)) (post (disk_last n w a b)))
       (and (ile i a) (post (term_log b i t)))))
+; An entry that a leader committed stays committed, and stays in that leader's term log.
 (step committed_stays ((t Term) (i Index) (x Term))
   (=> (and (ile i (committed_to t)) (term_log t i x))
       (and (post (ile i (committed_to t))) (post (term_log t i x)))))

@@ -2,6 +2,8 @@
 ;
 ; As in ../disk.spec, a disk is the set of states that a crash may leave. A write adds a state, a sync removes one, and
 ; a crash picks one. A state holds only the last entry of the log, which determines all others (replication.spec).
+;
+; A *surviving state* is a member of that set. A *receipt* is the disk's report that writes are synced.
 
 (sort Write)                                  ; write ids; each names a state in which a crash may leave a disk
 
@@ -57,6 +59,7 @@
 
 ; --- step properties ------------------------------------------------------------------------------------------------
 
+; A vote on disk never changes within its term.
 (step vote_stability ((n Node) (w Write) (v Write) (t Term) (c Node) (d Node))
   (=> (and (surviving n w) (disk_term n w t) (disk_vote n w c)
            (post (surviving n v)) (post (disk_term n v t)) (post (disk_vote n v d)))
@@ -64,26 +67,37 @@
 
 ; --- invariants ---------------------------------------------------------------------------------------------------
 
+; A surviving state has at most one term.
 (invariant one_disk_term ((n Node) (w Write) (t Term) (u Term))
   (=> (and (surviving n w) (disk_term n w t) (disk_term n w u)) (= t u)))
+; The term in every surviving state is at least the durable term, and above every past term.
 (invariant disk_ahead_of_receipts ((n Node) (w Write) (t Term) (u Term))
   (=> (and (surviving n w) (disk_term n w t)) (and (=> (durable_term n u) (tle u t)) (=> (past n u) (tlt u t)))))
+; The term in memory is at least the term in every surviving state.
 (invariant memory_ahead_of_disk ((n Node) (w Write) (t Term) (u Term))
   (=> (and (surviving n w) (disk_term n w u) (term n t)) (tle u t)))
+; A surviving state has at most one vote.
 (invariant one_disk_vote ((n Node) (w Write) (c Node) (d Node))
   (=> (and (surviving n w) (disk_vote n w c) (disk_vote n w d)) (= c d)))
+; A vote on disk in the node's current term is also its vote in memory.
 (invariant disk_vote_kept ((n Node) (w Write) (t Term) (c Node))
   (=> (and (surviving n w) (disk_term n w t) (disk_vote n w c) (term n t)) (voted n c)))
+; Two surviving states with the same term do not hold different votes.
 (invariant disk_votes_agree ((n Node) (w Write) (v Write) (t Term) (c Node) (d Node))
   (=> (and (surviving n w) (disk_term n w t) (disk_vote n w c) (surviving n v) (disk_term n v t) (disk_vote n v d))
       (= c d)))
+; A sent vote is in every surviving state that has the vote's term.
 (invariant vote_on_disk ((n Node) (w Write) (t Term) (c Node))
   (=> (and (surviving n w) (vote n t c) (disk_term n w t)) (disk_vote n w c)))
+; A vote on disk is for the node itself, or for a node that requested votes in that term.
 (invariant disk_voted_for_asker ((n Node) (w Write) (t Term) (c Node))
   (=> (and (surviving n w) (disk_term n w t) (disk_vote n w c)) (or (= c n) (asked c t))))
+; A surviving state has at most one last entry.
 (invariant one_disk_last ((n Node) (w Write) (i Index) (x Term) (j Index) (y Term))
   (=> (and (surviving n w) (disk_last n w i x) (disk_last n w j y)) (and (= i j) (= x y))))
+; The last entry in a surviving state is in the term log of the entry's term.
 (invariant disk_last_from_log ((n Node) (w Write) (i Index) (x Term))
   (=> (and (surviving n w) (disk_last n w i x)) (term_log x i x)))
+; The term of the last entry in a surviving state is at most the term of that state.
 (invariant disk_last_in_term ((n Node) (w Write) (i Index) (x Term) (t Term))
   (=> (and (surviving n w) (disk_last n w i x) (disk_term n w t)) (tle x t)))

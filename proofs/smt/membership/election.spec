@@ -4,6 +4,22 @@
 ; acknowledgements are sent only once a crash cannot revoke them, and are facts that stay true.
 ;
 ; A candidate needs a quorum of the latest configuration in its log, whether or not that configuration is committed.
+;
+; This file uses these symbols of later files:
+;
+;   (last n i x)               n's log ends with entry (i, x)
+;   (term_log t i x)           the *term log* of t, which is the log of t's leader, holds entry (i, x)
+;   term_last, inherited       the last index of a term log, at present and when its leader was elected
+;   (in_force t i c)           c is the latest configuration in a log that ends with entry (i, t)
+;   (current t p c)            c is the latest configuration in the term log of t, and p is its predecessor
+;   (holds t c), (place c)     the term log of t contains c; the index of c's entry
+;   (append_accepted n t i)    n has acknowledged entry (i, t) in term t
+;   (dead t c i)               every quorum of c has a node that left t without acknowledging entry (i, t)
+;   (lost t i)                 the leader of a later term lacks entry (i, t)
+;   (committed_to t)           the highest index that t's leader committed
+;   (outdated c)               a commit in term `(outdated_in c)` keeps c from electing a leader in any later term
+;   (agreed c t)               c was committed in t or before
+;   (surviving n w)            a crash may leave n's disk in state w, whose term and vote are `disk_term`, `disk_vote`
 
 (state term (Node Term) Bool)                 ; the current term of n
 (state voted (Node Node) Bool)                ; the vote of n in its current term
@@ -169,45 +185,71 @@
 
 ; --- step properties ------------------------------------------------------------------------------------------------
 
+; The durable term never decreases, even in a crash: a term that is below it stays below it.
 (step term_monotonic ((n Node) (t Term)) (=> (past n t) (post (past n t))))
 
 ; --- invariants ---------------------------------------------------------------------------------------------------
 
+; A node has at most one current term.
 (invariant one_term          ((n Node) (t Term) (u Term)) (=> (and (term n t) (term n u)) (= t u)))
+; A node has at most one durable term.
 (invariant one_durable_term  ((n Node) (t Term) (u Term)) (=> (and (durable_term n t) (durable_term n u)) (= t u)))
+; `past` holds exactly the terms below the durable term.
 (invariant past_is_below     ((n Node) (t Term) (u Term)) (=> (durable_term n t) (= (past n u) (tlt u t))))
+; Every term below a past term is past too.
 (invariant past_downward     ((n Node) (t Term) (u Term)) (=> (and (past n u) (tle t u)) (past n t)))
+; The term in memory is at least the durable term, and above every past term.
 (invariant memory_ahead_of_receipts ((n Node) (t Term) (u Term))
   (=> (term n t) (and (=> (durable_term n u) (tle u t)) (=> (past n u) (tlt u t)))))
 
+; A node holds at most one vote in memory.
 (invariant one_vote          ((n Node) (c Node) (d Node)) (=> (and (voted n c) (voted n d)) (= c d)))
+; A node sends votes for at most one candidate in a term.
 (invariant one_vote_per_term ((n Node) (u Term) (c Node) (d Node)) (=> (and (vote n u c) (vote n u d)) (= c d)))
+; A node that sent a vote in a term has a durable term at least that high.
 (invariant vote_reached      ((n Node) (u Term) (c Node)) (=> (vote n u c) (reached n u)))
+; A node that sent a vote in u has left all earlier terms for good.
 (invariant vote_leaves_older_terms ((n Node) (u Term) (c Node) (t Term)) (=> (and (vote n u c) (tlt t u)) (past n t)))
+; A node remembers a vote that it sent for as long as it is in that term.
 (invariant vote_kept         ((n Node) (t Term) (c Node)) (=> (and (vote n t c) (term n t)) (voted n c)))
+; A vote in memory is for the node itself, or for a node that requested votes in that term.
 (invariant voted_for_asker   ((n Node) (t Term) (c Node)) (=> (and (term n t) (voted n c)) (or (= c n) (asked c t))))
+; A sent vote is for the sender itself, or for a node that requested votes in that term.
 (invariant vote_for_asker    ((n Node) (u Term) (c Node)) (=> (vote n u c) (or (= c n) (asked c u))))
 
+; `asked` records every vote request, and the request names an entry that exists and is of an earlier term.
 (invariant request_from_log ((n Node) (u Term) (i Index) (x Term))
   (=> (request_vote n u i x) (and (asked n u) (tlt x u) (term_log x i x))))
+; A node that requested votes in a term has a durable term at least that high, and the term is not t0.
 (invariant asked_reached     ((n Node) (u Term)) (=> (asked n u) (and (reached n u) (not (= u t0)))))
+; All vote requests of one node in one term name the same last entry.
 (invariant one_request ((n Node) (u Term) (i Index) (x Term) (j Index) (y Term))
   (=> (and (request_vote n u i x) (request_vote n u j y)) (and (= i j) (= x y))))
+; A node that campaigned has voted for itself, and the entry that it named exists and is of an earlier term.
 (invariant campaigned_in_term ((n Node) (t Term) (i Index) (x Term))
   (=> (and (campaigned n i x) (term n t)) (and (voted n n) (tlt x t) (term_log x i x))))
+; A campaign has one last entry.
 (invariant campaigned_with_one_log ((n Node) (i Index) (x Term) (j Index) (y Term))
   (=> (and (campaigned n i x) (campaigned n j y)) (and (= i j) (= x y))))
+; If a node has requested votes in the term of its campaign, the request names the campaign's last entry.
 (invariant campaigned_asks_once ((n Node) (t Term) (i Index) (x Term))
   (=> (and (campaigned n i x) (term n t) (asked n t)) (request_vote n t i x)))
+; Unless a snapshot replaced it, a candidate's log still ends with the entry that it campaigned with.
 (invariant candidate_log_frozen ((n Node) (i Index) (x Term))
   (=> (and (candidate n) (intact n) (campaigned n i x)) (last n i x)))
+; If a snapshot that r's leader committed replaced the log of a candidate in t, then r <= t, and the candidate
+; campaigned with a log that lacks the highest entry that r's leader committed.
 (invariant candidate_lacks_committed ((n Node) (t Term) (i Index) (x Term) (r Term))
   (=> (and (candidate n) (replaced n r) (campaigned n i x) (term n t))
       (and (tle r t) (not (= (committed_to r) i0)) (not (and (ile (committed_to r) i) (term_log x (committed_to r) r))))))
 
+; A node was elected in u exactly if u has started and the node is its `boss`.
 (invariant elected_is_boss ((n Node) (u Term)) (= (elected n u) (and (started u) (= n (boss u)))))
+; An elected node has requested votes in that term.
 (invariant elected_asked ((n Node) (u Term)) (=> (elected n u) (asked n u)))
+; A node that won a term is no longer a candidate in it.
 (invariant elected_not_candidate ((n Node) (t Term)) (not (and (elected n t) (term n t) (candidate n))))
+; The initial term has no leader.
 (invariant term_zero_not_started () (not (started t0)))
 
 ; Let c be a successor of a configuration that the leader of u held when it was elected. Then c cannot elect a second
@@ -216,4 +258,5 @@
   (=> (and (started u) (holds u p) (ile (place p) (inherited u)) (follows p c) (quorum_of c q))
       (or (and (outdated c) (tlt (outdated_in c) u)) (exists ((m Node)) (and (member m q) (vote m u (boss u)))))))
 
+; A term has at most one leader.
 (theorem election_safety ((n Node) (m Node) (t Term)) (=> (and (elected n t) (elected m t)) (= n m)))

@@ -2,6 +2,9 @@
 ;
 ; The confirming quorum belongs to the latest configuration in the leader's log when it answers. That configuration may
 ; have changed since the read began. `seen` records what each leader had committed when the read began.
+;
+; A read is *overtaken* if a leader of a later term had already committed an entry when the read began. Its read index
+; may be stale, so the invariants show that no quorum confirms it.
 
 (sort Read)                                   ; read ids, which are never reused
 
@@ -37,12 +40,14 @@
   (set overtaken  ((s Read)) (or (overtaken s) (and (= s r) (tlt t u) (not (= (committed_to u) i0)))))
   (set seen       ((s Read) (w Term) (i Index)) (or (seen s w i) (and (= s r) (ile i (committed_to w))))))
 
+; A node that is still in term t after the read began confirms the leader of t.
 (action confirm_leadership ((n Node) (t Term) (r Read))
   (paper D§6.4) (core node/follower::handle_heartbeat node/replication::handle_heartbeat_response)
   (guard still_in_term (term n t))
   (guard after_begin (taken_by r t))
   (set confirmed ((m Node) (w Term) (s Read)) (or (confirmed m w s) (and (= m n) (= w t) (= s r)))))
 
+; The read index is released once a quorum of the leader's current configuration has confirmed its term.
 (action answer_read ((r Read) (t Term) (p Configuration) (c Configuration) (q Quorum))
   (paper D§6.4 §6) (core node/read::confirm_round node/read::answer_read quorum::is_quorum)
   (guard begun (taken_by r t))
@@ -52,28 +57,37 @@
 
 ; --- invariants ---------------------------------------------------------------------------------------------------
 
+; No other relation mentions a read before it has begun.
 (invariant read_begun ((r Read) (n Node) (t Term) (i Index))
   (=> (or (answered r) (overtaken r) (taken_by r t) (confirmed n t r) (seen r t i)) (begun r)))
+; At most one term accepts a read, and that term has an elected leader.
 (invariant read_by_one_leader ((r Read) (t Term) (u Term))
   (=> (taken_by r t) (and (started t) (=> (taken_by r u) (= t u)))))
+; A read index covers all that was committed when the read began, except what later leaders had committed. In that case
+; the read is overtaken.
 (invariant read_index_covers_older_terms ((r Read) (t Term) (u Term) (j Index))
   (=> (and (taken_by r t) (seen r u j)) (or (ile j (read_index r)) (and (tlt t u) (overtaken r)))))
 ; No quorum of the leader's current configuration can confirm an overtaken read.
 (invariant overtaken_is_unconfirmable ((r Read) (t Term) (p Configuration) (c Configuration) (q Quorum))
   (=> (and (overtaken r) (taken_by r t) (current t p c) (quorum_of c q))
       (exists ((m Node)) (and (member m q) (past m t) (not (confirmed m t r))))))
-; The same holds for the next configuration. These two invariants mirror `lost_is_dead_next` and
-; `lost_is_dead_if_agreed`.
+; Once the leader's configuration c is committed, no quorum of a successor of c can confirm an overtaken read either.
+; This mirrors `lost_is_dead_next`.
 (invariant overtaken_is_unconfirmable_next
     ((r Read) (t Term) (p Configuration) (c Configuration) (d Configuration) (q Quorum))
   (=> (and (overtaken r) (taken_by r t) (current t p c) (agreed c t) (follows c d) (quorum_of d q))
       (exists ((m Node)) (and (member m q) (past m t) (not (confirmed m t r))))))
+; The same holds while the leader of some s <= t can still commit c, through an entry (i, s) that is not dead. This
+; mirrors `lost_is_dead_if_agreed`.
 (invariant overtaken_is_unconfirmable_if_agreed
     ((r Read) (t Term) (p Configuration) (c Configuration) (d Configuration) (q Quorum) (s Term) (i Index))
   (=> (and (overtaken r) (taken_by r t) (current t p c) (follows c d) (quorum_of d q)
            (tle s t) (current s p c) (ile (place c) i))
       (or (dead s c i) (exists ((m Node)) (and (member m q) (past m t) (not (confirmed m t r)))))))
+; An overtaken read is never answered.
 (invariant answered_not_overtaken ((r Read)) (not (and (answered r) (overtaken r))))
+; Some leader accepted each answered read.
 (invariant answered_was_taken ((r Read)) (=> (answered r) (exists ((t Term)) (taken_by r t))))
 
+; An answered read's index covers every entry that was committed before the read began.
 (theorem linearizable ((r Read) (u Term) (i Index)) (=> (and (answered r) (seen r u i)) (ile i (read_index r))))

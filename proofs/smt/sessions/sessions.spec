@@ -6,6 +6,10 @@
 ;
 ; A session ends when it is closed or expires. Both depend only on earlier entries, so `ended` is immutable too. The
 ; proof assumes nothing else about it.
+;
+; The last word of an `immutable` declaration matters only in finite instances (../background.spec). `free` allows any
+; relation that satisfies the axioms. `(next p i)` says that i is the index directly after p. A symbol marked "history"
+; is a ghost variable, which the code does not store.
 
 (sort Store)            ; a node's state machine, or a snapshot of one
 (sort Index)
@@ -105,28 +109,37 @@
 
 ; --- invariants ---------------------------------------------------------------------------------------------------
 
+; A store has at most one last applied index.
 (invariant applied_once ((s Store) (i Index) (j Index)) (=> (and (applied s i) (applied s j)) (= i j)))
+; Only entries that a store has applied have taken effect in it.
 (invariant effect_was_applied ((s Store) (i Index) (a Index)) (=> (and (effect s i) (applied s a)) (ile i a)))
+; A session is open in a store only if the store has applied the entry that opens it.
 (invariant opened_was_applied ((s Store) (c Client) (i Index) (a Index))
   (=> (and (open s c) (opens i c) (applied s a)) (ile i a)))
+; If a request took effect in a store, its session is `open` there, and `answered` is at least its number.
 (invariant effect_is_answered ((s Store) (i Index) (c Client) (k Number))
   (=> (and (effect s i) (request i c k)) (and (open s c) (nle k (answered s c)))))
+; Within one store, a request takes effect at no more than one index.
 (invariant once_in_each_store ((s Store) (i Index) (j Index) (c Client) (k Number))
   (=> (and (effect s i) (effect s j) (request i c k) (request j c k)) (= i j)))
 
 ; At each index, every store equals the first store that applied that index.
 (macro is_new_after ((p Index) (i Index) (c Client) (k Number))
   (and (open_after p c) (not (ended c i)) (not (nle k (answered_after p c)))))
+; `reached` holds the last applied index of every store.
 (invariant applied_reached ((s Store) (i Index)) (=> (applied s i) (reached i)))
+; A store has the effects and sessions that the first store to apply its last index had at that point.
 (invariant store_as_the_first ((s Store) (i Index) (j Index) (c Client))
   (=> (applied s i)
       (and (= (effect s j) (effect_after i j)) (= (open s c) (open_after i c)) (= (answered s c) (answered_after i c)))))
+; The recorded state after a request follows from the recorded state before it, as in `apply_request`.
 (invariant request_decided_by_entries ((p Index) (i Index) (c Client) (k Number) (j Index) (d Client))
   (=> (and (next p i) (reached i) (request i c k))
       (and (reached p)
            (= (effect_after i j) (or (effect_after p j) (and (= j i) (is_new_after p i c k))))
            (= (open_after i d) (open_after p d))
            (= (answered_after i d) (ite (and (= d c) (is_new_after p i c k)) k (answered_after p d))))))
+; The recorded state after any other entry follows from the recorded state before it, as in `apply_other`.
 (invariant other_decided_by_entries ((p Index) (i Index) (j Index) (d Client))
   (=> (and (next p i) (reached i) (not (tagged i)))
       (and (reached p)
@@ -134,11 +147,15 @@
            (= (open_after i d) (or (open_after p d) (opens i d)))
            (= (answered_after i d) (ite (opens i d) n0 (answered_after p d))))))
 
+; Every store has a last applied index.
 (invariant somewhere ((s Store)) (exists ((a Index)) (applied s a)))
+; Every index below a reached one is reached too.
 (invariant reached_in_order ((a Index) (b Index)) (=> (and (reached b) (ile a b)) (reached a)))
+; Later entries do not change whether an entry took effect.
 (invariant effects_stay ((a Index) (b Index) (i Index))
   (=> (and (reached b) (ile a b) (ile i a)) (= (effect_after a i) (effect_after b i))))
 
+; Two stores with the same last applied index agree on which entries took effect.
 (theorem same_everywhere ((s Store) (r Store) (a Index) (i Index))
   (=> (and (applied s a) (applied r a)) (= (effect s i) (effect r i))))
 ; A request takes effect in every store that applies it, if its session is open and its number exceeds all that took
