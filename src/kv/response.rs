@@ -177,7 +177,8 @@ pub enum SimpleOutcome {
 /// replica. A refused command changes only the store's position and its sessions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Refusal {
-    /// A transaction puts a key twice, or puts a key that it also deletes.
+    /// A transaction puts a key twice, or puts a key that it also deletes. As in etcd, the deletion of a range without
+    /// an end does not count, so that a transaction can replace all keys.
     DuplicateKey,
     /// A transaction has more compares or operations than [`TXN_OPS_MAX`](super::TXN_OPS_MAX).
     TooManyOperations,

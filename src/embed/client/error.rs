@@ -4,6 +4,7 @@ use tonic::{Code, Status};
 
 use crate::api::errors;
 use crate::client::is_denied;
+use crate::proto::metadata;
 
 /// Why a request of a [`Client`](super::Client) failed.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -25,7 +26,7 @@ pub enum RequestErrorKind {
     LeaseNotFound,
     /// Authentication is on, and the client has no user, a wrong password or no permission.
     Denied,
-    /// The store is full, or a limit of the member is reached.
+    /// The store is full, or a limit of the member is reached, such as that on open watchers.
     Exhausted,
     /// This cluster does not offer the call. For example, a sharded cluster has no leases.
     Unsupported,
@@ -44,12 +45,18 @@ impl RequestError {
 
     /// The error with which the member has answered.
     pub(super) fn of_answer(status: &Status) -> RequestError {
-        // etcd's API gives several errors one code, so its clients tell them apart by their messages.
-        let is = |known: Status| status.message() == known.message();
+        if status.code() == Code::FailedPrecondition && status.message().contains(metadata::SHARD) {
+            return RequestError::needs_group();
+        }
+        // etcd's API gives several errors one code, so its clients tell them apart by their messages. The member
+        // changes the code and drops the prefix of an error that it wants etcd's Go client to retry.
+        let text = |status: &Status| status.message().trim_start_matches("etcdserver: ").to_owned();
+        let is = |known: Status| text(status) == text(&known);
         let kind = match status.code() {
             _ if is_denied(status) => RequestErrorKind::Denied,
             _ if is(errors::compacted()) => RequestErrorKind::Compacted,
             _ if is(errors::lease_not_found()) => RequestErrorKind::LeaseNotFound,
+            _ if is(errors::too_many()) => RequestErrorKind::Exhausted,
             Code::InvalidArgument | Code::OutOfRange => RequestErrorKind::Invalid,
             Code::ResourceExhausted => RequestErrorKind::Exhausted,
             Code::Unimplemented => RequestErrorKind::Unsupported,
@@ -57,6 +64,13 @@ impl RequestError {
             _ => RequestErrorKind::Other,
         };
         RequestError::new(kind, status.message())
+    }
+
+    /// The member's own message for this advises metadata that this client cannot send.
+    pub(super) fn needs_group() -> RequestError {
+        let message = "each group of a sharded cluster has its own revisions, so this call must name a group: send it \
+                       with an etcd client. This client can watch one key or one {tag} prefix";
+        RequestError::new(RequestErrorKind::Unsupported, message)
     }
 
     /// The category of this error.

@@ -102,7 +102,14 @@ fn operation(op: &SimpleOp) -> RequestOp {
 pub(super) fn watch_request(keys: &KeyRange, start: Option<Revision>) -> WatchRequest {
     let (key, range_end) = bounds(keys);
     let start_revision = start.map_or(0, named_revision);
-    let create = WatchCreateRequest { key, range_end, start_revision, ..WatchCreateRequest::default() };
+    // Reports of progress move a watcher past the changes of other keys, which may then be compacted.
+    let create = WatchCreateRequest {
+        key,
+        range_end,
+        start_revision,
+        progress_notify: true,
+        ..WatchCreateRequest::default()
+    };
     WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
 }
 

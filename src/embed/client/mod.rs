@@ -18,9 +18,11 @@ use std::time::Duration;
 use prost::Message;
 
 pub use self::error::{RequestError, RequestErrorKind};
+use self::pipe::Connections;
 pub(super) use self::pipe::Pipe;
 pub use self::watcher::{Event, Watcher};
-use crate::client::{Connection, Login, call, call_streaming, requiring_leader};
+use crate::api::errors;
+use crate::client::{Login, call, call_streaming, requiring_leader};
 use crate::kv::{
     Delete, DeleteOutcome, KeyRange, KeyValue, LeaseId, Put, Range, RangeOutcome, Revision, SimpleOp,
     SimpleOutcome, Txn, TxnOutcome,
@@ -37,7 +39,7 @@ use crate::proto::{
 /// stored it. The client needs no certificate, even if the member's ports do. It repeats no request that may have
 /// taken effect: [`RequestErrorKind`] says what a failure means.
 ///
-/// Clones share one connection, and any async runtime can poll the calls. A client does not keep its member running.
+/// A clone is cheap, and any async runtime can poll the calls. A client does not keep its member running.
 ///
 /// ```
 /// use dkv::embed::{Client, RequestError};
@@ -55,7 +57,7 @@ use crate::proto::{
 #[derive(Clone)]
 pub struct Client {
     pipe: Pipe,
-    connection: Connection,
+    connections: Connections,
 }
 
 /// The outcome of a request, with the store's revision after it.
@@ -81,16 +83,16 @@ pub struct Lease {
 
 impl Client {
     pub(super) fn new(pipe: Pipe) -> Client {
-        let connection = Connection::from(pipe.channel());
-        Client { pipe, connection }
+        let connections = pipe.connect(&Login::default());
+        Client { pipe, connections }
     }
 
     /// A client that acts as this user. While authentication is on, a client without a user is denied. The first call
     /// logs in, and a later one logs in again when the token has expired.
     #[must_use]
     pub fn with_user(&self, name: &str, password: &str) -> Client {
-        let connection = Login::new(name, password).over(pipe::ADDRESS, self.pipe.channel());
-        Client { pipe: self.pipe.clone(), connection }
+        let connections = self.pipe.connect(&Login::new(name, password));
+        Client { pipe: self.pipe.clone(), connections }
     }
 
     /// Reads one key.
@@ -106,6 +108,7 @@ impl Client {
     }
 
     /// Reads a range as it was at `revision`. The pages of a long list are consistent if all use one revision.
+    /// Unlike in etcd's API, revision 0 is the empty store and not the latest one. A sharded cluster refuses this call.
     pub async fn range_at(&self, range: Range, revision: Revision) -> Result<RangeOutcome, RequestError> {
         let revision = messages::named_revision(revision);
         let reply = self.read(RangeRequest { revision, ..messages::range_request(&range) }).await?;
@@ -121,7 +124,7 @@ impl Client {
         self.put_with_lease(key, value, LeaseId::NONE).await
     }
 
-    /// Sets a key that is deleted when `lease` ends. Returns the revision of the change.
+    /// Sets a key that is deleted when `lease` ends, or never with [`LeaseId::NONE`]. Returns the revision of the change.
     pub async fn put_with_lease(
         &self,
         key: impl AsRef<[u8]>,
@@ -163,12 +166,16 @@ impl Client {
     }
 
     /// Watches `keys`. The watcher sees every change that is made after this call returns.
+    ///
+    /// The clients of a member may have 2,048 watchers together. A range that can hold no key is invalid. In a sharded
+    /// cluster, `keys` must be one key or lie within one `{tag}` prefix.
     pub async fn watch(&self, keys: KeyRange) -> Result<Watcher, RequestError> {
         self.start_watch(&keys, None).await
     }
 
     /// Watches `keys` from `start` on. The watcher first gets the changes that are in the history. If `start` has been
-    /// compacted, [`Watcher::next`] fails.
+    /// compacted, [`Watcher::next`] fails. Revision 0 is the start of the history. The limits are those of
+    /// [`watch`](Client::watch).
     pub async fn watch_from(&self, keys: KeyRange, start: Revision) -> Result<Watcher, RequestError> {
         self.start_watch(&keys, Some(start)).await
     }
@@ -189,7 +196,10 @@ impl Client {
         let response: LeaseKeepAliveResponse = self.call(method::lease::LEASE_KEEP_ALIVE, request).await?;
         // etcd's API reports a lease that has ended by a TTL of 0, and not by an error.
         if response.ttl <= 0 {
-            return Err(RequestError::new(RequestErrorKind::LeaseNotFound, "the lease has ended"));
+            return Err(RequestError::new(
+                RequestErrorKind::LeaseNotFound,
+                "the lease has ended, or never existed",
+            ));
         }
         Ok(Duration::from_secs(response.ttl.unsigned_abs()))
     }
@@ -210,11 +220,15 @@ impl Client {
     }
 
     async fn start_watch(&self, keys: &KeyRange, start: Option<Revision>) -> Result<Watcher, RequestError> {
+        // etcd's API refuses the empty key in every other call. Here it would watch the key `\0` instead.
+        if matches!(keys, KeyRange::One(key) if key.is_empty()) {
+            return Err(RequestError::of_answer(&errors::empty_key()));
+        }
         // Without this, a member that is cut off from its cluster would seem to have no changes to report.
         let request = requiring_leader(messages::watch_request(keys, start));
-        let responses = call_streaming(self.connection.clone(), method::watch::WATCH, request).await;
+        let responses = call_streaming(self.connections.watches.clone(), method::watch::WATCH, request).await;
         let responses = responses.map_err(|status| self.pipe.error(&status))?;
-        Watcher::confirm(self.pipe.clone(), responses).await
+        Watcher::confirm(self.pipe.clone(), responses, start).await
     }
 
     async fn call<I, O>(&self, method: &'static str, request: I) -> Result<O, RequestError>
@@ -222,7 +236,7 @@ impl Client {
         I: Message + Clone + 'static,
         O: Message + Default + 'static,
     {
-        let response = call(self.connection.clone(), method, request).await;
+        let response = call(self.connections.calls.clone(), method, request).await;
         response.map_err(|status| self.pipe.error(&status))
     }
 }

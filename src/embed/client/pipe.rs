@@ -17,9 +17,10 @@ use tower::service_fn;
 
 use super::error::{RequestError, RequestErrorKind};
 use crate::api::{self, Api, Listener, RequestLimits, Service, Workers};
+use crate::client::{Connection, Login};
 
 /// gRPC needs a URL. Nothing resolves this one.
-pub(super) const ADDRESS: &str = "http://embedded";
+const ADDRESS: &str = "http://embedded";
 
 /// The capacity of the pipe in each direction.
 const PIPE_BYTES: usize = 256 << 10;
@@ -27,22 +28,32 @@ const PIPE_BYTES: usize = 256 << 10;
 /// How many bytes of one call may wait until the program reads them.
 const CALL_WINDOW_BYTES: u32 = 128 << 10;
 
-/// The largest window of HTTP/2. All calls together cannot fill it, so watchers that are not read delay no other call.
+/// The largest window of HTTP/2. All calls together cannot fill it, so a watcher that is not read delays no other.
 const CONNECTION_WINDOW_BYTES: u32 = i32::MAX as u32;
 const _: () = assert!(RequestLimits::CALLS_CEILING * CALL_WINDOW_BYTES < CONNECTION_WINDOW_BYTES);
 
-/// The client's end. It connects at the first call, and again after the connection has failed.
+/// The client's end. A channel connects at its first call, and again after its connection has failed.
 #[derive(Clone, Debug)]
 pub(in crate::embed) struct Pipe {
-    channel: Channel,
+    calls: Channel,
+    /// A connection holds a limited number of streams. Watchers have their own, so that they cannot take the place
+    /// that the renewal of a lease needs.
+    watches: Channel,
     /// Passes the member its end of each new connection. It closes when the member stops accepting connections.
-    connections: mpsc::Sender<DuplexStream>,
+    to_member: mpsc::Sender<DuplexStream>,
+}
+
+/// The two connections of one user.
+#[derive(Clone)]
+pub(super) struct Connections {
+    pub(super) calls: Connection,
+    pub(super) watches: Connection,
 }
 
 impl Pipe {
     /// Serves `api` to the returned pipe. This must run on the runtime that accepts the member's clients.
     pub(in crate::embed) fn serve(api: &Arc<Api>, workers: &Arc<Workers>) -> Pipe {
-        let (connections, incoming) = mpsc::channel(1);
+        let (to_member, incoming) = mpsc::channel(1);
         let listener = Listener::InProcess(incoming);
         tokio::spawn(api::serve_on(
             listener,
@@ -52,18 +63,15 @@ impl Pipe {
             Some(Arc::clone(workers)),
         ));
 
-        let to_member = connections.clone();
-        let connector = service_fn(move |_| connect(to_member.clone()));
-        let channel = Endpoint::from_static(ADDRESS)
-            .executor(OnWorkers(Arc::downgrade(workers)))
-            .initial_stream_window_size(CALL_WINDOW_BYTES)
-            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-            .connect_with_connector_lazy(connector);
-        Pipe { channel, connections }
+        Pipe { calls: channel(&to_member, workers), watches: channel(&to_member, workers), to_member }
     }
 
-    pub(super) fn channel(&self) -> Channel {
-        self.channel.clone()
+    /// The connections over which `login` makes its calls and its watches.
+    pub(super) fn connect(&self, login: &Login) -> Connections {
+        Connections {
+            calls: login.over(ADDRESS, self.calls.clone()),
+            watches: login.over(ADDRESS, self.watches.clone()),
+        }
     }
 
     /// The error of a call that ended with `status`.
@@ -75,12 +83,12 @@ impl Pipe {
         let error = RequestError::of_answer(status);
         // A stopping member tells its clients to try another member, which this client cannot do.
         let may_be_stop = matches!(error.kind(), RequestErrorKind::Unavailable | RequestErrorKind::Other);
-        if may_be_stop && self.connections.is_closed() { stopped() } else { error }
+        if may_be_stop && self.to_member.is_closed() { stopped() } else { error }
     }
 
     /// The error of a call that ended without an answer.
     pub(super) fn ended_early(&self) -> RequestError {
-        if self.connections.is_closed() {
+        if self.to_member.is_closed() {
             return stopped();
         }
         let message =
@@ -93,7 +101,16 @@ fn stopped() -> RequestError {
     RequestError::new(RequestErrorKind::Stopped, "the member has stopped")
 }
 
-async fn connect(to_member: mpsc::Sender<DuplexStream>) -> io::Result<TokioIo<DuplexStream>> {
+fn channel(to_member: &mpsc::Sender<DuplexStream>, workers: &Arc<Workers>) -> Channel {
+    let to_member = to_member.clone();
+    Endpoint::from_static(ADDRESS)
+        .executor(OnWorkers(Arc::downgrade(workers)))
+        .initial_stream_window_size(CALL_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .connect_with_connector_lazy(service_fn(move |_| open(to_member.clone())))
+}
+
+async fn open(to_member: mpsc::Sender<DuplexStream>) -> io::Result<TokioIo<DuplexStream>> {
     let (client_end, member_end) = duplex(PIPE_BYTES);
     to_member.send(member_end).await.map_err(|_| io::ErrorKind::ConnectionRefused)?;
     Ok(TokioIo::new(client_end))

@@ -20,6 +20,7 @@ pub struct Watcher {
     pipe: Pipe,
     /// The responses to come, or why the watch has ended.
     responses: Result<Streaming<WatchResponse>, RequestError>,
+    next_revision: Revision,
 }
 
 /// A put or a deletion of one key.
@@ -39,10 +40,18 @@ impl Watcher {
     pub(super) async fn confirm(
         pipe: Pipe,
         responses: Streaming<WatchResponse>,
+        start: Option<Revision>,
     ) -> Result<Watcher, RequestError> {
-        let mut watcher = Watcher { pipe, responses: Ok(responses) };
+        let mut watcher = Watcher { pipe, responses: Ok(responses), next_revision: Revision::FIRST };
         // No event precedes the confirmation.
-        while !watcher.receive().await?.created {}
+        let confirmation = loop {
+            let response = watcher.receive().await?;
+            if response.created {
+                break response;
+            }
+        };
+        let confirmed_at = messages::revision(confirmation.header.as_ref());
+        watcher.next_revision = start.unwrap_or(confirmed_at.next());
         Ok(watcher)
     }
 
@@ -50,16 +59,28 @@ impl Watcher {
     ///
     /// # Errors
     /// The watch has ended, and every later call returns the same error. After
-    /// [`Unavailable`](RequestErrorKind::Unavailable), [watch again](super::Client::watch_from) from the revision after
-    /// the last event.
+    /// [`Unavailable`](RequestErrorKind::Unavailable), [watch again](super::Client::watch_from) from the
+    /// [next revision](Watcher::next_revision).
     pub async fn next(&mut self) -> Result<Vec<Event>, RequestError> {
         loop {
             let response = self.receive().await?;
-            // A response without events only reports progress.
-            if !response.events.is_empty() {
-                return Ok(response.events.into_iter().map(event).collect());
+            let events: Vec<Event> = response.events.into_iter().map(event).collect();
+            if let Some(last) = events.last() {
+                self.next_revision = last.revision.next();
+                return Ok(events);
             }
+            // A response without events says that the keys have not changed up to its revision. That may still be
+            // before the start of the watch.
+            let reached = messages::revision(response.header.as_ref());
+            self.next_revision = self.next_revision.max(reached.next());
         }
+    }
+
+    /// The first revision whose changes [`next`](Watcher::next) has not returned. A new watch from this revision, at
+    /// any member, misses no change and repeats none.
+    #[must_use]
+    pub fn next_revision(&self) -> Revision {
+        self.next_revision
     }
 
     async fn receive(&mut self) -> Result<WatchResponse, RequestError> {
@@ -99,10 +120,9 @@ fn cancellation(response: &WatchResponse) -> RequestError {
     if let Some((_code, denial)) = reason.split_once(" desc = ") {
         return RequestError::new(RequestErrorKind::Denied, denial);
     }
-    let kind = match reason {
-        errors::shards::WATCH_SPANS_GROUPS => RequestErrorKind::Unsupported,
-        _ if reason == errors::too_many().message() => RequestErrorKind::Exhausted,
-        _ => RequestErrorKind::Invalid,
-    };
-    RequestError::new(kind, reason)
+    match reason {
+        errors::shards::WATCH_SPANS_GROUPS => RequestError::needs_group(),
+        _ if reason == errors::too_many().message() => RequestError::new(RequestErrorKind::Exhausted, reason),
+        _ => RequestError::new(RequestErrorKind::Invalid, reason),
+    }
 }

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 use super::{LIMIT, certificates, etcdctl, ready, start};
 use crate::kit::programs::has;
-use crate::kit::{Scratch, free_address};
+use crate::kit::{OFTEN, Scratch, eventually_async, free_address};
 
 #[track_caller]
 fn kind<T: Debug>(outcome: Result<T, RequestError>) -> Kind {
@@ -194,6 +194,55 @@ async fn a_watcher_sees_leases_that_are_revoked_and_that_expire() -> Result<(), 
     let mut from_start = client.watch_from(KeyRange::all(), Revision::FIRST).await?;
     assert_eq!(events(&mut from_start, 5).await, ["k0=old@2", "k1=v@3", "k1@4", "k2=v@5", "k2@6"]);
     assert_eq!(kind(client.watch(KeyRange::Between("b".into(), "a".into())).await), Kind::Invalid);
+    assert_eq!(kind(client.watch(KeyRange::One("".into())).await), Kind::Invalid);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_watch_resumes_without_a_gap_even_before_its_first_event() -> Result<(), RequestError> {
+    let scratch = Scratch::new("embed-client-resume");
+    let builder = Builder::new(scratch.path()).set("experimental-watch-progress-notify-interval", "100ms");
+    let member = start(builder.clone()).await;
+    let key = || KeyRange::One("k".into());
+    member.client().put("k", "before").await?;
+    let mut watcher = member.client().watch(key()).await?;
+    drop(member);
+    assert_eq!(kind(watcher.next().await), Kind::Stopped);
+
+    let member = start(builder).await;
+    let client = member.client();
+    client.put("k", "between").await?;
+    let mut watcher = client.watch_from(key(), watcher.next_revision()).await?;
+    assert_eq!(watcher.next_revision(), Revision(3));
+    assert_eq!(events(&mut watcher, 1).await, ["k=between@3"]);
+    assert_eq!(watcher.next_revision(), Revision(4));
+
+    client.put("other", "v").await?;
+    let has_advanced = async || {
+        timeout(OFTEN, watcher.next()).await.expect_err("the key does not change");
+        watcher.next_revision() == Revision(5)
+    };
+    eventually_async("the watcher to pass the change of another key", has_advanced).await;
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn a_watcher_beyond_the_limit_is_refused_and_other_calls_go_on() -> Result<(), RequestError> {
+    let scratch = Scratch::new("embed-client-limit");
+    let member = start(Builder::new(scratch.path())).await;
+    let client = member.client();
+    let mut watchers = Vec::new();
+    for _ in 0..2048 {
+        watchers.push(client.watch(KeyRange::One("quiet".into())).await?);
+    }
+    assert_eq!(kind(client.watch(KeyRange::all()).await), Kind::Exhausted);
+    let lease = client.grant_lease(Duration::from_secs(600)).await?;
+    client.put_with_lease("k", "v", lease.id).await?;
+    client.renew_lease(lease.id).await?;
+    watchers.pop();
+    eventually_async("the place of a dropped watcher", async || client.watch(KeyRange::all()).await.is_ok())
+        .await;
     Ok(())
 }
 
@@ -275,6 +324,10 @@ async fn a_sharded_cluster_refuses_what_it_does_not_offer() -> Result<(), Reques
     assert_eq!(pairs(&client.range(Range::new(KeyRange::all())).await?.outcome.kvs), ["k=v"]);
     assert_eq!(kind(client.grant_lease(Duration::from_secs(60)).await), Kind::Unsupported);
     assert_eq!(kind(client.watch(KeyRange::all()).await), Kind::Unsupported);
+    assert_eq!(
+        kind(client.range_at(Range::new(KeyRange::One("k".into())), revision).await),
+        Kind::Unsupported
+    );
     Ok(())
 }
 
