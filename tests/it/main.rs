@@ -74,5 +74,5 @@ mod watch;
 use self::kit::programs;
 mod browser {
     pub(crate) use crate::kit::Guard as Guest;
-    pub(crate) use crate::kit::browser::PATIENCE;
+    pub(crate) use crate::kit::browser::PAGE_TIMEOUT as PATIENCE;
 }

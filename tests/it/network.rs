@@ -22,7 +22,7 @@ use tonic::transport::Endpoint;
 use tonic_prost::ProstCodec;
 
 use crate::kit::Scratch;
-use crate::kit::in_process::{IMPATIENT, MEMBERS, put, settings};
+use crate::kit::in_process::{MEMBERS, SHORT_REQUEST_TIMEOUT, put, settings};
 
 /// Starts a member in the background, with this request timeout.
 async fn start(
@@ -76,7 +76,7 @@ async fn cut_off_the_leader(faults: &Faults, clients: &[Client]) -> Vec<NodeId> 
 async fn whoever_has_asked_is_answered_before_a_server_stops() {
     let directory = Scratch(env::temp_dir().join(format!("dkv-closing-{}", process::id())));
     let no_addresses = vec![String::new(); MEMBERS as usize];
-    let client = start(0, IMPATIENT, &directory, &no_addresses, Hub::default()).await;
+    let client = start(0, SHORT_REQUEST_TIMEOUT, &directory, &no_addresses, Hub::default()).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("there is a free port");
     let address = listener.local_addr().expect("the listener is bound");
     let api = Arc::new(Api::new(client, 7));

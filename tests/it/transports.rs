@@ -21,7 +21,7 @@ use dkv::tls::{Credentials, Files};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::oneshot;
 
-use crate::kit::in_process::{IMPATIENT, MEMBERS, put, settings};
+use crate::kit::in_process::{MEMBERS, SHORT_REQUEST_TIMEOUT, put, settings};
 use crate::kit::{Scratch, dkv, eventually_async};
 
 const UNRELIABLE: LinkProfile =
@@ -117,7 +117,8 @@ impl Cluster {
     fn start(&mut self, id: u64, kind: Kind) {
         let directory = self.scratch.join(id.to_string());
         std::fs::create_dir_all(&directory).expect("a directory can be made");
-        let mut settings = settings(id, IMPATIENT, directory, &self.addresses[..MEMBERS as usize]);
+        let mut settings =
+            settings(id, SHORT_REQUEST_TIMEOUT, directory, &self.addresses[..MEMBERS as usize]);
         settings.pace = self.timeouts.unwrap_or(settings.pace);
         let hub = self.hub.clone();
         let faults = self.faults.clone();

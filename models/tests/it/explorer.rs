@@ -19,7 +19,7 @@ use dkv_models::properties::{CONVERGENCE, STEPWISE};
 use dkv_models::suite::auxiliary;
 use serde_json::Value;
 
-use crate::kit::browser::{Browser, PATIENCE};
+use crate::kit::browser::{Browser, PAGE_TIMEOUT};
 use crate::kit::guard::Guard;
 use crate::kit::http::http;
 
@@ -40,14 +40,14 @@ fn free_port() -> u16 {
     listener.local_addr().expect("the listener is bound").port()
 }
 
-/// Repeats `attempt` until it returns a value. Fails after [`PATIENCE`].
+/// Repeats `attempt` until it returns a value. Fails after [`PAGE_TIMEOUT`].
 fn await_some<T>(what: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
     let start = Instant::now();
     loop {
         if let Some(found) = attempt() {
             return found;
         }
-        assert!(start.elapsed() < PATIENCE, "timed out after {PATIENCE:?}: {what}");
+        assert!(start.elapsed() < PAGE_TIMEOUT, "timed out after {PAGE_TIMEOUT:?}: {what}");
         std::thread::yield_now();
     }
 }

@@ -441,7 +441,7 @@ pub struct StepRecord {
     /// The member's id.
     pub id: Element,
     /// If the member crashed, the number of unsynced writes that survived.
-    pub crashed: Option<Element>,
+    pub writes_kept: Option<Element>,
     /// The node's state before the event, or `None` if it was down.
     pub before: Option<NodeState>,
     /// The replica's transitions, one for each input.

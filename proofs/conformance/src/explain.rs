@@ -24,7 +24,7 @@ use crate::structure::Element;
 impl SpecStep<'_> {
     /// Explains everything that a member did in response to one event.
     pub(crate) fn explain(&mut self, record: &StepRecord) -> Result<(), Finding> {
-        if let Some(kept) = record.crashed {
+        if let Some(kept) = record.writes_kept {
             self.crash(kept, record.disks.first().map_or(0, |disk| disk.store))?;
         }
         for (was, transition) in record.inputs() {

@@ -182,7 +182,7 @@ struct MembershipStep<'a> {
 impl MembershipStep<'_> {
     /// Explains a crash, if any, and each input of the step. Compares memory after each input and the disk at the end.
     fn explain(&mut self, record: &StepRecord) -> Result<(), Finding> {
-        if let Some(kept) = record.crashed {
+        if let Some(kept) = record.writes_kept {
             self.crash(kept)?;
         }
         for (was, transition) in record.inputs() {

@@ -461,7 +461,7 @@ impl<M: StateMachine, P: Policies> Shadow<'_, M, P> {
         let names = &mut self.names;
         let capacity = if may_change { CHANGING_MEMBERSHIP } else { FIXED_MEMBERSHIP };
         let before = member.replica().map(|replica| NodeState::of(replica.node(), names));
-        let crashed = match given {
+        let writes_kept = match given {
             Given::Crash(keep) => Some(element_of((*keep).min(member.disk().pending()) as u64)),
             _ => None,
         };
@@ -490,7 +490,7 @@ impl<M: StateMachine, P: Policies> Shadow<'_, M, P> {
         ];
         match outgrown.into_iter().find(|(is_outgrown, _)| *is_outgrown) {
             Some((_, bound)) => Err(bound),
-            None => Ok(StepRecord { id: element_of(id.0), crashed, before, transitions, disks, broken }),
+            None => Ok(StepRecord { id: element_of(id.0), writes_kept, before, transitions, disks, broken }),
         }
     }
 

@@ -354,8 +354,8 @@ fn record<P: Subject>(
         let replica = seen.executor.replica().expect("a member that took a step is running");
         transitions.push(Transition::of(cause, replica, seen.effects, names));
     });
-    // After a crash, `crashed` is the number of unsynced writes that survived. `keep` may exceed those pending.
-    let crashed = match given.event {
+    // After a crash, `writes_kept` is the number of unsynced writes that survived. `keep` may exceed those pending.
+    let writes_kept = match given.event {
         Event::Crash(keep) => Some(element_of(keep.min(given.before.pending()) as u64)),
         _ => None,
     };
@@ -367,5 +367,5 @@ fn record<P: Subject>(
         Ok(disks) => (disks, None),
         Err(broken) => (Vec::new(), Some(broken)),
     };
-    StepRecord { id: element_of(given.id as u64), crashed, before, transitions, disks, broken }
+    StepRecord { id: element_of(given.id as u64), writes_kept, before, transitions, disks, broken }
 }

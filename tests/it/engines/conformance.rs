@@ -9,7 +9,9 @@ use dkv::node::EngineKind;
 use dkv::raft::Bytes;
 
 use super::{KINDS, assert_same_backups, delete, put};
-use crate::kit::engines::{Place, SMALL_CACHE_BYTES, Stored, WORKS, apply, content, options, raise, scratch};
+use crate::kit::engines::{
+    DISK_WORKS, SMALL_CACHE_BYTES, StoreDisk, Stored, apply, content, options, raise, scratch,
+};
 use crate::kit::programs::skip;
 
 /// Engines that apply the same log as the reference engine.
@@ -143,13 +145,13 @@ fn values_may_be_empty_or_large() {
 fn redb_works_with_direct_io() {
     let mut options = options(EngineKind::Redb, SMALL_CACHE_BYTES);
     options.direct_io = true;
-    match Stored::at(Place::Real(scratch()), options) {
+    match Stored::at(StoreDisk::Real(scratch()), options) {
         Err(error)
             if error.kind() == io::ErrorKind::InvalidInput && error.to_string().contains("direct I/O") =>
         {
             skip("needs a temporary directory whose file system supports direct I/O");
         }
-        stored => values_of_all_sizes(Engines::of(vec![stored.expect(WORKS)])),
+        stored => values_of_all_sizes(Engines::of(vec![stored.expect(DISK_WORKS)])),
     }
 }
 

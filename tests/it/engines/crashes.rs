@@ -15,7 +15,7 @@ use dkv::replica::Failure;
 
 use super::running::{Running, alone, assert_has, disk_with_keys, extras};
 use super::{delete, duplicate, names, put, read_file, store_name};
-use crate::kit::engines::{SMALL_CACHE_BYTES, TERM, WORKS, apply, options, raise, raise_to_3};
+use crate::kit::engines::{DISK_WORKS, SMALL_CACHE_BYTES, TERM, apply, options, raise, raise_to_3};
 use crate::kit::{OFTEN, poll};
 
 const FAULTS: [Fault; 2] = [Fault::PowerLoss, Fault::Broken];
@@ -50,7 +50,7 @@ fn sweep_flushes(fault: Fault) -> Vec<String> {
     let empty = SimulatedDisk::new();
     let mut random = Random::new(0);
     let mut problems = Vec::new();
-    open(&empty).expect(WORKS);
+    open(&empty).expect(DISK_WORKS);
     for operation in 1.. {
         let disk = duplicate(&empty);
         let fails_at = disk.operations() + operation;
@@ -135,7 +135,7 @@ fn sweep_server(before: &SimulatedDisk, known: usize, more: usize, kind: EngineK
                 server.stop();
                 if *kind == Redb {
                     assert_eq!(
-                        open(&disk).expect(WORKS).engine().check_values(),
+                        open(&disk).expect(DISK_WORKS).engine().check_values(),
                         Ok(None),
                         "{fault:?} at {operation}"
                     );
@@ -150,10 +150,10 @@ fn sweep_server(before: &SimulatedDisk, known: usize, more: usize, kind: EngineK
 fn a_store_of_level_2_moves_its_values_apart_after_any_fault() {
     let before = disk_with_keys(&extras(Redb).max_level(2), 6);
     sweep_server(&before, 6, 6, Redb, &[Redb]);
-    let server = Running::start(&before, &alone(4), &extras(Redb)).expect(WORKS);
+    let server = Running::start(&before, &alone(4), &extras(Redb)).expect(DISK_WORKS);
     poll(OFTEN, "the store is converted", || {
         let view = server.read();
-        Meta::of(&view).expect(WORKS).level == Level::QUEUES && !view.awaits_conversion()
+        Meta::of(&view).expect(DISK_WORKS).level == Level::QUEUES && !view.awaits_conversion()
     });
     assert_has(&server.read(), 6);
     server.stop();
@@ -182,10 +182,10 @@ fn a_store_behind_the_checkpoint_is_refused() {
     let disk = disk_with_keys(&extras(Redb), 5);
     let name = store_name(&disk);
     let older = read_file(&disk, &name);
-    let server = Running::start(&disk, &alone(4), &extras(Redb)).expect(WORKS);
+    let server = Running::start(&disk, &alone(4), &extras(Redb)).expect(DISK_WORKS);
     let applied = server.client.raft_status().last;
     poll(OFTEN, "there is a later checkpoint", || server.try_put(0).is_ok() && server.snapshot() > applied);
-    server.try_put(0).expect(WORKS);
+    server.try_put(0).expect(DISK_WORKS);
     server.stop();
     disk.damage(&name, |bytes| *bytes = older);
     for kind in [Redb, Memory] {
@@ -200,13 +200,13 @@ fn a_full_disk_refuses_writes_serves_reads_and_loses_nothing() {
     let disk = SimulatedDisk::new();
     let mut settings = alone(0);
     settings.segment_bytes = 4 << 20;
-    let server = Running::start(&disk, &settings, &extras(Redb)).expect(WORKS);
+    let server = Running::start(&disk, &settings, &extras(Redb)).expect(DISK_WORKS);
     server.await_level_2();
     server.put_all(0..100);
     server.stop();
 
     // A flush begins at 1 MiB of changes, and entries wait for it at 4 MiB.
-    let start = || Running::start(&disk, &settings, &extras(Redb).cache_bytes(16 << 20)).expect(WORKS);
+    let start = || Running::start(&disk, &settings, &extras(Redb).cache_bytes(16 << 20)).expect(DISK_WORKS);
     let server = start();
     server.read();
     poll(OFTEN, "the log has a spare segment", || names(&disk, "spare") == ["spare"]);

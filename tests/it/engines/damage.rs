@@ -13,7 +13,7 @@ use dkv::node::disk::{Directory, Disk};
 use super::running::{Running, alone, disk_with_keys, extras, key, value};
 use super::{delete, duplicate, put, read_file, store_name};
 use crate::kit::cases::{caught, config};
-use crate::kit::engines::{Place, Stored, WORKS, apply, content, options, raise, scratch};
+use crate::kit::engines::{DISK_WORKS, StoreDisk, Stored, apply, content, options, raise, scratch};
 use crate::kit::{OFTEN, poll};
 
 const KEYS: usize = 60;
@@ -23,7 +23,7 @@ const CACHE_BYTES: u64 = 256 << 10;
 const BLOCK_BYTES: usize = 4096;
 
 /// A closed store after a few flushes, and its content.
-fn filled(kind: EngineKind) -> (Place, Machine) {
+fn filled(kind: EngineKind) -> (StoreDisk, Machine) {
     let mut stored = Stored::new(kind, CACHE_BYTES);
     let mut reference = Machine::default();
     let puts = (0..KEYS).map(|number| put(key(number).as_str(), value(number)));
@@ -37,7 +37,12 @@ fn filled(kind: EngineKind) -> (Place, Machine) {
 }
 
 /// Reads the whole store in several ways. Returns whether it reported damage, or an error if it misbehaved.
-fn reports_damage(place: &Place, kind: EngineKind, name: &str, reference: &Machine) -> Result<bool, String> {
+fn reports_damage(
+    place: &StoreDisk,
+    kind: EngineKind,
+    name: &str,
+    reference: &Machine,
+) -> Result<bool, String> {
     let read = || {
         let view = match place.open(options(kind, CACHE_BYTES)) {
             Ok(engine) => dkv::kv::Engine::view(&engine),
@@ -75,7 +80,7 @@ fn assert_harmless(outcomes: &[(String, Result<bool, String>)], noticed_min: usi
 
 #[test]
 fn no_damaged_block_of_redb_gives_a_wrong_answer() {
-    let (Place::Simulated(disk), reference) = filled(Redb) else { unreachable!("redb is simulated") };
+    let (StoreDisk::Simulated(disk), reference) = filled(Redb) else { unreachable!("redb is simulated") };
     let name = store_name(&disk);
     let mut random = Random::new(0);
     let length = read_file(&disk, &name).len();
@@ -83,7 +88,7 @@ fn no_damaged_block_of_redb_gives_a_wrong_answer() {
     let mut check = |what: String, damage: &dyn Fn(&mut Vec<u8>)| {
         let copy = duplicate(&disk);
         copy.damage(&name, damage);
-        outcomes.push((what, reports_damage(&Place::Simulated(copy), Redb, &name, &reference)));
+        outcomes.push((what, reports_damage(&StoreDisk::Simulated(copy), Redb, &name, &reference)));
     };
     // The first block has the checksums, and the second has redb's header in its first sector.
     let in_front = (0..512).step_by(23).flat_map(|at| [at, BLOCK_BYTES + at]);
@@ -102,13 +107,13 @@ fn no_damaged_block_of_redb_gives_a_wrong_answer() {
 type Item = (PathBuf, Option<(Vec<u8>, u64)>);
 
 fn read_tree(root: &Path, below: &Path, items: &mut Vec<Item>) {
-    for entry in fs::read_dir(root.join(below)).expect(WORKS).map(|entry| entry.expect(WORKS)) {
+    for entry in fs::read_dir(root.join(below)).expect(DISK_WORKS).map(|entry| entry.expect(DISK_WORKS)) {
         let path = below.join(entry.file_name());
         if entry.path().is_dir() {
             items.push((path.clone(), None));
             read_tree(root, &path, items);
         } else {
-            let mut bytes = fs::read(entry.path()).expect(WORKS);
+            let mut bytes = fs::read(entry.path()).expect(DISK_WORKS);
             let length = bytes.len();
             // fjall preallocates its journal.
             if length > 1 << 20 {
@@ -119,7 +124,7 @@ fn read_tree(root: &Path, below: &Path, items: &mut Vec<Item>) {
     }
 }
 
-fn write_tree(items: &[Item]) -> Place {
+fn write_tree(items: &[Item]) -> StoreDisk {
     let scratch = scratch();
     for (path, file) in items {
         let path = scratch.join(path);
@@ -128,17 +133,19 @@ fn write_tree(items: &[Item]) -> Place {
             Some((bytes, length)) => fs::write(&path, bytes)
                 .and_then(|()| fs::OpenOptions::new().write(true).open(&path)?.set_len(*length)),
         }
-        .expect(WORKS);
+        .expect(DISK_WORKS);
     }
-    Place::Real(scratch)
+    StoreDisk::Real(scratch)
 }
 
 /// `PROPTEST_CASES` sets the number of flips in each file.
 #[test]
 #[ignore = "slow"]
 fn no_damaged_file_of_fjall_gives_a_wrong_answer() {
-    let (Place::Real(scratch), reference) = filled(Fjall) else { unreachable!("fjall needs a directory") };
-    let name = store_name(&Directory::look_at(scratch.path()).expect(WORKS));
+    let (StoreDisk::Real(scratch), reference) = filled(Fjall) else {
+        unreachable!("fjall needs a directory")
+    };
+    let name = store_name(&Directory::look_at(scratch.path()).expect(DISK_WORKS));
     let mut items = Vec::new();
     read_tree(scratch.path(), Path::new(""), &mut items);
     assert_eq!(reports_damage(&write_tree(&items), Fjall, &name, &reference), Ok(false));
@@ -171,7 +178,7 @@ fn a_server_stops_at_a_damaged_block_and_does_not_start_again() {
     let disk = disk_with_keys(&extras(Redb), 500);
     let name = store_name(&disk);
     let start = || Running::start(&disk, &alone(0), &extras(Redb));
-    let server = start().expect(WORKS);
+    let server = start().expect(DISK_WORKS);
     let view = server.read();
     flip_every_block(&disk, &name);
     let error = content(&view).expect_err("the cache is smaller than the store").reason;
@@ -185,7 +192,7 @@ fn a_server_stops_at_a_damaged_block_and_does_not_start_again() {
 #[test]
 fn a_deleted_store_is_refused_at_the_start() {
     let disk = disk_with_keys(&extras(Redb), 5);
-    disk.remove(&store_name(&disk)).expect(WORKS);
+    disk.remove(&store_name(&disk)).expect(DISK_WORKS);
     for kind in [Redb, Memory] {
         let error = Running::start(&disk, &alone(4), &extras(kind)).err().expect("the keys are lost");
         assert!(error.to_string().contains("the store is missing"), "{error}");

@@ -7,7 +7,7 @@ use dkv::raft::Bytes;
 use sha2::{Digest, Sha256};
 
 use super::{KINDS, delete, put};
-use crate::kit::engines::{Stored, WORKS};
+use crate::kit::engines::{DISK_WORKS, Stored};
 
 const EXAMS: [(u64, u64, u64, Scenario, &str); 4] = [
     (42, 500, 32, Scenario::Default, "1febc1252f87f873c315526e9d9c78a622131d700dccca84a6e089244930252b"),
@@ -37,7 +37,7 @@ fn log(exam: &Workload) -> Vec<kv::Command> {
 
 /// The bytes of an exam, with Raft's state from `original` and the keys from `view`.
 fn with_keys_of(view: &impl View, exam: &Workload, original: &[u8]) -> Vec<u8> {
-    let kvs: Vec<_> = view.range(&KeyRange::all()).map(|kv| kv.expect(WORKS)).collect();
+    let kvs: Vec<_> = view.range(&KeyRange::all()).map(|kv| kv.expect(DISK_WORKS)).collect();
     let mut keys = (kvs.len() as u32).to_le_bytes().to_vec();
     for kv in kvs {
         if has_integer_keys(exam) {

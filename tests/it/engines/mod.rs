@@ -20,7 +20,7 @@ use dkv::node::disk::{Disk, DiskFile};
 use dkv::node::{EngineKind, SharedEngine, backup};
 use dkv::raft::{Bytes, Configuration};
 
-use crate::kit::engines::WORKS;
+use crate::kit::engines::DISK_WORKS;
 
 const KINDS: [EngineKind; 3] = [EngineKind::Memory, EngineKind::Redb, EngineKind::Fjall];
 
@@ -33,26 +33,26 @@ fn delete(keys: KeyRange) -> kv::Command {
 }
 
 fn read_file(disk: &SimulatedDisk, name: &str) -> Vec<u8> {
-    let file = disk.open(name).expect(WORKS);
-    let mut bytes = vec![0; file.length_bytes().expect(WORKS) as usize];
-    file.read_at(0, &mut bytes).expect(WORKS);
+    let file = disk.open(name).expect(DISK_WORKS);
+    let mut bytes = vec![0; file.length_bytes().expect(DISK_WORKS) as usize];
+    file.read_at(0, &mut bytes).expect(DISK_WORKS);
     bytes
 }
 
 /// Another disk with the same files.
 fn duplicate(disk: &SimulatedDisk) -> SimulatedDisk {
     let copy = SimulatedDisk::new();
-    for name in disk.names().expect(WORKS) {
-        copy.create(&name).expect(WORKS);
+    for name in disk.names().expect(DISK_WORKS) {
+        copy.create(&name).expect(DISK_WORKS);
         copy.damage(&name, |bytes| *bytes = read_file(disk, &name));
     }
-    copy.sync_names().expect(WORKS);
+    copy.sync_names().expect(DISK_WORKS);
     copy
 }
 
 /// The names that begin with `prefix`.
 fn names(disk: &impl Disk, prefix: &str) -> Vec<String> {
-    disk.names().expect(WORKS).into_iter().filter(|name| name.starts_with(prefix)).collect()
+    disk.names().expect(DISK_WORKS).into_iter().filter(|name| name.starts_with(prefix)).collect()
 }
 
 /// The name of the only store.
@@ -70,13 +70,13 @@ fn backup_of(view: &SharedEngine) -> Vec<u8> {
         bytes.extend_from_slice(chunk);
         Ok::<(), EngineError>(())
     };
-    backup::write(view, 7, &Configuration::default(), take).expect(WORKS);
+    backup::write(view, 7, &Configuration::default(), take).expect(DISK_WORKS);
     bytes
 }
 
 /// Asserts that these views have equal hashes and backups.
 fn assert_same_backups(views: &[SharedEngine]) {
     let found: Vec<_> =
-        views.iter().map(|view| (backup::hash(view).expect(WORKS), backup_of(view))).collect();
+        views.iter().map(|view| (backup::hash(view).expect(DISK_WORKS), backup_of(view))).collect();
     assert!(found.iter().all(|other| *other == found[0]), "the hashes or the backups differ");
 }

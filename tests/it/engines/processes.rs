@@ -9,7 +9,7 @@ use dkv::node::EngineKind::{self, Fjall, Memory, Redb};
 use dkv::node::disk::Directory;
 
 use super::{CONVERSIONS, names, store_name};
-use crate::kit::engines::{WORKS, scratch};
+use crate::kit::engines::{DISK_WORKS, scratch};
 use crate::kit::etcd::defragment;
 use crate::kit::programs::has;
 use crate::kit::{Member, OFTEN, dkv, free_port, poll};
@@ -40,7 +40,7 @@ fn a_member_that_is_killed_during_a_conversion_loses_nothing() {
     let member = start(scratch.path(), Memory);
     (0..3).for_each(|number| member.put_large(&format!("large/{number}")));
     let expected = get(&member, "large/");
-    let disk = Directory::look_at(scratch.path()).expect(WORKS);
+    let disk = Directory::look_at(scratch.path()).expect(DISK_WORKS);
     assert!(expected.len() > 3_000_000);
     poll(OFTEN, "there is a snapshot", || !names(&disk, "snapshot-0").is_empty());
     drop(member);
@@ -86,7 +86,7 @@ fn defragmenting_shrinks_a_store_after_deletes() {
     for kind in [Redb, Fjall] {
         let scratch = scratch();
         let member = start(scratch.path(), kind);
-        let disk = Directory::look_at(scratch.path()).expect(WORKS);
+        let disk = Directory::look_at(scratch.path()).expect(DISK_WORKS);
         (0..8).for_each(|number| member.put_large(&format!("large/{number}")));
         for request in [&["del", "large/", "--prefix"][..], &["put", "kept", "value"]] {
             assert!(member.succeeds(request), "{request:?}");

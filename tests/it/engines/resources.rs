@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use crate::kit::engines::{WORKS, scratch};
+use crate::kit::engines::{DISK_WORKS, scratch};
 use crate::kit::etcd::defragment;
 use crate::kit::http2::connect_http2;
 use crate::kit::programs::{has, program};
@@ -33,7 +33,7 @@ fn fjall_may_have_more_tables_than_the_process_may_open() {
     }
     let scratch = scratch();
     let value = "v".repeat(70_000);
-    let member = start(96, scratch.path(), &["--engine=fjall"]).expect(WORKS);
+    let member = start(96, scratch.path(), &["--engine=fjall"]).expect(DISK_WORKS);
     for number in 0..100 {
         poll(OFTEN, "a put succeeds", || member.succeeds(&["put", &format!("k{number}"), &value]));
     }
@@ -47,7 +47,7 @@ fn fjall_may_have_more_tables_than_the_process_may_open() {
 fn clients_leave_descriptors_for_every_group() {
     for (flags, expected) in [(&["--engine=fjall"][..], 142), (&["--engine=redb", "--shards=3"], 128)] {
         let scratch = scratch();
-        let mut member = start(400, scratch.path(), flags).expect(WORKS);
+        let mut member = start(400, scratch.path(), flags).expect(DISK_WORKS);
         poll(OFTEN, "a put succeeds", || member.succeeds(&["put", "key", "value"]));
         let clients: Vec<_> = (0..201).filter_map(|_| connect_http2(&member.address)).collect();
         assert!(clients.len() <= expected, "{flags:?}: {}", clients.len());
@@ -71,7 +71,7 @@ fn a_lack_of_descriptors_is_not_taken_for_damage() {
             let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
             if output.status.success() { Ok(text) } else { Err(text) }
         };
-        let member = start(400, scratch.path(), &flags).expect(WORKS);
+        let member = start(400, scratch.path(), &flags).expect(DISK_WORKS);
         poll(OFTEN, "there is a checkpoint", || {
             member.succeeds(&["put", "key", "value"])
                 && verify(400).is_ok_and(|text| text.contains("a checkpoint"))
@@ -94,13 +94,13 @@ fn a_transfer_waits_for_space(engine: &str) {
     };
     let cluster = Cluster::new(&format!("no-space-{engine}"));
     let flags = ["--engine", engine, "--snapshot-count=2"];
-    let start = |member| cluster.try_start_member(member, &[0, 1, 2], &flags).expect(WORKS);
+    let start = |member| cluster.try_start_member(member, &[0, 1, 2], &flags).expect(DISK_WORKS);
     let directory = disk.join("member");
     let ballast = disk.join("ballast");
-    fs::create_dir(&directory).expect(WORKS);
-    std::os::unix::fs::symlink(directory, cluster.directory(2)).expect(WORKS);
+    fs::create_dir(&directory).expect(DISK_WORKS);
+    std::os::unix::fs::symlink(directory, cluster.directory(2)).expect(DISK_WORKS);
     // The log takes 32 MiB, so 3 MiB remain.
-    fs::write(&ballast, vec![1; 45 << 20]).expect(WORKS);
+    fs::write(&ballast, vec![1; 45 << 20]).expect(DISK_WORKS);
     let [first, second, late] = [0, 1, 2].map(start);
     poll(OFTEN, "the level rises", || late.metric("dkv_feature_level") > 1);
     late.stop();
@@ -125,7 +125,7 @@ fn a_transfer_waits_for_space(engine: &str) {
     assert_eq!(late.metric("dkv_engine_copied_bytes_total"), copied_bytes);
     assert_eq!(late.metric("dkv_disk_has_room"), 0);
 
-    fs::remove_file(ballast).expect(WORKS);
+    fs::remove_file(ballast).expect(DISK_WORKS);
     late.await_log("the snapshot transfer has succeeded");
     poll(OFTEN, "the disk has space", || late.metric("dkv_disk_has_room") == 1);
 }
@@ -158,7 +158,7 @@ fn a_conversion_waits_for_space_and_the_member_keeps_serving() {
     let old = start("2");
     (0..70).for_each(|number| old.put_large(&format!("large/{number}")));
     old.stop();
-    fs::write(&ballast, vec![1; 400 << 20]).expect(WORKS);
+    fs::write(&ballast, vec![1; 400 << 20]).expect(DISK_WORKS);
 
     let mut member = start("3");
     member.await_log("its conversion needs");
@@ -168,7 +168,7 @@ fn a_conversion_waits_for_space_and_the_member_keeps_serving() {
     assert!(!member.succeeds(&["del", "large/", "--prefix"]));
     assert!(member.succeeds(&["del", "large/0"]));
 
-    fs::remove_file(ballast).expect(WORKS);
+    fs::remove_file(ballast).expect(DISK_WORKS);
     // The delete may have to wait for the rest of the conversion.
     poll(OFTEN, "the delete succeeds", || member.succeeds(&["del", "large/", "--prefix"]));
     member.await_log("converted the store");

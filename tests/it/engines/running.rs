@@ -25,7 +25,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
 use super::put;
-use crate::kit::engines::{SMALL_CACHE_BYTES, WORKS};
+use crate::kit::engines::{DISK_WORKS, SMALL_CACHE_BYTES};
 use crate::kit::in_process;
 use crate::kit::{OFTEN, poll};
 
@@ -59,7 +59,7 @@ pub(super) fn value(number: usize) -> Vec<u8> {
 #[track_caller]
 pub(super) fn assert_has(view: &SharedEngine, count: usize) {
     for number in 0..count {
-        let found = view.get(key(number).as_bytes()).expect(WORKS);
+        let found = view.get(key(number).as_bytes()).expect(DISK_WORKS);
         assert!(found.is_some_and(|kv| *kv.record.value == value(number)), "key {number} of {count} is lost");
     }
 }
@@ -165,7 +165,7 @@ impl Running {
     }
 
     pub(super) fn await_level_2(&self) {
-        poll(OFTEN, "the level rises", || Meta::of(&self.read()).expect(WORKS).level >= Level::HISTORY);
+        poll(OFTEN, "the level rises", || Meta::of(&self.read()).expect(DISK_WORKS).level >= Level::HISTORY);
     }
 
     /// The last entry of the latest snapshot or checkpoint.
@@ -177,7 +177,7 @@ impl Running {
 /// A disk with the first `count` keys, most of which the log no longer has.
 pub(super) fn disk_with_keys(extras: &Extras, count: usize) -> SimulatedDisk {
     let disk = SimulatedDisk::new();
-    let server = Running::start(&disk, &alone(4), extras).expect(WORKS);
+    let server = Running::start(&disk, &alone(4), extras).expect(DISK_WORKS);
     server.await_level_2();
     server.put_all(0..count);
     let applied = server.read().position().applied.index;

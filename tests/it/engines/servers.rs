@@ -18,7 +18,7 @@ use dkv::raft::NodeId;
 use super::running::{Running, Site, alone, assert_has, extras, settings};
 use super::{CONVERSIONS, assert_same_backups, names};
 use crate::kit::cases::size;
-use crate::kit::engines::{WORKS, scratch};
+use crate::kit::engines::{DISK_WORKS, scratch};
 use crate::kit::{OFTEN, Scratch, free_address, poll};
 
 const SNAPSHOT_ENTRIES: u64 = 20;
@@ -50,7 +50,7 @@ impl Cluster {
     }
 
     fn names(&self, id: usize, prefix: &str) -> Vec<String> {
-        names(&Directory::look_at(&self.scratch.join(id.to_string())).expect(WORKS), prefix)
+        names(&Directory::look_at(&self.scratch.join(id.to_string())).expect(DISK_WORKS), prefix)
     }
 }
 
@@ -167,7 +167,7 @@ fn a_follower_catches_up_from_the_archive(kinds: [EngineKind; 3]) {
     };
     let read = |at: &Option<Running>| at.as_ref().expect("the member runs").read();
     make_leader(&members, 0);
-    poll(OFTEN, "the level rises", || Meta::of(&read(&members[2])).expect(WORKS).level >= Level::QUEUES);
+    poll(OFTEN, "the level rises", || Meta::of(&read(&members[2])).expect(DISK_WORKS).level >= Level::QUEUES);
     put(&members[0], 100);
     for (missed_batches, copies) in [(30, false), (150, true)] {
         poll(OFTEN, "the leader has an archive", || {
@@ -296,9 +296,9 @@ fn readers_see_whole_transactions_while_writers_cause_flushes() {
         let read = || {
             while !is_done.load(Ordering::Relaxed) {
                 let view = server.client.view();
-                let first = view.get(b"a").expect(WORKS).map(|kv| kv.record);
+                let first = view.get(b"a").expect(DISK_WORKS).map(|kv| kv.record);
                 thread::sleep(Duration::from_millis(2));
-                assert_eq!(view.get(b"z").expect(WORKS).map(|kv| kv.record), first, "{kind}");
+                assert_eq!(view.get(b"z").expect(DISK_WORKS).map(|kv| kv.record), first, "{kind}");
             }
         };
         thread::scope(|scope| {
@@ -308,7 +308,7 @@ fn readers_see_whole_transactions_while_writers_cause_flushes() {
             is_done.store(true, Ordering::Relaxed);
             assert_eq!(outcomes, [true; 4]);
         });
-        assert_eq!(server.read().get(b"a").expect(WORKS).map(|kv| kv.record.version), Some(120));
+        assert_eq!(server.read().get(b"a").expect(DISK_WORKS).map(|kv| kv.record.version), Some(120));
         server.stop();
     }
 }
@@ -319,7 +319,7 @@ fn many_puts_share_their_syncs_and_a_checkpoint_writes_no_file() {
     let disk = SimulatedDisk::new();
     let mut settings = alone(500);
     settings.segment_bytes = 2 << 20;
-    let server = Running::start(&disk, &settings, &extras(Redb).cache_bytes(4 << 20)).expect(WORKS);
+    let server = Running::start(&disk, &settings, &extras(Redb).cache_bytes(4 << 20)).expect(DISK_WORKS);
     server.await_level_2();
     let before = disk.operations();
     server.put_all(0..PUTS);

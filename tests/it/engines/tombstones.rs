@@ -9,7 +9,7 @@ use dkv::node::transport::Faults;
 
 use super::running::{Running, Site, assert_has, extras, key, settings};
 use super::{delete, names, put, store_name};
-use crate::kit::engines::{Stored, WORKS, raise, scratch};
+use crate::kit::engines::{DISK_WORKS, Stored, raise, scratch};
 use crate::kit::programs::skip;
 use crate::kit::{OFTEN, free_address, poll};
 
@@ -50,7 +50,7 @@ fn a_read_passes_no_tombstones_outside_its_range() {
     let costs = [
         cost(1, &|| range_at(&view, &KeyRange::One("a".into()), revision).count()),
         cost(1, &|| range_at(&view, &before, revision).count()),
-        cost(1, &|| view.count(&before).expect(WORKS) as usize),
+        cost(1, &|| view.count(&before).expect(DISK_WORKS) as usize),
         cost(0, &|| Lease::keys(&view, LeaseId(1)).count()),
         cost(2, &|| view.rows(Table::Events, "".into()).count()),
     ];
@@ -66,12 +66,12 @@ fn an_idle_member_drops_its_tombstones() {
     let addresses = [free_address()];
     let settings = settings(0, &addresses, scratch.path().to_owned(), KEYS as u64 + 50);
     let extras = extras(Fjall).cache_bytes(256 << 20).max_level(1);
-    let server = Running::start_at(Site::Real(Faults::default()), settings, extras).expect(WORKS);
-    let disk = Directory::look_at(scratch.path()).expect(WORKS);
+    let server = Running::start_at(Site::Real(Faults::default()), settings, extras).expect(DISK_WORKS);
+    let disk = Directory::look_at(scratch.path()).expect(DISK_WORKS);
     let old = store_name(&disk);
     server.read();
     (0..KEYS).step_by(100).for_each(|first| server.put_all(first..first + 100));
-    block_on(server.client.propose(&delete(KeyRange::From(key(50).as_str().into())))).expect(WORKS);
+    block_on(server.client.propose(&delete(KeyRange::From(key(50).as_str().into())))).expect(DISK_WORKS);
     // The snapshot after these entries is the only flush.
     server.put_all(0..50);
     poll(OFTEN, "the store is rewritten", || !names(&disk, "store-").contains(&old));

@@ -11,7 +11,7 @@ use dkv::node::EngineKind::{Fjall, Redb};
 
 use super::{delete, put};
 use crate::kit::engines::{
-    Place, SMALL_CACHE_BYTES, Stored, WORKS, apply, content, options, raise, raise_to_3, scratch,
+    DISK_WORKS, SMALL_CACHE_BYTES, StoreDisk, Stored, apply, content, options, raise, raise_to_3, scratch,
 };
 
 fn txn(compares: Vec<Compare>, then: Vec<Op>) -> Command {
@@ -71,11 +71,11 @@ fn no_reference_dangles_and_no_value_leaks_while_an_old_store_converts() {
             match random.below(12) {
                 0 => stored.reopen(),
                 1 | 2 => {
-                    let compacted = Meta::of(stored.machine.engine()).expect(WORKS).compacted;
-                    stored.machine.sweep(compacted.unwrap_or(Revision(0)), 4).expect(WORKS);
+                    let compacted = Meta::of(stored.machine.engine()).expect(DISK_WORKS).compacted;
+                    stored.machine.sweep(compacted.unwrap_or(Revision(0)), 4).expect(DISK_WORKS);
                 }
                 3..=5 if stored.view().awaits_conversion() => {
-                    stored.machine.engine_mut().convert(1000).expect(WORKS);
+                    stored.machine.engine_mut().convert(1000).expect(DISK_WORKS);
                     steps += 1;
                 }
                 _ => {}
@@ -84,8 +84,8 @@ fn no_reference_dangles_and_no_value_leaks_while_an_old_store_converts() {
             assert!(content(&stored.view()) == reference.snapshot(), "{kind} {seed}, step {step}");
         }
         // A restart loses the steps that were not flushed, so the conversion may have work left.
-        stored.machine.engine_mut().convert(u64::MAX).expect(WORKS);
-        stored.machine.engine_mut().convert(u64::MAX).expect(WORKS);
+        stored.machine.engine_mut().convert(u64::MAX).expect(DISK_WORKS);
+        stored.machine.engine_mut().convert(u64::MAX).expect(DISK_WORKS);
         assert!(steps > 0 && !stored.view().awaits_conversion(), "{kind} {seed}");
         assert_eq!(stored.machine.engine().check_values(), Ok(None), "{kind} {seed}");
         assert_eq!(stored.view().usage().live_bytes, reference.engine().usage().live_bytes);
@@ -106,7 +106,7 @@ fn deletes_counts_compares_and_lists_of_keys_touch_no_value() {
     const KEYS: u64 = 100;
     const VALUE_BYTES: u64 = 100_000;
     for kind in [Redb, Fjall] {
-        let mut stored = Stored::at(Place::Real(scratch()), options(kind, 1 << 20)).expect(WORKS);
+        let mut stored = Stored::at(StoreDisk::Real(scratch()), options(kind, 1 << 20)).expect(DISK_WORKS);
         stored.apply(&raise_to_3());
         let mut random = Random::new(0);
         for key in 0..KEYS {
@@ -129,15 +129,15 @@ fn deletes_counts_compares_and_lists_of_keys_touch_no_value() {
         stored.apply(&delete(KeyRange::all()).into());
         stored.flush();
         let view = stored.view();
-        assert_eq!(dkv::machine::read_at(&view, &keys, filled).expect(WORKS).kvs.len() as u64, KEYS);
+        assert_eq!(dkv::machine::read_at(&view, &keys, filled).expect(DISK_WORKS).kvs.len() as u64, KEYS);
 
         let mut watchers: Watchers = Watchers::default();
         let mut messages = Vec::new();
         let mut create = Create::new(KeyRange::all());
         create.start = Some(view.position().revision);
         watchers.open(0, 1 << 20);
-        watchers.create(0, create, &view, view.position().revision, &mut messages).expect(WORKS);
-        while watchers.advance(&view, &mut messages).expect(WORKS) {}
+        watchers.create(0, create, &view, view.position().revision, &mut messages).expect(DISK_WORKS);
+        while watchers.advance(&view, &mut messages).expect(DISK_WORKS) {}
         let events = messages
             .iter()
             .map(|it| if let Body::Events { events, .. } = &it.body { events.len() } else { 0 });
@@ -146,7 +146,7 @@ fn deletes_counts_compares_and_lists_of_keys_touch_no_value() {
         for (after, before) in traffic().into_iter().zip(before) {
             assert!(after - before < KEYS * VALUE_BYTES / 20, "{kind}: {} bytes", after - before);
         }
-        let old = dkv::machine::read_at(&view, &Range::new(KeyRange::all()), filled).expect(WORKS);
+        let old = dkv::machine::read_at(&view, &Range::new(KeyRange::all()), filled).expect(DISK_WORKS);
         assert!(old.kvs.iter().all(|kv| kv.record.value.len() as u64 == VALUE_BYTES));
         assert!(traffic()[0] - before[0] > KEYS * VALUE_BYTES / 2, "{kind}: a read of values is counted");
     }

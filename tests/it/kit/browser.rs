@@ -12,7 +12,7 @@ use super::http::{JSON, try_http};
 use super::programs::{has, program};
 
 /// How long a page may take to reach a state.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A browser with one page. Dropping it ends the browser and its driver.
 pub(crate) struct Browser {
@@ -50,7 +50,7 @@ impl Browser {
         ];
         let wanted = json!({ "capabilities": { "alwaysMatch": {
             "goog:chromeOptions": { "args": arguments },
-            "timeouts": { "script": PATIENCE.as_millis() },
+            "timeouts": { "script": PAGE_TIMEOUT.as_millis() },
         } } });
         let (status, body) =
             ask_driver(port, "POST /session", &wanted.to_string()).expect("the driver responds");

@@ -19,7 +19,7 @@ pub(crate) const TERM: Term = Term(2);
 pub(crate) const SMALL_CACHE_BYTES: u64 = 32 << 10;
 
 /// The message for `expect` on an operation of a disk without faults.
-pub(crate) const WORKS: &str = "the disk works";
+pub(crate) const DISK_WORKS: &str = "the disk works";
 
 /// The command that raises a state machine without members to feature level 2.
 pub(crate) fn raise() -> Command {
@@ -63,16 +63,16 @@ fn take(scratch: &Scratch) -> std::io::Result<Directory> {
 }
 
 /// The disk that holds a store.
-pub(crate) enum Place {
+pub(crate) enum StoreDisk {
     Simulated(SimulatedDisk),
     Real(Scratch),
 }
 
-impl Place {
+impl StoreDisk {
     pub(crate) fn open(&self, options: EngineOptions) -> std::io::Result<StoredEngine> {
         match self {
-            Place::Simulated(disk) => StoredEngine::open(disk.clone(), options),
-            Place::Real(scratch) => StoredEngine::open(take(scratch)?, options),
+            StoreDisk::Simulated(disk) => StoredEngine::open(disk.clone(), options),
+            StoreDisk::Real(scratch) => StoredEngine::open(take(scratch)?, options),
         }
     }
 }
@@ -82,27 +82,27 @@ pub(crate) struct Stored {
     pub(crate) machine: Machine<StoredEngine>,
     pub(crate) log: Vec<Entry<Bytes>>,
     pub(crate) options: EngineOptions,
-    pub(crate) place: Place,
+    pub(crate) place: StoreDisk,
 }
 
 impl Stored {
     /// Only fjall needs a real directory.
     pub(crate) fn new(kind: EngineKind, cache_bytes: u64) -> Stored {
         let place = match kind {
-            EngineKind::Fjall => Place::Real(scratch()),
-            _ => Place::Simulated(SimulatedDisk::new()),
+            EngineKind::Fjall => StoreDisk::Real(scratch()),
+            _ => StoreDisk::Simulated(SimulatedDisk::new()),
         };
-        Stored::at(place, options(kind, cache_bytes)).expect(WORKS)
+        Stored::at(place, options(kind, cache_bytes)).expect(DISK_WORKS)
     }
 
-    pub(crate) fn at(place: Place, options: EngineOptions) -> std::io::Result<Stored> {
+    pub(crate) fn at(place: StoreDisk, options: EngineOptions) -> std::io::Result<Stored> {
         Ok(Stored { machine: Machine::open(place.open(options)?), log: Vec::new(), options, place })
     }
 
     /// Applies the next entry.
     pub(crate) fn apply_payload(&mut self, payload: Payload<Bytes>) -> Option<Response> {
         let entry = Entry { id: EntryId::new(TERM, self.machine.applied().index.next()), payload };
-        let response = self.machine.apply_entry(&entry).expect(WORKS);
+        let response = self.machine.apply_entry(&entry).expect(DISK_WORKS);
         self.log.push(entry);
         response
     }
@@ -112,12 +112,12 @@ impl Stored {
     }
 
     pub(crate) fn flush(&mut self) {
-        self.machine.engine_mut().flush().expect(WORKS);
+        self.machine.engine_mut().flush().expect(DISK_WORKS);
     }
 
     /// Replaces the content, durably.
     pub(crate) fn restore(&mut self, snapshot: dkv::machine::Snapshot) {
-        self.machine.restore(snapshot).expect(WORKS);
+        self.machine.restore(snapshot).expect(DISK_WORKS);
         self.flush();
     }
 
@@ -125,10 +125,10 @@ impl Stored {
     pub(crate) fn reopen(&mut self) {
         let durable = kv::Engine::durable_applied(self.machine.engine());
         self.machine = Stored::new(EngineKind::Memory, 0).machine;
-        self.machine = Machine::open(self.place.open(self.options).expect(WORKS));
+        self.machine = Machine::open(self.place.open(self.options).expect(DISK_WORKS));
         assert_eq!(self.machine.applied(), durable);
         for entry in &self.log[durable.index.0 as usize..] {
-            self.machine.apply_entry(entry).expect(WORKS);
+            self.machine.apply_entry(entry).expect(DISK_WORKS);
         }
     }
 

@@ -18,7 +18,7 @@ pub(crate) const MEMBERS: u64 = 3;
 const HEARTBEAT: Duration = Duration::from_millis(20);
 
 /// A short timeout for requests, after which a test sends the next one.
-pub(crate) const IMPATIENT: Duration = Duration::from_millis(500);
+pub(crate) const SHORT_REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The settings of the initial member `id`, whose requests time out after `request_timeout`.
 pub(crate) fn settings(

@@ -22,9 +22,13 @@ pub(crate) struct Values;
 pub(crate) struct Stores;
 
 /// A call, and its response if it returned.
-pub(crate) type Asked = (Call, Option<Return>);
+pub(crate) type CallAndResponse = (Call, Option<Return>);
 
-fn fits(store: &Store, operation: &Asked, fits: impl Fn(&Return, &Return) -> bool) -> (bool, Store) {
+fn fits(
+    store: &Store,
+    operation: &CallAndResponse,
+    fits: impl Fn(&Return, &Return) -> bool,
+) -> (bool, Store) {
     let (call, response) = operation;
     let mut next = store.clone();
     let expected = next.apply(call, response.as_ref().is_some_and(|response| response.revision.is_none()));
@@ -33,7 +37,7 @@ fn fits(store: &Store, operation: &Asked, fits: impl Fn(&Return, &Return) -> boo
 
 impl Model for Values {
     type State = Store;
-    type Op = Asked;
+    type Op = CallAndResponse;
     type Metadata = ();
 
     fn partition_operations(
@@ -51,7 +55,7 @@ impl Model for Values {
         Store::default()
     }
 
-    fn step(store: &Store, operation: &Asked) -> (bool, Store) {
+    fn step(store: &Store, operation: &CallAndResponse) -> (bool, Store) {
         let (fits, mut next) = fits(store, operation, values_fit);
         // Only values count, so states that differ only in revisions are equal.
         next.revision = 1;
@@ -62,20 +66,22 @@ impl Model for Values {
 
 impl Model for Stores {
     type State = Store;
-    type Op = Asked;
+    type Op = CallAndResponse;
     type Metadata = ();
 
     fn init() -> Store {
         Store::default()
     }
 
-    fn step(store: &Store, operation: &Asked) -> (bool, Store) {
+    fn step(store: &Store, operation: &CallAndResponse) -> (bool, Store) {
         fits(store, operation, |response, expected| response == expected)
     }
 }
 
 /// Converts a history. Pending operations return after all others.
-pub(crate) fn for_porcupine<M: Model<Op = Asked>>(history: &[Operation]) -> Vec<porcupine_rs::Operation<M>> {
+pub(crate) fn for_porcupine<M: Model<Op = CallAndResponse>>(
+    history: &[Operation],
+) -> Vec<porcupine_rs::Operation<M>> {
     let last =
         history.iter().filter_map(|operation| operation.returned.as_ref()).map(|(time, _)| *time).max();
     let last = last.unwrap_or(0).max(history.last().map_or(0, |operation| operation.invoked));
@@ -105,7 +111,7 @@ struct Numbered;
 impl Model for Numbered {
     type State = Store;
     /// An operation, the revisions that no response claims, and the last revision of the history.
-    type Op = (Asked, Arc<(BTreeSet<u64>, u64)>);
+    type Op = (CallAndResponse, Arc<(BTreeSet<u64>, u64)>);
     type Metadata = ();
 
     fn init() -> Store {
