@@ -36,6 +36,7 @@ pub enum Change {
     RevokePermission { role: String, key: Bytes, range_end: Bytes },
 }
 
+/// Fails with `error` unless the condition `holds`.
 fn require(holds: bool, error: AuthError) -> Result<(), AuthError> {
     if holds { Ok(()) } else { Err(error) }
 }
@@ -191,6 +192,7 @@ impl Accounts {
         Ok(())
     }
 
+    /// Gives a role a permission, in place of any that it has for the same range. Refuses an invalid range.
     fn grant_permission(&mut self, role: &str, permission: &Permission) -> Result<(), AuthError> {
         let Permission { key, range_end, .. } = permission;
         // An empty end means one key, and a zero byte all keys from it on. Any other end must follow the first key.

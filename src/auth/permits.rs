@@ -1,4 +1,6 @@
 //! The one decision of authorization: whether a caller may make a request in a given state.
+//!
+//! `R` holds the rules that a checker replaces to inject a bug.
 
 use core::marker::PhantomData;
 
@@ -76,6 +78,7 @@ pub fn permits<R: Rules>(view: &impl Tables, caller: &Caller, need: Need<'_>) ->
 
 type Checked = Result<(), Halt>;
 
+/// Denies the request unless the condition `holds`.
 fn require(holds: bool) -> Checked {
     if holds { Ok(()) } else { Err(AuthError::PermissionDenied.into()) }
 }
@@ -136,6 +139,7 @@ impl<V: Tables, R: Rules> Check<'_, V, R> {
         require(self.rights.covers::<R>(Access::Read, keys))
     }
 
+    /// Checks a put of `key` with `lease`. `prev_kv` says whether the put returns the previous value.
     fn put(&self, key: &[u8], lease: LeaseId, prev_kv: bool) -> Checked {
         require(self.rights.covers_key(Access::Write, key))?;
         // The previous value is returned, which is a read.

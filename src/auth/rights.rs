@@ -1,4 +1,6 @@
 //! Who makes a request, and which keys the roles of that caller cover.
+//!
+//! `R` holds the rules that a checker replaces to inject a bug.
 
 use alloc::string::String;
 use alloc::vec::Vec;

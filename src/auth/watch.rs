@@ -1,4 +1,6 @@
 //! Keeps the watchers of a member within the permissions of their streams.
+//!
+//! `R` holds the rules that a checker replaces to inject a bug.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;

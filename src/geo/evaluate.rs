@@ -1,4 +1,6 @@
 //! Evaluates the commands of links, and stamps the writes of this cluster.
+//!
+//! A *stamp* identifies and orders the writes of one key. Its *origin* names the writer.
 
 use alloc::vec::Vec;
 

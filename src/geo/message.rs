@@ -1,4 +1,10 @@
 //! What linked clusters send each other, and the commands and replies of their logs.
+//!
+//! Terms:
+//!
+//! * A *stamp* identifies and orders the writes of one key. Its *origin* names the writer.
+//! * A *frontier* is a version vector: the latest write of each writer that a cluster has seen.
+//! * The *feed* lists a cluster's changed keys in order, for linked clusters to pull.
 
 use alloc::string::String;
 use alloc::vec::Vec;

@@ -16,6 +16,8 @@
 //! | `revisit` | returns to the tombstones that a collection had to keep |
 //! | `rules` | the decisions that a checker overrides one at a time |
 //!
+//! A *frontier* is a version vector: the latest write of each writer that a cluster has seen.
+//!
 //! # What an executor does
 //!
 //! * While [`State::is_replicating`], it wraps writes in [`Command::Write`].

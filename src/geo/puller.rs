@@ -3,6 +3,8 @@
 //! The batches that arrive during one commit form a round. They are proposed together, so a slow commit does not limit
 //! the throughput. If one of them is lost, the later ones are refused,
 //! and the stream is opened again at the stored cursor.
+//!
+//! The *feed* lists a cluster's changed keys in order, for linked clusters to pull.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;

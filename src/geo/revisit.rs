@@ -3,6 +3,9 @@
 //! A collection visits each place of the feed once, and every member of feature level 2 must collect alike. But a
 //! tombstone that defeats a merged value moves to the end of the feed. So the leader proposes a merge of its own, with
 //! values that lose to everything. It changes no key, cursor or frontier.
+//!
+//! A *frontier* is a version vector: the latest write of each writer that a cluster has seen. The *feed* lists a
+//! cluster's changed keys in order, for linked clusters to pull.
 
 use alloc::vec::Vec;
 

@@ -4,6 +4,15 @@
 //! |---|---|---|---|
 //! | `Stamps` | the key | time, origin, sequence, is deleted | the unsettled stamps, if any |
 //! | `Feed` | first origin, sequence | sequence, sender, is deleted | the key |
+//!
+//! Terms:
+//!
+//! * A *stamp* identifies and orders the writes of one key. Its *origin* names the writer.
+//! * A *frontier* is a version vector: the latest write of each writer that a cluster has seen.
+//! * The *feed* lists a cluster's changed keys in order, for linked clusters to pull.
+//! * A key's *unsettled* stamps are those of replaced values that the frontier did not cover.
+//!
+//! `R` holds the rules that a checker replaces to inject a bug.
 
 use alloc::vec::Vec;
 

@@ -1,4 +1,7 @@
 //! The decisions that a checker can replace to inject a bug. The default bodies are what ships.
+//!
+//! A *frontier* is a version vector: the latest write of each writer that a cluster has seen. The *feed* lists a
+//! cluster's changed keys in order, for linked clusters to pull.
 
 use core::fmt::Debug;
 use core::hash::Hash;

@@ -1,4 +1,9 @@
 //! Stamps, frontiers, and the choice between two versions of a key.
+//!
+//! A *stamp* identifies and orders the writes of one key. Its *origin* names the writer. A *frontier* is a version
+//! vector: the latest write of each writer that a cluster has seen.
+//!
+//! `R` holds the rules that a checker replaces to inject a bug.
 
 use alloc::vec::Vec;
 use core::fmt;

@@ -1,4 +1,12 @@
 //! The replicated prefixes and their links, which share one row of the `Meta` table.
+//!
+//! Terms:
+//!
+//! * A *stamp* identifies and orders the writes of one key. Its *origin* names the writer.
+//! * A *frontier* is a version vector: the latest write of each writer that a cluster has seen.
+//! * The *feed* lists a cluster's changed keys in order, for linked clusters to pull.
+//!
+//! `R` holds the rules that a checker replaces to inject a bug.
 
 use alloc::format;
 use alloc::string::String;

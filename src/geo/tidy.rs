@@ -1,4 +1,10 @@
 //! The work that is too large for one entry: stamping existing keys, collecting tombstones, and forgetting a prefix.
+//!
+//! Terms:
+//!
+//! * A *stamp* identifies and orders the writes of one key. Its *origin* names the writer.
+//! * A *frontier* is a version vector: the latest write of each writer that a cluster has seen.
+//! * The *feed* lists a cluster's changed keys in order, for linked clusters to pull.
 
 use alloc::vec::Vec;
 

@@ -26,6 +26,10 @@
 //! Left out: what a copy promises before it is refused; a peer that is down when a start is withdrawn;
 //! acknowledgements that the peer had not saved when it crashed; what a leader wrote after its last heartbeat; a lost
 //! vote in the copy's own term; a cluster that was made by copying the directories of another.
+//!
+//! A *generation* is a counter in the data directory. It rises with each start, and when more request ids are needed.
+//!
+//! `H` holds the rules that a checker replaces to inject a bug.
 
 use alloc::collections::btree_map::Entry;
 use alloc::collections::{BTreeMap, BTreeSet};

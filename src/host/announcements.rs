@@ -8,6 +8,8 @@
 //! A heartbeat is not held if the follower waits for it on behalf of a write, a linearizable read or a membership
 //! change. A watcher may wait too, and the leader does not know that. So holding is tried less often whenever no append
 //! has followed.
+//!
+//! An *announcement* is a heartbeat that only tells a follower of a commit.
 
 use alloc::collections::BTreeMap;
 use core::time::Duration;
@@ -78,7 +80,7 @@ impl Follower {
     }
 }
 
-/// Whether the heartbeats that this input causes may be announcements.
+/// Whether this input can advance a leader's commit index, so that the heartbeats it causes may be announcements.
 pub(super) fn may_commit(input: &ReplicaInput) -> bool {
     // A leader's commit index advances when a follower or its own disk confirms entries.
     match input {
@@ -94,8 +96,9 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         self.announcements.0.values().filter_map(|follower| Some(follower.held.as_ref()?.1)).min()
     }
 
-    /// Sends a packet of the replica, or holds it if it is an announcement that can wait.
-    pub(super) fn send_or_hold(&mut self, packet: Packet, may_commit: bool, out: &mut Output) {
+    /// Sends a packet of the replica, or holds it if it is an announcement that can wait. `may_announce` is what
+    /// [`may_commit`] says of the input that caused the packet.
+    pub(super) fn send_or_hold(&mut self, packet: Packet, may_announce: bool, out: &mut Output) {
         let to = packet.to();
         let delay = self.config.commit_delay;
         let replica = &self.replica;
@@ -116,7 +119,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             packet,
             Packet::Raft { envelope: Envelope { message: Message::Heartbeat { .. }, .. }, .. }
         );
-        if !may_commit || !is_heartbeat {
+        if !may_announce || !is_heartbeat {
             return follower.send(packet, out);
         }
 

@@ -1,4 +1,6 @@
 //! The growing pause between the attempts at something that keeps failing.
+//!
+//! `H` holds the rules that a checker replaces to inject a bug.
 
 use core::time::Duration;
 

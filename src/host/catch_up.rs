@@ -7,6 +7,8 @@
 //!
 //! The host appends only entries up to the checkpoint. They were committed when the leader announced it, so they are in
 //! that leader's log, and the leader could have sent the same appends before it purged them.
+//!
+//! A *checkpoint* is the snapshot of a member on disk: a flush of its store that the log records, without a file.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;

@@ -5,6 +5,10 @@
 //!
 //! A voter whose disk hangs or is full still answers heartbeats. It counts towards the new quorum only if it has space
 //! and acknowledges what was committed when the change arrived.
+//!
+//! The *roster* is the configuration and the members' metadata as of the last applied entry.
+//!
+//! `H` holds the rules that a checker replaces to inject a bug.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -99,6 +103,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         let election = self.config.timeouts.election;
         // The goal stays fixed while the change waits, because under load a healthy voter is always a little behind.
         let earlier = self.awaited.take().filter(|(_, until)| self.now < *until + election);
+        // The voters get the longest election timeout to reach it, as long as a silent peer counts as reachable.
         let (goal, until) = earlier.unwrap_or((self.node().commit_index(), self.now + 2 * election));
 
         // If writes are refused already, replacing the full members is the way out.

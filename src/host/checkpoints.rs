@@ -3,6 +3,9 @@
 //! A replica that is sent one has received all of it at once, and waits for the verdict on its content. The host then
 //! has the leader's store [copied](crate::checkpoint::copy), unless it can [fetch](super::catch_up) the entries that it
 //! lacks. A newer checkpoint only moves the goal of that copy.
+//!
+//! A *checkpoint* is the snapshot of a member on disk: a flush of its store that the log records, without a file. The
+//! *donor* is the member whose store is copied.
 
 use super::{CopyWork, Effect, Host, Output, ReplicaInput, Rules};
 use crate::checkpoint::is_checkpoint;

@@ -13,6 +13,11 @@
 //!
 //! The replica postpones a snapshot while it sends or receives one, even if that transfer can never end. The host then
 //! orders the snapshot itself. Raft allows a snapshot of applied entries at any time.
+//!
+//! A *ticket* names a request between its caller and the host. A *checkpoint* is the snapshot of a member on disk: a
+//! flush of its store that the log records, without a file.
+//!
+//! `H` holds the rules that a checker replaces to inject a bug.
 
 use alloc::string::String;
 use alloc::vec::Vec;

@@ -1,4 +1,10 @@
 //! The inputs and effects of a [`Host`](super::Host).
+//!
+//! Terms:
+//!
+//! * A *checkpoint* is the snapshot of a member on disk: a flush of its store that the log records, without a file.
+//! * The *sweep* removes the rows of history that a compaction has made obsolete.
+//! * A *generation* is a counter in the data directory. It rises with each start, and when more request ids are needed.
 
 use alloc::collections::BTreeSet;
 use alloc::string::String;

@@ -9,6 +9,8 @@
 //!
 //! A refusal promises that the proposal has no effect. The network may duplicate a forward, and the replica's
 //! duplicate detection does not see the forwards refused here. This module therefore tracks them itself.
+//!
+//! `H` holds the rules that a checker replaces to inject a bug.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use core::time::Duration;

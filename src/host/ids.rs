@@ -3,6 +3,10 @@
 //! A leader remembers the latest forwards of each follower, and answers every lower id with "unknown". A follower
 //! whose ids fell after a restart could therefore not write until the term ended. Each generation of a data
 //! directory owns a block of ids. A host that has used half of its block reserves the next generation.
+//!
+//! A *generation* is a counter in the data directory. It rises with each start, and when more request ids are needed.
+//!
+//! `H` holds the rules that a checker replaces to inject a bug.
 
 use super::{Config, Rules};
 use crate::raft::RequestId;

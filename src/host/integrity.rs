@@ -130,6 +130,7 @@ impl Schedule {
 
     /// Records a check that has ended at `now`.
     pub(crate) fn record(&mut self, verdict: Verdict, now: Duration, compacted: Option<Revision>) {
+        // The pause doubles with each check in a row that ends without a verdict.
         let pause = (2 * self.retry.unwrap_or_default()).clamp(RETRY_MIN, RETRY_MAX);
         // A check without a verdict is repeated even if the operator has enabled no periodic checks.
         let retry = matches!(verdict, Verdict::Disputed | Verdict::Unknown).then_some(pause);

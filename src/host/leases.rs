@@ -8,6 +8,10 @@
 //! The timers run only while clients can renew. They stop without a leader, while the leader refuses writes or has
 //! stalled, and while the process is paused. A new leader also waits one election timeout before it expires a lease,
 //! unless that lease is already overdue by so much. Otherwise no lease would end while leaders change faster.
+//!
+//! A *chore* is work that a leader does by itself, without a client's request.
+//!
+//! `H` holds the rules that a checker replaces to inject a bug.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -105,7 +109,8 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         self.lease_timers.remaining(id)
     }
 
-    /// Accounts for the time since the previous step.
+    /// Advances the clock of the leases by the time since the previous step, if clients could renew in it. Sets the
+    /// clock back when a leader is lost.
     pub(super) fn run_lease_timers(&mut self, elapsed: Duration) {
         if self.lease_timers.leases.is_empty() {
             return;
@@ -123,9 +128,12 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         if let Some(lost) = previous_leader
             && previous_leader != leader
         {
-            // The outage began when that leader was last heard. A leader notices its own isolation after one timeout.
-            // One that has handed over was not isolated while it heard its successor.
+            // The outage began with the last packet from the lost leader. If this member was that leader, there are two
+            // cases. If it was transferring leadership, the last packet from the transferee counts. Otherwise it was
+            // cut off, which a leader notices after one election timeout.
             let outage = self.heard.get(&transferee.unwrap_or(lost)).map_or(election, |at| self.now - *at);
+            // A running voter notices the loss within the longest election timeout, which is `2 * election`. A longer
+            // silence may be a pause of this process, and giving that back would extend the leases for nothing.
             timers.clock = timers.clock.saturating_sub(outage.min(2 * election));
         }
 

@@ -6,6 +6,11 @@
 //!
 //! An older release stops at a `Raise` whether or not the fence lets it take effect. So the leader appends the entry
 //! only while its decision holds, and never forwards it to a successor.
+//!
+//! The *roster* is the configuration and the members' metadata as of the last applied entry. A *chore* is work that a
+//! leader does by itself, without a client's request.
+//!
+//! `H` holds the rules that a checker replaces to inject a bug.
 
 use alloc::collections::BTreeMap;
 
@@ -27,6 +32,7 @@ pub(super) struct Levels {
 }
 
 impl Levels {
+    /// `is_new` says that this member starts without any applied entry, and supports a level above the first.
     pub(super) fn new(is_new: bool) -> Levels {
         Levels { current: Level::FIRST, of_peers: BTreeMap::new(), is_new }
     }

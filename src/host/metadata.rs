@@ -7,6 +7,8 @@
 //!
 //! Each text is preceded by its length. The level is the highest feature level that the member agrees to. Release 0.1.0
 //! skips it, the region and the spare flag, and drops them when it rewrites the metadata.
+//!
+//! A *spare* is a learner that stands by to replace a dead voter.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -96,6 +98,7 @@ impl Metadata {
         Metadata::read(&mut Reader::new(bytes))
     }
 
+    /// Reads the fields that release 0.1.0 knows.
     fn read(reader: &mut Reader<'_>) -> Result<Metadata, DecodeError> {
         if reader.u8()? != VERSION {
             return Err(DecodeError::new(0, "unknown version"));

@@ -36,7 +36,8 @@
 //! | with which members a cluster starts, given only their addresses | [`seeds`] |
 //!
 //! [`admission`] and [`seeds`] are values of their own, because they decide before the replica starts. [`Rules`] holds
-//! the decisions that a checker replaces to inject a bug.
+//! the decisions that a checker replaces to inject a bug. The type parameter `H` stands for them, and `R` for the
+//! replica's.
 //!
 //! # Guarantees
 //!
@@ -411,9 +412,10 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         }
 
         self.snapshots.observe(&input);
-        let may_commit = may_commit(&input);
+        // An acknowledgement or a finished write can advance a leader's commit index.
+        let may_announce = may_commit(&input);
         let effects = out.record(input, |input| self.replica.step(input));
-        self.pass_on(effects, may_commit, out);
+        self.pass_on(effects, may_announce, out);
 
         if let Some(last) = self.snapshots.take_removal::<H>(self.node().applied_index()) {
             out.effects.push(Effect::Snapshot(SnapshotWork::RemoveBefore(last)));
@@ -421,7 +423,10 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     }
 
     /// Translates the effects of one replica step, keeping their order.
-    fn pass_on(&mut self, effects: ReplicaEffects, may_commit: bool, out: &mut Output) {
+    ///
+    /// `may_announce` says that the step may have advanced a leader's commit index, so that its heartbeats may only
+    /// announce the commit. `send_or_hold` may delay those briefly, because the next append would carry the same news.
+    fn pass_on(&mut self, effects: ReplicaEffects, may_announce: bool, out: &mut Output) {
         // Only a leader holds a read lease. Any other member may be elected next, and must then wait for the leases
         // that it has logged.
         if !self.node().is_leader() {
@@ -436,16 +441,19 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         for envelope in effects.messages {
             match envelope.message {
                 Message::InstallSnapshot { .. } => self.send_chunk(envelope, out),
-                _ => self.send_or_hold(Packet::Raft { envelope, chunk: None }, may_commit, out),
+                _ => self.send_or_hold(Packet::Raft { envelope, chunk: None }, may_announce, out),
             }
         }
         for (to, forward) in effects.forwards {
             if let Forward::Propose { request, term, .. } = &forward {
                 self.requests.forwarded(*request, *term);
             }
+            // Only heartbeats are ever held, so a forwarded proposal or its answer leaves at once.
             self.send_or_hold(Packet::Forward { from: self.node().id(), to, forward }, false, out);
         }
 
+        // A snapshot from the leader takes three steps. `stage` writes one chunk to the staging area. `install`
+        // verifies the complete file and makes it durable. `load` replaces the state machine's content with it.
         if let Some((stage, chunk)) = effects.stage {
             out.effects.push(Effect::Snapshot(SnapshotWork::Stage(stage, chunk)));
         }

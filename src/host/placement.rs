@@ -4,6 +4,14 @@
 //! per election timeout. A voter passes if it has answered since the previous check, and has what was committed then.
 //! After [`STABLE_CHECKS`] passes in a row it gets the leadership. A transfer delays writes, so a cool-down follows
 //! each attempt.
+//!
+//! Terms:
+//!
+//! * The *roster* is the configuration and the members' metadata as of the last applied entry.
+//! * A *spare* is a learner that stands by to replace a dead voter.
+//! * A *chore* is work that a leader does by itself, without a client's request.
+//!
+//! `H` holds the rules that a checker replaces to inject a bug.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use core::time::Duration;

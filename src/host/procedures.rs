@@ -13,6 +13,12 @@
 //! as removed. Removing it again completes that removal.
 //!
 //! Left out: a limit on the number of learners.
+//!
+//! Terms:
+//!
+//! * A *ticket* names a request between its caller and the host.
+//! * The *roster* is the configuration and the members' metadata as of the last applied entry.
+//! * A *spare* is a learner that stands by to replace a dead voter.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::String;
@@ -482,6 +488,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         }
     }
 
+    /// A member's metadata after an edit. The edit applies to the replicated metadata, or else to the initial one.
     fn edited(&self, id: NodeId, edit: &Edit) -> Metadata {
         let initial = || self.config.initial_members.get(&id).cloned();
         let known = self.roster.note(id).or_else(initial).unwrap_or_default();

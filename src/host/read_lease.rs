@@ -11,6 +11,10 @@
 //!
 //! [`Holder`] is the first line and [`Successor`] the second. The successor only delays acknowledgements and receipts,
 //! as a slow network or disk may, so writes are safe under any clock.
+//!
+//! A *chore* is work that a leader does by itself, without a client's request.
+//!
+//! `H` holds the rules that a checker replaces to inject a bug.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec;
@@ -247,6 +251,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         if let Some(index) = self.append_at_once(&lease, out) {
             let holder = &mut self.read_lease.holder;
             holder.proposed.push_back(Proposed { index, at: now, duration });
+            // Renewing at half time leaves the rest of this lease for the next one to commit.
             holder.renew_at = Some(now + duration / 2);
         }
     }

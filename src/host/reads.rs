@@ -3,6 +3,8 @@
 //! One ReadIndex serves all reads that arrived before it began. Reads that arrive later wait for the next one. A
 //! ReadIndex that another member must answer is repeated when the leader changes and after each election timeout,
 //! because the question or the answer may be lost.
+//!
+//! `H` holds the rules that a checker replaces to inject a bug.
 
 use alloc::vec::Vec;
 use core::time::Duration;

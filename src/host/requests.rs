@@ -13,6 +13,11 @@
 //! A forwarded proposal is answered by the leader that took it, which may be gone. Its entry precedes every entry of
 //! a later term, or never commits. So once a later term is applied, the proposal fails as unknown, and the client can
 //! read whether it took effect. The host first waits one election timeout, in which the old leader may still reply.
+//!
+//! A *ticket* names a request between its caller and the host. A *chore* is work that a leader does by itself, without
+//! a client's request.
+//!
+//! `H` holds the rules that a checker replaces to inject a bug.
 
 use alloc::collections::BTreeMap;
 use alloc::vec;

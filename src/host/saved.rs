@@ -27,6 +27,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     pub(crate) fn saved_timers(&self) -> SavedTimers {
         let (ticks, since_tick) = self.lease_timers.progress();
         let (uptime, samples) = self.history.progress(self.now).unwrap_or_default();
+        // The times are rounded down, so that they stay lower bounds and do not change at every step.
         let since_tick = Duration::from_millis(since_tick.as_millis() as u64 / 250 * 250);
         SavedTimers { ticks, since_tick, uptime: Duration::from_secs(uptime.as_secs()), samples }
     }

@@ -11,6 +11,8 @@
 //!
 //! If a directory is lost after one process has recorded it and before any has started, the bootstrap cannot finish. No
 //! data exists at that point, and the operator starts over with empty directories.
+//!
+//! `H` holds the rules that a checker replaces to inject a bug.
 
 use alloc::string::String;
 use alloc::vec::Vec;

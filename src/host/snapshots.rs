@@ -1,4 +1,6 @@
 //! Decides when old snapshot files can be removed.
+//!
+//! `H` holds the rules that a checker replaces to inject a bug.
 
 use alloc::collections::VecDeque;
 

@@ -8,6 +8,11 @@
 //! A spare is a learner, so it follows the log already. One joint change promotes it and removes the dead voter, and
 //! the number of voters never falls. The decision is checked again when its entry is appended, and is never forwarded.
 //! A new leader decides from the replicated state and its own observations.
+//!
+//! The *roster* is the configuration and the members' metadata as of the last applied entry. A *chore* is work that a
+//! leader does by itself, without a client's request.
+//!
+//! `H` holds the rules that a checker replaces to inject a bug.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec;

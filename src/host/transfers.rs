@@ -6,6 +6,10 @@
 //! A new snapshot restarts a transfer and purges the entries that the follower needs next. Under heavy writes the
 //! follower would never catch up. So a leader withholds the report of a new snapshot from its replica, as a slow disk
 //! might, until every follower that advances has passed that snapshot.
+//!
+//! A *checkpoint* is the snapshot of a member on disk: a flush of its store that the log records, without a file.
+//!
+//! `H` holds the rules that a checker replaces to inject a bug.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -178,6 +182,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         let mut is_needed = false;
         let mut progress = Progress::default();
         for (id, follower) in followers {
+            // A follower that is silent for the longest election timeout counts as down, and is not waited for.
             let is_heard = self.heard.get(id).is_some_and(|at| self.now <= *at + 2 * election);
             // A copy needs no log until it is installed.
             let is_copying = is_checkpoint(log.snapshot()) && matches!(follower.flow, Flow::Snapshot { .. });
@@ -206,6 +211,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         };
         // The log is in memory, so it must not grow without bound for a follower that is stuck or too slow.
         let has_stalled = self.now >= withheld.progressed_at + stall;
+        // Once the log has grown by twice the snapshot, a new snapshot is clearly less to send than those entries.
         let is_outpaced = withheld.grown_bytes >= grown_bytes_min.max(2 * size_bytes);
         is_needed && !has_stalled && !is_outpaced
     }

@@ -5,6 +5,8 @@
 //!
 //! One sync at a follower often releases many acknowledgements, and the leader would commit and apply once for each. To
 //! the protocol, an omitted one is a lost packet.
+//!
+//! A *ticket* names a request between its caller and the host.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;

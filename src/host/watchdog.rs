@@ -3,6 +3,8 @@
 //! A leader needs no disk to send heartbeats, so Raft alone would keep it in office. A member with a stalled worker
 //! resigns, declines to take over, and reports the stall. While its log or store is stalled it also holds back new
 //! proposals, so that they fail without effect instead of with an unknown outcome.
+//!
+//! `H` holds the rules that a checker replaces to inject a bug.
 
 use core::fmt;
 use core::time::Duration;
@@ -38,7 +40,8 @@ pub(super) struct Watchdog {
 impl<R: replica::Rules, H: Rules> Host<R, H> {
     /// Takes a sample of the threads, and reports each stall that begins or ends.
     pub(super) fn watch_threads(&mut self, are_stuck: [bool; Thread::ALL.len()], out: &mut Output) {
-        // A longer gap means that the whole process was paused, which says nothing about one thread.
+        // A longer gap means that the whole process was paused, which says nothing about one thread. With the cap, a
+        // stall takes at least four samples.
         let gap = (self.now - self.watchdog.sampled_at).min(self.stall_limit() / 4);
         self.watchdog.sampled_at = self.now;
 
@@ -52,7 +55,8 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         }
     }
 
-    /// For how long a thread may make no progress before it counts as stalled.
+    /// For how long a thread may make no progress before it counts as stalled. The longest election timeout is also
+    /// how long followers wait for a silent leader.
     fn stall_limit(&self) -> Duration {
         STALL_MIN.max(2 * self.config.timeouts.election)
     }

@@ -15,6 +15,8 @@
 //! ```
 //!
 //! Transactions contain themselves, so their decoders limit the depth.
+//!
+//! A *level* is the cluster's feature level, which says which commands its members may log.
 
 use alloc::vec::Vec;
 
@@ -51,7 +53,7 @@ pub(crate) fn read_lease_command(bytes: &[u8]) -> Option<Command> {
     if let [VERSION, 10 | 11, ..] = bytes { from_bytes(bytes).ok() } else { None }
 }
 
-/// Consumes the version if it is 2.
+/// Consumes the version if it is 2, and returns whether it was.
 fn take_version(reader: &mut Reader<'_>) -> bool {
     reader.clone().u8() == Ok(VERSION) && reader.u8().is_ok()
 }

@@ -3,6 +3,8 @@
 //! The live keys are divided into buckets of neighbours, and each bucket has a count. The number of keys before any key
 //! is a sum of buckets plus a walk through part of one. The buckets are derived from the keys: they are local to a
 //! member and appear in no snapshot.
+//!
+//! `R` holds the rules that a checker replaces to inject a bug.
 
 use alloc::sync::Arc;
 use alloc::vec;

@@ -1,5 +1,10 @@
 //! Evaluates commands from level 2 on, without writing to the engine. The result is committed as one batch, or dropped
 //! if the command is refused. The transactions of shards and the merges of links run their operations here too.
+//!
+//! The *sweep* removes the rows of history that a compaction has made obsolete. A *level* is the cluster's feature
+//! level, which says which commands its members may log.
+//!
+//! `R` holds the rules that a checker replaces to inject a bug.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;

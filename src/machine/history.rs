@@ -10,6 +10,8 @@
 //!
 //! A compaction only changes [`Meta`]. Reads and snapshots ignore the rows that it makes obsolete, and each member
 //! [sweeps](sweep) them in its own time.
+//!
+//! `R` holds the rules that a checker replaces to inject a bug.
 
 use alloc::vec::Vec;
 use core::iter;

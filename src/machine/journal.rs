@@ -1,4 +1,6 @@
 //! Derives the rows that go with the changes of one entry: history, and the detachment of keys from leases.
+//!
+//! `R` holds the rules that a checker replaces to inject a bug.
 
 use alloc::vec::Vec;
 

@@ -9,6 +9,8 @@
 //! lower bound on the age of every lease, which survives restarts.
 //!
 //! From level 3 on, a lease counts the keys that are put with it, so that its expiry has a bounded cost.
+//!
+//! A *level* is the cluster's feature level, which says which commands its members may log.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;

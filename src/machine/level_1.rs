@@ -148,6 +148,7 @@ struct Footprint {
 }
 
 impl Footprint {
+    /// A write needs the old records only to return them or to keep their value. A read needs those that it returns.
     fn of(op: &SimpleOp) -> Footprint {
         match op {
             SimpleOp::Put(put) => Footprint {

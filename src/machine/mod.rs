@@ -20,6 +20,8 @@
 //! | `sizes` | the size limits, which a checker lowers |
 //! | `rules` | the decisions that a checker overrides one at a time |
 //!
+//! The *sweep* removes the rows of history that a compaction has made obsolete.
+//!
 //! # Invariants
 //!
 //! * Equal logs give equal responses and equal snapshots, however far each member has swept.

@@ -7,6 +7,11 @@
 //!
 //! The live keys come first, then the rows by table and key, all strictly ascending. The first row is the [`Meta`] row.
 //! Rows that await the sweep are left out, so equal logs give equal bytes.
+//!
+//! The *sweep* removes the rows of history that a compaction has made obsolete. A *level* is the cluster's feature
+//! level, which says which commands its members may log.
+//!
+//! `R` holds the rules that a checker replaces to inject a bug.
 
 #[cfg(feature = "server")]
 pub(super) mod rewrite;

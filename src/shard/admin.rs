@@ -2,6 +2,11 @@
 //!
 //! A change may fill a replica up to its [capacity]. Beyond that, a replica may still get a quota as large as the
 //! smallest in its group. Otherwise a member of a full cluster could not be replaced.
+//!
+//! A move's *epoch* is its number. Moves of slots run one at a time, in that order. The *founders* of a group are its
+//! initial voters.
+//!
+//! `R` holds the rules that a checker replaces to inject a bug.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;

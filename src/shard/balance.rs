@@ -1,4 +1,6 @@
 //! Chooses where slots, replicas and leaders should be. It counts them, and knows nothing of their size or their load.
+//!
+//! A *slot* is a hash bucket of keys, and belongs to one data group.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;

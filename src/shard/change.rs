@@ -2,6 +2,12 @@
 //!
 //! An operator's request is refused with an error if it does not fit the map. A report of progress may arrive late or
 //! twice, so one that no longer fits is ignored.
+//!
+//! Terms:
+//!
+//! * A move's *epoch* is its number. Moves of slots run one at a time, in that order.
+//! * The *founders* of a group are its initial voters.
+//! * A group is *unsettled* from a change of its replicas in the map until it reports that it has those voters.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;

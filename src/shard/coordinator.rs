@@ -14,6 +14,15 @@
 //! | over several groups | `Enqueue` and `Turn` in one group after another, `Decide` for a write, `Finish` |
 //!
 //! Level 2 has no such queues. A write tries again after a pause, and a read repeats `Prepare` until it has its locks.
+//!
+//! Terms:
+//!
+//! * A transaction's *home* is the group that decides it.
+//! * The home keeps a *record* of a commit until all groups have finished it.
+//! * A *ticket* keeps a place in the queue of locks for a request that touches only one group.
+//! * A *level* is the cluster's feature level, which says which commands its members may log.
+//!
+//! `R` holds the rules that a checker replaces to inject a bug.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -543,6 +552,7 @@ impl<R: Rules> Coordinator<R> {
 impl<R: Rules> Procedure for Coordinator<R> {
     type Output = Output;
 
+    /// Passes the replies of the last round to the phase that sent it. Without a round under way, begins an attempt.
     fn step(&mut self, map: &Map, mut replies: Vec<Reply>) -> Step<Output> {
         let mut only = || replies.pop().expect("the round had one call");
         match take(&mut self.phase) {

@@ -1,4 +1,7 @@
 //! Evaluates the commands of the meta group and of the data groups.
+//!
+//! A move's *epoch* is its number. Moves of slots run one at a time, in that order. A *ticket* keeps a place in the
+//! queue of locks for a request that touches only one group.
 
 use super::map::{Change, Map};
 use super::message::{Command, Reply};

@@ -8,6 +8,12 @@
 //!
 //! The source's log alone decides whether a move commits, so it can take its slots back while the target or the meta
 //! group is down. It exports the last page only after the commit. `Freeze`, of level 2, commits as it freezes.
+//!
+//! A *move* takes slots, which are hash buckets of keys, from a source group to a target group. Its *epoch* is its
+//! number, and moves run one at a time in that order. A group stores the epoch of the last move that it has completed
+//! or cancelled, and so recognizes late commands. A lock is *binding* if its transaction may rely on it already.
+//!
+//! `R` holds the rules that a checker replaces to inject a bug.
 
 use alloc::vec::Vec;
 
@@ -48,7 +54,7 @@ fn drained(view: &impl Tables, ownership: &Ownership, epoch: u64, evicted: Vec<R
 /// Freezes the slots of a move at level 2. The move commits as soon as they are frozen.
 pub(super) fn freeze<R: Rules>(view: &impl Tables, epoch: u64, slots: &Slots) -> Applied {
     let mut ownership = ownership(view)?;
-    // The command is repeated, or its move has ended here.
+    // The slots are frozen already, so the command is a duplicate. Or this group has completed or cancelled the move.
     if ownership.frozen_at(epoch).is_some() || !R::is_new_epoch(epoch, ownership.epoch) {
         return Err(Reply::Done.into());
     }
@@ -59,7 +65,7 @@ pub(super) fn freeze<R: Rules>(view: &impl Tables, epoch: u64, slots: &Slots) ->
 /// Freezes the slots of a move, and commits the move once the target's `cursor` shows that it has all their changes.
 pub(super) fn suspend<R: Rules>(view: &impl Tables, epoch: u64, slots: &Slots, cursor: &Cursor) -> Applied {
     let mut ownership = ownership(view)?;
-    // The move has ended here. If it was cancelled, a late command must not freeze its slots again.
+    // This group has completed or cancelled the move. A late command must not freeze its slots again.
     if !R::is_new_epoch(epoch, ownership.epoch) {
         return Err(Reply::NotOwner.into());
     }
@@ -77,7 +83,7 @@ pub(super) fn suspend<R: Rules>(view: &impl Tables, epoch: u64, slots: &Slots, c
     drained(view, &ownership, epoch, evicted)
 }
 
-/// Serves the slots of a move again, unless it has committed.
+/// Serves the slots of the move `epoch` again, unless it has committed. The slots of another move stay as they are.
 fn revoke<R: Rules>(ownership: &mut Ownership, epoch: u64) {
     // After the commit the target may serve the slots at any moment, and they would have two owners.
     let may_revoke = R::may_revoke(ownership.has_committed(epoch));
@@ -86,14 +92,14 @@ fn revoke<R: Rules>(ownership: &mut Ownership, epoch: u64) {
     }
 }
 
-/// Serves suspended slots again, unless their move has committed. The epoch stays open, so the move can go on.
+/// Serves suspended slots again, unless their move has committed. The move has not ended, so a later `Suspend` counts.
 pub(super) fn resume<R: Rules>(view: &impl Tables, epoch: u64) -> Applied {
     let mut ownership = ownership(view)?;
     revoke::<R>(&mut ownership, epoch);
     Ok(store(view, Reply::Done, &ownership))
 }
 
-/// Keeps the slots of a move for good, unless the move has committed.
+/// Ends a move and keeps its slots for good. Answers `NotOwner` instead if the move has committed.
 pub(super) fn cancel<R: Rules>(view: &impl Tables, epoch: u64, slots: &Slots) -> Applied {
     let mut ownership = ownership(view)?;
     revoke::<R>(&mut ownership, epoch);
@@ -101,7 +107,8 @@ pub(super) fn cancel<R: Rules>(view: &impl Tables, epoch: u64, slots: &Slots) ->
     if !slots.without(&ownership.served()).is_empty() {
         return Err(Reply::NotOwner.into());
     }
-    // Otherwise a late `Suspend` could freeze the slots again, and commit a move that the map has dropped.
+    // Record the move as ended. Otherwise a late `Suspend` could freeze the slots again, and commit a move that the map
+    // has dropped. Only an injected bug skips this.
     if R::cancel_ends_epoch() {
         ownership.epoch = ownership.epoch.max(epoch);
     }

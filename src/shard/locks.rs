@@ -5,6 +5,8 @@
 //!
 //! A request within one group is one step, and needs no lock. It waits with a ticket, which holds back later locks but
 //! no other such request. Otherwise plain puts of a hot key would keep each other in the queue for ever.
+//!
+//! `R` holds the rules that a checker replaces to inject a bug.
 
 use alloc::vec::Vec;
 use core::ops::Bound;
@@ -100,6 +102,7 @@ impl Footprint {
         footprint
     }
 
+    /// Adds the keys that a transaction may read or write, in either branch and at any depth.
     fn add<R: Rules>(&mut self, txn: &Txn) {
         self.reads.extend(txn.compares.iter().map(|compare| compare.keys.clone()));
         // The branch depends on the compares of all groups, so it is not known when the locks are taken.

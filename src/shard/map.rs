@@ -1,6 +1,12 @@
 //! The state of the meta group: the slots and the replicas of each data group, and the queue of moves.
 //!
 //! `change` applies a [`Change`] to it.
+//!
+//! Terms:
+//!
+//! * A move's *epoch* is its number. Moves of slots run one at a time, in that order.
+//! * The *founders* of a group are its initial voters.
+//! * A *slot* is a hash bucket of keys, and belongs to one data group.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;

@@ -1,6 +1,13 @@
 //! The requests that a group answers, and its replies.
 //!
 //! Any request may be lost or arrive late. Every request but [`Command::Run`] may also arrive twice.
+//!
+//! Terms:
+//!
+//! * A move's *epoch* is its number. Moves of slots run one at a time, in that order.
+//! * A transaction's *home* is the group that decides it.
+//! * The home keeps a *record* of a commit until all groups have finished it.
+//! * A *ticket* keeps a place in the queue of locks for a request that touches only one group.
 
 use alloc::vec::Vec;
 use core::fmt;
@@ -203,7 +210,7 @@ pub(super) fn quota_cost(kv: &KeyValue) -> u64 {
     usage.live_bytes
 }
 
-/// How much of a replica's quota a move may fill.
+/// How much of a replica's quota a move may fill. The last tenth stays free for clients' writes.
 pub(super) fn capacity(quota_bytes: u64) -> u64 {
     quota_bytes - quota_bytes / 10
 }

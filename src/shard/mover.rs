@@ -8,6 +8,8 @@
 //!
 //! Requests for the slots wait from the first `Suspend` until the last `Import`. A cancelled move takes `Cancel` at the
 //! source and `Revert` at the meta group. Its target then deletes its copy by itself, so it need not be running.
+//!
+//! A move's *epoch* is its number. Moves of slots run one at a time, in that order.
 
 use alloc::vec::Vec;
 
@@ -239,8 +241,11 @@ fn can_undo(map: &Map) -> bool {
 }
 
 impl Procedure for Mover {
+    /// Whether the move has ended, by completion or by cancellation.
     type Output = bool;
 
+    /// Takes the reply to the last call, if any, and chooses the next. It retries until the move has ended, and then
+    /// returns true. Only `give_up` returns false.
     fn step(&mut self, map: &Map, mut replies: Vec<Reply>) -> Step<bool> {
         let Move { epoch, from, .. } = self.intent;
         match (&self.phase, replies.pop()) {

@@ -1,4 +1,12 @@
 //! A group's part in transactions.
+//!
+//! Terms:
+//!
+//! * A transaction's *home* is the group that decides it.
+//! * The home keeps a *record* of a commit until all groups have finished it.
+//! * A *ticket* keeps a place in the queue of locks for a request that touches only one group.
+//!
+//! `R` holds the rules that a checker replaces to inject a bug.
 
 use alloc::vec::Vec;
 

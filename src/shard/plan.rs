@@ -1,6 +1,9 @@
 //! Routes a transaction: splits it into one part for each group, and joins the results of the parts.
 //!
 //! Compares and operations are listed depth first, `then` before `otherwise`. The operations that run keep that order.
+//!
+//! A transaction's *home* is the group that decides it. A *slot* is a hash bucket of keys, and belongs to one data
+//! group.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;

@@ -1,4 +1,8 @@
 //! Answers the queries of a group from one view of its state.
+//!
+//! A move's *epoch* is its number. Moves of slots run one at a time, in that order.
+//!
+//! `R` holds the rules that a checker replaces to inject a bug.
 
 use alloc::vec::Vec;
 

@@ -1,4 +1,9 @@
 //! Ends a transaction whose coordinator seems to be gone. It is safe to run at any time, and on any member.
+//!
+//! A transaction's *home* is the group that decides it. The home keeps a *record* of a commit until all groups have
+//! finished it.
+//!
+//! `R` holds the rules that a checker replaces to inject a bug.
 
 use alloc::vec::Vec;
 use core::marker::PhantomData;
@@ -41,6 +46,8 @@ impl<R: Rules> Recovery<R> {
 impl<R: Rules> Procedure for Recovery<R> {
     type Output = ();
 
+    /// Asks the home group for the outcome. Then finishes a committed transaction in all its groups, or releases this
+    /// group's lock of an aborted one. `replies` is empty at the first call.
     fn step(&mut self, _: &Map, replies: Vec<Reply>) -> Step<()> {
         let txn = self.txn;
         let group = self.group;

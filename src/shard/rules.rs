@@ -1,4 +1,10 @@
 //! The decisions of sharding that a checker can replace to inject a bug. The default bodies are what ships.
+//!
+//! Terms:
+//!
+//! * A move's *epoch* is its number. Moves of slots run one at a time, in that order.
+//! * A transaction's *home* is the group that decides it.
+//! * The home keeps a *record* of a commit until all groups have finished it.
 
 use core::fmt::Debug;
 use core::hash::Hash;

@@ -1,4 +1,8 @@
 //! Admits a request to a group, and shows it only the keys of its slots.
+//!
+//! A *slot* is a hash bucket of keys, and belongs to one data group.
+//!
+//! `R` holds the rules that a checker replaces to inject a bug.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;

@@ -7,6 +7,9 @@
 //! | `state/lock/`, transaction | a [`Lock`] |
 //! | `state/ops/`, transaction | the operations of the locked part |
 //! | `state/record/`, transaction | the votes of a committed transaction, at its home |
+//!
+//! A move's *epoch* is its number. Moves of slots run one at a time, in that order. A transaction's *home* is the group
+//! that decides it.
 
 use alloc::vec::Vec;
 

@@ -3,6 +3,10 @@
 //! The target pulls pages from the source: first the keys in order, then the current record of each key that has
 //! changed since the first page. Its cursor is replicated, so any member can resume the move.
 //! Pages and purges bypass the history.
+//!
+//! A move's *epoch* is its number. Moves of slots run one at a time, in that order.
+//!
+//! `R` holds the rules that a checker replaces to inject a bug.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;

@@ -8,6 +8,8 @@
 //! In a sharded cluster the history may be on another member. Its streams are *fed* with pages of events instead of
 //! reading a view, as `feed.rs` describes. Ids, credit and the guarantees are the same.
 //!
+//! `R` holds the rules that a checker replaces to inject a bug.
+//!
 //! # Guarantees
 //!
 //! * A watcher gets each event from its start on once and in order, or it ends as [compacted](Body::Compacted).

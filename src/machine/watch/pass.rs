@@ -1,4 +1,6 @@
 //! One pass over the history: it reads a bounded run of revisions once, for all watchers of an index.
+//!
+//! `R` holds the rules that a checker replaces to inject a bug.
 
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;

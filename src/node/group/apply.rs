@@ -1,4 +1,14 @@
 //! The thread that feeds the [apply loop](crate::apply), and carries out its effects on queues, views and files.
+//!
+//! Terms:
+//!
+//! * A *checkpoint* is the snapshot of a member on disk: a flush of its store that the log records, without a file.
+//! * The *sweep* removes the rows of history that a compaction has made obsolete.
+//! * The *roster* is the configuration and the members' metadata as of the last applied entry.
+//! * A *pulse* shows the event loop whether a worker thread makes progress.
+//! * An engine on disk keeps its latest changes in memory, over a *base*: an immutable view of its store. Each *flush*
+//!   writes those changes to the store and yields a new base.
+//! * The *conversion* moves the large values of a store from below feature level 3 out of its index rows, in steps.
 
 use std::future::poll_fn;
 use std::sync::{Arc, mpsc};
@@ -76,7 +86,7 @@ pub(super) struct Applier<D: Disk, F> {
 }
 
 impl<D: Disk, F: DiskFile> Applier<D, F> {
-    /// Runs until the server stops.
+    /// Passes finished flushes and new work to the apply loop, one batch at a time, until the server stops.
     ///
     /// # Errors
     /// An entry or a snapshot cannot be applied. No member may skip one.
@@ -88,7 +98,7 @@ impl<D: Disk, F: DiskFile> Applier<D, F> {
         let mut batch = Vec::new();
         let mut bases = Vec::new();
         let pulse = Arc::clone(&self.pulse);
-        // An unfinished conversion goes on without waiting for the first entry.
+        // A conversion that a restart has interrupted goes on at once, even if no entry arrives.
         let mut skips_wait = apply.machine().engine().awaits_conversion();
         loop {
             let is_open = skips_wait || self.wait(&mut from_driver, &mut batch, &mut bases);
@@ -113,8 +123,8 @@ impl<D: Disk, F: DiskFile> Applier<D, F> {
         }
     }
 
-    /// Waits for work from the event loop, or for new bases from the flusher. Returns false once the event loop is
-    /// gone.
+    /// Waits until the event loop has work or a flush has ended, and fills `batch` and `bases`. Returns false once the
+    /// event loop is gone.
     fn wait(
         &mut self,
         from_driver: &mut Receiver<ApplyWork>,
@@ -155,8 +165,11 @@ impl<D: Disk, F: DiskFile> Applier<D, F> {
         self.conversion.follow(apply.machine().engine(), &self.stores);
         // `count_batch` has added these counts to the metrics.
         apply.engine_mut().changed = Default::default();
+        // The published view shares the engine's in-memory trees, so each further change would copy tree nodes. The
+        // engine therefore switches to a second set of trees. It returns that set instead if it has diverged too far.
         if let Some(unused) = apply.engine_mut().switch_maps() {
-            // Freeing the nodes here would delay the next entries. That happens only if no thread can start.
+            // Freeing the trees would delay the next entries, so another thread does it. If no thread can start, the
+            // closure is dropped and this thread frees them after all.
             drop(threads::spawn("free", move || drop(unused)));
         }
         Ok(())
@@ -194,6 +207,7 @@ impl<D: Disk, F: DiskFile> Applier<D, F> {
 impl<D: Disk, F: DiskFile> Executor<SharedEngine> for Applier<D, F> {
     type Error = End;
 
+    /// Shows the watchdog that an entry was applied, and counts its effect on leases for the metrics.
     fn observe(
         &mut self,
         entry: &Entry<Bytes>,
@@ -209,6 +223,7 @@ impl<D: Disk, F: DiskFile> Executor<SharedEngine> for Applier<D, F> {
         Ok(())
     }
 
+    /// Takes one step of the sweep, short enough for entries to wait. Returns whether the sweep is complete.
     fn pace_sweep(
         &mut self,
         mut sweep: impl FnMut(usize) -> Result<bool, EngineError>,
@@ -225,6 +240,7 @@ impl<D: Disk, F: DiskFile> Executor<SharedEngine> for Applier<D, F> {
         }
     }
 
+    /// Whether the disk has space for the next step of the conversion.
     fn may_convert(&mut self, engine: &SharedEngine) -> bool {
         self.conversion.has_space(engine, &self.stores)
     }
@@ -233,6 +249,7 @@ impl<D: Disk, F: DiskFile> Executor<SharedEngine> for Applier<D, F> {
         self.channels.to_flusher.send(flusher::Job::Flush(flush)).map_err(|_| End::Closed)
     }
 
+    /// Opens an engine with the state of a snapshot, and directs later flushes to its store.
     fn load(&mut self, snapshot: &SnapshotMeta) -> Result<SharedEngine, End> {
         self.metrics.activity.loads_begun.add(1);
         // A checkpoint has no file. Its state is a copy of the leader's store.

@@ -1,4 +1,7 @@
 //! Reports the [conversion](crate::checkpoint::values) of an old store, and pauses it while the disk is short of space.
+//!
+//! The *conversion* moves the large values of a store from below feature level 3 out of its index rows, in steps. A
+//! *rewrite* copies a store that takes too much space into a new one.
 
 use std::mem;
 use std::sync::atomic::Ordering;

@@ -1,4 +1,7 @@
 //! The thread that [copies](crate::checkpoint::copy) the leader's store when the log no longer reaches this member.
+//!
+//! A *checkpoint* is the snapshot of a member on disk: a flush of its store that the log records, without a file. The
+//! *donor* is the member whose store is copied.
 
 use std::future::poll_fn;
 use std::io;

@@ -7,6 +7,12 @@
 //!
 //! While a ReadIndex is under way, a new read has to wait for the next one. So it does not wake the loop. The turn that
 //! ends the ReadIndex takes it, and does so first, so that it joins the next batch before that begins.
+//!
+//! Terms:
+//!
+//! * A *ticket* names a request between its caller and the host.
+//! * The *roster* is the configuration and the members' metadata as of the last applied entry.
+//! * A *pulse* shows the event loop whether a worker thread makes progress.
 
 mod effects;
 

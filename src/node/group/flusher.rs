@@ -1,4 +1,12 @@
 //! The thread that writes the live store: flushes, and between them the steps of a rewrite.
+//!
+//! Terms:
+//!
+//! * A *checkpoint* is the snapshot of a member on disk: a flush of its store that the log records, without a file.
+//! * An engine on disk keeps its latest changes in memory, over a *base*: an immutable view of its store. Each *flush*
+//!   writes those changes to the store and yields a new base.
+//! * The *conversion* moves the large values of a store from below feature level 3 out of its index rows, in steps.
+//! * A *rewrite* copies a store that takes too much space into a new one.
 
 use std::collections::VecDeque;
 use std::io;

@@ -1,4 +1,7 @@
 //! The thread that writes the log: all waiting writes become one batch with one sync.
+//!
+//! A *pulse* shows the event loop whether a worker thread makes progress. The *spare* is the file that is prepared to
+//! become the log's next segment.
 
 use std::cell::RefCell;
 use std::io;

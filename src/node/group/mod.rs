@@ -13,6 +13,9 @@
 //! ```
 //!
 //! Everything here exists once per group. What a process has once is in [`Process`]. [`workers`] starts the threads.
+//!
+//! The *roster* is the configuration and the members' metadata as of the last applied entry. The *conversion* moves the
+//! large values of a store from below feature level 3 out of its index rows, in steps.
 
 mod apply;
 mod backlog;

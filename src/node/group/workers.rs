@@ -3,6 +3,8 @@
 //! Nothing tells a thread to stop. It ends when all senders to its queue are gone, and so drops its own senders. A stop
 //! thus spreads from the event loop: through the log writer to the preallocator, and through the apply thread to the
 //! flusher, the snapshot worker and the memory thread. A sender that is kept anywhere else makes a stop hang.
+//!
+//! A *pulse* shows the event loop whether a worker thread makes progress.
 
 use std::io;
 use std::sync::{Arc, mpsc};

@@ -3,6 +3,11 @@
 //!
 //! A directory is created or deleted only after a linearizable read of the map. With a stale map, founders that had
 //! lost their directories could bootstrap a second, empty group. A stored replica needs no quorum in the meta group.
+//!
+//! The *founders* of a group are its initial voters. A group is *unsettled* from a change of its replicas in the map
+//! until it reports that it has those voters.
+//!
+//! `R` holds the rules that a checker replaces to inject a bug.
 
 use alloc::vec::Vec;
 

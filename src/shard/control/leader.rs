@@ -1,4 +1,9 @@
 //! What the leader of a data group owes: recoveries, its part in moves of slots, and changes of its members.
+//!
+//! A move's *epoch* is its number. Moves of slots run one at a time, in that order. A group is *unsettled* from a
+//! change of its replicas in the map until it reports that it has those voters.
+//!
+//! `R` holds the rules that a checker replaces to inject a bug.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;

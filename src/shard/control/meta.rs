@@ -1,4 +1,6 @@
 //! What the leader of the meta group owes: it removes empty groups, and finds members for the replicas that lack one.
+//!
+//! `R` holds the rules that a checker replaces to inject a bug.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;

@@ -11,6 +11,9 @@
 //! | `meta` | who takes the replicas of members that are dead or gone |
 //! | `observation`, `work` | the inputs; the outputs |
 //!
+//! A move's *epoch* is its number. Moves of slots run one at a time, in that order. The *founders* of a group are its
+//! initial voters.
+//!
 //! # Invariants
 //!
 //! * A founder bootstraps its group at most once.

@@ -1,4 +1,7 @@
 //! What a member sees of the cluster and of its own replicas. Any of it may be stale.
+//!
+//! A move's *epoch* is its number. Moves of slots run one at a time, in that order. The *founders* of a group are its
+//! initial voters.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;

@@ -1,4 +1,10 @@
 //! The work that the control plane asks of its member, and what the member reports.
+//!
+//! Terms:
+//!
+//! * A move's *epoch* is its number. Moves of slots run one at a time, in that order.
+//! * A *commit record* is what the group that decides a transaction keeps until all groups have finished it.
+//! * The *founders* of a group are its initial voters.
 
 use alloc::collections::BTreeSet;
 use alloc::vec;
@@ -168,7 +174,7 @@ pub(crate) enum Task<R> {
     Call(Call),
     Recover(Recovery<R>),
     Move(Mover),
-    /// Removes a group once no other can need its records.
+    /// Removes a group once no other can need its commit records.
     Retire(GroupId),
     /// Changes of the map that do not depend on each other.
     Change(Vec<Change>),
@@ -177,19 +183,25 @@ pub(crate) enum Task<R> {
 impl<R: Rules> Procedure for Task<R> {
     type Output = Outcome;
 
+    /// Takes the replies to the last round, and returns the next round or the outcome. `replies` is empty at the first
+    /// call, and after a pause.
+    ///
+    /// `Done` only makes the server's next tick come sooner, and `Unfinished` leaves it at its usual time. After
+    /// either, that tick starts whatever work is still due.
     fn step(&mut self, map: &Map, replies: Vec<Reply>) -> Step<Outcome> {
         let call = match (&mut *self, &replies[..]) {
-            // A recovery does not report whether it has succeeded.
-            // If not, the transaction is still open at a later tick.
+            // A recovery does not report whether it has succeeded. If it has not, a later tick finds the transaction
+            // still open.
             (Task::Recover(recovery), _) => return recovery.step(map, replies).map(|()| Outcome::Unfinished),
+            // A mover retries until its move has ended, so the result of its `step` is always true.
             (Task::Move(mover), _) => return mover.step(map, replies).map(|_| Outcome::Done),
 
             (Task::Retire(group), []) => {
                 return Next::Round(vec![(*group, Request::Read(Query::Describe))]).into();
             }
-            // Recovery takes a removed group for one without locks and records, so it must have none.
-            (Task::Retire(group), [Reply::Summary(it)])
-                if it.slots.is_empty() && it.locks + it.records == 0 =>
+            // Recovery takes a removed group for one without locks and commit records, so it must have none.
+            (Task::Retire(group), [Reply::Summary(summary)])
+                if summary.slots.is_empty() && summary.locks + summary.records == 0 =>
             {
                 change_map(Change::Retire(*group))
             }
@@ -200,6 +212,8 @@ impl<R: Rules> Procedure for Task<R> {
             (Task::Call(call), []) => call.clone(),
             // One `Purge` deletes only some of the keys.
             (Task::Call((group, _)), [Reply::Purging]) => propose(*group, Command::Purge),
+            // Of several changes, one that has succeeded is reason enough for an early tick, so only the first reply is
+            // read. A change that has failed leaves its work due.
             (Task::Call(_) | Task::Change(_), [Reply::Done, ..]) => return Next::Done(Outcome::Done).into(),
             // A task does not retry. A later tick finds the work again if it is still due.
             _ => return Next::Done(Outcome::Unfinished).into(),

@@ -1,6 +1,8 @@
 //! Carries out the host's effects. None of them blocks: work goes to a queue, and an answer returns as a later input.
 //!
 //! A push to a worker fails only if the worker is gone. The server is then stopping, so the failure is ignored.
+//!
+//! A *ticket* names a request between its caller and the host.
 
 use std::mem::take;
 use std::sync::Arc;
@@ -116,7 +118,8 @@ impl<R: Rules> Driver<R> {
         let now = Instant::now();
         self.heartbeats.entry(to).or_insert(now);
 
-        // A gap between two terms is no delay, because this member did not lead throughout.
+        // As in etcd, a heartbeat is late after two intervals. A gap between two terms is no delay, because this member
+        // did not lead throughout.
         let previous = self.last_heartbeat.replace((term, now));
         if let Some((previous_term, sent_at)) = previous
             && previous_term == term

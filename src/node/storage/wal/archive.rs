@@ -8,6 +8,8 @@
 //!
 //! This holds only if no later write is overlooked. The archive therefore has no gap and ends where the log begins, and
 //! a segment counts only if all its batches are intact.
+//!
+//! The log's *base* is its state after the writes so far, except for the entries.
 
 use std::collections::VecDeque;
 use std::io;

@@ -1,5 +1,7 @@
 //! The write-ahead log: terms, votes, entries and snapshot records, in the order in which they were written.
 //!
+//! The *spare* is the file that is prepared to become the log's next segment.
+//!
 //! # Batches
 //!
 //! The log is a sequence of batches. A batch holds all [`Write`]s that were waiting when the previous batch became

@@ -6,6 +6,9 @@
 //!
 //! A segment is free only when a later segment starts after the purge. A log with few writes may take a long time to
 //! fill its current segment, so [`Wal::reclaim`] starts the next one early.
+//!
+//! The *spare* is the file that is prepared to become the log's next segment. The log's *base* is its state after the
+//! writes so far, except for the entries.
 
 use std::io;
 use std::sync::Arc;

@@ -1,4 +1,6 @@
 //! Reads a log: its content, its end, and whether it is torn or corrupt.
+//!
+//! The log's *base* is its state after the writes so far, except for the entries.
 
 use std::collections::VecDeque;
 use std::fmt;
