@@ -119,6 +119,7 @@ struct Log<'a> {
 }
 
 impl<'a> Log<'a> {
+    /// The log of a running member, or the synced log of one that is down.
     fn of<P: Policies, K: kv::Rules>(member: &'a Member<StoreOf<K>, P>) -> Log<'a> {
         if let Some(log) = member.replica().map(|replica| replica.node().log()) {
             let ids = log.entries().map(|entry| entry.id).collect();

@@ -52,6 +52,8 @@ impl PreState {
         Some(before)
     }
 
+    /// Notes whether the message at `position` would overwrite entries of `node` or install a snapshot there. A message
+    /// of an older term does neither.
     fn inspect_message<P: Policies, K: kv::Rules>(
         &mut self,
         cluster: &Cluster<StoreOf<K>, P>,

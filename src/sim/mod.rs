@@ -196,6 +196,8 @@ impl<P: Policies, K: kv::Rules> Run<P, K> {
         Run::prepare(seed, steps, false, |options| options.keep_given = true)
     }
 
+    /// Samples a plan from `seed`, lets `adjust` change its options, and begins the first round. With `keeps_actions`
+    /// the run records its actions.
     fn prepare(seed: u64, steps: u64, keeps_actions: bool, adjust: impl FnOnce(&mut Options)) -> Self {
         let mut random = Random::new(seed);
         let mut plan = Plan::sample(&mut random);
@@ -253,6 +255,7 @@ impl<P: Policies, K: kv::Rules> Run<P, K> {
         self.report()
     }
 
+    /// Takes one step of the schedule, and moves to the next phase if the current one is over.
     fn step(&mut self) {
         let has_stepped = self.schedule.step(&mut self.system);
         if self.system.failure().is_some() {
@@ -275,6 +278,7 @@ impl<P: Policies, K: kv::Rules> Run<P, K> {
         }
     }
 
+    /// Checks the finished round, and begins another unless the run has failed or has taken enough steps.
     fn end_round(&mut self) {
         self.system.close_round();
         if self.system.failure().is_some() {

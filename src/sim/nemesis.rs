@@ -237,6 +237,8 @@ impl Schedule {
 
     // --- operator requests ---------------------------------------------------------------------
 
+    /// Asks the leader to hand over to `target`, or preferably to a member that is receiving a snapshot. A paused
+    /// leader is not asked.
     fn transfer_leadership<P: Policies, K: kv::Rules>(&mut self, system: &mut System<P, K>, target: NodeId) {
         let Some(at) = system.cluster().leader() else { return };
         if self.pause_end_ms(at).is_some() {

@@ -156,6 +156,8 @@ impl Permissions {
         }
     }
 
+    /// The user that `caller` stands for. A token is invalid if it is older than the user's password, or than the last
+    /// time that authentication was disabled.
     fn authenticate<'a>(&self, caller: &'a Caller) -> Result<(&'a str, &User), AuthError> {
         let Accounts { summary, users, .. } = &self.accounts;
         match caller {
@@ -171,6 +173,8 @@ impl Permissions {
         }
     }
 
+    /// Decides whether `caller` meets all `requirements`. The root role meets any, and so does everyone while
+    /// authentication is disabled.
     fn meets(&self, view: &impl Tables, caller: &Caller, requirements: &[Requirement]) -> Decision {
         if !self.accounts.summary.is_enabled {
             return Ok(());
@@ -351,6 +355,7 @@ fn check_change(Accounts { summary, roles, users }: &Accounts, change: &Change) 
     }
 }
 
+/// The accounts after `change`, or the reason to refuse it. Only a new password may grow them beyond `bytes_max`.
 fn changed(old: &Accounts, change: Change, bytes_max: usize) -> Result<Accounts, AuthError> {
     const CHECKED: &str = "the change was checked";
     check_change(old, &change)?;

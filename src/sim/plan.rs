@@ -206,6 +206,7 @@ impl Plan {
     }
 }
 
+/// Samples the options of the cluster. Snapshots are mostly frequent, so that short runs reach them.
 fn options(random: &mut Random) -> Options {
     let seed = random.next_u64();
     Options {
@@ -225,6 +226,7 @@ fn options(random: &mut Random) -> Options {
     }
 }
 
+/// Samples Raft's limits. Most are either the default or small enough for a short run to reach.
 fn limits(random: &mut Random, seed: u64) -> Limits {
     let default = Limits::default();
     // With one entry per append, followers pass through the most intermediate states while they catch up.
@@ -261,6 +263,7 @@ fn rate(random: &mut Random, most: u64) -> u64 {
 }
 
 impl FaultProfile {
+    /// Samples the delays and fault rates of the network and the disks for one round.
     pub(super) fn sample(random: &mut Random) -> FaultProfile {
         let slowest_ms = *random.pick(&[2, 10, 50, 200]);
         let delay_ms = random.between(ELECTION_TIMEOUT_MS / 2, 5 * ELECTION_TIMEOUT_MS);
@@ -302,6 +305,7 @@ impl FaultProfile {
 }
 
 impl Load {
+    /// Samples the clients' pace and mix of operations for one round.
     pub(super) fn sample(random: &mut Random) -> Load {
         let think_ms = *random.pick(&[1, 10, 100, 500]);
         let timeout_ms = *random.pick(&[50, 300, 1000, 4000]);
@@ -320,6 +324,7 @@ impl Load {
 }
 
 impl Nemesis {
+    /// Samples how often faults are injected in one round, and of which kinds. About half of the kinds are left out.
     pub(super) fn sample(random: &mut Random) -> Nemesis {
         let interval_ms = *random.pick(&[100, 300, 1000, 3000]);
         let weights = NemesisFault::ALL.map(|fault| match fault {

@@ -167,6 +167,7 @@ fn find<P: Policies, K: kv::Rules>(cluster: &Cluster<StoreOf<K>, P>, step: &Step
     Some(found)
 }
 
+/// Hashes a packet twice: whole, and as a gist that omits some fields, such as the commit index of an append.
 fn fingerprint<K: kv::Rules>(packet: &Packet<StoreOf<K>>) -> Fingerprint {
     let mut gist = Fnv::default();
     let kind = match packet {

@@ -1,4 +1,8 @@
 //! Submits the clients' operations and retries, and records their outcomes in the history.
+//!
+//! A client has one operation at a time. Each request that it sends for that operation is an *attempt*. The *history*
+//! lists the reads and writes for the linearizability check. The *oracle* is a reference store that applies the
+//! committed log, and so knows the right response to each write.
 
 use alloc::vec::Vec;
 
@@ -27,11 +31,14 @@ pub(super) struct Attempt {
 }
 
 impl<P: Policies, K: kv::Rules> System<P, K> {
+    /// Advances the logical clock of the history, and returns the new time.
     fn tick(&mut self) -> u64 {
         self.ticks += 1;
         self.ticks
     }
 
+    /// Lets a client ask the member `at` for a session. Returns `false`, and does nothing, if the client is unknown or
+    /// busy, or already has or awaits a session.
     pub(super) fn open_session(&mut self, number: ClientNumber, at: NodeId) -> bool {
         let Some(client) = self.clients.get_mut(usize::from(number)) else { return false };
         if client.current.is_some() || client.session != Session::None {
@@ -45,6 +52,8 @@ impl<P: Policies, K: kv::Rules> System<P, K> {
         true
     }
 
+    /// Lets a client start a read or a write at the member `at`, and records the call in the history. Returns `false`,
+    /// and does nothing, if the client is unknown or busy.
     pub(super) fn call(&mut self, number: ClientNumber, at: NodeId, call: &Call) -> bool {
         let Some(client) = self.clients.get_mut(usize::from(number)) else { return false };
         if client.current.is_some() {
@@ -54,6 +63,7 @@ impl<P: Policies, K: kv::Rules> System<P, K> {
             Call::Read(keys) => RequestKind::Read(keys.clone()),
             Call::Write { compares, then, otherwise } => {
                 let op = client::operation(compares, then, otherwise);
+                // Within a session a write carries a sequence number, so that a retry cannot take effect twice.
                 let tag = match client.session {
                     Session::Open(client_id) => {
                         client.sequence += 1;
@@ -72,10 +82,11 @@ impl<P: Policies, K: kv::Rules> System<P, K> {
         true
     }
 
+    /// Numbers a new operation and makes its first attempt. Opening a session has no place in the history.
     fn begin(&mut self, number: ClientNumber, at: NodeId, history_index: Option<usize>, kind: RequestKind) {
-        self.operations += 1;
+        self.last_operation += 1;
         let current = Current {
-            number: self.operations,
+            number: self.last_operation,
             history_index,
             kind,
             attempts: Vec::new(),
@@ -85,6 +96,7 @@ impl<P: Policies, K: kv::Rules> System<P, K> {
         self.attempt(number, at);
     }
 
+    /// Sends the client's pending operation to the member `at`, as a new request.
     fn attempt(&mut self, number: ClientNumber, at: NodeId) {
         let Some(current) = &mut self.clients[usize::from(number)].current else { return };
         let at_leader = self.cluster.replica(at).is_some_and(|replica| replica.node().is_leader());
@@ -100,6 +112,8 @@ impl<P: Policies, K: kv::Rules> System<P, K> {
         self.attempts.insert(request, attempt);
     }
 
+    /// Makes another attempt at the member `at`. Returns `false`, and does nothing, if the client has no pending
+    /// operation, or if another attempt could make a write take effect twice.
     pub(super) fn retry(&mut self, number: ClientNumber, at: NodeId) -> bool {
         let Some(client) = self.clients.get(usize::from(number)) else { return false };
         let may_retry = client.current.as_ref().is_some_and(Current::may_retry);
@@ -109,6 +123,7 @@ impl<P: Policies, K: kv::Rules> System<P, K> {
         may_retry
     }
 
+    /// Cancels all of a client's outstanding attempts, as a timeout does. Returns whether there were any.
     pub(super) fn give_up(&mut self, number: ClientNumber) -> bool {
         let Some(client) = self.clients.get_mut(usize::from(number)) else { return false };
         let mut attempts = core::mem::take(&mut client.stale_attempts);
@@ -119,6 +134,8 @@ impl<P: Policies, K: kv::Rules> System<P, K> {
         !attempts.is_empty()
     }
 
+    /// Replaces a client with a new one that has no session, as if its process had exited. Returns whether the old one
+    /// had outstanding attempts.
     pub(super) fn replace(&mut self, number: ClientNumber) -> bool {
         let had_attempts = self.give_up(number);
         let Some(client) = self.clients.get_mut(usize::from(number)) else { return false };

@@ -194,6 +194,8 @@ impl Schedule {
         acted
     }
 
+    /// Schedules what follows from an executed action: new messages, syncs and work, and the next turn of each idle
+    /// client.
     fn schedule_consequences<P: Policies, K: kv::Rules>(
         &mut self,
         system: &mut System<P, K>,
@@ -261,6 +263,8 @@ impl Schedule {
         self.schedule_work(system, id);
     }
 
+    /// Gives each new message of `from` a ticket, which identifies it on its link, and samples its delay and whether it
+    /// is lost.
     fn schedule_messages<P: Policies, K: kv::Rules>(&mut self, system: &mut System<P, K>, from: NodeId) {
         for (link, count) in system.cluster.links().from(from) {
             let tickets = self.tickets.entry(link).or_default();
@@ -342,6 +346,7 @@ impl Schedule {
         }
     }
 
+    /// Restores those of `links` whose outage is over.
     fn restore_links<P: Policies, K: kv::Rules>(&mut self, system: &mut System<P, K>, mut links: Vec<Link>) {
         // A later cut may have extended the outage of some of these links.
         links.retain(|link| self.cut_until_ms.get(link).is_some_and(|until_ms| *until_ms <= self.now_ms));
@@ -355,6 +360,7 @@ impl Schedule {
         self.act(system, Action::Restore(links));
     }
 
+    /// Delivers or drops a message that is due, and sometimes duplicates it. A message to a paused member waits.
     fn deliver_or_drop<P: Policies, K: kv::Rules>(
         &mut self,
         system: &mut System<P, K>,
@@ -388,6 +394,7 @@ impl Schedule {
         self.act(system, Action::Deliver { link, position });
     }
 
+    /// Makes all or some of a member's pending writes durable. A paused member syncs when its pause ends.
     fn sync<P: Policies, K: kv::Rules>(&mut self, system: &mut System<P, K>, id: NodeId) {
         let until_ms = self.paused_until(id);
         if until_ms > self.now_ms {
@@ -414,6 +421,7 @@ impl Schedule {
         self.act(system, Action::Work { id, worker });
     }
 
+    /// Restarts a member that is down, unless it must stay down during recovery. It may crash again at once.
     pub(super) fn restart<P: Policies, K: kv::Rules>(&mut self, system: &mut System<P, K>, id: NodeId) {
         let is_down = system.cluster().members().get(&id).is_some_and(|member| member.replica().is_none());
         if !is_down || self.absent.contains(&id) {

@@ -4,10 +4,12 @@
 //! needs. Requests are named after their ids, and sessions after the request that opened them. The scenario
 //! has the same trace hash as a [`replay`](super::replay).
 //!
-//! The scenario runner checks most invariants itself. An oracle failure adds `expect folded`. A liveness
-//! failure adds lines that heal the cluster and expect convergence. That result can depend on which members
-//! stay down and on message order, so several endings are generated and the first that fails is used. The
-//! last ending contains a whole simulated recovery phase.
+//! A [scenario](crate::cluster::scenario) is a text with one command on each line. Its runner checks most invariants
+//! itself, and other failures need an *ending* that exposes them. A wrong response or store gets `expect folded`, which
+//! compares the cluster with a reference store that applies the committed log. A liveness failure gets lines that heal
+//! the cluster and expect convergence. That result can depend on which members stay down and on message order, so
+//! several endings are generated and the first that fails is used. The last ending contains a whole simulated recovery
+//! phase.
 //!
 //! Clock rates are omitted, because the script fires timers explicitly. Sessions live longer in scenarios, so
 //! a failure that needs an expiry does not reproduce. The first line says if the language cannot express the
@@ -59,6 +61,8 @@ fn scripts<P: Policies, K: kv::Rules>(
     failure: &Failure,
     seed: u64,
 ) -> Vec<String> {
+    // By default a scenario fails at a command that has nothing to act on, such as a delivery from an empty link.
+    // `strict=off` skips such commands, so that the script still runs once the bug is fixed and other messages flow.
     let mut writer = Writer::<P, K> {
         system: System::new(plan.members, plan.clients, plan.options.clone()),
         lines: Vec::from([format!("{} strict=off", cluster_line(plan.members, &plan.options))]),
@@ -137,6 +141,8 @@ struct Writer<P: Policies, K: kv::Rules> {
 }
 
 impl<P: Policies, K: kv::Rules> Writer<P, K> {
+    /// Executes an action and, if it has an effect, writes its lines and tracks the requests and sessions that it
+    /// creates.
     fn act(&mut self, action: &Action) {
         let lines = self.describe(action);
         if !self.system.perform(action) {
@@ -259,6 +265,7 @@ impl<P: Policies, K: kv::Rules> Writer<P, K> {
         }
     }
 
+    /// The line that submits a client's pending operation again, or `None` if it has none.
     fn retry(&self, number: ClientNumber, at: NodeId) -> Option<String> {
         let client = self.system.clients().get(usize::from(number))?;
         Some(match &client.current.as_ref()?.kind {

@@ -272,6 +272,8 @@ impl<F: FnMut(&Plan, &[Step]) -> ControlFlow<(), Option<Vec<Step>>>> Search<F> {
         self.attempt_in(plan, steps)
     }
 
+    /// Tries `steps` under `plan`. Returns whether they still fail, in which case the steps that the run kept become
+    /// the best result.
     fn attempt_in(&mut self, plan: Plan, steps: &[Step]) -> bool {
         if self.must_stop() {
             return false;

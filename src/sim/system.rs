@@ -66,7 +66,7 @@ impl core::error::Error for Failure {}
 /// Counts of client operations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Work {
-    /// The operations that clients started.
+    /// The reads and writes that clients started.
     pub operations: u64,
     /// The operations whose outcome the client learned.
     pub answered: u64,
@@ -91,8 +91,9 @@ pub struct System<P: Policies, K: kv::Rules> {
     start: Start,
     /// The logical clock that timestamps calls and returns.
     pub(super) ticks: u64,
-    /// The number of the latest operation. It is not reset between rounds.
-    pub(super) operations: u64,
+    /// The number of the latest operation, which ties attempts to it. Unlike the statistic [`Work::operations`], it
+    /// also counts the opening of sessions. It is not reset between rounds.
+    pub(super) last_operation: u64,
     snapshots: SnapshotPolicy,
     unapplied_entries_max: u64,
     /// The applied entry at which each member's store was last compared with the oracle.
@@ -119,7 +120,7 @@ impl<P: Policies, K: kv::Rules> System<P, K> {
             history: Vec::new(),
             start: Start::default(),
             ticks: 0,
-            operations: 0,
+            last_operation: 0,
             compared: BTreeMap::new(),
             coverage: Coverage::default(),
             work: Work::default(),
@@ -346,6 +347,8 @@ impl<P: Policies, K: kv::Rules> System<P, K> {
 
     // --- checking ------------------------------------------------------------------------------
 
+    /// Runs the checks that follow an action, and passes new outcomes to the clients. `member` is the member that
+    /// acted, and `before` is its earlier state, for coverage.
     fn check(&mut self, member: Option<NodeId>, before: Option<PreState>) -> invariants::Verdict {
         if let Some(violation) = self.cluster.violation() {
             return Err(violation.clone());
@@ -374,6 +377,7 @@ impl<P: Policies, K: kv::Rules> System<P, K> {
         Ok(())
     }
 
+    /// Checks that a member has stopped only if it lost its disk, and that its store matches the oracle's.
     fn check_member(&mut self, id: NodeId) -> invariants::Verdict {
         let Some(member) = self.cluster.members().get(&id) else { return Ok(()) };
         if let Some(fault) = member.fault()

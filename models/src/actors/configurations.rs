@@ -1,4 +1,8 @@
 //! The bounds within which stateright exhausts the actor model.
+//!
+//! *Budgets* say how often an action may happen on one path, and make the state space finite. *Restrictions* say where
+//! and when it may happen, and make the space small. *Witnesses* are situations that some path must reach, which shows
+//! that the bounds have not excluded what a configuration is for.
 
 use dkv::raft::{Limits, Timer};
 use dkv::replica::Rules;
@@ -6,8 +10,8 @@ use dkv::replica::Rules;
 use super::witnesses::Witness;
 use super::{Actors, Budgets, Process, SystemState, Value};
 
-/// Limits on where and when partitions, timeouts and crashes happen. They keep the state space small enough to exhaust.
-/// Proposals, deliveries, heals and restarts are never restricted.
+/// Limits on where and when partitions and timeouts happen, and the budget for crashes. They keep the state space small
+/// enough to exhaust. Proposals, deliveries, heals and restarts are never restricted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Restrictions {
     /// The member that each partition cuts off, in order. A partition beyond this list may cut off any member.
@@ -18,7 +22,7 @@ pub(crate) struct Restrictions {
     pub(crate) elections_after_faults: bool,
     /// The timers that fire only while no packet is in flight.
     pub(crate) idle_timers: &'static [Timer],
-    /// How many crashes may happen.
+    /// How many crashes may happen on one path.
     pub(crate) crashes: u8,
 }
 
@@ -70,7 +74,7 @@ pub(crate) struct Bounds {
 }
 
 impl Bounds {
-    /// Builds the model. If `R` has injected bugs, the active one applies.
+    /// Builds the model. As in [`Actors::new`], it keeps the injected bug that is active in this thread.
     pub(crate) fn model<R: Rules + Value>(&self) -> Actors<R> {
         let budgets = Budgets::of(self.proposals, self.partitions, self.elections, self.heartbeats);
         let model = Actors::new(self.members, Limits::default(), budgets);

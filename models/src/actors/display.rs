@@ -1,4 +1,4 @@
-//! The text of the actor model's states and actions, in the notation of the direct model.
+//! The text of the actor model's states and actions, in the [notation](shorthand) that the models share.
 //!
 //! Timers are not shown. Those that may fire are among the next actions.
 
@@ -45,8 +45,8 @@ impl fmt::Display for Budgets {
 impl<P: Process> fmt::Debug for SystemState<P> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Ghost { cluster, spent, violated } = &self.history;
-        for (server, is_down) in self.actor_states.iter().zip(&self.crashed) {
-            writeln!(f, "{}{}", server.node(), if *is_down { " DOWN" } else { "" })?;
+        for (member, is_down) in self.actor_states.iter().zip(&self.crashed) {
+            writeln!(f, "{}{}", member.node(), if *is_down { " DOWN" } else { "" })?;
         }
 
         let mut flights = self.flights();
@@ -57,11 +57,11 @@ impl<P: Process> fmt::Debug for SystemState<P> {
         writeln!(f, "committed: {}", shorthand::entries_by(&*self.committed, P::command_text))?;
 
         writeln!(f, "stores:")?;
-        for server in &self.actor_states {
-            let value = server.store_text();
-            let id = server.node().id();
-            let applied = server.applied();
-            let hash = content_hash(&server.snapshot()) >> 32;
+        for member in &self.actor_states {
+            let value = member.store_text();
+            let id = member.node().id();
+            let applied = member.applied();
+            let hash = content_hash(&member.snapshot()) >> 32;
             writeln!(f, "  {id} {value} applied={applied} snapshot={hash:08x}")?;
         }
 

@@ -1,6 +1,8 @@
-//! A bare replica as a member: the production replica, the production store and a disk.
+//! The smallest member of the actor model: the production replica, the production store and a disk.
 //!
-//! Writes are durable at once, and committed entries are applied at once.
+//! The replica is a Raft node that also tracks clients' requests. It does no I/O, but returns *effects*, which this
+//! file executes. Writes are durable at once, and committed entries are applied at once. The
+//! [direct model](crate::direct::model) explores the delays.
 
 use std::collections::VecDeque;
 use std::ops::Deref;
@@ -18,7 +20,8 @@ use crate::support::hashed::Hashed;
 
 type Disk = Hashed<Durable<Command>>;
 
-/// The state of one member. It dereferences to its replica.
+/// The state of one member. It dereferences to its replica. It has none of the other parts of dkv's server, which
+/// [`servers`](crate::servers) adds.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Server<R: Rules> {
     replica: Replica<Command, Response, R>,
@@ -124,9 +127,9 @@ impl<R: Rules + Value> Process for Server<R> {
         };
 
         out.save(disk.clone());
-        let mut server = Server { replica, store: Letters::default(), disk };
-        server.execute_all(effects, out);
-        server
+        let mut member = Server { replica, store: Letters::default(), disk };
+        member.execute_all(effects, out);
+        member
     }
 
     fn handle(&mut self, event: &Event<Self>, out: &mut Out<Member<R>>) {

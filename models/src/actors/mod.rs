@@ -1,23 +1,29 @@
 //! The actor model of propose, partition and heal, over the production replica and the production store.
 //!
+//! A *member* is one machine of the cluster, and implements [`Process`]. Here it is a [`Server`], which is only a Raft
+//! replica, a store and a disk. [`servers`](crate::servers) runs the same model with the rest of dkv's server too.
+//! Each member is the state of one stateright *actor*, a [`Runner`]. An [`ActorModel`] moves the packets over ordered
+//! network links. [`System`] wraps it, adds clients, partitions and crashes, and checks after every transition:
+//!
+//! - [`NEVER_LOST`]: every committed entry is on a majority of disks and at the latest leader, and is never replaced.
+//! - [`CONVERGES`]: a *fair run* from the new state ends with equal snapshots. That is one fixed schedule without
+//!   faults or budgets: all members are up and connected, every packet arrives, and the timers fire in rounds.
+//! - [`REFINES`]: the [*abstract cluster*](spec) can take the same step. It specifies a replicated log without terms or
+//!   messages: there is one committed sequence, and each log is a prefix of it followed by an uncommitted tail.
+//!
+//! A violation or a panic leads to a state that records it and has no successors. [`Budgets`] bound how often an action
+//! happens on a path, and *restrictions* bound where and when. A *witness* is a situation that some path must reach.
+//!
 //! | file | contents |
 //! |---|---|
-//! | `properties.rs` | `committed_never_lost` and `healed_replicas_converge` |
-//! | `process.rs` | what the model needs of a member, and the stateright actor that runs one |
-//! | `member.rs` | one replica and its store as a member; in [`servers`](crate::servers) a whole server is one |
 //! | this file | the actions: propose, deliver, time out, partition, heal, crash and restart |
-//! | `configurations.rs` | the bounds within which stateright exhausts the model |
-//! | `witnesses.rs` | the situations that each configuration must reach |
+//! | `properties.rs` | `committed_never_lost`, `healed_replicas_converge` and the fair run |
+//! | `process.rs`, `member.rs` | what the model needs of a member, and [`Server`], which provides it |
+//! | `configurations.rs`, `witnesses.rs` | the budgets, restrictions and witnesses of each configuration |
 //!
-//! An [`ActorModel`] with ordered links moves the packets. [`System`] wraps it and adds clients, partitions
-//! and budgets. Every transition must also be a step of the [abstract cluster](crate::refinement). A
-//! transition that violates a property leads to a state that records the violation and has no successors.
-//!
-//! Unless the model is [told to cache steps](System::with_step_cache), every transition runs the production code
-//! again. That makes it an independent check of the [direct model](crate::direct::model), which caches them.
-//!
-//! Left out: unsynced writes, one-way cuts, answers to clients, reads and membership changes. Bare replicas also
-//! transfer no snapshots. The direct model has all those.
+//! Left out: unsynced writes, one-way cuts, answers to clients, reads, membership changes and, with [`Server`],
+//! snapshot transfers. The [direct model](crate::direct::model), which uses no actors, has all those. It caches steps.
+//! This model runs the production code anew unless [told otherwise](System::with_step_cache), as an independent check.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
@@ -65,12 +71,12 @@ type Packet = replica::Packet<Command, Response>;
 type ActorAction<P> = ActorModelAction<Hashed<<P as Process>::Packet>, Timer, <P as Process>::Request>;
 /// The abstract cluster, whose values are log entries.
 type Abstract<C> = Hashed<spec::Cluster<Entry<C>>>;
-/// The abstract cluster after a member's step, or `None` for a stutter. The error says why no abstract step matches.
+/// The abstract cluster after a member's step, or `None` if unchanged. The error says why no abstract step matches.
 type AbstractStep<C> = Result<Option<Abstract<C>>, Arc<str>>;
 /// A `sometimes` property: its name and its condition.
 pub(crate) type Sometimes<P> = (&'static str, fn(&System<P>, &SystemState<P>) -> bool);
 
-/// The actor model over bare replicas.
+/// The actor model whose members are only a replica, a store and a disk. `R` is the set of Raft rules.
 pub type Actors<R = Raft> = System<Server<R>>;
 /// A state of [`Actors`].
 pub type State<R> = SystemState<Server<R>>;
@@ -103,8 +109,8 @@ pub struct Ghost<C = Command> {
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct SystemState<P: Process> {
     actors: ActorModelState<Runner<P>, Ghost<P::Command>>,
-    /// Every entry that any replica has ever committed. The abstract cluster has its own copy, so that the two headline
-    /// properties do not depend on the refinement.
+    /// Every entry that any replica has ever committed. The abstract cluster has its own copy, so that [`NEVER_LOST`]
+    /// and [`CONVERGES`] can be checked without [`REFINES`].
     committed: Hashed<Vec<Entry<P::Command>>>,
     /// The number of crashes so far.
     crashes: u8,
@@ -187,18 +193,19 @@ impl<P: Process> SystemState<P> {
 
     /// Records the entries that the actor `id` is the first to commit.
     fn record_commits(&mut self, id: usize) {
-        let server = &self.actors.actor_states[id];
+        let member = &self.actors.actor_states[id];
         let recorded = self.committed.len() as u64;
-        let commit = server.node().commit_index().0;
+        let commit = member.node().commit_index().0;
         if commit > recorded {
-            let entry = |index| server.entry(Index(index)).expect("the first to commit an entry has had it");
+            let entry = |index| member.entry(Index(index)).expect("the first to commit an entry has had it");
             self.committed =
                 self.committed.changed(|all| all.extend((recorded + 1..=commit).map(entry).cloned()));
         }
     }
 }
 
-/// Converts a link between two actor indexes to a pair of member ids.
+/// Converts a link between two actor indexes to a pair of member ids. Stateright counts actors from 0, but the ids of
+/// the members in [`servers`](crate::servers) start at 1.
 fn link<P: Process>(from: usize, to: usize) -> (usize, usize) {
     (from + P::FIRST_ID, to + P::FIRST_ID)
 }
@@ -206,7 +213,8 @@ fn link<P: Process>(from: usize, to: usize) -> (usize, usize) {
 /// A transition.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Action<P: Process = Server<Raft>> {
-    /// A packet arrives, a timer fires, a client proposes, or a member crashes or restarts.
+    /// A packet arrives, a timer fires, a client proposes, or a member crashes or restarts. Clients are not actors, so
+    /// a proposal is a `SelectRandom`: stateright's action that hands an actor a value without a message.
     Move(ActorAction<P>),
     /// A member is cut off from all others, in both directions. The packets on its links are lost.
     Partition(usize),
@@ -233,6 +241,7 @@ impl<P: Process> Action<P> {
 pub struct System<P: Process> {
     inner: ActorModel<Runner<P>, (), Ghost<P::Command>>,
     budgets: Budgets,
+    /// Where and when partitions and timeouts may happen. It also holds the budget for crashes.
     restrictions: Restrictions,
     witnesses: Vec<Sometimes<P>>,
     only: Option<&'static str>,
@@ -243,14 +252,19 @@ pub struct System<P: Process> {
     /// Caches the outcomes of fair runs. It is always on, because every transition starts a fair run.
     converged: Cache<Converged<P>>,
     counters: Counters,
+    /// The bug that was active at creation. Each transition activates it again, in the checker's thread.
     bug: Option<Bug>,
 }
 
 impl<R: Rules + Value> Actors<R> {
-    /// Creates a model without restrictions or crashes. If `R` has injected bugs, the active one applies.
+    /// Creates a model without restrictions or crashes. If `R` is [`Injected`](bugs::Injected) and the call is inside
+    /// [`with_bug`], the members have that bug.
     #[must_use]
     pub fn new(members: usize, limits: Limits, budgets: Budgets) -> Actors<R> {
         let voters = Voters::of_voters((0..members as u64).map(NodeId));
+
+        // Any model can commit while a member is cut off, and heal with equal logs. The other two witnesses, two
+        // leaders at once and a replaced tail, need an election.
         let has_elections = budgets.timers[Timer::Election as usize] > 0;
         let reachable = if has_elections { 4 } else { 2 };
         let witnesses = configurations::UNRESTRICTED[..reachable].iter();
@@ -269,12 +283,11 @@ impl<P: Process> System<P> {
         restrictions: Restrictions,
         witnesses: Vec<Sometimes<P>>,
     ) -> System<P> {
-        let member = |_| Runner { setup: setup.clone(), steps: Cache::default() };
+        let actor = |_| Runner { setup: setup.clone(), steps: Cache::default() };
         let ghost =
             Ghost { cluster: spec::Cluster::new(members).into(), spent: Budgets::default(), violated: None };
-        let inner = ActorModel::new((), ghost)
-            .actors((0..members).map(member))
-            .init_network(Network::new_ordered([]));
+        let inner =
+            ActorModel::new((), ghost).actors((0..members).map(actor)).init_network(Network::new_ordered([]));
         System {
             inner,
             budgets,
@@ -292,8 +305,8 @@ impl<P: Process> System<P> {
     /// Turns on the step cache, so that each distinct step of a member or of the abstract cluster is computed once.
     #[must_use]
     pub fn with_step_cache(mut self) -> System<P> {
-        for member in &mut self.inner.actors {
-            member.steps = Cache::everything();
+        for actor in &mut self.inner.actors {
+            actor.steps = Cache::everything();
         }
         System { abstract_step: Cache::everything(), relinked: Cache::everything(), ..self }
     }
@@ -312,6 +325,8 @@ impl<P: Process> System<P> {
         let mut state = SystemState { actors, committed: Vec::new().into(), crashes: 0, only: self.only };
         state.record_commits(0);
 
+        // Each log holds the whole committed sequence (`prefix`) and nothing after it (`tail`), and its commit index
+        // (`known`) is at the end. All members are voters (`electorate`).
         let ids = P::FIRST_ID..P::FIRST_ID + state.actor_states.len();
         let len = state.committed.len();
         state.history.cluster = state.history.cluster.changed(|cluster| {
@@ -342,12 +357,12 @@ impl<P: Process> System<P> {
         Some(next)
     }
 
-    /// Checks that the replicas would converge if the cluster were healed in this state.
+    /// Checks that the replicas would converge if the cluster were healed in this state, by a fair run on a copy.
     fn check_convergence(&self, state: &SystemState<P>) -> Verdict {
         let verdict = guarded(|| {
             let actors = &self.inner.actors;
-            let servers = &state.actor_states;
-            healed_replicas_converge(actors, servers, state.links(), &state.committed, &self.converged)
+            let members = &state.actor_states;
+            healed_replicas_converge(actors, members, state.links(), &state.committed, &self.converged)
         });
 
         // The fair run goes beyond the path, so its panic counts as a failure to converge. If the budgets can reach
@@ -412,16 +427,18 @@ impl<P: Process> System<P> {
     fn refine(&self, state: &mut SystemState<P>, id: usize) {
         let ActorModelState { actor_states, crashed, history: Ghost { cluster, violated, .. }, .. } =
             &mut state.actors;
-        let server = &actor_states[id];
+        let member = &actor_states[id];
         let is_down = crashed[id];
         let id = id + P::FIRST_ID;
 
-        let abstract_step = self.abstract_step.of(&(&*cluster, server, is_down), || {
+        let abstract_step = self.abstract_step.of(&(&*cluster, member, is_down), || {
             let before = &cluster.replicas[&id];
             let shown = match is_down {
-                true => LogView::by_disk(server.disk()),
-                false => LogView::by_node(server.node(), before.prefix + before.tail.len()),
+                true => LogView::by_disk(member.disk()),
+                false => LogView::by_node(member.node(), before.prefix + before.tail.len()),
             };
+
+            // `observe` infers an abstract action from the log's change, and fails if the specification forbids it.
             Ok(observe(cluster, id, shown)?.map(|(_, after)| after.into()))
         });
         match abstract_step {
@@ -451,6 +468,7 @@ impl<P: Process> System<P> {
             && let Some(random) =
                 state.actor_states[id].request(&self.inner.actors[id].setup, spent.proposals + 1)
         {
+            // Stateright passes `random` to the actor's `on_random`, which proposes it.
             let propose = ActorModelAction::SelectRandom { actor: id.into(), key: String::new(), random };
             actions.push(Action::Move(propose));
         }

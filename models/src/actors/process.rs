@@ -1,7 +1,8 @@
 //! The interface between the actor model and a member, and the stateright actor that runs a member.
 //!
-//! A packet is a stateright message and a Raft timer is a stateright timer. A client's proposal is a random choice of
-//! the actor, so stateright passes it to `on_random`.
+//! A member is one machine of the cluster. [`Process`] is its state and behaviour, and [`Runner`] adapts it to
+//! stateright. A packet is a stateright message and a Raft timer is a stateright timer. Clients are not actors: the
+//! model offers a proposal as a random choice of the actor, so stateright passes it to `on_random`.
 
 use std::borrow::Cow;
 use std::fmt::Debug;
@@ -19,7 +20,8 @@ pub trait Value: Clone + Debug + Eq + Hash + Send + Sync + 'static {}
 
 impl<T: Clone + Debug + Eq + Hash + Send + Sync + 'static> Value for T {}
 
-/// The state of one member: a bare replica, or a whole server. A step ends when the member has nothing left to do.
+/// The state of one member: a [replica with its store](super::Server), or all of [dkv's server](crate::servers). A step
+/// ends when the member has nothing left to do.
 pub trait Process: Value {
     /// The rules of its Raft node.
     type Rules: raft::Rules;
@@ -34,7 +36,7 @@ pub trait Process: Value {
     /// The settings that all members start with.
     type Setup: Clone + Send + Sync;
 
-    /// The id of the first member. Stateright counts its actors from 0.
+    /// The member id of actor 0. Stateright counts its actors from 0, but the ids of dkv's servers start at 1.
     const FIRST_ID: usize;
 
     /// Starts the actor with index `at`, or restarts it from `saved`.
@@ -110,7 +112,7 @@ pub enum Event<P: Process> {
 
 /// The result of one event: the member's new state and its output.
 pub(super) struct Step<P: Process> {
-    pub(super) server: Hashed<P>,
+    pub(super) member: Hashed<P>,
     pub(super) out: Out<Runner<P>>,
 }
 
@@ -125,8 +127,8 @@ impl<P: Process> Runner<P> {
     pub(super) fn step(&self, before: &Hashed<P>, event: &Event<P>) -> Arc<Step<P>> {
         self.steps.of(&(before, event), || {
             let mut out = Out::new();
-            let server = before.changed(|server| server.handle(event, &mut out));
-            Arc::new(Step { server, out })
+            let member = before.changed(|member| member.handle(event, &mut out));
+            Arc::new(Step { member, out })
         })
     }
 
@@ -142,7 +144,7 @@ impl<P: Process> Runner<P> {
                 actor::Command::ChooseRandom(..) => unreachable!("the model offers the proposals"),
             }
         }
-        *state = Cow::Owned(step.server.clone());
+        *state = Cow::Owned(step.member.clone());
     }
 }
 

@@ -1,4 +1,8 @@
-//! The two headline properties. The model evaluates both after every transition.
+//! Two properties: committed entries are never lost, and healed replicas converge. The model evaluates both after every
+//! transition.
+//!
+//! A *fair run* continues from a state on one fixed schedule, without faults: every packet arrives, and the timers fire
+//! in rounds. An entry is *purged* once a snapshot has replaced it in the log.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -11,7 +15,8 @@ use crate::cluster::shorthand;
 use crate::support::cache::Cache;
 use crate::support::hashed::Hashed;
 
-pub(super) type Servers<P> = [Arc<Hashed<P>>];
+/// The state of each member, by actor index.
+pub(super) type Members<P> = [Arc<Hashed<P>>];
 /// The packets in flight on each directed link. No queue is empty.
 pub(super) type Links<P> = BTreeMap<(Id, Id), VecDeque<Hashed<<P as Process>::Packet>>>;
 /// The result of checking a property. The error describes the violation.
@@ -29,8 +34,8 @@ pub(super) type Converged<P> = Result<Arc<Log<P>>, Arc<str>>;
 ///
 /// A purged entry counts as present if the replica's last purged entry is committed. It counts as on disk only if a
 /// restart also [recovers its effects](Process::keeps_purged_entries).
-pub(super) fn committed_never_lost<P: Process>(servers: &Servers<P>, committed: &Log<P>) -> Verdict {
-    let latest_term = servers.iter().map(|server| server.node().term()).max();
+pub(super) fn committed_never_lost<P: Process>(members: &Members<P>, committed: &Log<P>) -> Verdict {
+    let latest_term = members.iter().map(|member| member.node().term()).max();
     let is_committed = |id: EntryId| committed.iter().any(|entry| entry.id == id);
 
     for entry in committed {
@@ -39,24 +44,24 @@ pub(super) fn committed_never_lost<P: Process>(servers: &Servers<P>, committed: 
             Err(format!("{} was committed, but {how}", shorthand::entries_by([entry], P::command_text))
                 .into())
         };
-        let has_purged = |server: &P, purged: EntryId| {
+        let has_purged = |member: &P, purged: EntryId| {
             index <= purged.index
                 && is_committed(purged)
-                && server.entry(index).is_none_or(|own| own == entry)
+                && member.entry(index).is_none_or(|own| own == entry)
         };
         let is_recoverable =
-            |server: &P| server.keeps_purged_entries() && has_purged(server, server.disk().purged);
-        let is_on_disk = |server: &P| server.disk().entry(index) == Some(entry) || is_recoverable(server);
+            |member: &P| member.keeps_purged_entries() && has_purged(member, member.disk().purged);
+        let is_on_disk = |member: &P| member.disk().entry(index) == Some(entry) || is_recoverable(member);
 
         // Without a majority of copies, a quorum that lacks the entry could elect a leader.
-        let copies = servers.iter().filter(|server| is_on_disk(server)).count();
-        if 2 * copies <= servers.len() {
-            return lost(format!("is on only {copies} of {} disks", servers.len()));
+        let copies = members.iter().filter(|member| is_on_disk(member)).count();
+        if 2 * copies <= members.len() {
+            return lost(format!("is on only {copies} of {} disks", members.len()));
         }
 
-        for server in servers {
-            let node = server.node();
-            if node.log().entry(index) == Some(entry) || has_purged(server, node.log().purged()) {
+        for member in members {
+            let node = member.node();
+            if node.log().entry(index) == Some(entry) || has_purged(member, node.log().purged()) {
                 continue;
             }
 
@@ -80,12 +85,12 @@ pub(super) fn committed_never_lost<P: Process>(servers: &Servers<P>, committed: 
 /// after a packet or two, and `cache` holds the outcomes from there.
 pub(super) fn healed_replicas_converge<P: Process>(
     actors: &[Runner<P>],
-    servers: &Servers<P>,
+    members: &Members<P>,
     links: &Links<P>,
     committed: &Log<P>,
     cache: &Cache<Converged<P>>,
 ) -> Verdict {
-    let log = converge_within(DELIVERIES_MAX, actors, servers, links, cache)?;
+    let log = converge_within(DELIVERIES_MAX, actors, members, links, cache)?;
     if log.starts_with(committed) {
         return Ok(());
     }
@@ -106,12 +111,12 @@ const ROUNDS_PER_TIMEOUT: usize = 3;
 fn converge_within<P: Process>(
     deliveries: usize,
     actors: &[Runner<P>],
-    servers: &Servers<P>,
+    members: &Members<P>,
     links: &Links<P>,
     cache: &Cache<Converged<P>>,
 ) -> Converged<P> {
-    cache.of(&(servers, links), || {
-        let mut run = FairRun { actors, servers: servers.to_vec(), links: links.clone() };
+    cache.of(&(members, links), || {
+        let mut run = FairRun { actors, members: members.to_vec(), links: links.clone() };
         if !run.deliver() {
             run.run_rounds()?;
             return run.log();
@@ -119,7 +124,7 @@ fn converge_within<P: Process>(
         if deliveries == 0 {
             return Err(livelock());
         }
-        converge_within(deliveries - 1, actors, &run.servers, &run.links, cache)
+        converge_within(deliveries - 1, actors, &run.members, &run.links, cache)
     })
 }
 
@@ -128,18 +133,18 @@ fn livelock() -> Arc<str> {
 }
 
 /// Checks that there is a leader, and that every replica has applied the longest log and has the leader's snapshot.
-pub(super) fn have_converged<P: Process>(servers: &Servers<P>) -> Result<(), String> {
-    let leader = servers.iter().find(|server| server.node().is_leader()).ok_or("there is no leader")?;
-    let last = servers.iter().map(|server| server.node().log().last().index).max().unwrap_or(Index::ZERO);
-    for server in servers {
-        let applied = server.applied();
+pub(super) fn have_converged<P: Process>(members: &Members<P>) -> Result<(), String> {
+    let leader = members.iter().find(|member| member.node().is_leader()).ok_or("there is no leader")?;
+    let last = members.iter().map(|member| member.node().log().last().index).max().unwrap_or(Index::ZERO);
+    for member in members {
+        let applied = member.applied();
         if applied != last {
-            return Err(format!("{} has applied {applied} of {last} entries", server.node().id()));
+            return Err(format!("{} has applied {applied} of {last} entries", member.node().id()));
         }
     }
 
     let expected = leader.snapshot();
-    match servers.iter().find(|server| server.snapshot() != expected) {
+    match members.iter().find(|member| member.snapshot() != expected) {
         Some(other) => {
             Err(format!("the snapshots of {} and {} differ", leader.node().id(), other.node().id()))
         }
@@ -150,27 +155,27 @@ pub(super) fn have_converged<P: Process>(servers: &Servers<P>) -> Result<(), Str
 /// A healed cluster that continues on a fixed, fair schedule, without faults or budgets.
 struct FairRun<'a, P: Process> {
     actors: &'a [Runner<P>],
-    servers: Vec<Arc<Hashed<P>>>,
+    members: Vec<Arc<Hashed<P>>>,
     links: Links<P>,
 }
 
 impl<P: Process> FairRun<'_, P> {
     fn step(&mut self, id: usize, event: &Event<P>) {
-        let step = self.actors[id].step(&self.servers[id], event);
+        let step = self.actors[id].step(&self.members[id], event);
         for command in step.out.iter() {
             if let actor::Command::Send(to, packet) = command {
                 self.links.entry((id.into(), *to)).or_default().push_back(packet.clone());
             }
         }
-        self.servers[id] = Arc::new(step.server.clone());
+        self.members[id] = Arc::new(step.member.clone());
     }
 
     /// Returns the log of converged replicas, including the purged entries. Fails if their snapshot is not the result
     /// of that log, because equal snapshots could all be wrong.
     fn log(&self) -> Converged<P> {
-        let entry = |index| self.servers.iter().find_map(|server| server.entry(Index(index))).cloned();
-        let log: Arc<Log<P>> = (1..=self.servers[0].applied().0).map_while(entry).collect();
-        if P::snapshot_after(&log).is_some_and(|expected| expected != self.servers[0].snapshot()) {
+        let entry = |index| self.members.iter().find_map(|member| member.entry(Index(index))).cloned();
+        let log: Arc<Log<P>> = (1..=self.members[0].applied().0).map_while(entry).collect();
+        if P::snapshot_after(&log).is_some_and(|expected| expected != self.members[0].snapshot()) {
             let log = shorthand::entries_by(&*log, P::command_text);
             return Err(
                 format!("after a heal, the replicas converge on another state than that of {log}").into()
@@ -203,20 +208,20 @@ impl<P: Process> FairRun<'_, P> {
 
     /// Fires a timer, if it is set.
     fn fire(&mut self, id: usize, timer: Timer) {
-        if self.servers[id].has_timer(timer) {
+        if self.members[id].has_timer(timer) {
             self.step(id, &Event::Timeout(timer));
         }
     }
 
     /// Fires timers in rounds until the replicas converge, and delivers all packets after each round.
     fn run_rounds(&mut self) -> Verdict {
-        let members = self.servers.len();
+        let members = self.members.len();
         for round in 0..ROUNDS_MAX {
-            if have_converged(&self.servers).is_ok() {
+            if have_converged(&self.members).is_ok() {
                 return Ok(());
             }
 
-            if self.servers.iter().any(|server| server.node().is_leader()) {
+            if self.members.iter().any(|member| member.node().is_leader()) {
                 for id in 0..members {
                     // A leader that hears from no quorum steps down, once per election timeout.
                     if (round + 1) % ROUNDS_PER_TIMEOUT == 0 {
@@ -235,7 +240,7 @@ impl<P: Process> FairRun<'_, P> {
 
             self.deliver_all()?;
         }
-        have_converged(&self.servers)
+        have_converged(&self.members)
             .map_err(|detail| format!("after a heal and {ROUNDS_MAX} rounds of timeouts, {detail}").into())
     }
 }

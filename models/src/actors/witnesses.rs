@@ -1,5 +1,8 @@
 //! The `sometimes` properties: the situations that each configuration exists for. An exhausted run that
 //! misses one fails.
+//!
+//! Some read `history.cluster`, the [abstract cluster](spec). There a replica's `tail` is the part of its log beyond
+//! the committed sequence, `known` is its commit index, and `open` holds proposed entries that are not committed.
 
 use dkv::raft::{Index, Payload, Term};
 use dkv::replica::Rules;
@@ -83,7 +86,7 @@ fn healed_with_equal_logs<R: Rules + Value>(model: &Actors<R>, state: &State<R>)
 
 /// A deposed leader has not heard of its successor yet.
 fn two_terms_lead_at_once<R: Rules + Value>(_: &Actors<R>, state: &State<R>) -> bool {
-    state.actor_states.iter().filter(|server| server.node().is_leader()).count() > 1
+    state.actor_states.iter().filter(|member| member.node().is_leader()).count() > 1
 }
 
 /// Something is committed, and an uncommitted entry has vanished from all logs.
@@ -132,7 +135,7 @@ fn cut_off_followers_stay_at_zero<R: Rules + Value>(_: &Actors<R>, state: &State
 
 /// After a heal, two followers lack a committed entry. `healed_replicas_converge` shows that they catch up.
 fn followers_behind_at_heal<R: Rules + Value>(_: &Actors<R>, state: &State<R>) -> bool {
-    let empty = state.actor_states.iter().filter(|server| server.disk().entries.is_empty());
+    let empty = state.actor_states.iter().filter(|member| member.disk().entries.is_empty());
     state.is_healed() && state.links().is_empty() && !state.committed.is_empty() && empty.count() == 2
 }
 

@@ -124,6 +124,8 @@ fn track<A: Clone + PartialEq>(open_arrows: &mut Vec<OpenArrow<A>>, flights: &[F
     }
 }
 
+/// Draws one action in its row. `open_arrows` holds the packets in flight, so that an arrow starts in the row that sent
+/// its packet.
 fn draw<S: Drawn>(
     svg: &mut String,
     open_arrows: &mut Vec<OpenArrow<S::Packet>>,

@@ -91,6 +91,7 @@ pub fn observe<P: Subject>(
     outcome.verdict
 }
 
+/// Runs one event on a member and overwrites `outcome` with the result. A panic becomes a violation of `no_panic`.
 #[inline(never)]
 fn run_observed<P: Subject>(
     configuration: &Configuration,
@@ -138,6 +139,7 @@ struct StepRunner<'a, 'o, P: Subject> {
 }
 
 impl<P: Subject> StepRunner<'_, '_, P> {
+    /// Passes an event to the member's executor or replica, and then processes the inputs that result.
     fn handle(&mut self, configuration: &Configuration, event: &Event) {
         let Configuration { limits, snapshots, .. } = configuration;
         // A member that is down gets no requests, so the fallback id is never used.

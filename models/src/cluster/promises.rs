@@ -80,6 +80,7 @@ impl Promises {
         if self.denied == 0 { Ok(()) } else { self.check_denied(configuration, ledger) }
     }
 
+    /// Checks that no proposal is committed whose client was told that it never would be.
     fn check_denied(
         self,
         configuration: &Configuration,

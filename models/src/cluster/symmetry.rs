@@ -85,6 +85,7 @@ impl Renamings {
         OF[count].get_or_init(|| Renamings::new(count))
     }
 
+    /// Lists all permutations of `count` member ids, and tabulates their inverses and compositions.
     fn new(count: usize) -> Renamings {
         let mut orders = vec![Vec::new()];
         for _ in 0..count {
@@ -186,6 +187,7 @@ impl Renaming {
         }
     }
 
+    /// The message of `envelope`, with the member ids in it renamed.
     fn message(&self, envelope: &Envelope<Command>) -> Message<Command> {
         let Envelope { from, to, message, .. } = envelope;
         match message {

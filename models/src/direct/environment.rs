@@ -37,6 +37,8 @@ pub(crate) fn initial_state<P: Subject>(
     with_bug(memo.bug(), || memo.look_ahead(|memo| bootstrap(memo, configuration)).0)
 }
 
+/// Builds a new cluster that member 0 leads, and runs the configuration's setup steps. A violation during setup is
+/// recorded in the state.
 fn bootstrap<P: Subject>(memo: &mut Memo<P>, configuration: &'static Configuration) -> State<P> {
     // The members are not symmetric until the setup steps have run.
     memo.rename_by(None);
@@ -145,6 +147,7 @@ pub(crate) struct Allowance {
 }
 
 impl Allowance {
+    /// What the remaining budgets and the cut links of `state` allow.
     #[inline]
     pub(crate) fn of<P: Subject>(state: &State<P>) -> Allowance {
         let State { spent, cut, .. } = state;

@@ -57,6 +57,7 @@ impl<K: kv::Rules> Replay<K> {
         Replayed { applied, store: applied.last().map_or(&self.empty, |last| &last.store) }
     }
 
+    /// Applies the next committed entry to a copy of the latest store, and keeps the copy and the response.
     fn apply(&mut self, entry: &Entry<Command>) {
         let mut store = self.applied.last().map_or(&self.empty, |last| &last.store).clone();
         let response = match &entry.payload {

@@ -88,6 +88,8 @@ impl ReferenceStore {
         Response { revision: Revision(self.revision), outcome }
     }
 
+    /// Executes the operation of the entry at `index`. The revision advances only if a key changes, and a refused
+    /// operation changes no key.
     fn execute(&mut self, index: u64, op: &Op) -> Response {
         let before = self.keys.clone();
         let revision = self.revision;
@@ -154,6 +156,7 @@ struct Step<'a> {
 }
 
 impl Step<'_> {
+    /// Creates or updates a key. A put that keeps the old value or lease is refused if the key is missing.
     fn put(&mut self, put: &Put) -> Result<PutOutcome, Refusal> {
         if let Some(refusal) = contradiction(put) {
             return Err(refusal);
@@ -183,6 +186,7 @@ impl Step<'_> {
         Ok(PutOutcome { prev_kv: prev_kv.map(|found| key_value(put.key.as_slice(), &found)) })
     }
 
+    /// Deletes the keys in the range. Deleting nothing is not a change.
     fn delete(&mut self, delete: &Delete) -> DeleteOutcome {
         let is_gone = |key: &Vec<u8>| delete.keys.contains(key);
         let gone: Vec<KeyValue> = self
@@ -197,6 +201,7 @@ impl Step<'_> {
         DeleteOutcome { deleted, prev_kvs: if delete.prev_kv { gone } else { Vec::new() } }
     }
 
+    /// Reads a range. The count includes the keys that the limit cuts off.
     fn read(&self, range: &Range) -> RangeOutcome {
         let mut kvs: Vec<KeyValue> = self
             .keys
@@ -294,6 +299,7 @@ fn malformed(txn: &Txn) -> Option<Refusal> {
     lists.into_iter().any(overlaps).then_some(Refusal::DuplicateKey)
 }
 
+/// Lists the simple operations of a branch, including both branches of each nested transaction.
 fn flatten(list: &[TxnOp]) -> Vec<FlatOp<'_>> {
     let mut all = Vec::new();
     for (at, op) in list.iter().enumerate() {
@@ -337,6 +343,7 @@ fn holds(compare: &Compare, keys: &Keys) -> bool {
     }
 }
 
+/// Whether a comparison holds for one key. The version, revisions and lease of a missing key count as 0.
 fn holds_of(compare: &Compare, record: Option<&Record>) -> bool {
     let number = |of: fn(&Record) -> u64| i128::from(record.map_or(0, of));
     let (left, right) = match (&compare.target, record) {

@@ -188,6 +188,7 @@ impl<R: Rules> Cluster<R> {
         Some(())
     }
 
+    /// Starts the member `at` from its directories. Returns `None` if it is unknown, running or destroyed.
     fn start(&mut self, at: u8) -> Option<()> {
         let member = self.members.get_mut(&at).filter(|it| it.process.is_none() && !it.is_destroyed)?;
         let config =
@@ -245,6 +246,7 @@ impl<R: Rules> Cluster<R> {
         coordinator.give_up().map(drop)
     }
 
+    /// Measures, page by page, the bytes that a move takes from its source group.
     fn measure(&self, intent: &Move) -> MoveSize {
         let mut added = 0;
         let mut rest = Some(Key::from(""));

@@ -174,6 +174,7 @@ impl<R: Rules> Cluster<R> {
         &self.map
     }
 
+    /// Adds a member with the next id and an empty disk. It is not running yet.
     pub(super) fn add_member(&mut self, address: u8, is_spare: bool) {
         self.last_id += 1;
         let member = Member {
@@ -188,6 +189,7 @@ impl<R: Rules> Cluster<R> {
         self.members.insert(address, member);
     }
 
+    /// Adopts `map`, and creates each new group in it with an empty store and no leader.
     pub(super) fn set_map(&mut self, map: Map) {
         for (id, placement) in &map.groups {
             if self.groups.contains_key(id) {
@@ -288,6 +290,7 @@ impl<R: Rules> Cluster<R> {
         Arc::clone(self.members[&at].stale_map.as_ref().unwrap_or(&self.map))
     }
 
+    /// What the controller of the running member `at` sees. Only leaders see the lists of members.
     pub(super) fn observe(&self, at: u8) -> Observation {
         let member = &self.members[&at];
         let leads_meta = self.meta_leader() == Some(at);
@@ -323,6 +326,7 @@ impl<R: Rules> Cluster<R> {
         }
     }
 
+    /// The quota of each running member, and the leader, voters and size of each group that has a leader.
     pub(super) fn survey(&self) -> Survey {
         let groups = self.map.groups.iter().filter_map(|(id, placement)| {
             let group = &self.groups[id];

@@ -11,6 +11,7 @@ const KEYS: [&str; 6] = ["a", "b", "c", "x", "y", "z"];
 const ADDRESSES: u64 = 6;
 const GROUPS_MAX: usize = 4;
 
+/// Picks a random action. Starts are the most frequent, so that members do not stay down for long.
 fn sample_action<R: Rules>(cluster: &Cluster<R>, random: &mut Random) -> Action {
     let [at, other] = [(); 2].map(|()| random.between(1, ADDRESSES) as u8);
     let groups = &cluster.map.groups;

@@ -23,6 +23,7 @@ impl<R: Rules> Cluster<R> {
         }
     }
 
+    /// Passes an input to the controller of the member `at`, and starts or stops the jobs that it asks for.
     pub(super) fn step(&mut self, at: u8, input: Input) {
         let mut seen = self.observe(at);
         seen.survey = matches!(input, Input::Ended(_, Outcome::Surveyed)).then(|| self.survey());
@@ -77,6 +78,7 @@ impl<R: Rules> Cluster<R> {
         self.step(at, Input::Ended(job, outcome));
     }
 
+    /// Does a job that takes one step. Returns `None` if it fails, for example because its group has no leader.
     fn outcome(&mut self, at: u8, work: Work<R>) -> Option<Outcome> {
         match work {
             Work::Run(_) => unreachable!("a task takes several steps"),

@@ -67,6 +67,8 @@ impl Graph {
         }
     }
 
+    /// Orders each transaction after those that were answered before it began. A chain of extra nodes, one per answer,
+    /// keeps the number of edges linear.
     pub(super) fn add_real_time(&mut self, history: &[Transaction], committed: &[usize]) {
         let answered = committed.iter().filter(|at| history[**at].status == Status::Committed);
         let mut answers: Vec<(u64, usize)> = answered.map(|at| (history[*at].returned, *at)).collect();
@@ -171,6 +173,7 @@ fn name(cycle: &Cycle) -> &'static str {
     names[usize::from(count(|edge| *edge == Dependency::RealTime) > 0)]
 }
 
+/// Describes a cycle, with one line for each dependency.
 fn witness(cycle: &Cycle, history: &[Transaction]) -> String {
     let mut text = String::from("each of these transactions must precede the next:");
     for ((from, dependency), (to, _)) in cycle.iter().zip(cycle.iter().cycle().skip(1)) {

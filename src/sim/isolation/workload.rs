@@ -280,6 +280,7 @@ impl Workload {
         Selection { load, keys, is_range: false }
     }
 
+    /// Picks one to four lists, as single keys or as a range.
     fn select_lists(&mut self) -> Selection {
         let lists = self.lists();
         let count = self.random.between(1, 4);
@@ -313,6 +314,8 @@ impl Workload {
         }
     }
 
+    /// Builds a transaction that appends a new element to at least one of the lists in `seen`. It sometimes reads
+    /// further lists.
     fn append(&mut self, seen: Observation) -> Operation {
         let further = self.random.chance(200).then(|| self.select_lists());
         let mut ops = further.as_ref().map_or_else(Vec::new, Selection::reads);

@@ -136,6 +136,8 @@ pub fn check_values(history: &[Operation], start: &Start, steps_max: u64) -> Ver
     }
 }
 
+/// Searches for a linearization of each key by itself. A key that needs more than `steps_max` steps is undecided, and a
+/// violation on another key takes precedence.
 fn search_keys(history: &[Operation], start: &Start, steps_max: u64) -> Verdict {
     let mut touching: BTreeMap<&Bytes, Vec<usize>> = BTreeMap::new();
     for (at, operation) in history.iter().enumerate() {
@@ -171,6 +173,7 @@ fn search_keys(history: &[Operation], start: &Start, steps_max: u64) -> Verdict 
     }
 }
 
+/// Describes where the search for a linearization of `key` got stuck.
 fn explain(
     history: &[Operation],
     key: &Bytes,

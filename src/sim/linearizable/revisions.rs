@@ -85,6 +85,8 @@ pub(super) fn check(history: &[Operation], start: &Start) -> Result<(), Violatio
 }
 
 impl<'a> Checker<'a> {
+    /// Orders the calls and returns, and finds the put of each value. Fails if a value is put twice, or if an answer
+    /// has a revision from before the start.
     fn new(history: &'a [Operation], start: &'a Start) -> Result<Checker<'a>, Violation> {
         let mut events = Vec::with_capacity(2 * history.len());
         let mut sources = BTreeMap::new();
@@ -190,6 +192,7 @@ impl<'a> Checker<'a> {
         Ok(())
     }
 
+    /// The revisions that known changes have taken. Fails if two changes have the same one.
     fn owned(&self) -> Result<Owned, Violation> {
         let mut owners = Vec::new();
         for (at, role) in self.roles.iter().enumerate() {
@@ -220,6 +223,7 @@ impl<'a> Checker<'a> {
         floors
     }
 
+    /// Lists, for each key, the puts and deletes that operations with an unknown outcome may have made.
     fn unresolved(&self, floors: &[u64]) -> BTreeMap<&'a Bytes, Unresolved> {
         let mut unresolved: BTreeMap<&Bytes, Unresolved> = BTreeMap::new();
         let calls = self.events.iter().filter(|(_, at, _)| self.roles[*at] == Role::Unresolved);

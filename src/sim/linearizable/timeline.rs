@@ -220,6 +220,7 @@ impl<'a> Walker<'a> {
         &self.points[self.points.len() - 1]
     }
 
+    /// Reports that `fact` contradicts the latest known state of the key. `claim` says what the fact shows.
     fn inconsistency(&self, fact: &Fact<'_>, claim: &str) -> Inconsistency {
         let latest = self.latest();
         let state = match (latest.value, latest.by) {
@@ -233,6 +234,7 @@ impl<'a> Walker<'a> {
         }
     }
 
+    /// Extends the key's timeline by one fact, or fails if the fact contradicts it.
     fn visit(&mut self, fact: &Fact<'a>) -> Result<(), Inconsistency> {
         let Fact { revision, by, .. } = *fact;
         match fact.kind {
@@ -287,6 +289,8 @@ impl<'a> Walker<'a> {
         }
     }
 
+    /// Handles a fact after which the key is absent. If it was present, a known or an unresolved delete must explain
+    /// that.
     fn visit_absent(&mut self, fact: &Fact<'a>) -> Result<(), Inconsistency> {
         let Fact { revision, by, .. } = *fact;
         let Unresolved { put_floors, delete_floors, .. } = self.unresolved;
@@ -323,6 +327,7 @@ impl<'a> Walker<'a> {
         Ok(())
     }
 
+    /// Checks that a read found the latest put, with a version and a create revision that are possible.
     fn visit_present(&mut self, fact: &Fact<'a>, found: &'a Found) -> Result<(), Inconsistency> {
         let latest = self.latest();
         let metadata = (found.create_revision, found.version);

@@ -231,6 +231,8 @@ impl<'a, M: Model> Run<'a, M> {
         }
     }
 
+    /// Searches depth first for an order of all operations that returned. It skips configurations that it has seen, and
+    /// gives up after `steps_max` steps.
     fn search(&mut self, steps_max: u64) -> Outcome<M::State> {
         let mut cursor = Cursor::Event(self.events[HEAD].next);
         let mut alternative = 0;
@@ -353,6 +355,7 @@ impl<'a, M: Model> Run<'a, M> {
         self.events[next].previous = event;
     }
 
+    /// Keeps the current order for the report, if it is the longest so far.
     fn record_longest(&mut self) {
         if self.longest.as_ref().is_some_and(|longest| longest.linearized >= self.linearized) {
             return;

@@ -1,4 +1,6 @@
 //! The checks for linked clusters, and the preset of the [server simulation](super::servers) that links three.
+//!
+//! A *link* here is [replication between two clusters](crate::geo), not a network connection between members.
 
 mod region;
 

@@ -1,4 +1,14 @@
 //! One linked cluster as a single state machine, with the checks that the simulation and the model share.
+//!
+//! The terms are those of [replication between clusters](crate::geo):
+//!
+//! - A *region* is a whole cluster. Over a *link* it pulls batches of changes from another region, and merges them.
+//! - A *space* is one replicated key prefix, with its links.
+//! - A *stamp* is a write's hybrid logical time and origin. Of two writes to a key, the higher stamp *outranks* the
+//!   other and wins. A *version* is a stamp with a value, or with none for a tombstone.
+//! - A space's *frontier* is a version vector of the writes that the region has seen.
+//! - To *tidy* is to do deferred work: to stamp keys that are older than the link, to collect tombstones, and to forget
+//!   a prefix that is no longer replicated.
 
 mod checks;
 
@@ -67,9 +77,9 @@ impl Hash for Region {
 }
 
 impl Region {
-    /// The state that equality and hashing use. It omits the log index, the revisions, the history and the links'
-    /// counters, because no merge depends on them. It keeps only enough about leases, accounts and compactions to
-    /// distinguish the steps of a script.
+    /// The state that equality and hashing use, so that the model checker visits equivalent regions once. It omits the
+    /// log index, the revisions, the history and the links' counters, because no merge depends on them. Of leases,
+    /// accounts and compactions it keeps only enough to show that a command of the model has changed them.
     fn canonical_state(&self) -> impl PartialEq + Hash + use<> {
         let mut state = self.state();
         for link in state.spaces.iter_mut().flat_map(|space| &mut space.links) {
@@ -82,6 +92,7 @@ impl Region {
             Vec::from_iter(self.machine.engine().rows(table, "".into()).map(|row| row.expect(IN_MEMORY)))
         };
         let view = self.machine.engine();
+        // The first write of a new term records a gap in the stamps, so a restart changes what later writes do.
         let term = self.machine.applied().term;
         let is_compacted = machine::Meta::of(view).expect(IN_MEMORY).compacted.is_some();
         let others = (
@@ -90,6 +101,7 @@ impl Region {
             rows(Table::Leases).len(),
             auth::Summary::of(view).expect(IN_MEMORY).version,
         );
+        // The stamp of each replicated key, those keys in the order of their last change, and the keys of each lease.
         let tables = [Table::Stamps, Table::Feed, Table::Leased].map(rows);
         (to_bytes(&state), self.values(), self.held.clone(), tables, others)
     }
@@ -171,13 +183,16 @@ impl Region {
             .filter(|batch| state.has_news(batch))
     }
 
-    /// The commands that a leader proposes during one scan of the tombstones that garbage collection had to keep.
+    /// The commands that discard old tombstones. Garbage collection passes over a tombstone that is still needed, so a
+    /// leader scans each space again later. These are the commands of one whole scan.
     #[must_use]
     pub fn revisits<R: Rules>(&self) -> Vec<Command> {
         let mut commands = Vec::new();
         for space in self.state().spaces {
             let step =
                 |after| geo::revisit::<R>(self.machine.engine(), &space.prefix, after).expect(IN_MEMORY);
+
+            // Each step returns the position at which to go on, which is 0 at the end.
             let mut after = 0;
             loop {
                 let (command, next) = step(after);
@@ -274,8 +289,9 @@ impl Region {
         check_tables(view, &after.state).map(|()| reply)
     }
 
-    /// Checks the keys against the frontier. Set `is_strict` if the links have not changed since before the first
-    /// write.
+    /// Checks the region's values against `writes`. Each value must come from a client, and a winning put that the
+    /// region has seen must be there. Set `is_strict` if the links have not changed since before the first write. Then
+    /// no key may hold a value that a write which the region has seen outranks.
     pub fn check(&self, writes: &Writes, is_strict: bool) -> Result<(), Anomaly> {
         let Observation { state, versions, .. } = Observation::of(self.machine.engine());
         let winners = winners(writes);
@@ -311,8 +327,9 @@ fn winners(writes: &Writes) -> BTreeMap<&Key, &Version> {
     writes.iter().map(|write| (&write.key, &write.version)).collect()
 }
 
-/// Checks that connected regions have converged. They must have nothing left to pull or tidy. It compares the keys
-/// under [`PREFIX`], and under every other prefix that all regions pull.
+/// Checks that connected regions hold the same values under [`PREFIX`], and under every other prefix that they all
+/// pull. Call it once they have nothing left to pull or tidy. With `is_strict`, as in [`Region::check`], those values
+/// must also be the winning writes.
 pub fn check_convergence(regions: &[&Region], writes: &Writes, is_strict: bool) -> Result<(), Anomaly> {
     let states = Vec::from_iter(regions.iter().map(|region| region.state()));
     let pulls = |state: &State, key: &Key| {

@@ -93,6 +93,7 @@ pub(super) enum Need {
 }
 
 impl Call {
+    /// The command or request that this call stands for. Keys, values, lease ids and URLs are derived from `ticket`.
     pub(super) fn need(self, ticket: Ticket) -> Need {
         let put = |key: u64| Put::new(format!("{key}").as_str(), format!("{ticket}").as_str());
         let peer_urls = || vec![format!("http://url-{ticket}")];

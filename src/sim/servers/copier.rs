@@ -99,6 +99,7 @@ pub(super) enum Output {
 }
 
 impl Copier {
+    /// Takes an order of the host: to copy from a donor, to cancel, or its verdict on a finished copy.
     pub(super) fn take_order(&mut self, order: CopyWork, stores: &mut Stores) {
         match order {
             CopyWork::Reach(donor, checkpoint) => {

@@ -296,6 +296,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Server<E, H, M> {
         }
     }
 
+    /// Whether `worker` has something to do now. A server that is down has no work.
     pub(super) fn has_work(&self, worker: Worker) -> bool {
         self.process.as_ref().is_some_and(|process| match worker {
             Worker::Log => self.directory.disk.pending() > 0,

@@ -121,6 +121,7 @@ impl<E: Flushable> Start<'_, E> {
         Ok(Some((process, effects, report.map(Input::Machine))))
     }
 
+    /// Bootstraps or restores the replica from the synced log. The store has applied the entries up to `applied`.
     fn replica<A: Clone + Ord>(
         &self,
         directory: &Directory,

@@ -137,6 +137,7 @@ fn kind(action: &Action) -> u8 {
     }
 }
 
+/// The categories that a step belongs to: its kind, and the members, link, timer or client that it involves.
 pub(super) fn categories(step: &Step) -> Vec<Category> {
     let mut categories = Vec::from([Category::Kind(kind(&step.action))]);
     match &step.action {

@@ -177,6 +177,7 @@ impl<P: Subject> Tables<P> {
         Link(Some(known.unwrap_or_else(|| self.cache_push(network, link, packet))))
     }
 
+    /// Computes and caches the queue that results from sending `packet` on `link`.
     #[cold]
     fn cache_push(&mut self, network: Network, link: Link, packet: Interned<Packet>) -> Interned<Queue> {
         let mut packets = Vec::new();
@@ -278,6 +279,7 @@ impl<P: Subject> Memo<P> {
         finish_step(&mut self.answers, state, verdict, &moved.told).map(|()| true)
     }
 
+    /// Runs a member's step and caches the result. Under symmetry it also caches the step's renamed copies.
     #[cold]
     #[inline(never)]
     fn cache_step(
@@ -295,6 +297,8 @@ impl<P: Subject> Memo<P> {
         Ok(())
     }
 
+    /// Checks the state after a step and caches a passing verdict. Under symmetry it also caches those of the renamed
+    /// copies.
     #[cold]
     #[inline(never)]
     fn cache_verdict(

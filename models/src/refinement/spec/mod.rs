@@ -185,6 +185,7 @@ impl<V: Clone + Debug + Ord + Hash> Cluster<V> {
         self.replicas.get(&id).ok_or("does not exist")
     }
 
+    /// Takes the step [`Action::Lead`], or returns the guard that forbids it.
     fn lead(&mut self, at: usize, electorate: Electorate, commits: usize, proposes: Vec<V>) -> Verdict {
         let len = self.committed.len();
         let mut log = self.replica(at)?.clone();

@@ -1,4 +1,7 @@
 //! Checks how one entry changes the keys and stamps of a linked cluster, and that its tables are consistent afterwards.
+//!
+//! The [parent module](super) defines link, space, stamp, version, frontier and tidying. The table `Stamps` has the
+//! stamp of each replicated key. The table `Feed` lists those keys in the order of their last change, for pulls.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -14,6 +17,7 @@ use crate::state_machine::{Command, Envelope};
 
 pub(super) const IN_MEMORY: &str = "an engine in memory does not fail";
 
+/// Fails with the property `name` and the text of `witness`, unless `holds`.
 pub(super) fn require(
     holds: bool,
     name: &'static str,
@@ -60,9 +64,13 @@ pub(super) struct Transition<'a, V> {
 }
 
 impl<V: Tables> Transition<'_, V> {
+    /// Checks the entry by its kind: a merge of another cluster's batch, a refused command, a command that manages
+    /// links or tidies, or any other entry, which counts as a local write.
     pub(super) fn check(&self, entry: &Bytes) -> Result<(), Anomaly> {
         let envelope = Envelope::open(entry);
         let Transition { before, after, .. } = self;
+
+        // `changed` has the keys for which a watcher would see an event, and `new` has the versions that appeared.
         let events = changes(self.view, ChangeId::first_of(before.revision.next()));
         let changed = BTreeSet::from_iter(events.map(|change| Key::from(&change.expect(IN_MEMORY).key)));
         let new = Vec::from_iter(after.versions.difference(&before.versions));
@@ -73,22 +81,28 @@ impl<V: Tables> Transition<'_, V> {
                 self.check_conflicts(&batch, conflicts)
             }
             (_, Some(Reply::Refused(refusal))) => {
+                // Only the refusal that detects a rolled-back cluster may change the state of the links.
                 let is_same = before.state == after.state || *refusal == Refusal::RolledBack;
                 let is_same = is_same && before.versions == after.versions && changed.is_empty();
                 require(is_same, "refusals_have_no_effect", || format!("{refusal:?} has changed the store"))
             }
             (Ok(Command::Geo(command)), _) => {
+                // Such a command changes no value. It may only give the lowest time to keys that had no stamp.
                 let is_existing =
                     |it: &&Change| it.version.stamp.time == 1 && before.version(&it.key).is_none();
                 require(changed.is_empty() && new.iter().all(is_existing), "only_clients_write", || {
                     format!("{command:?} changes {changed:?}, and stamps {new:?}")
                 })?;
+
+                // Without a link, no other cluster can have acknowledged a tombstone, so none may be collected.
                 let is_unlinked =
                     |it: &Change| after.space_of(&it.key).is_some_and(|space| space.links.is_empty());
                 let gone = before.versions.difference(&after.versions).find(|it| is_unlinked(it));
                 require(gone.is_none(), "acknowledgements_are_true", || {
                     format!("{gone:?} was discarded although its prefix has no link")
                 })?;
+
+                // One step of tidying does a bounded amount of work, and reports whether more is left.
                 let touched = before.versions.symmetric_difference(&after.versions).count();
                 let is_bounded = !matches!(command, geo::Command::Tidy(_))
                     || touched <= self.view.sizes().keys_per_step * before.state.spaces.len();
@@ -132,6 +146,8 @@ impl<V: Tables> Transition<'_, V> {
         })
     }
 
+    /// Checks that a merge takes values only from the batch, emits an event for each visible change within one
+    /// revision, leaves other prefixes alone, does bounded work, and counts the keys that it changes.
     fn check_merge(&self, batch: &Batch, changed: &BTreeSet<Key>, new: &[&Change]) -> Result<(), Anomaly> {
         let Transition { before, after, .. } = self;
         let prefix = &batch.pull.prefix;

@@ -251,6 +251,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         self.cuts.iter().copied()
     }
 
+    /// Executes an action. Returns `false` if it had nothing to act on.
     fn try_perform(&mut self, action: Action) -> Result<bool, Violation> {
         match action {
             Action::Deliver(link, position) => {
@@ -324,6 +325,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         self.server_mut(id)?.process.as_mut()
     }
 
+    /// Runs one step of a member's worker, and passes on its messages and reports. Returns `false` if it had no work.
     fn work(&mut self, id: NodeId, worker: Worker) -> Result<bool, Violation> {
         let Some(server) = self.servers.get_mut(&id).filter(|server| server.has_work(worker)) else {
             return Ok(false);

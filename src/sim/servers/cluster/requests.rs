@@ -59,6 +59,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         request.is_some_and(|request| self.attempt(|cluster| cluster.request(at, ticket, request)))
     }
 
+    /// Encodes `command` as the member `at` would propose it. Returns `None` if that member has no store to read.
     fn encode(
         &mut self,
         at: NodeId,
@@ -89,6 +90,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         self.step(at, Input::Requests(vec![(ticket, request)])).map(|()| true)
     }
 
+    /// Passes three calls to a member as one batch, with tickets from `first` on. Returns `false` if there was no batch
+    /// to pass.
     pub(super) fn call_in_one_turn(
         &mut self,
         at: NodeId,

@@ -64,6 +64,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         }
     }
 
+    /// Injects an event that concerns regions or read leases.
     pub(super) fn disturb_regions(&mut self, event: Event) {
         let members: Vec<NodeId> = self.cluster.members().collect();
         let Some(id) = self.pick(&members) else { return };

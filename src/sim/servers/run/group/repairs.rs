@@ -41,6 +41,7 @@ pub(super) const RATES: [(Event, u64); 6] = [
 ];
 
 impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
+    /// Injects an event that concerns the automatic replacement of dead members.
     pub(super) fn disturb_steward(&mut self, event: Event) {
         let members: Vec<NodeId> = self.cluster.members().collect();
         let (Some(id), Some(other)) = (self.pick(&members), self.pick(&members)) else { return };

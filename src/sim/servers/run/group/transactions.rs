@@ -58,6 +58,7 @@ impl Generator<'_> {
         }
     }
 
+    /// Samples a comparison whose operand is near the current state, so that it may hold or fail.
     fn compare(&mut self) -> Compare {
         let first = self.random.below(7);
         let revision = self.revision.0.cast_signed() - self.random.below(4) as i64;

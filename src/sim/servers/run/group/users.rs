@@ -60,6 +60,7 @@ fn first_changes() -> Vec<Change> {
     changes
 }
 
+/// Samples a change of the accounts. Most are sent as root.
 fn any_change(random: &mut Random) -> Command {
     let user = String::from(*random.pick(&[USERS[0], USERS[1], USERS[1], ROOT]));
     let role = String::from(*random.pick(&[ROLES[0], ROLES[1], ROLES[1], ROOT]));

@@ -99,6 +99,7 @@ impl Links {
         }
     }
 
+    /// Steps the pullers that are due, and drops those that have ended. One that fails backs off.
     pub(super) fn step_pullers<E: Flushable, H: Rules, M: state_machine::Rules>(
         &mut self,
         groups: &mut Groups<E, H, M>,

@@ -150,6 +150,7 @@ impl<R: Rules> Shards<R> {
         self.round = Some(seed);
     }
 
+    /// Starts an operation at each idle client, lets the operator act, and advances time by one tick.
     pub(super) fn turn<E: Flushable, H: host::Rules, M: state_machine::Rules<Shard = R>>(
         &mut self,
         groups: &mut Groups<E, H, M>,
@@ -253,6 +254,7 @@ impl<R: Rules> Shards<R> {
         self.spawn(Work::Client(operation.into(), coordinator.into()), None, Some(caller), map);
     }
 
+    /// Advances time, collects the groups' replies, and handles the events that are due.
     fn tick<E: Flushable, H: host::Rules, M: state_machine::Rules<Shard = R>>(
         &mut self,
         groups: &mut Groups<E, H, M>,

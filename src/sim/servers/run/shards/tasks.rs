@@ -109,6 +109,7 @@ impl<R: Rules> Work<R> {
     }
 }
 
+/// What a task's result tells its client: an answer, a refusal, or nothing certain.
 fn outcome(output: Output) -> Outcome {
     match output {
         Output::Client(Ok(Answer { outcome, revisions })) => {
@@ -150,6 +151,7 @@ impl<R: Rules> Shards<R> {
         self.send_as(call, None, None);
     }
 
+    /// Sends a request as `caller`, and sometimes schedules a duplicate of it.
     fn send_as(&mut self, call: Call, caller: Option<Caller>, waiter: Option<Waiter>) {
         let (_, request) = &call;
         // A second `Run` would run its transaction again. All other requests must tolerate a duplicate.
