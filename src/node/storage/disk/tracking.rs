@@ -38,6 +38,14 @@ pub struct Tracker {
     state: Mutex<State>,
 }
 
+impl Drop for Tracker {
+    fn drop(&mut self) {
+        // Closing would not release the lock while a child that another thread has just forked still has the
+        // descriptor. If this fails, the lock lasts until that child has started its program.
+        drop(self.lock.unlock());
+    }
+}
+
 #[derive(Debug, Default)]
 struct State {
     files: BTreeMap<String, Arc<Tracked>>,
@@ -220,5 +228,25 @@ impl Tracker {
     #[cfg(not(target_os = "linux"))]
     pub(crate) fn copy_on_write_file_system(&self) -> Option<&'static str> {
         None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{env, fs, process};
+
+    use crate::node::storage::disk::Directory;
+
+    #[test]
+    fn a_dropped_directory_is_unlocked_although_a_forked_child_has_its_descriptor() {
+        let path = env::temp_dir().join(format!("dkv-forked-lock-{}", process::id()));
+        let directory = Directory::take(&path).expect("the directory is new");
+        // A duplicate shares the lock, as the descriptor in a forked child does.
+        let tracker = directory.tracker.as_ref().expect("the directory is locked");
+        let _in_child = tracker.lock.try_clone().expect("a descriptor is free");
+        Directory::take(&path).expect_err("the directory is in use");
+        drop(directory);
+        Directory::take(&path).expect("the directory is free");
+        fs::remove_dir_all(path).expect("the directory exists");
     }
 }
