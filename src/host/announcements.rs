@@ -81,7 +81,7 @@ impl Follower {
 }
 
 /// Whether this input can advance a leader's commit index, so that the heartbeats it causes may be announcements.
-pub(super) fn may_commit(input: &ReplicaInput) -> bool {
+pub(super) fn may_advance_commit(input: &ReplicaInput) -> bool {
     // A leader's commit index advances when a follower or its own disk confirms entries.
     match input {
         ReplicaInput::Packet(Packet::Raft { envelope, .. }) => {
@@ -97,7 +97,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     }
 
     /// Sends a packet of the replica, or holds it if it is an announcement that can wait. `may_announce` is what
-    /// [`may_commit`] says of the input that caused the packet.
+    /// [`may_advance_commit`] says of the input that caused the packet.
     pub(super) fn send_or_hold(&mut self, packet: Packet, may_announce: bool, out: &mut Output) {
         let to = packet.to();
         let delay = self.config.commit_delay;

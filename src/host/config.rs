@@ -4,9 +4,12 @@ use alloc::collections::BTreeMap;
 use core::time::Duration;
 
 use super::metadata::Metadata;
-use super::{FORWARDS_MAX, IDS_PER_GENERATION, Retention, Rules, SavedTimers, Shipped, Thresholds};
+use super::{IDS_PER_GENERATION, Retention, Rules, SavedTimers, Shipped, Thresholds};
 use crate::machine::{Level, Region};
 use crate::raft::NodeId;
+
+/// The default of [`Config::forwards_max`].
+pub(crate) const FORWARDS_MAX: usize = 2048;
 
 /// A member's timeouts. All members of a cluster should use the same values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -13,9 +13,6 @@ use core::time::Duration;
 use super::requests::Key;
 use crate::raft::RequestId;
 
-/// The default of [`Config::forwards_max`](super::Config::forwards_max).
-pub(crate) const FORWARDS_MAX: usize = 2048;
-
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Forwards {
     /// The attempts that went to the leader of the current term and have no outcome.

@@ -90,16 +90,16 @@ use alloc::vec::Vec;
 use core::marker::PhantomData;
 use core::time::Duration;
 
-use self::announcements::{Announcements, may_commit};
+use self::announcements::{Announcements, may_advance_commit};
 use self::catch_up::CatchUp;
 use self::chores::Chores;
 use self::compaction::Compaction;
+pub(crate) use self::config::FORWARDS_MAX;
 pub use self::config::{Config, Timeouts};
 pub use self::effects::{
     ApplyWork, CopyWork, Effect, Fetched, Input, MembershipError, Outcome, Output, Repair, Reply, Request,
     SnapshotFault, SnapshotWork, Thread, Ticket,
 };
-pub(crate) use self::forwards::FORWARDS_MAX;
 use self::full_disk::FullDisk;
 pub use self::ids::IDS_PER_GENERATION;
 use self::ids::RequestIds;
@@ -413,7 +413,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
 
         self.snapshots.observe(&input);
         // An acknowledgement or a finished write can advance a leader's commit index.
-        let may_announce = may_commit(&input);
+        let may_announce = may_advance_commit(&input);
         let effects = out.record(input, |input| self.replica.step(input));
         self.pass_on(effects, may_announce, out);
 
