@@ -46,7 +46,8 @@ pub const STEPWISE: [&str; 16] = [
 ];
 
 /// For each property, the witnesses without which it would hold vacuously, in whole or in part. Some configuration
-/// [requires](crate::configurations::Configuration::shows) each of them, so exhausting the configurations reaches all.
+/// [requires](crate::configurations::Configuration::witnesses) each of them, so exhausting the configurations reaches
+/// all.
 pub const WITNESSES_BY_PROPERTY: [(&str, &[Witness]); STEPWISE.len() + 1] = [
     (NO_PANIC, &[StaleMessage, UnsyncedWritesLost, AppendRefused]),
     (ANSWERS_ARE_TRUE, &[ClientIsAnswered, ProposalLost, CommittedThoughGivenUp]),
