@@ -5,7 +5,7 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `model`, `situations`, `scenarios` | the model of races: its actions, its witnesses and its bounds |
+//! | `model`, `scenarios` | the model of races: its actions, its witnesses and its bounds |
 //! | `cluster` | the groups, their invariants, and the fair run |
 //! | `task` | a procedure, and the calls of its current round |
 //! | `history` | what the clients ask and learn, and the comparison with one store |
@@ -26,7 +26,6 @@ mod map;
 mod model;
 mod requests;
 mod scenarios;
-mod situations;
 mod slots;
 mod stale;
 mod task;

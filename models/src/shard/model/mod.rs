@@ -1,5 +1,7 @@
 //! The model of races: coordinators, recoveries and movers run concurrently, and their calls meet faults.
 
+mod situations;
+
 use std::sync::Arc;
 
 use dkv::machine::{Level, Sizes, Txn};
@@ -7,10 +9,10 @@ use dkv::replica::Failure;
 use dkv::shard::{Call, Cause, Change, Command, GroupId, Map, Reply, Request, TxnError, TxnId};
 use stateright::{Model, Property};
 
+use self::situations::{move_witnesses, transaction_witnesses};
 use super::bugs::{ShardBug, with_bug};
 use super::cluster::{Cluster, DATA_GROUPS, Steps};
 use super::history::{History, Reference, Status, answered, parse};
-use super::situations::{move_witnesses, transaction_witnesses};
 use super::task::{Progress, Role, Stepped, Task};
 use crate::checker::exhaust::{Counters, Exhaustible, witnesses};
 use crate::machine::sizes;

@@ -3,9 +3,9 @@
 use dkv::shard::{Call, Command, Cursor, Page, Reply, Request, TxnError};
 use stateright::Property;
 
-use super::history::{Status, answered};
-use super::model::{ShardModel, State, command};
-use super::task::{Progress, Role};
+use super::{ShardModel, State, command};
+use crate::shard::history::{Status, answered};
+use crate::shard::task::{Progress, Role};
 
 /// The situations of transactions that a scenario can require, to show that its search is not vacuous.
 pub(super) fn transaction_witnesses() -> Vec<Property<ShardModel>> {
