@@ -18,8 +18,10 @@ impl Level {
     pub const HISTORY: Level = Level(2);
     /// Values apart from the index, limits on entries, queues for the locks of shards, and moves that can be cancelled.
     pub const QUEUES: Level = Level(3);
+    /// Links that write under a new origin in each term, and peers that begin every call with a handshake.
+    pub const EPOCHS: Level = Level(4);
     /// The highest level that this build can read.
-    pub const LATEST: Level = Level::QUEUES;
+    pub const LATEST: Level = Level::EPOCHS;
 
     /// The level with this number, if this build knows it.
     #[must_use]

@@ -107,7 +107,7 @@ fn lease_commands_print_text_and_json_and_appear_in_the_log() {
     assert_eq!(cluster.dkv.run("lease revoke xyz").status.code(), Some(2));
 
     let entries = [
-        "raise the feature level to 3".to_owned(),
+        "raise the feature level to 4".to_owned(),
         format!("grant lease {id} for 600 s"),
         format!("put \"key\", 5 bytes, lease {id}"),
         format!("renew lease {id}"),

@@ -154,7 +154,7 @@ fn a_backup_holds_leases_and_history() {
     cluster.text(0, "snapshot save backup");
     let summary: Value = serde_json::from_slice(&cluster.dkv.succeed("snapshot verify backup --json"))
         .expect("the text is JSON");
-    assert_eq!([&summary["level"], &summary["oldest_revision"], &summary["leases"]], [3, 2, 1]);
+    assert_eq!([&summary["level"], &summary["oldest_revision"], &summary["leases"]], [4, 2, 1]);
 
     let flags = format!("{} --initial-cluster-token restored", initial_cluster(&[("r", free_port())]));
     cluster.dkv.succeed(&format!("snapshot restore backup --name r --data-dir r {flags}"));

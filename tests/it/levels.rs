@@ -47,7 +47,7 @@ fn assert_held(dkv: &Dkv, members: &[Member]) {
 }
 
 fn wait_for_raise(members: &[Member]) {
-    eventually("the level rises", || members.iter().all(|member| level(member) == 3));
+    eventually("the level rises", || members.iter().all(|member| level(member) == 4));
 }
 
 /// Kills the first member, and starts it again as the last.
@@ -244,11 +244,11 @@ fn one_member_holds_all_groups_at_level_2() {
     let dkv = Dkv::new("levels-second");
     let cluster = three_members() + " --shards 2";
     let serve =
-        |name| dkv.serve(name, &format!("{cluster} --max-level {}", if name == "a" { 2 } else { 3 }), &[]);
+        |name| dkv.serve(name, &format!("{cluster} --max-level {}", if name == "a" { 2 } else { 4 }), &[]);
     let mut members = Vec::from(NAMES.map(serve));
     let is_raised = |directory: &str| {
         let file = fs::read(dkv.path(directory).join("member")).expect("the member file exists");
-        file.windows(8).any(|magic| magic == b"DKVMEMB4")
+        file.windows(8).any(|magic| magic == b"DKVMEMB4" || magic == b"DKVMEMB5")
     };
     dkv.retry(&members[1], "shard move --slots 0 --to 2");
     assert!(level(&members[1]) == 2 && !["b", "b/groups/1", "b/groups/2"].into_iter().any(is_raised));
@@ -270,7 +270,7 @@ fn the_directories_of_release_0_1_0_rise() {
     eventually("every member file has changed", || {
         let is_raised = |name: &&str| {
             let file = fs::read(dkv.path(name).join("member")).expect("the member file exists");
-            file.windows(8).any(|magic| magic == b"DKVMEMB4")
+            file.windows(8).any(|magic| magic == b"DKVMEMB5")
         };
         NAMES.iter().all(is_raised)
     });

@@ -54,7 +54,7 @@ fn await_ready(member: &Member) {
 
 fn await_level_3(member: &Member) {
     let metrics = || member.get("/metrics").lines();
-    eventually("level 3", || metrics().find(|line| line == r#"dkv_feature_level{group="0"} 3"#));
+    eventually("level 4", || metrics().find(|line| line == r#"dkv_feature_level{group="0"} 4"#));
 }
 
 /// Puts the given number of values of 100 KB under a tag.

@@ -11,7 +11,7 @@ const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 #[derive(clap::Args, Debug, Clone)]
 pub(crate) struct HistoryFlags {
     /// Keep the cluster from rising above this feature level; 1 keeps a rollback to 0.1.0 possible, without
-    /// history, watches and leases, and 2 one to 0.1.1 [default: the latest level]
+    /// history, watches and leases, 2 one to 0.1.1, and 3 one to 0.1.2 [default: the latest level]
     #[arg(long, value_name = "LEVEL", value_parser = clap::value_parser!(u8).range(1..))]
     max_level: Option<u8>,
     /// Compact the history when it takes too much of the quota or the memory (size), or never for its size (off)

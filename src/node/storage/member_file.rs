@@ -20,7 +20,7 @@ use crate::shard::GroupId;
 
 const FILE: &str = "member";
 /// The magic number at each feature level.
-const MAGICS: [&[u8; 8]; Level::LATEST.0 as usize] = [b"DKVMEMB2", b"DKVMEMB3", b"DKVMEMB4"];
+const MAGICS: [&[u8; 8]; Level::LATEST.0 as usize] = [b"DKVMEMB2", b"DKVMEMB3", b"DKVMEMB4", b"DKVMEMB5"];
 
 /// An open `member` file.
 pub(crate) struct Found<F> {

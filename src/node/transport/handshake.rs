@@ -24,13 +24,13 @@ use crate::node::membership::admission::OTHER_CLUSTER;
 use crate::raft::{Index, NodeId, Term};
 
 /// The versions of the peer protocol that this build speaks.
-const VERSIONS: RangeInclusive<u16> = 2..=6;
+const VERSIONS: RangeInclusive<u16> = 2..=7;
 
 /// From this version on, a leader sends its durable position.
 pub(super) const POSITION_FRAMES_SINCE: u16 = 3;
 
 /// For each feature level, the version from which a member can read its entries.
-const LEVELS_SINCE: [u16; Level::LATEST.0 as usize] = [0, 4, 6];
+const LEVELS_SINCE: [u16; Level::LATEST.0 as usize] = [0, 4, 6, 7];
 
 /// From this version on, a member has the gossip lane.
 pub(super) const GOSSIP_SINCE: u16 = 5;
@@ -231,10 +231,11 @@ mod tests {
     #[test]
     fn two_builds_speak_the_highest_common_version() {
         assert_eq!(common_version(&(1..=2)), Ok(2));
-        assert_eq!(common_version(&(1..=9)), Ok(6));
-        assert_eq!(common_version(&(7..=9)), Err(VersionMismatch(7..=9)));
+        assert_eq!(common_version(&(1..=9)), Ok(7));
+        assert_eq!(common_version(&(8..=9)), Err(VersionMismatch(8..=9)));
         assert_eq!((check_level(3, Level::FIRST), check_level(4, Level::HISTORY)), (Ok(3), Ok(4)));
         assert!(check_level(3, Level::HISTORY).is_err() && check_level(5, Level::QUEUES).is_err());
+        assert!(check_level(6, Level::QUEUES).is_ok() && check_level(6, Level::EPOCHS).is_err());
     }
 
     #[test]

@@ -125,8 +125,8 @@ impl Leader {
             return;
         }
         // A group takes the level of each command, and then stores large values apart. No move has epoch 0, so this
-        // command does nothing else.
-        if replica.store.level < map.level {
+        // command does nothing else. Level 4 changes nothing in a data group, so the group stays at level 3.
+        if replica.store.level < Level::QUEUES {
             due.push((Job::Raise(group), Work::propose(group, Command::Discard(0))));
         }
         self.add_due_as_source(group, map, ownership, due);

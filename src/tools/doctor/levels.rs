@@ -37,6 +37,7 @@ impl LevelReport {
                     Some(highest),
                     (highest <= cluster).then(|| match highest {
                         2 => "it runs release 0.1.1, or with --max-level 2".to_owned(),
+                        3 => "it runs release 0.1.2, or with --max-level 3".to_owned(),
                         _ => format!("it runs with --max-level {highest}"),
                     }),
                 ),
@@ -97,8 +98,8 @@ mod tests {
         ];
         assert_eq!((report.cluster, found), (1, expected.into()));
 
-        let report = LevelReport::of(&members, &[(1, Some(&levels(3, 3))), (2, Some(&limited))]);
-        assert_eq!(report.cluster, 3, "a member that lags does not lower the level");
+        let report = LevelReport::of(&members, &[(1, Some(&levels(4, 4))), (2, Some(&limited))]);
+        assert_eq!(report.cluster, 4, "a member that lags does not lower the level");
         assert!(report.members.iter().all(|member| member.obstacle.is_none()));
     }
 }
