@@ -13,6 +13,7 @@
 //!
 //! `R` holds the rules that a checker replaces to inject a bug.
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::iter;
 
@@ -190,6 +191,8 @@ pub struct Event {
     pub record: Option<Record>,
     /// The record at the previous revision, unless the change created the key or that revision is compacted.
     pub previous: Option<Record>,
+    /// Takes the place of `previous` if its value is left on disk, to be read from the same view when it is sent.
+    pub(crate) unread: Option<Box<IndexRow>>,
 }
 
 impl Logged {
@@ -227,7 +230,7 @@ impl Logged {
         let load = |row: Option<IndexRow>| row.map(|row| row.load(view).map(Record::from)).transpose();
         let record = load(record)?;
         let previous = load(previous.filter(wants_previous))?;
-        Ok(Event { key: Key::from(&self.key), revision, record, previous })
+        Ok(Event { key: Key::from(&self.key), revision, record, previous, unread: None })
     }
 }
 
@@ -315,7 +318,7 @@ pub(crate) fn visits_at(
     let mut live = view.index_range(keys);
     // The latest revision needs no history. For an older one, the live keys are merged with the replaced records.
     let mut merge = (revision < view.position().revision)
-        .then(|| alloc::boxed::Box::new((live.next(), replaced_after(view, keys, revision).peekable())));
+        .then(|| Box::new((live.next(), replaced_after(view, keys, revision).peekable())));
     iter::from_fn(move || {
         let Some((next_live, past)) = merge.as_deref_mut() else {
             return Some(live.next()?.map(|(key, row)| Visit::Found(key, row)));

@@ -57,7 +57,7 @@ pub struct Sizes {
     pub apart_bytes_min: usize,
     /// How many bytes of values that are not yet stored apart an entry may replace. More are converted first. At least 0.
     pub unconverted_bytes_max: u64,
-    /// How many bytes of previous values a pass of the watchers reads from disk. Further events lack theirs. At least 0.
+    /// How many bytes of previous values a pass of a server's watchers reads from disk. Streams read the rest. At least 0.
     pub previous_bytes_max: usize,
 }
 
@@ -89,7 +89,7 @@ impl Sizes {
         loaded_bytes_max: 128 << 20,
         apart_bytes_min: 512,
         unconverted_bytes_max: 64 << 20,
-        previous_bytes_max: 128 << 20,
+        previous_bytes_max: 16 << 20,
     };
 }
 

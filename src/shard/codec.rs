@@ -114,6 +114,26 @@ impl Wire for Map {
     }
 }
 
+impl Wire for Event {
+    const MIN_BYTES: usize = 14;
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        debug_assert!(self.unread.is_none(), "a reference means nothing to another member");
+        self.key.encode(out);
+        self.revision.encode(out);
+        self.record.encode(out);
+        self.previous.encode(out);
+    }
+
+    fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let key = Wire::decode(reader)?;
+        let revision = Wire::decode(reader)?;
+        let record = Wire::decode(reader)?;
+        let previous = Wire::decode(reader)?;
+        Ok(Event { key, revision, record, previous, unread: None })
+    }
+}
+
 wire_fields! {
     Placement<>, 26, { slots, replicas, leaving, founders, unstarted, lost, unsettled, is_retiring };
     Move<>, 16, { epoch, slots, from, to };
@@ -124,7 +144,6 @@ wire_fields! {
     Vote<>, 14, { group, prepared, chosen };
     Page<>, 20, { from, to, puts, deletes, revision, is_caught_up, is_last };
     Summary<>, 36, { revision, slots, locks, records, received_keys };
-    Event<>, 14, { key, revision, record, previous };
     Queued<>, 9, { is_ticket, renewed };
     Arrival<>, 12, { slots, revision };
     Incoming<>, 21, { epoch, slots, cursor, received_keys };

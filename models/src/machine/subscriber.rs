@@ -36,6 +36,8 @@ pub(crate) struct Subscriber {
     request: Create,
     /// The first revision that the current stream has not covered.
     pub(crate) next: Revision,
+    /// Whether `next` is still the start that the request on the current stream has named.
+    is_at_start: bool,
     pub(crate) phase: Phase,
     is_cancelling: bool,
 }
@@ -47,13 +49,20 @@ fn name(change: &Change) -> String {
 
 impl Subscriber {
     pub(crate) fn new(request: Create) -> Subscriber {
-        Subscriber { request, next: Revision(0), phase: Phase::Unsent, is_cancelling: false }
+        Subscriber {
+            request,
+            next: Revision(0),
+            is_at_start: false,
+            phase: Phase::Unsent,
+            is_cancelling: false,
+        }
     }
 
     /// The request to send to a member that has reported revisions up to `now`.
     pub(crate) fn request(&mut self, now: Revision) -> Create {
         self.phase = Phase::Requested;
         self.next = self.request.start.unwrap_or(now.next());
+        self.is_at_start = self.request.start.is_some();
         self.request.clone()
     }
 
@@ -68,6 +77,13 @@ impl Subscriber {
         let has_ended = self.is_cancelling || self.phase == Phase::Ended;
         self.phase = if has_ended { Phase::Ended } else { Phase::Unsent };
         self.next = Revision(0);
+        self.is_at_start = false;
+    }
+
+    /// The current stream has covered all revisions up to `revision`.
+    fn cover(&mut self, revision: Revision) {
+        self.is_at_start &= self.next == revision.next();
+        self.next = revision.next();
     }
 
     /// The events that the client still needs, up to revision `last`.
@@ -114,9 +130,17 @@ impl Subscriber {
                 self.receive_progress(revision, log)
             }
             Body::Compacted(first) => {
-                // The watch must really need a revision that the member has compacted.
+                // The watch must really need something that the member has compacted: an earlier revision, or a record
+                // that this one has replaced.
                 let next = self.next;
-                let is_true = next.max(Revision::FIRST) < *first && *first <= meta.first_event;
+                let needs_previous = self.request.selector.prev_kv
+                    && Some(*first) <= meta.compacted
+                    && self
+                        .wanted(log, *first)
+                        .iter()
+                        .any(|change| change.record.is_none() || change.previous.is_some());
+                let is_true =
+                    (next.max(Revision::FIRST) < *first || needs_previous) && *first <= meta.first_event;
                 require!(
                     ends_only_with_reason,
                     is_true,
@@ -158,7 +182,7 @@ impl Subscriber {
         let is_covered = last <= revision && self.wanted(log, revision).len() == events.len();
         require!(resumable, is_covered, "the events end at {last:?}, and their header has {revision:?}");
 
-        self.next = revision.next();
+        self.cover(revision);
         self.request.start = Some(last.next());
         Ok(())
     }
@@ -176,7 +200,7 @@ impl Subscriber {
             return Err(("progress_follows_events", format!("{revision:?} overtakes {}", name(missed))));
         }
 
-        self.next = revision.next();
+        self.cover(revision);
         self.request.start = Some(revision.next());
         Ok(())
     }
@@ -200,8 +224,10 @@ impl Subscriber {
                 ));
             };
 
-            // The previous record is optional if the client did not ask for it, or if it lies before the compaction.
-            let may_lack_previous = !self.request.selector.prev_kv || Some(*revision) <= meta.compacted;
+            // The previous record is optional if the client did not ask for it, or if it starts at the compaction.
+            let is_compacted_start =
+                self.is_at_start && *revision == self.next && Some(*revision) <= meta.compacted;
+            let may_lack_previous = !self.request.selector.prev_kv || is_compacted_start;
             let has_previous = event.previous == *previous || (may_lack_previous && event.previous.is_none());
             require!(
                 events_are_correct,

@@ -2,7 +2,11 @@
 //!
 //! A `WatchResponse` is a short head for its watcher, followed by its events. Watchers with equal selectors share the
 //! bytes of the events.
+//!
+//! One revision may replace more values than fit into memory. Its events are then [deferred](Deferred): each stream
+//! reads and encodes them one fragment at a time, as its client takes them.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use prost::Message as _;
@@ -13,9 +17,10 @@ use super::backlog::{Backlog, Charge};
 use crate::api::errors;
 use crate::api::grpc::reply::{Field, PREFIX_BYTES, field_len, put_head};
 use crate::api::limits::{REPLY_BYTES_MAX, REQUEST_BYTES_MAX};
-use crate::kv::{KeyValue, LeaseId, Record, Revision};
-use crate::machine::Event;
+use crate::kv::{EngineError, KeyValue, LeaseId, Record, Revision};
 use crate::machine::watch::{Body, Message, Rejection, is_cured_by_login};
+use crate::machine::{Event, IndexRow};
+use crate::node::SharedEngine;
 use crate::proto::event::EventType;
 use crate::proto::{self, ResponseHeader, WatchResponse};
 
@@ -33,23 +38,68 @@ const HEAD_BYTES_MAX: usize = 64;
 /// The events of a fragment. Only a single event can make a fragment larger than a request may be.
 const FRAGMENT_BYTES: usize = REQUEST_BYTES_MAX - HEAD_BYTES_MAX;
 
+/// Some bytes of a stream.
+#[derive(Clone)]
+pub(super) enum Part {
+    Encoded(Bytes),
+    Deferred(Arc<Deferred>),
+}
+
+impl Part {
+    fn len(&self) -> usize {
+        match self {
+            Part::Encoded(bytes) => bytes.len(),
+            Part::Deferred(deferred) => deferred.length,
+        }
+    }
+}
+
+/// The events of one fragment, with the view that has their previous values. A compaction does not change that view.
+pub(super) struct Deferred {
+    events: Vec<Arc<Event>>,
+    view: Arc<SharedEngine>,
+    /// The length of the encoded events.
+    pub(super) length: usize,
+    /// For the events of all fragments, until the last one is sent.
+    _charge: Arc<Charge>,
+}
+
+impl Deferred {
+    /// Encodes the events. This reads from disk.
+    pub(super) fn encode(&self) -> Result<Vec<u8>, EngineError> {
+        let mut bytes = Vec::with_capacity(self.length);
+        for event in &self.events {
+            let mut fields = Fields::of(event, true);
+            if let Some(row) = &event.unread {
+                fields.prev_kv =
+                    Some(IndexRow::clone(row).key_value(event.key.clone(), &*self.view, true)?);
+            }
+            fields.encode(&mut bytes);
+        }
+        assert_eq!(bytes.len(), self.length, "a view returns a value only with the length in its row");
+        Ok(bytes)
+    }
+}
+
 /// Encodes a run of messages.
 pub(super) struct Encoder<'a> {
     header: ResponseHeader,
     backlog: &'a Backlog,
+    /// The view for which the messages were made, if one of them needs it.
+    view: Option<Arc<SharedEngine>>,
     /// The latest list of events.
     list: Arc<[Arc<Event>]>,
     /// Its bytes, cut into fragments.
-    fragments: Vec<Bytes>,
+    fragments: Vec<Part>,
 }
 
 impl Encoder<'_> {
-    pub(super) fn new(header: ResponseHeader, backlog: &Backlog) -> Encoder<'_> {
-        Encoder { header, backlog, list: Arc::default(), fragments: Vec::new() }
+    pub(super) fn new(header: ResponseHeader, backlog: &Backlog, view: Option<SharedEngine>) -> Encoder<'_> {
+        Encoder { header, backlog, view: view.map(Arc::new), list: Arc::default(), fragments: Vec::new() }
     }
 
     /// Appends a message, or its fragments, to `parts`.
-    pub(super) fn message(&mut self, message: &Message, parts: &mut Vec<Bytes>) -> Result<(), Status> {
+    pub(super) fn message(&mut self, message: &Message, parts: &mut Vec<Part>) -> Result<(), Status> {
         let header = Some(ResponseHeader { revision: message.revision.0.cast_signed(), ..self.header });
         let watch_id = message.watch.unwrap_or(NO_WATCHER);
         let mut response = WatchResponse { header, watch_id, ..WatchResponse::default() };
@@ -76,7 +126,12 @@ impl Encoder<'_> {
             }
             Body::Events { events, prev_kv, fragment } => {
                 if !Arc::ptr_eq(events, &self.list) {
-                    self.fragments = fragments(events, *prev_kv, self.backlog);
+                    self.fragments = if message.needs_view {
+                        let view = self.view.as_ref().expect("the hub keeps a view that is needed");
+                        deferred_fragments(events, view, self.backlog)
+                    } else {
+                        fragments(events, *prev_kv, self.backlog)
+                    };
                     self.list = Arc::clone(events);
                 }
                 let mut groups = self.fragments.chunks(if *fragment { 1 } else { usize::MAX }).peekable();
@@ -107,9 +162,9 @@ fn reason(rejection: Rejection) -> String {
 }
 
 /// Appends gRPC's prefix, a response and its encoded events.
-fn frame(response: &WatchResponse, events: &[Bytes], parts: &mut Vec<Bytes>) -> Result<(), Status> {
+fn frame(response: &WatchResponse, events: &[Part], parts: &mut Vec<Part>) -> Result<(), Status> {
     let head_bytes = response.encoded_len();
-    let length = head_bytes + events.iter().map(Bytes::len).sum::<usize>();
+    let length = head_bytes + events.iter().map(Part::len).sum::<usize>();
     if length > REPLY_BYTES_MAX {
         return Err(Status::resource_exhausted(format!(
             "the events of one revision have {length} bytes, and the limit is {REPLY_BYTES_MAX}: watch with fragment"
@@ -119,7 +174,7 @@ fn frame(response: &WatchResponse, events: &[Bytes], parts: &mut Vec<Bytes>) -> 
     head.push(0);
     head.extend((length as u32).to_be_bytes());
     response.encode(&mut head).expect("a vector grows");
-    parts.push(head.into());
+    parts.push(Part::Encoded(head.into()));
     parts.extend_from_slice(events);
     Ok(())
 }
@@ -162,23 +217,47 @@ impl Fields {
     }
 }
 
-fn fragments(events: &[Arc<Event>], prev_kv: bool, backlog: &Backlog) -> Vec<Bytes> {
-    let fields = || events.iter().map(|event| Fields::of(event, prev_kv));
-    let length = fields().map(|fields| field_len(fields.content_len())).sum();
-    let mut bytes = Vec::with_capacity(length);
-    let mut ranges = Vec::new();
-    let mut start = 0;
-    for fields in fields() {
-        let end = bytes.len();
-        fields.encode(&mut bytes);
-        if bytes.len() - start > FRAGMENT_BYTES && end > start {
-            ranges.push(start..end);
-            start = end;
+/// Cuts events with these encoded lengths into fragments. Returns the events of each fragment, and its length.
+fn cut(lengths: impl Iterator<Item = usize>) -> Vec<(Range<usize>, usize)> {
+    let mut fragments: Vec<(Range<usize>, usize)> = Vec::new();
+    for (at, event_length) in lengths.enumerate() {
+        match fragments.last_mut() {
+            Some((events, length)) if *length + event_length <= FRAGMENT_BYTES => {
+                events.end += 1;
+                *length += event_length;
+            }
+            _ => fragments.push((at..at + 1, event_length)),
         }
     }
-    ranges.push(start..length);
-    let bytes = Bytes::from_owner(Charged { bytes, _charge: backlog.charge(length) });
-    ranges.into_iter().map(|range| bytes.slice(range)).collect()
+    fragments
+}
+
+fn fragments(events: &[Arc<Event>], prev_kv: bool, backlog: &Backlog) -> Vec<Part> {
+    let fields = || events.iter().map(|event| Fields::of(event, prev_kv));
+    let fragments = cut(fields().map(|fields| field_len(fields.content_len())));
+    let length = fragments.iter().map(|(_, length)| length).sum();
+    let mut bytes = Vec::with_capacity(length);
+    fields().for_each(|fields| fields.encode(&mut bytes));
+    let mut bytes = Bytes::from_owner(Charged { bytes, _charge: backlog.charge(length) });
+    fragments.iter().map(|(_, length)| Part::Encoded(bytes.split_to(*length))).collect()
+}
+
+/// The fragments for a watcher with `prev_kv`, some of whose previous values are still in `view`.
+fn deferred_fragments(events: &[Arc<Event>], view: &Arc<SharedEngine>, backlog: &Backlog) -> Vec<Part> {
+    let mut loaded_bytes = 0;
+    let fragments = cut(events.iter().map(|event| {
+        let loaded = Fields::of(event, true).content_len();
+        let unread = event.unread.as_ref().map_or(0, |row| PREV_KV.encoded_len_of(&event.key, row));
+        loaded_bytes += size_of::<Event>() + loaded;
+        field_len(loaded + unread)
+    }));
+    let charge = Arc::new(backlog.charge(loaded_bytes));
+    let defer = |(range, length): (Range<usize>, usize)| {
+        let events = events[range].to_vec();
+        let view = Arc::clone(view);
+        Part::Deferred(Arc::new(Deferred { events, view, length, _charge: Arc::clone(&charge) }))
+    };
+    fragments.into_iter().map(defer).collect()
 }
 
 struct Charged {

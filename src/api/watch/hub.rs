@@ -12,7 +12,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use prost::bytes::Bytes;
 use tokio::runtime;
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, mpsc, oneshot};
 use tokio::task::{JoinError, yield_now};
@@ -21,7 +20,7 @@ use tonic::Status;
 
 use super::WatchStats;
 use super::backlog::{BACKLOG_POLL, Backlog, Charge};
-use super::encode::Encoder;
+use super::encode::{Encoder, Part};
 use super::fetcher::{Fetched, Fetcher, Source};
 use crate::api::errors;
 use crate::api::member::{Member, caller};
@@ -65,7 +64,7 @@ pub(super) enum Sink {
 /// Whole gRPC messages for one stream. The stream drops the batch when it has sent them.
 #[derive(Default)]
 pub(super) struct Batch {
-    pub(super) parts: Vec<Bytes>,
+    pub(super) parts: Vec<Part>,
     pub(super) messages: u64,
     /// The credit that the messages have used.
     pub(super) cost: usize,
@@ -77,6 +76,11 @@ pub(super) struct Batch {
 }
 
 impl Batch {
+    /// Whether the batch keeps a view of the store.
+    pub(super) fn holds_view(&self) -> bool {
+        self.parts.iter().any(|part| matches!(part, Part::Deferred(_)))
+    }
+
     pub(super) fn append(&mut self, next: Batch) {
         self.parts.extend(next.parts);
         self.cost += next.cost;
@@ -153,7 +157,7 @@ impl Hub {
             member: Arc::clone(&self.member),
             counters: Arc::clone(&self.counters),
             backlog: self.backlog.clone(),
-            watchers: Watchers::default(),
+            watchers: Watchers::leaving_values_unread(),
             guard: WatchGuard::default(),
             streams: BTreeMap::new(),
             unencoded: Vec::new(),
@@ -272,13 +276,13 @@ impl Worker {
             };
             has_more = is_unfinished;
             revision = view.position().revision;
-            // An old view would keep replaced values alive.
-            drop(view);
+            // An old view would keep replaced values alive, so it stays only if those are still to be sent.
+            let view = self.unencoded.iter().any(|message| message.needs_view).then_some(view);
             if is_progress_due {
                 self.watchers.notify_progress(&mut self.unencoded);
             }
             self.publish_counters();
-            self.encode_within_backlog().await;
+            self.encode_within_backlog(view).await;
             self.deliver();
             while let Some(fetch) = self.watchers.next_fetch() {
                 let source = self.streams.get_mut(&fetch.stream).and_then(|stream| stream.source.as_mut());
@@ -361,9 +365,9 @@ impl Worker {
     }
 
     /// Encodes the output of the watchers. While the backlog is full, it waits for the streams to send or to end.
-    async fn encode_within_backlog(&mut self) {
+    async fn encode_within_backlog(&mut self, view: Option<SharedEngine>) {
         let backlog = self.backlog.clone();
-        let mut encoder = Encoder::new(self.member.header(Revision(0)), &backlog);
+        let mut encoder = Encoder::new(self.member.header(Revision(0)), &backlog, view);
         for message in std::mem::take(&mut self.unencoded) {
             while backlog.is_full() {
                 self.deliver();

@@ -2,7 +2,8 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | this one | the task of a stream: it passes requests to the hub, and batches of replies to HTTP/2 |
+//! | this one | the task of a stream: it passes requests to the hub |
+//! | `delivery` | passes a stream's batches of replies to HTTP/2 |
 //! | `hub` | the thread that owns all watchers, follows the store and fills the batches |
 //! | `encode` | turns messages into bytes |
 //! | `fetcher` | brings the hub the events of the groups of a sharded cluster |
@@ -12,24 +13,25 @@
 //!
 //! Its stream runs out of credit, so its watchers fall behind and later continue from the history. Its requests are
 //! no longer read once [`UNANSWERED_MAX`] replies are unsent. If all unsent batches together fill the backlog, the
-//! stalled streams end, and their clients resume from the last revision that they received.
+//! stalled streams end, and their clients resume from the last revision that they received. A stalled stream also ends
+//! if it keeps a view of the store, for previous values that it has yet to send.
 
 mod backlog;
+mod delivery;
 mod encode;
 mod fetcher;
 mod hub;
 
 use std::future::pending;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{Semaphore, mpsc};
-use tokio::time::timeout;
 use tonic::Status;
 
+use self::delivery::Delivery;
 use self::fetcher::Source;
-use self::hub::{Batch, Hub, Request, Sink, Subscription};
+use self::hub::{Hub, Request, Sink, Subscription};
 use super::backend::{Backend, GroupEvents, Routing};
 use super::errors;
 use super::grpc::budget::acquire;
@@ -50,13 +52,6 @@ const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 /// The requests of a stream whose replies may be unsent.
 const UNANSWERED_MAX: usize = 256;
-
-/// A stream returns credit in amounts of at least this size, so that small messages do not wake the hub.
-const CREDIT_STEP_BYTES: usize = hub::CREDIT_BYTES / 4;
-
-/// A stream must send [`STALL_BYTES`] in each such period in which the backlog was full.
-const STALL_PERIOD: Duration = Duration::from_secs(1);
-const STALL_BYTES: u64 = 1 << 20;
 
 /// The counters of a member's watches. Waiting locks and elections use watchers too.
 #[derive(Clone, Copy, Debug)]
@@ -102,7 +97,7 @@ impl WatchService {
         let subscription = self.hub.subscribe(Sink::Client(sink), groups.clone().map(Source::new)).await?;
         tokio::select! {
             outcome = self.pass_requests(reader, groups.as_deref(), &subscription) => outcome,
-            outcome = self.pass_batches(batches, &writer, &subscription) => outcome,
+            outcome = Delivery::new(batches, &writer, &self.hub.backlog).run(&subscription) => outcome,
         }
     }
 
@@ -129,49 +124,6 @@ impl WatchService {
                 *latest = Some(Box::pin(groups.latest(&create.selector)).await?);
             }
             subscription.request(request, turn, reader.take_memory());
-        }
-    }
-
-    async fn pass_batches(
-        &self,
-        mut batches: mpsc::UnboundedReceiver<Result<Batch, Status>>,
-        writer: &Writer,
-        subscription: &Subscription,
-    ) -> Result<(), Status> {
-        let mut credit = 0;
-        loop {
-            let mut batch = batches.recv().await.ok_or_else(errors::stopped)??;
-            let mut end = Ok(());
-            while let Ok(next) = batches.try_recv() {
-                end = next.map(|next| batch.append(next));
-            }
-            batch.denial.iter().for_each(|error| writer.trace.report_denial(&(*error).into()));
-            self.send_unless_stalled(&mut batch, writer).await?;
-            end?;
-            credit += batch.cost;
-            if credit >= CREDIT_STEP_BYTES {
-                subscription.add_credit(std::mem::take(&mut credit));
-            }
-        }
-    }
-
-    /// Hands a batch to HTTP/2. Gives it up if the client does not read while other streams need the memory.
-    async fn send_unless_stalled(&self, batch: &mut Batch, writer: &Writer) -> Result<(), Status> {
-        let mut sending = pin!(writer.send_and_flush(std::mem::take(&mut batch.parts), batch.messages));
-        loop {
-            let before = writer.sent_bytes();
-            let was_backlog_full = self.hub.backlog.observe();
-            if let Ok(outcome) = timeout(STALL_PERIOD, &mut sending).await {
-                return outcome;
-            }
-            if was_backlog_full() && writer.sent_bytes().saturating_sub(before) < STALL_BYTES {
-                let status = Status::unavailable(
-                    "the client reads this watch stream too slowly, and the member needs its memory: watch again \
-                     after the last revision received",
-                );
-                writer.abort(status.clone());
-                return Err(status);
-            }
         }
     }
 }

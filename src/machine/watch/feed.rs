@@ -164,6 +164,10 @@ impl<R: Rules> Watchers<R> {
 
         let watcher = watchers.get_mut(&id).expect("each cursor has a watcher");
         assert_eq!(watcher.next, from, "only a page moves a fed watcher");
+        // The group serves no revision before its compacted one, so only the first of a page can lack previous records.
+        if watcher.has_lost_previous(&events, Some(from)) {
+            return self.end(message(id, from, Body::Compacted(from)), out);
+        }
         // The group may have ignored the filters.
         events.retain(|event| passes_filter(&selector, event.record.is_none()));
         // A page that moves the watcher shows that the group has reached its start.

@@ -86,6 +86,8 @@ pub struct Message {
     pub body: Body,
     /// The credit that the message has used. Return it once the message has left the process.
     pub cost: usize,
+    /// Whether the caller must still read previous values, from the view for which the message was made.
+    pub(crate) needs_view: bool,
 }
 
 /// The content of a message.
@@ -111,7 +113,8 @@ pub enum Body {
     Cancelled,
     /// The watcher has ended, because its caller may no longer read its range.
     Denied(AuthError),
-    /// The watcher has ended, because the events that it needs are compacted. A new one can start at this revision.
+    /// The watcher has ended, because the events that it needs, or their previous records, are compacted. A new one can
+    /// start at this revision.
     Compacted(Revision),
 }
 
@@ -164,13 +167,15 @@ pub fn is_cured_by_login(error: AuthError) -> bool {
 
 impl Message {
     pub(super) fn new(stream: StreamId, watch: Option<WatchId>, revision: Revision, body: Body) -> Message {
-        Message { stream, watch, revision, body, cost: OVERHEAD_BYTES }
+        Message { stream, watch, revision, body, cost: OVERHEAD_BYTES, needs_view: false }
     }
 }
 
 /// The credit that an event costs. Its previous record counts only for a watcher that gets it.
 pub(super) fn event_cost(event: &Event, prev_kv: bool) -> usize {
-    let of = |record: &Record| OVERHEAD_BYTES + event.key.len() + record.value.len();
-    let previous = event.previous.as_ref().filter(|_| prev_kv).map_or(0, of);
-    event.record.as_ref().map_or(OVERHEAD_BYTES + event.key.len(), of) + previous
+    let cost = |value_bytes: usize| OVERHEAD_BYTES + event.key.len() + value_bytes;
+    let value_bytes = |record: &Record| record.value.len();
+    let unread_bytes = event.unread.as_ref().map(|row| row.value_bytes());
+    let previous_bytes = event.previous.as_ref().map(value_bytes).or(unread_bytes).filter(|_| prev_kv);
+    cost(event.record.as_ref().map_or(0, value_bytes)) + previous_bytes.map_or(0, cost)
 }

@@ -13,6 +13,8 @@
 //! # Guarantees
 //!
 //! * A watcher gets each event from its start on once and in order, or it ends as [compacted](Body::Compacted).
+//! * A watcher with `prev_kv` gets the previous record of each event, or it ends as compacted. As in etcd, a watcher
+//!   that starts at the compacted revision gets the events of that revision without them.
 //! * A message holds whole revisions.
 //! * After a message with events or progress, the watcher has had every event up to the message's revision. So a client
 //!   can resume after that revision, at any member.
@@ -22,6 +24,7 @@ mod feed;
 mod index;
 mod message;
 mod pass;
+mod watcher;
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -34,7 +37,8 @@ use self::index::Index;
 pub use self::message::{
     Body, Create, Fetch, Message, Page, Rejection, Selector, StreamId, WatchId, is_cured_by_login,
 };
-use self::pass::{Pass, Selection};
+use self::pass::Pass;
+use self::watcher::Watcher;
 use super::history::first_unswept;
 use super::{AuthError, Meta, Rules, Shipped, Sizes, Tables};
 use crate::kv::{EngineError, KeyRange, Revision};
@@ -44,18 +48,6 @@ pub const WATCHERS_MAX: usize = Sizes::PRODUCTION.watchers_max;
 
 /// The most bytes in the keys of all watchers of one member.
 pub const WATCHED_KEY_BYTES_MAX: usize = Sizes::PRODUCTION.watched_key_bytes_max;
-
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-struct Watcher {
-    selector: Selector,
-    /// The first revision that it needs. For a synced watcher this is a lower bound, and the shared position is
-    /// another.
-    next: Revision,
-    progress_notify: bool,
-    fragment: bool,
-    /// Whether it has had no events since the last periodic progress report.
-    is_idle: bool,
-}
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct Stream {
@@ -111,6 +103,8 @@ pub struct Watchers<R = Shipped> {
     due: BTreeSet<(StreamId, WatchId)>,
     count: usize,
     key_bytes: usize,
+    /// Whether the caller reads the previous values that exceed the limit of a pass.
+    leaves_unread: bool,
     rules: PhantomData<R>,
 }
 
@@ -131,31 +125,14 @@ fn send(credit: &mut i64, message: Message, out: &mut Vec<Message>) {
     out.push(message);
 }
 
-impl Watcher {
-    /// The message with those events of a pass that this watcher has not had.
-    fn receive<R: Rules>(
-        &mut self,
-        stream: StreamId,
-        id: WatchId,
-        all: &Selection,
-        end: Revision,
-    ) -> Option<Message> {
-        // The watcher may start in the future, or be ahead of the others in its pass.
-        let skipped = all.events.partition_point(|event| !R::watcher_wants(event.revision, self.next));
-        let Selection { events, cost } = match skipped {
-            // The watchers of a group share this list, so that it is encoded once.
-            0 => all.clone(),
-            _ if skipped == all.events.len() => return None,
-            _ => Selection::of(all.events[skipped..].iter().cloned(), &self.selector),
-        };
-        self.is_idle = false;
-        let body = Body::Events { events, prev_kv: self.selector.prev_kv, fragment: self.fragment };
-        let message = Message::new(stream, Some(id), before(end), body);
-        Some(Message { cost: message.cost + cost, ..message })
-    }
-}
-
 impl<R: Rules> Watchers<R> {
+    /// Watchers whose memory does not depend on the size of the values that one revision replaces. The caller must keep
+    /// the view of a message that [needs it](Message::needs_view).
+    #[cfg(feature = "server")]
+    pub(crate) fn leaving_values_unread() -> Self {
+        Watchers { leaves_unread: true, ..Watchers::default() }
+    }
+
     /// The number of watchers.
     #[must_use]
     pub fn count(&self) -> usize {
@@ -205,10 +182,13 @@ impl<R: Rules> Watchers<R> {
         out: &mut Vec<Message>,
     ) -> Result<(), EngineError> {
         let latest = view.position().revision;
-        let first_event = Meta::of(view)?.first_event;
-        let Some((id, watcher)) = self.admit(stream, create, Ok(latest.max(seen)), &view.sizes(), out) else {
+        let Meta { compacted, first_event, .. } = Meta::of(view)?;
+        let Some((id, mut watcher)) = self.admit(stream, create, Ok(latest.max(seen)), &view.sizes(), out)
+        else {
             return Ok(());
         };
+        // A later compaction must not take previous records from this watcher without a sign.
+        watcher.compacted_start.take_if(|start| Some(*start) != compacted);
         let open = self.streams.get_mut(&stream).expect("it is open");
         assert!(open.feed.is_none(), "a fed stream reads no view");
 
@@ -260,7 +240,8 @@ impl<R: Rules> Watchers<R> {
         self.count += 1;
         self.key_bytes += bytes;
         let next = start.unwrap_or(now.next());
-        Some((id, Watcher { selector, next, progress_notify, fragment, is_idle: true }))
+        let compacted_start = start.filter(|_| selector.prev_kv);
+        Some((id, Watcher { selector, next, compacted_start, progress_notify, fragment, is_idle: true }))
     }
 
     /// Answers a create request that the caller refuses, in order with the answers to other requests.
@@ -378,7 +359,7 @@ impl<R: Rules> Watchers<R> {
             // Events are lost. `catch_up` ends each watcher that needs them.
             fallen.extend(self.synced.watchers());
         } else if start < end && !self.synced.is_empty() {
-            let pass = Pass::read::<R>(view, &self.synced, start..end, None)?;
+            let pass = Pass::read::<R>(view, &self.synced, start..end, None, self.leaves_unread)?;
             for group in pass.groups.values() {
                 let mut selection = None;
                 for &(stream, id) in &group.watchers {
@@ -392,7 +373,10 @@ impl<R: Rules> Watchers<R> {
                     }
                     let selection = selection.get_or_insert_with(|| pass.select(&group.selector));
                     let watcher = watchers.get_mut(&id).expect("it is indexed");
-                    if let Some(message) = watcher.receive::<R>(stream, id, selection, pass.end) {
+                    if watcher.has_lost_previous(&selection.events, meta.compacted) {
+                        // The sweep, or a snapshot from the leader, was faster. `catch_up` ends the watcher.
+                        fallen.push((stream, id));
+                    } else if let Some(message) = watcher.receive::<R>(stream, id, selection, pass.end) {
                         send(credit, message, out);
                     }
                 }
@@ -426,18 +410,20 @@ impl<R: Rules> Watchers<R> {
         // first revision.
         let open = &self.streams[&stream];
         let is_compacted = |id: &WatchId| open.watchers[id].next.max(Revision::FIRST) < meta.first_event;
+        let compacted =
+            |id| Message::new(stream, Some(id), view.position().revision, Body::Compacted(meta.first_event));
         for id in open.behind.iter().copied().filter(is_compacted).collect::<Vec<WatchId>>() {
-            let body = Body::Compacted(meta.first_event);
-            self.end(Message::new(stream, Some(id), view.position().revision, body), out);
+            self.end(compacted(id), out);
         }
 
         // The pass goes no further than the shared position, where the watchers rejoin the synced ones.
         let Stream { watchers, credit, behind, index, .. } =
             self.streams.get_mut(&stream).expect("it is open");
         let Some(start) = behind.iter().map(|id| watchers[id].next).min() else { return Ok(()) };
-        let pass = Pass::read::<R>(view, index, start..self.next, meta.compacted)?;
+        let pass = Pass::read::<R>(view, index, start..self.next, meta.compacted, self.leaves_unread)?;
         let end = pass.end;
         let mut starved = BTreeSet::new();
+        let mut overtaken = Vec::new();
         for group in pass.groups.values() {
             let mut selection = None;
             for &(_, id) in &group.watchers {
@@ -447,7 +433,9 @@ impl<R: Rules> Watchers<R> {
                 }
                 let selection = selection.get_or_insert_with(|| pass.select(&group.selector));
                 let watcher = watchers.get_mut(&id).expect("it is indexed");
-                if let Some(message) = watcher.receive::<R>(stream, id, selection, end) {
+                if watcher.has_lost_previous(&selection.events, meta.compacted) {
+                    overtaken.push(id);
+                } else if let Some(message) = watcher.receive::<R>(stream, id, selection, end) {
                     send(credit, message, out);
                 }
             }
@@ -466,6 +454,9 @@ impl<R: Rules> Watchers<R> {
             }
             !has_caught_up
         });
+        for id in overtaken {
+            self.end(compacted(id), out);
+        }
         self.schedule(stream);
         Ok(())
     }

@@ -2,6 +2,7 @@
 //!
 //! `R` holds the rules that a checker replaces to inject a bug.
 
+use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -28,12 +29,16 @@ pub(super) struct Pass<'a> {
 pub(super) struct Selection {
     pub(super) events: Arc<[Arc<Event>]>,
     pub(super) cost: usize,
+    /// Whether the selector wants a previous value that the pass has not read.
+    pub(super) needs_view: bool,
 }
 
 impl Selection {
     pub(super) fn of(events: impl Iterator<Item = Arc<Event>>, selector: &Selector) -> Selection {
         let events: Arc<[Arc<Event>]> = events.collect();
-        Selection { cost: events.iter().map(|event| event_cost(event, selector.prev_kv)).sum(), events }
+        let cost = events.iter().map(|event| event_cost(event, selector.prev_kv)).sum();
+        let needs_view = selector.prev_kv && events.iter().any(|event| event.unread.is_some());
+        Selection { events, cost, needs_view }
     }
 }
 
@@ -44,11 +49,13 @@ pub(super) fn passes_filter(selector: &Selector, is_delete: bool) -> bool {
 
 impl<'a> Pass<'a> {
     /// Reads from the start of `revisions` towards their end. Events up to `compacted` get no previous record.
+    /// With `leaves_unread`, previous values beyond the limit of a pass stay on disk.
     pub(super) fn read<R: Rules>(
         view: &impl Tables,
         index: &'a Index,
         revisions: core::ops::Range<Revision>,
         compacted: Option<Revision>,
+        leaves_unread: bool,
     ) -> Result<Pass<'a>, EngineError> {
         let mut groups = BTreeMap::new();
         let mut events = Vec::new();
@@ -89,7 +96,8 @@ impl<'a> Pass<'a> {
                 continue;
             }
 
-            let event = change.event(view, |previous| {
+            let mut unread = None;
+            let mut event = change.event(view, |previous| {
                 // The previous record is compacted. Whether this member has swept it yet must make no difference.
                 if Some(revision) <= compacted {
                     return false;
@@ -100,8 +108,15 @@ impl<'a> Pass<'a> {
                 }
                 // One delete may remove more values than fit into memory, so the reads of one pass are limited.
                 previous_bytes += previous.value_bytes() - previous.inline_bytes();
-                previous.reference().is_none() || previous_bytes <= sizes.previous_bytes_max
+                if leaves_unread
+                    && previous.reference().is_some()
+                    && previous_bytes > sizes.previous_bytes_max
+                {
+                    unread = Some(Box::new(previous.clone()));
+                }
+                unread.is_none()
             })?;
+            event.unread = unread;
             bytes += event_cost(&event, true);
             events.push(Arc::new(event));
         }

@@ -30,7 +30,7 @@ impl Events {
         for (key, record) in after {
             let previous = before.remove(&key);
             if previous.as_ref() != Some(&record) {
-                self.0.push(Event { key, revision: first, record: Some(record), previous });
+                self.0.push(Event { key, revision: first, record: Some(record), previous, unread: None });
             }
         }
         // An expiry takes one revision for each lease that has keys.
@@ -40,7 +40,7 @@ impl Events {
         for (key, deleted) in before {
             let earlier = expired.iter().position(|(id, _)| *id == deleted.lease).unwrap_or(0);
             let revision = Revision(first.0 + earlier as u64);
-            self.0.push(Event { key, revision, record: None, previous: Some(deleted) });
+            self.0.push(Event { key, revision, record: None, previous: Some(deleted), unread: None });
         }
         self.0[start..].sort_by(|a, b| (a.revision, &a.key).cmp(&(b.revision, &b.key)));
     }

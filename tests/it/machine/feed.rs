@@ -14,8 +14,8 @@ use proptest::prelude::*;
 
 use super::inputs::{aim, request};
 use super::reference::{IN_MEMORY, Reference};
-use super::server;
 use super::subscriber::{Phase, Subscriber};
+use super::{put, server};
 use crate::kit::cases::{config, size};
 use crate::kit::engines::{TERM, apply, raise};
 use crate::kit::random_commands::command;
@@ -254,4 +254,27 @@ fn a_revocation_ends_one_watcher_and_an_outdated_token_ends_all() {
     assert_eq!(answer(&mut watchers, Page::Denied(AuthError::PermissionDenied), 0), [5]);
     assert_eq!(answer(&mut watchers, Page::Denied(AuthError::InvalidToken), 0), [60, 700]);
     assert!(watchers.count() == 0 && watchers.next_fetch().is_none());
+}
+
+#[test]
+fn a_page_that_lacks_a_previous_record_ends_a_watcher_unless_it_starts_there() {
+    let updated = Revision(3);
+    let mut group = Group::new();
+    for command in [put("a"), put("a"), Command::Compact(updated)] {
+        group.apply(&command);
+    }
+    for start in [None, Some(updated)] {
+        let mut watchers = <Watchers>::default();
+        let mut create = Create::new(KeyRange::all());
+        create.start = start;
+        create.selector.prev_kv = true;
+        watchers.open_fed(0, 1 << 20);
+        watchers.create_fed(0, create, Ok(Revision(2)), &mut Vec::new());
+
+        let fetch = watchers.next_fetch().expect("a new watcher fetches");
+        let page = group.page(&fetch, 1);
+        let mut out = Vec::new();
+        watchers.feed(fetch, page, Duration::ZERO, &mut out);
+        assert_eq!(out[0].body == Body::Compacted(updated), start.is_none(), "{out:?}");
+    }
 }

@@ -320,3 +320,52 @@ fn large_values_arrive_in_several_messages_that_equal_watchers_share() {
     assert_eq!(lists.iter().map(|(_, length)| *length).collect::<Vec<_>>(), [3, 3, 3, 3, 1, 1]);
     assert!(lists.chunks(2).all(|pair| pair[0] == pair[1]));
 }
+
+/// A request for the events of one key with their previous records.
+fn with_previous(key: &str, start: Option<Revision>) -> Create {
+    let mut create = Create::new(KeyRange::One(key.into()));
+    create.start = start;
+    create.selector.prev_kv = true;
+    create
+}
+
+/// Whether each event of a message has its previous record, or else the revision at which the watcher is compacted.
+fn previous_records(message: &Message) -> Result<Vec<bool>, Revision> {
+    match &message.body {
+        Body::Events { events, .. } => Ok(events.iter().map(|event| event.previous.is_some()).collect()),
+        Body::Compacted(revision) => Err(*revision),
+        body => panic!("{body:?}"),
+    }
+}
+
+#[test]
+fn a_compaction_that_takes_a_previous_record_ends_a_running_watcher() {
+    let updated = Revision(3);
+    for (is_starved, is_swept, expected) in
+        [(false, false, Ok(vec![true])), (false, true, Err(updated)), (true, false, Err(updated))]
+    {
+        let (mut machine, mut watchers) = one_stream();
+        apply(&mut machine, &put("a"));
+        watchers.open(0, if is_starved { 1 } else { 1 << 20 });
+        create(&mut watchers, &machine, with_previous("a", Some(updated)));
+        // No event of this watcher is affected.
+        create(&mut watchers, &machine, with_previous("other", None));
+        apply(&mut machine, &put("a"));
+        apply(&mut machine, &Command::Compact(updated));
+        if is_swept {
+            machine.sweep(updated, usize::MAX).expect(IN_MEMORY);
+        }
+
+        let mut out = Vec::new();
+        for _ in 0..2 {
+            while watchers.advance(machine.engine(), &mut out).expect(IN_MEMORY) {}
+            watchers.add_credit(0, 1 << 20);
+        }
+        assert_eq!(Vec::from_iter(out.drain(..).map(|message| previous_records(&message))), [expected]);
+
+        // The client knows of the compaction now, and can go on from there.
+        create(&mut watchers, &machine, with_previous("a", Some(updated)));
+        while watchers.advance(machine.engine(), &mut out).expect(IN_MEMORY) {}
+        assert_eq!(Vec::from_iter(out.iter().map(previous_records)), [Ok(vec![false])]);
+    }
+}

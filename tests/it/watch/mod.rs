@@ -1,5 +1,6 @@
 //! Tests the `Watch` service on real servers.
 
+mod previous;
 mod sharded;
 
 use std::collections::BTreeMap;

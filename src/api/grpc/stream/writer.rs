@@ -1,7 +1,6 @@
 //! Queues the replies of a stream and hands them to HTTP/2, one piece at a time.
 //!
-//! Only whole messages are queued, so a message is cut short only if the client has stopped reading. The stream is then
-//! reset. Small messages that queue up while a piece is being written share the next piece.
+//! A stream that ends inside a message is reset, so that the client cannot take a part for the whole. Small messages that queue up while a piece is being written share the next piece.
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
@@ -34,6 +33,8 @@ enum Item {
     /// A framed reply and its space in the queue.
     Message {
         reply: Reply,
+        /// Whether its last message goes on in the next item.
+        continues: bool,
         _space: OwnedSemaphorePermit,
     },
     End(Status),
@@ -73,23 +74,35 @@ impl Writer {
     /// stream would keep that forever.
     pub(crate) async fn send_reply(&self, reply: Reply) -> Result<(), Status> {
         debug_assert!(reply.reservation.is_none());
-        self.enqueue(reply.framed()?, 1).await
+        self.enqueue(reply.framed()?, 1, false).await
     }
 
     /// Sends whole messages that have their prefixes, and waits until HTTP/2 has taken them. Streams can share the
     /// parts.
     pub(crate) async fn send_and_flush(&self, parts: Vec<Bytes>, messages: u64) -> Result<(), Status> {
+        self.flush(parts, messages, false).await
+    }
+
+    /// As [`send_and_flush`](Writer::send_and_flush), for parts that end inside a message. Its rest must come next.
+    pub(crate) async fn send_unfinished(&self, parts: Vec<Bytes>) -> Result<(), Status> {
+        self.flush(parts, 0, true).await
+    }
+
+    async fn flush(&self, parts: Vec<Bytes>, messages: u64, continues: bool) -> Result<(), Status> {
         if !parts.is_empty() {
-            self.enqueue(Reply::joined(parts), messages).await?;
+            self.enqueue(Reply::joined(parts), messages, continues).await?;
             drop(self.space.acquire_many(QUEUE_BYTES as u32).await);
         }
         Ok(())
     }
 
-    async fn enqueue(&self, reply: Reply, messages: u64) -> Result<(), Status> {
+    async fn enqueue(&self, reply: Reply, messages: u64, continues: bool) -> Result<(), Status> {
         let _space = acquire(&self.space, (reply.remaining() + OVERHEAD_BYTES).min(QUEUE_BYTES) as u32).await;
         self.trace.method.sent.add(messages);
-        self.ending.queue.send(Item::Message { reply, _space }).map_err(|_| errors::request_cancelled())
+        self.ending
+            .queue
+            .send(Item::Message { reply, continues, _space })
+            .map_err(|_| errors::request_cancelled())
     }
 
     /// The bytes that HTTP/2 has taken. It is 0 after the client has gone.
@@ -178,7 +191,7 @@ impl Unsent {
     /// Encodes the next piece of the current message, and appends the following messages that fit.
     fn next_piece(&mut self) -> Result<Vec<u8>, Status> {
         let mut piece = Vec::new();
-        while let Some(Item::Message { reply, .. }) = &mut self.current {
+        while let Some(Item::Message { reply, continues, .. }) = &mut self.current {
             if piece.is_empty() {
                 piece = reply.next_piece()?;
             } else if piece.len() + reply.remaining() <= PIECE_BYTES {
@@ -186,8 +199,8 @@ impl Unsent {
             } else {
                 break;
             }
-            self.is_inside_message = reply.remaining() > 0;
-            if self.is_inside_message {
+            self.is_inside_message = reply.remaining() > 0 || *continues;
+            if reply.remaining() > 0 {
                 break;
             }
             self.current = self.queue.try_recv().ok();
@@ -320,6 +333,15 @@ mod tests {
         writer.abort(errors::stopped());
         assert!(message.is_unique());
         assert!(matches!(now(outbox.frame()), Some(Some(Err(_)))), "half a message ends with a reset");
+    }
+
+    #[test]
+    fn an_error_between_two_parts_of_a_message_resets_the_stream() {
+        let (writer, ending, mut outbox) = stream();
+        assert!(now(writer.send_unfinished(vec![vec![1; 10].into()])).is_none());
+        assert!(frame(&mut outbox).is_some());
+        ending.abort(errors::stopped());
+        assert!(matches!(now(outbox.frame()), Some(Some(Err(_)))));
     }
 
     #[test]

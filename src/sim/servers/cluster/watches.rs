@@ -30,6 +30,8 @@ pub(super) struct Watch {
     caller: Caller,
     /// The first revision that the client lacks. A watch from the present learns it from its first message.
     pub(super) next: Option<Revision>,
+    /// The revision that the request on the current stream has named.
+    start: Option<Revision>,
     pub(super) stream: Option<(NodeId, StreamId)>,
     /// The messages that the client has not read yet.
     unread: Vec<Message>,
@@ -44,7 +46,7 @@ impl Watch {
             2 => (KeyRange::One("1".into()), Some(oldest)),
             _ => (KeyRange::Between("1".into(), "6".into()), Some(Revision(latest.0 + 3))),
         };
-        Watch { keys, caller: root(), next, stream: None, unread: Vec::new() }
+        Watch { keys, caller: root(), next, start: None, stream: None, unread: Vec::new() }
     }
 
     /// Checks a message against the reference, and moves past it. `is_fed` says whether the watcher belongs to a data
@@ -71,9 +73,10 @@ impl Watch {
             Body::Events { events, .. } => (&events[..], Situation::WatchEvents),
             Body::Progress => (&[][..], Situation::WatchProgress),
             &Body::Compacted(oldest) => {
-                // A watch may end only if it needs a revision that is really compacted. The client resumes after the
-                // gap.
-                Property::WatchHistory.require(next < oldest && oldest <= bounds.first_event, describe)?;
+                // A watch may end only if it needs a revision that is really compacted, or the previous values of the
+                // compacted one. The client resumes after the gap.
+                let has_lost = next < oldest || (next == oldest && Some(oldest) <= bounds.compacted);
+                Property::WatchHistory.require(has_lost && oldest <= bounds.first_event, describe)?;
                 self.next = Some(oldest);
                 self.stream = None;
                 checker.seen.push(Situation::WatchCompacted);
@@ -99,8 +102,8 @@ impl Watch {
             if event == expected {
                 return true;
             }
-            // A compaction may have discarded the previous value.
-            let may_lack_previous = Some(event.revision) <= bounds.compacted;
+            // A watch may start at a revision whose previous values a compaction has discarded.
+            let may_lack_previous = Some(event.revision) == self.start && self.start <= bounds.compacted;
             may_lack_previous && *event == Event { previous: None, ..expected.clone() }
         };
         let is_complete = events.len() == expected.len()
@@ -156,6 +159,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         create.start = watch.next;
         create.progress_notify = true;
         create.selector.prev_kv = true;
+        watch.start = create.start;
         watch.stream = Some((at, stream));
         watch.unread = Vec::new();
         watch.caller = caller.clone();

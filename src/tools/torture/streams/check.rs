@@ -165,6 +165,13 @@ fn check_records(log: &Log<'_>) -> Result<(), Finding> {
     Ok(())
 }
 
+/// Whether a watch gets a previous value at a revision. It may, if the log ends earlier.
+fn needs_previous(watch: &Watch, log: &Log<'_>, revision: u64) -> bool {
+    let replaces = |event: &Event| event.previous.is_some() && event.key.starts_with(watch.prefix.as_bytes());
+    let has_previous = log.revisions.get(&revision).is_some_and(|events| events.iter().any(replaces));
+    watch.prev_kv && (has_previous || revision > log.last)
+}
+
 /// Compares a watch with the log, and returns the number of its events.
 fn check_watch(watch: &Watch, log: &Log<'_>, observed: &Observed) -> Result<usize, Finding> {
     let mut next = watch.start;
@@ -179,6 +186,12 @@ fn check_watch(watch: &Watch, log: &Log<'_>, observed: &Observed) -> Result<usiz
             Message::Compacted(_) if log.last == 0 => break,
             Message::Compacted(at)
                 if next < *at && (*at == log.first || observed.compactions.contains(at)) =>
+            {
+                break;
+            }
+            // A compaction also takes the previous values of its own revision.
+            Message::Compacted(at)
+                if next == *at && observed.compactions.contains(at) && needs_previous(watch, log, *at) =>
             {
                 break;
             }

@@ -195,6 +195,10 @@ fn only_a_compaction_cancels_a_watch_or_takes_a_previous_value() {
     assert_finds(&[], cancel(5, 5));
     assert_finds(&[COMPACTED], cancel(5, 6));
     assert_finds(&[COMPACTED], cancel(4, 4));
+    assert_finds(&[], |run| {
+        run.observed.compactions.insert(3);
+        run.messages(PREFIX).splice(1.., [Message::Compacted(3)]);
+    });
     for (compacted, expected) in [(3, &[][..]), (2, &[WRONG])] {
         assert_finds(expected, |run| {
             run.observed.compactions.insert(compacted);
