@@ -2,6 +2,7 @@
 
 use tokio::task::JoinSet;
 
+use super::warn;
 use crate::client::{ClientError, Endpoints, submit};
 use crate::proto::{Member, MemberListRequest, MemberListResponse, StatusRequest, StatusResponse, method};
 
@@ -12,7 +13,7 @@ pub(super) struct Reached {
 }
 
 /// The members in the order of their ids. A given endpoint takes precedence over the address that its member advertises,
-/// which may be unreachable from here.
+/// which may be unreachable from here. A member without an address is named in a warning.
 pub(super) async fn members(given: &Endpoints) -> Result<Vec<Reached>, ClientError> {
     let request = MemberListRequest { linearizable: false };
     let MemberListResponse { header, mut members } =
@@ -33,7 +34,11 @@ pub(super) async fn members(given: &Endpoints) -> Result<Vec<Reached>, ClientErr
         let given = known.iter().find(|(ids, _)| *ids == (cluster, id)).map(|(_, address)| address);
         let advertised =
             client_urls.iter().find(|url: &&String| url.starts_with("http")).or(client_urls.first());
-        Some(Reached { name, address: given.or(advertised)?.clone() })
+        let Some(address) = given.or(advertised) else {
+            warn(&format_args!("member {id:x} is left out, because it has not announced a client URL yet"));
+            return None;
+        };
+        Some(Reached { name, address: address.clone() })
     };
     Ok(members.into_iter().filter_map(reach).collect())
 }

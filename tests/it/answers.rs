@@ -1,13 +1,13 @@
-//! A large response reaches the client intact, whichever member received the request.
+//! A large response reaches the client intact, whichever member received the request. A command says what it leaves out.
 
 use dkv::api::messages::{
     DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
 };
 use tonic::transport::{Channel, Endpoint};
 
-use crate::kit::Cluster;
 use crate::kit::connection::Connection;
 use crate::kit::grpc::call_kv;
+use crate::kit::{Cluster, eventually, free_port, printed};
 
 /// Enough values to exceed the usual size of a packet between members.
 const KEYS: usize = 20;
@@ -45,4 +45,25 @@ async fn what_a_deletion_returns_comes_through_every_member() {
             call_kv(member, "DeleteRange", delete).await.expect("the delete succeeds");
         assert_eq!(deleted.prev_kvs, read.kvs);
     }
+}
+
+#[test]
+fn a_command_for_all_members_names_one_that_it_cannot_ask() {
+    let cluster = Cluster::start("answers-left-out", 1, "");
+    cluster.text(0, &format!("member add --learner b 127.0.0.1:{}", free_port()));
+    for command in ["status --cluster", "defrag --cluster"] {
+        let output = printed(&cluster.dkv.run(&format!("{command} {}", cluster.endpoints())));
+        assert!(output.contains("is left out"), "{output}");
+    }
+}
+
+#[test]
+fn a_backup_warns_unless_its_member_has_caught_up() {
+    let cluster = Cluster::start("answers-stale-backup", 2, "");
+    let is_warned = || cluster.text(1, "snapshot save backup").contains("Warning");
+    eventually("a backup without a warning", || !is_warned());
+
+    // For an election timeout, the follower still knows its leader.
+    cluster.member(0).signal("-STOP");
+    assert!(is_warned());
 }

@@ -2,6 +2,7 @@
 
 use std::io::Write;
 use std::path::PathBuf;
+use std::time::Duration;
 use std::{fs, process};
 
 use tokio::time::timeout;
@@ -10,11 +11,16 @@ use tonic::Streaming;
 use super::error::{SILENCE_MAX, SnapshotError, io_error, require_local};
 use super::input::nearest_directory;
 use crate::cli::snapshot_file::{EtcdOptions, SnapshotFile, progress};
-use crate::client::{ClientError, Endpoints, Reachable, TIMEOUT, stream, submit};
+use crate::client::{ClientError, Endpoints, Reachable, TIMEOUT, call, requiring_leader, stream};
 use crate::kv::View;
 use crate::node::EngineOptions;
 use crate::node::disk::{create_for_owner, sync_parent};
-use crate::proto::{SnapshotResponse, StatusRequest, StatusResponse, method};
+use crate::proto::{MemberListRequest, MemberListResponse, SnapshotResponse, method};
+
+/// How long a member may take to catch up. After that, an older backup is better than none.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
+
+const STALE_WARNING: &str = ". Warning: the member that sent it has no leader or lags behind it, so other members may have later revisions";
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Save {
@@ -34,7 +40,7 @@ pub(super) async fn save(Save { file, endpoints: members }: &Save) -> Result<Vec
     if file.exists() && !file.is_file() {
         return Err(SnapshotError::NotAFile(file.to_owned()));
     }
-    let (address, mut messages) = begin(members).await?;
+    let (is_current, mut messages) = begin(members).await?;
     let writing = PathBuf::from(writing);
     let outcome = async {
         let mut out = create_for_owner(&writing).map_err(here)?;
@@ -57,14 +63,9 @@ pub(super) async fn save(Save { file, endpoints: members }: &Save) -> Result<Vec
         };
         let (_, saved) = SnapshotFile::open(&writing, &options).map_err(io_error(&writing))?;
         fs::rename(&writing, file).and_then(|()| sync_parent(file)).map_err(here)?;
-        let status: Result<StatusResponse, _> =
-            submit(&members.only(address), method::maintenance::STATUS, StatusRequest {}).await;
-        let alone = if status.is_ok_and(|status| status.leader != 0) {
-            ""
-        } else {
-            ". Warning: the member that sent it has no leader, so other members may have later revisions"
-        };
-        Ok(format!("saved {place} at revision {}{alone}\n", saved.head.position().revision.0).into_bytes())
+        let revision = saved.head.position().revision.0;
+        let warning = if is_current { "" } else { STALE_WARNING };
+        Ok(format!("saved {place} at revision {revision}{warning}\n").into_bytes())
     };
     let outcome: Result<_, SnapshotError> = outcome.await;
     if outcome.is_err() {
@@ -73,15 +74,21 @@ pub(super) async fn save(Save { file, endpoints: members }: &Save) -> Result<Vec
     outcome
 }
 
-/// Has the first member that answers send a backup, and says which one that is.
-async fn begin(members: &Endpoints) -> Result<(&String, Streaming<SnapshotResponse>), ClientError> {
+/// Has the first member that answers send a backup. Also returns whether that member had all acknowledged writes.
+async fn begin(members: &Endpoints) -> Result<(bool, Streaming<SnapshotResponse>), ClientError> {
     let mut reachable = Reachable::of(members);
     loop {
         let (address, channel) = reachable.next().await?;
+        // A member sends its own state, which may lag even if it knows a leader. A linearizable read lets it catch up.
+        let request = requiring_leader(MemberListRequest { linearizable: true });
+        let read = call::<MemberListRequest, MemberListResponse>(
+            channel.clone(),
+            method::cluster::MEMBER_LIST,
+            request,
+        );
+        let is_current = matches!(timeout(CATCH_UP_TIMEOUT, read).await, Ok(Ok(_)));
         match timeout(TIMEOUT, stream(channel)).await {
-            Ok(answer) => {
-                return Ok((address, answer.map_err(ClientError::Rejected)?));
-            }
+            Ok(answer) => return Ok((is_current, answer.map_err(ClientError::Rejected)?)),
             Err(_) => reachable.skip(address),
         }
     }
