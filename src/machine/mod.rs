@@ -303,11 +303,11 @@ impl<E: TableEngine, R: Rules> Machine<E, R> {
     }
 }
 
-/// Marks all history as compacted, events of the latest revision included. A restore that skips revisions needs this.
+/// Compacts a store at its latest revision, which must have changed no key. A watch can then start there, as in etcd.
 #[cfg(feature = "server")]
 pub(crate) fn forget_history(engine: &mut impl TableEngine) -> Result<(), EngineError> {
-    let Meta { level, ticks, .. } = Meta::of(engine)?;
-    let meta = Meta { level, ticks, ..Meta::without_history(engine.position().revision) };
+    let revision = engine.position().revision;
+    let meta = Meta { compacted: Some(revision), first_event: revision, ..Meta::of(engine)? };
     // A store at level 1 has no history, and must get no rows.
-    commit_rows(engine, Vec::from_iter((level > Level::FIRST).then(|| meta.to_change())))
+    commit_rows(engine, Vec::from_iter((meta.level > Level::FIRST).then(|| meta.to_change())))
 }

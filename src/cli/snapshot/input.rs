@@ -53,24 +53,31 @@ pub(super) fn oldest_revision(meta: &Meta) -> Revision {
     meta.compacted.unwrap_or_default().max(Revision::FIRST)
 }
 
-/// Refuses the backup of a sharded cluster.
+/// Whether a file is the backup of a sharded cluster.
 ///
 /// Such a backup has no flag. It is a store that no cluster has run: it is in term 1 with one entry for each revision,
 /// and has no history, leases or member metadata. The members of a cluster with history have all published theirs.
-pub(super) fn refuse_sharded(
+pub(super) fn is_sharded(
     file: &SnapshotFile,
     Summary { head, leases, .. }: &Summary,
-    remedy: &'static str,
-) -> Result<(), SnapshotError> {
+) -> Result<bool, SnapshotError> {
     let position = head.position();
     let meta = Meta::of(head)?;
-    let is_sharded = matches!(file, SnapshotFile::Backup(..))
+    Ok(matches!(file, SnapshotFile::Backup(..))
         && meta.level >= Level::HISTORY
         && meta.first_event > position.revision
         && (position.applied.term.0, position.applied.index.0) == (1, position.revision.0)
         && *leases == 0
-        && head.members().is_empty();
-    if is_sharded { Err(SnapshotError::Sharded { remedy }) } else { Ok(()) }
+        && head.members().is_empty())
+}
+
+/// Refuses the backup of a sharded cluster.
+pub(super) fn refuse_sharded(
+    file: &SnapshotFile,
+    summary: &Summary,
+    remedy: &'static str,
+) -> Result<(), SnapshotError> {
+    if is_sharded(file, summary)? { Err(SnapshotError::Sharded { remedy }) } else { Ok(()) }
 }
 
 pub(super) fn describe_size(store: &SharedEngine) -> String {

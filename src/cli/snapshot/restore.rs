@@ -6,7 +6,7 @@ use std::{fs, io};
 use sha2::{Digest, Sha256};
 
 use super::error::{SnapshotError, io_error};
-use super::input::{Input, describe_accounts, describe_size, nearest_directory};
+use super::input::{Input, describe_accounts, describe_size, is_sharded, nearest_directory};
 use super::rewind::{Rewound, rewind};
 use crate::auth::{ACCOUNTS_BYTES_MAX, Accounts};
 use crate::cli::revision_bump::RevisionBump;
@@ -165,9 +165,12 @@ fn set_new_head(
     directory: &Path,
     arguments: &Restore,
 ) -> Result<Option<Rewound>, SnapshotError> {
-    let Restore { input, revision, bump, .. } = arguments;
+    let Restore { input, revision, bump, shards, .. } = arguments;
+    // A watch must be able to start at the new cluster's first revision. The backup of a sharded cluster lacks the events
+    // of its own revision, and new groups do not get them. So these clusters start at a revision without events.
+    let lacks_events = shards.is_some() || is_sharded(file, store)?;
     // An invalid bump fails here, before the work of rewinding.
-    let bumped = bump.apply(&store.head)?;
+    let bumped = bump.apply_at_least(&store.head, lacks_events.into())?;
     let Some(revision) = *revision else {
         store.head = bumped.for_new_cluster();
         return Ok(None);

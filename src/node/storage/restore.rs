@@ -63,8 +63,8 @@ impl Layout {
         self
     }
 
-    /// Creates the data groups of the member `meta` below `path`, with the keys of a backup at `revision`. Then streams
-    /// the snapshot of the meta group.
+    /// Creates the data groups of the member `meta` below `path`, with the keys of a backup. They start at
+    /// `revision`, which must follow the backup's. Then streams the snapshot of the meta group.
     ///
     /// This is the `content` of [`create_member_with`] for the meta group. So it runs after the `member` file is written and
     /// before the log is, when no member can start from the directory.

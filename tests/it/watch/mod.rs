@@ -1,6 +1,7 @@
 //! Tests the `Watch` service on real servers.
 
 mod previous;
+mod restored;
 mod sharded;
 
 use std::collections::BTreeMap;

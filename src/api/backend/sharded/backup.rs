@@ -22,7 +22,8 @@ use crate::kv::{
     SESSION_TTL_ENTRIES, Sessions, View,
 };
 use crate::machine::{
-    Command, Level, Machine, Op, OpOutcome, Refusal, Row, Table, Tables, Usage, commit_rows, members_digest,
+    Command, Level, Machine, Meta, Op, OpOutcome, Refusal, Row, Table, Tables, Usage, commit_rows,
+    members_digest,
 };
 use crate::node::shards::Shards;
 use crate::node::{SharedEngine, backup};
@@ -119,7 +120,10 @@ impl Merged {
         let raise = Command::Raise { level: Level::HISTORY, digest: members_digest(&Members::default()) };
         empty.apply(EntryId::new(Term(1), Index(1)), &to_bytes(&raise).into()).expect("it is in memory");
         commit_rows(empty.engine_mut(), accounts.to_rows())?;
-        let head = empty.engine().skipping_revisions(highest.0 - Revision::FIRST.0);
+        let mut head = empty.engine().skipping_revisions(highest.0 - Revision::FIRST.0);
+        // The highest revision has changed keys, but the backup lacks its events.
+        let meta = Meta { first_event: highest.next(), ..Meta::of(&head)? };
+        commit_rows(&mut head, vec![meta.to_change()])?;
         Ok(Merged {
             head,
             source,

@@ -113,6 +113,7 @@ impl SharedEngine {
     }
 
     /// The same keys after `count` more revisions that changed nothing, without history. The caller rules out overflow.
+    /// `count` may be 0 only if the latest revision has changed no key.
     ///
     /// A valid snapshot has a log entry for each revision, so the log index rises by `count` too. Sessions expire as
     /// they would have during those entries.
