@@ -309,10 +309,12 @@ async fn follow_level<N>(client: &Client, admission: &Sender<Command>, log: &imp
                 &format!("--max-level has no effect: the cluster is already at feature level {level}"),
             );
         } else if level > at_start && !client.config.is_sharded {
-            let news = if level == FeatureLevel::HISTORY {
-                "history, watches and leases are on"
-            } else {
-                "stores on disk keep large values apart, and no member can roll back to release 0.1.1"
+            let news = match level {
+                FeatureLevel::HISTORY => "history, watches and leases are on",
+                FeatureLevel::QUEUES => {
+                    "stores on disk keep large values apart, and no member can roll back to release 0.1.1"
+                }
+                _ => "no member can roll back to release 0.1.2 or an earlier one",
             };
             log(Level::INFO, &format!("the cluster is at feature level {level}: {news}"));
         }

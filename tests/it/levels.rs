@@ -231,7 +231,7 @@ fn formats_change_and_history_begins_at_the_raise() {
     assert_history_begins_after(&dkv, &raised[0], revision, "key");
     let [raised] = raised;
     let (new, _) = formats_after_snapshot(raised);
-    assert!(matches!(new, Formats { member: 4, snapshot: 3, later_commands: 1.., .. }), "{new:?}");
+    assert!(matches!(new, Formats { member: 5, snapshot: 3, later_commands: 1.., .. }), "{new:?}");
 
     // The flag does not lower a level that the cluster has reached.
     let again = dkv.serve("a", &format!("{flags} {HELD}"), &[]);
