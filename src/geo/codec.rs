@@ -4,6 +4,7 @@
 
 use alloc::vec::Vec;
 
+use super::epoch::Epoch;
 use super::message::{Batch, Change, Command, Conflict, Cursor, Pull, Refusal, Reply};
 use super::stamp::{Frontier, Gap, Stamp, Version};
 use super::state::{Link, Peer, Phase, Space, State};
@@ -52,11 +53,61 @@ wire_fields! {
     Conflict<>, 37, { key, winner, loser, is_overwritten };
     Peer<>, 16, { name, id, urls };
     Link<>, 73, { peer, cursor, acknowledged, merged, conflicts, overwritten, state_merges };
-    Space<>, 82, {
-        prefix, phase, first_origin, origin, clock, frontier, term, gaps, is_rolled_back, sequence, swept, collected,
-        tombstones, links
+    Epoch<>, 16, { origin, end };
+}
+
+/// As `wire_fields`, for the fields of a space that every feature level stores.
+macro_rules! space_fields {
+    ($($field:ident),*) => {
+        impl Wire for Space {
+            const MIN_BYTES: usize = 82;
+
+            fn encode(&self, out: &mut Vec<u8>) {
+                $(self.$field.encode(out);)*
+            }
+
+            fn decode(reader: &mut Reader<'_>) -> Result<Space, DecodeError> {
+                Ok(Space { $($field: Wire::decode(reader)?,)* epochs: Vec::new(), awaits_epoch: false })
+            }
+        }
     };
-    State<>, 24, { id, origins, peers, spaces };
+}
+
+space_fields! {
+    prefix, phase, first_origin, origin, clock, frontier, term, gaps, is_rolled_back, sequence, swept, collected,
+    tombstones, links
+}
+
+/// The epochs of all spaces follow at the end. They are left out while there are none, as below feature level 4.
+impl Wire for State {
+    const MIN_BYTES: usize = 24;
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        self.id.encode(out);
+        self.origins.encode(out);
+        self.peers.encode(out);
+        self.spaces.encode(out);
+        if self.spaces.iter().any(|space| !space.epochs.is_empty()) {
+            for space in &self.spaces {
+                space.epochs.encode(out);
+            }
+        }
+    }
+
+    fn decode(reader: &mut Reader<'_>) -> Result<State, DecodeError> {
+        let mut state = State {
+            id: Wire::decode(reader)?,
+            origins: Wire::decode(reader)?,
+            peers: Wire::decode(reader)?,
+            spaces: Wire::decode(reader)?,
+        };
+        if reader.remaining() > 0 {
+            for space in &mut state.spaces {
+                space.epochs = Wire::decode(reader)?;
+            }
+        }
+        Ok(state)
+    }
 }
 
 wire_variants! {

@@ -4,14 +4,16 @@
 
 use alloc::vec::Vec;
 
+use super::epoch::{NO_TERM, has_epochs, mix};
 use super::merge::merge;
 use super::message::{Command, Refusal, Reply};
 use super::rows::{NO_SENDER, Stamped, Update};
 use super::rules::Rules;
 use super::stamp::Stamp;
-use super::state::State;
+use super::state::{Space, State};
 use super::tidy::tidy;
-use crate::kv::EngineError;
+use crate::codec::{Crc32c, to_bytes};
+use crate::kv::{EngineError, Key, Record};
 use crate::machine::{Effects, Halt, Level, Meta, TableEngine, Tables, commit_rows};
 use crate::raft::Term;
 
@@ -67,6 +69,9 @@ fn execute<R: Rules>(view: &impl Tables, command: &Command) -> Result<(Reply, Ef
         Command::Write { .. } => unreachable!("the state machine unwraps a write"),
         Command::Identify(random) => {
             state.identify::<R>(*random);
+            if has_epochs(view)? && R::identify_skips_origins() {
+                state.skip_origins(*random);
+            }
             reply = Reply::Id(state.id);
         }
         // The origins of new prefixes derive from the id, so `Identify` must come first.
@@ -80,6 +85,9 @@ fn execute<R: Rules>(view: &impl Tables, command: &Command) -> Result<(Reply, Ef
         Command::Tidy(random) => {
             // A restored cluster gets its new id with its first `Tidy`.
             state.identify::<R>(*random);
+            for space in state.spaces.iter_mut().filter(|space| space.awaits_epoch) {
+                space.begin_epoch::<R>(view.position().applied.term, *random, view.sizes().gaps_max);
+            }
             effects.rows = tidy::<R>(view, &mut state)?;
             if state.is_tidy_due::<R>() {
                 reply = Reply::More;
@@ -114,8 +122,8 @@ pub(crate) fn stamp_changes<R: Rules>(
         let mut issued = None;
         for &(key, record) in &changed {
             if space.stamps(key) {
-                let stamp =
-                    *issued.get_or_insert_with(|| space.next_stamp(clock, term, view.sizes().gaps_max));
+                let stamp = *issued
+                    .get_or_insert_with(|| issue::<R>(space, &changed, term, clock, view.sizes().gaps_max));
                 let update =
                     Update { key: key.clone(), stamp, is_deleted: record.is_none(), sender: NO_SENDER };
                 space.record(update, Stamped::get(view, key)?, &mut rows);
@@ -129,6 +137,36 @@ pub(crate) fn stamp_changes<R: Rules>(
         effects.rows.extend(rows.into_iter().chain([state.to_change()]));
     }
     Ok(highest)
+}
+
+/// Issues the stamp for the `changed` keys of a local write. The first write of a term may precede the leader's `Tidy`,
+/// and then begins the epoch.
+fn issue<R: Rules>(
+    space: &mut Space,
+    changed: &[(&Key, Option<&Record>)],
+    term: Term,
+    clock: u64,
+    terms_max: usize,
+) -> Stamp {
+    if !space.awaits_epoch {
+        return space.next_stamp(clock, term, terms_max);
+    }
+
+    // A write has no random number. Its content and its time in microseconds stand in for one.
+    let mut content = Crc32c::new();
+    for (key, record) in changed {
+        content = content.update(&to_bytes(*key));
+        content = content.update(&to_bytes(&record.map(|record| record.value.clone())));
+    }
+    space.begin_epoch::<R>(term, mix(&[clock, content.finish().into()]), terms_max);
+    let stamp = space.next_stamp(clock, term, terms_max);
+
+    // The end of a lease has no time, so two clusters that start from one copy may both get this origin.
+    // Their later changes differ, and need another.
+    if clock == 0 && R::epoch_needs_clock() {
+        space.term = NO_TERM;
+    }
+    stamp
 }
 
 /// Prepares a store for a restored or recovered cluster: it loses its id and its links, and keeps its stamps.

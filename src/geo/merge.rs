@@ -50,8 +50,9 @@ pub(super) fn merge<R: Rules>(
     check::<R>(state, batch)?;
     let space = state.space_mut(&batch.pull.prefix)?;
 
-    // A cluster that runs on an old copy has a frontier that covers writes which it lacks. A merge would take those for
-    // deleted, whichever side has lost them. The refusal is not an `Err`, because the flag must be stored.
+    // A cluster that keeps its origin on an old copy has a frontier that covers writes which it lacks. A merge would
+    // take those for deleted, whichever side has lost them. The refusal is not an `Err`, because the flag must be
+    // stored.
     space.is_rolled_back |= space.has_lost_writes(&batch.frontier);
     let is_source_rolled_back = batch.gaps.iter().any(|gap| gap.contradicts(&space.frontier));
     if space.is_rolled_back || is_source_rolled_back {

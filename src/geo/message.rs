@@ -105,7 +105,8 @@ pub enum Command {
         /// The encoded [command](crate::machine::Command).
         command: Bytes,
     },
-    /// Derives the cluster's id from this random number, unless it has one.
+    /// Derives the cluster's id from this random number, unless it has one. From feature level 4 on, the origins of
+    /// later prefixes derive from it too, so it precedes every `Link`.
     Identify(u64),
     /// Starts to pull prefixes from a cluster. It replaces the id and the URLs of the link with the same name.
     Link {
@@ -125,7 +126,7 @@ pub enum Command {
     Forget(Key),
     /// Merges a batch, if it starts at the stored cursor.
     Merge(Batch),
-    /// Does a bounded amount of deferred work. The number is random, as for `Identify`.
+    /// Does a bounded amount of deferred work, and chooses the origins of a new term. The number is random, as for `Identify`.
     Tidy(u64),
 }
 

@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `stamp` | stamps, frontiers, and which of two versions wins |
 //! | `state`, `rows` | the links and prefixes; the tables of stamps and the feed |
+//! | `epoch` | a new origin for each Raft term, so that a cluster may start from an old copy |
 //! | `message`, `codec` | commands, replies, batches and their encodings |
 //! | `evaluate` | evaluates commands, and stamps local writes |
 //! | `source`, `merge` | reads a batch, and merges one |
@@ -28,8 +29,8 @@
 //! * The leader proposes [`Command::Merge`] for each batch that [has news](State::has_news) and
 //!   [is not too far ahead](Batch::is_too_far_ahead).
 //!   If its own pull then differs from the batch's next, it pulls anew.
-//! * From time to time the leader proposes [`Command::Tidy`] if that [is due](State::is_tidy_due), and at once after a
-//!   link or a [`Reply::More`]. It also proposes what `revisit` finds.
+//! * From time to time the leader proposes [`Command::Tidy`] if that [is due](State::is_tidy_due), and at once after
+//!   its election, a link or a [`Reply::More`]. It also proposes what `revisit` finds.
 //!
 //! # Guarantees
 //!
@@ -37,6 +38,8 @@
 //!   highest stamp.
 //! * A write outranks every write that its cluster has merged, whatever the clocks show.
 //! * A value that a cluster has overwritten or deleted never returns there, not even from a backup with stamps.
+//! * A merge removes only a value that some write has replaced. From feature level 4 on, that holds even if clusters
+//!   start from old copies of their data.
 //! * A lost, repeated or late batch has no effect on the cursor or the keys.
 //!
 //! Left out: a tombstone waits only for the clusters that are linked. A cluster that is linked after its collection may
@@ -44,6 +47,7 @@
 
 mod codec;
 mod compat;
+mod epoch;
 mod evaluate;
 mod merge;
 mod message;

@@ -71,6 +71,26 @@ pub trait Rules: Clone + Copy + Debug + Default + Eq + Ord + Hash {
     fn restore_changes_origin() -> bool {
         true
     }
+
+    /// Whether a prefix takes a new origin in each Raft term. The cluster may have started from an old copy.
+    fn changes_origin_in_each_term() -> bool {
+        true
+    }
+
+    /// Whether a cursor beyond the end of its epoch gets a merge of whole states.
+    fn checks_end_of_epoch() -> bool {
+        true
+    }
+
+    /// Whether an origin that a write without a clock has chosen serves only for that write.
+    fn epoch_needs_clock() -> bool {
+        true
+    }
+
+    /// Whether `Identify` makes the origins of later prefixes depend on its random number.
+    fn identify_skips_origins() -> bool {
+        true
+    }
 }
 
 /// The rules that ship.

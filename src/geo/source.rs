@@ -75,10 +75,10 @@ fn first_cursor<R: Rules>(space: &Space, cursor: &Cursor) -> Result<Cursor, Refu
         return Err(Refusal::RolledBack);
     }
 
-    // The link is new, or its cursor belongs to another feed, or it has missed a tombstone that is collected. The
-    // target needs all keys, and afterwards the feed from its present end.
+    // The link is new, or its cursor belongs to another feed or to a lost part of this one, or it has missed a
+    // tombstone that is collected. The target needs all keys, and afterwards the feed from its present end.
     let head = space.sequence;
-    if cursor.origin != space.origin || cursor.sequence < space.collected {
+    if !space.continues::<R>(cursor) || cursor.sequence < space.collected {
         return Ok(Cursor {
             origin: space.origin,
             sequence: head,
@@ -91,7 +91,7 @@ fn first_cursor<R: Rules>(space: &Space, cursor: &Cursor) -> Result<Cursor, Refu
     if head < R::least_head(cursor) {
         return Err(Refusal::Behind);
     }
-    Ok(Cursor { head, ..cursor.clone() })
+    Ok(Cursor { origin: space.origin, head, ..cursor.clone() })
 }
 
 /// Adds a change to `size_bytes`, and returns whether it fits into the batch.

@@ -21,7 +21,7 @@ pub const CLOCK_AHEAD_MAX: Duration = Duration::from_secs(5);
 pub struct Stamp {
     /// The hybrid logical clock, in microseconds since 1970.
     pub time: u64,
-    /// The writer: one prefix of one cluster, until that cluster is restored. It breaks ties.
+    /// The writer: one prefix of one cluster, in one Raft term from feature level 4 on. It breaks ties.
     pub origin: u64,
 }
 
@@ -47,7 +47,7 @@ impl Frontier {
 
     /// The time of the latest covered write of an origin, or 0 if it has none.
     pub(super) fn time_of(&self, origin: u64) -> u64 {
-        self.stamps.iter().find(|own| own.origin == origin).map_or(0, |own| own.time)
+        self.stamps.binary_search_by_key(&origin, |own| own.origin).map_or(0, |at| self.stamps[at].time)
     }
 
     pub(super) fn covers_all(&self, other: &Frontier) -> bool {

@@ -5,6 +5,7 @@
 //! * A *stamp* identifies and orders the writes of one key. Its *origin* names the writer.
 //! * A *frontier* is a version vector: the latest write of each writer that a cluster has seen.
 //! * The *feed* lists a cluster's changed keys in order, for linked clusters to pull.
+//! * An *epoch* is the time under one origin. From feature level 4 on, each Raft term has its own.
 //!
 //! `R` holds the rules that a checker replaces to inject a bug.
 
@@ -12,6 +13,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use super::epoch::{Epoch, NO_TERM, mix};
 use super::message::{Batch, Cursor, Pull, Refusal};
 use super::rules::Rules;
 use super::stamp::{Frontier, Gap, Stamp};
@@ -40,7 +42,7 @@ pub struct State {
     /// A random id, or 0 if the cluster has not needed one since it was created or restored. Raft's cluster id would
     /// not do, because clusters with equal names and tokens share it.
     pub id: u64,
-    /// How many origins were derived from the id.
+    /// The distance of the latest derived origin from the id.
     pub(super) origins: u64,
     /// The linked clusters.
     pub peers: Vec<Peer>,
@@ -84,10 +86,14 @@ pub struct Space {
     pub clock: u64,
     /// The writes that this cluster has seen.
     pub frontier: Frontier,
-    /// The Raft term of the last local write.
+    /// The Raft term in which the epoch began. Below feature level 4, that of the last local write.
     pub(super) term: Term,
-    /// The latest gaps between local writes.
+    /// The latest gaps between local writes, from below feature level 4.
     pub(super) gaps: Vec<Gap>,
+    /// The latest epochs that have ended, the newest first.
+    pub(super) epochs: Vec<Epoch>,
+    /// Whether the prefix needs a new origin before its next change. It follows from the view, and is not stored.
+    pub(crate) awaits_epoch: bool,
     /// Whether a linked cluster has seen local writes that this cluster has lost. Batches are then refused for good.
     pub is_rolled_back: bool,
     /// The last change of the feed.
@@ -145,6 +151,8 @@ impl Space {
             frontier: Frontier { stamps: alloc::vec![Stamp { time: EXISTING_TIME, origin }] },
             term,
             gaps: Vec::new(),
+            epochs: Vec::new(),
+            awaits_epoch: false,
             is_rolled_back: false,
             sequence: 0,
             swept: 0,
@@ -161,12 +169,14 @@ impl Space {
 
     /// Issues the stamp of a local write whose proposer's clock showed `clock`.
     pub(super) fn next_stamp(&mut self, clock: u64, term: Term, gaps_max: usize) -> Stamp {
+        debug_assert!(!self.awaits_epoch, "a new term writes under a new origin");
+
         // The stamp outranks all that this cluster has written or merged, even if the proposer's clock is behind.
         self.clock = clock.max(self.clock.saturating_add(1));
         let stamp = Stamp { time: self.clock, origin: self.origin };
 
-        // A cluster that starts from an old copy writes in a new term. So each change of the term leaves a gap, in
-        // which another cluster's frontier would show the lost writes.
+        // A cluster that starts from an old copy writes in a new term. Below feature level 4 it keeps its origin. So
+        // each change of the term leaves a gap, in which another cluster's frontier would show the lost writes.
         if self.term != term {
             self.term = term;
             self.gaps.insert(0, Gap { after: self.frontier.time_of(self.origin), before: stamp });
@@ -202,6 +212,7 @@ impl Space {
     pub(super) fn is_tidy_due<R: Rules>(&self) -> bool {
         match self.phase {
             Phase::Stamping(_) | Phase::Forgetting => true,
+            Phase::Active if self.awaits_epoch => true,
             // A part of the feed is acknowledged and not searched yet, and may have tombstones.
             Phase::Active => self.tombstones > 0 && self.swept < self.collectable::<R>(),
         }
@@ -212,8 +223,10 @@ impl State {
     /// Reads the state of a view.
     pub fn of(view: &impl Tables) -> Result<State, EngineError> {
         let Some(row) = view.row(Table::Meta, KEY)? else { return Ok(State::default()) };
-        from_bytes(&row.bytes)
-            .map_err(|error| EngineError { reason: format!("the links are malformed: {error}") })
+        let mut state: State = from_bytes(&row.bytes)
+            .map_err(|error| EngineError { reason: format!("the links are malformed: {error}") })?;
+        state.mark_ended_epochs(view)?;
+        Ok(state)
     }
 
     /// Whether a view has a replicated prefix. This decodes nothing.
@@ -242,6 +255,10 @@ impl State {
     pub fn pull(&self, source: u64, prefix: &[u8]) -> Option<Pull> {
         // A merge compares stamps, so it must wait until the existing keys have theirs.
         let space = self.space(prefix).filter(|space| space.phase == Phase::Active)?;
+        // A merge takes places in the feed, and those of the old epoch may have been used.
+        if space.awaits_epoch {
+            return None;
+        }
         let cursor = space.link(source)?.cursor.clone();
         Some(Pull {
             source,
@@ -309,12 +326,22 @@ impl State {
                 self.spaces[at].origin = self.next_origin();
             }
         }
+        // Each restore of one backup may get this id, so the origins above must not last for the term.
+        for space in self.spaces.iter_mut().filter(|space| space.awaits_epoch) {
+            space.term = NO_TERM;
+        }
+    }
+
+    /// Makes the origins of later prefixes depend on a random number. A cluster that runs on an old copy would otherwise
+    /// derive those that it has used since the copy.
+    pub(super) fn skip_origins(&mut self, random: u64) {
+        self.origins = mix(&[self.origins, random]);
     }
 
     /// Derives an origin from the id. It is never 0, which stands for no origin in a cursor and in the feed.
     fn next_origin(&mut self) -> u64 {
         assert_ne!(self.id, 0, "a cluster has an id before it derives origins");
-        self.origins += 1;
+        self.origins = self.origins.wrapping_add(1);
         self.id.wrapping_add(self.origins).max(1)
     }
 

@@ -39,7 +39,8 @@ pub struct Sizes {
     pub batch_bytes: usize,
     /// A merge ends once it has replaced this many bytes of values. A member on disk holds them in memory. At least 1.
     pub replaced_bytes_per_merge: usize,
-    /// For how many terms a linked cluster can still find out that it has lost writes. At least 1.
+    /// How many terms a linked cluster remembers. From level 4 on, an older cursor gets a merge of whole states. Below,
+    /// the cluster no longer finds out that it has lost writes of an older term. At least 1.
     pub gaps_max: usize,
     /// How many conflicts the reply to a merge lists. The link counts all. At least 0.
     pub listed_conflicts_max: usize,

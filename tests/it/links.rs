@@ -1,6 +1,7 @@
 //! Links between clusters of real processes, and the reports on links and regions.
 
 mod fakes;
+mod old_copies;
 
 use std::fmt::Debug;
 use std::sync::Arc;

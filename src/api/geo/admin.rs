@@ -204,6 +204,8 @@ impl GeoService {
             }
         }
         let keys = prefixes.iter().map(|prefix| prefix.as_bytes().into()).collect();
+        // The origins of new prefixes derive from this number, so they differ even if the cluster runs on an old copy.
+        self.change_links(&Command::Identify(random())).await?;
         self.change_links(&Command::Link { peer: Peer::new(name, other.id, urls), prefixes: keys }).await?;
         Ok(GeoChangeResponse { prefixes, notes })
     }

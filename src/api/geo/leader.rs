@@ -49,7 +49,8 @@ async fn supervise(client: &Client, access: LinkAccess) {
                 .run()])
             });
         }
-        let is_urgent = state.spaces.iter().any(|space| space.phase != Phase::Active);
+        // No link of such a prefix runs before the `Tidy`.
+        let is_urgent = state.spaces.iter().any(|space| space.phase != Phase::Active || space.awaits_epoch);
         if state.is_tidy_due::<Shipped>() && (is_urgent || Instant::now() >= next_collection) {
             if let Ok(Reply::More) = client.submit_in_order(&Command::Tidy(random())).await {
                 continue;
