@@ -37,8 +37,12 @@ pub type Writes = BTreeSet<Change>;
 /// The entry that raises a new cluster to the level that links need.
 #[must_use]
 pub fn raise() -> Bytes {
+    raise_to(Level::HISTORY)
+}
+
+fn raise_to(level: Level) -> Bytes {
     let digest = members_digest(&Members::default());
-    to_bytes(&machine::Command::Raise { level: Level::HISTORY, digest }).into()
+    to_bytes(&machine::Command::Raise { level, digest }).into()
 }
 
 /// A put, or a delete if there is no value.
@@ -121,10 +125,16 @@ impl Region {
     /// A cluster at feature level 2 with these sizes.
     #[must_use]
     pub fn raised_with_sizes(sizes: Sizes) -> Region {
+        Region::at_level(Level::HISTORY, sizes)
+    }
+
+    /// A cluster at this feature level with these sizes.
+    #[must_use]
+    pub fn at_level(level: Level, sizes: Sizes) -> Region {
         let mut region = Region::with_sizes(sizes);
         region
             .machine
-            .apply(&Entry { id: region.next_id(), payload: Payload::Command(raise()) })
+            .apply(&Entry { id: region.next_id(), payload: Payload::Command(raise_to(level)) })
             .expect(IN_MEMORY);
         region
     }
@@ -133,6 +143,12 @@ impl Region {
     #[must_use]
     pub fn machine(&self) -> &StateMachine {
         &self.machine
+    }
+
+    /// Whether the cluster has the feature level from which it may start from an old copy.
+    #[must_use]
+    pub fn has_epochs(&self) -> bool {
+        machine::Meta::of(self.machine.engine()).expect(IN_MEMORY).level >= Level::EPOCHS
     }
 
     /// The cluster's links and replicated prefixes.

@@ -119,4 +119,5 @@ situations! {
     LinkCut "cuts_of_links" "One direction of a link between clusters was cut."
     ClockJump "clock_jumps" "The clock of a linked cluster jumped."
     Unlink "unlinks" "An operator ended a link."
+    OldCopy "old_copies" "A linked cluster started from an old copy of its directories."
 }

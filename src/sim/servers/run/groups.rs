@@ -12,6 +12,8 @@ use crate::state_machine;
 /// The groups by their numbers. Each has its own clocks.
 pub(super) struct Groups<E, H, M: state_machine::Rules> {
     pub(super) all: BTreeMap<u16, Group<E, H, M>>,
+    /// The old copies that an operator has made of linked clusters.
+    pub(super) copies: BTreeMap<u16, Group<E, H, M>>,
     pub(super) plan: Plan,
     pub(super) journal: Journal,
     /// An empty engine.
@@ -20,7 +22,7 @@ pub(super) struct Groups<E, H, M: state_machine::Rules> {
 
 impl<E: Flushable, H: Rules, M: state_machine::Rules> Groups<E, H, M> {
     pub(super) fn new(plan: Plan, engine: E) -> Self {
-        Groups { all: BTreeMap::new(), plan, journal: Journal::default(), engine }
+        Groups { all: BTreeMap::new(), copies: BTreeMap::new(), plan, journal: Journal::default(), engine }
     }
 
     /// The group with this number. It starts if it does not run yet.

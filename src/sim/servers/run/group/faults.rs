@@ -168,10 +168,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
             Event::Lag => self.leave_behind(id, leader, &members),
 
             Event::Crash => self.crash(id),
-            Event::CrashAll => {
-                self.count(Situation::GroupCrashed);
-                members.into_iter().for_each(|id| self.crash(id));
-            }
+            Event::CrashAll => self.crash_all(),
             Event::Stall => self.toggle_stall(id),
             Event::Pause => self.pause(id),
 
@@ -296,6 +293,13 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
     pub(super) fn crash(&mut self, id: NodeId) {
         let keep = *self.random.pick(&[0, 0, 1, usize::MAX]);
         self.perform(Action::Crash(id, keep));
+    }
+
+    pub(in crate::sim::servers::run) fn crash_all(&mut self) {
+        self.count(Situation::GroupCrashed);
+        for id in self.cluster.members().collect::<Vec<_>>() {
+            self.crash(id);
+        }
     }
 
     /// Cuts a follower off while the leader writes and defragments. The follower then needs a snapshot or a copy, and

@@ -34,6 +34,7 @@ impl Hasher for Checksum {
 }
 
 /// One check under way.
+#[derive(Clone)]
 pub(super) struct Comparison {
     id: NodeId,
     check: Check,

@@ -43,7 +43,7 @@ pub(super) const RATES: [(Event, u64); 6] = [
     (Event::Observe, 10),
 ];
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Locks {
     clients: [Client; CLIENTS],
     /// The deletes of calls that have ended. Each is repeated until it is applied.
@@ -52,7 +52,7 @@ pub(super) struct Locks {
 }
 
 /// The delete of a key whose call has ended.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Withdrawal {
     home: Home,
     command: Command,
@@ -61,7 +61,7 @@ struct Withdrawal {
 }
 
 /// The client that follows the holder of the lock.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Observing {
     home: Home,
     observer: Observer,
@@ -71,14 +71,14 @@ struct Observing {
     reported: Revision,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Client {
     /// The ticket that has granted its lease. A client keeps it after a cancelled call.
     lease: Option<Ticket>,
     call: Option<(Home, Phase)>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 enum Phase {
     Granting(Ticket),
     Joining(Ticket),

@@ -47,7 +47,7 @@ const OPEN_REQUESTS_MAX: usize = 12;
 const CLIENT_HEARTBEATS_MAX: u64 = 600;
 
 /// How often each kind of event happens in one round, per thousand turns.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Rates {
     faults: Vec<(faults::Event, u64)>,
     features: Vec<(features::Event, u64)>,
@@ -77,6 +77,7 @@ fn draw_event<T: Copy>(random: &mut Random, rates: &[(T, u64)]) -> Option<T> {
     None
 }
 
+#[derive(Clone)]
 pub(super) struct Group<E, H, M: state_machine::Rules> {
     pub(super) cluster: Cluster<E, H, M>,
     number: u16,

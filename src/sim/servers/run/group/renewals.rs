@@ -26,6 +26,7 @@ const WAITING_MAX: usize = 6;
 /// The keep-alives of one stream: each lease, with its time to live if it existed when they were sent.
 type KeepAlives = Vec<(LeaseId, Option<u64>)>;
 
+#[derive(Clone)]
 pub(super) struct Renewals {
     home: Home,
     leases_max: usize,
@@ -36,6 +37,7 @@ pub(super) struct Renewals {
 }
 
 /// The renewal under way.
+#[derive(Clone)]
 struct OpenRenewal {
     renewal: Renewal<KeepAlives>,
     began: Duration,

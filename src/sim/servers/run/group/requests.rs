@@ -18,6 +18,7 @@ use crate::state_machine::{self, Proposal, Response};
 const NOT_RUNNING: Failure = Failure::Refused(Refusal::NotLeader { hint: None });
 
 /// How a request ended.
+#[derive(Clone)]
 pub(in crate::sim::servers::run) enum Answer<E> {
     Applied(EntryId, Response),
     /// The member's view at the end of a read.

@@ -25,6 +25,7 @@ use crate::sim::servers::{Call, Engine, Property, Situation};
 use crate::state_machine::{self, StateMachine};
 
 /// A transaction at level 1 that waits for a read or a proposal.
+#[derive(Clone)]
 pub(super) struct Transaction<E> {
     home: Home,
     txn: Txn,

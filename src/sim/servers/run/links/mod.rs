@@ -2,11 +2,13 @@
 //!
 //! Each leader runs the shipped [`Puller`](crate::geo::puller::Puller) against any member of the other clusters, so
 //! both ends may be stale. Links are cut, batches arrive late and twice, and clocks jump. In every third run an
-//! operator also ends links and adds them again. A [`Region`] follows the committed log of each cluster, and checks
-//! every entry. After each recovery no cluster has changes left to send, and the clusters hold the same values.
+//! operator also ends links and adds them again, and starts whole clusters from old copies of their directories. A
+//! [`Region`] follows the committed log of each cluster, and checks every entry. After each recovery no cluster has
+//! changes left to send, and the clusters hold the same values.
 //!
 //! Not simulated: restores.
 
+mod old_copies;
 mod pulling;
 
 use alloc::collections::BTreeMap;
@@ -60,6 +62,10 @@ pub(super) struct Links {
     is_strict: bool,
     limits: RoundLimits,
     regions: [Region; REGIONS as usize],
+    /// The region that belongs to each group's old copy.
+    copies: BTreeMap<u16, Region>,
+    /// How often a cluster has started from a copy. Each time, the clocks move on by a microsecond.
+    old_starts: u64,
     /// How far each region's clock is ahead.
     skews_ms: [u64; REGIONS as usize],
     /// Where each region's search for tombstones goes on.
@@ -96,6 +102,8 @@ impl Links {
                 bytes: tiny(&mut random, limits.bytes, &[200]),
             },
             regions: core::array::from_fn(|_| Region::with_sizes(groups.plan.sizes())),
+            copies: BTreeMap::new(),
+            old_starts: 0,
             skews_ms: Default::default(),
             revisited: Default::default(),
             cuts: BTreeMap::new(),
@@ -258,6 +266,8 @@ impl Links {
                 return;
             }
             176..186 if at == 0 => return self.change_lone_prefix(groups, at, other),
+            186..194 if !self.is_strict => return self.copy(groups, at),
+            194..200 => return self.start_from_copy(groups, at),
             _ => return,
         };
         self.journal.count(fault, 1);
@@ -309,7 +319,7 @@ impl Links {
         self.now_ms += elapsed_ms;
         for (group, skew_ms) in groups.all.values_mut().zip(self.skews_ms) {
             // A coarse clock makes ties likely.
-            group.now_micros = (self.now_ms + skew_ms) / 200 * 200_000;
+            group.now_micros = (self.now_ms + skew_ms) / 200 * 200_000 + self.old_starts;
         }
         self.follow_logs::<E, H, M>(groups);
         for at in 0..REGIONS {

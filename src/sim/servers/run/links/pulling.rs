@@ -30,7 +30,7 @@ const IN_FLIGHT_MAX: usize = 3;
 /// A puller with its connection.
 pub(super) struct Pulling {
     from: u16,
-    to: u16,
+    pub(super) to: u16,
     home: Home,
     puller: Puller,
     wake_ms: u64,
@@ -203,7 +203,7 @@ impl Links {
         pulling.failures = 0;
     }
 
-    /// The sources are honest and never start from an old copy, so a puller has no reason to refuse one.
+    /// The sources are honest, and start only from old copies that have epochs. So a puller has no reason to refuse one.
     fn unless_refused<T>(&self, result: Result<T, Refusal>) -> Result<T, Failed> {
         result
             .map_err(|refusal| {
