@@ -14,6 +14,7 @@ use crate::kv::{EngineError, Refusal};
 use crate::machine::{KEY_UNIT_BYTES, Sizes};
 use crate::node::membership::MembershipError;
 use crate::node::metrics::integrity::{Corrupt, REMEDY};
+use crate::node::storage::engine::is_ended_read;
 use crate::replica::Failure;
 use crate::{machine, raft};
 
@@ -187,7 +188,11 @@ pub(crate) fn behind(latest: u64, least: u64) -> Status {
 
 impl From<EngineError> for Status {
     fn from(error: EngineError) -> Status {
-        Status::internal(error.to_string())
+        if is_ended_read(&error) {
+            Status::resource_exhausted(error.reason)
+        } else {
+            Status::internal(error.to_string())
+        }
     }
 }
 

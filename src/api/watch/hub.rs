@@ -266,6 +266,8 @@ impl Worker {
                 self.feed(fetched);
             }
             let view = self.member.client.view();
+            // A round does bounded work, and its failure would end all streams.
+            let protection = view.protect();
             let executed =
                 commands.drain(..).try_for_each(|(stream, command)| self.execute(stream, command, &view));
             // A store that cannot be read stops the server, which logs the reason. All streams end here.
@@ -276,6 +278,7 @@ impl Worker {
             };
             has_more = is_unfinished;
             revision = view.position().revision;
+            drop(protection);
             // An old view would keep replaced values alive, so it stays only if those are still to be sent.
             let view = self.unencoded.iter().any(|message| message.needs_view).then_some(view);
             if is_progress_due {

@@ -277,6 +277,7 @@ impl<D: Disk, F: DiskFile> Executor<SharedEngine> for Applier<D, F> {
             self.publish_roster.publish(applied.index, roster.clone());
         }
         self.publish_view.publish(applied.index, Arc::new(engine.view()));
+        engine.mark_published(&self.stores.reclaimer);
         self.count_batch(engine);
     }
 

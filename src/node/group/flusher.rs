@@ -19,7 +19,7 @@ use crate::checkpoint::FlushId;
 use crate::handoff::{Receiver, Responder, Sender};
 use crate::node::storage::disk::is_full;
 use crate::node::storage::engine::copy::Source;
-use crate::node::storage::engine::{Base, Flush, Store, Stores, Writer};
+use crate::node::storage::engine::{Base, Flush, Stores, Writer};
 
 /// How often an idle thread looks for failed reads, requested rewrites and stores to remove.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -62,8 +62,6 @@ struct Rewrites {
     served: Vec<Responder<bool>>,
     /// The requests whose rewrite is complete. They are answered once its old store is removed.
     done: Vec<Responder<bool>>,
-    /// Replaced stores, until their last view has ended.
-    retired: Vec<Arc<Store>>,
 }
 
 impl Flusher {
@@ -113,7 +111,7 @@ impl Flusher {
                 Ok(Job::Switch(next)) => {
                     // Views may still read the old store, so it is removed later.
                     let old = std::mem::replace(&mut writer, next);
-                    rewrites.retired.push(old.into_store());
+                    self.stores.reclaimer.retire(old.into_store());
                     writer.go_live();
                     self.source.follow(&writer, None);
                 }
@@ -149,7 +147,7 @@ impl Flusher {
         if is_due && let Some(old) = writer.rewrite()? {
             // That was the last step, and the writer has switched to the new store.
             rewrites.due_at = None;
-            rewrites.retired.push(old);
+            self.stores.reclaimer.retire(old);
             rewrites.done.append(&mut rewrites.served);
             self.stores.monitor.rewrites.add(1);
             self.source.follow(writer, None);
@@ -160,10 +158,7 @@ impl Flusher {
             return Ok(());
         }
 
-        // A store that only this list holds has no view left.
-        for store in rewrites.retired.extract_if(.., |store| Arc::strong_count(store) == 1) {
-            self.stores.remove(store)?;
-        }
+        self.stores.reclaimer.remove_unread()?;
         for request in rewrites.done.drain(..) {
             request.answer(true);
         }

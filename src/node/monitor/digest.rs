@@ -49,9 +49,8 @@ fn run(client: &Client, mut requests: Receiver<()>, mut latest: Publisher<Index,
             latest.publish(view.position().applied.index, None);
             continue;
         }
-        // An engine that fails stops the server by itself.
-        let Ok(hash) = backup::hash(&view) else { return };
-        latest.publish(view.position().applied.index, Some(hash));
+        // The member has logged why it ended this read, or it stops because its engine has failed.
+        latest.publish(view.position().applied.index, backup::hash(&view).ok());
         drop(view);
         thread::sleep(IDLE_MIN.max(begun.elapsed() * IDLE_FACTOR));
     }

@@ -10,6 +10,7 @@ mod processes;
 mod resources;
 mod running;
 mod servers;
+mod space;
 mod tombstones;
 mod values;
 

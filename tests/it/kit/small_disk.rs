@@ -1,5 +1,7 @@
 //! A file system that a test can fill.
 
+use std::fs::File;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -34,6 +36,16 @@ impl SmallDisk {
 
     pub(crate) fn join(&self, name: &str) -> PathBuf {
         self.0.join(name)
+    }
+
+    /// Fills the disk with a file, except for so many MiB. The next call replaces that file.
+    pub(crate) fn leave_free(&self, mib: u64) {
+        let mut ballast = File::create(self.join("ballast")).expect("the disk works");
+        let block = vec![1; 1 << 20];
+        while ballast.write_all(&block).is_ok() {}
+        let length_bytes = ballast.metadata().expect("the disk works").len();
+        let kept_bytes = length_bytes.checked_sub(mib << 20).expect("the disk has that much space");
+        ballast.set_len(kept_bytes).expect("the disk works");
     }
 }
 

@@ -10,6 +10,7 @@ use super::{Disk, DiskFile};
 pub(crate) struct AnyFile(Box<dyn DiskFile + Send>);
 
 /// A disk whose type is erased.
+#[derive(Clone)]
 pub(crate) struct AnyDisk(Arc<dyn Disk<File = AnyFile> + Send + Sync>);
 
 struct Boxing<D>(D);

@@ -110,10 +110,10 @@ impl Tree for BTree {
         self.commit(batch).map_err(|error| failure(&self.blocks, error))
     }
 
-    fn view(&self) -> io::Result<Box<dyn TreeView>> {
+    fn view(&self) -> io::Result<Arc<dyn TreeView>> {
         let transaction = self.database.begin_read().map_err(|error| failure(&self.blocks, error))?;
         let table = transaction.open_table(TABLE).map_err(|error| failure(&self.blocks, error))?;
-        Ok(Box::new(View { table, blocks: Arc::clone(&self.blocks) }))
+        Ok(Arc::new(View { table, blocks: Arc::clone(&self.blocks) }))
     }
 
     fn disk_bytes(&self) -> io::Result<u64> {
@@ -137,10 +137,10 @@ impl TreeView for View {
         value.map(|value| decode_row(key, value.value(), true)).transpose()
     }
 
-    fn scan(&self, from: Vec<u8>, until: Option<Vec<u8>>, has_bytes: bool) -> Rows<'_> {
+    fn scan(self: Arc<Self>, from: Vec<u8>, until: Option<Vec<u8>>, has_bytes: bool) -> Rows {
         let bounds =
             (Bound::Included(from.as_slice()), until.as_deref().map_or(Bound::Unbounded, Bound::Excluded));
-        match self.table.range(bounds) {
+        match self.table.range_owned(bounds) {
             Ok(rows) => Box::new(rows.map(move |row| {
                 let (key, value) = row.map_err(|error| failure(&self.blocks, error))?;
                 Ok((key.value().into(), decode_row(key.value(), value.value(), has_bytes)?))

@@ -14,9 +14,10 @@
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use super::base::Base;
 use super::head::{Head, Replicated};
 use super::layer::{SPACES, change_bytes, split};
-use super::store::{Base, Write, writes_before};
+use super::store::{Write, writes_before};
 use super::stored::StoredEngine;
 use super::writer::Writer as StoreWriter;
 use crate::checkpoint::copy::{Answer, Donor};

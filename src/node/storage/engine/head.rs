@@ -14,8 +14,9 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
+use super::base::Base;
 use super::layer::{prefix, split, stored_key};
-use super::store::{Base, Write};
+use super::store::Write;
 use crate::checkpoint::values::{Space, Values};
 use crate::codec::{DecodeError, Reader, Wire, Writer, kv};
 use crate::kv::{Key, Members, Position, Sessions};

@@ -1,7 +1,8 @@
 //! The LSM tree: one keyspace in fjall.
 //!
 //! The overlay is this tree's memtable, and the Raft log is its journal. So each batch is ingested as a sorted table in
-//! level 0, and fjall's own journal stays empty. fjall compacts in the background, and verifies every block that it reads.
+//! level 0, and fjall's own journal stays empty. fjall verifies every block that it reads. [`versions`](super::versions) has
+//! the tree's files, and [`compactor`](super::compactor) merges them.
 //!
 //! fjall keeps large rows in blob files, which its compactions do not rewrite. So the values, which follow the index in
 //! the same keyspace, are written once and atomically with it.
@@ -14,47 +15,38 @@ use std::ops::Bound;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
-use std::{fs, io, iter, thread};
+use std::{fs, io, iter};
 
-use fjall::compaction::Leveled;
 use fjall::config::{PartitioningPolicy, PinningPolicy};
-use fjall::{
-    AbstractTree, CompressionType, Database, Keyspace, KeyspaceCreateOptions, KvPair, KvSeparationOptions,
-    LsmError, PersistMode, Readable, Snapshot,
-};
+use fjall::{CompressionType, Database, KeyspaceCreateOptions, KvPair, KvSeparationOptions};
+use lsm_tree::{AbstractTree, AnyIngestion, Guard, SeqNo};
 use nix::sys::resource::{Resource, getrlimit};
 use sha2::{Digest, Sha256};
 use xxhash_rust::xxh3::xxh3_128;
 
+use super::compactor::{Compactor, Signal, usual_strategy};
 use super::layer::change_bytes;
 use super::options::Options;
 use super::store::{Role, Rows, Tree, TreeView, Write, decode_row, encode_row};
+use super::versions::{Settings, Versions, failure};
 use crate::codec::{Reader, Writer};
 use crate::kv::Key;
 use crate::machine::{IndexRow, Sizes};
-use crate::node::storage::disk::require_space;
+use crate::node::storage::disk::{require_space, sync_parent};
 
 const KEYSPACE: &str = "rows";
 
 /// fjall's journal. It stays empty, so fjall never replaces it.
 const JOURNAL: &str = "0.jnl";
 
+/// The file that fjall locks while a store is open.
+const LOCK: &str = "lock";
+
 /// Where fjall keeps its list of keyspaces, and the only keyspace.
 const KEYSPACE_DIRECTORIES: [&str; 2] = ["keyspaces/0", "keyspaces/1"];
 
 /// The longest key that is stored as it is.
 const PREFIX_BYTES: usize = 16 << 10;
-
-/// The size of the tables that a compaction writes.
-const TABLE_BYTES: u64 = 32 << 20;
-
-/// A write waits while level 0 has this many sorted runs, because a read may have to search each of them.
-const LEVEL_0_RUNS_MAX: usize = 20;
-const LEVEL_0_PAUSE: Duration = Duration::from_millis(20);
-
-/// The most that one compaction writes before it frees its input. fjall cannot go on after a compaction has failed.
-const COMPACTION_BYTES_MAX: u64 = 512 << 20;
 
 /// The settings of the keyspace. Indexes and Bloom filters are in small blocks in the cache, so memory does not grow with
 /// the data.
@@ -64,24 +56,7 @@ pub(crate) fn keyspace_options() -> KeyspaceCreateOptions {
         .filter_block_partitioning_policy(PartitioningPolicy::all(true))
         .index_block_pinning_policy(PinningPolicy::all(false))
         .filter_block_pinning_policy(PinningPolicy::all(false))
-        .compaction_strategy(Arc::new(Leveled::default().with_table_target_size(TABLE_BYTES)))
-}
-
-fn failure(error: fjall::Error) -> io::Error {
-    match error {
-        fjall::Error::Io(error) | fjall::Error::Storage(LsmError::Io(error)) => error,
-        fjall::Error::Locked => io::Error::new(io::ErrorKind::WouldBlock, "it is in use"),
-        fjall::Error::Poisoned => io::Error::other(
-            "a compaction failed, and fjall does not report why. Check the free disk space and the open-file limit, \
-             and restart the member. If it fails again, run `dkv doctor` on the data directory",
-        ),
-        fjall::Error::Storage(LsmError::ChecksumMismatch { .. }) => {
-            io::Error::new(io::ErrorKind::InvalidData, "a block is damaged: checksum mismatch")
-        }
-        error => {
-            io::Error::new(io::ErrorKind::InvalidData, format!("a file is damaged or missing: {error:?}"))
-        }
-    }
+        .compaction_strategy(Arc::new(usual_strategy()))
 }
 
 fn stored_key(key: &[u8]) -> Vec<u8> {
@@ -114,11 +89,50 @@ fn verify_manifest(keyspace: &Path) -> io::Result<()> {
     }
 }
 
+/// Has fjall create or recover a store, and returns the settings of its tree. fjall then closes it again.
+fn prepare(path: &Path, options: Options) -> io::Result<Settings> {
+    let cached_files = options.cached_files(getrlimit(Resource::RLIMIT_NOFILE)?.0) as usize;
+    // Without a thread, fjall starts no compaction.
+    let builder = Database::builder(path).max_cached_files(Some(cached_files)).worker_threads_unchecked(0);
+    let database = builder.cache_size(Options::CACHE_BYTES_MIN).open().map_err(failure)?;
+    // An existing keyspace keeps its settings. fjall does not verify the length of a compressed blob, and would
+    // return a wrong value after damage to it.
+    let separation = KvSeparationOptions::default()
+        .separation_threshold(Sizes::PRODUCTION.apart_bytes_min as u32)
+        .compression(CompressionType::None)
+        .age_cutoff(0.0);
+    let settings = || keyspace_options().with_kv_separation(Some(separation));
+    let keyspace = database.keyspace(KEYSPACE, settings).map_err(failure)?;
+    // fjall does not sync the names of the keyspaces.
+    sync_parent(keyspace.path())?;
+    Ok(Settings::of(&keyspace.tree, options.cache_bytes, cached_files))
+}
+
+/// Keeps other processes and other members of this process out of a store.
+struct Lock(fs::File);
+
+impl Lock {
+    fn take(store: &Path) -> io::Result<Lock> {
+        let file = fs::OpenOptions::new().read(true).write(true).open(store.join(LOCK))?;
+        file.try_lock()?;
+        Ok(Lock(file))
+    }
+}
+
+impl Drop for Lock {
+    /// Closing is not enough while a child process that is starting has the file open too.
+    fn drop(&mut self) {
+        drop(self.0.unlock());
+    }
+}
+
 pub(super) struct Lsm {
-    keyspace: Keyspace,
-    database: Database,
+    /// The fields are dropped in order, so the thread ends before the lock is released.
+    compactor: Compactor,
+    versions: Arc<Versions>,
     path: PathBuf,
     role: Arc<Role>,
+    _lock: Lock,
 }
 
 impl Lsm {
@@ -135,50 +149,16 @@ impl Lsm {
                 })?;
             }
         }
-        let cached_files = options.cached_files(getrlimit(Resource::RLIMIT_NOFILE)?.0) as usize;
-        let database = Database::builder(&path)
-            .cache_size(options.cache_bytes)
-            .max_cached_files(Some(cached_files))
-            .worker_threads(1)
-            .open()
-            .map_err(failure)?;
-        // An existing keyspace keeps its settings. fjall does not verify the length of a compressed blob, and would
-        // return a wrong value after damage to it.
-        let separation = KvSeparationOptions::default()
-            .separation_threshold(Sizes::PRODUCTION.apart_bytes_min as u32)
-            .compression(CompressionType::None);
-        let settings = || keyspace_options().with_kv_separation(Some(separation));
-        let keyspace = database.keyspace(KEYSPACE, settings).map_err(failure)?;
-        Ok(Lsm { keyspace, database, path, role })
+        let settings = prepare(&path, options)?;
+        let lock = Lock::take(&path)?;
+        let versions = Arc::new(Versions::open(settings)?);
+        let compactor = Compactor::start(Arc::clone(&versions), Arc::clone(&role))?;
+        Ok(Lsm { compactor, versions, path, role, _lock: lock })
     }
 
-    /// Fails unless the disk has free space for a batch of this size and for the compaction that it may start.
-    fn check_space(&self, batch_bytes: u64) -> io::Result<()> {
-        require_space(&self.path, 2 * batch_bytes + self.keyspace.disk_space().min(COMPACTION_BYTES_MAX))
-    }
-
-    /// Waits until compaction has caught up.
-    fn admit(&self) -> io::Result<()> {
-        loop {
-            // The journal is empty. This only asks whether a compaction has failed.
-            self.database.persist(PersistMode::Buffer).map_err(failure)?;
-            if self.keyspace.tree.l0_run_count() < LEVEL_0_RUNS_MAX {
-                return Ok(());
-            }
-            self.role.monitor.check_running()?;
-            if self.database.active_compactions() == 0 {
-                // Each ingestion starts one step of compaction.
-                self.check_space(0)?;
-                self.ingest(&[]).map_err(failure)?;
-            }
-            thread::sleep(LEVEL_0_PAUSE);
-        }
-    }
-
-    fn ingest(&self, batch: &[Write]) -> fjall::Result<()> {
+    fn fill(&self, ingestion: &mut AnyIngestion<'_>, batch: &[Write]) -> lsm_tree::Result<()> {
         let mut sorted: Vec<_> = batch.iter().map(|(key, row)| (stored_key(key), key, row)).collect();
         sorted.sort_by(|a, b| a.0.cmp(&b.0));
-        let mut ingestion = self.keyspace.start_ingestion()?;
         let mut value = Vec::new();
         for (stored, key, row) in sorted {
             self.role.monitor.pulse.beat();
@@ -193,43 +173,49 @@ impl Lsm {
             encode_row(row, &mut value);
             ingestion.write(stored, value.as_slice())?;
         }
-        ingestion.finish()
+        Ok(())
     }
 }
 
 impl Tree for Lsm {
     fn write(&self, batch: &[Write]) -> io::Result<()> {
-        let batch_bytes = batch.iter().map(|(key, row)| change_bytes(key, row.as_ref())).sum();
+        let batch_bytes: u64 = batch.iter().map(|(key, row)| change_bytes(key, row.as_ref())).sum();
         self.role.with_space(|| {
-            self.admit()?;
-            self.check_space(batch_bytes)?;
-            self.role.monitor.pulse.during(|| self.ingest(batch)).map_err(failure)
+            self.compactor.admit()?;
+            require_space(&self.path, 2 * batch_bytes)?;
+            let ingest = || self.versions.ingest(|ingestion| self.fill(ingestion, batch));
+            self.role.monitor.pulse.during(ingest)?;
+            self.compactor.signal.send();
+            Ok(())
         })
     }
 
-    fn view(&self) -> io::Result<Box<dyn TreeView>> {
-        Ok(Box::new(View { snapshot: self.database.snapshot(), keyspace: self.keyspace.clone() }))
+    fn view(&self) -> io::Result<Arc<dyn TreeView>> {
+        Ok(Arc::new(View {
+            seqno: self.versions.open_view(),
+            versions: Arc::clone(&self.versions),
+            compactor: self.compactor.signal.clone(),
+        }))
     }
 
     fn disk_bytes(&self) -> io::Result<u64> {
         Ok(directory_bytes(&self.path))
     }
 
-    /// fjall deletes the input of a compaction only during a later one.
     fn lasting_bytes(&self) -> io::Result<u64> {
-        Ok(self.keyspace.disk_space())
+        Ok(self.versions.tree.disk_space())
     }
 
     fn tombstones(&self) -> u64 {
-        self.keyspace.tree.tombstone_count()
+        self.versions.tree.tombstone_count()
     }
 
     fn compacts_values(&self) -> bool {
-        !self.keyspace.is_kv_separated()
+        self.versions.tree.tree_config().kv_separation_opts.is_none()
     }
 
     fn cache_reads(&self) -> [u64; 2] {
-        let metrics = self.keyspace.metrics();
+        let metrics = self.versions.tree.metrics();
         [metrics.block_load_cached_count() as u64, metrics.block_load_io_count() as u64]
     }
 }
@@ -265,13 +251,22 @@ impl Suffix {
 }
 
 struct View {
-    snapshot: Snapshot,
-    keyspace: Keyspace,
+    seqno: SeqNo,
+    versions: Arc<Versions>,
+    compactor: Signal,
+}
+
+impl Drop for View {
+    /// The compactor deletes the files, because this thread may be one that must not wait for the disk.
+    fn drop(&mut self) {
+        self.versions.close_view(self.seqno);
+        self.compactor.send();
+    }
 }
 
 impl TreeView for View {
     fn get(&self, key: &[u8]) -> io::Result<Option<IndexRow>> {
-        let value = self.snapshot.get(&self.keyspace, stored_key(key)).map_err(failure)?;
+        let value = self.versions.tree.get(stored_key(key), self.seqno).map_err(failure)?;
         let Some(value) = value else { return Ok(None) };
         let mut reader = Reader::new(&value);
         if key.len() > PREFIX_BYTES {
@@ -280,7 +275,7 @@ impl TreeView for View {
         decode_row(key, &value[reader.offset()..], true).map(Some)
     }
 
-    fn scan(&self, from: Vec<u8>, until: Option<Vec<u8>>, has_bytes: bool) -> Rows<'_> {
+    fn scan(self: Arc<Self>, from: Vec<u8>, until: Option<Vec<u8>>, has_bytes: bool) -> Rows {
         // A long bound is widened to all keys with its prefix.
         let first = Bound::Included(from[..from.len().min(PREFIX_BYTES)].to_vec());
         let end = match &until {
@@ -291,7 +286,7 @@ impl TreeView for View {
             None => Bound::Unbounded,
         };
         let mut pairs =
-            self.snapshot.range(&self.keyspace, (first, end)).map(|guard| guard.into_inner()).peekable();
+            self.versions.tree.range((first, end), self.seqno, None).map(Guard::into_inner).peekable();
         let is_inside = move |key: &[u8]| *from <= *key && until.as_deref().is_none_or(|until| key < until);
         // The long keys that come next, in descending order.
         let mut prefix = Vec::new();
@@ -311,7 +306,7 @@ impl TreeView for View {
                 };
                 if stored.len() > PREFIX_BYTES {
                     prefix = stored[..PREFIX_BYTES].to_vec();
-                    let is_alike = |pair: &fjall::Result<KvPair>| {
+                    let is_alike = |pair: &lsm_tree::Result<KvPair>| {
                         pair.as_ref().map_or(true, |(other, _)| other.starts_with(&prefix))
                     };
                     let mut stems = BTreeSet::new();

@@ -8,10 +8,11 @@ use std::io;
 use std::ops::Bound;
 use std::sync::Arc;
 
+use super::base::{Base, Protection};
 use super::head::{Head, Replicated, whole};
 use super::layer::{Layer, prefix, stored_key};
 use super::maps::Previous;
-use super::store::Base;
+use super::reclaimer::Reclaimer;
 use crate::apply::Flushable;
 use crate::checkpoint::values::{self, Space, Spaces, Values, found_value, value_key};
 use crate::checkpoint::{self, FlushId, Overlay};
@@ -29,6 +30,7 @@ type Layers = Overlay<Layer, Base>;
 /// The server's storage engine. Cloning is cheap and yields a view that later writes do not change.
 ///
 /// With an engine on disk, a read may block on I/O and may fail. A view keeps the space of replaced values in use.
+/// A member ends an old view that keeps too much of its disk, and each read of that view then fails with the reason.
 #[derive(Clone, Debug)]
 pub struct SharedEngine {
     layers: Layers,
@@ -84,6 +86,18 @@ impl SharedEngine {
 
     pub(crate) fn is_on_disk(&self) -> bool {
         self.layers.base().is_some()
+    }
+
+    /// Notes that new readers get a view of this engine. Those of an earlier base may be ended from now on.
+    pub(crate) fn mark_published(&self, reclaimer: &Reclaimer) {
+        if let Some(base) = self.layers.base() {
+            reclaimer.publish(base, self.size_bytes());
+        }
+    }
+
+    /// Keeps the member from ending this view, until the result is dropped.
+    pub(crate) fn protect(&self) -> Option<Protection> {
+        self.layers.base().map(Base::protect)
     }
 
     /// The number of live keys that the conversion has yet to visit.

@@ -3,13 +3,13 @@
 //! No store knows about keys, history or leases. Each has a single map, so no crash can leave two tables at different
 //! entries.
 
-use std::cell::{Cell, OnceCell};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
-use std::{fmt, io, thread};
+use std::sync::{Arc, OnceLock, Weak};
+use std::{io, thread};
 
-use super::layer::{change_bytes, split};
+use super::layer::split;
 use super::monitor::Monitor;
+use super::reclaimer::Reclaimer;
 use crate::checkpoint::values::Space;
 use crate::codec::{Reader, Writer};
 use crate::kv::{EngineError, Key};
@@ -17,7 +17,6 @@ use crate::machine::{IndexRow, Reference, Value};
 use crate::node::storage::corruption::system_remedy;
 use crate::node::storage::disk::is_full;
 use crate::node::storage::preallocator::FULL_DISK_PAUSE;
-use crate::node::storage::pulse::Pulse;
 use crate::raft::Bytes;
 
 /// The remedy for a damaged store.
@@ -28,7 +27,7 @@ pub(super) const REMEDY: &str = "Remove this member from the cluster and add a n
 pub(crate) type Write = (Vec<u8>, Option<IndexRow>);
 
 /// Rows in ascending order.
-pub(super) type Rows<'a> = Box<dyn Iterator<Item = io::Result<(Key, IndexRow)>> + Send + 'a>;
+pub(super) type Rows = Box<dyn Iterator<Item = io::Result<(Key, IndexRow)>> + Send>;
 
 /// What a library provides.
 pub(super) trait Tree: Send + Sync {
@@ -36,12 +35,12 @@ pub(super) trait Tree: Send + Sync {
     fn write(&self, batch: &[Write]) -> io::Result<()>;
 
     /// A view of everything that is written.
-    fn view(&self) -> io::Result<Box<dyn TreeView>>;
+    fn view(&self) -> io::Result<Arc<dyn TreeView>>;
 
     /// The space that its files take.
     fn disk_bytes(&self) -> io::Result<u64>;
 
-    /// The same without the files that further writes will free anyway.
+    /// The same without the files that only old views and running compactions need.
     fn lasting_bytes(&self) -> io::Result<u64> {
         self.disk_bytes()
     }
@@ -65,7 +64,7 @@ pub(super) trait TreeView: Send + Sync {
     fn get(&self, key: &[u8]) -> io::Result<Option<IndexRow>>;
 
     /// The rows from `from` on and before `until`. Without `has_bytes`, the rows may lack their bytes.
-    fn scan(&self, from: Vec<u8>, until: Option<Vec<u8>>, has_bytes: bool) -> Rows<'_>;
+    fn scan(self: Arc<Self>, from: Vec<u8>, until: Option<Vec<u8>>, has_bytes: bool) -> Rows;
 }
 
 /// Marks a record that has a reference in place of its value. No revision has this bit.
@@ -102,6 +101,7 @@ pub(super) fn decode_row(key: &[u8], value: &[u8], has_bytes: bool) -> io::Resul
 pub(super) struct Role {
     pub(super) name: String,
     pub(super) monitor: Arc<Monitor>,
+    pub(super) reclaimer: Weak<Reclaimer>,
     /// Whether the member runs on this store. Any other store is given up when the disk is full.
     pub(super) is_live: AtomicBool,
     /// Whether its writer is gone. The directory may then belong to another process.
@@ -120,6 +120,10 @@ impl Role {
         loop {
             match write() {
                 Err(error) if is_full(&error) && self.is_live() => {
+                    // The member itself may hold the space, and no other thread would free it.
+                    if self.reclaimer.upgrade().map_or(Ok(false), |reclaimer| reclaimer.make_room())? {
+                        continue;
+                    }
                     self.monitor.is_full.store(true, Ordering::Relaxed);
                     self.monitor.check_running()?;
                     thread::sleep(FULL_DISK_PAUSE);
@@ -127,6 +131,14 @@ impl Role {
                 outcome => return outcome,
             }
         }
+    }
+
+    /// Notes a read that failed, which stops the member if this is its store.
+    pub(super) fn unreadable(&self, error: io::Error) -> EngineError {
+        let remedy = system_remedy(&error.to_string()).unwrap_or(REMEDY);
+        let reason = format!("cannot read {}: {error}. {remedy}", self.name);
+        self.failure.get_or_init(|| reason.clone());
+        EngineError { reason }
     }
 }
 
@@ -151,129 +163,9 @@ impl Store {
         written
             .map_err(|error| io::Error::new(error.kind(), format!("cannot write {}: {error}", self.name())))
     }
-
-    pub(super) fn base(self: &Arc<Store>) -> io::Result<Base> {
-        Ok(Base(Arc::new((self.tree.view().map_err(|error| self.unreadable(error))?, Arc::clone(self)))))
-    }
-
-    fn unreadable(&self, error: io::Error) -> EngineError {
-        let remedy = system_remedy(&error.to_string()).unwrap_or(REMEDY);
-        let reason = format!("cannot read {}: {error}. {remedy}", self.name());
-        self.role.failure.get_or_init(|| reason.clone());
-        EngineError { reason }
-    }
-}
-
-thread_local! {
-    static MAY_READ: Cell<bool> = const { Cell::new(true) };
-    static PULSE: OnceCell<Arc<Pulse>> = const { OnceCell::new() };
-}
-
-/// Makes each row that this thread reads from a store count as progress. One entry may read very many.
-pub(crate) fn report_reads_on_this_thread(pulse: Arc<Pulse>) {
-    PULSE.with(|known| _ = known.set(pulse));
-}
-
-fn beat() {
-    PULSE.with(|pulse| _ = pulse.get().inspect(|pulse| pulse.beat()));
-}
-
-/// Makes a build with debug assertions panic if this thread reads a store.
-pub(crate) fn forbid_reads_on_this_thread() {
-    MAY_READ.set(false);
-}
-
-/// An immutable view of a store. It keeps the store open.
-#[derive(Clone)]
-pub struct Base(Arc<(Box<dyn TreeView>, Arc<Store>)>);
-
-impl Base {
-    fn view(&self) -> &dyn TreeView {
-        debug_assert!(
-            MAY_READ.get(),
-            "a thread that serves consensus, peers or clients must not read from disk"
-        );
-        &*self.0.0
-    }
-
-    pub(super) fn get(&self, key: &[u8]) -> Result<Option<IndexRow>, EngineError> {
-        beat();
-        self.view().get(key).map_err(|error| self.0.1.unreadable(error))
-    }
-
-    /// Reports damage that only the reader of a row can see.
-    pub(super) fn damaged(&self, error: EngineError) -> EngineError {
-        self.0.1.unreadable(io::Error::other(error.reason))
-    }
-
-    /// As [`TreeView::scan`].
-    pub(super) fn scan(
-        &self,
-        from: Vec<u8>,
-        until: Option<Vec<u8>>,
-        has_bytes: bool,
-    ) -> impl Iterator<Item = Result<(Key, IndexRow), EngineError>> + use<'_> {
-        self.view()
-            .scan(from, until, has_bytes)
-            .inspect(|_| beat())
-            .map(|row| row.map_err(|error| self.0.1.unreadable(error)))
-    }
-
-    /// The rows from `from` on, until they have `bytes_max` bytes. Also returns the key of the next row, if one is left.
-    pub(super) fn piece(
-        &self,
-        from: Vec<u8>,
-        until: Option<Vec<u8>>,
-        bytes_max: u64,
-    ) -> Result<(Vec<Write>, Option<Vec<u8>>), EngineError> {
-        let mut piece = Vec::new();
-        let mut size_bytes = 0;
-        for found in self.scan(from, until, true) {
-            let (key, row) = found?;
-            if size_bytes >= bytes_max {
-                return Ok((piece, Some(key.to_vec())));
-            }
-            size_bytes += change_bytes(&key, Some(&row));
-            piece.push((key.to_vec(), Some(row)));
-        }
-        Ok((piece, None))
-    }
-}
-
-impl fmt::Debug for Base {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.0.1.name())
-    }
 }
 
 /// The writes of a batch to the keys before `until`, or all of them.
 pub(super) fn writes_before<'a>(batch: &'a [Write], until: Option<&[u8]>) -> &'a [Write] {
     &batch[..batch.partition_point(|(key, _)| until.is_none_or(|until| key.as_slice() < until))]
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::kv::{Engine, KeyRange, Put, View};
-    use crate::node::storage::disk::simulated::SimulatedDisk;
-    use crate::node::storage::engine::{EngineKind, Options, StoredEngine};
-
-    #[test]
-    fn a_thread_that_reads_a_long_range_is_not_stuck() {
-        let mut engine =
-            StoredEngine::open(SimulatedDisk::new(), Options::new(EngineKind::Redb)).expect("the disk works");
-        for key in ["a", "b", "c"] {
-            engine
-                .commit_put(&Put::<Bytes>::new(key, ""), Vec::new(), engine.position())
-                .expect("the disk works");
-        }
-        engine.flush().expect("the disk works");
-        let pulse = Arc::<Pulse>::default();
-        let mut sample = None;
-        report_reads_on_this_thread(Arc::clone(&pulse));
-        pulse.during(|| {
-            let stuck: Vec<_> = engine.range(&KeyRange::all()).map(|_| pulse.is_stuck(&mut sample)).collect();
-            assert_eq!((stuck, pulse.is_stuck(&mut sample)), (vec![false; 3], true));
-        });
-    }
 }

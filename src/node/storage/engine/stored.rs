@@ -7,6 +7,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use super::base::Base;
 use super::head::{Head, Origin, Replicated};
 use super::options::{EngineKind, Options};
 use super::shared::SharedEngine;
@@ -123,7 +124,7 @@ impl StoredEngine {
         kind: EngineKind,
     ) -> io::Result<Option<(StoredEngine, Origin)>> {
         let store = stores.open(name, kind)?;
-        let Some((head, origin)) = Head::read(&store.base()?)? else { return Ok(None) };
+        let Some((head, origin)) = Head::read(&Base::of(&store)?)? else { return Ok(None) };
         let writer = Writer::new(stores, store, Some((head.clone(), origin)))?;
         let engine = SharedEngine::over(Some(writer.base()), head);
         Ok(Some((StoredEngine::new(stores, engine, Some(writer)), origin)))
@@ -234,7 +235,7 @@ impl StoredEngine {
     pub(crate) fn discard(self) -> io::Result<()> {
         let StoredEngine { engine, writer, stores, .. } = self;
         drop(engine);
-        writer.map_or(Ok(()), |writer| stores.remove(writer.into_store()))
+        writer.map_or(Ok(()), |writer| stores.reclaimer.remove(writer.into_store()))
     }
 }
 

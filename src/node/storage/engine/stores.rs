@@ -1,4 +1,4 @@
-//! The stores of one data directory: creates, opens and removes them.
+//! The stores of one data directory: creates and opens them.
 //!
 //! A store is named `store-NUMBER.redb` or `store-NUMBER.fjall`. Each new store gets a higher number.
 
@@ -11,6 +11,7 @@ use super::btree::BTree;
 use super::lsm::Lsm;
 use super::monitor::Monitor;
 use super::options::{EngineKind, Options};
+use super::reclaimer::Reclaimer;
 use super::store::{Role, Store, Tree};
 use crate::node::storage::disk::any::AnyDisk;
 use crate::node::storage::disk::{Disk, create_directory_for_owner};
@@ -20,6 +21,7 @@ pub(crate) struct Stores {
     pub(crate) disk: AnyDisk,
     pub(crate) options: Options,
     pub(crate) monitor: Arc<Monitor>,
+    pub(crate) reclaimer: Arc<Reclaimer>,
     /// The id of the member's log.
     pub(super) log: u64,
     /// Whether a tool inspects the directory. redb's file then stays as it is.
@@ -34,7 +36,8 @@ impl Stores {
         let last_number = AtomicU64::new(last_number.unwrap_or(0));
         let monitor = Arc::<Monitor>::default();
         monitor.cache_bytes.store(options.cache_bytes, Ordering::Relaxed);
-        Ok(Stores { disk, options, monitor, log, is_read_only: false, last_number })
+        let reclaimer = Arc::new(Reclaimer::new(disk.clone(), Arc::clone(&monitor)));
+        Ok(Stores { disk, options, monitor, reclaimer, log, is_read_only: false, last_number })
     }
 
     pub(super) fn read_only(self) -> Stores {
@@ -64,6 +67,7 @@ impl Stores {
         let role = Arc::new(Role {
             name: name.to_owned(),
             monitor,
+            reclaimer: Arc::downgrade(&self.reclaimer),
             is_live: false.into(),
             is_closed: false.into(),
             failure: OnceLock::new(),
@@ -85,14 +89,6 @@ impl Stores {
             )?)
         };
         Ok(Arc::new(Store { tree, role }))
-    }
-
-    /// Removes a store that no view uses.
-    pub(crate) fn remove(&self, store: Arc<Store>) -> io::Result<()> {
-        let name = store.name().to_owned();
-        store.role.is_closed.store(true, Ordering::Relaxed);
-        drop(store);
-        self.disk.remove(&name)
     }
 
     fn path_of(&self, name: &str) -> io::Result<std::path::PathBuf> {

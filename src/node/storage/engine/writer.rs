@@ -6,13 +6,15 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 
+use super::base::Base;
 use super::head::{Head, Origin};
 use super::layer::change_bytes;
+use super::reclaimer::{SLACK_BYTES, bloated_bytes};
 use super::shared::{Flush, SharedEngine};
-use super::store::{Base, Store, Write, writes_before};
+use super::store::{Store, Write, writes_before};
 use super::stores::Stores;
 use crate::apply::Flushable;
 use crate::checkpoint::FlushId;
@@ -20,8 +22,8 @@ use crate::machine::Counts;
 use crate::node::runtime::random;
 use crate::node::storage::disk::{Disk, require_space};
 
-/// A store is rewritten when its files exceed twice its content, plus this.
-const SLACK_BYTES: u64 = 32 << 20;
+/// A step of a rewrite leaves this much free for the log and the flushes, or the size of the content if that is less.
+const RESERVE_BYTES: u64 = 64 << 20;
 
 /// fjall drops tombstones only in compactions, which only writes start. So an idle store is rewritten when it has this
 /// many tombstones, and one for each `BYTES_PER_TOMBSTONE` of content. The latter bounds the cost of a delete.
@@ -37,8 +39,8 @@ pub(crate) struct Writer {
     origin: Origin,
     /// The head that the store has, unless the store is incomplete.
     pub(super) head: Option<Head>,
-    /// The new store of a rewrite, and the first key that it lacks.
-    rewrite: Option<(Arc<Store>, Vec<u8>)>,
+    /// The new store of a rewrite, and the first key that it lacks. The reclaimer owns the store.
+    rewrite: Option<(Weak<Store>, Vec<u8>)>,
     /// The most content that the store has had during that rewrite.
     rewritten_bytes: u64,
     /// What flushes have written to the part that is not yet copied, since the last step of that rewrite.
@@ -54,7 +56,7 @@ impl Writer {
     ) -> io::Result<Writer> {
         let (head, origin) = found.unzip();
         let origin = origin.unwrap_or(Origin { log: stores.log, was_live: false, packed_percent: 0 });
-        let base = store.base()?;
+        let base = Base::of(&store)?;
         let id = FlushId { lineage: random()?, number: 0 };
         Ok(Writer {
             stores: Arc::clone(stores),
@@ -82,6 +84,7 @@ impl Writer {
     pub(crate) fn go_live(&mut self) {
         self.origin.was_live = true;
         self.store.role.is_live.store(true, Ordering::Relaxed);
+        self.stores.reclaimer.set_live(&self.store);
     }
 
     /// Returns the error of the first read of this store that failed. The server stops for it. A replaced
@@ -106,7 +109,7 @@ impl Writer {
                 self.name()
             )));
         }
-        self.base = self.store.base()?;
+        self.base = Base::of(&self.store)?;
         self.id.number += 1;
         Ok(batch)
     }
@@ -118,15 +121,16 @@ impl Writer {
         Ok(())
     }
 
-    /// Updates the monitor's figures, and returns the disk space of the store.
+    /// Updates the monitor's figures, and ends the reads that keep too much space. Returns the disk space of the store.
     pub(crate) fn measure(&self) -> io::Result<u64> {
         let monitor = &self.stores.monitor;
         let disk_bytes = self.store.tree.disk_bytes()?;
-        monitor.disk_bytes.store(disk_bytes, Ordering::Relaxed);
+        monitor.disk_bytes.store(disk_bytes + self.stores.reclaimer.other_bytes()?, Ordering::Relaxed);
         monitor.packed_percent.store(self.origin.packed_percent, Ordering::Relaxed);
         for (figure, count) in monitor.cache_reads.iter().zip(self.store.tree.cache_reads()) {
             figure.store(count, Ordering::Relaxed);
         }
+        self.stores.reclaimer.review(disk_bytes)?;
         Ok(disk_bytes)
     }
 
@@ -134,7 +138,7 @@ impl Writer {
         self.head.as_ref().map_or(0, |head| head.usage.total_bytes())
     }
 
-    /// Whether the store is worth a rewrite. Some content takes much space even when it is packed.
+    /// Whether the store is worth a rewrite.
     pub(crate) fn is_bloated(&self, is_idle: bool) -> io::Result<bool> {
         if is_idle
             && self.store.tree.tombstones() >= TOMBSTONES_MIN.max(self.content_bytes() / BYTES_PER_TOMBSTONE)
@@ -144,10 +148,11 @@ impl Writer {
         if self.store.tree.compacts_values() && self.is_worth_renewing() {
             return Ok(true);
         }
+        // A rewrite would not free the files that a reader keeps.
+        let is_settled = is_idle && !self.stores.reclaimer.has_old_readers();
         let disk_bytes =
-            if is_idle { self.store.tree.disk_bytes() } else { self.store.tree.lasting_bytes() }?;
-        let percent = (self.origin.packed_percent * 3 / 2).max(200);
-        Ok(disk_bytes > (self.content_bytes() / 100).saturating_mul(percent).saturating_add(SLACK_BYTES))
+            if is_settled { self.store.tree.disk_bytes() } else { self.store.tree.lasting_bytes() }?;
+        Ok(disk_bytes > bloated_bytes(self.content_bytes(), self.origin.packed_percent))
     }
 
     /// Whether the store is converted and has values apart, and the disk can hold it twice more.
@@ -165,7 +170,7 @@ impl Writer {
     pub(crate) fn follow(&mut self, batch: &[Write]) -> io::Result<()> {
         let Some((new, rest)) = &self.rewrite else { return Ok(()) };
         let copied = writes_before(batch, Some(rest));
-        new.write(copied)?;
+        unfinished(new)?.write(copied)?;
         let uncopied = &batch[copied.len()..];
         self.added_bytes += uncopied.iter().map(|(key, row)| change_bytes(key, row.as_ref())).sum::<u64>();
         Ok(())
@@ -177,21 +182,28 @@ impl Writer {
         self.rewritten_bytes = self.content_bytes().max(earlier_bytes);
         let (new, from) = match &mut self.rewrite {
             Some(rewrite) => rewrite,
-            none => none.insert((self.stores.create()?, Vec::new())),
+            none => none.insert((self.stores.reclaimer.begin_rewrite(self.stores.create()?), Vec::new())),
         };
+        let new = unfinished(new)?;
         // A step copies more than the flushes before it have added. Otherwise steady writes would outrun the rewrite.
         let step_bytes = self.stores.options.flush_bytes() + std::mem::take(&mut self.added_bytes);
         let (piece, rest) = self.base.piece(from.clone(), None, step_bytes)?;
+        // A rewrite that cannot fit gives up before clients notice a full disk.
+        if let Some(path) = self.stores.disk.path() {
+            let piece_bytes: u64 = piece.iter().map(|(key, row)| change_bytes(key, row.as_ref())).sum();
+            require_space(&path, 2 * piece_bytes + self.rewritten_bytes.min(RESERVE_BYTES))?;
+        }
         new.write(&piece)?;
         if let Some(rest) = rest {
             *from = rest;
             return Ok(None);
         }
-        let new = Arc::clone(new);
-        let base = new.base()?;
+        let base = Base::of(&new)?;
         let disk_bytes = new.tree.lasting_bytes()?;
         self.base = base;
         self.rewrite = None;
+        self.stores.reclaimer.take_rewrite();
+        self.stores.reclaimer.set_live(&new);
         // A small store is mostly overhead, which says nothing about a large one.
         self.origin.packed_percent = disk_bytes * 100 / self.rewritten_bytes.max(SLACK_BYTES);
         new.role.is_live.store(self.store.role.is_live(), Ordering::Relaxed);
@@ -200,13 +212,20 @@ impl Writer {
 
     /// Gives up a rewrite, and removes its store.
     pub(crate) fn cancel_rewrite(&mut self) -> io::Result<()> {
-        self.rewrite.take().map_or(Ok(()), |(new, _)| self.stores.remove(new))
+        let reclaimer = &self.stores.reclaimer;
+        let new = self.rewrite.take().and_then(|_| reclaimer.take_rewrite());
+        new.map_or(Ok(()), |new| reclaimer.remove(new))
     }
 
     /// Ends the writer, and returns its store.
     pub(crate) fn into_store(self) -> Arc<Store> {
         Arc::clone(&self.store)
     }
+}
+
+/// The new store of a rewrite. Fails as a full disk does if a flush has taken its space.
+fn unfinished(store: &Weak<Store>) -> io::Result<Arc<Store>> {
+    store.upgrade().ok_or_else(|| io::ErrorKind::StorageFull.into())
 }
 
 impl Drop for Writer {
@@ -272,7 +291,7 @@ mod tests {
             machine.engine_mut().flushed(writer.base(), &mut Vec::new());
             writer.follow(&batch)?;
             match old {
-                Some(old) => return stores.remove(old),
+                Some(old) => return stores.reclaimer.remove(old),
                 None => old = writer.rewrite()?,
             }
         }
@@ -315,6 +334,28 @@ mod tests {
             writer.rewrite().expect("the disk works")
         };
         assert!((0..20).find_map(&mut append_and_step).is_some());
+    }
+
+    #[test]
+    fn a_flush_on_a_full_disk_takes_the_space_of_a_rewrite() {
+        let disk = SimulatedDisk::new();
+        let (stores, StoredEngine { engine, writer, .. }) = open(&disk, &Durable::empty());
+        let mut machine = Machine::open(engine);
+        let mut writer = writer.expect("it is on disk");
+        writer.go_live();
+        (0..FIRST_ENTRIES).try_for_each(|_| apply_next(&mut machine)).expect("the disk works");
+        writer.flush(machine.engine_mut(), true).expect("the disk works");
+        assert!(writer.rewrite().expect("the disk works").is_none(), "the rewrite has several steps");
+
+        // A write that had to wait would fail now.
+        stores.monitor.stop();
+        let write = || -> io::Result<()> {
+            if disk.names()?.len() > 1 { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
+        };
+        writer.store.role.with_space(write).expect("the rewrite gives way");
+        assert_eq!(writer.follow(&[]).map_err(|error| error.kind()), Err(io::ErrorKind::StorageFull));
+        writer.cancel_rewrite().expect("the disk works");
+        assert_eq!(disk.names().expect("the disk works"), [writer.name()]);
     }
 
     #[test]
