@@ -1,7 +1,7 @@
 //! The stores of feature level 3 keep their values apart, finish their conversion, and serve their archives.
 
 use dkv::kv::{KeyRange, Record, View};
-use dkv::machine::{IndexRow, Meta, Table, Tables};
+use dkv::machine::{IndexRow, Level, Meta, Table, Tables};
 use dkv::node::disk::Directory;
 use dkv::node::{EngineKind, EngineOptions, StoredEngine};
 use serde_json::{Value, json};
@@ -35,11 +35,11 @@ impl Places {
     }
 }
 
-/// Checks a store of level 3 without a member, and returns the places of its live values and of its history.
-fn inspect(dkv: &Program, directory: &str, engine: EngineKind) -> [Places; 2] {
+/// Checks a store of this level without a member, and returns the places of its live values and of its history.
+fn inspect(dkv: &Program, directory: &str, engine: EngineKind, level: u8) -> [Places; 2] {
     let disk = Directory::take(&dkv.path(directory)).expect("no member uses the directory");
     let store = StoredEngine::open(disk, EngineOptions::new(engine)).expect("the store opens");
-    assert_eq!(Meta::of(&store).expect("the store is readable").level.number(), 3, "{directory}");
+    assert_eq!(Meta::of(&store).expect("the store is readable").level.number(), level, "{directory}");
     assert_eq!(store.check_values().expect("the store is readable"), None, "{directory}");
     let mut live = Places::default();
     for kv in store.range(&KeyRange::all()).map(|kv| kv.expect("the store is readable")) {
@@ -79,7 +79,7 @@ fn the_killed_members_have_their_large_values_apart() {
         release.unpack("members", &dkv);
         for (name, engine) in ["b", "c"].into_iter().zip(ENGINES) {
             let places = [4, 2].map(|apart| Places { apart, in_index: 0 });
-            assert_eq!(inspect(&dkv, name, engine), places, "{name} of {}", release.0);
+            assert_eq!(inspect(&dkv, name, engine, release.level()), places, "{name} of {}", release.0);
         }
     }
 }
@@ -94,18 +94,19 @@ fn a_half_done_conversion_finishes() {
         release.unpack("conversion", &dkv);
         for engine in ENGINES {
             let name = format!("converting-{engine}");
-            let [live, history] = inspect(&inspected, &name, engine);
+            let [live, history] = inspect(&inspected, &name, engine, release.level());
             assert!(live.apart >= 4 && live.in_index >= 4, "{name}: {live:?}");
             assert_eq!(history, Places { apart: 0, in_index: 2 }, "{name}");
 
             let member = dkv.serve(&name, &initial_cluster(&[(&name, free_port())]), &[]);
             assert_has_the_values(&dkv, &member, &release.expected()["conversion"][&name]);
             wait_while(|| metric(&member, "dkv_engine_converting") > 0.0);
+            wait_while(|| metric(&member, "dkv_feature_level") < Level::LATEST.number().into());
             // The last step is durable only after a flush.
             dkv.retry(&member, "defrag");
             drop(member);
             let places = [32, 2].map(|apart| Places { apart, in_index: 0 });
-            assert_eq!(inspect(&dkv, &name, engine), places, "{name}");
+            assert_eq!(inspect(&dkv, &name, engine, Level::LATEST.number()), places, "{name}");
         }
     }
 }
