@@ -6,7 +6,7 @@ use core::convert::Infallible;
 use crate::codec::kv::ApplyError;
 use crate::host::Input;
 use crate::host::metadata::Roster;
-use crate::kv::EngineError;
+use crate::kv::{EngineError, KeyValue};
 use crate::machine::{ReferenceEngine, TableEngine};
 use crate::raft::{Bytes, Configuration, Entry, EntryId, SnapshotMeta};
 use crate::state_machine::Response;
@@ -40,6 +40,12 @@ pub trait Executor<E: Flushable> {
     /// Whether the disk has space for a step of a conversion that no entry waits for.
     fn may_convert(&mut self, _: &E) -> bool {
         true
+    }
+
+    /// Converts keys that the next entry will replace. To the engine they look like puts, which
+    /// an executor with metrics must not count.
+    fn convert_keys(&mut self, engine: &mut E, keys: Vec<KeyValue>) -> Result<(), EngineError> {
+        super::convert_keys(engine, keys)
     }
 
     /// Begins to write changes to the store. Once they are durable, the new base goes to

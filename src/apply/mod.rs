@@ -11,8 +11,9 @@
 //!                                 └───► at the end of the batch: roster, view, reports, snapshot files
 //! ```
 //!
-//! All queued work forms one *batch*, which costs one view and one wake-up of the host. If the batch must wait for a
-//! flush, [`run`](ApplyLoop::run) returns, and the next call resumes it.
+//! All queued work forms one *batch*, which costs one view and one wake-up of the host. If the work must wait for a
+//! flush, [`run`](ApplyLoop::run) returns, and the next call resumes it. A full backlog also ends the batch, because the
+//! published view keeps the disk space of all that later flushes replace.
 //!
 //! # Invariants
 //!
@@ -22,16 +23,21 @@
 //! * The host learns that entries are applied before it learns of a snapshot or checkpoint that holds them.
 //! * A batch that fails publishes and reports nothing.
 //! * No entry is applied while the changes behind a running flush exceed [`BACKLOG_FLUSHES`] times the size of a flush.
-//! * An entry that would load too many values of an unconverted store waits for their conversion.
+//!   During a conversion, flushes have half their size, and the limit is one of those.
+//! * An entry that would load too many values of an unconverted store waits for the conversion of those, and no others.
+//! * While entries wait for a flush, the published view is the latest state.
 //! * A snapshot never takes the state back, and never replaces an engine that is still flushing.
 
 mod executor;
+mod replaced;
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::mem;
 
 pub use self::executor::{Executor, Flushable};
+pub(crate) use self::replaced::convert_keys;
+use self::replaced::{Replaced, keys_to_convert};
 use crate::codec::kv::ApplyError;
 use crate::host::metadata::Roster;
 use crate::host::{ApplyWork, Input, ReplicaInput, Thresholds};
@@ -46,7 +52,7 @@ pub const BACKLOG_FLUSHES: u64 = 4;
 /// A step of a conversion reads this fraction of a flush. Entries wait meanwhile.
 const CONVERSION_STEPS: u64 = 4;
 
-/// Why a batch cannot go on until the flushes that are under way have ended.
+/// Why the work cannot go on until the flushes that are under way have ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Wait {
@@ -70,6 +76,8 @@ pub struct ApplyLoop<E, R: Rules = Shipped> {
     /// How many entries of the first item in the queue are applied, and their responses.
     applied_count: usize,
     responses: Vec<(EntryId, Response)>,
+    /// The rows of the next entry, while they are being converted.
+    replaced: Option<Replaced>,
     /// The remaining fields hold the results of the batch until its view is published.
     has_new_configuration: bool,
     finished: Vec<Finished>,
@@ -85,6 +93,7 @@ enum Finished {
 }
 
 /// Applies the entries up to `committed` that a restored state machine lacks, and returns its roster.
+/// `after_each` follows each entry, and each step of a conversion.
 ///
 /// # Errors
 /// An entry cannot be applied, or `after_each` failed.
@@ -96,6 +105,11 @@ pub fn replay<E: Flushable, R: Rules, Error: From<ApplyError>>(
 ) -> Result<Roster, Error> {
     let stored = machine.applied();
     for entry in log.committed_up_to(committed).filter(|entry| entry.id.index > stored.index) {
+        let mut replaced = None;
+        while let Some(keys) = keys_to_convert(machine, entry, &mut replaced).map_err(ApplyError::Engine)? {
+            convert_keys(machine.engine_mut(), keys).map_err(ApplyError::Engine)?;
+            after_each(machine.engine_mut())?;
+        }
         machine.apply(entry)?;
         after_each(machine.engine_mut())?;
     }
@@ -125,6 +139,7 @@ impl<E: Flushable, R: Rules> ApplyLoop<E, R> {
             queue: VecDeque::new(),
             applied_count: 0,
             responses: Vec::new(),
+            replaced: None,
             has_new_configuration: false,
             finished: Vec::new(),
             checkpoints: Vec::new(),
@@ -132,7 +147,7 @@ impl<E: Flushable, R: Rules> ApplyLoop<E, R> {
         }
     }
 
-    /// The state machine. While a batch waits, it is ahead of the published view.
+    /// The state machine. While a load waits, it is ahead of the published view.
     #[must_use]
     pub fn machine(&self) -> &StateMachine<E, R> {
         &self.machine
@@ -179,16 +194,25 @@ impl<E: Flushable, R: Rules> ApplyLoop<E, R> {
                 ApplyWork::Load(snapshot) => self.load(snapshot, executor)?,
                 ApplyWork::Sweep(compacted) => self.sweep(*compacted, executor).map(|()| None)?,
             };
-            // The next call resumes this item. `applied_count` keeps its entries from being applied twice.
-            if wait.is_some() {
-                self.queue.push_front(work);
-                return Ok(wait);
+            let Some(wait) = wait else { continue };
+            // The next call resumes this item.
+            self.queue.push_front(work);
+            match wait {
+                Wait::Backlog => break,
+                Wait::Load => return Ok(Some(wait)),
             }
         }
+
+        // One batch may need any number of flushes. Its old view would keep the store from reusing any space meanwhile.
+        if let Some(ApplyWork::Entries { entries, .. }) = self.queue.front_mut() {
+            let last = entries.drain(..self.applied_count).next_back();
+            self.finish_entries(last.map(|last| last.id));
+        }
+        self.finish_batch(executor)?;
         Ok(Some(Wait::Backlog))
     }
 
-    /// Applies those of the entries that are not applied yet, and then begins a snapshot if the host has asked for one.
+    /// Applies the entries, and then begins a snapshot if the host has asked for one.
     fn apply<X: Executor<E>>(
         &mut self,
         entries: &[Entry<Bytes>],
@@ -196,14 +220,16 @@ impl<E: Flushable, R: Rules> ApplyLoop<E, R> {
         snapshot: Option<&Configuration>,
         executor: &mut X,
     ) -> Result<Option<Wait>, X::Error> {
-        for entry in &entries[self.applied_count..] {
-            // An entry loads the large values that it replaces while they are still in their rows. If they are too
-            // many, the store is converted first.
-            if self.machine.engine().awaits_conversion()
-                && self.machine.replaces_too_much(entry).map_err(ApplyError::Engine)?
-                && let Some(wait) = self.convert_all(executor)?
+        assert_eq!(self.applied_count, 0, "a wait removes the applied entries from their item");
+        for entry in entries {
+            // These steps do not ask for disk space. The entry cannot be skipped, and would write the same values.
+            while let Some(keys) =
+                keys_to_convert(&self.machine, entry, &mut self.replaced).map_err(ApplyError::Engine)?
             {
-                return Ok(Some(wait));
+                executor.convert_keys(self.machine.engine_mut(), keys).map_err(ApplyError::Engine)?;
+                if !self.make_room(executor)? {
+                    return Ok(Some(Wait::Backlog));
+                }
             }
 
             let response = self.machine.apply(entry)?;
@@ -222,16 +248,20 @@ impl<E: Flushable, R: Rules> ApplyLoop<E, R> {
             }
         }
 
-        self.applied_count = 0;
-        if let Some(last) = entries.last() {
-            assert_eq!(last.id, self.machine.applied(), "only applied entries are reported");
-            let responses = mem::take(&mut self.responses);
-            self.finished.push(Finished::Applied { last: last.id.index, responses });
-        }
+        self.finish_entries(entries.last().map(|last| last.id));
         if let Some(configuration) = snapshot {
             self.take_snapshot(configuration, executor)?;
         }
         Ok(None)
+    }
+
+    /// Adds the applied entries of the current item to the results of the batch. They end at `last`, if there are any.
+    fn finish_entries(&mut self, last: Option<EntryId>) {
+        self.applied_count = 0;
+        let Some(last) = last else { return };
+        assert_eq!(last, self.machine.applied(), "only applied entries are reported");
+        let responses = mem::take(&mut self.responses);
+        self.finished.push(Finished::Applied { last: last.index, responses });
     }
 
     /// Replaces the state machine by a snapshot that the durable log names.
@@ -274,27 +304,13 @@ impl<E: Flushable, R: Rules> ApplyLoop<E, R> {
         Ok(())
     }
 
-    fn convert(&mut self) -> Result<(), ApplyError> {
-        self.machine.engine_mut().convert(self.flush_bytes / CONVERSION_STEPS).map_err(ApplyError::Engine)
-    }
-
-    /// Converts the rest of the store, unless it must wait for a flush first.
-    fn convert_all<X: Executor<E>>(&mut self, executor: &mut X) -> Result<Option<Wait>, X::Error> {
-        while self.machine.engine().awaits_conversion() {
-            self.convert()?;
-            if !self.make_room(executor)? {
-                return Ok(Some(Wait::Backlog));
-            }
-        }
-        Ok(None)
-    }
-
     /// Takes one step of a conversion and flushes it.
     /// The end of that flush starts the next batch, and so the next step.
     fn convert_beside_entries<X: Executor<E>>(&mut self, executor: &mut X) -> Result<(), X::Error> {
         let engine = self.machine.engine();
         if engine.awaits_conversion() && !engine.is_flushing() && executor.may_convert(engine) {
-            self.convert()?;
+            let step_bytes = self.flush_bytes / CONVERSION_STEPS;
+            self.machine.engine_mut().convert(step_bytes).map_err(ApplyError::Engine)?;
             self.flush(false, executor)?;
         }
         Ok(())
@@ -324,19 +340,27 @@ impl<E: Flushable, R: Rules> ApplyLoop<E, R> {
     /// Begins a flush if enough has changed and none is under way. Returns whether further changes may collect.
     fn make_room<X: Executor<E>>(&mut self, executor: &mut X) -> Result<bool, X::Error> {
         let engine = self.machine.engine();
-        match engine.backlog_bytes() {
+        let Some(bytes) = engine.backlog_bytes() else { return Ok(true) };
+        // During a conversion entries move old values, whose space the store reuses only several flushes later. So the
+        // size of the flushes decides how much the store grows.
+        let is_converting = engine.awaits_conversion();
+        let due_bytes = if is_converting { self.flush_bytes.div_ceil(2) } else { self.flush_bytes };
+        if engine.is_flushing() {
             // A disk that is slower than the writes must slow them down, or the changes would fill the memory.
-            Some(bytes) if engine.is_flushing() => Ok(bytes / BACKLOG_FLUSHES < self.flush_bytes),
-            Some(bytes) if bytes >= self.flush_bytes => self.flush(false, executor).map(|()| true),
-            _ => Ok(true),
+            let flushes_max = if is_converting { 1 } else { BACKLOG_FLUSHES };
+            return Ok(bytes / flushes_max < due_bytes);
         }
+        if bytes >= due_bytes {
+            self.flush(false, executor)?;
+        }
+        Ok(true)
     }
 
     /// Makes the results of the batch known, in the order that the invariants demand.
     fn finish_batch<X: Executor<E>>(&mut self, executor: &mut X) -> Result<(), X::Error> {
         assert!(
             self.applied_count == 0 && self.responses.is_empty(),
-            "a batch ends between two items of work"
+            "a batch reports all entries that it has applied"
         );
         let report = self.machine.take_report().map_err(ApplyError::Engine)?;
         let engine = self.machine.engine();

@@ -6,7 +6,8 @@
 //! atomic for all of them. A copy and a rewrite take them as they are, and so read the values in the order of writing.
 //!
 //! A store from below level 3 has its values in its rows. Both kinds of row can stand side by side, so it is
-//! [converted](convert) in place, in steps that are flushed like any other change.
+//! [converted](convert) in place, in steps that are flushed like any other change. The [apply loop](crate::apply) also
+//! converts the rows of a large entry, out of turn.
 //!
 //! # Invariants
 //!

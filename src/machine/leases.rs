@@ -67,8 +67,17 @@ impl Lease {
 
     /// The keys that are attached to a lease, in ascending order.
     pub fn keys(view: &impl Tables, id: LeaseId) -> impl Iterator<Item = Result<Key, EngineError>> {
+        Lease::keys_from(view, id, &[])
+    }
+
+    /// The same from the key `from` on.
+    pub(super) fn keys_from(
+        view: &impl Tables,
+        id: LeaseId,
+        from: &[u8],
+    ) -> impl Iterator<Item = Result<Key, EngineError>> {
         let prefix = id.0.to_be_bytes();
-        view.rows_before(Table::Leased, prefix[..].into(), after_prefix(&prefix))
+        view.rows_before(Table::Leased, [&prefix, from].concat().as_slice().into(), after_prefix(&prefix))
             .map(|found| found.map(|(key, _)| key[ID_BYTES..].into()))
     }
 

@@ -12,6 +12,7 @@
 //! | `tables`, `reference`, `counts` | the storage interface, its plainest engine, and fast counts of ranges |
 //! | `index` | rows whose values an engine stores apart |
 //! | `check`, `evaluate`, `journal`, `cost` | validate a command, evaluate it, derive its rows, and bound its memory |
+//! | `removal` | finds the rows that a command will replace |
 //! | `level_1` | the commands that the store evaluates |
 //! | `meta`, `settings`, `region`, `history`, `leases` | the content of the tables |
 //! | `replay` | builds a store from the revisions of an etcd snapshot |
@@ -47,6 +48,7 @@ pub(crate) mod lowering;
 mod meta;
 mod reference;
 mod region;
+mod removal;
 #[cfg(feature = "server")]
 mod replay;
 mod rules;
@@ -68,7 +70,6 @@ pub use self::command::{Command, Op, OpOutcome, Outcome, Refusal, Response, Txn,
 pub(crate) use self::command::{KeyUse, outcomes_bytes};
 #[cfg(feature = "server")]
 pub(crate) use self::cost::KEY_UNIT_BYTES;
-pub(crate) use self::cost::Removal;
 pub use self::counts::Counts;
 pub(crate) use self::evaluate::{Effects, Evaluation};
 pub use self::evaluate::{Halt, evaluate_txn};
@@ -84,6 +85,7 @@ use self::level_1::DryRun;
 pub use self::meta::{Level, Meta, members_digest};
 pub use self::reference::ReferenceEngine;
 pub use self::region::{InvalidRegion, Region};
+pub(crate) use self::removal::{Place, Removal};
 #[cfg(feature = "server")]
 pub(crate) use self::replay::Replay;
 pub use self::rules::{Rules, Shipped};

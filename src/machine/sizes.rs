@@ -56,7 +56,8 @@ pub struct Sizes {
     pub loaded_bytes_max: u64,
     /// From level 3 on, an engine on disk stores a value of this size apart from its row. At least 1.
     pub apart_bytes_min: usize,
-    /// How many bytes of values that are not yet stored apart an entry may replace. More are converted first. At least 0.
+    /// How many bytes of values that are not yet stored apart an entry may replace. More are converted first, in steps
+    /// of this size. At least 0.
     pub unconverted_bytes_max: u64,
     /// How many bytes of previous values a pass of a server's watchers reads from disk. Streams read the rest. At least 0.
     pub previous_bytes_max: usize,
@@ -89,7 +90,7 @@ impl Sizes {
         removed_keys_max: 3_000_000,
         loaded_bytes_max: 128 << 20,
         apart_bytes_min: 512,
-        unconverted_bytes_max: 64 << 20,
+        unconverted_bytes_max: 4 << 20,
         previous_bytes_max: 16 << 20,
     };
 }

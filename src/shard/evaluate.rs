@@ -11,7 +11,7 @@ use super::slots::Slots;
 use super::state::{self, MAP, Ownership, read_map};
 use super::{handover, participant, transfer};
 use crate::kv::{EngineError, Revision};
-use crate::machine::{self, Effects, Evaluation, Level, Meta, RowChange, Shipped, Tables};
+use crate::machine::{self, Effects, Evaluation, Level, Meta, Removal, RowChange, Shipped, Tables};
 use crate::raft::EntryId;
 
 /// The reply to a command, and what it changes.
@@ -38,6 +38,28 @@ pub(crate) fn evaluate<R: Rules>(
         }
     }
     Ok((reply, effects))
+}
+
+/// The keys that a command will replace. Returns `None` if it runs no client's operations, or will be refused. The
+/// pages and purges of a move are small, and bypass the history.
+pub(crate) fn removal_of<R: Rules>(
+    view: &impl Tables,
+    command: &Command,
+) -> Result<Option<Removal>, EngineError> {
+    let removal = match command {
+        Command::Run { scope, txn } => participant::removal_of_run::<R>(view, scope, txn),
+        Command::Decide { txn, record } => match record.iter().find(|vote| vote.group == txn.home) {
+            Some(own) => participant::removal_of_finish(view, *txn, own),
+            None => return Ok(None),
+        },
+        Command::Finish { txn, vote } => participant::removal_of_finish(view, *txn, vote),
+        _ => return Ok(None),
+    };
+    match removal {
+        Ok(removal) => Ok(Some(removal)),
+        Err(Stop::Reply(_)) => Ok(None),
+        Err(Stop::Engine(error)) => Err(error),
+    }
 }
 
 /// Passes a command to its handler. A handler that returns a reply as an error has changed nothing.

@@ -70,7 +70,7 @@ pub use self::codec::is_command;
 pub use self::compat::{apply, apply_entry};
 pub use self::control::Job;
 pub use self::coordinator::{Answer, Coordinator, TxnError};
-pub(crate) use self::evaluate::evaluate;
+pub(crate) use self::evaluate::{evaluate, removal_of};
 pub use self::locks::{Footprint, LOCKS_MAX, blockers};
 pub use self::map::{
     Cancellation, Cause, Change, ChangeError, GROUPS_MAX, GROUPS_PER_MEMBER_MAX, GroupId, Leader, Map, Move,

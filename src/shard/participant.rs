@@ -17,12 +17,23 @@ use super::rules::Rules;
 use super::scope::{Scoped, Stop};
 use super::state::{self, LOCK, OPS, RECORD, key_of};
 use crate::kv::{Compare, EngineError};
-use crate::machine::{Effects, Evaluation, Meta, Op, RowChange, Shipped, Tables, Txn, verdict};
+use crate::machine::{Effects, Evaluation, Meta, Op, Removal, RowChange, Shipped, Tables, Txn, verdict};
 use crate::raft::Index;
 
 /// Runs a write that lies within this group. It respects locks, because a prepared transaction relies on its keys.
 pub(super) fn run<R: Rules>(view: &impl Tables, scope: &Scope, txn: &Txn) -> Applied {
     evaluate::<R>(view, scope, txn, R::write_checks_locks())
+}
+
+/// The keys that [`run`] will replace, unless it refuses the write for its slots or its size.
+pub(super) fn removal_of_run<R: Rules>(
+    view: &impl Tables,
+    scope: &Scope,
+    txn: &Txn,
+) -> Result<Removal, Stop> {
+    let view = Scoped::admit::<R>(view, &scope.slots)?;
+    view.check_txn(scope, txn)?;
+    Ok(Removal::of_taken_branch(&view, txn)?)
 }
 
 /// Evaluates a transaction that lies within this group.
@@ -219,6 +230,13 @@ pub(super) fn finish<R: Rules>(view: &impl Tables, txn: TxnId, vote: &Vote) -> A
     };
     effects.rows.extend(unlock(txn));
     Ok((reply, effects))
+}
+
+/// The keys that [`finish`] will replace. Their size was checked when the lock was granted.
+pub(super) fn removal_of_finish(view: &impl Tables, txn: TxnId, vote: &Vote) -> Result<Removal, Stop> {
+    let ops: Vec<Op> = state::read(view, &key_of(OPS, txn))?.ok_or(Reply::Done)?;
+    let chosen = ops.iter().zip(&vote.chosen).filter(|(_, is_chosen)| **is_chosen);
+    Ok(Removal::of_ops(view, chosen.map(|(op, _)| op))?)
 }
 
 /// Releases a transaction's lock, unless this group has its record: a commit is final. At the home, this rules out a

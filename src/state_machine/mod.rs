@@ -41,8 +41,7 @@ use crate::auth::{self, Rules as _};
 use crate::codec::kv::ApplyError;
 use crate::kv::{self, EngineError, Revision};
 use crate::machine::{
-    self, Decoded, Effects, Halt, IndexRow, Machine, Outcome, ReferenceEngine, Removal, Report, Sizes,
-    Snapshot, TableEngine,
+    self, Decoded, Effects, Halt, Machine, Outcome, ReferenceEngine, Removal, Report, Snapshot, TableEngine,
 };
 use crate::raft::{Bytes, Entry, EntryId, Payload};
 use crate::{geo, shard};
@@ -157,18 +156,21 @@ impl<E: TableEngine, R: Rules> StateMachine<E, R> {
         self.machine.applied()
     }
 
-    /// Whether an entry would load too many of the large values that the engine still has in its rows.
-    pub(crate) fn replaces_too_much(&self, entry: &Entry<Bytes>) -> Result<bool, EngineError> {
-        let Payload::Command(bytes) = &entry.payload else { return Ok(false) };
+    /// The keys that the next entry will replace. Returns `None` if a limit of its own keeps their values small.
+    pub(crate) fn removal_of(&self, entry: &Entry<Bytes>) -> Result<Option<Removal>, EngineError> {
+        let Payload::Command(bytes) = &entry.payload else { return Ok(None) };
         let envelope = Envelope::open(bytes);
-        let Ok(Command::Machine(Decoded::Other(command))) = envelope.command() else { return Ok(false) };
-        let Some(removal) = Removal::of_command(&command) else { return Ok(false) };
-        let Sizes { apart_bytes_min, unconverted_bytes_max, .. } = self.engine().sizes();
-        // Only the values that a conversion would store apart count.
-        let size = |_: &[u8], row: &IndexRow| {
-            Some(row.inline_bytes()).filter(|bytes| *bytes >= apart_bytes_min).unwrap_or(0) as u64
-        };
-        removal.exceeds(self.engine(), size, unconverted_bytes_max)
+        // `apply` reports a command that cannot be decoded.
+        let Ok(command) = envelope.command() else { return Ok(None) };
+        let is_refused = || authorize::<R::Auth>(self.engine(), &envelope, Some(&command)).is_err();
+        match &command {
+            // A put replaces one value, a merge ends after `replaced_bytes_per_merge`, and accounts are no keys.
+            Command::Machine(Decoded::Put { .. }) | Command::Geo(_) | Command::Auth(_) => Ok(None),
+            // A caller who may not delete the keys must not make the member convert them either.
+            _ if is_refused() => Ok(None),
+            Command::Machine(Decoded::Other(command)) => Removal::of_command(self.engine(), command),
+            Command::Shard(command) => shard::removal_of::<R::Shard>(self.engine(), command),
+        }
     }
 
     /// Frees compacted history. See [`Machine::sweep`].

@@ -213,17 +213,16 @@ fn the_view_precedes_the_reports_and_a_checkpoint_follows_its_flush() {
 }
 
 #[test]
-fn entries_wait_for_a_slow_flush_and_keep_their_responses() {
-    for count in [10, 11] {
+fn entries_wait_for_a_slow_flush_and_those_before_them_are_reported() {
+    for (count, rest) in
+        [(10, "flush 10, publish 10"), (11, "flush 10, publish 11, applied 11 with 1 responses")]
+    {
         let mut apply = start(2);
         apply.push(entries(1, vec![put(); count], false));
-        assert_eq!(run(&mut apply), "flush 2, entries wait");
-        assert_eq!(run(&mut apply), "entries wait");
+        assert_eq!(run(&mut apply), "flush 2, publish 10, applied 10 with 10 responses, entries wait");
+        assert_eq!(run(&mut apply), "publish 10, entries wait");
         apply.flushed(());
-        assert_eq!(
-            run(&mut apply),
-            format!("flush 10, publish {count}, applied {count} with {count} responses")
-        );
+        assert_eq!(run(&mut apply), rest);
     }
 }
 

@@ -120,7 +120,7 @@ const CONVERSION: values::Setup = values::Setup {
     witnesses: &["half_converted", "reference_in_history"],
 };
 
-/// An entry must wait for the whole conversion, and the conversion for flushes.
+/// An entry must wait for the conversion of its rows, and the conversion for flushes.
 const WAITS: values::Setup = values::Setup {
     prefix: &[Large, Leased, Large, Large],
     is_older: true,
@@ -150,8 +150,8 @@ pub static SCENARIOS: &[Scenario] = &[
     quick("copy-faults", (32_386, 85_174), FAULTS),
     quick("copy-crash", (10_890, 29_573), COPY_CRASH),
     of_values("values", false, (3_924, 8_394), VALUES),
-    of_values("values-conversion", false, (11_256, 24_878), CONVERSION),
-    of_values("values-waits", false, (1_180, 1_772), WAITS),
+    of_values("values-conversion", false, (9_416, 19_897), CONVERSION),
+    of_values("values-waits", false, (1_270, 1_980), WAITS),
     of_values(
         "values-deep",
         true,

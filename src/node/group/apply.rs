@@ -18,13 +18,13 @@ use std::time::{Duration, Instant};
 use super::conversion::Conversion;
 use super::flusher;
 use super::snapshot_worker::Job;
-use crate::apply::{ApplyLoop, Executor, Flushable, Wait};
+use crate::apply::{ApplyLoop, Executor, Flushable, Wait, convert_keys};
 use crate::checkpoint::{FlushId, is_checkpoint};
 use crate::codec::kv::ApplyError;
 use crate::handoff::{Publisher, Receiver, Sender, Wakeups, block_on};
 use crate::host::metadata::Roster;
 use crate::host::{ApplyWork, Input};
-use crate::kv::{Engine, EngineError, View};
+use crate::kv::{Engine, EngineError, KeyValue, View};
 use crate::node::error::ServerError;
 use crate::node::metrics::Metrics;
 use crate::node::metrics::activity::SLOW_APPLY;
@@ -149,22 +149,25 @@ impl<D: Disk, F: DiskFile> Applier<D, F> {
                 apply.machine().engine().is_flushing(),
                 "the apply loop waits only for a flush that runs"
             );
-            self.stores.monitor.waits.add(u64::from(wait == Wait::Backlog));
-            while apply.machine().engine().is_flushing() {
-                let mut bases = Vec::new();
-                // A slow flush is no stall of this thread. The store has a pulse of its own.
-                let taken =
-                    self.pulse.while_waiting(|| block_on(self.channels.from_flusher.take(&mut bases)));
-                taken.map_err(|_| End::Closed)?;
-                for base in bases {
-                    apply.flushed(base);
-                }
+            // A full backlog has ended the batch.
+            if wait == Wait::Backlog {
+                self.stores.monitor.waits.add(1);
+                self.follow(apply);
+                self.begun = Some(Instant::now());
+            }
+
+            // Any new base runs the loop again. That of a rewrite must be published, because the flush may need the
+            // space of the old store.
+            let mut bases = Vec::new();
+            // A slow flush is no stall of this thread. The store has a pulse of its own.
+            let taken = self.pulse.while_waiting(|| block_on(self.channels.from_flusher.take(&mut bases)));
+            taken.map_err(|_| End::Closed)?;
+            for base in bases {
+                apply.flushed(base);
             }
         }
 
-        self.conversion.follow(apply.machine().engine(), &self.stores);
-        // `count_batch` has added these counts to the metrics.
-        apply.engine_mut().changed = Default::default();
+        self.follow(apply);
         // The published view shares the engine's in-memory trees, so each further change would copy tree nodes. The
         // engine therefore switches to a second set of trees. It returns that set instead if it has diverged too far.
         if let Some(unused) = apply.engine_mut().switch_maps() {
@@ -173,6 +176,13 @@ impl<D: Disk, F: DiskFile> Applier<D, F> {
             drop(threads::spawn("free", move || drop(unused)));
         }
         Ok(())
+    }
+
+    /// Shows the state of the conversion after a batch, and forgets the changes that are counted.
+    fn follow(&mut self, apply: &mut ApplyLoop<SharedEngine>) {
+        self.conversion.follow(apply.machine().engine(), &self.stores);
+        // `count_batch` has added these counts to the metrics.
+        apply.engine_mut().changed = Default::default();
     }
 
     /// Adds the changes and the duration of a batch to the metrics.
@@ -243,6 +253,13 @@ impl<D: Disk, F: DiskFile> Executor<SharedEngine> for Applier<D, F> {
     /// Whether the disk has space for the next step of the conversion.
     fn may_convert(&mut self, engine: &SharedEngine) -> bool {
         self.conversion.has_space(engine, &self.stores)
+    }
+
+    fn convert_keys(&mut self, engine: &mut SharedEngine, keys: Vec<KeyValue>) -> Result<(), EngineError> {
+        let changed = engine.changed.clone();
+        convert_keys(engine, keys)?;
+        engine.changed = changed;
+        Ok(())
     }
 
     fn flush(&mut self, flush: Flush) -> Result<(), End> {

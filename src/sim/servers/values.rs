@@ -10,8 +10,8 @@ use alloc::vec::Vec;
 use alloc::{format, vec};
 
 use super::engine::{Content, Engine, Flush, IN_MEMORY, content, meta};
-use crate::apply::{ApplyLoop, BACKLOG_FLUSHES, Executor, Flushable};
-use crate::checkpoint::values::{Space, Values, value_key};
+use crate::apply::{ApplyLoop, Executor, Flushable, Wait};
+use crate::checkpoint::values::{Space, Spaces, Values, value_key};
 use crate::checkpoint::{FlushId, Rules};
 use crate::codec::kv::ApplyError;
 use crate::codec::to_bytes;
@@ -88,14 +88,18 @@ pub struct ValueStore<R> {
     /// The entries that the store lacks.
     log: Vec<Entry<Bytes>>,
     reference: StateMachine,
-    /// Whether a conversion has gone on although the backlog was full.
-    has_overrun: bool,
+    /// Whether the apply loop waits for a flush.
+    is_waiting: bool,
+    /// The first bound that the apply loop has broken.
+    broken_bound: Option<&'static str>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Shell {
     flushes: VecDeque<Flush>,
     may_convert: bool,
+    /// Whether the current run of the apply loop has published a view.
+    has_published: bool,
     /// The response that the reference has given to the entry that waits or is being applied.
     expected: Option<(EntryId, Option<Response>)>,
     wrong_response: Option<String>,
@@ -132,6 +136,10 @@ impl<R: Rules> Executor<Engine<ReferenceEngine, R>> for Shell {
         unreachable!("no snapshot arrives")
     }
 
+    fn publish(&mut self, _: Option<&Roster>, _: &Engine<ReferenceEngine, R>) {
+        self.has_published = true;
+    }
+
     fn report(&mut self, _: impl Iterator<Item = Input>) -> Result<(), ApplyError> {
         Ok(())
     }
@@ -142,7 +150,7 @@ impl<R: Rules> Executor<Engine<ReferenceEngine, R>> for Shell {
 }
 
 fn sizes() -> Sizes {
-    Sizes { apart_bytes_min: 2, unconverted_bytes_max: 2, ..Sizes::PRODUCTION }
+    Sizes { apart_bytes_min: 2, unconverted_bytes_max: 0, ..Sizes::PRODUCTION }
 }
 
 fn raise(level: Level) -> Command {
@@ -215,7 +223,8 @@ impl<R: Rules> ValueStore<R> {
             flushed: 0,
             log: Vec::new(),
             reference,
-            has_overrun: false,
+            is_waiting: false,
+            broken_bound: None,
         }
     }
 
@@ -249,6 +258,8 @@ impl<R: Rules> ValueStore<R> {
             Step::Crash | Step::Copy => true,
             _ if !self.is_idle() => false,
             Step::Apply(_) => true,
+            // A host asks for one step of the sweep at a time.
+            Step::Sweep if self.is_waiting => false,
             Step::Sweep => {
                 super::engine::awaits_sweep::<_, Shipped>(self.engine(), meta(self.engine()).compacted)
             }
@@ -298,19 +309,32 @@ impl<R: Rules> ValueStore<R> {
         self.run_apply_loop();
     }
 
-    /// Runs the apply loop, and records whether its conversion ignored a full backlog.
+    /// Runs the apply loop, and records whether it kept the bounds of a conversion.
     fn run_apply_loop(&mut self) {
         let applied = self.apply.machine().applied();
         let backlog_bytes = self.engine().backlog_bytes();
-        if let Err(error) = self.apply.run(&mut self.shell) {
+        let keeps_cursor = self.engine().awaits_conversion() && !self.shell.may_convert;
+        let cursor = self.apply.engine_mut().values().unconverted.clone();
+        let wait = self.apply.run(&mut self.shell).unwrap_or_else(|error| {
             self.shell.wrong_response = Some(format!("the member stops: {error}"));
-        }
+            None
+        });
+        self.is_waiting = wait.is_some();
+        let has_published = core::mem::take(&mut self.shell.has_published);
+
         // If an entry waits and none was applied, only the conversion can have added to the backlog.
-        let limit_bytes =
-            backlog_bytes.max(Some(BACKLOG_FLUSHES * self.flush_bytes + CONVERSION_STEP_BYTES_MAX));
-        self.has_overrun |= !self.is_idle()
-            && self.apply.machine().applied() == applied
-            && self.engine().backlog_bytes() > limit_bytes;
+        let has_only_converted = !self.is_idle() && self.apply.machine().applied() == applied;
+        let limit_bytes = backlog_bytes.max(Some(self.flush_bytes + CONVERSION_STEP_BYTES_MAX));
+        let broken = if has_only_converted && self.engine().backlog_bytes() > limit_bytes {
+            Some("the conversion goes on although the backlog is full")
+        } else if keeps_cursor && self.apply.engine_mut().values().unconverted != cursor {
+            Some("an entry makes the conversion pass the rows before its own")
+        } else if wait == Some(Wait::Backlog) && !has_published {
+            Some("an old view stays published while entries wait")
+        } else {
+            None
+        };
+        self.broken_bound = self.broken_bound.or(broken);
     }
 
     /// The store as it will be when all changes are flushed.
@@ -344,8 +368,8 @@ impl<R: Rules> ValueStore<R> {
     /// What is wrong with the waits of the apply loop.
     #[must_use]
     pub fn check_waits(&self) -> Option<String> {
-        if self.has_overrun {
-            return Some("the conversion goes on although the backlog is full".into());
+        if let Some(broken) = self.broken_bound {
+            return Some(broken.into());
         }
         (!self.is_idle() && self.shell.flushes.is_empty()).then(|| "an entry waits, but for no flush".into())
     }
@@ -393,7 +417,7 @@ impl<R: Rules> ValueStore<R> {
     pub fn is_conversion_waiting(&self) -> bool {
         let head = |flush: &Flush| (flush.head.position, flush.head.values.clone());
         let latest = head(&self.engine().clone().freeze(false, &mut Vec::new()));
-        // Since the last flush began, the cursor has moved and no entry was applied.
+        // Since the last flush began, a value has moved and no entry was applied.
         let has_converted = |(position, values)| position == latest.0 && values != latest.1;
         !self.is_idle()
             && self.engine().awaits_conversion()

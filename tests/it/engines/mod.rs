@@ -3,6 +3,7 @@
 //! `machine` runs its random logs on every engine too.
 
 mod conformance;
+mod conversions;
 mod crashes;
 mod damage;
 mod exams;

@@ -1,8 +1,8 @@
 //! Limits what one request deletes from a store that has its values in its index, before the request is proposed.
 //!
 //! Below feature level 3, a store on disk loads every record that an entry deletes or overwrites. It may be much larger
-//! than the memory. From level 3 on, such an entry first forces the conversion of the store. That would fill a disk
-//! for whose space the conversion waits.
+//! than the memory. From level 3 on, such an entry first has these records converted. That may take as much space as they
+//! have, and so fill a disk for whose space the conversion waits.
 //!
 //! Left out: leases that expire, requests to a member in memory, and keys that other clients write between the check and
 //! the entry.
@@ -14,9 +14,9 @@ use crate::api::errors;
 use crate::api::grpc::budget::Share;
 use crate::api::grpc::walk::Walk;
 use crate::kv::KeyRange;
-use crate::machine::{IndexRow, Level, Removal, Sizes, Tables, Usage};
+use crate::machine::{IndexRow, Level, Removal, Tables, Usage};
 
-/// The limit is the size of the cache, but at least this.
+/// The limit while a conversion is paused. Below level 3 it is the size of the cache, if that is more.
 const LIMIT_BYTES_MIN: u64 = 64 << 20;
 
 /// The number of keys, if the request names each of them.
@@ -38,7 +38,7 @@ impl Local {
             return Ok(());
         }
         let (limit_bytes, condition) = if is_paused {
-            (Sizes::PRODUCTION.unconverted_bytes_max, "whose store waits for disk space to be converted")
+            (LIMIT_BYTES_MIN, "whose store waits for disk space to be converted")
         } else {
             (engine.cache_bytes.max(LIMIT_BYTES_MIN), "below feature level 3")
         };
