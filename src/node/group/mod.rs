@@ -49,14 +49,14 @@ use super::runtime::random;
 use super::settings::{Extras, Settings};
 use super::storage::applied_hint::{self, AppliedHint};
 use super::storage::corruption::REPLACE;
-use super::storage::disk::Disk;
 use super::storage::disk::any::AnyDisk;
-use super::storage::engine::{Monitor, StoredEngine, Stores, start};
+use super::storage::disk::{Disk, free_bytes};
+use super::storage::engine::{Monitor, SharedEngine, StoredEngine, Stores, start};
 use super::storage::pulse::Pulse;
 use super::storage::wal::{OpenError, Wal};
 use super::transport::GroupQueues;
 use super::transport::peers::Peers;
-use crate::apply::replay;
+use crate::apply::{Flushable, replay};
 use crate::codec::recording::format::Start;
 use crate::handoff::{Sender, Watch, queue, watch};
 use crate::host::admission::LogPosition;
@@ -74,6 +74,9 @@ const WAITING_PACKETS_MAX: usize = 1 << 13;
 
 /// The capacity of queues that must lose nothing. The replica's limits bound what is in them.
 const UNBOUNDED: usize = usize::MAX;
+
+/// A start flushes only if the disk has this much space beyond the flush. fjall keeps it free for a compaction.
+const REPLAY_RESERVE_BYTES: u64 = 512 << 20;
 
 /// A group as it was read from its directory. Nothing runs yet.
 pub(crate) struct Restored<D: Disk, R> {
@@ -155,9 +158,9 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
             let StoredEngine { engine, mut writer, .. } = start::open(&stores, &durable, quota_bytes)?;
             let mut store = StateMachine::open(engine);
             let roster = replay(&mut store, &durable, applied, |engine| -> Result<(), ServerError> {
-                // The flush thread does not run yet. Only a conversion replays more than fitted into memory before.
+                // The flush thread does not run yet.
                 if let Some(writer) = &mut writer
-                    && engine.unflushed_bytes() >= 4 * stores.options.unflushed_bytes_max()
+                    && flushes_during_replay(engine, &stores)
                 {
                     stores.monitor.check_running()?;
                     writer.flush(engine, true)?;
@@ -269,6 +272,21 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
         };
         Ok((Standby { replica, effects, roster, channels, recorder }, client, queues, workers.guard))
     }
+}
+
+/// Whether a start writes the changes of the entries that it has replayed so far.
+fn flushes_during_replay(engine: &SharedEngine, stores: &Stores) -> bool {
+    // Only a change of engine replays more than fitted into memory before. A conversion needs small flushes.
+    let options = &stores.options;
+    let due_bytes =
+        if engine.awaits_conversion() { options.flush_bytes() } else { 4 * options.unflushed_bytes_max() };
+    let size_bytes = engine.unflushed_bytes();
+    if size_bytes < due_bytes {
+        return false;
+    }
+    // A flush that does not fit would fail the start. The flush thread waits for space instead, while reads are served.
+    let free_bytes = stores.disk.path().and_then(|path| free_bytes(&path));
+    free_bytes.is_none_or(|free_bytes| free_bytes >= 4 * size_bytes + REPLAY_RESERVE_BYTES)
 }
 
 /// Starts the thread that records the replica's inputs, if the settings ask for a recording. The recording begins with

@@ -21,6 +21,10 @@ pub(crate) const BOOTSTRAP: &str = "bootstrap";
 /// An image on its way to its name.
 pub(crate) const IMAGE_WRITING: &str = "image-writing";
 
+/// The large files that a crash can leave unfinished. No start reads them.
+pub(super) const UNFINISHED_NAMES: [&str; 5] =
+    ["arriving", IMAGE_WRITING, "next", "snapshot-writing", "spare-writing"];
+
 /// A member's files, except for log segments, archived segments, snapshots, images and stores.
 pub(super) const FIXED_NAMES: &[&str] = &[
     "arriving",

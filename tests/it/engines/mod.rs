@@ -7,6 +7,7 @@ mod conversions;
 mod crashes;
 mod damage;
 mod exams;
+mod full_disks;
 mod processes;
 mod resources;
 mod running;

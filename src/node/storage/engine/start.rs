@@ -3,6 +3,8 @@
 //! If the log names a snapshot file, every store is only a cache of that file and the log. If it names a checkpoint, a
 //! store or an image must have the state. A conversion builds a complete new store before it removes the old one, so a
 //! crash leaves one of them or both.
+//!
+//! A member may have stopped on a full disk. So a start removes what a crash has left before it needs any space.
 
 use std::cmp::Reverse;
 use std::io;
@@ -20,8 +22,8 @@ use crate::node::error::ServerError;
 use crate::node::storage::backup;
 use crate::node::storage::corruption::{GO_ON_WITHOUT, system_remedy};
 use crate::node::storage::disk::any::AnyDisk;
-use crate::node::storage::disk::{Directory, Disk};
-use crate::node::storage::layout::{IMAGE_WRITING, image_end, image_name, store_of};
+use crate::node::storage::disk::{Directory, Disk, is_full};
+use crate::node::storage::layout::{UNFINISHED_NAMES, image_end, image_name, snapshot_end, store_of};
 use crate::node::storage::snapshots::Snapshots;
 use crate::raft::{Bytes, Durable, Index, SnapshotMeta};
 
@@ -147,6 +149,7 @@ pub(crate) fn open(
     log: &Durable<Bytes>,
     quota_bytes: u64,
 ) -> Result<StoredEngine, ServerError> {
+    remove_unfinished(&stores.disk)?;
     let wanted = stores.options.kind;
     let needs_store = is_checkpoint(&log.snapshot);
     let mut search = if needs_store || stores.options.is_on_disk() {
@@ -164,7 +167,7 @@ pub(crate) fn open(
             return Err(io::Error::new(io::ErrorKind::InvalidData, reason).into());
         }
         Some((found, kind)) if kind == wanted => found,
-        Some((found, kind)) => convert(stores, &found.engine, kind, quota_bytes)?,
+        Some((found, kind)) => convert(stores, &found, kind, quota_bytes)?,
         None if needs_store => return Err(search.missing(&log.snapshot).into()),
         None if log.snapshot.last.index == Index::ZERO => {
             let mut empty = StoredEngine::create(stores)?;
@@ -172,6 +175,7 @@ pub(crate) fn open(
         }
         None => {
             if stores.options.is_on_disk() {
+                remove_useless_stores(stores, &log.snapshot)?;
                 tracing::info!(
                     "building the {wanted} store from a snapshot of {} MiB",
                     log.snapshot.size_bytes >> 20
@@ -180,24 +184,66 @@ pub(crate) fn open(
             load(stores, &Snapshots::new(&stores.disk), &log.snapshot)?
         }
     };
-    let kept = match &opened.writer {
-        Some(writer) => Some(writer.name().to_owned()),
-        None => needs_store.then(|| image_name(opened.position().applied)),
-    };
-    for name in stores.disk.names()?.into_iter().filter(|name| Some(name) != kept.as_ref()) {
-        if store_of(&name).is_some() || image_end(&name).is_some() || name == IMAGE_WRITING {
+    let kept = (needs_store || opened.writer.is_some()).then(|| name_of(&opened));
+    remove_stores_except(stores, kept.as_deref())?;
+
+    // A crash came between the renaming of this file and its record in the log.
+    for name in stores.disk.names()? {
+        if snapshot_end(&name).is_some_and(|end| end.index > log.snapshot.last.index) {
             stores.disk.remove(&name)?;
         }
     }
     Ok(opened)
 }
 
+/// The name of the store or the image that holds an engine's state.
+fn name_of(engine: &StoredEngine) -> String {
+    match &engine.writer {
+        Some(writer) => writer.name().to_owned(),
+        None => image_name(engine.position().applied),
+    }
+}
+
+/// Removes the files that a crash has left unfinished. One that stays only takes space, so the start goes on.
+fn remove_unfinished(disk: &AnyDisk) -> io::Result<()> {
+    for name in disk.names()?.into_iter().filter(|name| UNFINISHED_NAMES.contains(&name.as_str())) {
+        if let Err(error) = disk.remove(&name) {
+            tracing::warn!("cannot remove the unfinished file {name}: {error}");
+        }
+    }
+    Ok(())
+}
+
+/// Removes all stores and images but one.
+fn remove_stores_except(stores: &Stores, kept: Option<&str>) -> io::Result<()> {
+    for (name, _) in candidates(stores)? {
+        if Some(name.as_str()) != kept {
+            stores.disk.remove(&name)?;
+        }
+    }
+    Ok(())
+}
+
+/// Makes space for a store that is built from a snapshot file, because none of those in the directory can be used.
+fn remove_useless_stores(stores: &Stores, snapshot: &SnapshotMeta) -> Result<(), ServerError> {
+    if candidates(stores)?.is_empty() {
+        return Ok(());
+    }
+    // If the file is damaged, an older store is the best that this member has.
+    let verified = Snapshots::new(&stores.disk).verify(snapshot);
+    verified.map_err(|source| ServerError::Snapshot { last: snapshot.last, source })?;
+    remove_stores_except(stores, None)?;
+    // An empty store records the engine, in case the new one does not fit.
+    Ok(stores.create().map(drop)?)
+}
+
 fn convert(
     stores: &Arc<Stores>,
-    old: &SharedEngine,
+    found: &StoredEngine,
     kind: EngineKind,
     quota_bytes: u64,
 ) -> io::Result<StoredEngine> {
+    let old = &found.engine;
     let wanted = stores.options.kind;
     let size_bytes = old.size_bytes();
     if wanted == EngineKind::Memory && size_bytes > quota_bytes {
@@ -211,8 +257,19 @@ fn convert(
         old.key_count(),
         size_bytes >> 20
     );
-    let mut new = StoredEngine::of_view(stores, old)?;
-    new.secure()?;
+    // An earlier attempt may have left most of a new store.
+    remove_stores_except(stores, Some(&name_of(found)))?;
+    let explain = |error: io::Error| {
+        if !is_full(&error) {
+            return error;
+        }
+        let remedy = format!(
+            "The {kind} store is unchanged. Free space for a second copy, or start with --engine {kind}"
+        );
+        io::Error::new(error.kind(), format!("cannot convert the store to {wanted}: {error}. {remedy}"))
+    };
+    let mut new = StoredEngine::of_view(stores, old).map_err(explain)?;
+    new.secure().map_err(explain)?;
     tracing::info!("converted the store to {wanted}");
     Ok(new)
 }
