@@ -10,14 +10,17 @@ use super::observe::Observers;
 use crate::node::backups::Backups;
 use crate::node::links::Links;
 use crate::node::shards::Shards;
+use crate::node::tcp::Dialers;
 use crate::tls::Credentials;
 
 #[derive(Clone, Default)]
 pub(crate) struct Options {
     /// The data groups, if the cluster is sharded.
     pub(crate) shards: Option<Arc<Shards>>,
-    /// Connects to the peer ports of other members, to ask for their status.
+    /// What carries the peer connections, for its metrics.
     pub(crate) links: Option<Links>,
+    /// Connects to the peer ports of other members, to ask for their status.
+    pub(crate) dialers: Option<Dialers>,
     /// The credentials for the client ports of other members.
     pub(crate) credentials: Option<Arc<Credentials>>,
     /// The TLS files and the user for links to other clusters.

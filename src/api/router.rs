@@ -64,7 +64,8 @@ pub(crate) struct Router {
 
 impl Router {
     pub(crate) fn new(client: Client, cluster: u64, options: Options) -> Router {
-        let member = Arc::new(Member::new(client, cluster, options.links, options.credentials));
+        let member =
+            Arc::new(Member::new(client, cluster, options.links, options.dialers, options.credentials));
         let backend = Backend::new(member.clone(), options.shards);
         let intake = Arc::new(Intake::new(options.limits, options.observers));
         let tokens = Tokens::new(options.token_ttl.unwrap_or(DEFAULT_TOKEN_TTL), options.jwt, cluster);

@@ -28,6 +28,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
+/// How long `shard wait` waits for replicas that are part of no change, while nothing about them changes.
+const MISSING_MAX: Duration = Duration::from_secs(30);
+
 #[derive(clap::Args, Debug)]
 pub(super) struct Arguments {
     #[command(subcommand)]
@@ -65,7 +68,7 @@ enum Command {
     },
     /// Undo the moves of slots and replicas that have not committed
     Cancel(ChangeOptions),
-    /// Wait until all changes are complete
+    /// Wait until all changes are complete and all replicas run; fail if one stays missing for 30 seconds
     Wait(RequestOptions),
 }
 
@@ -124,6 +127,14 @@ enum ListError {
     Client(#[from] ClientError),
     #[error("the member's map has no group for slot {0}")]
     NoOwner(u16),
+}
+
+#[derive(Debug, thiserror::Error)]
+enum WaitError {
+    #[error(transparent)]
+    Client(#[from] ClientError),
+    #[error("no change is under way, but not all replicas run: {}. Run `dkv doctor`", .0.join("; "))]
+    MissingReplicas(Vec<String>),
 }
 
 pub(super) fn shard(Arguments { command }: &Arguments) -> ExitCode {
@@ -240,29 +251,39 @@ fn cancelled_replica(departures: &[Departure], last: &ClusterReport) -> Option<S
 }
 
 /// Prints the progress until a map of `version` or later has no change under way. Returns the first report and the last.
-/// After the command's own change, this outlasts an outage of all members. Without one, it also waits for a new member
-/// that is to fill a vacancy.
+/// After the command's own change, this outlasts an outage of all members. Without one, it also waits until every
+/// group has all its replicas, because an operator takes the next member down after it.
 async fn wait(
     members: &Endpoints,
     mut version: u64,
     has_changed: bool,
-) -> Result<[ClusterReport; 2], ClientError> {
+) -> Result<[ClusterReport; 2], WaitError> {
     let mut failover = Failover::new(members);
     if has_changed {
         failover.succeeded();
     }
     let mut printed: Option<(Vec<String>, Instant)> = None;
     let mut first: Option<ClusterReport> = None;
+    let mut missing: Option<(Vec<String>, Instant)> = None;
     loop {
         match failover.call::<_, ClusterReport>(method::shards::LIST, ()).await {
             // This member lags.
             Ok(report) if report.version < version => failover.rotate(),
             Ok(report) => {
                 let mut changes = report.changes();
-                if !has_changed && report.groups.iter().any(|group| group.expects_member) {
-                    changes.extend(report.notes());
-                }
                 let first = first.get_or_insert_with(|| report.clone());
+                if !has_changed {
+                    let notes = report.notes_since(Some(first));
+                    // A change and a new member end by themselves. A replica that is down may never come back.
+                    let is_busy =
+                        !changes.is_empty() || report.groups.iter().any(|group| group.expects_member);
+                    missing.take_if(|(last, _)| is_busy || *last != notes);
+                    let (_, since) = missing.get_or_insert_with(|| (notes.clone(), Instant::now()));
+                    if since.elapsed() >= MISSING_MAX {
+                        return Err(WaitError::MissingReplicas(notes));
+                    }
+                    changes.extend(notes);
+                }
                 if changes.is_empty() {
                     return Ok([first.clone(), report]);
                 }

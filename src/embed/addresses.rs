@@ -60,7 +60,7 @@ impl Peers {
             None => list,
         };
         let members = members(&list, uses_tls, bootstraps)?;
-        let identity = identity(name, &members, &token(config))?;
+        let identity = identity(name, &members, &config.initial_cluster_token, config.shards)?;
 
         let own = &members[name];
         if let Some(advertised) = advertised
@@ -97,12 +97,6 @@ fn with_port(mut url: Url, listen: Option<&Url>, ports: &mut Ports) -> Url {
         None => ports.choose(&mut url.address),
     }
     url
-}
-
-/// The token includes the number of groups, so that initial members that disagree on it do not accept each other.
-fn token(config: &Config) -> String {
-    let token = &config.initial_cluster_token;
-    config.shards.map_or_else(|| token.clone(), |groups| format!("{token}\0{groups} shards"))
 }
 
 /// The addresses at which a member serves clients and probes.

@@ -8,6 +8,7 @@ use tokio::net::TcpListener;
 
 use super::error::ServeError;
 use super::force;
+use super::join::{Entered, JoinError};
 use super::plan::Plan;
 use crate::kv::{Revision, View};
 use crate::node::client::Client;
@@ -16,11 +17,14 @@ use crate::node::member::Record;
 use crate::node::server::Settings;
 use crate::node::storage::bootstrap;
 use crate::node::storage::layout::{GROUPS, LOCK};
-use crate::node::transport::rpc::{Introduction, introduce};
+use crate::node::transport::discovery::present_token;
+use crate::node::transport::rpc::introduce;
+use crate::node::transport::token::Tokens;
 use crate::shard::read_map;
 
 /// Locks the directory, and completes the plan with the member's identity and with whether its cluster is sharded.
-pub(super) async fn open(plan: &mut Plan, listener: &TcpListener) -> Result<Directory, ServeError> {
+/// Also returns the tokens of that cluster.
+pub(super) async fn open(plan: &mut Plan, listener: &TcpListener) -> Result<(Directory, Tokens), ServeError> {
     let path = plan.settings.directory.clone();
     let failed = |source| ServeError::Open { directory: path.clone(), source };
     while let Ok(there) = Directory::look_at(&path)
@@ -35,16 +39,26 @@ pub(super) async fn open(plan: &mut Plan, listener: &TcpListener) -> Result<Dire
     bootstrap::finish(&disk).map_err(failed)?;
     force::apply(plan.config.force_new_cluster, &disk, &path, plan.name())
         .map_err(|source| ServeError::Force { directory: path.clone(), source })?;
-    plan.extras.is_sharded = match Record::read(&disk).map_err(failed)? {
-        Some(record) => resume(plan, &disk, record).await?,
-        None if plan.settings.is_founder => plan.config.shards.is_some(),
+    let Entered { is_sharded, tokens } = match Record::read(&disk).map_err(failed)? {
+        Some(record) => {
+            let is_sharded = resume(plan, &disk, record).await?;
+            Entered { is_sharded, tokens: Tokens::read(&disk).map_err(failed)? }
+        }
+        None if plan.settings.is_founder => Entered::as_founder(plan.config.token(), plan.config.shards),
         None => join(plan, &disk, listener).await?,
     };
+    plan.extras.is_sharded = is_sharded;
     if plan.config.shards.is_some() && !plan.extras.is_sharded {
         return Err(ServeError::NotSharded(path));
     }
     mark_sharded(&disk, &plan.settings, plan.extras.is_sharded).map_err(failed)?;
-    Ok(disk)
+    // The flag counts at a restart too: after a restore, the operator's files may keep the token of the old cluster.
+    let tokens = tokens.with(plan.config.token());
+    // A member must start on a full disk, and this record only matters to a later start without the flag.
+    if let Err(error) = tokens.write(&disk) {
+        tracing::warn!("cannot record the cluster's token in {}: {error}", path.display());
+    }
+    Ok((disk, tokens))
 }
 
 /// Adopts the identity that the directory has recorded. Returns whether the cluster is sharded.
@@ -68,8 +82,8 @@ async fn resume(plan: &mut Plan, disk: &Directory, record: Record) -> Result<boo
     Ok(settings.directory.join(GROUPS).is_dir())
 }
 
-/// Gets an identity from the other members. Returns whether the cluster is sharded.
-async fn join(plan: &mut Plan, disk: &Directory, listener: &TcpListener) -> Result<bool, ServeError> {
+/// Gets an identity from the other members.
+async fn join(plan: &mut Plan, disk: &Directory, listener: &TcpListener) -> Result<Entered, ServeError> {
     let Plan { settings, peers, links, config, .. } = plan;
     let directory = settings.directory.clone();
     if let Some(joining) = &peers.joining {
@@ -80,20 +94,22 @@ async fn join(plan: &mut Plan, disk: &Directory, listener: &TcpListener) -> Resu
         {
             return Err(ServeError::UncertifiedAddress { file: file.to_owned(), address: address.clone() });
         }
-        let entered = joining.enter(settings, links, listener, disk, config.shards).await;
+        let entered = joining.enter(settings, links, listener, disk, config.shards, config.token()).await;
         return entered.map_err(|source| ServeError::Enter { directory, source });
     }
     let name = &settings.note.name;
     let own = &settings.note.told;
     let others = settings.addresses.iter().filter(|(other, _)| *other != name);
     let others: Vec<_> = others.map(|(_, address)| address.clone()).collect();
-    let (Introduction { identity, members }, is_sharded) =
-        introduce(links, None, own, &others, 2 * settings.pace.patience)
-            .await
-            .map_err(|reasons| ServeError::Join { directory, name: name.clone(), reasons })?;
-    settings.identity = identity;
-    settings.members = members;
-    Ok(is_sharded)
+    let (seed, welcome) = introduce(links, own, &others, 2 * settings.pace.patience)
+        .await
+        .map_err(|reasons| ServeError::Join { directory: directory.clone(), name: name.clone(), reasons })?;
+    if let Some(token) = config.token()
+        && let Err(source) = present_token(links, &seed, &welcome, token).await
+    {
+        return Err(ServeError::Enter { directory, source: JoinError::OtherToken { seed, source } });
+    }
+    Ok(Entered::as_newcomer(settings, welcome))
 }
 
 /// Marks a directory as sharded or not, before its member is created. A restart then needs no flag.

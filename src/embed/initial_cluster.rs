@@ -3,10 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use sha2::{Digest, Sha256};
-
 use crate::node::Address;
 use crate::node::member::Identity;
+use crate::node::transport::token::derived_id;
 use crate::raft::NodeId;
 
 /// Why an address, a name or a list of members is invalid.
@@ -149,17 +148,6 @@ pub(crate) fn check_name(name: &str) -> Result<(), InitialClusterError> {
     Ok(())
 }
 
-/// The cluster id. It depends on the token and the names, and not on the addresses.
-fn cluster_id<'a>(token: &str, names: impl Iterator<Item = &'a String>) -> u64 {
-    let mut hash = Sha256::new_with_prefix(token);
-    for name in names {
-        hash.update([0]);
-        hash.update(name);
-    }
-    let digest = hash.finalize();
-    u64::from_be_bytes(std::array::from_fn(|at| digest[at])).max(1)
-}
-
 /// Ids follow the order of the names. They start at 1, because clients read 0 as "no member".
 pub(crate) fn id(position: usize) -> NodeId {
     NodeId(position as u64 + 1)
@@ -170,13 +158,14 @@ pub(crate) fn ids<A>(members: &BTreeMap<String, A>) -> BTreeSet<NodeId> {
     (0..members.len()).map(id).collect()
 }
 
-/// The cluster id and the member id of `name`.
+/// The cluster id and the member id of `name`. Neither depends on the addresses.
 pub(crate) fn identity<A>(
     name: &str,
     members: &BTreeMap<String, A>,
     token: &str,
+    groups: Option<u16>,
 ) -> Result<Identity, InitialClusterError> {
     let number = members.keys().position(|member| member == name);
     let number = number.ok_or_else(|| InitialClusterError::NotListed(name.to_owned()))?;
-    Ok(Identity { cluster: cluster_id(token, members.keys()), member: id(number) })
+    Ok(Identity { cluster: derived_id(token, groups, &Vec::from_iter(members.keys())), member: id(number) })
 }

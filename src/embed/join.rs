@@ -12,10 +12,11 @@ use crate::node::member::Identity;
 use crate::node::metadata::Metadata;
 use crate::node::server::Settings;
 use crate::node::transport::discovery::{
-    self, Application, Ballot, Candidate, NAME_BYTES_MAX, NotJoined, SEEDS_MAX, Terms, URL_BYTES_MAX,
-    cluster_id,
+    self, Application, Ballot, Candidate, NAME_BYTES_MAX, NotJoined, OtherToken, SEEDS_MAX, Terms,
+    URL_BYTES_MAX, cluster_id,
 };
-use crate::node::transport::rpc::Introduction;
+use crate::node::transport::rpc::Welcome;
+use crate::node::transport::token::{DEFAULT_TOKEN, Tokens};
 use crate::raft::NodeId;
 
 #[derive(clap::Args, Debug, Clone)]
@@ -137,6 +138,32 @@ pub(crate) enum JoinError {
     NotJoined(#[from] NotJoined),
     #[error("cannot join the cluster: --join has only this process's own address")]
     OnlyItself,
+    #[error("cannot join the cluster: {seed}: {source}")]
+    OtherToken { seed: String, source: OtherToken },
+}
+
+/// What a member knows of its cluster, besides its settings.
+pub(super) struct Entered {
+    pub(super) is_sharded: bool,
+    pub(super) tokens: Tokens,
+}
+
+impl Entered {
+    /// The default token is recorded too, so that the cluster refuses a process that has another.
+    pub(super) fn as_founder(token: Option<&str>, shards: Option<u16>) -> Entered {
+        Entered {
+            is_sharded: shards.is_some(),
+            tokens: Tokens::default().with(token.or(Some(DEFAULT_TOKEN))),
+        }
+    }
+
+    /// Also completes the settings.
+    pub(super) fn as_newcomer(settings: &mut Settings, welcome: Welcome) -> Entered {
+        let Welcome { introduction, is_sharded, tokens } = welcome;
+        settings.identity = introduction.identity;
+        settings.members = introduction.members;
+        Entered { is_sharded, tokens }
+    }
 }
 
 fn default_name(id: NodeId) -> String {
@@ -194,7 +221,7 @@ impl Joining {
         }
     }
 
-    /// Bootstraps a cluster or joins one, and completes the settings. Returns whether that cluster is sharded.
+    /// Bootstraps a cluster or joins one, and completes the settings.
     pub(super) async fn enter(
         &self,
         settings: &mut Settings,
@@ -202,29 +229,28 @@ impl Joining {
         listener: &tokio::net::TcpListener,
         disk: &Directory,
         shards: Option<u16>,
-    ) -> Result<bool, JoinError> {
+        token: Option<&str>,
+    ) -> Result<Entered, JoinError> {
         let name = if self.is_unnamed { String::new() } else { settings.note.name.clone() };
         let application = Application { is_learner: self.is_learner, name, url: self.own.to_string() };
         let terms = Terms::new(self.seeds.clone(), shards.map_or(0, u64::from));
         let ballot = self.remember(disk)?;
-        let is_sharded = if self.bootstraps
+        let entered = if self.bootstraps
             && let Some((number, list)) =
-                discovery::bootstrap(links, listener, disk, ballot, application.clone(), terms).await?
+                discovery::bootstrap(links, listener, disk, ballot, application.clone(), terms, token).await?
         {
             found(settings, number, list);
-            shards.is_some()
+            Entered::as_founder(token, shards)
         } else {
             let others = self.others();
             if others.is_empty() {
                 return Err(JoinError::OnlyItself);
             }
-            let joined = discovery::join(links, &others, application, 2 * settings.pace.patience).await?;
-            let (Introduction { identity, members }, is_sharded) = joined;
-            settings.identity = identity;
-            settings.members = members;
-            is_sharded
+            let welcome =
+                discovery::join(links, &others, application, token, 2 * settings.pace.patience).await?;
+            Entered::as_newcomer(settings, welcome)
         };
         self.name(settings);
-        Ok(is_sharded)
+        Ok(entered)
     }
 }

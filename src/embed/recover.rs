@@ -55,7 +55,7 @@ pub(crate) fn random_token() -> io::Result<String> {
 
 pub(crate) fn new_identity(name: &str, token: &str, survivor: &Survivor) -> Result<Identity, RecoverError> {
     let identity =
-        initial_cluster::identity(name, &[(name.to_owned(), ())].into(), token).expect("it is listed");
+        initial_cluster::identity(name, &[(name.to_owned(), ())].into(), token, None).expect("it is listed");
     if identity.cluster == survivor.identity.cluster {
         Err(RecoverError::SameClusterId)
     } else {

@@ -26,10 +26,10 @@ use crate::node::integrity::Checker;
 use crate::node::server::Server as Group;
 use crate::node::shards::{Launcher, Shards};
 use crate::node::storage::engine::forbid_reads_on_this_thread;
-use crate::node::tcp::PeerPort;
+use crate::node::tcp::{Admitted, Dialers, PeerPort};
 use crate::raft::Raft;
 use crate::replica::Rules;
-use crate::tls::{Stream, expiry};
+use crate::tls::expiry;
 
 const READY_RETRY: Duration = Duration::from_millis(50);
 
@@ -52,7 +52,7 @@ pub(crate) struct Server<R> {
     first_group: Group<R>,
     shards: Option<Arc<Shards>>,
     port: PeerPort,
-    routed_calls: mpsc::Receiver<Stream>,
+    routed_calls: mpsc::Receiver<Admitted>,
     /// The workers outlive the listeners, so that a stopping member can answer its open requests.
     workers: Arc<Workers>,
     _socket_files: Vec<SocketFile>,
@@ -80,25 +80,27 @@ impl<R: Rules> Server<R> {
         let workers = Arc::new(Workers::start(plan.config.api.threads()).map_err(ServeError::Workers)?);
         let peer_listener = bind_peers(&mut plan).await?;
         let sockets = bind_clients(&mut plan).await?;
-        let directory = directory::open(&mut plan, &peer_listener).await?;
+        let (directory, tokens) = directory::open(&mut plan, &peer_listener).await?;
 
         let Plan { settings, extras, links, peers, .. } = &plan;
         let (callers, routed_calls) = mpsc::channel(WAITING_CALLERS_MAX);
         let port = PeerPort::new(peer_listener, links.clone(), extras.is_sharded.then_some(callers))
-            .with_seeds(peers.joining.as_ref().map_or(&[], |joining| &joining.seeds));
+            .with_seeds(peers.joining.as_ref().map_or(&[], |joining| &joining.seeds))
+            .with_tokens(tokens);
+        let dialers = &port.dialers;
         let first_group = Group::start_on_with(disk(directory), settings, extras, port.transport())
             .await
             .map_err(|source| ServeError::Open { directory: settings.directory.clone(), source })?;
         let client = &first_group.client;
         let cluster = settings.identity.cluster;
         directory::check_mark(&plan, client)?;
-        let shards = extras.is_sharded.then(|| Shards::new(client.clone(), cluster, links.clone()));
+        let shards = extras.is_sharded.then(|| Shards::new(client.clone(), cluster, dialers.clone()));
         let shards = shards.transpose().map_err(ServeError::Runtime)?;
         let checks = plan.config.corruption.checks();
-        Checker { checks, first: client.clone(), shards: shards.clone(), links: links.clone(), cluster }
+        Checker { checks, first: client.clone(), shards: shards.clone(), dialers: dialers.clone(), cluster }
             .start();
 
-        let api = Arc::new(new_api(&plan, client.clone(), shards.clone(), &workers));
+        let api = Arc::new(new_api(&plan, client.clone(), shards.clone(), dialers, &workers));
         forbid_reads_on_this_thread();
         api.start_backups(&workers);
         let socket_files = accept_clients(sockets, &api, &workers);
@@ -199,10 +201,17 @@ impl Drop for FlushAudit {
     }
 }
 
-fn new_api(plan: &Plan, client: Client, shards: Option<Arc<Shards>>, workers: &Workers) -> Api {
+fn new_api(
+    plan: &Plan,
+    client: Client,
+    shards: Option<Arc<Shards>>,
+    dialers: &Dialers,
+    workers: &Workers,
+) -> Api {
     let options = api::Options {
         shards,
         links: Some(plan.links.clone()),
+        dialers: Some(dialers.clone()),
         credentials: plan.credentials.clone(),
         link_access: plan.link_access.clone(),
         observers: Arc::clone(&plan.observers),

@@ -17,7 +17,7 @@ use crate::node::metrics::integrity::{Corrupt, REMEDY, in_group};
 use crate::node::shards::Shards;
 use crate::node::storage::member_file::group_cluster;
 use crate::node::transport::hashes;
-use crate::node::transport::links::Links;
+use crate::node::transport::tcp::Dialers;
 use crate::shard::GroupId;
 
 /// The longest time that client requests wait for the initial check.
@@ -27,7 +27,7 @@ const INITIAL_WAIT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Compares one replica with the other voters of its group.
-async fn check(client: &Client, links: &Links, cluster: u64) -> Option<(Verdict, Revision)> {
+async fn check(client: &Client, dialers: &Dialers, cluster: u64) -> Option<(Verdict, Revision)> {
     let last = client.raft_status().last;
     let (sample, view) = client.sample_after(last).await?;
     let point = sample.point;
@@ -37,8 +37,7 @@ async fn check(client: &Client, links: &Links, cluster: u64) -> Option<(Verdict,
     peers.retain(|peer| check.awaited().any(|awaited| awaited == peer.id));
     let mut answers = JoinSet::new();
     for peer in peers {
-        let answer =
-            hashes::ask(links.clone(), peer.note.peer_urls, Identity { cluster, member: peer.id }, point);
+        let answer = hashes::ask(dialers.clone(), Identity { cluster, member: peer.id }, point);
         answers.spawn(async move { (peer.id, answer.await) });
     }
     // The hash of the only voter would be compared with nothing.
@@ -67,7 +66,7 @@ pub(crate) struct Checker {
     /// The meta group, or the only group.
     pub(crate) first: Client,
     pub(crate) shards: Option<Arc<Shards>>,
-    pub(crate) links: Links,
+    pub(crate) dialers: Dialers,
     pub(crate) cluster: u64,
 }
 
@@ -111,7 +110,7 @@ impl Checker {
 
     /// Checks one replica, and acts on the verdict.
     async fn check(&self, group: GroupId, client: &Client) -> Verdict {
-        let checked = check(client, &self.links, group_cluster(self.cluster, group)).await;
+        let checked = check(client, &self.dialers, group_cluster(self.cluster, group)).await;
         let (verdict, revision) = checked.unwrap_or((Verdict::Unknown, Revision(0)));
         let member = self.first.integrity();
         match verdict {

@@ -35,8 +35,11 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::cluster::random::Random;
 
-/// The magic of a peer handshake. Any other connection is a peer RPC, which names no sender and is forwarded unchanged.
+/// The magic of a peer handshake. Any other connection is a peer RPC, which is forwarded unchanged.
 const HANDSHAKE_MAGIC: &[u8] = b"DKVPEERS";
+
+/// The lane whose handshake is followed by an RPC, and not by packets.
+const REQUEST_LANE: u64 = 3;
 
 /// The magic, two versions and the length.
 const HANDSHAKE_HEADER_BYTES: usize = 16;
@@ -314,6 +317,9 @@ impl Proxy {
         let (words, _) = handshake[HANDSHAKE_HEADER_BYTES..].as_chunks();
         let [cluster, sender, receiver, .., lane] = *words.first_chunk::<9>().ok_or_else(invalid_data)?;
         let ids: Ids = [cluster, sender, receiver, lane].map(u64::from_le_bytes);
+        if ids[3] == REQUEST_LANE {
+            return forward_unchanged(source, address, &handshake).await;
+        }
         let from = match self.senders {
             Senders::Learned => {
                 self.learned.lock().expect("no holder of the lock panics").get(&ids[..2]).copied()

@@ -65,9 +65,17 @@ impl ClusterReport {
 
     /// One sentence for each group that waits for something without being part of a change.
     pub(crate) fn notes(&self) -> Vec<String> {
-        let waiting =
-            self.groups.iter().filter(|group| !group.is_moving_replicas && !group.waits_for.is_empty());
-        waiting.map(|group| format!("group {} waits for {}", group.group, group.waits_for)).collect()
+        self.notes_since(None)
+    }
+
+    /// As [`notes`](ClusterReport::notes). A replica must also have applied what its leader had in the `earlier` report.
+    pub(crate) fn notes_since(&self, earlier: Option<&ClusterReport>) -> Vec<String> {
+        let note = |group: &GroupReport| {
+            let reached = earlier.and_then(|report| report.state_of(group.group)).map_or(0, |it| it.applied);
+            let stated = Some(group.waits_for.clone()).filter(|reason| !reason.is_empty());
+            Some(format!("group {} waits for {}", group.group, stated.or_else(|| group.lacks(reached))?))
+        };
+        self.groups.iter().filter(|group| !group.is_moving_replicas).filter_map(note).collect()
     }
 
     fn describe_move(
@@ -87,6 +95,28 @@ impl ClusterReport {
         };
         let noun = if slot_count == 1 { "slot" } else { "slots" };
         format!("moving {slot_count} {noun} from group {from} to group {to}: {step}{queue}")
+    }
+}
+
+impl GroupReport {
+    /// The first replica that the group cannot count on, and why. Each must have applied the entry `reached`.
+    fn lacks(&self, reached: u64) -> Option<String> {
+        let (_, leader) = self.leader()?;
+        // A replica may not know yet that it was removed. A leader of an earlier release may list no voters.
+        let votes = |member_id| leader.voters.is_empty() || leader.voters.contains(&member_id);
+        self.replicas.iter().filter(|replica| !replica.is_leaving).find_map(|replica| {
+            let name = replica.label();
+            match &replica.state {
+                None => Some(format!("the replica on {name}, which does not run or does not answer")),
+                Some(state) if !state.is_voter || !votes(replica.member_id) => {
+                    Some(format!("{name} to become a voter"))
+                }
+                Some(state) if state.applied < reached => {
+                    Some(format!("{name} to catch up: it has applied {} of {reached} entries", state.applied))
+                }
+                Some(_) => None,
+            }
+        })
     }
 }
 

@@ -2,11 +2,8 @@
 
 use std::net::UdpSocket;
 
-use crate::kit::peers::{Peer, SHORT_TIMEOUTS, seeds, spawn};
+use crate::kit::peers::{Peer, QUIC, SHORT_TIMEOUTS, seeds, spawn};
 use crate::kit::{Dkv, Guard, eventually, free_port};
-
-const QUIC: &str = "--peer-transport quic --peer-cert-file certs/all.crt --peer-key-file certs/all.key \
-                    --peer-trusted-ca-file certs/ca.crt";
 
 /// Three processes that bootstrap a cluster, each with the seeds in another order.
 fn bootstrap(dkv: &Dkv, flags: &str) -> [Peer; 3] {

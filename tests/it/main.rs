@@ -44,6 +44,7 @@ mod operations;
 mod operators;
 mod page;
 mod paper;
+mod peers;
 mod ports;
 mod power;
 mod proto;

@@ -71,7 +71,10 @@ fn groups_are_changed_watched_and_diagnosed() {
     assert_eq!(cluster.json(0, "shard remove 1 --no-wait")["complete"], false);
     let waiting = Running::start(&cluster, "shard wait", usize::MAX);
     cluster.members[0] = None;
+    // The command returns only when all replicas run again.
+    let restarted = cluster.serve(0);
     assert_eq!(waiting.line(), "All changes are complete.");
+    drop(restarted);
     assert_eq!(column(&cluster.json(1, "shard list")["groups"], "/group"), json!([2, 3]));
     cluster.json(1, &put_all("three"));
     assert_eq!(groups_of_events(&watch, "three"), [2, 3]);

@@ -14,11 +14,11 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::Member;
-use crate::node::links::Links;
+use crate::node::member::Identity;
 use crate::node::metadata::Listed;
 use crate::node::monitor::report::Reporter;
-use crate::node::transport::rpc;
-use crate::raft::NodeId;
+use crate::node::tcp::Dialers;
+use crate::node::transport::requests::member_status;
 use crate::tls::{Credentials, HandshakeError, Stream};
 
 /// A member that does not answer within this time is unreachable.
@@ -63,11 +63,8 @@ impl From<Place> for Contact {
 
 /// The peer port of another member.
 pub(crate) struct PeerPort {
-    pub(crate) links: Links,
-    pub(crate) cluster: u64,
-    pub(crate) member: NodeId,
-    /// Returns its current peer URLs.
-    pub(crate) urls: Box<dyn Fn() -> Vec<String> + Send + Sync>,
+    dialers: Dialers,
+    member: Identity,
 }
 
 /// Why a member's status is unavailable. The page shows the message after the member's name.
@@ -110,8 +107,8 @@ impl Contact {
     }
 
     pub(crate) async fn ask_peer_port(&self) -> Option<Value> {
-        let PeerPort { links, cluster, member, urls } = self.peer_port.as_ref()?;
-        timeout(ANSWER_TIMEOUT, rpc::member_status(links, urls(), *cluster, *member)).await.ok()?
+        let PeerPort { dialers, member } = self.peer_port.as_ref()?;
+        timeout(ANSWER_TIMEOUT, member_status(dialers, *member)).await.ok()?
     }
 }
 
@@ -187,15 +184,8 @@ impl Member {
             let known = client.members().into_iter().find(|member| member.id == id);
             known.map(|member| member.note).unwrap_or_default()
         };
-        let peer_port = self.links.clone().map(|links| {
-            let metadata = metadata.clone();
-            PeerPort {
-                links,
-                cluster: self.cluster,
-                member: id,
-                urls: Box::new(move || metadata().peer_urls),
-            }
-        });
+        let member = Identity { cluster: self.cluster, member: id };
+        let peer_port = self.dialers.clone().map(|dialers| PeerPort { dialers, member });
         let urls = Box::new(move || metadata().client_urls);
         let source = Source::There { urls, credentials: self.credentials.clone() };
         Contact { place: Place { name, source }, peer_port }

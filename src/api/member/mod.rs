@@ -31,6 +31,7 @@ use crate::node::SharedEngine;
 use crate::node::client::Client;
 use crate::node::links::Links;
 use crate::node::monitor::report::Reporter;
+use crate::node::tcp::Dialers;
 use crate::proto::ResponseHeader;
 use crate::tls::Credentials;
 
@@ -40,8 +41,10 @@ pub(crate) struct Member {
     /// Becomes true when the member stops serving clients.
     pub(crate) closing: watch::Sender<bool>,
     pub(crate) reporter: Reporter,
-    /// Connects to the peer ports of other members.
+    /// What carries the peer connections, for its metrics.
     pub(crate) links: Option<Links>,
+    /// Connects to the peer ports of other members.
+    dialers: Option<Dialers>,
     /// The credentials for the client ports of other members.
     credentials: Option<Arc<Credentials>>,
     /// Whether the member has known a leader since its start.
@@ -55,6 +58,7 @@ impl Member {
         client: Client,
         cluster: u64,
         links: Option<Links>,
+        dialers: Option<Dialers>,
         credentials: Option<Arc<Credentials>>,
     ) -> Member {
         Member {
@@ -63,6 +67,7 @@ impl Member {
             cluster,
             closing: watch::Sender::new(false),
             links,
+            dialers,
             credentials,
             had_leader: watch::Sender::new(false),
             has_caught_up: AtomicBool::new(false),

@@ -24,6 +24,7 @@ use crate::node::storage::layout::{GROUPS, LOCK};
 use crate::node::storage::restore::{Extract, Layout};
 use crate::node::storage::snapshots::Put;
 use crate::node::storage::wal::SEGMENT_BYTES;
+use crate::node::transport::token::Tokens;
 use crate::shard::GROUPS_MAX;
 
 #[derive(clap::Args, Debug)]
@@ -101,7 +102,7 @@ pub(super) fn restore(arguments: &Restore) -> Result<String, SnapshotError> {
     let initial_cluster = if initial_cluster.is_empty() { &alone } else { initial_cluster };
     let speak_tls = initial_cluster.iter().any(|member| member.contains("=https://"));
     let members = initial_cluster::members(initial_cluster, speak_tls, true)?;
-    let identity = initial_cluster::identity(name, &members, token)?;
+    let identity = initial_cluster::identity(name, &members, token, None)?;
     let ids = initial_cluster::ids(&members);
     let layout = shards.map(|groups| Layout::new(groups, &ids)).transpose()?;
     let directory = data_dir.clone().unwrap_or_else(|| format!("{name}.dkv").into());
@@ -134,7 +135,7 @@ pub(super) fn restore(arguments: &Restore) -> Result<String, SnapshotError> {
     };
     let revision = store.head.position().revision;
     let report = &mut progress("restoring");
-    create_member(&directory, &founding, |put| match &layout {
+    create_member(&directory, &founding, token, |put| match &layout {
         Some(layout) => {
             let extract: Extract<'_> =
                 &|head, keeps, progress, put| file.extract(&store, head, keeps, progress, put);
@@ -227,6 +228,7 @@ fn require_empty(disk: &Directory, path: &Path) -> Result<(), SnapshotError> {
 fn create_member(
     path: &Path,
     member: &NewMember<'_>,
+    token: &str,
     content: impl FnOnce(Put<'_>) -> io::Result<()>,
 ) -> Result<(), SnapshotError> {
     let failed = io_error(path);
@@ -236,7 +238,9 @@ fn create_member(
     let created = Directory::take(path).map_err(failed).and_then(|disk| {
         // Another process may have used the directory before this one locked it.
         require_empty(&disk, path)?;
-        finish(&disk).and_then(|()| create_member_with(&disk, member, content)).map_err(|error| {
+        let created = finish(&disk).and_then(|()| create_member_with(&disk, member, content));
+        // The token cannot be told from the id of a restored cluster.
+        created.and_then(|()| Tokens::default().with(Some(token)).write(&disk)).map_err(|error| {
             // The `member` file keeps a member from starting while some groups are left.
             match fs::remove_dir_all(path.join(GROUPS)) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {}

@@ -25,10 +25,8 @@ use self::records::RecordFlags;
 use self::tls::MemberTls;
 use super::join::JoinFlags;
 use crate::machine::Region;
+pub(crate) use crate::node::transport::token::DEFAULT_TOKEN;
 use crate::shard::GROUPS_MAX;
-
-/// The default of `--initial-cluster-token`. The ids of existing clusters depend on it.
-pub(crate) const DEFAULT_TOKEN: &str = "dkv";
 
 #[derive(clap::Args, Debug, Clone)]
 pub(crate) struct Config {
@@ -45,7 +43,7 @@ pub(crate) struct Config {
     /// only this member]
     #[arg(long, value_name = "NAME=ADDRESS,…", value_delimiter = ',')]
     pub(super) initial_cluster: Vec<String>,
-    /// Token from which a new cluster's id is derived; use a different one for each cluster
+    /// Token from which a new cluster's id is derived, and which a joining member must match if it has one; use a different one for each cluster
     #[arg(long, value_name = "TOKEN", default_value = DEFAULT_TOKEN)]
     pub(super) initial_cluster_token: String,
     /// Bootstrap a cluster (new), or join a running one after `dkv member add` (existing)
@@ -123,6 +121,11 @@ pub(crate) struct Config {
 impl Config {
     pub(super) fn name(&self) -> &str {
         self.name.as_deref().unwrap_or("default")
+    }
+
+    /// The cluster's token, unless the flag has its default.
+    pub(super) fn token(&self) -> Option<&str> {
+        Some(self.initial_cluster_token.as_str()).filter(|token| *token != DEFAULT_TOKEN)
     }
 
     pub(super) fn directory(&self) -> PathBuf {

@@ -7,13 +7,14 @@ use std::{fs, io};
 
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use tokio::task::spawn_blocking;
+use tokio::task::{JoinSet, spawn_blocking};
+use tokio::time::timeout;
 use tracing::Level;
 
-use super::Shards;
+use super::{Shards, local};
 use crate::host::address::Address;
 use crate::host::admission::Identity;
-use crate::host::metadata::Metadata;
+use crate::host::metadata::{Listed, Metadata};
 use crate::machine;
 use crate::node::client::Client;
 use crate::node::error::ServerError;
@@ -22,11 +23,12 @@ use crate::node::storage::bootstrap;
 use crate::node::storage::disk::{Directory, sync_parent};
 use crate::node::storage::layout::GROUPS;
 use crate::node::storage::member_file::{Record, group_cluster};
-use crate::node::transport::rpc;
+use crate::node::transport::requests;
+use crate::node::transport::rpc::Introduction;
 use crate::node::transport::tcp::PeerPort;
 use crate::raft::NodeId;
 use crate::shard::GroupId;
-use crate::shard::control::{Exit, Share};
+use crate::shard::control::{Exit, Share, own_replica, replicas_of};
 
 /// The smallest log segment of a replica. Each log has two, and a start fills them with zeros.
 const SEGMENT_BYTES_MIN: usize = 1 << 20;
@@ -256,20 +258,52 @@ pub(super) fn exit_of(launcher: &Launcher, group: GroupId, error: ServerError) -
 
 impl Shards {
     /// Asks a group which id its leader has given this member.
-    pub(super) async fn identify(&self, group: GroupId) -> Option<rpc::Introduction> {
+    pub(super) async fn identify(&self, group: GroupId) -> Option<Introduction> {
         let own = self.meta.raft_status().id;
         let map = self.map()?;
-        let listed = self.meta.members();
         let placement = map.groups.get(&group)?;
-        let peers =
-            listed.iter().filter(|it| it.id != own && placement.holders().any(|holder| holder == it.id));
-        let peers: Vec<String> = peers.flat_map(|member| member.note.peer_urls.clone()).collect();
+        let listed = self.meta.members();
         let url = listed.iter().find(|member| member.id == own)?.note.peer_urls.first()?;
         let cluster = group_cluster(self.cluster, group);
-        let wait = self.meta.timeouts().patience;
-        rpc::introduce(&self.links, Some(cluster), url, &peers, wait)
-            .await
-            .ok()
-            .map(|(introduction, _)| introduction)
+        let ask = |member| {
+            let dialers = self.dialers.clone();
+            let holder = Identity { cluster: self.cluster, member };
+            let url = url.clone();
+            let replicas = async move { requests::replicas(&dialers, holder, cluster, url).await };
+            timeout(self.meta.timeouts().patience, replicas)
+        };
+        let mut answers: JoinSet<_> = placement.holders().filter(|member| *member != own).map(ask).collect();
+        while let Some(answer) = answers.join_next().await {
+            let Ok(Ok(Some(members))) = answer else { continue };
+            // The answer does not say which replicas vote, and that does not matter here.
+            let replica = |(id, note): (&NodeId, &Metadata)| {
+                local::member(Listed { id: *id, note: note.clone(), is_learner: false })
+            };
+            let replicas = Vec::from_iter(members.iter().map(replica));
+            if let Some(member) = own_replica(own, placement, &replicas, &local::members(&self.meta)) {
+                return Some(Introduction { identity: Identity { cluster, member }, members });
+            }
+        }
+        None
+    }
+
+    /// Gives the replicas of a group the peer URLs that their members have now. `member update` changes only the meta
+    /// group, and a new replica cannot be added at an address that the group still lists.
+    pub(super) async fn update_addresses(&self, group: GroupId) -> Option<()> {
+        let client = self.replica(group)?;
+        let map = self.map()?;
+        let members = self.meta.members();
+        let listed = client.members();
+        let replicas = Vec::from_iter(listed.iter().cloned().map(local::member));
+        let held = replicas_of(map.groups.get(&group)?, &replicas, &local::members(&self.meta));
+        for (replica, held) in listed.iter().zip(held) {
+            let Some(holder) = members.iter().find(|member| Some(member.id) == held.member) else { continue };
+            let urls = &holder.note.peer_urls;
+            if !urls.is_empty() && *urls != replica.note.peer_urls {
+                // If this fails and the address is needed, the addition fails too, and both are tried again.
+                client.update_member(replica.id, urls.clone()).await.ok();
+            }
+        }
+        Some(())
     }
 }

@@ -34,12 +34,13 @@ pub(super) fn leads(client: &Client) -> bool {
     client.role().is_leader
 }
 
+pub(super) fn member(Listed { id, note, is_learner }: Listed) -> Member {
+    let addresses = note.peer_urls.iter().map(|url| Address::of(url).to_string()).collect();
+    Member { id, name: note.name, addresses, is_voter: !is_learner }
+}
+
 /// The members of a group, as far as this replica has applied them.
 pub(super) fn members(client: &Client) -> Vec<Member> {
-    let member = |Listed { id, note, is_learner }: Listed| {
-        let addresses = note.peer_urls.iter().map(|url| Address::of(url).to_string()).collect();
-        Member { id, name: note.name, addresses, is_voter: !is_learner }
-    };
     client.members().into_iter().map(member).collect()
 }
 

@@ -38,7 +38,7 @@ use self::limits::Limits;
 use self::route::Routes;
 use super::client::Client;
 use super::metrics::Counter;
-use super::transport::links::Links;
+use super::transport::tcp::Dialers;
 use crate::random::Random;
 use crate::replica::Failure;
 use crate::shard::{Change, Command, GroupId, Map, Reply, Request, read_map};
@@ -65,7 +65,7 @@ pub(crate) struct Shards {
     meta: Arc<Client>,
     /// The meta group's cluster id.
     cluster: u64,
-    links: Links,
+    dialers: Dialers,
     map: RwLock<Option<Arc<Map>>>,
     replicas: RwLock<BTreeMap<GroupId, Arc<Client>>>,
     routes: Routes,
@@ -77,12 +77,12 @@ pub(crate) struct Shards {
 
 impl Shards {
     /// The handle of the member whose meta group `meta` leads to. No replica runs before [`run`](Shards::run).
-    pub(crate) fn new(meta: Client, cluster: u64, links: Links) -> std::io::Result<Arc<Shards>> {
+    pub(crate) fn new(meta: Client, cluster: u64, dialers: Dialers) -> std::io::Result<Arc<Shards>> {
         Ok(Arc::new(Shards {
             map: RwLock::new(read_map(&meta.view())?.map(Arc::new)),
             meta: Arc::new(meta),
             cluster,
-            links,
+            dialers,
             replicas: RwLock::default(),
             routes: Routes::default(),
             limits: Limits::new(),

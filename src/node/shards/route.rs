@@ -19,12 +19,13 @@ use super::Shards;
 use super::local::{self, NO_LEADER};
 use crate::auth;
 use crate::codec::{Reader, Wire, from_bytes, to_bytes};
-use crate::host::address::Address;
+use crate::host::admission::Identity;
+use crate::node::client::Client;
 use crate::node::transport::calls::{self, Caller};
+use crate::node::transport::tcp::Admitted;
 use crate::raft::NodeId;
 use crate::replica::Failure;
 use crate::shard::{GroupId, Reply, Request};
-use crate::tls::Stream;
 
 /// How long a member that did not accept a connection is not tried again.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(200);
@@ -108,24 +109,19 @@ impl Shards {
     }
 
     async fn connect(&self, member: NodeId) -> Option<Caller> {
-        let listed = self.meta.members().into_iter().find(|listed| listed.id == member)?;
         let silence = self.meta.timeouts().election.max(Duration::from_secs(1));
-        for address in listed.note.peer_urls.iter().map(|url| Address::of(url)) {
-            if let Ok(caller) = Caller::connect(&self.links, address.as_str(), self.cluster, silence).await {
-                return Some(caller);
-            }
-        }
-        None
+        Caller::connect(&self.dialers, Identity { cluster: self.cluster, member }, silence).await.ok()
     }
 
     /// Answers the requests that other members route here.
-    pub(super) async fn serve_calls(self: Arc<Self>, mut connections: mpsc::Receiver<Stream>) {
+    pub(super) async fn serve_calls(self: Arc<Self>, mut connections: mpsc::Receiver<Admitted>) {
         let mut served = JoinSet::new();
-        while let Some(stream) = connections.recv().await {
+        while let Some(admitted) = connections.recv().await {
             while served.try_join_next().is_some() {}
             if served.len() < CONNECTIONS_MAX {
                 let shards = Arc::clone(&self);
-                served.spawn(calls::serve(stream, move |request| Arc::clone(&shards).answer_call(request)));
+                let answer = move |request| Arc::clone(&shards).answer_call(request);
+                served.spawn(calls::serve(admitted, Client::clone(&self.meta), answer));
             }
         }
     }

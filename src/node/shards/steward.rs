@@ -19,13 +19,13 @@ use crate::node::client::Client;
 use crate::node::error::ServerError;
 use crate::node::server::Server;
 use crate::node::transport::rpc::Introduction;
+use crate::node::transport::tcp::Admitted;
 use crate::raft::NodeId;
 use crate::shard::admin::Survey;
 use crate::shard::control::{
     Config, Control, Effect, Input, Observation, Outcome, ReplicaStatus, Share, StoreStatus, Task, Work,
 };
 use crate::shard::{Change, Command, GroupId, Job, Move, Request, Shipped};
-use crate::tls::Stream;
 
 /// The longest time between two ticks, and the time until the next one after the map has changed or work has succeeded.
 const INTERVAL: Duration = Duration::from_millis(200);
@@ -92,7 +92,7 @@ impl Shards {
     pub(crate) async fn run(
         self: Arc<Self>,
         launcher: Launcher,
-        calls: mpsc::Receiver<Stream>,
+        calls: mpsc::Receiver<Admitted>,
     ) -> Result<(), GroupError> {
         let stored = launcher.stored_groups().await?;
         let launcher = Arc::new(launcher);
@@ -344,7 +344,10 @@ impl Steward {
         if urls.is_empty() {
             return None;
         }
-        Some(Box::pin(async move { shards.replica(group)?.add_member(urls, false).await.ok().map(|_| DONE) }))
+        Some(Box::pin(async move {
+            shards.update_addresses(group).await;
+            shards.replica(group)?.add_member(urls, false).await.ok().map(|_| DONE)
+        }))
     }
 
     fn keep(&mut self, finished: Finished) -> Result<Outcome, GroupError> {

@@ -1,7 +1,7 @@
 //! Connections that carry routed requests between the members of a sharded cluster, many at a time.
 //!
 //! ```text
-//! caller   an RPC request with the meta group's cluster id
+//! caller   a handshake, and then a request with the meta group's cluster id
 //! callee   one byte, once it is ready
 //! both     frames as between peers. Content: id u64  request or reply. The callee answers id 0, a ping, at once
 //! ```
@@ -18,10 +18,12 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::timeout;
 
 use super::frame::{FRAME_HEADER_BYTES, put_frame};
-use super::links::{Links, send};
-use super::rpc;
+use super::links::send;
+use super::requests::Request;
+use super::tcp::{Admitted, Dialers};
 use crate::codec::{Reader, Writer, crc32c};
-use crate::tls::Stream;
+use crate::host::admission::Identity;
+use crate::node::client::Client;
 
 /// The largest frame. A reply may hold all that a request may cover, twice for the events of a watch.
 const FRAME_BYTES_MAX: usize = 256 << 20;
@@ -87,11 +89,17 @@ impl<S: AsyncRead + Unpin> Frames<S> {
     }
 }
 
-/// Answers the requests of one connection until it ends.
-pub(crate) async fn serve<F>(mut stream: Stream, answer: impl Fn(Vec<u8>) -> F) -> io::Result<()>
+/// Answers the requests of one connection until it ends, or until the meta group would no longer admit it.
+pub(crate) async fn serve<F>(
+    admitted: Admitted,
+    meta: Client,
+    answer: impl Fn(Vec<u8>) -> F,
+) -> io::Result<()>
 where
     F: Future<Output = Vec<u8>> + Send + 'static,
 {
+    let revoked = admitted.revoked(meta);
+    let mut stream = admitted.into_stream();
     send(&mut stream, &[1]).await?;
     let (stream, writer) = split(stream);
     let (replies, unsent) = mpsc::unbounded_channel();
@@ -113,6 +121,7 @@ where
         }
     };
     tokio::select! {
+        () = revoked => Ok(()),
         ended = read => ended,
         ended = write_frames(writer, unsent) => ended,
     }
@@ -130,15 +139,10 @@ pub(crate) struct Caller {
 
 impl Caller {
     /// Connects to a member. A member that is silent for `silence` is pinged, and after as long again it counts as gone.
-    pub(crate) async fn connect(
-        links: &Links,
-        address: &str,
-        cluster: u64,
-        silence: Duration,
-    ) -> io::Result<Caller> {
+    pub(crate) async fn connect(dialers: &Dialers, to: Identity, silence: Duration) -> io::Result<Caller> {
+        let peer = dialers.connect(to, silence).await.ok_or(io::ErrorKind::HostUnreachable)?;
         let open = async {
-            let mut stream = links.connect(address).await?;
-            send(&mut stream, &rpc::Request::Calls(cluster).to_bytes()).await?;
+            let mut stream = peer.send(&Request::Calls(to.cluster)).await?;
             stream.read_u8().await.map(|_| stream)
         };
         let (stream, writer) = split(timeout(silence, open).await??);

@@ -7,7 +7,7 @@
 //!
 //! [`host::seeds`](crate::host::seeds) decides the bootstrap.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Duration;
 
@@ -16,9 +16,13 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, interval_at, sleep, timeout};
 
+use super::handshake::HANDSHAKE_TIMEOUT;
 use super::links::Links;
-use super::opening::{HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, Opening, read_opening};
-use super::rpc::{self, Introduction, Request};
+use super::opening::{HANDSHAKES_MAX, Opening, read_opening};
+use super::requests::member_status;
+pub(crate) use super::rpc::Application;
+use super::rpc::{self, Inquiry, Welcome, ask, text};
+use super::token::{Match, Origin};
 use crate::codec::{DecodeError, Reader, Wire, Writer, from_bytes, to_bytes};
 use crate::host::MembershipError;
 use crate::host::address::Address;
@@ -26,7 +30,7 @@ use crate::host::admission::Identity;
 use crate::host::metadata::{Listed, Metadata};
 use crate::host::seeds::{Answer, Bootstrap, Conflict, Next};
 pub(crate) use crate::host::seeds::{Candidate, Terms, cluster_id};
-use crate::node::client::{Client, MEMBERS_MAX};
+use crate::node::client::MEMBERS_MAX;
 use crate::node::runtime::random;
 use crate::node::storage::disk::Disk;
 use crate::node::storage::layout::BOOTSTRAP;
@@ -50,21 +54,13 @@ const JOIN_PATIENCE: Duration = Duration::from_secs(30);
 /// How often a process logs what it waits for.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How long a voter may take to show that it runs.
+/// How long a voter may take to show that it runs, and a member to compare a token.
 const VOTER_WAIT: Duration = Duration::from_secs(2);
 
-const TRY_AGAIN: u8 = 0;
-const INTRODUCED: u8 = 1;
-const REFUSED: u8 = 2;
+const NOT_FORMED: &str = "the cluster has not formed";
 
-/// A request to be added to a cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Application {
-    pub(crate) is_learner: bool,
-    /// Empty if the member will be named after its id.
-    pub(crate) name: String,
-    pub(crate) url: String,
-}
+const TRY_AGAIN: u8 = 0;
+const REFUSED: u8 = 2;
 
 /// Why a member does not add a newcomer.
 #[derive(Debug, thiserror::Error)]
@@ -98,9 +94,9 @@ enum Rejection {
 
 /// The name of a voter that does not answer now. Gossip would be too late for a process that was wiped and restarted.
 async fn silent_voter(members: &[Listed], server: rpc::Server<'_>) -> Option<String> {
-    let Identity { cluster, member: own } = server.identity;
+    let own = server.identity.member;
     for Listed { id, note, .. } in members.iter().filter(|member| !member.is_learner && member.id != own) {
-        let status = rpc::member_status(server.links, note.peer_urls.clone(), cluster, *id);
+        let status = member_status(server.dialers, Identity { member: *id, ..server.identity });
         if !matches!(timeout(VOTER_WAIT, status).await, Ok(Some(_))) {
             return Some(note.name.clone());
         }
@@ -109,11 +105,8 @@ async fn silent_voter(members: &[Listed], server: rpc::Server<'_>) -> Option<Str
 }
 
 /// Adds a newcomer, unless it is a member that has yet to start. A repeated request gets the same member.
-async fn admit(
-    application: Application,
-    server: rpc::Server<'_>,
-    client: &Client,
-) -> Result<Introduction, Rejection> {
+async fn admit(application: Application, server: rpc::Server<'_>) -> Result<NodeId, Rejection> {
+    let client = server.client;
     let Application { is_learner, name, url } = application;
     let is_printable = url.chars().all(|letter| letter.is_ascii_graphic());
     if name.len() > NAME_BYTES_MAX
@@ -125,7 +118,7 @@ async fn admit(
     }
     let members = client.confirmed_members().await.map_err(|_| Rejection::NoLeader)?;
     let has_url = |urls: &[String]| urls.iter().any(|known| Address::of(known) == Address::of(&url));
-    let member = match members.iter().find(|member| has_url(&member.note.peer_urls)) {
+    Ok(match members.iter().find(|member| has_url(&member.note.peer_urls)) {
         None if !server.links.authenticates_peers() && !client.settings().open_join => {
             return Err(Rejection::Closed);
         }
@@ -144,29 +137,18 @@ async fn admit(
             .add_member(vec![url], is_learner)
             .await
             .map_err(|_: MembershipError| Rejection::Unfinished)?,
-    };
-    let members = client.members().into_iter().map(|member| (member.id, member.note)).collect();
-    Ok(Introduction { identity: Identity { member, ..server.identity }, members })
+    })
 }
 
-pub(super) async fn answer_application(
-    application: Application,
-    server: rpc::Server<'_>,
-    client: &Client,
-) -> Vec<u8> {
-    match admit(application, server, client).await {
-        Ok(introduction) => introduction.to_response(server.is_sharded),
+pub(super) async fn answer_application(application: Application, server: rpc::Server<'_>) -> Vec<u8> {
+    match admit(application, server).await {
+        Ok(member) => server.welcome(member),
         Err(rejection) => {
             let may_pass =
                 matches!(rejection, Rejection::NoLeader | Rejection::Unfinished | Rejection::SilentVoter(_));
             [vec![if may_pass { TRY_AGAIN } else { REFUSED }], rejection.to_string().into_bytes()].concat()
         }
     }
-}
-
-async fn ask(links: &Links, address: &str, request: &Request, wait: Duration) -> io::Result<Vec<u8>> {
-    let mut stream = timeout(HANDSHAKE_TIMEOUT, links.connect(Address::of(address).as_str())).await??;
-    timeout(wait, rpc::call(&mut stream, request)).await?
 }
 
 /// What an operator can do about a failed request.
@@ -188,27 +170,115 @@ fn explain(error: &io::Error) -> String {
 #[error("{}", .0.iter().map(|(seed, reason)| format!("{seed}: {reason}")).collect::<Vec<_>>().join("; "))]
 pub(crate) struct NotJoined(BTreeMap<String, String>);
 
-/// Asks the members at `seeds` in turn to add this process. Also returns whether their cluster is sharded.
+/// The cluster that a process was about to join has another token.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the cluster has another token than this process's --initial-cluster-token: check that the peer address belongs \
+     to the right cluster, and pass the token that its members have"
+)]
+pub(crate) struct OtherToken;
+
+/// Presents a token to the cluster whose member at `seed` has sent `welcome`. This changes nothing in the cluster.
+pub(crate) async fn present_token(
+    links: &Links,
+    seed: &str,
+    welcome: &Welcome,
+    token: &str,
+) -> Result<(), OtherToken> {
+    let cluster = welcome.introduction.identity.cluster;
+    let members = &welcome.introduction.members;
+    let names = (1..).map_while(|id| Some(members.get(&NodeId(id))?.name.clone())).collect();
+    let mut found = welcome.tokens.judge(token, &Origin { cluster, is_sharded: welcome.is_sharded, names });
+    if found == Match::Same {
+        return Ok(());
+    }
+
+    // The seed may run an earlier release, or know fewer tokens than another member.
+    let started = members.values().filter(|member| !member.name.is_empty());
+    let urls = started.flat_map(|member| &member.peer_urls).map(String::as_str);
+    let addresses: BTreeSet<String> = urls.chain([seed]).map(|url| Address::of(url).to_string()).collect();
+    let ask_one = |address: String| {
+        let links = links.clone();
+        let inquiry = Inquiry::Token(Some(cluster), token.to_owned());
+        timeout(VOTER_WAIT, async move { ask(&links, &address, &inquiry, VOTER_WAIT).await })
+    };
+    let mut answers: JoinSet<_> = addresses.into_iter().map(ask_one).collect();
+    while found != Match::Same
+        && let Some(answer) = answers.join_next().await
+    {
+        if let Ok(Ok(Ok(response))) = answer {
+            found = found.max(Match::of(&response));
+        }
+    }
+    match found {
+        Match::Same => {}
+        Match::Other => return Err(OtherToken),
+        // A refusal would keep the right token out of a cluster that an earlier release has restored or bootstrapped.
+        Match::Unknown => tracing::warn!(
+            "cannot verify --initial-cluster-token: no member of the cluster at {seed} knows its token. Members of \
+             this release learn it from that flag"
+        ),
+    }
+    Ok(())
+}
+
+/// Why one attempt to join has failed.
+enum Setback {
+    Passing(String),
+    Final(String),
+}
+
+impl From<io::Error> for Setback {
+    fn from(error: io::Error) -> Setback {
+        Setback::Passing(explain(&error))
+    }
+}
+
+fn welcome_of(response: &[u8]) -> Result<Welcome, Setback> {
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).replace(char::is_control, " ");
+    match response {
+        [REFUSED, reason @ ..] => Err(Setback::Final(text(reason))),
+        [TRY_AGAIN, reason @ ..] => Err(Setback::Passing(text(reason))),
+        _ => Ok(Welcome::of(response).map_err(|_| io::Error::from(io::ErrorKind::InvalidData))?),
+    }
+}
+
+/// Asks the member at `seed` to add this process, unless its cluster has another token.
+async fn join_through(
+    links: &Links,
+    seed: &str,
+    application: &Application,
+    token: Option<&str>,
+    wait: Duration,
+) -> Result<Welcome, Setback> {
+    if let Some(token) = token {
+        let answer = ask(links, seed, &Inquiry::Meet, wait).await?;
+        let Answer::Running(cluster) = from_bytes(&answer).map_err(io::Error::from)? else {
+            return Err(Setback::Passing(NOT_FORMED.to_owned()));
+        };
+        let listed = welcome_of(&ask(links, seed, &Inquiry::Members(cluster), wait).await?)?;
+        present_token(links, seed, &listed, token)
+            .await
+            .map_err(|error| Setback::Final(error.to_string()))?;
+    }
+    welcome_of(&ask(links, seed, &Inquiry::Join(application.clone()), wait).await?)
+}
+
+/// Asks the members at `seeds` in turn to add this process.
 pub(crate) async fn join(
     links: &Links,
     seeds: &[String],
     application: Application,
+    token: Option<&str>,
     wait: Duration,
-) -> Result<(Introduction, bool), NotJoined> {
+) -> Result<Welcome, NotJoined> {
     let until = Instant::now() + JOIN_PATIENCE;
-    let request = Request::Join(application);
     let mut failures = BTreeMap::new();
     for seed in seeds.iter().cycle().take_while(|_| Instant::now() < until) {
-        let response = ask(links, seed, &request, wait).await.map_err(|error| explain(&error));
-        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).replace(char::is_control, " ");
-        let reason = match response.as_deref() {
-            Ok([INTRODUCED, bytes @ ..]) if let Ok(introduction) = Introduction::of(bytes) => {
-                return Ok(introduction);
-            }
-            Ok([REFUSED, reason @ ..]) => return Err(NotJoined([(seed.clone(), text(reason))].into())),
-            Ok([TRY_AGAIN, reason @ ..]) => text(reason),
-            Ok(_) => explain(&io::ErrorKind::InvalidData.into()),
-            Err(reason) => reason.clone(),
+        let reason = match join_through(links, seed, &application, token, wait).await {
+            Ok(welcome) => return Ok(welcome),
+            Err(Setback::Final(reason)) => return Err(NotJoined([(seed.clone(), reason)].into())),
+            Err(Setback::Passing(reason)) => reason,
         };
         if failures.insert(seed.clone(), reason.clone()).as_ref() != Some(&reason) {
             tracing::warn!("cannot join through {seed} yet: {reason}");
@@ -228,15 +298,14 @@ pub(crate) async fn members(
     let ask_one = |seed: &String| {
         let links = links.clone();
         let seed = seed.clone();
-        timeout(wait, async move { ask(&links, &seed, &Request::Members(own.cluster), wait).await })
+        timeout(wait, async move { ask(&links, &seed, &Inquiry::Members(own.cluster), wait).await })
     };
     let mut calls: JoinSet<_> = seeds.iter().map(ask_one).collect();
     while let Some(call) = calls.join_next().await {
-        if let Ok(Ok(Ok([INTRODUCED, bytes @ ..]))) =
-            call.as_ref().map(|it| it.as_ref().map(|it| it.as_deref()))
-            && let Ok((introduction, _)) = Introduction::of(bytes)
+        if let Ok(Ok(Ok(response))) = call
+            && let Ok(welcome) = Welcome::of(&response)
         {
-            return Some(introduction.members);
+            return Some(welcome.introduction.members);
         }
     }
     None
@@ -259,8 +328,6 @@ impl Ballot {
     pub(crate) fn read(disk: &impl Disk) -> io::Result<Option<Ballot>> {
         let Some((_, content)) = TwoSlotFile::open(disk, BOOTSTRAP)? else { return Ok(None) };
         let mut reader = Reader::new(content.strip_prefix(MAGIC).unwrap_or_default());
-        let text =
-            |reader: &mut Reader<'_>| reader.bytes().map(|bytes| String::from_utf8_lossy(bytes).into_owned());
         let mut decode = || {
             let number = reader.u64()?;
             let recorded = Wire::decode(&mut reader)?;
@@ -306,26 +373,53 @@ fn describe(conflict: Conflict) -> &'static str {
 }
 
 /// Answers the other seeds. All other connections are closed.
-async fn answer_seeds(links: &Links, listener: &TcpListener, answer: watch::Receiver<Answer>) -> io::Error {
+async fn answer_seeds(
+    links: &Links,
+    listener: &TcpListener,
+    answer: watch::Receiver<Answer>,
+    token: Option<&str>,
+) -> io::Error {
     let mut tasks = JoinSet::new();
     loop {
         let arrival = links.arrival(listener).await;
         let links = links.clone();
         let answer = answer.clone();
+        let token = token.map(str::to_owned);
         while tasks.try_join_next().is_some() {}
         if tasks.len() < HANDSHAKES_MAX {
             tasks.spawn(timeout(HANDSHAKE_TIMEOUT, async move {
-                let (mut stream, opening) = read_opening(&links, arrival).await?;
+                let (mut incoming, opening) = read_opening(&links, arrival).await?;
                 let response = match opening {
-                    Opening::Rpc(Request::Meet) => to_bytes(&*answer.borrow()),
-                    Opening::Rpc(Request::Join(_)) => {
-                        [&[TRY_AGAIN][..], b"the cluster has not formed"].concat()
+                    Opening::Inquiry(Inquiry::Meet) => to_bytes(&*answer.borrow()),
+                    Opening::Inquiry(Inquiry::Join(_)) => [&[TRY_AGAIN], NOT_FORMED.as_bytes()].concat(),
+                    Opening::Inquiry(Inquiry::Token(None, presented)) => {
+                        let found = match token {
+                            None => Match::Unknown,
+                            Some(own) if own == presented => Match::Same,
+                            Some(_) => Match::Other,
+                        };
+                        return rpc::answer_token(&mut incoming, found).await;
                     }
                     _ => return Ok(()),
                 };
-                rpc::respond(&mut stream, &response).await
+                rpc::respond(&mut incoming.stream, &response).await
             }));
         }
+    }
+}
+
+/// Asks a seed what it waits for. A seed with another token counts as one that does not answer.
+async fn meet(links: &Links, seed: &str, token: Option<&str>) -> io::Result<Answer> {
+    let answer = from_bytes(&ask(links, seed, &Inquiry::Meet, HANDSHAKE_TIMEOUT).await?)?;
+    // A running cluster gets the token with the join.
+    let (Answer::Waiting(..), Some(token)) = (&answer, token) else { return Ok(answer) };
+    match ask(links, seed, &Inquiry::Token(None, token.to_owned()), HANDSHAKE_TIMEOUT).await {
+        Ok(response) if Match::of(&response) == Match::Other => Err(io::Error::other(
+            "its --initial-cluster-token differs from this process's: use the same token on all seeds",
+        )),
+        // An earlier release closes the connection. Any other error proves nothing, so the next poll asks again.
+        Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => Err(error),
+        _ => Ok(answer),
     }
 }
 
@@ -333,11 +427,11 @@ async fn poll_seed(
     links: Links,
     at: usize,
     seed: String,
+    token: Option<String>,
     answers: mpsc::Sender<(usize, io::Result<Answer>)>,
 ) {
     loop {
-        let response = ask(&links, &seed, &Request::Meet, HANDSHAKE_TIMEOUT).await;
-        drop(answers.send((at, response.and_then(|bytes| Ok(from_bytes(&bytes)?)))).await);
+        drop(answers.send((at, meet(&links, &seed, token.as_deref()).await)).await);
         sleep(ASK_PAUSE).await;
     }
 }
@@ -354,13 +448,14 @@ pub(crate) async fn bootstrap(
     ballot: Ballot,
     Application { name, url, .. }: Application,
     terms: Terms,
+    token: Option<&str>,
 ) -> io::Result<Option<(u64, Vec<Candidate>)>> {
     let number = ballot.number;
     let seeds = terms.seeds.clone();
     let mut bootstrap = <Bootstrap>::new(Candidate::new(number, name, url), terms, ballot.recorded.clone());
     let own_answer = watch::Sender::new(bootstrap.answer());
     let (sender, mut answers) = mpsc::channel(1);
-    let poll = |(at, seed)| poll_seed(links.clone(), at, seed, sender.clone());
+    let poll = |(at, seed)| poll_seed(links.clone(), at, seed, token.map(str::to_owned), sender.clone());
     let _polls: JoinSet<()> = seeds.iter().cloned().enumerate().map(poll).collect();
     let decide = async {
         let mut progress = interval_at(Instant::now() + PROGRESS_INTERVAL, PROGRESS_INTERVAL);
@@ -390,6 +485,6 @@ pub(crate) async fn bootstrap(
     tracing::info!("waiting for all {} seeds to agree on a new cluster", seeds.len());
     tokio::select! {
         decided = decide => decided,
-        never = answer_seeds(links, listener, own_answer.subscribe()) => Err(never),
+        never = answer_seeds(links, listener, own_answer.subscribe(), token) => Err(never),
     }
 }

@@ -3,9 +3,10 @@
 //! ```text
 //! hello     magic "DKVPEERS"  lowest version u16  highest version u16  length u32  content
 //! content   cluster u64  from u64  to u64  directory u64  generation u64  token u64  term u64  last index u64
-//!           lane u64: 0 packets, 1 bulk, 2 gossip (since version 5)
+//!           lane u64: 0 packets, 1 bulk, 2 gossip (since version 5), 3 one request (since version 7)
 //!           count u32  (member u64  directory u64)*: the peers that the sender has met; absent in release 0.1.0
 //!           level u8: the highest feature level that the sender agrees to; since version 4
+//!           holder, optional: from u64  five words as from directory on  peers met; since version 7
 //! verdict   kind u8  version u16  length u16  UTF-8 text; in a refusal, the version is 1 if the refusal is proven
 //! address   length u16  UTF-8 text: the advertised peer URL of the accepted member
 //! ```
@@ -15,6 +16,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+use std::time::Duration;
 
 use super::peers::Lane;
 use crate::codec::{DecodeError, Reader, Writer};
@@ -34,6 +36,15 @@ const LEVELS_SINCE: [u16; Level::LATEST.0 as usize] = [0, 4, 6, 7];
 
 /// From this version on, a member has the gossip lane.
 pub(super) const GOSSIP_SINCE: u16 = 5;
+
+/// From this version on, a request follows a handshake on the same connection.
+pub(super) const REQUESTS_SINCE: u16 = 7;
+
+/// From this feature level on, every member speaks [`REQUESTS_SINCE`], so a request without a handshake is a stranger's.
+pub(super) const PROOF_LEVEL: Level = Level::EPOCHS;
+
+/// How long a handshake may take.
+pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 const MAGIC: &[u8; 8] = b"DKVPEERS";
 
@@ -60,6 +71,8 @@ pub(crate) struct Hello {
     pub(crate) lane: Lane,
     pub(crate) claim: Claim,
     pub(crate) max_level: Level,
+    /// In a data group, the claim of the sender's member in the meta group.
+    pub(crate) holder: Option<Claim>,
 }
 
 /// The reply to a hello.
@@ -77,6 +90,40 @@ pub(super) enum Verdict {
     Removed { is_proven: bool },
 }
 
+fn put_start(Claim { incarnation, position, .. }: &Claim, bytes: &mut Vec<u8>) {
+    let Incarnation { directory, generation, token } = *incarnation;
+    for word in [directory, generation, token, position.term.0, position.last.0] {
+        bytes.put_u64(word);
+    }
+}
+
+fn start(reader: &mut Reader<'_>) -> Result<(Incarnation, LogPosition), DecodeError> {
+    let incarnation =
+        Incarnation { directory: reader.u64()?, generation: reader.u64()?, token: reader.u64()? };
+    if incarnation.generation == 0 {
+        return Err(reader.error("invalid handshake: the generation is 0"));
+    }
+    Ok((incarnation, LogPosition { term: Term(reader.u64()?), last: Index(reader.u64()?) }))
+}
+
+fn put_met(claim: &Claim, bytes: &mut Vec<u8>) {
+    bytes.put_count(claim.met.len());
+    for (member, directory) in &claim.met {
+        bytes.put_u64(member.0);
+        bytes.put_u64(*directory);
+    }
+}
+
+fn met(reader: &mut Reader<'_>) -> Result<BTreeMap<NodeId, u64>, DecodeError> {
+    (0..reader.counted(16)?).map(|_| Ok((NodeId(reader.u64()?), reader.u64()?))).collect()
+}
+
+fn holder(reader: &mut Reader<'_>) -> Result<Claim, DecodeError> {
+    let from = NodeId(reader.u64()?);
+    let (incarnation, position) = start(reader)?;
+    Ok(Claim { from, incarnation, position, met: met(reader)? })
+}
+
 impl Hello {
     pub(super) fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = MAGIC.to_vec();
@@ -87,17 +134,21 @@ impl Hello {
     }
 
     pub(super) fn content(&self) -> Vec<u8> {
-        let Hello { cluster, to, lane, claim: Claim { from, incarnation, position, met }, max_level } = self;
-        let Incarnation { directory, generation, token } = *incarnation;
-        let LogPosition { term, last } = position;
-        let words = [*cluster, from.0, to.0, directory, generation, token, term.0, last.0, *lane as u64];
+        let Hello { cluster, to, lane, claim, max_level, holder } = self;
         let mut bytes = Vec::new();
-        words.into_iter().for_each(|word| bytes.put_u64(word));
-        bytes.put_count(met.len());
-        met.iter()
-            .flat_map(|(member, directory)| [member.0, *directory])
-            .for_each(|word| bytes.put_u64(word));
+        for word in [*cluster, claim.from.0, to.0] {
+            bytes.put_u64(word);
+        }
+        put_start(claim, &mut bytes);
+        bytes.put_u64(*lane as u64);
+        put_met(claim, &mut bytes);
         bytes.put_u8(max_level.number());
+        bytes.put_bool(holder.is_some());
+        if let Some(holder) = holder {
+            bytes.put_u64(holder.from.0);
+            put_start(holder, &mut bytes);
+            put_met(holder, &mut bytes);
+        }
         bytes
     }
 
@@ -114,26 +165,21 @@ impl Hello {
         let cluster = reader.u64()?;
         let from = NodeId(reader.u64()?);
         let to = NodeId(reader.u64()?);
-        let incarnation =
-            Incarnation { directory: reader.u64()?, generation: reader.u64()?, token: reader.u64()? };
-        let position = LogPosition { term: Term(reader.u64()?), last: Index(reader.u64()?) };
+        if from == to {
+            return Err(reader.error("invalid handshake: the sender is the receiver"));
+        }
+        let (incarnation, position) = start(&mut reader)?;
         let lane = match reader.u64()? {
             1 => Lane::Bulk,
             2 => Lane::Gossip,
+            3 => Lane::Request,
             _ => Lane::Packets,
         };
-        let mut met = BTreeMap::new();
-        if reader.remaining() > 0 {
-            for _ in 0..reader.counted(16)? {
-                met.insert(NodeId(reader.u64()?), reader.u64()?);
-            }
-        }
+        // An earlier version ends before one of these fields.
+        let met = if reader.remaining() > 0 { met(&mut reader)? } else { BTreeMap::new() };
         let max_level = reader.u8().map_or(Level::FIRST, Level);
-        if from != to && incarnation.generation > 0 {
-            Ok(Hello { cluster, to, lane, claim: Claim { from, incarnation, position, met }, max_level })
-        } else {
-            Err(reader.error("invalid handshake: the sender is the receiver, or its generation is 0"))
-        }
+        let holder = if reader.remaining() > 0 { reader.option(holder)? } else { None };
+        Ok(Hello { cluster, to, lane, claim: Claim { from, incarnation, position, met }, max_level, holder })
     }
 }
 
@@ -211,7 +257,8 @@ mod tests {
         let incarnation = Incarnation { directory: 4, generation: 5, token: 6 };
         let position = LogPosition { term: Term(7), last: Index(8) };
         let claim = Claim { from: NodeId(2), incarnation, position, met: [(NodeId(3), 9)].into() };
-        Hello { cluster: 1, to: NodeId(3), lane: Lane::Bulk, claim, max_level: Level::LATEST }
+        let holder = Some(Claim { from: NodeId(5), ..claim.clone() });
+        Hello { cluster: 1, to: NodeId(3), lane: Lane::Bulk, claim, max_level: Level::LATEST, holder }
     }
 
     #[test]

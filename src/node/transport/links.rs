@@ -73,7 +73,13 @@ impl Link {
 /// An incoming connection, before its TLS handshake if it uses TCP.
 pub(super) enum Arrival {
     Tcp(TcpStream),
-    Quic(Stream, Result<(), TlsMismatch>),
+    Quic(Incoming, Result<(), TlsMismatch>),
+}
+
+/// An incoming connection whose sender has proven nothing yet.
+pub(super) struct Incoming {
+    pub(super) stream: Stream,
+    pub(super) ends: Option<Ends>,
 }
 
 /// Why an incoming connection does not fit this member's TLS settings. Release 0.1.0 sends the first two
@@ -130,7 +136,7 @@ impl Links {
     ///
     /// # Errors
     /// The connection or the TLS handshake failed ([`tls::explain`]).
-    pub(crate) async fn connect(&self, address: &str) -> io::Result<Stream> {
+    pub(super) async fn connect(&self, address: &str) -> io::Result<Stream> {
         self.open(address, false).await.map(|link| link.stream)
     }
 
@@ -176,8 +182,8 @@ impl Links {
                     Ok((stream, _)) => return Arrival::Tcp(stream),
                     Err(_) => sleep(ACCEPT_PAUSE).await,
                 },
-                Some((stream, fit)) = async { self.quic.as_ref()?.accept().await } => {
-                    return Arrival::Quic(stream, fit);
+                Some((incoming, fit)) = async { self.quic.as_ref()?.accept().await } => {
+                    return Arrival::Quic(incoming, fit);
                 }
             }
         }
@@ -188,29 +194,30 @@ impl Links {
     ///
     /// # Errors
     /// The connection ended, or the peer has no trusted certificate.
-    pub(super) async fn accept(&self, arrival: Arrival) -> io::Result<(Stream, Result<(), TlsMismatch>)> {
+    pub(super) async fn accept(&self, arrival: Arrival) -> io::Result<(Incoming, Result<(), TlsMismatch>)> {
         let stream = match arrival {
             Arrival::Tcp(stream) => stream,
-            Arrival::Quic(stream, fit) => return Ok((stream, fit)),
+            Arrival::Quic(incoming, fit) => return Ok((incoming, fit)),
         };
         set_keepalive(&stream)?;
         let ends = Ends::of(&stream);
-        match (&self.credentials, tls::is_spoken(&stream).await?) {
+        let (stream, fit): (Stream, _) = match (&self.credentials, tls::is_spoken(&stream).await?) {
             (Some(credentials), true) => {
                 let (stream, shown) = credentials.accept(stream).await?;
-                Ok((stream, check_usage(credentials, shown.as_ref(), ends)))
+                (stream, check_usage(credentials, shown.as_ref(), ends))
             }
             (Some(_), false) => {
                 refusals::log_plain_text(ends);
-                Ok((Box::new(stream), Err(TlsMismatch::Required)))
+                (Box::new(stream), Err(TlsMismatch::Required))
             }
-            (None, false) => Ok((Box::new(stream), Ok(()))),
+            (None, false) => (Box::new(stream), Ok(())),
             (None, true) => {
                 let remedy = "Set --peer-cert-file on all members or on none";
                 refusals::log(ends, &"the peer uses TLS, but this port does not", remedy);
-                Ok((Box::new(stream), Err(TlsMismatch::Unexpected)))
+                (Box::new(stream), Err(TlsMismatch::Unexpected))
             }
-        }
+        };
+        Ok((Incoming { stream, ends }, fit))
     }
 }
 

@@ -12,13 +12,16 @@ mod gossip;
 pub(crate) mod handshake;
 pub(crate) mod hashes;
 mod hub;
+mod inquiries;
 pub mod links;
 mod opening;
 pub(crate) mod peers;
 pub(crate) mod quic;
+pub(crate) mod requests;
 #[doc(hidden)]
 pub mod rpc;
 pub mod tcp;
+pub(crate) mod token;
 
 use std::collections::BTreeMap;
 use std::io;

@@ -30,6 +30,8 @@ pub(crate) enum Lane {
     Bulk = 1,
     /// The messages of the failure detector, which has queues of its own.
     Gossip = 2,
+    /// One [request](super::requests) and its response. It has no queue.
+    Request = 3,
 }
 
 /// The queue of one peer and lane.

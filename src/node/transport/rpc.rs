@@ -1,95 +1,75 @@
-//! Peer RPCs. They use the peer port, with one request and one response per connection.
+//! The frames of peer RPCs, and the *inquiries*: the RPCs of a process that cannot make a handshake. It is not a member
+//! yet, has not opened its directory, or was refused. Members send each other [requests](super::requests) instead.
 //!
 //! ```text
 //! request   magic "DKVASKS1"  version u32 = 1  length u32  content
-//! content   0 u8  address: bytes              which member has this peer address?
-//!           1 u8  cluster u64  changes: list  change the configuration, if you lead
-//!           2 u8  cluster u64  member u64     report your status in JSON, if you are this member
-//!           3 u8  content of a hello: bytes   forget this incarnation
-//!           4 u8  cluster u64  from u64  fetch   send the next piece of your store, or purged entries
-//!           5 u8  cluster u64  address: bytes    as 0, for one group of a sharded cluster
-//!           6 u8  cluster u64                    carry [routed requests](super::calls) from now on
+//! content   0 u8  address: bytes                 which member has this peer address?
+//!           3 u8  content of a hello: bytes      forget this incarnation
 //!           7 u8  role u8  name, address: bytes  [add me](super::discovery) as a voter (0) or a learner (1)
 //!           8 u8                                 do you wait for a cluster, or run one?
 //!           9 u8  cluster u64                    list the members
-//!          10 u8  cluster u64  member u64  point   [hash your keys](super::hashes), if you are this member
-//! change    0 add a learner, 1 promote, 2 remove: u8  member u64
+//!          11 u8  optional cluster u64  token: bytes   is this your [token](super::token)?
 //! response  length u32  content
 //! ```
 //!
-//! A member that [joins](try_join) a running cluster uses the first to learn its id. A follower uses the second to
-//! forward a membership change. The status page and the list of alarms use the third. A member whose start was refused
-//! sends the fourth, and one that [copies](crate::checkpoint::copy) its leader's store the fifth.
-//! Release 0.1.0 knows only the first two, and closes the connection at the others.
+//! No inquiry reads or changes a key. A withdrawal proves itself: it takes effect only with the random numbers of the
+//! incarnation that it names. A release closes the connection at a tag that it does not know.
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::OnceLock;
 use std::time::Duration;
 
-use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
-use super::discovery::{self, Application};
-use super::handshake::Hello;
-use super::hashes;
-use super::links::{Links, send};
-use crate::codec::{DecodeError, Reader, Wire, Writer, from_bytes, to_bytes};
-use crate::handoff::Sender;
+use super::handshake::{HANDSHAKE_TIMEOUT, HEADER_BYTES, Hello};
+use super::links::{Incoming, Links, send};
+use super::tcp::Dialers;
+use super::token::{self, Match, Origin, Tokens};
+use crate::codec::{DecodeError, Reader, Wire, Writer};
 use crate::host::address::Address;
-use crate::host::admission::{Claim, Identity};
+use crate::host::admission::Identity;
 use crate::host::metadata::Metadata;
-use crate::host::{self, MembershipError, Outcome, Reply};
 use crate::node::client::Client;
-use crate::node::membership::admission::{Command, ask};
-use crate::node::monitor::report::Reporter;
-use crate::node::storage::fetch::Fetch;
-use crate::raft::{Bytes, MemberChange, NodeId, Refusal};
-use crate::replica::Failure;
-use crate::state_machine::sample::Point;
+use crate::raft::{Bytes, NodeId};
+use crate::tls::refusals;
 
 const MAGIC: &[u8; 8] = b"DKVASKS1";
 const VERSION: u32 = 1;
 
 /// The largest request or response, except for a piece of a store. A fetch names a key, whose history may be twice as long.
-const CONTENT_BYTES_MAX: usize = 4 << 20;
-
-/// How long a fetch may take.
-const FETCH_TIMEOUT: Duration = Duration::from_secs(20);
-
-/// The pause between two attempts to transfer leadership.
-const TRANSFER_PAUSE: Duration = Duration::from_millis(50);
+pub(super) const CONTENT_BYTES_MAX: usize = 4 << 20;
 
 /// The length of the content, if this is the header of a request.
-pub(crate) fn length(header: &[u8; 16]) -> Option<u32> {
+pub(crate) fn length(header: &[u8; HEADER_BYTES]) -> Option<u32> {
     let mut reader = Reader::new(header.strip_prefix(MAGIC)?);
     (reader.u32() == Ok(VERSION)).then(|| reader.u32().ok())?
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Request {
-    /// Which member has this peer URL? Without a cluster id, the question is for the process's first group.
-    Identify(Option<u64>, String),
-    /// Change the configuration of this cluster.
-    Change(u64, Vec<MemberChange>),
-    /// Report the status of this member.
-    Status(Identity),
+pub(super) enum Inquiry {
+    /// Which member has this peer URL?
+    Identify(String),
     /// Forget the incarnation that sent this hello.
     Withdraw(Hello),
-    /// Send a piece of the store to this member.
-    Fetch(Identity, Fetch),
-    /// Carry routed requests for this sharded cluster.
-    Calls(u64),
     /// Add the sender to the cluster, and introduce it.
     Join(Application),
     /// Answer as a seed of a bootstrap.
     Meet,
     /// List the members of this cluster.
     Members(u64),
-    /// Hash the keys of this member for a corruption check.
-    Hash(Identity, Point),
+    /// Is this the token of this cluster, or of the seed that has none yet?
+    Token(Option<u64>, String),
+}
+
+/// A request to be added to a cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Application {
+    pub(crate) is_learner: bool,
+    /// Empty if the member will be named after its id.
+    pub(crate) name: String,
+    pub(crate) url: String,
 }
 
 /// What a joining member learns from the cluster.
@@ -101,186 +81,119 @@ pub struct Introduction {
     pub members: BTreeMap<NodeId, Metadata>,
 }
 
-fn put_change(change: MemberChange, bytes: &mut Vec<u8>) {
-    let (kind, member) = match change {
-        MemberChange::AddLearner(member) => (0, member),
-        MemberChange::Promote(member) => (1, member),
-        MemberChange::Remove(member) => (2, member),
-    };
-    bytes.put_u8(kind);
-    member.encode(bytes);
+/// An [`Introduction`], and what later releases have appended to it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Welcome {
+    pub(crate) introduction: Introduction,
+    pub(crate) is_sharded: bool,
+    /// Empty if the sender runs an earlier release, or knows no token.
+    pub(crate) tokens: Tokens,
 }
 
-fn change(reader: &mut Reader<'_>) -> Result<MemberChange, DecodeError> {
-    let kind = reader.tag(3)?;
-    let member = NodeId::decode(reader)?;
-    Ok([MemberChange::AddLearner, MemberChange::Promote, MemberChange::Remove][usize::from(kind)](member))
+pub(super) fn text(reader: &mut Reader<'_>) -> Result<String, DecodeError> {
+    reader.bytes().map(|bytes| String::from_utf8_lossy(bytes).into_owned())
 }
 
-impl Request {
-    /// Reads the content of a request.
-    pub(super) async fn read(stream: &mut (impl AsyncRead + Unpin), length: u32) -> io::Result<Request> {
-        Ok(Request::of(&read_content(stream, length, CONTENT_BYTES_MAX).await?)?)
-    }
-
-    /// The id of the cluster that it is for, if it names one.
-    pub(super) fn cluster(&self) -> Option<u64> {
-        match *self {
-            Request::Identify(cluster, _) => cluster,
-            Request::Join(_) | Request::Meet => None,
-            Request::Change(cluster, _)
-            | Request::Status(Identity { cluster, .. })
-            | Request::Withdraw(Hello { cluster, .. })
-            | Request::Fetch(Identity { cluster, .. }, _)
-            | Request::Hash(Identity { cluster, .. }, _)
-            | Request::Members(cluster)
-            | Request::Calls(cluster) => Some(cluster),
-        }
-    }
-
-    pub(super) fn to_bytes(&self) -> Vec<u8> {
+impl Inquiry {
+    fn content(&self) -> Vec<u8> {
         let mut content = Vec::new();
         match self {
-            Request::Hash(to, point) => {
-                content.put_u8(10);
-                hashes::encode_request(*to, *point, &mut content);
+            Inquiry::Identify(url) => {
+                content.put_u8(0);
+                content.put_bytes(url.as_bytes());
             }
-            Request::Meet => content.put_u8(8),
-            Request::Members(cluster) => {
-                content.put_u8(9);
-                content.put_u64(*cluster);
+            Inquiry::Withdraw(hello) => {
+                content.put_u8(3);
+                content.put_bytes(&hello.content());
             }
-            Request::Join(Application { is_learner, name, url }) => {
+            Inquiry::Join(Application { is_learner, name, url }) => {
                 content.extend([7, u8::from(*is_learner)]);
                 content.put_bytes(name.as_bytes());
                 content.put_bytes(url.as_bytes());
             }
-            Request::Calls(cluster) => {
-                content.put_u8(6);
+            Inquiry::Meet => content.put_u8(8),
+            Inquiry::Members(cluster) => {
+                content.put_u8(9);
                 content.put_u64(*cluster);
             }
-            Request::Identify(cluster, address) => {
-                content.put_u8(if cluster.is_some() { 5 } else { 0 });
-                cluster.iter().for_each(|cluster| content.put_u64(*cluster));
-                content.put_bytes(address.as_bytes());
-            }
-            Request::Change(cluster, changes) => {
-                content.put_u8(1);
-                content.put_u64(*cluster);
-                content.put_count(changes.len());
-                changes.iter().for_each(|change| put_change(*change, &mut content));
-            }
-            Request::Status(Identity { cluster, member }) => {
-                content.put_u8(2);
-                content.put_u64(*cluster);
-                member.encode(&mut content);
-            }
-            Request::Withdraw(hello) => {
-                content.put_u8(3);
-                content.put_bytes(&hello.content());
-            }
-            Request::Fetch(Identity { cluster, member }, fetch) => {
-                content.put_u8(4);
-                content.put_u64(*cluster);
-                member.encode(&mut content);
-                fetch.encode(&mut content);
+            Inquiry::Token(cluster, token) => {
+                content.put_u8(11);
+                cluster.encode(&mut content);
+                content.put_bytes(token.as_bytes());
             }
         }
-        let mut bytes = MAGIC.to_vec();
-        bytes.put_u32(VERSION);
-        bytes.put_bytes(&content);
-        bytes
+        content
     }
 
-    fn of(content: &[u8]) -> Result<Request, DecodeError> {
+    /// Returns nothing if the content has the tag of no inquiry.
+    pub(super) fn of(content: &[u8]) -> Result<Option<Inquiry>, DecodeError> {
         let mut reader = Reader::new(content);
-        let text =
-            |reader: &mut Reader<'_>| reader.bytes().map(|bytes| String::from_utf8_lossy(bytes).into_owned());
-        let request = match reader.tag(11)? {
-            10 => hashes::decode_request(&mut reader)?,
-            9 => Request::Members(reader.u64()?),
-            8 => Request::Meet,
-            7 => Request::Join(Application {
+        let inquiry = match reader.u8()? {
+            0 => Inquiry::Identify(text(&mut reader)?),
+            3 => Inquiry::Withdraw(Hello::decode(reader.bytes()?)?),
+            7 => Inquiry::Join(Application {
                 is_learner: reader.bool()?,
                 name: text(&mut reader)?,
                 url: text(&mut reader)?,
             }),
-            5 => Request::Identify(Some(reader.u64()?), text(&mut reader)?),
-            6 => Request::Calls(reader.u64()?),
-            0 => Request::Identify(None, text(&mut reader)?),
-            1 => {
-                let cluster = reader.u64()?;
-                let changes = (0..reader.counted(9)?).map(|_| change(&mut reader));
-                Request::Change(cluster, changes.collect::<Result<_, _>>()?)
-            }
-            2 => Request::Status(Identity { cluster: reader.u64()?, member: NodeId::decode(&mut reader)? }),
-            3 => Request::Withdraw(Hello::decode(reader.bytes()?)?),
-            _ => {
-                let from = Identity { cluster: reader.u64()?, member: NodeId::decode(&mut reader)? };
-                Request::Fetch(from, Fetch::decode(&mut reader)?)
-            }
+            8 => Inquiry::Meet,
+            9 => Inquiry::Members(reader.u64()?),
+            11 => Inquiry::Token(Wire::decode(&mut reader)?, text(&mut reader)?),
+            _ => return Ok(None),
         };
         reader.finish()?;
-        Ok(request)
+        Ok(Some(inquiry))
     }
 }
 
-impl Introduction {
+impl Welcome {
     /// The response that introduces a member.
-    pub(super) fn to_response(&self, is_sharded: bool) -> Vec<u8> {
-        let Identity { cluster, member } = self.identity;
+    pub(super) fn to_response(&self) -> Vec<u8> {
+        let Introduction { identity, members } = &self.introduction;
         let mut bytes = vec![1];
-        bytes.put_u64(cluster);
-        member.encode(&mut bytes);
-        bytes.put_count(self.members.len());
-        for (member, note) in &self.members {
+        bytes.put_u64(identity.cluster);
+        identity.member.encode(&mut bytes);
+        bytes.put_count(members.len());
+        for (member, note) in members {
             member.encode(&mut bytes);
             note.to_bytes().encode(&mut bytes);
         }
-        bytes.extend(is_sharded.then_some(1));
+        bytes.put_bool(self.is_sharded);
+        self.tokens.encode(&mut bytes);
         bytes
     }
 
-    /// Also returns whether the cluster is sharded, which one more byte says.
-    pub(super) fn of(bytes: &[u8]) -> Result<(Introduction, bool), DecodeError> {
+    /// Decodes a response, which may also be the reason why there is no introduction.
+    pub(super) fn of(response: &[u8]) -> Result<Welcome, JoinFailure> {
+        match response.split_first() {
+            Some((1, bytes)) => Ok(Welcome::decode(bytes).map_err(io::Error::from)?),
+            Some((_, reason)) => Err(JoinFailure::Unknown(String::from_utf8_lossy(reason).into_owned())),
+            None => Err(JoinFailure::Io(io::ErrorKind::UnexpectedEof.into())),
+        }
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Welcome, DecodeError> {
         let mut reader = Reader::new(bytes);
         let identity = Identity { cluster: reader.u64()?, member: NodeId::decode(&mut reader)? };
         let mut members = BTreeMap::new();
         for _ in 0..reader.counted(NodeId::MIN_BYTES + Bytes::MIN_BYTES)? {
             members.insert(NodeId::decode(&mut reader)?, Metadata::of(reader.bytes()?)?);
         }
-        Ok((Introduction { identity, members }, reader.u8() == Ok(1)))
+        let is_sharded = reader.u8() == Ok(1);
+        let tokens = if reader.remaining() > 0 { Tokens::decode(&mut reader)? } else { Tokens::default() };
+        Ok(Welcome { introduction: Introduction { identity, members }, is_sharded, tokens })
     }
 }
 
-/// The rejections in the order of their tags, which begin at 2.
-const REJECTIONS: [MembershipError; 5] = {
-    use MembershipError::{NotFound, NotInSync, NotLearner, TooFewStarted, UrlExists};
-    [NotFound, UrlExists, NotLearner, NotInSync, TooFewStarted]
-};
-
-fn encode_outcome(outcome: &Outcome) -> Vec<u8> {
-    match outcome {
-        Ok(Reply::Changed(configuration)) => [vec![0], to_bytes(configuration)].concat(),
-        Ok(Reply::Rejected(MembershipError::Failed(failure))) | Err(failure) => {
-            [vec![1], to_bytes(failure)].concat()
-        }
-        Ok(Reply::Rejected(error)) => {
-            vec![2 + REJECTIONS.iter().position(|known| known == error).expect("all are listed") as u8]
-        }
-        Ok(other) => unreachable!("unexpected reply to a membership change: {other:?}"),
-    }
+/// An RPC with this content.
+pub(super) fn framed(content: &[u8]) -> Vec<u8> {
+    let mut bytes = MAGIC.to_vec();
+    bytes.put_u32(VERSION);
+    bytes.put_bytes(content);
+    bytes
 }
 
-fn decode_outcome(bytes: &[u8]) -> Result<Outcome, DecodeError> {
-    Ok(match Reader::new(bytes).tag(7)? {
-        0 => Ok(Reply::Changed(from_bytes(&bytes[1..])?)),
-        1 => Err(from_bytes::<Failure>(&bytes[1..])?),
-        tag => Ok(Reply::Rejected(REJECTIONS[usize::from(tag) - 2])),
-    })
-}
-
-async fn read_content(
+pub(super) async fn read_content(
     stream: &mut (impl AsyncRead + Unpin),
     length: u32,
     bytes_max: usize,
@@ -293,145 +206,86 @@ async fn read_content(
     if content.len() < length as usize { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(content) }
 }
 
-pub(super) async fn call(
-    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
-    request: &Request,
+/// Reads an RPC, and returns its content.
+pub(super) async fn read_request(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
+    let mut header = [0; HEADER_BYTES];
+    stream.read_exact(&mut header).await?;
+    let length = length(&header).ok_or(io::ErrorKind::InvalidData)?;
+    read_content(stream, length, CONTENT_BYTES_MAX).await
+}
+
+pub(super) async fn read_response(
+    stream: &mut (impl AsyncRead + Unpin),
+    bytes_max: usize,
 ) -> io::Result<Vec<u8>> {
-    send(stream, &request.to_bytes()).await?;
     let length = stream.read_u32_le().await?;
-    let bytes_max =
-        if let Request::Fetch(..) = request { Fetch::ANSWER_BYTES_MAX } else { CONTENT_BYTES_MAX };
     read_content(stream, length, bytes_max).await
 }
 
-/// Asks the member at `address` for the next piece of its store.
-pub(super) async fn fetch(
+/// Sends an inquiry to whatever process is at `address`, and waits for at most `wait` once it is connected.
+pub(super) async fn ask(
     links: &Links,
-    address: &Address,
-    own: Identity,
-    fetch: Fetch,
+    address: &str,
+    inquiry: &Inquiry,
+    wait: Duration,
 ) -> io::Result<Vec<u8>> {
-    let ask = async {
-        call(&mut links.open(address.as_str(), true).await?.stream, &Request::Fetch(own, fetch)).await
+    let mut stream = timeout(HANDSHAKE_TIMEOUT, links.connect(Address::of(address).as_str())).await??;
+    let exchange = async {
+        send(&mut stream, &framed(&inquiry.content())).await?;
+        read_response(&mut stream, CONTENT_BYTES_MAX).await
     };
-    timeout(FETCH_TIMEOUT, ask).await?
+    timeout(wait, exchange).await?
 }
 
-/// Sends a configuration change to the leader, if it was found.
-pub(super) async fn forward_change(
-    links: &Links,
-    address: Option<Address>,
-    cluster: u64,
-    changes: Vec<MemberChange>,
-    connect_timeout: Duration,
-) -> Outcome {
-    if let Some(address) = address
-        && let Ok(Ok(mut stream)) = timeout(connect_timeout, links.connect(address.as_str())).await
-    {
-        return match timeout(2 * connect_timeout, call(&mut stream, &Request::Change(cluster, changes))).await
-        {
-            Ok(Ok(bytes)) => decode_outcome(&bytes).unwrap_or(Err(Failure::Unknown)),
-            _ => Err(Failure::Unknown),
-        };
-    }
-    // Nothing was sent, so nothing can take effect.
-    Err(Failure::Refused(Refusal::NotLeader { hint: None }))
-}
-
-/// Asks a member for its status, at the first of its peer URLs that answers.
-pub(crate) async fn member_status(
-    links: &Links,
-    urls: Vec<String>,
-    cluster: u64,
-    member: NodeId,
-) -> Option<Value> {
-    let request = Request::Status(Identity { cluster, member });
-    for address in urls.iter().map(|url| Address::of(url)) {
-        if let Ok(mut stream) = links.connect(address.as_str()).await
-            && let Ok(response) = call(&mut stream, &request).await
-        {
-            return serde_json::from_slice(&response).ok();
-        }
-    }
-    None
-}
-
-/// Asks the member at `address` to forget the incarnation in `hello`, and returns when it has.
-pub(super) async fn withdraw(links: Links, address: Address, hello: Hello) -> io::Result<()> {
-    call(&mut links.connect(address.as_str()).await?, &Request::Withdraw(hello)).await.map(drop)
-}
-
-/// Forgets a refused incarnation. A leader that has counted its acknowledgements transfers leadership first. That puts
-/// those entries on another voter, and the new leader does not expect them in the member's true directory.
-async fn take_back(claim: Claim, own: NodeId, client: &Client, admission: &Sender<Command>) -> Option<()> {
-    let leads = || client.raft_status().leader == Some(own);
-    while leads() && ask(admission, |responder| Command::HasAdvanced(claim.clone(), responder)).await? {
-        let voters = client.published.roster.latest().value.configuration.voters;
-        let others: Vec<_> = voters.into_iter().filter(|voter| ![own, claim.from].contains(voter)).collect();
-        for voter in others {
-            if client.move_leader(voter).await.is_ok() {
-                break;
-            }
-        }
-        sleep(TRANSFER_PAUSE).await;
-    }
-    ask(admission, |done| Command::TakeBack(claim, done)).await
-}
-
-/// The member that answers a request.
+/// The member that answers an RPC.
 #[derive(Clone, Copy)]
 pub(super) struct Server<'a> {
     pub(super) identity: Identity,
+    pub(super) client: &'a Client,
     pub(super) is_sharded: bool,
+    pub(super) tokens: &'a Tokens,
     pub(super) links: &'a Links,
+    pub(super) dialers: &'a Dialers,
 }
 
-/// Answers a request.
-///
-/// # Errors
-/// The request is for another cluster, or the connection ended.
-pub(super) async fn serve(
-    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
-    request: Request,
-    server: Server<'_>,
-    client: &Client,
-    reporter: &OnceLock<Reporter>,
-    admission: &Sender<Command>,
-) -> io::Result<()> {
-    let own = server.identity;
-    if request.cluster().is_some_and(|cluster| cluster != own.cluster) {
-        return Err(io::ErrorKind::InvalidData.into());
+impl Server<'_> {
+    /// The response that lists the members, and introduces one of them.
+    pub(super) fn welcome(&self, member: NodeId) -> Vec<u8> {
+        let members = self.client.members().into_iter().map(|member| (member.id, member.note)).collect();
+        let introduction = Introduction { identity: Identity { member, ..self.identity }, members };
+        Welcome { introduction, is_sharded: self.is_sharded, tokens: self.tokens.clone() }.to_response()
     }
-    let bytes = match request {
-        Request::Identify(_, url) => match identify(&url, own, client).await {
-            Ok(introduction) => introduction.to_response(server.is_sharded),
-            Err(error) => [vec![0], error.to_string().into_bytes()].concat(),
-        },
-        Request::Join(application) => discovery::answer_application(application, server, client).await,
-        Request::Members(_) => {
-            let members = client.members().into_iter().map(|member| (member.id, member.note)).collect();
-            Introduction { identity: own, members }.to_response(server.is_sharded)
-        }
-        Request::Meet => to_bytes(&host::seeds::Answer::Running(own.cluster)),
-        Request::Calls(_) => return Err(io::ErrorKind::InvalidData.into()),
-        Request::Status(asked) | Request::Hash(asked, _) if asked != own => {
-            return Err(io::ErrorKind::InvalidData.into());
-        }
-        Request::Hash(_, point) => hashes::encode_response(client.evidence(point).await),
-        Request::Status(_) => {
-            let status = reporter.get_or_init(|| Reporter::new(client.clone())).report().await;
-            status.ok_or(io::ErrorKind::ResourceBusy)?.to_string().into_bytes()
-        }
-        Request::Withdraw(Hello { claim, .. }) => {
-            take_back(claim, own.member, client, admission).await.ok_or(io::ErrorKind::BrokenPipe)?;
-            Vec::new()
-        }
-        Request::Fetch(from, fetch) => client.donations().answer(from.member, fetch).await?,
-        Request::Change(_, changes) => {
-            encode_outcome(&client.request(host::Request::ForwardedChange(changes)).await)
-        }
-    };
-    respond(stream, &bytes).await
+
+    /// The response that introduces the member with this peer URL.
+    pub(super) async fn identify(&self, url: &str) -> Vec<u8> {
+        // The member may have been added elsewhere a moment ago. Without a leader, the local list has to do.
+        let is_recent = self.client.read().await.is_ok();
+        let has_url = |urls: &[String]| urls.iter().any(|known| Address::of(known) == Address::of(url));
+        let error = match self.client.members().iter().find(|member| has_url(&member.note.peer_urls)) {
+            Some(member) => return self.welcome(member.id),
+            None if !is_recent => IdentifyError::NoLeader,
+            None => IdentifyError::NotAdded(url.to_owned()),
+        };
+        [vec![0], error.to_string().into_bytes()].concat()
+    }
+
+    pub(super) fn judge(&self, token: &str) -> Match {
+        // The roster keeps the names of removed members, and an initial member may be one of them.
+        let roster = self.client.published.roster.latest().value;
+        let initial = &self.client.config.initial_members;
+        let notes = (1..).map(NodeId).map_while(|id| roster.note(id).or_else(|| initial.get(&id).cloned()));
+        let names = notes.map(|note| note.name).collect();
+        let origin = Origin { cluster: self.identity.cluster, is_sharded: self.is_sharded, names };
+        self.tokens.judge(token, &origin)
+    }
+}
+
+/// Tells a process how its token compares, and logs it if the token is another.
+pub(super) async fn answer_token(incoming: &mut Incoming, found: Match) -> io::Result<()> {
+    if found == Match::Other {
+        refusals::log(incoming.ends, &"a process with another cluster token wants to join", token::REMEDY);
+    }
+    respond(&mut incoming.stream, &[found as u8]).await
 }
 
 pub(super) async fn respond(stream: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
@@ -447,22 +301,6 @@ enum IdentifyError {
     NoLeader,
     #[error("the cluster has no member at {0}: add it first, with `dkv member add`")]
     NotAdded(String),
-}
-
-async fn identify(url: &str, own: Identity, client: &Client) -> Result<Introduction, IdentifyError> {
-    // The member may have been added elsewhere a moment ago. Without a leader, the local list has to do.
-    let is_recent = client.read().await.is_ok();
-    let members = client.members();
-    let has_url =
-        |metadata: &Metadata| metadata.peer_urls.iter().any(|known| Address::of(known) == Address::of(url));
-    match members.iter().find(|member| has_url(&member.note)) {
-        Some(member) => Ok(Introduction {
-            identity: Identity { member: member.id, ..own },
-            members: members.iter().map(|member| (member.id, member.note.clone())).collect(),
-        }),
-        None if !is_recent => Err(IdentifyError::NoLeader),
-        None => Err(IdentifyError::NotAdded(url.to_owned())),
-    }
 }
 
 /// No member of the cluster could tell a joining member its id.
@@ -499,33 +337,24 @@ pub async fn try_join(
     others: &[String],
     wait: Duration,
 ) -> Result<Introduction, JoinError> {
-    introduce(links, None, own, others, wait).await.map(|(introduction, _)| introduction)
+    introduce(links, own, others, wait).await.map(|(_, welcome)| welcome.introduction)
 }
 
-/// As [`try_join`], for the data group with this cluster id if one is given. Also returns whether the cluster is sharded.
+/// As [`try_join`]. Also returns the address that has answered.
 pub(crate) async fn introduce(
     links: &Links,
-    group: Option<u64>,
     own: &str,
     others: &[String],
     wait: Duration,
-) -> Result<(Introduction, bool), JoinError> {
+) -> Result<(String, Welcome), JoinError> {
     let mut calls = JoinSet::new();
     for other in others {
         let other = Address::of(other).to_string();
-        let request = Request::Identify(group, own.to_owned());
+        let inquiry = Inquiry::Identify(own.to_owned());
         let links = links.clone();
         calls.spawn(async move {
-            let identify = async {
-                let response = call(&mut links.connect(&other).await?, &request).await?;
-                match response.split_first() {
-                    Some((1, introduction)) => Ok(Introduction::of(introduction).map_err(io::Error::from)?),
-                    Some((_, reason)) => {
-                        Err(JoinFailure::Unknown(String::from_utf8_lossy(reason).into_owned()))
-                    }
-                    None => Err(JoinFailure::Io(io::ErrorKind::UnexpectedEof.into())),
-                }
-            };
+            // The outer limit is the one that counts, so that its failure has one name.
+            let identify = async { Welcome::of(&ask(&links, &other, &inquiry, Duration::MAX).await?) };
             let outcome = timeout(wait, identify).await.unwrap_or(Err(JoinFailure::Timeout));
             (other, outcome)
         });
@@ -533,7 +362,7 @@ pub(crate) async fn introduce(
     let mut failures = BTreeMap::new();
     while let Some(call) = calls.join_next().await {
         match call.expect("a call does not panic") {
-            (_, Ok(introduction)) => return Ok(introduction),
+            (other, Ok(welcome)) => return Ok((other, welcome)),
             (other, Err(failure)) => _ = failures.insert(other, failure),
         }
     }
@@ -558,43 +387,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requests_and_responses_round_trip() {
-        use crate::raft::Configuration;
-
-        let member = NodeId(4);
-        let changes = vec![
-            MemberChange::AddLearner(member),
-            MemberChange::Promote(member),
-            MemberChange::Remove(member),
-        ];
-        let status = Request::Status(Identity { cluster: 7, member });
-        let fetch = Request::Fetch(Identity { cluster: 7, member }, Fetch::Entries(crate::raft::Index(3)));
-        let [identify, in_group] = [None, Some(7)].map(|group| Request::Identify(group, "a:2380".to_owned()));
-        let join =
-            Request::Join(Application { is_learner: true, name: "n".to_owned(), url: "a:1".to_owned() });
-        for request in [
-            identify,
-            in_group,
-            join,
-            Request::Meet,
-            Request::Change(7, changes),
-            status,
-            fetch,
-            Request::Calls(7),
+    fn inquiries_round_trip() {
+        let application = Application { is_learner: true, name: "n".to_owned(), url: "a:1".to_owned() };
+        for inquiry in [
+            Inquiry::Identify("a:2380".to_owned()),
+            Inquiry::Join(application),
+            Inquiry::Meet,
+            Inquiry::Members(7),
+            Inquiry::Token(Some(7), "first".to_owned()),
         ] {
-            let bytes = request.to_bytes();
-            assert_eq!(Request::of(&bytes[16..]), Ok(request));
-            (16..bytes.len()).for_each(|end| assert!(Request::of(&bytes[16..end]).is_err()));
+            let content = inquiry.content();
+            assert_eq!(Inquiry::of(&content), Ok(Some(inquiry)));
+            (0..content.len()).for_each(|end| assert!(Inquiry::of(&content[..end]).is_err()));
         }
-        let configuration = Configuration::of_voters([member]);
-        let failure = Failure::Refused(Refusal::ChangeInProgress);
-        let rejections = REJECTIONS.map(|error| Ok(Reply::Rejected(error)));
-        for outcome in rejections.into_iter().chain([Ok(Reply::Changed(configuration)), Err(failure)]) {
-            assert_eq!(decode_outcome(&encode_outcome(&outcome)), Ok(outcome));
-        }
+    }
+
+    #[test]
+    fn a_welcome_round_trips_and_may_end_early() {
+        let member = NodeId(4);
         let note = Metadata { name: "n4".to_owned(), ..Metadata::default() };
-        let identity = Identity { cluster: 1, member };
-        let introduction = Introduction { identity, members: [(member, note)].into() };
-        assert_eq!(Introduction::of(&introduction.to_response(false)[1..]), Ok((introduction, false)));
+        let introduction =
+            Introduction { identity: Identity { cluster: 1, member }, members: [(member, note)].into() };
+        let welcome = Welcome { introduction, is_sharded: true, tokens: Tokens::default().with(Some("t")) };
+        let bytes = welcome.to_response();
+        assert_eq!(Welcome::decode(&bytes[1..]), Ok(welcome.clone()));
+        let released = Welcome { tokens: Tokens::default(), ..welcome };
+        assert_eq!(Welcome::decode(&bytes[1..bytes.len() - 12]), Ok(released));
     }
 }

@@ -102,18 +102,89 @@ impl StoreStatus {
     }
 }
 
+impl Member {
+    fn shares_address_with(&self, other: &Member) -> bool {
+        self.addresses.iter().any(|address| other.addresses.contains(address))
+    }
+}
+
 /// Finds out which of `members` holds each of a group's `replicas`.
 pub(crate) fn replicas_of(placement: &Placement, replicas: &[Member], members: &[Member]) -> Vec<Replica> {
-    let replica = |&Member { id, ref name, ref addresses, is_voter }: &Member| {
-        // Each group has its own ids, so a replica is matched by its name. Until it has started, it has only addresses.
-        let is_holder = |member: &&Member| match name.as_str() {
-            "" => member.addresses.iter().any(|address| addresses.contains(address)),
-            name => member.name == name,
-        };
+    let by_name = |replica: &Member| {
         // A founder has the id of its member. After a restore, that member has no name until it starts.
-        let founder = placement.founders.contains(&id).then_some(id);
-        let member = founder.or_else(|| members.iter().find(is_holder).map(|member| member.id));
-        Replica { id, member, is_voter, is_lost: placement.lost.contains(&id) }
+        if placement.founders.contains(&replica.id) {
+            return Some(replica.id);
+        }
+        // Each group has its own ids, so any other replica is matched by its name.
+        let holder = members.iter().find(|member| !replica.name.is_empty() && member.name == replica.name);
+        holder.map(|member| member.id)
+    };
+    // Until a replica has started, it has only addresses. They may have passed to a member that has a replica already.
+    let by_address = |replica: &Member| {
+        let is_free = |member: &Member| replicas.iter().all(|other| by_name(other) != Some(member.id));
+        let is_holder = |member: &&Member| member.shares_address_with(replica) && is_free(member);
+        members.iter().find(is_holder).filter(|_| replica.name.is_empty()).map(|member| member.id)
+    };
+    let replica = |replica: &Member| Replica {
+        id: replica.id,
+        member: by_name(replica).or_else(|| by_address(replica)),
+        is_voter: replica.is_voter,
+        is_lost: placement.lost.contains(&replica.id),
     };
     replicas.iter().map(replica).collect()
+}
+
+/// The id that a group has for the member `own`, whose address may have changed since it got that id.
+pub(crate) fn own_replica(
+    own: NodeId,
+    placement: &Placement,
+    replicas: &[Member],
+    members: &[Member],
+) -> Option<NodeId> {
+    let held = replicas_of(placement, replicas, members);
+    if let Some(replica) = held.iter().rfind(|replica| replica.member == Some(own)) {
+        return Some(replica.id);
+    }
+    // The replica of a removed member keeps its successor from being added at the same address, so the successor reports
+    // it as lost. The replica of a member that has only moved away from this address is not lost.
+    let own = members.iter().find(|member| member.id == own)?;
+    let is_orphan = |held: &Replica| members.iter().all(|member| Some(member.id) != held.member);
+    let mut pairs = replicas.iter().zip(&held);
+    pairs.find(|(replica, held)| is_orphan(held) && own.shares_address_with(replica)).map(|(_, held)| held.id)
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::borrow::ToOwned;
+    use alloc::vec;
+
+    use super::*;
+
+    fn listed(id: u64, name: &str, address: &str) -> Member {
+        Member { id: NodeId(id), name: name.to_owned(), addresses: vec![address.to_owned()], is_voter: true }
+    }
+
+    /// A group that the members 1, 2 and 3 have founded.
+    fn placement() -> Placement {
+        let map = Map::new(1, &[1, 2, 3].map(NodeId)).expect("three members can hold a group");
+        map.groups[&GroupId(1)].clone()
+    }
+
+    #[test]
+    fn a_member_finds_its_replica_whatever_its_address() {
+        let replicas = [listed(1, "a", "x"), listed(3, "c", "z"), listed(7, "b", "y")];
+        let find = |own, members: &[Member]| own_replica(NodeId(own), &placement(), &replicas, members);
+        let swapped = [listed(1, "a", "y"), listed(2, "b", "x"), listed(3, "c", "new")];
+        assert_eq!([1, 2, 3].map(|own| find(own, &swapped)), [1, 7, 3].map(|id| Some(NodeId(id))));
+        assert_eq!(find(4, &[listed(3, "c", "new"), listed(4, "d", "z")]), None, "`c` has only moved");
+        assert_eq!(find(4, &[listed(4, "d", "z")]), Some(NodeId(3)), "`c` was removed");
+    }
+
+    #[test]
+    fn an_unstarted_replica_is_not_given_to_a_member_that_has_one() {
+        let replicas = [listed(1, "a", "x"), listed(7, "", "y")];
+        let holder = |members: &[Member]| replicas_of(&placement(), &replicas, members)[1].member;
+        assert_eq!(holder(&[listed(1, "a", "x"), listed(4, "d", "y")]), Some(NodeId(4)));
+        assert_eq!(holder(&[listed(1, "a", "y"), listed(4, "d", "new")]), None);
+    }
 }

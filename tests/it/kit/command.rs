@@ -150,7 +150,11 @@ impl Dkv {
 
     /// A command line, split as by a shell that knows only spaces and single quotes.
     pub(crate) fn command(&self, line: &str) -> Command {
-        let mut command = program(DKV);
+        self.command_of(DKV, line)
+    }
+
+    fn command_of(&self, binary: &str, line: &str) -> Command {
+        let mut command = program(binary);
         for (position, part) in line.split('\'').enumerate() {
             if position % 2 == 0 {
                 command.args(part.split_whitespace());
@@ -188,7 +192,7 @@ impl Dkv {
     /// Starts the member `name` on the directory of that name, and waits until it serves clients.
     pub(crate) fn serve(&self, name: &str, flags: &str, environment: &[(&str, &str)]) -> Member {
         let address = free_address();
-        let mut command = self.serve_command(name, &address, &format!("--name {name} {flags}"));
+        let mut command = self.serve_command(DKV, name, &address, &format!("--name {name} {flags}"));
         match Guard::spawn_until(command.envs(environment.iter().copied()), SERVING) {
             Some((process, _)) => Member::new(process, address),
             None => panic!("{name} did not start: {}", self.log(name)),
@@ -196,10 +200,10 @@ impl Dkv {
     }
 
     /// The command for a member with the data directory `name`, which logs to `NAME.log` and ends with its input.
-    pub(super) fn serve_command(&self, name: &str, address: &str, flags: &str) -> Command {
+    pub(super) fn serve_command(&self, binary: &str, name: &str, address: &str, flags: &str) -> Command {
         let line =
             format!("serve --until-input-ends --data-dir {name} --listen-client-urls {address} {flags}");
-        let mut command = self.command(&line);
+        let mut command = self.command_of(binary, &line);
         command.stderr(File::create(self.path(&format!("{name}.log"))).expect("the directory is writable"));
         command
     }

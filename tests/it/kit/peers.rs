@@ -1,14 +1,19 @@
 //! Members that look for each other, for tests of joining and of the peer port.
 
+use std::env;
 use std::ops::Deref;
 use std::process::Stdio;
 
 use serde_json::Value;
 
-use super::{Dkv, Guard, Member, eventually, free_address, free_port, initial_cluster, parse};
+use super::{DKV, Dkv, Guard, Member, eventually, free_address, free_port, initial_cluster, parse};
 
 /// Flags that make elections quick.
 pub(crate) const SHORT_TIMEOUTS: &str = "--heartbeat-interval 50 --election-timeout 500";
+
+/// Flags for QUIC, with the certificate of `dkv cert all=127.0.0.1`.
+pub(crate) const QUIC: &str = "--peer-transport quic --peer-cert-file certs/all.crt --peer-key-file certs/all.key \
+                    --peer-trusted-ca-file certs/ca.crt";
 
 /// A [`Member`] that may still be waiting for its cluster.
 pub(crate) struct Peer {
@@ -28,9 +33,18 @@ impl Deref for Peer {
 
 /// Starts a member with short timeouts, and does not wait for it.
 pub(crate) fn spawn(dkv: &Dkv, name: &'static str, peer_port: u16, flags: &str) -> Peer {
+    spawn_program(DKV, dkv, name, peer_port, flags)
+}
+
+/// Like [`spawn`], with the release that `DKV_OLD_RELEASE` names. Without that variable, it runs this build.
+pub(crate) fn spawn_old(dkv: &Dkv, name: &'static str, peer_port: u16, flags: &str) -> Peer {
+    spawn_program(&env::var("DKV_OLD_RELEASE").unwrap_or(DKV.to_owned()), dkv, name, peer_port, flags)
+}
+
+fn spawn_program(binary: &str, dkv: &Dkv, name: &'static str, peer_port: u16, flags: &str) -> Peer {
     let address = free_address();
     let flags = format!("--listen-peer-urls 127.0.0.1:{peer_port} {SHORT_TIMEOUTS} {flags}");
-    let mut command = dkv.serve_command(name, &address, &flags);
+    let mut command = dkv.serve_command(binary, name, &address, &flags);
     let process = Guard::spawn(command.stdin(Stdio::piped()).stdout(Stdio::null()));
     Peer { member: Member::new(process, address), name, peer_port }
 }

@@ -28,7 +28,7 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use self::socket::{DATAGRAM_BYTES_MAX, Screened};
-use super::links::{SILENCE_MAX, TlsMismatch, check_usage};
+use super::links::{self, SILENCE_MAX, TlsMismatch, check_usage};
 use crate::node::metrics::Counter;
 use crate::tls::refusals::{self, Ends};
 use crate::tls::{self, Credentials, Stream};
@@ -69,7 +69,7 @@ pub(crate) struct QuicCounters {
 }
 
 /// An incoming stream, and whether its certificate fits.
-type Accepted = (Stream, Result<(), TlsMismatch>);
+type Accepted = (links::Incoming, Result<(), TlsMismatch>);
 
 /// A member's UDP port.
 pub(super) struct Quic {
@@ -208,21 +208,29 @@ impl Quic {
             let quic = Arc::clone(&self);
             let streams = streams.clone();
             tokio::spawn(async move {
-                let Ok(Some((connection, fit))) = timeout(SILENCE_MAX, quic.handshake(incoming)).await else {
+                let port = quic.endpoint.local_addr().map(|own| own.port());
+                let ends = port.ok().map(|port| Ends::new(incoming.remote_address(), port));
+                let Ok(Some((connection, fit))) = timeout(SILENCE_MAX, quic.handshake(incoming, ends)).await
+                else {
                     return quic.counters.failed_handshakes.add(1);
                 };
                 drop(handshake_permit);
-                while let Ok((send, receive)) = connection.accept_bi().await
-                    && streams.send((Box::new(tokio::io::join(receive, send)), fit)).await.is_ok()
-                {
+                while let Ok((send, receive)) = connection.accept_bi().await {
+                    let stream = Box::new(tokio::io::join(receive, send));
+                    if streams.send((links::Incoming { stream, ends }, fit)).await.is_err() {
+                        break;
+                    }
                 }
                 drop(connection_permit);
             });
         }
     }
 
-    async fn handshake(&self, incoming: Incoming) -> Option<(Connection, Result<(), TlsMismatch>)> {
-        let ends = Some(Ends::new(incoming.remote_address(), self.endpoint.local_addr().ok()?.port()));
+    async fn handshake(
+        &self,
+        incoming: Incoming,
+        ends: Option<Ends>,
+    ) -> Option<(Connection, Result<(), TlsMismatch>)> {
         let config = Arc::new(server_config(&self.credentials, &self.transport).ok()?);
         let connected = async { incoming.accept_with(config)?.await }.await;
         if let Err(error @ quinn::ConnectionError::TransportError(_)) = &connected {

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::ops::RangeInclusive;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -11,23 +10,24 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use super::gate::{Gate, Greeting};
+use super::port::{PeerPort, Visit};
 use crate::codec::{crc32c, from_bytes};
 use crate::handoff::{Publisher, Refused, Sender, watch};
-use crate::host::admission::{Answer, Identity, LogPosition, PEERS_MAX};
+use crate::host::admission::{LogPosition, PEERS_MAX};
 use crate::host::{Input, Packet};
 use crate::machine::Level;
-use crate::node::client::Client;
 use crate::node::membership::admission::{self, Command};
 use crate::node::membership::wait_for_removal;
 use crate::node::metrics::Metrics;
 use crate::node::monitor::report::Reporter;
 use crate::node::transport::addresses::Advertised;
 use crate::node::transport::frame::{FRAME_HEADER_BYTES, position};
-use crate::node::transport::handshake::{Hello, Verdict, check_level, common_version};
-use crate::node::transport::links::{Links, send};
-use crate::node::transport::opening::{HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, Opening};
+use crate::node::transport::handshake::{HANDSHAKE_TIMEOUT, Hello};
+use crate::node::transport::links::Incoming;
+use crate::node::transport::opening::{HANDSHAKES_MAX, Opening};
 use crate::node::transport::peers::Lane;
-use crate::node::transport::{gossip, rpc};
+use crate::node::transport::{gossip, inquiries, requests, rpc};
 use crate::raft::NodeId;
 use crate::tls::Stream;
 
@@ -48,14 +48,11 @@ const RECEIVERS_MAX: usize = 4 * PEERS_MAX;
 
 /// What the incoming connections of a member share.
 pub(super) struct Acceptor {
-    pub(super) own: Identity,
-    pub(super) client: Client,
-    pub(super) admission: Sender<Command>,
+    pub(super) gate: Gate,
     pub(super) incoming: Sender<Packet>,
     pub(super) peer_levels: Sender<(NodeId, Level)>,
     pub(super) gossip: mpsc::Sender<Vec<u8>>,
-    pub(super) is_sharded: bool,
-    pub(super) links: Links,
+    pub(super) port: PeerPort,
     pub(super) metrics: Arc<Metrics>,
     /// Starts when a peer first asks for the status, because it has a thread.
     pub(super) reporter: OnceLock<Reporter>,
@@ -78,7 +75,7 @@ impl Acceptor {
     /// Takes the group's connections from the peer port, and publishes the addresses that peers advertise.
     pub(super) async fn run(
         self,
-        mut connections: mpsc::Receiver<(Stream, Opening)>,
+        mut connections: mpsc::Receiver<Visit>,
         mut publisher: Publisher<u64, Advertised>,
     ) {
         let mut advertised = BTreeMap::new();
@@ -90,8 +87,8 @@ impl Acceptor {
         loop {
             tokio::select! {
                 opened = connections.recv() => match opened {
-                    Some((stream, opening)) if handshakes.len() < HANDSHAKES_MAX => {
-                        handshakes.spawn(Arc::clone(&acceptor).open(stream, opening));
+                    Some(visit) if handshakes.len() < HANDSHAKES_MAX => {
+                        handshakes.spawn(Arc::clone(&acceptor).open(visit));
                     }
                     Some(_closed) => {}
                     None => return,
@@ -105,7 +102,7 @@ impl Acceptor {
                         publisher.publish(version, Arc::new(advertised.clone()));
                     }
                     if connection.hello.lane == Lane::Packets && !connected.insert(peer) {
-                        acceptor.client.notify(Input::Reconnected(peer));
+                        acceptor.gate.client.notify(Input::Reconnected(peer));
                     }
                     while receivers.try_join_next().is_some() {}
                     if receivers.len() < RECEIVERS_MAX {
@@ -116,83 +113,53 @@ impl Acceptor {
         }
     }
 
-    /// Serves a new connection until it is ready for packets. Returns nothing if it carried an RPC.
-    async fn open(self: Arc<Self>, mut stream: Stream, opening: Opening) -> io::Result<Option<Connection>> {
-        match opening {
-            Opening::Hello(hello, versions, tls) => {
-                let tls = tls.map_err(|mismatch| Verdict::Unavailable(mismatch.to_string()));
-                let version = tls.and(self.version_for(&hello, &versions));
-                timeout(HANDSHAKE_TIMEOUT, self.admit(stream, hello, version)).await?.map(Some)
+    /// Serves a connection until it is ready for packets. Returns nothing if it carried an RPC.
+    async fn open(self: Arc<Self>, visit: Visit) -> io::Result<Option<Connection>> {
+        let Acceptor { gate, port, .. } = &*self;
+        let server = rpc::Server {
+            identity: gate.own,
+            client: &gate.client,
+            is_sharded: port.calls.is_some(),
+            tokens: &port.tokens,
+            links: &port.links,
+            dialers: &port.dialers,
+        };
+        match visit {
+            Visit::New(incoming, Opening::Hello(greeting)) if greeting.hello.lane == Lane::Request => {
+                let (admitted, request) =
+                    timeout(HANDSHAKE_TIMEOUT, gate.admit(incoming, &greeting)).await??;
+                port.deliver(gate.own.cluster, admitted, request);
             }
-            Opening::Rpc(request) => {
-                let own = rpc::Server { identity: self.own, is_sharded: self.is_sharded, links: &self.links };
-                let served =
-                    rpc::serve(&mut stream, request, own, &self.client, &self.reporter, &self.admission);
-                timeout(RPC_TIMEOUT, served).await?.map(|()| None)
+            Visit::New(incoming, Opening::Hello(greeting)) => {
+                return timeout(HANDSHAKE_TIMEOUT, self.enter(incoming, greeting)).await?.map(Some);
+            }
+            Visit::New(incoming, Opening::Unproven(request)) => {
+                port.deliver(gate.own.cluster, gate.admit_unproven(incoming, &request)?, request);
+            }
+            Visit::New(incoming, Opening::Inquiry(inquiry)) => {
+                timeout(RPC_TIMEOUT, inquiries::serve(incoming, inquiry, server, &gate.admission)).await??;
+            }
+            Visit::Admitted(admitted, request) => {
+                timeout(RPC_TIMEOUT, requests::serve(admitted, request, server, &self.reporter)).await??;
             }
         }
+        Ok(None)
     }
 
-    /// The protocol version to speak. An unknown member is not refused here: it may have joined while this one was down.
-    fn version_for(&self, hello: &Hello, versions: &RangeInclusive<u16>) -> Result<u16, Verdict> {
-        if hello.cluster != self.own.cluster {
-            Err(Verdict::OtherCluster)
-        } else if hello.to != self.own.member {
-            Err(Verdict::Unavailable(format!(
-                "this address belongs to member {:x}, not to member {:x}",
-                self.own.member, hello.to
-            )))
-        } else {
-            let version =
-                common_version(versions).map_err(|mismatch| Verdict::Unavailable(mismatch.to_string()));
-            version.and_then(|version| check_level(version, self.client.level()))
-        }
-    }
-
-    /// Answers a handshake. A peer that only probes closes the connection after the verdict, and leaves no trace. One
-    /// that goes on to send its address is recorded before its first packet is read.
-    async fn admit(
-        &self,
-        mut stream: Stream,
-        hello: Hello,
-        version: Result<u16, Verdict>,
-    ) -> io::Result<Connection> {
+    /// Answers the handshake of a lane for packets. A peer that only probes closes the connection after the verdict, and
+    /// leaves no trace. One that goes on to send its address is recorded before its first packet is read.
+    async fn enter(&self, mut incoming: Incoming, greeting: Greeting) -> io::Result<Connection> {
+        let permit = self.gate.answer(&mut incoming, &greeting).await?;
+        let mut stream = incoming.stream;
+        let hello = greeting.hello;
         let claim = &hello.claim;
-        let accepted = match version {
-            Err(verdict) => Err(verdict),
-            Ok(version) => {
-                let answer =
-                    admission::ask(&self.admission, |responder| Command::Answer(claim.clone(), responder));
-                match answer.await.ok_or_else(invalid)? {
-                    Answer::Accepted(permit) => Ok((version, permit)),
-                    Answer::Stranger => Err(Verdict::OtherCluster),
-                    Answer::WrongReceiver => Err(Verdict::Unavailable(format!(
-                        "member {:x} at that address has a different data directory than before, or \
-                         belongs to another cluster",
-                        hello.to
-                    ))),
-                    Answer::Refused { refusal, is_proven } => {
-                        Err(Verdict::Refused { reason: refusal.to_string(), is_proven })
-                    }
-                    Answer::Removed { is_proven } => Err(Verdict::Removed { is_proven }),
-                }
-            }
-        };
-        let (version, permit) = match accepted {
-            Ok(accepted) => accepted,
-            Err(verdict) => {
-                send(&mut stream, &verdict.to_bytes()).await?;
-                return Err(io::ErrorKind::ConnectionRefused.into());
-            }
-        };
-        send(&mut stream, &Verdict::Accepted(version).to_bytes()).await?;
         let mut advertised = vec![0; usize::from(stream.read_u16_le().await?)];
         stream.read_exact(&mut advertised).await?;
         let (acknowledged, positions) = watch(LogPosition::default(), ());
         // The other lanes carry no acknowledgements.
         let positions = Some(positions).filter(|_| hello.lane == Lane::Packets);
         let enter = |responder| Command::Enter(claim.clone(), permit, positions, responder);
-        if admission::ask(&self.admission, enter).await != Some(true) {
+        if admission::ask(&self.gate.admission, enter).await != Some(true) {
             return Err(io::ErrorKind::ConnectionRefused.into());
         }
         self.peer_levels.push((claim.from, hello.max_level)).ok();
@@ -209,7 +176,7 @@ impl Acceptor {
         let peer = connection.hello.claim.from;
         tokio::select! {
             ended = self.receive_packets(connection) => ended,
-            () = wait_for_removal(&self.client.published.roster, peer) => Ok(()),
+            () = wait_for_removal(&self.gate.client.published.roster, peer) => Ok(()),
         }
     }
 
@@ -221,6 +188,7 @@ impl Acceptor {
             Lane::Packets => PACKET_BYTES_MAX,
             Lane::Bulk => BULK_BYTES_MAX,
             Lane::Gossip => gossip::MESSAGE_BYTES_MAX,
+            Lane::Request => unreachable!("`open` passes a request to its handler"),
         };
         let traffic = self.metrics.traffic_with(from);
         let mut stream = BufReader::with_capacity(frame_bytes_max.min(1 << 16), stream);
@@ -253,7 +221,7 @@ impl Acceptor {
                 continue;
             }
             let mut packet: Packet = from_bytes(&bytes)?;
-            if packet.from() != from || packet.to() != self.own.member {
+            if packet.from() != from || packet.to() != self.gate.own.member {
                 return Err(invalid());
             }
             if let Packet::Raft { envelope, .. } = &packet {

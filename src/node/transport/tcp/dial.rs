@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tokio::io::AsyncReadExt;
@@ -13,8 +13,9 @@ use tokio::time::{sleep, timeout};
 use crate::codec::Wire;
 use crate::handoff::{Receiver, Sender, Watch};
 use crate::host::address::Address;
-use crate::host::admission::{Incarnation, LogPosition};
+use crate::host::admission::{Claim, Incarnation, LogPosition};
 use crate::host::{Input, Packet};
+use crate::machine::Level;
 use crate::node::client::Client;
 use crate::node::error::ServerError;
 use crate::node::membership::admission::{self, Command, OTHER_CLUSTER};
@@ -24,12 +25,11 @@ use crate::node::transport::addresses::Addresses;
 use crate::node::transport::frame::{put_frame, put_position};
 use crate::node::transport::gossip::Outbox;
 use crate::node::transport::handshake::{
-    GOSSIP_SINCE, Hello, POSITION_FRAMES_SINCE, VERDICT_HEADER_BYTES, Verdict, check_level,
+    GOSSIP_SINCE, HANDSHAKE_TIMEOUT, Hello, POSITION_FRAMES_SINCE, VERDICT_HEADER_BYTES, Verdict, check_level,
 };
 use crate::node::transport::links::{Link, Links, send};
-use crate::node::transport::opening::HANDSHAKE_TIMEOUT;
 use crate::node::transport::peers::{Lane, Outgoing};
-use crate::node::transport::rpc;
+use crate::node::transport::rpc::{self, Inquiry};
 use crate::raft::NodeId;
 use crate::tls::{self, Stream};
 
@@ -58,6 +58,8 @@ pub(super) struct Dialer {
     pub(super) advertised: String,
     pub(super) leader_position: Watch<LogPosition, ()>,
     pub(super) process: Process,
+    /// For a data group, the meta group of this member.
+    pub(super) first: Option<Weak<Dialer>>,
 }
 
 /// Explains a refusal that does not stop this member.
@@ -69,10 +71,24 @@ fn is_unproven(verdict: &Verdict) -> bool {
 }
 
 impl Dialer {
-    async fn hello(&self, to: NodeId, lane: Lane) -> io::Result<Hello> {
+    async fn claim(&self) -> io::Result<Claim> {
         let claim = |responder| Command::Claim(self.incarnation, self.position, responder);
-        let claim = admission::ask(&self.admission, claim).await.ok_or(io::ErrorKind::BrokenPipe)?;
-        Ok(Hello { cluster: self.cluster, to, lane, claim, max_level: self.client.max_level() })
+        Ok(admission::ask(&self.admission, claim).await.ok_or(io::ErrorKind::BrokenPipe)?)
+    }
+
+    async fn hello(&self, to: NodeId, lane: Lane) -> io::Result<Hello> {
+        let holder = match &self.first {
+            Some(first) => Some(first.upgrade().ok_or(io::ErrorKind::BrokenPipe)?.claim().await?),
+            None => None,
+        };
+        let claim = self.claim().await?;
+        Ok(Hello { cluster: self.cluster, to, lane, claim, max_level: self.client.max_level(), holder })
+    }
+
+    /// The feature level that every true peer supports. A data group's own level may be below its cluster's.
+    fn level(&self) -> Level {
+        let of_first = self.first.as_ref().and_then(Weak::upgrade).map(|first| first.client.level());
+        self.client.level().max(of_first.unwrap_or(Level::FIRST))
     }
 
     /// The error with which a peer's verdict stops this member, if it does.
@@ -86,7 +102,13 @@ impl Dialer {
         admission::ask(&self.admission, hear).await?.then_some(error)
     }
 
-    async fn handshake(&self, address: &Address, to: NodeId, lane: Lane) -> io::Result<(Link, Verdict)> {
+    /// Opens a connection to a peer. Every lane begins here.
+    pub(super) async fn handshake(
+        &self,
+        address: &Address,
+        to: NodeId,
+        lane: Lane,
+    ) -> io::Result<(Link, Verdict)> {
         let handshake = async {
             let mut link = self.links.open(address.as_str(), lane == Lane::Bulk).await?;
             let stream = &mut link.stream;
@@ -96,8 +118,9 @@ impl Dialer {
             let mut text = vec![0; Verdict::text_bytes(&header)];
             stream.read_exact(&mut text).await?;
             let verdict = match Verdict::decode(&header, &text) {
-                Verdict::Accepted(version) => check_level(version, self.client.level())
-                    .map_or_else(|refusal| refusal, Verdict::Accepted),
+                Verdict::Accepted(version) => {
+                    check_level(version, self.level()).map_or_else(|refusal| refusal, Verdict::Accepted)
+                }
                 verdict => verdict,
             };
             Ok((link, verdict))
@@ -164,26 +187,14 @@ impl Dialer {
         for peer in peers {
             let Ok(hello) = self.hello(peer, Lane::Packets).await else { return };
             for address in self.addresses.of(peer).into_iter().filter(|_| peer != hello.claim.from) {
-                calls.spawn(timeout(
-                    HANDSHAKE_TIMEOUT,
-                    rpc::withdraw(self.links.clone(), address, hello.clone()),
-                ));
+                let links = self.links.clone();
+                let inquiry = Inquiry::Withdraw(hello.clone());
+                let withdraw =
+                    async move { rpc::ask(&links, address.as_str(), &inquiry, HANDSHAKE_TIMEOUT).await };
+                calls.spawn(timeout(HANDSHAKE_TIMEOUT, withdraw));
             }
         }
         while calls.join_next().await.is_some() {}
-    }
-
-    /// The first address at which a peer accepts this member within `wait`. An RPC has no handshake of its own, and
-    /// must not reach another cluster.
-    pub(super) async fn locate(&self, peer: NodeId, wait: Duration) -> Option<Address> {
-        for address in self.addresses.of(peer) {
-            if let Ok(Ok((_, Verdict::Accepted(_)))) =
-                timeout(wait, self.handshake(&address, peer, Lane::Bulk)).await
-            {
-                return Some(address);
-            }
-        }
-        None
     }
 
     /// Sends a queue's packets, reconnecting as needed, until the queue closes or the peer is removed.

@@ -1,27 +1,34 @@
 //! The network transport, over TCP or QUIC.
 //!
 //! Each member dials every peer once per lane, and sends on those connections. Nothing comes back
-//! but the reply to the handshake. [`Links`] decides what carries a connection, and whether it is encrypted.
+//! but the reply to the handshake. A request has a connection of its own, with the same handshake. [`Links`] decides what
+//! carries a connection, and whether it is encrypted.
 
 mod accept;
 mod dial;
+mod gate;
 mod port;
+mod proven;
 
-use std::io;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::net::TcpListener;
-use tokio::sync::{Mutex, mpsc};
+use tokio::sync::mpsc;
 
 use self::accept::Acceptor;
 use self::dial::Dialer;
+pub(crate) use self::gate::Admitted;
+use self::gate::Gate;
+pub(super) use self::gate::Greeting;
 pub(crate) use self::port::PeerPort;
+pub(crate) use self::proven::{Dialers, Proven};
 use super::addresses::{Addresses, Advertised};
 use super::gossip::{self, Gossip};
+use super::handshake::HANDSHAKE_TIMEOUT;
 use super::links::Links;
 use super::peers::Outgoing;
-use super::{Context, FetchCall, ForwardedChange, GroupQueues, Transport, for_each, rpc};
+use super::{Context, FetchCall, ForwardedChange, GroupQueues, Transport, for_each, requests};
 use crate::handoff::{Publisher, Receiver, Responder, watch};
 use crate::host::address::Address;
 use crate::host::admission::{Identity, LogPosition};
@@ -53,7 +60,6 @@ impl Transport for Tcp {
         } = member;
         let GroupQueues { incoming, peer_levels, outgoing, changes, fetches, leader_position } =
             member.queues;
-        let links = self.port.links.clone();
         // It has never run, and was not asked to join a cluster.
         let bootstraps = incarnation.generation == 1
             && position == LogPosition::default()
@@ -72,23 +78,10 @@ impl Transport for Tcp {
         let gossips = self.port.first_addresses.set(Arc::new(addresses.clone())).is_ok();
         let (gossip, heard) = mpsc::channel(gossip::INCOMING_MAX);
 
-        // Members that start together probe each other, so each must answer first.
-        let acceptor = Acceptor {
-            own,
-            client: client.clone(),
-            peer_levels,
-            admission: admission.clone(),
-            incoming,
-            gossip,
-            is_sharded: self.port.calls.is_some(),
-            links: links.clone(),
-            metrics: Arc::clone(&process.metrics),
-            reporter: OnceLock::new(),
-        };
-        spawn_for(&client, acceptor.run(self.port.register(own.cluster), publish_advertised));
-
+        let first = self.port.first_dialer.get().cloned();
+        let gate = Gate { own, client: client.clone(), admission: admission.clone(), first: first.clone() };
         let dialer = Arc::new(Dialer {
-            links,
+            links: self.port.links.clone(),
             client,
             cluster: own.cluster,
             incarnation,
@@ -99,7 +92,17 @@ impl Transport for Tcp {
             advertised: member.advertised,
             leader_position,
             process,
+            first,
         });
+        self.port.first_dialer.get_or_init(|| Arc::downgrade(&dialer));
+        self.port.dialers.register(&dialer);
+
+        // Members that start together probe each other, so each must answer first.
+        let metrics = Arc::clone(&dialer.process.metrics);
+        let port = self.port.clone();
+        let acceptor =
+            Acceptor { gate, peer_levels, incoming, gossip, port, metrics, reporter: OnceLock::new() };
+        spawn_for(&dialer.client, acceptor.run(self.port.register(own.cluster), publish_advertised));
         seek_admission(&dialer, connect_timeout, bootstraps).await?;
 
         if gossips {
@@ -107,7 +110,7 @@ impl Transport for Tcp {
         }
         tokio::spawn(withdraw_on_request(Arc::clone(&dialer), member.withdrawals));
         tokio::spawn(send_to_peers(Arc::clone(&dialer), outgoing));
-        tokio::spawn(fetch_all(Arc::clone(&dialer), own, fetches, connect_timeout));
+        tokio::spawn(fetch_all(Arc::clone(&dialer), own, fetches));
         tokio::spawn(forward_changes(dialer, changes, connect_timeout));
         Ok(())
     }
@@ -171,9 +174,9 @@ async fn forward_changes(dialer: Arc<Dialer>, calls: Receiver<ForwardedChange>, 
     for_each(calls, |ForwardedChange { leader, changes, responder }| {
         let dialer = Arc::clone(&dialer);
         tokio::spawn(async move {
-            let address = dialer.locate(leader, connect_timeout).await;
+            let leader = Proven::connect(&dialer, leader, connect_timeout).await;
             let outcome =
-                rpc::forward_change(&dialer.links, address, dialer.cluster, changes, connect_timeout).await;
+                requests::forward_change(leader, dialer.cluster, changes, 2 * connect_timeout).await;
             responder.answer(outcome);
         });
     })
@@ -193,31 +196,13 @@ fn spawn_for(group: &Client, task: impl Future<Output = ()> + Send + 'static) {
     });
 }
 
-/// Carries the fetches of a copy. It keeps the donor's address for as long as that answers.
-async fn fetch_all(
-    dialer: Arc<Dialer>,
-    own: Identity,
-    calls: Receiver<FetchCall>,
-    connect_timeout: Duration,
-) {
-    let known = Arc::new(Mutex::new(None));
+/// Carries the fetches of a copy. Each has its own handshake, because an address may change hands during a copy.
+async fn fetch_all(dialer: Arc<Dialer>, own: Identity, calls: Receiver<FetchCall>) {
     for_each(calls, |FetchCall { donor, fetch, responder }| {
         let dialer = Arc::clone(&dialer);
-        let known = Arc::clone(&known);
         tokio::spawn(async move {
-            let last = known.lock().await.take();
-            let address = match last {
-                Some((member, address)) if member == donor => Some(address),
-                _ => dialer.locate(donor, connect_timeout).await,
-            };
-            let Some(address) = address else {
-                return responder.answer(Err(io::ErrorKind::HostUnreachable.into()));
-            };
-            let piece = rpc::fetch(&dialer.links, &address, own, fetch).await;
-            if piece.is_ok() {
-                *known.lock().await = Some((donor, address));
-            }
-            responder.answer(piece);
+            let donor = Proven::connect(&dialer, donor, HANDSHAKE_TIMEOUT).await;
+            responder.answer(requests::fetch(donor, own, fetch).await);
         });
     })
     .await;
