@@ -1,4 +1,4 @@
-//! Injected bugs of the replication between clusters. Each replaces one of the [`Rules`].
+//! Injected bugs of the replication between clusters. Each replaces one of the [`Rules`], or the feature level.
 
 use dkv::geo::{Cursor, Rules, Shipped, Version};
 
@@ -46,6 +46,21 @@ bugs! {
     WinningTombstoneNotRepeated "winning-tombstone-not-repeated"
         "A region does not tell the sender of a value that a tombstone has defeated it."
         in "geo-relink", breaks healed_regions_converge;
+    NoEpochs "no-epochs"
+        "A region starts from an old copy below feature level 4, as in release 0.1.2."
+        in "geo-old-feed", breaks no_write_lost;
+    OriginOutlastsTerm "origin-outlasts-term"
+        "A region keeps its origin in a new term."
+        in "geo-old-feed", breaks no_write_lost;
+    EndOfEpochUnchecked "end-of-epoch-unchecked"
+        "A cursor from the lost part of an epoch goes on in the next one."
+        in "geo-old-feed", breaks no_write_lost;
+    EpochWithoutClock "epoch-without-clock"
+        "The end of a lease chooses the origin for the rest of a term."
+        in "geo-old-leases", breaks no_write_lost | work_makes_progress;
+    LinkRepeatsOrigin "link-repeats-origin"
+        "A copy from before a link derives the same origin for the prefix again."
+        in "geo-old-before-link", breaks no_write_lost | work_makes_progress;
 }
 
 active_bug!(GeoBug);
@@ -115,5 +130,21 @@ impl Rules for Injected {
 
     fn restore_changes_origin() -> bool {
         !is(GeoBug::RestoreKeepsOrigin) && Shipped::restore_changes_origin()
+    }
+
+    fn changes_origin_in_each_term() -> bool {
+        !is(GeoBug::OriginOutlastsTerm) && Shipped::changes_origin_in_each_term()
+    }
+
+    fn checks_end_of_epoch() -> bool {
+        !is(GeoBug::EndOfEpochUnchecked) && Shipped::checks_end_of_epoch()
+    }
+
+    fn epoch_needs_clock() -> bool {
+        !is(GeoBug::EpochWithoutClock) && Shipped::epoch_needs_clock()
+    }
+
+    fn identify_skips_origins() -> bool {
+        !is(GeoBug::LinkRepeatsOrigin) && Shipped::identify_skips_origins()
     }
 }

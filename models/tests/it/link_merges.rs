@@ -4,7 +4,7 @@
 use dkv::cluster::random::Random;
 use dkv::codec::{from_bytes, to_bytes};
 use dkv::geo::{Command, LINKS_MAX, PREFIX_BYTES_MAX, Peer, Refusal, Reply};
-use dkv::machine::{Sizes, Table, Tables};
+use dkv::machine::{Level, Sizes, Table, Tables};
 use dkv::sim::links::{PREFIX, Region, Run, SmallBatches, Writes, check_convergence, unlink, write};
 
 struct Regions {
@@ -16,11 +16,15 @@ struct Regions {
 
 impl Regions {
     fn new(seed: u64) -> Regions {
+        Regions::at_level(Level::HISTORY, seed)
+    }
+
+    fn at_level(level: Level, seed: u64) -> Regions {
         let mut sizes = Sizes::PRODUCTION;
         sizes.keys_per_step = 2;
         sizes.replaced_bytes_per_merge = 4;
         Regions {
-            all: [(); 3].map(|()| Region::raised_with_sizes(sizes)),
+            all: [(); 3].map(|()| Region::at_level(level, sizes)),
             writes: Writes::new(),
             random: Random::new(seed),
             seed,
@@ -81,6 +85,41 @@ fn regions_converge_after_restores_and_changes_of_links() {
             }
             for command in regions.all[a].revisits::<SmallBatches>() {
                 regions.execute(a, &command);
+            }
+        }
+        regions.link(0, 1);
+        regions.link(1, 2);
+        regions.settle();
+        assert_eq!(check_convergence(&regions.all.each_ref(), &regions.writes, false), Ok(()), "seed {seed}");
+    }
+}
+
+/// Any cluster may start from any copy or backup that was ever made of it, while links come and go.
+#[test]
+fn regions_with_epochs_lose_no_write_to_old_copies() {
+    for seed in 0..150 {
+        let mut regions = Regions::at_level(Level::EPOCHS, seed);
+        let mut copies = regions.all.clone().map(|region| vec![region]);
+        regions.link(0, 1);
+        for step in 0..300 {
+            let [a, b] = [(); 2].map(|()| regions.random.below(3) as usize);
+            let key = format!("/{}", regions.random.below(12));
+            // The clocks jump back and forth, and never repeat a microsecond.
+            let clock = regions.random.below(8) * 1000 + step + 1;
+            let is_stamped = regions.all[a].state().space(PREFIX.as_bytes()).is_some();
+            match regions.random.below(100) {
+                0..10 => drop(regions.execute(a, &write(&key, Some(&step.to_string()), clock))),
+                10..14 if is_stamped => drop(regions.execute(a, &write(&key, None, clock))),
+                14..22 if a != b => regions.link(a, b),
+                22..24 => drop(regions.execute(a, &unlink(b))),
+                24..29 => copies[a].push(regions.all[a].clone()),
+                29..32 => regions.all[a].restart(),
+                32..36 => {
+                    regions.all[a] = regions.random.pick(&copies[a]).clone();
+                    regions.all[a].restart();
+                }
+                36 => regions.all[a] = regions.random.pick(&copies[b]).restored(),
+                _ => _ = regions.work(a, b),
             }
         }
         regions.link(0, 1);
@@ -188,7 +227,7 @@ fn the_simulation_is_deterministic_and_reaches_its_situations() {
 }
 
 #[test]
-fn a_cluster_on_an_old_copy_is_refused_until_it_forgets_its_stamps() {
+fn below_level_4_a_cluster_on_an_old_copy_is_refused_until_it_forgets_its_stamps() {
     let mut regions = Regions::new(1);
     regions.link(0, 1);
     regions.settle();

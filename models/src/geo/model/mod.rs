@@ -1,16 +1,20 @@
 //! The model of replication: the steps of a script interleave with every order of merges between the regions.
 
+mod situations;
+
 use std::hash::Hash;
 use std::sync::Arc;
 
 use dkv::auth::{self, Caller, ROOT};
 use dkv::geo::{Batch, Change, Command, Reply};
 use dkv::kv::{Key, View};
+use dkv::machine::Level;
 use dkv::sim::isolation::Anomaly;
 use dkv::sim::links::{PREFIX, Region, Writes, check_convergence, unlink, write};
 use dkv::state_machine::Proposal;
 use stateright::{Model, Property};
 
+use self::situations::all_witnesses;
 use super::bugs::{GeoBug, Injected, with_bug};
 use super::checks::{check_acknowledgements, check_batch, check_source};
 use super::scenarios::{Script, Step};
@@ -31,8 +35,10 @@ pub(super) struct State {
     /// The state of a member that has stopped applying entries, and still answers pulls.
     lagging: Option<Hashed<Region>>,
     backup: Option<Hashed<Region>>,
-    /// The region that has lost writes which another has merged.
+    /// The region without epochs that has lost writes which another has merged.
     rolled_back: Option<usize>,
+    /// How often a region with epochs has started from a copy. Clocks and random numbers differ after each such start.
+    old_starts: u64,
     writes: Hashed<Writes>,
     /// How many steps of the script are done.
     done: usize,
@@ -106,9 +112,18 @@ impl State {
         self.backup.take().expect("the script has made a backup")
     }
 
-    /// Starts a region from the copy of its data directories.
-    fn roll_back(&mut self, at: usize) {
+    /// The number that a region draws for a command.
+    fn random(&self, at: usize) -> u64 {
+        at as u64 + REGIONS as u64 * self.old_starts
+    }
+
+    /// Starts a region from the copy of its data directories. With `has_epochs`, all checks hold as before.
+    fn roll_back(&mut self, at: usize, has_epochs: bool) {
         self.regions[at] = self.take_backup().changed(Region::restart);
+        if has_epochs {
+            self.old_starts += 1;
+            return;
+        }
         self.prune_writes();
 
         // The rollback does harm only if another region has merged a write of this one that the copy lacks.
@@ -240,9 +255,9 @@ impl GeoModel {
             "a merge ignores lost writes"
         );
 
-        // The acknowledgements of two regions can be compared only as long as no link ends.
+        // The acknowledgements of two regions can be compared only as long as no link and no epoch ends.
         let drops_link = self.script.steps.iter().any(|step| matches!(step, Step::Drop(..)));
-        if drops_link || !self.script.is_strict {
+        if drops_link || !self.script.is_strict || !self.script.with_epochs.is_empty() {
             return Ok(());
         }
         let region = &state.regions[to];
@@ -283,7 +298,7 @@ impl GeoModel {
                 let revision = state.regions[at].machine().engine().position().revision;
                 self.propose(state, at, &format!("compact {}", revision.0), 0)?;
             }
-            Step::Tidy(at) => self.execute(state, at, &Command::Tidy(at as u64))?,
+            Step::Tidy(at) => self.execute(state, at, &Command::Tidy(state.random(at)))?,
             Step::Enable(at) => self.enable_auth(state, at)?,
             Step::Link(a, b) => self.link(state, a, b)?,
             Step::Unlink(a, b) => {
@@ -309,7 +324,12 @@ impl GeoModel {
             Step::Backup(at) => state.backup = Some(state.regions[at].restored().into()),
             Step::Restore(at) => state.regions[at] = state.take_backup(),
             Step::Copy(at) => state.backup = Some(state.regions[at].clone()),
-            Step::Rollback(at) => state.roll_back(at),
+            Step::Rollback(at) => state.roll_back(at, self.script.with_epochs.contains(&at)),
+            Step::Exchange(at) => {
+                let replaced = state.regions[at].clone();
+                self.take_step(state, Step::Rollback(at), clock)?;
+                state.backup = Some(replaced);
+            }
             Step::Settle => self.settle(state)?,
         }
         Ok(())
@@ -331,7 +351,7 @@ impl GeoModel {
     fn link(&self, state: &mut State, a: usize, b: usize) -> Result<(), Anomaly> {
         // A link names the id of the other cluster, so both need their ids first.
         for at in [a, b] {
-            self.execute(state, at, &Command::Identify(at as u64))?;
+            self.execute(state, at, &Command::Identify(state.random(at)))?;
         }
 
         for (from, to) in [(a, b), (b, a)] {
@@ -370,7 +390,7 @@ impl GeoModel {
                         self.sources.of(&(source, &batch), || check_source(source, &batch))?;
                         self.merge(state, at, &batch)?;
                     }
-                    _ => self.execute(state, at, &Command::Tidy(at as u64))?,
+                    _ => self.execute(state, at, &Command::Tidy(state.random(at)))?,
                 }
 
                 // Work that is due and changes nothing would repeat for ever. Only after a rollback may a merge be
@@ -471,11 +491,17 @@ impl Model for GeoModel {
     type Action = Action;
 
     fn init_states(&self) -> Vec<State> {
+        let region = |at| {
+            let has_epochs = self.script.with_epochs.contains(&at) && self.bug != Some(GeoBug::NoEpochs);
+            let level = if has_epochs { Level::EPOCHS } else { Level::HISTORY };
+            Region::at_level(level, sizes(self.script.sizes)).into()
+        };
         let state = State {
-            regions: std::array::from_fn(|_| Region::raised_with_sizes(sizes(self.script.sizes)).into()),
+            regions: std::array::from_fn(region),
             lagging: None,
             backup: None,
             rolled_back: None,
+            old_starts: 0,
             writes: Writes::new().into(),
             done: 0,
             delayed: Vec::new(),
@@ -495,7 +521,7 @@ impl Model for GeoModel {
             // Only a write reads the clock, so any other step needs no choice of it.
             let clocks =
                 if let Step::Put(..) | Step::Delete(..) | Step::Run(..) = step { clocks } else { &[0] };
-            let elapsed = clock_step * state.done as u64;
+            let elapsed = clock_step * state.done as u64 + state.old_starts;
             actions.extend(clocks.iter().map(|clock| Action::Step { step, clock: clock + elapsed }));
         }
 
@@ -532,44 +558,6 @@ impl Model for GeoModel {
         };
         invariants.into_iter().chain(witnesses(all_witnesses(), self.script.witnesses)).collect()
     }
-}
-
-/// The situations that a scenario can require, to show that its search is not vacuous.
-fn all_witnesses() -> Vec<Property<GeoModel>> {
-    vec![
-        Property::sometimes("ends_without_tombstones", |model: &GeoModel, state: &State| {
-            state.violation.is_none() && model.has_ended(state) && state.tombstones() == 0
-        }),
-        Property::sometimes("batch_is_stale", |_, state: &State| {
-            state.delayed.iter().any(|(to, batch)| {
-                let pull = state.regions[*to].state().pull(batch.pull.source, PREFIX.as_bytes());
-                pull.is_some_and(|pull| pull.cursor > batch.next)
-            })
-        }),
-        Property::sometimes("batch_has_two_keys", |model: &GeoModel, state| {
-            model.has_batch(state, |_, batch| batch.changes.len() >= 2)
-        }),
-        Property::sometimes("batch_ends_early", |model: &GeoModel, state| {
-            let is_early = |it: &Batch| {
-                if it.copied_from.is_some() { it.next.copying.is_some() } else { !it.is_complete }
-            };
-            model.has_batch(state, |_, batch| is_early(batch))
-        }),
-        Property::sometimes("merge_is_partial", |model: &GeoModel, state| {
-            model.has_batch(state, |to, batch| {
-                let mut region = Region::clone(&state.regions[to]);
-                _ = region.execute::<Injected>(&Command::Merge(batch.clone()), &mut Writes::new());
-                let pull = region.state().pull(batch.pull.source, PREFIX.as_bytes());
-                pull.as_ref() == Some(&batch.pull) && region.values() != state.regions[to].values()
-            })
-        }),
-        Property::sometimes("rollback_is_noticed", |_, state: &State| {
-            state.regions[0].state().spaces.iter().any(|space| space.is_rolled_back)
-        }),
-        Property::sometimes("tombstone_is_revisited", |_, state: &State| {
-            state.regions.iter().any(|region| !region.revisits::<Injected>().is_empty())
-        }),
-    ]
 }
 
 impl Exhaustible for GeoModel {

@@ -1,5 +1,7 @@
 //! The scenarios of the model, and their pinned counts.
 
+mod old_copies;
+
 use dkv::machine::Sizes;
 
 use self::Step::*;
@@ -30,6 +32,8 @@ pub(super) enum Step {
     Copy(usize),
     /// The region starts from that copy, and keeps its id.
     Rollback(usize),
+    /// As `Rollback`, and the directories that the copy replaces become the copy.
+    Exchange(usize),
     /// One member of a region stops applying entries, and still answers pulls.
     Lag(usize),
     Backup(usize),
@@ -44,6 +48,8 @@ pub(super) enum Step {
 #[derive(Debug)]
 pub(super) struct Script {
     pub(super) regions: usize,
+    /// The regions at feature level 4. The others are at level 2, which links as level 3 does.
+    pub(super) with_epochs: &'static [usize],
     /// The prefixes of every link.
     pub(super) prefixes: &'static [&'static str],
     /// The steps that lead to the initial state.
@@ -94,6 +100,7 @@ const fn deep(name: &'static str, pinned: Pinned, script: Script) -> Scenario {
 
 const BASE: Script = Script {
     regions: 3,
+    with_epochs: &[],
     prefixes: &["/"],
     setup: &[Link(0, 1), Link(0, 2), Link(1, 2), Settle],
     steps: &[],
@@ -513,10 +520,18 @@ pub const SCENARIOS: &[Scenario] = &[
             ..BASE
         },
     ),
+    quick("geo-epochs", (3_831, 6_657), old_copies::TERMS),
+    quick("geo-old-feed", (4_869, 11_241), old_copies::FEED),
+    quick("geo-old-writes", (11_795, 26_102), old_copies::WRITES),
+    quick("geo-old-deletes", (3_573, 7_075), old_copies::DELETES),
+    quick("geo-old-twice", (18_107, 28_485), old_copies::TWICE),
+    quick("geo-old-leases", (18_124, 33_241), old_copies::LEASES),
+    quick("geo-old-before-link", (29, 35), old_copies::BEFORE_LINK),
     Scenario { name: "geo-links", is_deep: false, pinned: (4_708, 13_242), bounds: Bounds::Links(6) },
     deep(
         "geo-three-writers",
         (2_552_682, 8_542_247),
         Script { steps: &[Put(0, "/a"), Put(1, "/a"), Put(2, "/b")], ..BASE },
     ),
+    deep("geo-old-all-pairs", (234_548, 755_824), old_copies::ALL_PAIRS),
 ];
