@@ -428,9 +428,9 @@ pub static SCENARIOS: &[Scenario] = &[
     quick("counts", (535, 3_745), Bounds::Counts(7)),
     quick("watch-credit", (1_660, 3_819), Bounds::Watch(CREDIT)),
     quick("watch-starts", (3_477, 7_642), Bounds::Watch(STARTS)),
-    quick("watch-compaction", (28_437, 108_789), Bounds::Watch(COMPACTION)),
+    quick("watch-compaction", (44_045, 164_976), Bounds::Watch(COMPACTION)),
     quick("watch-progress", (4_982, 11_160), Bounds::Watch(PROGRESS)),
-    quick("watch-reconnect", (16_468, 55_582), Bounds::Watch(RECONNECT)),
+    quick("watch-reconnect", (17_177, 57_308), Bounds::Watch(RECONNECT)),
     quick("history-keys", (800, 2_321), Bounds::History(KEYS)),
     quick("transactions", (372, 2_343), Bounds::History(TRANSACTIONS)),
     quick("old-commands", (670, 2_628), Bounds::History(OLD_COMMANDS)),
@@ -445,7 +445,7 @@ pub static SCENARIOS: &[Scenario] = &[
     quick("fed-progress", (3_359, 7_653), Bounds::Fed(FED_PROGRESS)),
     quick("fed-cancels", (18_808, 42_360), Bounds::Fed(FED_CANCELS)),
     quick("fed-denials", (3_043, 6_158), Bounds::Fed(FED_DENIALS)),
-    quick("fed-lag", (1_178, 4_065), Bounds::Fed(FED_LAG)),
+    quick("fed-lag", (1_161, 3_889), Bounds::Fed(FED_LAG)),
     quick("fed-turns", (992, 1_885), Bounds::Fed(FED_TURNS)),
     quick("entries-keys", (71, 132), Bounds::Entries(ENTRIES_OF_KEYS)),
     quick("entries-users", (209, 315), Bounds::Entries(ENTRIES_OF_USERS)),
@@ -456,7 +456,7 @@ pub static SCENARIOS: &[Scenario] = &[
     deep("counts-deep", (4_980, 44_820), Bounds::Counts(9)),
     deep(
         "watch-compaction-deep",
-        (291_517, 1_193_413),
+        (423_990, 1_724_592),
         Bounds::Watch(Setup {
             credit: ONE_BATCH,
             budget: Budget { progress_requests: 1, ..NOTHING },
@@ -465,12 +465,12 @@ pub static SCENARIOS: &[Scenario] = &[
     ),
     deep(
         "watch-reconnect-deep",
-        (50_085, 177_829),
+        (52_962, 185_544),
         Bounds::Watch(Setup { budget: Budget { progress_timeouts: 1, ..RECONNECT.budget }, ..RECONNECT }),
     ),
     deep(
         "watch-reconnect-twice",
-        (77_297, 276_094),
+        (80_272, 284_585),
         Bounds::Watch(Setup {
             budget: Budget { disconnects: 2, ..NOTHING },
             witnesses: &["events_after_resuming_elsewhere", "watcher_ahead_of_member", "ends_as_compacted"],
