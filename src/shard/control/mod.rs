@@ -34,9 +34,9 @@ use core::time::Duration;
 use self::holder::Holder;
 use self::leader::Leader;
 use self::meta::Relocator;
-pub(crate) use self::observation::{
-    Member, Observation, ReplicaStatus, StoreStatus, own_replica, replicas_of,
-};
+#[cfg(feature = "server")]
+pub(crate) use self::observation::own_replica;
+pub(crate) use self::observation::{Member, Observation, ReplicaStatus, StoreStatus, replicas_of};
 pub use self::work::Job;
 pub(crate) use self::work::{Effect, Exit, Input, Outcome, Share, Task, Work};
 use super::map::{Change, GroupId, Map};

@@ -135,6 +135,7 @@ pub(crate) fn replicas_of(placement: &Placement, replicas: &[Member], members: &
 }
 
 /// The id that a group has for the member `own`, whose address may have changed since it got that id.
+#[cfg(any(test, feature = "server"))]
 pub(crate) fn own_replica(
     own: NodeId,
     placement: &Placement,
