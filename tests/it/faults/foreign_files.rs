@@ -81,8 +81,10 @@ fn restarts_snapshots_and_recovery_keep_other_files() {
     fs::remove_file(old.join("recovered")).expect("the file exists");
     succeed_in(scratch.path(), recover);
     assert_kept(&old, SIMILAR);
-    // Every file that the old member wrote is in the archive.
+    // Every file that the old member wrote is in the archive. The record of its token stays, as the operator's files do.
     let mut left = names(&old);
+    let token = left.pop_first();
+    assert!(token.as_ref().is_some_and(|name| name.starts_with(".token-")), "{token:?}");
     left.retain(|name| !SIMILAR.contains(&name.as_str()) && !name.starts_with("snapshot-"));
     assert_eq!(Vec::from_iter(left), ["before-recovery", "lock", "log-00000000000000000001", "member"]);
     let member = Member::alone(&old, &[]);
