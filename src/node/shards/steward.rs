@@ -18,6 +18,7 @@ use crate::node::Liveness;
 use crate::node::client::Client;
 use crate::node::error::ServerError;
 use crate::node::server::Server;
+use crate::node::storage::disk::is_full;
 use crate::node::transport::rpc::Introduction;
 use crate::node::transport::tcp::Admitted;
 use crate::raft::NodeId;
@@ -33,6 +34,9 @@ const SHORT_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The pause after a store could not be rewritten with its new cache.
 const REWRITE_PAUSE: Duration = Duration::from_secs(600);
+
+/// The pause after a replica did not fit on the disk.
+const FULL_DISK_PAUSE: Duration = Duration::from_secs(5);
 
 /// How long a stopping member waits for its replicas.
 const STOP_WAIT: Duration = Duration::from_secs(2);
@@ -314,7 +318,16 @@ impl Steward {
         held.cache_share = launcher.extras.engine.is_on_disk().then_some(share.replicas);
         let (settings, extras) = launcher.settings(&self.shards, group, id, founders, held);
         Box::pin(async move {
-            Some(Finished::Opened(group, id, launcher.open(settings, extras).await.map(Box::new)))
+            match launcher.open(settings, extras).await {
+                // The member's other replicas need no new files, so they go on while this one waits for space.
+                Err(ServerError::Storage(error)) if is_full(&error) => {
+                    let line = format!("cannot start the replica until the disk has more space: {error}");
+                    launcher.log(group, Level::WARN, &line);
+                    sleep(FULL_DISK_PAUSE).await;
+                    None
+                }
+                opened => Some(Finished::Opened(group, id, opened.map(Box::new))),
+            }
         })
     }
 

@@ -97,6 +97,22 @@ fn a_start_needs_no_space_for_the_flush_that_did_not_fit() {
     server.stop();
 }
 
+#[test]
+#[ignore = "slow"]
+fn a_new_replica_waits_for_space_while_its_member_serves() {
+    let Some(disk) = SmallDisk::new(200) else { return };
+    let mut member = Member::alone(&disk.join("member"), &["--shards=1"]);
+    member.retry(&["put", "key", "value"]);
+    disk.leave_free(2);
+    member.retry(&["shard", "add", "--no-wait"]);
+    member.await_log("cannot start the replica until the disk has more space");
+    assert_eq!(member.prints(&["get", "key"]), "key\nvalue\n");
+
+    disk.leave_free(100);
+    member.retry(&["shard", "wait"]);
+    member.retry(&["put", "key", "later"]);
+}
+
 fn an_operator_frees_a_disk_that_puts_have_filled(kind: EngineKind) {
     let Some(disk) = SmallDisk::new(160).filter(|_| has("etcdctl")) else { return };
     let directory = disk.join("member");
