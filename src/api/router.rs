@@ -4,9 +4,8 @@
 //!
 //! 1. The caller is identified from its token or certificate.
 //! 2. The call is refused if the member is corrupt, lacks a leader that the client requires, or does not serve the method.
-//! 3. [`Intake`] or [`Streams`] reads the request within the limits, and checks that the caller may use the method. The
-//!    handler of a stream of requests checks each request itself.
-//! 4. The handler runs until the client's deadline.
+//! 3. [`Intake`] or [`Streams`] reads the request within the limits, and checks that the caller may use the method.
+//! 4. The handler runs until the client's deadline, or until its [caller](super::member::caller) loses its rights.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -100,7 +99,7 @@ impl Router {
     }
 
     pub(crate) async fn call(&self, request: Request<RequestBody>) -> Response<Body> {
-        let caller = self.auth.identify(request.headers(), request.extensions()).await;
+        let caller = self.auth.identify(request.uri().path(), request.headers(), request.extensions()).await;
         let context = Context::new(Arc::clone(&self.member), caller, request.uri().path());
         context.scope(pin!(self.route(request))).await
     }

@@ -36,6 +36,23 @@ pub enum Change {
     RevokePermission { role: String, key: Bytes, range_end: Bytes },
 }
 
+impl Change {
+    /// Whether this may deny a request that was allowed.
+    pub(super) fn may_revoke(&self) -> bool {
+        match self {
+            Change::Disable | Change::AddUser { .. } | Change::GrantRole { .. } | Change::AddRole(_) => false,
+            // A grant replaces the permission for its range, so it can lower the access.
+            Change::GrantPermission { .. }
+            | Change::Enable
+            | Change::DeleteUser(_)
+            | Change::SetPassword { .. }
+            | Change::RevokeRole { .. }
+            | Change::DeleteRole(_)
+            | Change::RevokePermission { .. } => true,
+        }
+    }
+}
+
 /// Fails with `error` unless the condition `holds`.
 fn require(holds: bool, error: AuthError) -> Result<(), AuthError> {
     if holds { Ok(()) } else { Err(error) }

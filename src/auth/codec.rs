@@ -29,6 +29,12 @@ pub(crate) fn has_caller(bytes: &[u8]) -> bool {
     bytes.starts_with(&[VERSION, AS])
 }
 
+/// Whether the bytes of an entry are a change of the accounts that may deny a request which was allowed.
+#[must_use]
+pub fn may_revoke(bytes: &[u8]) -> bool {
+    matches!(Command::of_entry(bytes), Ok(Command::Change(_, change)) if change.may_revoke())
+}
+
 impl Command {
     /// The bytes of the command's log entry.
     #[must_use]

@@ -35,6 +35,8 @@ pub use self::accounts::{
 pub use self::change::Change;
 pub(crate) use self::codec::has_caller;
 pub use self::codec::is_command;
+#[doc(hidden)]
+pub use self::codec::may_revoke;
 pub use self::compat::apply_entry;
 pub use self::evaluate::Command;
 pub(crate) use self::evaluate::evaluate;

@@ -130,6 +130,13 @@ pub fn advertised_level(bytes: &[u8]) -> Level {
     Metadata::read(&mut reader).and_then(|_| reader.u8()).map_or(Level::FIRST, Level)
 }
 
+/// Whether a member has written this encoded metadata itself. No other member knows its client URLs or its level, and an
+/// embedded member may have no client URL.
+#[must_use]
+pub fn is_announcement(bytes: &[u8]) -> bool {
+    advertised_level(bytes) > Level::FIRST || Metadata::of(bytes).is_ok_and(|it| !it.client_urls.is_empty())
+}
+
 /// A member's region, according to its encoded metadata.
 pub(super) fn advertised_region(bytes: &[u8]) -> Option<Region> {
     let mut reader = Reader::new(bytes);

@@ -224,6 +224,7 @@ impl<R: Rules> Server<R> {
             never = event_log::watch(&client, &log) => never,
             never = guard.run(client.poll_interval(CHECK_INTERVAL)) => never,
             never = follow_level(&client, &admission, &log) => never,
+            never = client.keep_catching_up() => never,
             never = save_positions(&admission) => never,
             () = wait_for_removal(&client.published.roster, client.raft_status().id) => {
                 sleep(linger).await;

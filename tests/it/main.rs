@@ -45,6 +45,7 @@ mod operators;
 mod page;
 mod paper;
 mod peers;
+mod permissions;
 mod ports;
 mod power;
 mod proto;

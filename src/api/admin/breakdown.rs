@@ -73,7 +73,7 @@ pub(crate) fn space(
                 }
             }
         } else {
-            views.push(member.client.view());
+            views.push(Arc::unwrap_or_clone(runtime.block_on(member.local_view())?));
         }
         let deliver = RefCell::new(deliver);
         let read = Cell::new(0);

@@ -8,7 +8,7 @@ use tonic::Status;
 
 use crate::api::backend::Backend;
 use crate::api::errors::shards as errors;
-use crate::api::member::Member;
+use crate::api::member::{Member, caller};
 use crate::node::shards::Shards;
 use crate::proto::dkv::{
     Action, ChangeRequest, ChangeResponse, ClusterReport, Departure, MoveReplica, MoveSlots,
@@ -46,6 +46,7 @@ impl ShardsService {
         let survey = shards.survey().await;
         let map =
             shards.current_map().await.map_err(crate::api::errors::failed)?.ok_or_else(errors::no_map)?;
+        caller::confirm()?;
         let action = request.action.ok_or_else(|| Status::invalid_argument("the request has no action"))?;
         let refused = |error| errors::refused(error, &self.member.client.members());
         let mut members = shards.targets(&map, &survey);

@@ -20,7 +20,7 @@ pub(crate) use self::jwt::Jwt;
 use self::passwords::Passwords;
 pub(super) use self::tokens::Tokens;
 use super::backend::Backend;
-use super::member::Member;
+use super::member::{Member, caller};
 use crate::auth::{Caller, Summary};
 use crate::node::client::clock_micros;
 use crate::proto::metadata;
@@ -39,20 +39,29 @@ impl AuthService {
     }
 
     /// Identifies the caller. As in etcd, a token takes precedence over a certificate.
-    pub(super) async fn identify(&self, headers: &HeaderMap, extensions: &Extensions) -> Option<Arc<Caller>> {
+    pub(super) async fn identify(
+        &self,
+        path: &str,
+        headers: &HeaderMap,
+        extensions: &Extensions,
+    ) -> Option<Arc<Caller>> {
         let token = headers.get(metadata::TOKEN).or_else(|| headers.get(header::AUTHORIZATION));
         match token.map(|token| token.as_bytes()).filter(|token| !token.is_empty()) {
             Some(token) => Some(match self.tokens.recall(token, now()) {
                 Some(caller) => caller,
-                None => Box::pin(self.verify(token)).await,
+                None => Box::pin(self.verify(path, token)).await,
             }),
             None => extensions.get().map(|ClientName(name)| Arc::new(Caller::Certificate(name.to_string()))),
         }
     }
 
-    async fn verify(&self, token: &[u8]) -> Arc<Caller> {
+    async fn verify(&self, path: &str, token: &[u8]) -> Arc<Caller> {
         // Another member may have issued it from a state that this member has yet to apply.
         if self.tokens.issued(token) > Some(self.member.client.accounts().version) {
+            // The call is going to wait for the end of a replay. A valid token must not be judged before that.
+            if !caller::is_served_behind(path) {
+                drop(self.member.local_view().await);
+            }
             self.member.catch_up().await;
         }
         let Summary { token_key, .. } = self.member.client.accounts();

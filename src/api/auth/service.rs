@@ -152,7 +152,7 @@ impl AuthService {
         let mut is_current = self.member.catch_up().await;
         let (summary, revision) = loop {
             self.create_token_key().await?;
-            let before = self.login_state(&request.name)?;
+            let before = self.login_state(&request.name).await?;
             let checked =
                 self.passwords.check(&request.name, request.password.clone(), before.password.clone()).await;
             if !is_current && checked.as_ref().is_err_and(|error| error.code() == Code::InvalidArgument) {
@@ -160,7 +160,7 @@ impl AuthService {
                 is_current = true;
             }
             // The check takes long. A token that is revoked on arrival would end its client's watches.
-            let after = self.login_state(&request.name)?;
+            let after = self.login_state(&request.name).await?;
             if after.password == before.password && !after.summary.token_key.bytes.is_empty() {
                 break checked.map(|()| (after.summary, after.revision))?;
             }
@@ -172,8 +172,8 @@ impl AuthService {
         Ok(proto::AuthenticateResponse { header: Some(self.member.header(revision)), token })
     }
 
-    fn login_state(&self, user: &str) -> Result<LoginState, Status> {
-        let view = self.member.client.view();
+    async fn login_state(&self, user: &str) -> Result<LoginState, Status> {
+        let view = Arc::unwrap_or_clone(self.member.local_view().await?);
         let summary = Summary::of(&view)?;
         if !summary.is_enabled {
             return Err(errors::auth_not_enabled());

@@ -9,7 +9,7 @@ use tonic::Status;
 
 use super::backend::Backend;
 use super::errors;
-use super::member::Member;
+use super::member::{Member, caller};
 use crate::kv::Revision;
 use crate::node::client::MEMBERS_MAX;
 use crate::node::metadata::Listed;
@@ -81,6 +81,7 @@ impl ClusterService {
 
     pub(crate) async fn member_remove(&self, request: MemberRequest) -> Result<MemberListResponse, Status> {
         self.backend.prepare_removal(NodeId(request.id)).await?;
+        caller::confirm()?;
         self.member.client.remove_member(NodeId(request.id)).await.map_err(errors::denied)?;
         Ok(self.list())
     }

@@ -51,6 +51,11 @@ pub(crate) fn starting() -> Status {
     Status::unavailable("the member is starting, and has no leader")
 }
 
+/// The member has a leader, and has not applied what it had missed.
+pub(crate) fn catching_up() -> Status {
+    Status::unavailable("the member is catching up with its leader: try again, or use another member")
+}
+
 /// The caller of a watch stream is no longer valid. Clients log in before they open the next stream.
 pub(crate) fn login_outdated() -> Status {
     Status::unavailable("the users have changed: log in again, and watch from the last revision received")

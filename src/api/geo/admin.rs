@@ -9,6 +9,7 @@ use tonic::{Code, Status};
 use super::remote::{LinkAccess, Remote, RemoteError, complete_url};
 use super::{GeoService, random, refused};
 use crate::api::errors;
+use crate::api::member::caller;
 use crate::geo::{CLOCK_AHEAD_MAX, Command, PREFIX_BYTES_MAX, PREFIXES_MAX, Peer, Phase, Refusal, Reply};
 use crate::kv::KeyRange;
 use crate::machine::Tables;
@@ -204,6 +205,7 @@ impl GeoService {
             }
         }
         let keys = prefixes.iter().map(|prefix| prefix.as_bytes().into()).collect();
+        caller::confirm()?;
         // The origins of new prefixes derive from this number, so they differ even if the cluster runs on an old copy.
         self.change_links(&Command::Identify(random())).await?;
         self.change_links(&Command::Link { peer: Peer::new(name, other.id, urls), prefixes: keys }).await?;

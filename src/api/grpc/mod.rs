@@ -130,7 +130,8 @@ impl Intake {
         // Each function that took this future by value would copy it, and keep space for the copy.
         let work = pin!(async {
             let (message, _held) = self.read_in_time(body, &trace).await?;
-            handle(message, of_handler).await
+            let reply = handle(message, of_handler).await?;
+            caller::recheck().map(|()| reply)
         });
         respond(call, share, work).await
     }
@@ -151,7 +152,10 @@ impl Intake {
         let call = Call::begin(&self.calls, &request, &share, false);
         let begun = call.run(async {
             let (message, _held) = self.read_in_time(request.into_body(), &call.trace).await?;
-            Ok((share.reserve(STREAM_BYTES).await?, begin(message)?))
+            let reservation = share.reserve(STREAM_BYTES).await?;
+            // The wait for the memory may have been long, and `begin` takes its view now.
+            caller::admit().await?;
+            Ok((reservation, begin(message)?))
         });
         let (reservation, produce) = match begun.await {
             Ok(begun) => begun,
@@ -159,10 +163,15 @@ impl Intake {
         };
         let (mut sender, body) = Sender::new(share, call, reservation);
         let runtime = Handle::current();
-        spawn_blocking(move || {
-            let outcome = produce(&mut |message| runtime.block_on(sender.send(Reply::of(message).framed()?)));
+        spawn_blocking(caller::inherit_blocking(move || {
+            let outcome = produce(&mut |message| {
+                caller::recheck()?;
+                runtime.block_on(sender.send(Reply::of(message).framed()?))
+            });
+            // A walk that stops because a message was not sent does not report why.
+            let outcome = outcome.map_err(|error| caller::recheck().err().unwrap_or(error));
             runtime.spawn(sender.end(outcome));
-        });
+        }));
         answered(body)
     }
 

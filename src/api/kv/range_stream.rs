@@ -1,7 +1,7 @@
 //! Serves `RangeStream`: a range in chunks that, merged, are the reply of `Range`.
 //!
 //! All chunks come from one view, so a compaction does not end the stream. A view keeps replaced values in memory, so
-//! the stream ends if its client stops reading.
+//! the stream ends if its client stops reading. It also ends if its caller may no longer read the range.
 
 use std::sync::Arc;
 
@@ -18,6 +18,7 @@ use crate::api::grpc::reply::{Reply, work_of};
 use crate::api::grpc::sender::READ_TIMEOUT;
 use crate::api::grpc::stream::Writer;
 use crate::api::limits::{SHORT_BYTES, SHORT_KEYS};
+use crate::api::member::caller::{self, HeldKeys};
 use crate::kv::{KeyRange, KeyValue, Revision, View};
 use crate::machine::{Visit, count_at, visits_at};
 use crate::node::SharedEngine;
@@ -89,6 +90,7 @@ impl KvService {
         routing.is_serializable = request.serializable;
         let view = self.backend.view(&range.keys, &routing).await?;
         let view = Arc::unwrap_or_clone(view.ok_or_else(errors::shards::no_range_stream)?);
+        caller::hold(HeldKeys { read: range.keys.clone(), written: None })?;
         let revision = readable(&view, revision)?;
         let latest = view.position().revision;
         let send = async |response: Reply| {

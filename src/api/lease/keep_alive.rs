@@ -68,8 +68,14 @@ impl LeaseService {
                 let Some(request) = next else { break };
                 ids.push(LeaseId(request.id));
             }
-            require_leases(&self.member.client.view(), Access::Write, &ids, writer.share()).await?;
-            let (revision, ttls) = self.renewals.renew(&self.member.client, ids.clone()).await?;
+            let client = &self.member.client;
+            let checked_version = client.accounts().version;
+            require_leases(&client.view(), Access::Write, &ids, writer.share()).await?;
+            let (revision, ttls) = self.renewals.renew(client, ids.clone()).await?;
+            // This member has now applied all entries before the renewal, and they may include a revocation.
+            if client.accounts().version != checked_version {
+                require_leases(&client.view(), Access::Write, &ids, writer.share()).await?;
+            }
             let mut response =
                 LeaseKeepAliveResponse { header: Some(self.member.header(revision)), id: 0, ttl: 0 };
             for (id, ttl) in ids.into_iter().zip(ttls) {

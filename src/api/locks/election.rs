@@ -7,14 +7,12 @@ use tonic::Status;
 
 use super::queue::candidates;
 use super::{FEATURE, LockService, as_in_etcd, one_key};
-use crate::api::errors;
 use crate::api::grpc::budget::Share;
 use crate::api::grpc::reply::{Field, Reply};
 use crate::api::grpc::stream::Writer;
 use crate::api::grpc::walk::Walk;
-use crate::api::member::caller;
+use crate::api::member::caller::{self, HeldKeys};
 use crate::auth::Need;
-use crate::client::needs_login;
 use crate::kv::{KeyValue, Put, Revision, View};
 use crate::machine::Outcome;
 use crate::machine::lock::{self, Observation, Observer};
@@ -94,7 +92,7 @@ impl LockService {
         drop(memory);
         self.member.require_history(FEATURE).await?;
         self.member.read().await?;
-        let resumable = |error: Status| if needs_login(&error) { errors::login_outdated() } else { error };
+        caller::hold(HeldKeys { read: candidates.clone(), written: None })?;
         let mut observer = Observer::default();
         loop {
             let view = self.member.client.view();
@@ -112,7 +110,7 @@ impl LockService {
                 if let Some((revision, leader)) = leader {
                     writer.send_reply(self.leader_reply(revision, leader)).await?;
                 }
-                let event = self.watches.first_event(vec![watcher]).await.map_err(resumable)?;
+                let event = self.watches.first_event(vec![watcher]).await?;
                 next = event.and_then(|event| observer.take_event(&event));
             }
         }

@@ -10,7 +10,7 @@ use super::{FEATURE, LockService, as_in_etcd};
 use crate::api::errors;
 use crate::api::grpc::budget::Share;
 use crate::api::grpc::walk::Walk;
-use crate::api::member::caller;
+use crate::api::member::caller::{self, HeldKeys};
 use crate::auth::{Caller, Need, Shipped, permits};
 use crate::kv::{KeyRange, LeaseId, Revision};
 use crate::machine::lock::{self, Candidate, Next};
@@ -77,9 +77,18 @@ impl LockService {
             let response = service.member.submit(&put).await.map_err(as_in_etcd)?;
             drop(memory);
             let candidate = Candidate::joined(&name, lease, response);
-            Ok(Call { service, caller: caller::current(), candidate, lease, is_kept: false, unsettled })
+            Ok::<_, Status>(Call {
+                service,
+                caller: caller::current(),
+                candidate,
+                lease,
+                is_kept: false,
+                unsettled,
+            })
         }));
-        write.await.map_err(|_| errors::stopped())?
+        let call = write.await.map_err(|_| errors::stopped())??;
+        caller::hold(HeldKeys { read: candidates, written: Some(call.candidate.key.clone()) })?;
+        Ok(call)
     }
 }
 

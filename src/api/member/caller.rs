@@ -1,25 +1,44 @@
 //! The caller of the current call, and the checks of its permissions.
 //!
 //! The caller is a task-local value for the whole call, so a handler cannot forget to pass it on. A task without one is
-//! anonymous. [`admit`] checks that the caller may use the method. A read then [requires](require) its keys in the view
-//! that it reads. A write carries the caller into the log, and the state machine checks it.
+//! anonymous. The code that serves every call enforces the method's row in the [table](super::methods):
+//!
+//! 1. [`admit`] waits until this member has accounts that may decide, and checks that the caller may use the method.
+//! 2. [`recheck`] checks the caller again before each reply.
+//! 3. [`while_allowed`] ends a stream when a change of the accounts denies it.
+//!
+//! A read [requires](require) its keys in the view that it reads, and a stream [holds](hold) them. A write carries the
+//! caller into the log, and the state machine checks it.
 
 use std::future::Future;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::pin::Pin;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::time::timeout;
 use tonic::Status;
 
 use super::Member;
-use super::methods::{self, Audience};
+use super::methods::{Audience, Basis, Policy, Span};
 use crate::api::errors;
 use crate::auth::{Caller, Need, Shipped, permits};
+use crate::client::needs_login;
+use crate::kv::{KeyRange, LeaseId};
 use crate::machine::Tables;
+use crate::node::SharedEngine;
+use crate::raft::Bytes;
 
 /// How long a member tries to catch up before it denies a call from its own state.
 const CATCH_UP_WAIT: Duration = Duration::from_secs(1);
+
+/// The running handler of a stream. It is boxed so that the code around it is compiled once.
+pub(crate) type Handler = Pin<Box<dyn Future<Output = Result<(), Status>> + Send>>;
+
+/// The keys that a stream uses for as long as it lasts.
+pub(crate) struct HeldKeys {
+    pub(crate) read: KeyRange,
+    pub(crate) written: Option<Bytes>,
+}
 
 /// What is known about the call that a task serves.
 #[derive(Clone)]
@@ -27,8 +46,8 @@ pub(crate) struct Context {
     member: Arc<Member>,
     /// `None` saves an allocation for an anonymous call.
     caller: Option<Arc<Caller>>,
-    audience: Audience,
-    shows_condition: bool,
+    policy: Policy,
+    held: OnceLock<Arc<HeldKeys>>,
 }
 
 tokio::task_local! {
@@ -37,23 +56,60 @@ tokio::task_local! {
 
 impl Context {
     pub(crate) fn new(member: Arc<Member>, caller: Option<Arc<Caller>>, path: &str) -> Context {
-        Context {
-            member,
-            caller,
-            audience: Audience::of(path),
-            shows_condition: methods::shows_condition(path),
-        }
+        Context { member, caller, policy: Policy::of(path), held: OnceLock::new() }
     }
 
     /// Runs `work` as this call.
     pub(crate) fn scope<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
         CONTEXT.scope(Some(self), work)
     }
+
+    /// Fails unless this member's latest accounts allow the method and the held keys.
+    fn check(&self) -> Result<(), Status> {
+        let view = self.member.client.latest();
+        let caller = self.caller.as_deref().unwrap_or(&Caller::Anonymous);
+        let held = self.held.get();
+        let written = held.and_then(|held| held.written.as_ref());
+        let needs = [
+            need_of(self.policy.audience),
+            held.map(|held| Need::Read(&held.read)),
+            written.map(|key| Need::Put { key, lease: LeaseId::NONE, prev_kv: false }),
+        ];
+        Ok(needs.into_iter().flatten().try_for_each(|need| permits::<Shipped>(&*view, caller, need))?)
+    }
+}
+
+fn need_of(audience: Audience) -> Option<Need<'static>> {
+    match audience {
+        Audience::Anyone => None,
+        Audience::Users => Some(Need::User),
+        Audience::Root => Some(Need::Root),
+    }
+}
+
+/// Looks at the context of the current call, if the task serves one.
+fn with_context<T>(look: impl FnOnce(&Context) -> T) -> Option<T> {
+    CONTEXT.try_with(|context| context.as_ref().map(look)).ok().flatten()
+}
+
+/// The member and the policy of the current call.
+fn member_and_policy() -> Result<(Arc<Member>, Policy), Status> {
+    with_context(|context| (Arc::clone(&context.member), context.policy)).ok_or_else(no_context)
+}
+
+fn no_context() -> Status {
+    Status::internal("the call has no caller")
 }
 
 /// Lets another task do `work` as the current call.
 pub(crate) fn inherit<F: Future>(work: F) -> impl Future<Output = F::Output> {
-    CONTEXT.scope(CONTEXT.try_with(Clone::clone).ok().flatten(), work)
+    CONTEXT.scope(with_context(Context::clone), work)
+}
+
+/// Lets another thread do `work` as the current call.
+pub(crate) fn inherit_blocking<T>(work: impl FnOnce() -> T) -> impl FnOnce() -> T {
+    let context = with_context(Context::clone);
+    move || CONTEXT.sync_scope(context, work)
 }
 
 /// The caller of the current call.
@@ -63,7 +119,7 @@ pub(crate) fn current() -> Arc<Caller> {
 
 /// The same, unless the call is anonymous.
 pub(crate) fn identified() -> Option<Arc<Caller>> {
-    CONTEXT.try_with(|context| context.as_ref()?.caller.clone()).ok().flatten()
+    with_context(|context| context.caller.clone()).flatten()
 }
 
 /// Fails unless `view` allows the current caller what it needs.
@@ -71,49 +127,93 @@ pub(crate) fn require(view: &impl Tables, need: Need<'_>) -> Result<(), Status> 
     Ok(permits::<Shipped>(view, identified().as_deref().unwrap_or(&Caller::Anonymous), need)?)
 }
 
-/// Checks that the caller may use the method at all. This runs when the request has arrived in full, so a client cannot
-/// hold a call open across a revocation.
+/// Whether a member serves the method at this path while it catches up.
+pub(crate) fn is_served_behind(path: &str) -> bool {
+    Policy::of(path).basis == Basis::Any
+}
+
+/// Checks that the caller may use the method at all. For a call with one request, this runs when the request has arrived
+/// in full, so a client cannot hold a call open across a revocation.
 pub(crate) async fn admit() -> Result<(), Status> {
-    let context = CONTEXT.try_with(|context| {
-        context.as_ref().map(|it| (Arc::clone(&it.member), it.audience, it.shows_condition))
-    });
-    let (member, audience, shows_condition) =
-        context.ok().flatten().ok_or_else(|| Status::internal("the call has no caller"))?;
-    let need = match audience {
-        Audience::Anyone => return Ok(()),
-        Audience::Users => Need::User,
-        Audience::Root => Need::Root,
-        Audience::CurrentRoot => {
-            return require(&Box::pin(member.read()).await?, Need::Root);
+    let (member, Policy { audience, basis, .. }) = member_and_policy()?;
+    match basis {
+        Basis::Any => {}
+        // A replay passes through old feature levels too, and they decide how a write is encoded.
+        Basis::Provisional if !member.client.is_replaying() => {}
+        Basis::Provisional | Basis::Local => drop(member.local_view().await?),
+        Basis::Current => drop(Box::pin(member.read()).await?),
+    }
+    match need_of(audience) {
+        Some(need) => member.authorize(need).await,
+        None => Ok(()),
+    }
+}
+
+/// Fails if the caller has lost its rights since it was admitted, and the method needs them until its last reply.
+pub(crate) fn recheck() -> Result<(), Status> {
+    let lasts = |context: &Context| context.policy.span != Span::Admission;
+    with_context(|context| if lasts(context) { context.check() } else { Ok(()) }).unwrap_or(Ok(()))
+}
+
+/// Fails if the caller has lost its rights since it was admitted. A handler calls this between a long wait and a change
+/// whose log entry names no caller.
+pub(crate) fn confirm() -> Result<(), Status> {
+    with_context(Context::check).ok_or_else(no_context)?
+}
+
+/// Makes the rest of a stream depend on these keys. Fails if the caller may not use them now.
+pub(crate) fn hold(keys: HeldKeys) -> Result<(), Status> {
+    let hold = |context: &Context| {
+        assert_ne!(context.policy.span, Span::Admission, "nothing would check the keys");
+        assert!(context.held.set(Arc::new(keys)).is_ok(), "a stream holds its keys once");
+        context.check()
+    };
+    with_context(hold).ok_or_else(no_context)?
+}
+
+/// Runs the handler of a stream that was admitted, until it ends or the caller loses its rights.
+pub(crate) async fn while_allowed(handler: Handler) -> Result<(), Status> {
+    let (member, Policy { span, .. }) = member_and_policy()?;
+    let mut versions = member.client.account_versions();
+    let denied = async {
+        loop {
+            recheck()?;
+            versions.changed().await.map_err(|_| errors::stopped())?;
         }
     };
-    if !shows_condition {
-        member.await_first_catch_up().await?;
+    let outcome = tokio::select! {
+        biased;
+        outcome = handler => outcome,
+        outcome = denied, if span != Span::Admission => outcome,
+    };
+    match outcome {
+        Err(error) if span == Span::ResumableCall && needs_login(&error) => Err(errors::login_outdated()),
+        outcome => outcome,
     }
-    if require(&*member.client.latest(), need).is_ok() {
-        return Ok(());
-    }
-    Box::pin(member.catch_up()).await;
-    require(&*member.client.latest(), need)
 }
 
 impl Member {
-    /// Holds calls back while a new member replays the log. It passes through old accounts then, and through the time before
-    /// authentication was on. A member that has applied its own announcement is past that, even after a restart.
-    pub(crate) async fn await_first_catch_up(&self) -> Result<(), Status> {
-        if self.has_caught_up.load(Ordering::Acquire) {
+    /// The view for an answer that needs no quorum. While this member catches up with its leader, the call waits, for at
+    /// most the request timeout.
+    pub(crate) async fn local_view(&self) -> Result<Arc<SharedEngine>, Status> {
+        if let Some(view) = self.client.servable_view() {
+            return Ok(view);
+        }
+        match Box::pin(timeout(self.client.timeouts().patience, self.client.await_servable_view())).await {
+            Ok(view) => view.ok_or_else(errors::stopped),
+            Err(_) if self.client.role().knows_leader => Err(errors::catching_up()),
+            Err(_) => Err(errors::no_leader()),
+        }
+    }
+
+    /// Fails unless this member's accounts allow the current caller what it needs.
+    pub(crate) async fn authorize(&self, need: Need<'_>) -> Result<(), Status> {
+        if require(&*self.client.latest(), need).is_ok() {
             return Ok(());
         }
-        let announced = self.client.announced_members();
-        let status = self.client.raft_status();
-        if announced.is_empty() && status.configuration.is_voter(status.id) {
-            // This is an initial member that has replayed nothing yet.
-            return Ok(());
-        } else if !announced.contains(&status.id) {
-            Box::pin(self.client.catch_up()).await.map_err(errors::failed)?;
-        }
-        self.has_caught_up.store(true, Ordering::Release);
-        Ok(())
+        // Another member may have acknowledged a grant that this one has yet to apply.
+        Box::pin(self.catch_up()).await;
+        require(&*self.client.latest(), need)
     }
 
     /// Fails if this member may deny the caller only because it lags. Clients do not retry a denied watcher.

@@ -16,7 +16,6 @@ impl Member {
     /// Succeeds if the cluster has history, watches and leases. `feature` names what the client has asked for.
     pub(crate) async fn require_history(&self, feature: &str) -> Result<(), Status> {
         let client = &self.client;
-        self.await_first_catch_up().await?;
         if client.level() >= Level::HISTORY {
             return Ok(());
         }

@@ -4,7 +4,7 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | [`caller`], `methods` | who makes the call, and who may use each method |
+//! | [`caller`], `methods` | who makes the call, who may use each method, and for how long |
 //! | [`leadership`] | refuses or ends a call that requires a leader |
 //! | `corruption` | refuses calls while the store may be corrupt |
 //! | `levels` | refuses a call that needs a higher feature level |
@@ -18,7 +18,6 @@ mod levels;
 mod methods;
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
 use tokio::sync::watch;
 use tonic::Status;
@@ -49,8 +48,6 @@ pub(crate) struct Member {
     credentials: Option<Arc<Credentials>>,
     /// Whether the member has known a leader since its start.
     had_leader: watch::Sender<bool>,
-    /// Whether the member has applied all that was committed before its first start.
-    has_caught_up: AtomicBool,
 }
 
 impl Member {
@@ -70,7 +67,6 @@ impl Member {
             dialers,
             credentials,
             had_leader: watch::Sender::new(false),
-            has_caught_up: AtomicBool::new(false),
         }
     }
 

@@ -265,7 +265,9 @@ impl Worker {
             while let Some(fetched) = self.fetcher.tasks.try_join_next() {
                 self.feed(fetched);
             }
-            let view = self.member.client.view();
+            // Watchers get no event of a replay before the accounts at its end have allowed them.
+            let Some(view) = self.member.client.await_servable_view().await else { return };
+            let view = Arc::unwrap_or_clone(view);
             // A round does bounded work, and its failure would end all streams.
             let protection = view.protect();
             let executed =

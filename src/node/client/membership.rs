@@ -6,9 +6,8 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::Client;
-use crate::host::metadata::{Listed, Metadata, Roster, advertised_level};
+use crate::host::metadata::{Listed, Roster, advertised_level};
 use crate::host::{Input, MembershipError, Reply, Request};
-use crate::kv::View;
 use crate::machine::Level;
 use crate::node::membership::admission::Refusals;
 use crate::node::membership::liveness::Liveness;
@@ -20,13 +19,6 @@ impl Client {
     #[must_use]
     pub fn members(&self) -> Vec<Listed> {
         self.published.roster.latest().value.list(&self.config.initial_members)
-    }
-
-    /// The members whose own announcement is in this member's store.
-    pub(crate) fn announced_members(&self) -> Vec<NodeId> {
-        let view = self.latest();
-        let is_announcement = |note: &[u8]| Metadata::of(note).is_ok_and(|it| !it.client_urls.is_empty());
-        view.members().iter().filter(|(_, note)| is_announcement(note)).map(|(id, _)| id).collect()
     }
 
     /// Lists the members with a linearizable read.

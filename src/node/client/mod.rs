@@ -6,6 +6,7 @@
 
 pub(super) mod calls;
 pub(super) mod donations;
+pub(super) mod freshness;
 mod membership;
 mod proposals;
 pub(super) mod published;

@@ -4,8 +4,10 @@
 
 use std::sync::Arc;
 
+use tokio::sync::watch;
 use tokio::time::timeout;
 
+use super::freshness::Freshness;
 use super::{Client, meta};
 use crate::handoff::Watch;
 use crate::host::metadata::Roster;
@@ -22,6 +24,9 @@ pub(crate) struct Published {
     /// The store and the members, by applied index.
     pub(crate) view: Watch<Index, Arc<SharedEngine>>,
     pub(crate) roster: Watch<Index, Roster>,
+    /// The version of the accounts. It follows the view that has it.
+    pub(crate) account_versions: watch::Receiver<u64>,
+    pub(crate) freshness: Arc<Freshness>,
     /// It closes when the event loop ends.
     pub(crate) status: Watch<u64, Arc<RaftStatus>>,
     pub(crate) stalls: Watch<u64, Vec<Stall>>,
@@ -69,6 +74,11 @@ impl Client {
         timeout(self.config.timeouts.patience, self.view_where(|view| view.position().revision >= least))
             .await
             .ok()?
+    }
+
+    /// Reports the changes of the accounts. Unlike [`view_where`](Client::view_where), it wakes no task for other entries.
+    pub(crate) fn account_versions(&self) -> watch::Receiver<u64> {
+        self.published.account_versions.clone()
     }
 
     /// The cluster's feature level, as far as this member has applied it.

@@ -19,6 +19,7 @@ use super::conversion::Conversion;
 use super::flusher;
 use super::snapshot_worker::Job;
 use crate::apply::{ApplyLoop, Executor, Flushable, Wait, convert_keys};
+use crate::auth::Summary;
 use crate::checkpoint::{FlushId, is_checkpoint};
 use crate::codec::kv::ApplyError;
 use crate::handoff::{Publisher, Receiver, Sender, Wakeups, block_on};
@@ -74,6 +75,7 @@ pub(super) struct Applier<D: Disk, F> {
     pub(super) files: Snapshots<Arc<D>>,
     pub(super) publish_view: Publisher<Index, Arc<SharedEngine>>,
     pub(super) publish_roster: Publisher<Index, Roster>,
+    pub(super) publish_account_version: tokio::sync::watch::Sender<u64>,
     pub(super) to_snapshots: Sender<Job>,
     pub(super) to_driver: Sender<Input>,
     pub(super) pulse: Arc<Pulse>,
@@ -295,6 +297,8 @@ impl<D: Disk, F: DiskFile> Executor<SharedEngine> for Applier<D, F> {
         }
         self.publish_view.publish(applied.index, Arc::new(engine.view()));
         engine.mark_published(&self.stores.reclaimer);
+        let version = Summary::of(engine).expect("the Meta table is in memory").version;
+        self.publish_account_version.send_if_modified(|known| std::mem::replace(known, version) != version);
         self.count_batch(engine);
     }
 

@@ -40,6 +40,7 @@ use crate::host::{ApplyWork, CopyWork, Host, Input, Output, Packet, Request, Thr
 use crate::machine::Level;
 use crate::node::client::RaftStatus;
 use crate::node::client::calls::{Call, Waiter};
+use crate::node::client::freshness::{Freshness, Tracker, Turn};
 use crate::node::membership::admission;
 use crate::node::membership::liveness::SharedVerdicts;
 use crate::node::metrics::Metrics;
@@ -83,6 +84,8 @@ pub(super) struct Channels {
     pub(super) publish_status: Publisher<u64, Arc<RaftStatus>>,
     /// This member's durable position while it leads, for the transport to send to the peers.
     pub(super) publish_position: Publisher<LogPosition, ()>,
+    pub(super) freshness: Arc<Freshness>,
+    pub(super) tracker: Tracker,
     pub(super) timers: TimerFile,
     /// How long a sample may wait for a heartbeat to wake the loop.
     pub(super) sample_slack: Duration,
@@ -266,6 +269,7 @@ impl<R: Rules> Driver<R> {
         for (peer, level) in inputs.levels.drain(..) {
             self.step(Input::PeerLevel(peer, level));
         }
+        let hears_leader = inputs.packets.iter().any(|packet| self.is_from_leader(packet));
         for packet in inputs.packets.drain(..) {
             self.receive(packet);
         }
@@ -277,6 +281,8 @@ impl<R: Rules> Driver<R> {
 
         // The status precedes the replies, so that a client never finds a status that is older than its reply.
         self.publish();
+        // This precedes the effects, so that no entry of a replay is applied while the member counts as caught up.
+        self.track_contact(hears_leader);
         self.execute();
         self.recorder.flush();
 
@@ -418,6 +424,24 @@ impl<R: Rules> Driver<R> {
         }
         self.status_version += 1;
         self.channels.publish_status.publish(self.status_version, self.status.clone());
+    }
+
+    fn is_from_leader(&self, packet: &Packet) -> bool {
+        matches!(packet, Packet::Raft { envelope, .. } if Some(envelope.from) == self.status.leader)
+    }
+
+    /// Tells the clients when this member loses its leader, and when it must catch up.
+    fn track_contact(&mut self, hears_leader: bool) {
+        let turn = Turn {
+            now: self.clock.now(),
+            leader: self.status.leader,
+            hears_leader: hears_leader || self.status.leader == Some(self.status.id),
+            is_disk_full: self.is_disk_full,
+            is_caught_up: self.channels.freshness.is_caught_up(),
+        };
+        if let Some(contact) = self.channels.tracker.observe(turn) {
+            self.channels.freshness.report(contact);
+        }
     }
 
     /// Opens the queues to all members. The transport then connects at once, so that each peer records this

@@ -39,6 +39,7 @@ use std::time::Duration;
 use self::driver::{Channels, Driver, SAMPLE_INTERVAL};
 use self::guard::Guard;
 use self::workers::Storage;
+use super::client::freshness::{Freshness, Tracker};
 use super::client::published::Published;
 use super::client::{Client, Config, RaftStatus};
 use super::error::ServerError;
@@ -201,6 +202,7 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
     ) -> io::Result<(Standby<R>, Client, GroupQueues, Guard)> {
         let Restored { storage, durable, running, roster, replica, effects } = self;
         let applied = storage.store.applied().index;
+        let freshness = Arc::new(Freshness::new(&durable, applied));
         let recorder = start_recorder(replica.node(), &effects, durable, applied, settings, process)?;
         let workers = workers::start(storage, &roster, settings, extras, process)?;
 
@@ -215,6 +217,8 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
             published: Arc::new(Published {
                 view: workers.view,
                 roster: workers.roster,
+                account_versions: workers.account_versions,
+                freshness: Arc::clone(&freshness),
                 status,
                 stalls,
                 has_space: workers.has_space.clone(),
@@ -263,6 +267,8 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
             changes_to_transport,
             publish_status,
             publish_position,
+            freshness,
+            tracker: Tracker::new(settings.pace.election),
             timers: workers.timers,
             sample_slack: SAMPLE_INTERVAL.max(client.poll_interval(SAMPLE_INTERVAL) - SAMPLE_INTERVAL),
             heartbeat: client.config.timeouts.heartbeat,

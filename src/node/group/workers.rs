@@ -60,6 +60,7 @@ pub(super) struct Workers {
     pub(super) has_space: Watch<u64, bool>,
     pub(super) view: Watch<Index, Arc<SharedEngine>>,
     pub(super) roster: Watch<Index, Roster>,
+    pub(super) account_versions: tokio::sync::watch::Receiver<u64>,
     pub(super) pulses: [Arc<Pulse>; Thread::ALL.len()],
     pub(super) store: StoreHandle,
     pub(super) timers: TimerFile,
@@ -109,6 +110,7 @@ pub(super) fn start<D: Disk<File: Send> + Send + Sync + 'static>(
     let applied = store.applied().index;
     let (publish_view, view) = watch(applied, Arc::new(store.engine().clone()));
     let (publish_roster, latest_roster) = watch(applied, roster.clone());
+    let (publish_account_version, account_versions) = tokio::sync::watch::channel(0);
     let apply_loop = ApplyLoop::new(store, roster.clone(), stores.options.flush_bytes());
     let applier = Applier {
         stores,
@@ -117,6 +119,7 @@ pub(super) fn start<D: Disk<File: Send> + Send + Sync + 'static>(
         files: apply_files,
         publish_view,
         publish_roster,
+        publish_account_version,
         to_snapshots: to_snapshots.clone(),
         to_driver,
         pulse: apply_pulse,
@@ -138,6 +141,7 @@ pub(super) fn start<D: Disk<File: Send> + Send + Sync + 'static>(
         has_space,
         view,
         roster: latest_roster,
+        account_versions,
         pulses,
         store: handle,
         timers,

@@ -1,17 +1,20 @@
 //! A member's status in JSON. The client port serves it as `/status`, and peers ask for it over the peer port.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use serde::Serialize;
 use serde_json::Value;
 
 use super::digest::{Digests, is_too_large_to_hash};
+use crate::auth::Summary;
 use crate::kv::View;
 use crate::node::Liveness;
 use crate::node::client::Client;
 use crate::node::metrics::activity::recent::{Requests, Usage};
 use crate::node::quota::QuotaUsage;
 use crate::node::status::Follower;
+use crate::node::storage::engine::SharedEngine;
 use crate::proto::dkv::LinkStatus;
 
 /// The body of `/status`.
@@ -102,7 +105,11 @@ impl Reporter {
         let position = view.position();
         // Anyone may read the status, and could test guesses of a value against the hash.
         let is_hash_hidden = self.client.accounts().is_enabled;
-        let digest = (!is_hash_hidden).then(|| self.digests.latest(position.applied.index));
+        // A member that replays the log may not have reached the entry that has turned authentication on.
+        let is_open =
+            |view: Arc<SharedEngine>| Summary::of(&*view).is_ok_and(|accounts| !accounts.is_enabled);
+        let shows_hash = self.client.servable_view().is_some_and(is_open);
+        let digest = shows_hash.then(|| self.digests.latest(position.applied.index));
         let followers = status.followers.iter().map(|(id, follower)| {
             let Follower { matched, heard, takes_snapshot } = *follower;
             (id.0, FollowerStatus { matched: matched.0, heard, takes_snapshot })

@@ -51,7 +51,8 @@ impl Connection {
         Connection { channel: self.channel.clone(), metadata: vec![(name, value)] }
     }
 
-    async fn open<O: Message + Default + 'static>(&self, method: &str) -> Call<O> {
+    /// Starts a call, and sends no request yet.
+    pub(crate) async fn open<O: Message + Default + 'static>(&self, method: &str) -> Call<O> {
         let (requests, body) = channel::Channel::<Bytes>::new(1);
         let mut channel = self.channel.clone();
         let mut request = http::Request::post(method).header("content-type", "application/grpc");
@@ -114,7 +115,7 @@ pub(crate) struct Call<O> {
 
 impl<O: Message + Default + 'static> Call<O> {
     /// Sends a request. If the call has ended, the next read says why.
-    async fn send(&mut self, request: &impl Message) {
+    pub(crate) async fn send(&mut self, request: &impl Message) {
         let length = u32::try_from(request.encoded_len()).expect("the request is short").to_be_bytes();
         let framed = [&[0][..], &length, &request.encode_to_vec()].concat();
         drop(self.requests.as_mut().expect("this side is open").send_data(framed.into()).await);

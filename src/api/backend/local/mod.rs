@@ -46,17 +46,16 @@ impl Local {
     /// Returns the view that a read sees, if it gives the caller what the read needs.
     pub(super) async fn view(&self, need: Need<'_>, routing: &Routing) -> Result<Arc<SharedEngine>, Status> {
         let client = &self.member.client;
-        let least = routing.min_revision()?.unwrap_or(Revision::FIRST);
+        let least = routing.min_revision()?;
         if !routing.is_serializable {
             client.catch_up().await.map_err(errors::failed)?;
         }
-        let view = match Some(client.latest()).filter(|view| view.position().revision >= least) {
-            Some(view) => view,
-            None => {
-                let behind = || errors::behind(client.view().position().revision.0, least.0);
-                Arc::new(Box::pin(client.view_after(least)).await.ok_or_else(behind)?)
-            }
-        };
+        if let Some(least) = least {
+            let behind = || errors::behind(client.view().position().revision.0, least.0);
+            // This view does not answer, because it may be a step of a replay that has begun during the wait.
+            Box::pin(client.view_after(least)).await.ok_or_else(behind)?;
+        }
+        let view = if routing.is_serializable { self.member.local_view().await? } else { client.latest() };
         caller::require(&*view, need)?;
         Ok(view)
     }

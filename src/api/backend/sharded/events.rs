@@ -2,6 +2,8 @@
 //!
 //! A watcher of one key or one tag follows its slot. History does not move, so it may end as compacted when the slot does.
 //! A stream that is pinned to a group gets the writes that this group applies.
+//!
+//! Any replica may answer, and its copy of the accounts may be old. So this member checks each answer against its own.
 
 use std::sync::Arc;
 
@@ -10,15 +12,17 @@ use tonic::Status;
 
 use crate::api::errors::no_leader;
 use crate::api::errors::shards::{no_map, no_such_group};
-use crate::auth::Caller;
-use crate::kv::Revision;
-use crate::machine::Refusal;
+use crate::api::member::Member;
+use crate::auth::{Caller, Need, Shipped, permits};
+use crate::kv::{KeyRange, Revision};
 use crate::machine::watch::{Page, Rejection, Selector};
+use crate::machine::{AuthError, Halt, Refusal};
 use crate::node::shards::Shards;
 use crate::shard::{GroupId, Pause, Query, Reply, Request, slot_of_range};
 
 /// The groups as one stream sees them.
 pub(crate) struct GroupEvents {
+    pub(super) member: Arc<Member>,
     pub(super) shards: Arc<Shards>,
     pub(super) pinned: Option<GroupId>,
     pub(super) caller: Arc<Caller>,
@@ -48,10 +52,15 @@ impl GroupEvents {
                 Some(slot) => self.shards.await_map().await.ok_or_else(no_map)?.owner(slot),
                 None => self.pinned.expect("a watcher that spans groups is rejected"),
             };
-            let pause = match self.shards.call_as(group, &request, Some(&self.caller)).await {
+            let reply = self.shards.call_as(group, &request, Some(&self.caller)).await;
+            if let Some(error) = self.denial(&selector.keys, &reply).await? {
+                return Ok(Page::Denied(error));
+            }
+            let pause = match reply {
                 Reply::Events { events, next } => return Ok(Page::Events { events, next }),
                 Reply::Compacted(first) => return Ok(Page::Compacted(first)),
-                Reply::Refused(Refusal::Auth(error)) => return Ok(Page::Denied(error)),
+                // The replica has yet to apply a grant.
+                Reply::Refused(Refusal::Auth(_)) => Pause::Unavailable,
                 Reply::Removed if slot.is_none() => return Err(no_such_group(group)),
                 Reply::Failed(_) => Pause::Unavailable,
                 _ => Pause::Moved,
@@ -62,5 +71,29 @@ impl GroupEvents {
             self.shards.pause(pause, pauses).await;
         }
         Err(no_leader())
+    }
+
+    /// Why the caller may not watch `keys`, if it may not. `reply` has the opinion of a replica.
+    async fn denial(&self, keys: &KeyRange, reply: &Reply) -> Result<Option<AuthError>, Status> {
+        let of_replica = if let Reply::Refused(Refusal::Auth(error)) = reply { Some(*error) } else { None };
+        if self.own_denial(keys).await?.is_some() == of_replica.is_some() {
+            return Ok(of_replica);
+        }
+        // One of the two lags. Clients do not retry a denied watcher, so the latest accounts decide.
+        if self.member.catch_up().await {
+            return self.own_denial(keys).await;
+        }
+        // The meta group has no quorum. No event is sent, and after this error the client may try another member.
+        of_replica.map(Some).ok_or_else(no_leader)
+    }
+
+    /// The same, according to this member's replica of the meta group.
+    async fn own_denial(&self, keys: &KeyRange) -> Result<Option<AuthError>, Status> {
+        let view = self.member.local_view().await?;
+        match permits::<Shipped>(&*view, &self.caller, Need::Read(keys)) {
+            Ok(()) => Ok(None),
+            Err(Halt::Refused(Refusal::Auth(error))) => Ok(Some(error)),
+            Err(halt) => Err(halt.into()),
+        }
     }
 }

@@ -62,6 +62,13 @@ impl Sharded {
         let pinned = self.pinned(routing).await?;
         // A minimum revision means nothing without its group, so such a read is linearizable.
         let may_be_stale = routing.is_serializable && matches!(routing.min_revision(), Ok(None));
+        if may_be_stale {
+            // The map may arrive with a replay, so the wait for it comes first.
+            self.shards.await_map().await.ok_or(TxnError::Moving)?;
+            self.member.local_view().await?;
+        }
+        // Each group checks the caller too, but the replica that answers may have an older copy of the accounts.
+        self.member.authorize(Need::Txn(&txn)).await?;
         let mut writes = false;
         for_each_op(&txn, &mut |op| writes |= matches!(op, Op::Put(_) | Op::Delete(_)));
         let (Answer { outcome, revisions }, _admission) =
@@ -78,10 +85,15 @@ impl Sharded {
         share.compute(false, move || Ok(encode(outcome, header).with_reservation(reservation))).await
     }
 
-    /// The data groups check the caller themselves, and serve even while the meta group has no quorum.
+    /// The data groups serve even while the meta group has no quorum.
     pub(super) async fn open_watch(&self, routing: &Routing) -> Result<GroupEvents, Status> {
         let pinned = self.pinned(routing).await?;
-        Ok(GroupEvents { shards: Arc::clone(&self.shards), pinned, caller: caller::current() })
+        Ok(GroupEvents {
+            member: Arc::clone(&self.member),
+            shards: Arc::clone(&self.shards),
+            pinned,
+            caller: caller::current(),
+        })
     }
 
     pub(super) async fn compact(

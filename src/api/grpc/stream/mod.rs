@@ -9,6 +9,7 @@
 //! | the client's `grpc-timeout` passes | `DeadlineExceeded` |
 //! | the member stops | `etcdserver: server stopped` |
 //! | the client sent `hasleader`, and the member has had no leader for three election timeouts | `etcdserver: no leader` |
+//! | the caller loses the rights that the stream needs | the error that a new call gets |
 //! | a request is malformed or too large | the error that a unary call gets |
 //!
 //! A stream has buffers of its own, so it may be idle or stalled for any time without delaying other calls.
@@ -17,7 +18,6 @@
 mod reader;
 mod writer;
 
-use std::pin::Pin;
 use std::sync::Arc;
 
 use http::{Request, Response};
@@ -32,10 +32,8 @@ use super::repeated::Bounded;
 use super::{Intake, RequestBody};
 use crate::api::errors;
 use crate::api::grpc::{self};
-use crate::api::member::{Member, caller, leadership};
-
-/// A running handler. It is boxed so that the task around it is compiled once.
-type Handler = Pin<Box<dyn Future<Output = Result<(), Status>> + Send>>;
+use crate::api::member::caller::{self, Handler};
+use crate::api::member::{Member, leadership};
 
 /// Opens the streams of a member. A handler's result is the status of its call.
 pub(crate) struct Streams {
@@ -60,10 +58,14 @@ impl Streams {
         let service = Arc::clone(service);
         let run = |body, writer: Writer| async move {
             let (feeder, reader) = reader::new(&intake, Arc::clone(&writer.trace));
+            let serve = async {
+                caller::admit().await?;
+                caller::while_allowed(Box::pin(handle(service, reader, writer))).await
+            };
             tokio::select! {
                 biased;
                 Err(status) = feeder.run(body) => Err(status),
-                outcome = handle(service, reader, writer) => outcome,
+                outcome = serve => outcome,
             }
         };
         self.open(request, Box::new(|body, writer| Box::pin(run(body, writer)))).await
@@ -86,7 +88,7 @@ impl Streams {
         let service = Arc::clone(service);
         let run = |body, writer: Writer| async move {
             let (message, memory) = intake.read_in_time(body, &writer.trace).await?;
-            handle(service, message, memory, writer).await
+            caller::while_allowed(Box::pin(handle(service, message, memory, writer))).await
         };
         self.open(request, Box::new(|body, writer| Box::pin(run(body, writer)))).await
     }

@@ -19,6 +19,7 @@ use crate::api::grpc::budget::{PIECE_BYTES, Permit, Share, acquire};
 use crate::api::grpc::reply::Reply;
 use crate::api::grpc::sender;
 use crate::api::grpc::trace::Trace;
+use crate::api::member::caller;
 
 /// The replies that may wait for the client. A larger reply waits alone.
 const QUEUE_BYTES: usize = PIECE_BYTES;
@@ -98,6 +99,8 @@ impl Writer {
 
     async fn enqueue(&self, reply: Reply, messages: u64, continues: bool) -> Result<(), Status> {
         let _space = acquire(&self.space, (reply.remaining() + OVERHEAD_BYTES).min(QUEUE_BYTES) as u32).await;
+        // The reply may come from a state in which the caller has lost its rights.
+        caller::recheck()?;
         self.trace.method.sent.add(messages);
         self.ending
             .queue
