@@ -208,7 +208,7 @@ fn impossible_snapshots_and_later_levels_are_refused_with_their_reason() {
         ([head, "", rows, end], "out of order"),
         ([head, meta, "01 'l 'w 2:8 3:8 2:8 7:8", end], "out of order"),
         ([head, meta, "02 02 'k 0:8 0:8 0:8 0:8 '", end], "malformed"),
-        ([head, "02 00 'state 4:8 0:8 1:8 1:8 '", rows, end], "needs a later release"),
+        ([head, "02 00 'state 5:8 0:8 1:8 1:8 '", rows, end], "needs a later release"),
         ([head, "02 00 'state 1:8 0:8 1:8 1:8 '", rows, end], "below feature level 2"),
         ([head, "02 00 'state 2:8 5:8 1:8 1:8 '", rows, end], "compacted beyond"),
         ([head, "02 00 'state 2:8 0:8 5:8 1:8 '", rows, end], "compacted beyond"),
@@ -218,7 +218,7 @@ fn impossible_snapshots_and_later_levels_are_refused_with_their_reason() {
         let error = Snapshot::from_bytes(&bytes_of(&parts.join(" "))).expect_err(reason);
         assert!(error.to_string().contains(reason), "{error}");
     }
-    let error = from_bytes::<Command>(&bytes_of("02 00 04 0:4")).expect_err("level 4 is unknown");
+    let error = from_bytes::<Command>(&bytes_of("02 00 05 0:4")).expect_err("level 5 is unknown");
     assert!(error.to_string().contains("needs a later release"), "{error}");
 }
 
