@@ -1,5 +1,5 @@
 //! The frames of peer RPCs, and the *inquiries*: the RPCs of a process that cannot make a handshake. It is not a member
-//! yet, has not opened its directory, or was refused. Members send each other [requests](super::requests) instead.
+//! yet, has not opened its directory, or was refused. Members send each other `requests` instead.
 //!
 //! ```text
 //! request   magic "DKVASKS1"  version u32 = 1  length u32  content
