@@ -116,12 +116,7 @@ impl Tokens {
 
     /// The tokens that a directory has recorded.
     pub(crate) fn read(disk: &impl Disk) -> io::Result<Tokens> {
-        let names = disk.names()?;
-        let digests = names.iter().filter_map(|name| {
-            let digest = u64::from_str_radix(name.strip_prefix(FILE_PREFIX)?, 16).ok()?;
-            (*name == file_name(digest)).then_some(digest)
-        });
-        Ok(Tokens(digests.collect()))
+        Ok(Tokens(disk.names()?.iter().filter_map(|name| token_of_file(name)).collect()))
     }
 
     /// Durably makes these the tokens of a directory.
@@ -152,6 +147,12 @@ impl Tokens {
 
 fn file_name(digest: u64) -> String {
     format!("{FILE_PREFIX}{digest:016x}")
+}
+
+/// The digest that a file of this name records, if it is the record of a token.
+pub(crate) fn token_of_file(name: &str) -> Option<u64> {
+    let digest = u64::from_str_radix(name.strip_prefix(FILE_PREFIX)?, 16).ok()?;
+    (name == file_name(digest)).then_some(digest)
 }
 
 #[cfg(test)]

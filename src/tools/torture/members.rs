@@ -22,6 +22,7 @@ use super::upgrade::{OldRelease, Release};
 use crate::node::EngineKind;
 use crate::node::recorder::is_recording;
 use crate::node::storage::layout::{GROUPS, LOCK, is_member_file, store_of};
+use crate::node::transport::token::token_of_file;
 use crate::tools::certificates::{self, AUTHORITY, CLIENTS};
 use crate::tools::proxy::Proxy;
 use crate::tools::proxy::udp::{DatagramCounts, UdpProxy, UdpSlot};
@@ -194,7 +195,7 @@ pub(super) fn remove_replicas(directory: &Path) {
 fn remove_data(directory: &Path) {
     remove_replicas(directory);
     drop(fs::remove_dir(directory.join(GROUPS)));
-    remove_files(directory, |name, _| name == LOCK || is_member_file(name));
+    remove_files(directory, |name, _| name == LOCK || is_member_file(name) || token_of_file(name).is_some());
 }
 
 /// Removes the files whose name and path pass `is_ours`, and then the directory if it is empty.
