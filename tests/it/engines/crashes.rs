@@ -153,7 +153,7 @@ fn a_store_of_level_2_moves_its_values_apart_after_any_fault() {
     let server = Running::start(&before, &alone(4), &extras(Redb)).expect(DISK_WORKS);
     poll(OFTEN, "the store is converted", || {
         let view = server.read();
-        Meta::of(&view).expect(DISK_WORKS).level == Level::QUEUES && !view.awaits_conversion()
+        Meta::of(&view).expect(DISK_WORKS).level == Level::LATEST && !view.awaits_conversion()
     });
     assert_has(&server.read(), 6);
     server.stop();
