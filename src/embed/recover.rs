@@ -5,11 +5,12 @@ use std::path::{Path, PathBuf};
 
 use super::initial_cluster;
 use crate::node::SharedEngine;
-use crate::node::disk::Directory;
+use crate::node::disk::{Directory, Disk};
 use crate::node::member::Identity;
 use crate::node::storage::bootstrap::{BEFORE, NewMember, Survivor, random_ids, replace};
 use crate::node::storage::corruption::{Corruption, Kind};
 use crate::node::storage::wal::{OpenError, SEGMENT_BYTES};
+use crate::node::transport::token::token_of_file;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RecoverError {
@@ -77,6 +78,10 @@ pub(crate) fn archive_and_replace(
         disk,
         &NewMember { identity, members, state, drawn: random_ids()?, segment_bytes: SEGMENT_BYTES },
     )?;
+    // The operator's configuration keeps its token, so both the new cluster and the old one go by it.
+    for name in disk.names()?.iter().filter(|name| token_of_file(name).is_some()) {
+        disk.create(&format!("{BEFORE}/{name}"))?;
+    }
     Ok(kept)
 }
 
