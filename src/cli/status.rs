@@ -7,6 +7,7 @@ use std::process::ExitCode;
 
 use serde::Serialize;
 use tokio::task::JoinError;
+use tonic::Code;
 
 use super::request::{RequestOptions, leader_id, run};
 use super::table::{size, table};
@@ -188,15 +189,25 @@ fn to_json<'a>(
     }
 }
 
+/// The links in a member's answer. An error means that the member may have links, and could not list them.
+fn links_of(answer: Result<GeoStatus, ClientError>) -> Result<Option<GeoStatus>, ClientError> {
+    match answer {
+        // etcd and release 0.1.0 lack the method.
+        Err(ClientError::Rejected(status)) if status.code() == Code::Unimplemented => Ok(None),
+        // A user who may not list the links still gets the status.
+        Err(error) if error.is_denied() => Ok(None),
+        answer => answer.map(|geo| Some(geo).filter(|geo| !geo.links.is_empty())),
+    }
+}
+
 /// Asks all endpoints concurrently for their status and their links. The answers keep the order of the endpoints.
 async fn query_all(members: &Endpoints) -> Result<(Vec<Answer<'_>>, Linked<'_>), JoinError> {
     let tasks = members.endpoints.iter().map(|address| {
         let member = members.only(address);
         tokio::spawn(async move {
             let status = submit(&member, method::maintenance::STATUS, StatusRequest {}).await;
-            // etcd and release 0.1.0 lack the method.
-            let geo = if status.is_ok() { geo::fetch(&member, false).await.ok() } else { None };
-            (status, geo.filter(|geo| !geo.links.is_empty()))
+            let geo = if status.is_ok() { links_of(geo::fetch(&member, false).await) } else { Ok(None) };
+            (status, geo)
         })
     });
     // All tasks must be spawned before the first is awaited.
@@ -207,8 +218,9 @@ async fn query_all(members: &Endpoints) -> Result<(Vec<Answer<'_>>, Linked<'_>),
     for (address, task) in members.endpoints.iter().zip(tasks) {
         let (status, geo) = task.await?;
         answers.push((address, status));
-        if let Some(geo) = geo {
-            linked.insert(address, geo);
+        match geo {
+            Ok(geo) => linked.extend(geo.map(|geo| (address, geo))),
+            Err(error) => warn(&format_args!("cannot list the links of {address}: {error}")),
         }
     }
     Ok((answers, linked))
@@ -279,4 +291,19 @@ pub(super) fn status(Arguments { cluster: asks_all, options }: &Arguments) -> Ex
         Ok::<_, StatusError>(options.output(&objects, lines))
     });
     if has_failed { ExitCode::from(FAILED) } else { printed }
+}
+
+#[cfg(test)]
+mod tests {
+    use tonic::Status;
+
+    use super::*;
+
+    #[test]
+    fn a_member_that_cannot_list_its_links_is_not_taken_for_one_without_links() {
+        let refused = |status: Status| links_of(Err(ClientError::Rejected(status)));
+        assert!(refused(Status::unavailable("no leader")).is_err());
+        assert!(matches!(refused(Status::unimplemented("")), Ok(None)));
+        assert!(matches!(refused(Status::permission_denied("")), Ok(None)));
+    }
 }

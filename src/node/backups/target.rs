@@ -177,9 +177,17 @@ fn files(directory: &Path) -> io::Result<Vec<(String, u64)>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?.collect::<io::Result<Vec<_>>>()?,
     };
-    let file =
-        |entry: fs::DirEntry| Some((entry.file_name().into_string().ok()?, entry.metadata().ok()?.len()));
-    Ok(entries.into_iter().filter_map(file).collect())
+    let mut files = Vec::new();
+    for entry in entries {
+        // No backup has such a name.
+        let Ok(name) = entry.file_name().into_string() else { continue };
+        match entry.metadata() {
+            // Another member has removed or renamed the file since the listing.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            metadata => files.push((name, metadata?.len())),
+        }
+    }
+    Ok(files)
 }
 
 fn write_file(
