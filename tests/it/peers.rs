@@ -1,7 +1,7 @@
 //! Who gets in at the peer port: the handshake before every request, and the token of a join.
 
 use std::fs;
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Write};
 use std::process::Stdio;
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::kit::peers::{Peer, QUIC, seeds, spawn, spawn_old, three_ports, trio};
-use crate::kit::{Dkv, Guard, TIMEOUT, eventually, free_port, initial_cluster, parse};
+use crate::kit::{Dkv, Guard, Member, TIMEOUT, eventually, free_port, initial_cluster, parse};
 
 const OTHER_TOKEN: &str = "the cluster has another token";
 const ACCEPTED: u8 = 1;
@@ -206,6 +206,28 @@ fn a_routed_put_does_not_reach_a_twin_at_a_recycled_address() {
         assert!(!router.succeeds(&["put", "owner", "router"]), "{name}");
         assert_eq!(twin.ask(&dkv, "get owner"), "owner\ntwin\n", "{name}");
     }
+}
+
+#[test]
+fn the_page_does_not_show_a_stranger_at_a_recycled_client_address() {
+    let dkv = Dkv::new("peers-stranger");
+    let a = founder(&dkv, "a", free_port(), "");
+    a.ask(&dkv, "config set open-join on");
+    let b = joiner(&dkv, "b", &a, "");
+    let address = b.address.clone();
+    eventually("the client URL of b", || a.ask(&dkv, "member list").contains(&address));
+    drop(b);
+
+    let (_, port) = address.rsplit_once(':').expect("it has a port");
+    let flags = ["--initial-cluster", &format!("default=127.0.0.1:{}", free_port())];
+    let _stranger = Member::start(&dkv.path("stranger"), port.parse().expect("it is a number"), &flags);
+    let mut page = std::net::TcpStream::connect(&a.address).expect("it listens");
+    page.set_read_timeout(Some(TIMEOUT)).expect("the timeout is not zero");
+    page.write_all(b"GET /events HTTP/1.0\r\n\r\n").expect("the member reads the request");
+    let events = BufReader::new(page).lines().map(|line| line.expect("the events go on"));
+    let mut about_b = events.filter(|line| line.starts_with(r#"data: {"name":"b""#));
+    let first = about_b.next().expect("the page shows every member");
+    assert!(first.contains("a member of another cluster answers at its address"), "{first}");
 }
 
 #[test]

@@ -53,11 +53,13 @@ pub enum Source {
 pub(crate) struct Contact {
     pub(crate) place: Place,
     pub(crate) peer_port: Option<PeerPort>,
+    /// The id of the member's cluster, if it is known.
+    cluster: Option<u64>,
 }
 
 impl From<Place> for Contact {
     fn from(place: Place) -> Contact {
-        Contact { place, peer_port: None }
+        Contact { place, peer_port: None, cluster: None }
     }
 }
 
@@ -84,7 +86,7 @@ fn describe(error: &io::Error) -> String {
 
 impl Source {
     /// Fetches the member's `/status`.
-    pub(crate) async fn status(&self, connection: &mut Option<Connection>) -> Result<Value, StatusError> {
+    async fn status(&self, connection: &mut Option<Connection>) -> Result<Value, StatusError> {
         let answer = timeout(ANSWER_TIMEOUT, async {
             match self {
                 Source::Here(reporter) => reporter.report().await.ok_or(StatusError::Overloaded),
@@ -102,8 +104,23 @@ impl Contact {
     pub(crate) async fn status(&self) -> Result<Value, StatusError> {
         match self.ask_peer_port().await {
             Some(status) => Ok(status),
-            None => self.place.source.status(&mut None).await,
+            None => self.ask_client_port(&mut None).await,
         }
+    }
+
+    /// Fetches the member's status over the open connection, or over a new one.
+    pub(crate) async fn ask_client_port(
+        &self,
+        connection: &mut Option<Connection>,
+    ) -> Result<Value, StatusError> {
+        let status = self.place.source.status(connection).await?;
+        // A client port has no handshake, and another cluster may have taken over the address.
+        let ids = Option::zip(self.cluster, status["cluster"].as_str());
+        if ids.is_some_and(|(expected, found)| u64::from_str_radix(found, 16) != Ok(expected)) {
+            let error = io::Error::other("a member of another cluster answers at its address");
+            return Err(StatusError::Unreachable(error));
+        }
+        Ok(status)
     }
 
     pub(crate) async fn ask_peer_port(&self) -> Option<Value> {
@@ -188,6 +205,6 @@ impl Member {
         let peer_port = self.dialers.clone().map(|dialers| PeerPort { dialers, member });
         let urls = Box::new(move || metadata().client_urls);
         let source = Source::There { urls, credentials: self.credentials.clone() };
-        Contact { place: Place { name, source }, peer_port }
+        Contact { place: Place { name, source }, peer_port, cluster: Some(self.cluster) }
     }
 }

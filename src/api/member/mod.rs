@@ -59,7 +59,7 @@ impl Member {
         credentials: Option<Arc<Credentials>>,
     ) -> Member {
         Member {
-            reporter: Reporter::new(client.clone()),
+            reporter: Reporter::new(client.clone(), cluster),
             client,
             cluster,
             closing: watch::Sender::new(false),

@@ -21,6 +21,8 @@ use crate::proto::dkv::LinkStatus;
 #[derive(Serialize)]
 struct MemberStatus {
     id: u64,
+    /// The cluster's id in hexadecimal. Releases up to 0.1.2 lack it.
+    cluster: String,
     role: String,
     votes: bool,
     spare: bool,
@@ -90,12 +92,13 @@ impl Client {
 #[derive(Clone)]
 pub struct Reporter {
     client: Client,
+    cluster: u64,
     digests: Digests,
 }
 
 impl Reporter {
-    pub(crate) fn new(client: Client) -> Reporter {
-        Reporter { digests: Digests::start(client.clone()), client }
+    pub(crate) fn new(client: Client, cluster: u64) -> Reporter {
+        Reporter { digests: Digests::start(client.clone()), client, cluster }
     }
 
     /// The member's [`MemberStatus`], or `None` if the member is stopping or overloaded.
@@ -128,6 +131,7 @@ impl Reporter {
             links: self.client.link_statuses(),
             spare: self.client.is_spare(status.id),
             id: status.id.0,
+            cluster: format!("{:016x}", self.cluster),
             role: status.role,
             votes: status.configuration.is_voter(status.id),
             term: status.term.0,

@@ -241,7 +241,7 @@ pub(super) async fn serve(
         Request::Members(_) => server.welcome(own.member),
         Request::Hash(_, point) => hashes::encode_response(client.evidence(point).await),
         Request::Status(_) => {
-            let status = reporter.get_or_init(|| Reporter::new(client.clone())).report().await;
+            let status = reporter.get_or_init(|| Reporter::new(client.clone(), own.cluster)).report().await;
             status.ok_or(io::ErrorKind::ResourceBusy)?.to_string().into_bytes()
         }
         Request::Fetch(from, fetch) => client.donations().answer(from.member, fetch).await?,

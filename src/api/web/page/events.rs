@@ -116,7 +116,7 @@ enum MemberEvent<'a> {
 }
 
 async fn follow(contact: Contact, events: mpsc::Sender<Bytes>) {
-    let Place { name, source } = &contact.place;
+    let name = &contact.place.name;
     let mut told = None;
     let mut way = None;
     let mut uses_peer_port = false;
@@ -128,7 +128,7 @@ async fn follow(contact: Contact, events: mpsc::Sender<Bytes>) {
             sleep(PEER_PAUSE).await;
             contact.status().await
         } else {
-            match source.status(&mut way).await {
+            match contact.ask_client_port(&mut way).await {
                 Ok(status) => Ok(status),
                 Err(fault) => {
                     way = None;
