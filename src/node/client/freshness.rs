@@ -5,16 +5,17 @@
 //! linearizable read. Until then it shows no state. A member without a leader cannot catch up, and shows the state that it
 //! has, unless that state is [known to be too old](Provenance::is_sufficient).
 //!
-//! The event loop feeds a [`Tracker`], and [`Client::keep_catching_up`] makes the reads.
+//! The event loop feeds a [`Tracker`], and [`Client::keep_catching_up`] makes the reads. A process that resumes from a
+//! pause may serve a call before that loop runs. So a report counts only while the loop keeps taking turns.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::Client;
+use super::{Client, since_boot};
 use crate::auth;
 use crate::host::Request;
 use crate::host::metadata::is_announcement;
@@ -28,6 +29,11 @@ const SEEK_TIME: Duration = Duration::from_secs(2);
 
 /// A shorter silence of the leader does not count, because an idle event loop may sleep for half as long.
 const SILENCE_MIN: Duration = Duration::from_secs(1);
+
+/// The longest time in which a member may hear nothing, and still count as caught up.
+fn silence_max(election_timeout: Duration) -> Duration {
+    election_timeout.max(SILENCE_MIN)
+}
 
 /// How a member stands to its leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,6 +60,8 @@ pub(in crate::node) struct Turn {
     pub(in crate::node) hears_leader: bool,
     pub(in crate::node) is_disk_full: bool,
     pub(in crate::node) is_caught_up: bool,
+    /// Whether the loop [has not run](Freshness::is_paused) for a while.
+    pub(in crate::node) was_paused: bool,
 }
 
 /// Finds the moments at which a member may have missed entries.
@@ -74,7 +82,7 @@ impl Tracker {
             leader: None,
             heard_at: Duration::ZERO,
             seeks_until: SEEK_TIME,
-            silence_max: election_timeout.max(SILENCE_MIN),
+            silence_max: silence_max(election_timeout),
         }
     }
 
@@ -95,6 +103,10 @@ impl Tracker {
         }
         if turn.is_caught_up {
             self.seeks_until = Duration::ZERO;
+        }
+        // The leader's packets may wait unread, so the member cannot tell yet that it is cut off.
+        if turn.was_paused {
+            self.seeks_until = turn.now + SEEK_TIME;
         }
         let contact = match is_in_touch {
             true if turn.is_disk_full => Contact::DiskFull,
@@ -137,6 +149,9 @@ pub(crate) struct Freshness {
     /// Whether the contact is `CaughtUp`. Every read asks, so this needs no lock.
     is_caught_up: AtomicBool,
     has_caught_up: AtomicBool,
+    /// When the event loop last consulted the tracker, in milliseconds [since the boot](since_boot).
+    turned_at_millis: AtomicU64,
+    silence_max: Duration,
     /// The applied index at the start.
     restored: Index,
     /// The last entry that was in the log at the start, was not applied, and may take rights away.
@@ -145,7 +160,11 @@ pub(crate) struct Freshness {
 
 impl Freshness {
     /// The freshness of a member that starts with this log, and has applied it up to `restored`.
-    pub(in crate::node) fn new(durable: &Durable<Bytes>, restored: Index) -> Freshness {
+    pub(in crate::node) fn new(
+        durable: &Durable<Bytes>,
+        restored: Index,
+        election_timeout: Duration,
+    ) -> Freshness {
         let mut unapplied = durable.entries.iter().rev().take_while(|entry| entry.id.index > restored);
         let revocation = unapplied
             .find(|entry| matches!(&entry.payload, Payload::Command(bytes) if auth::may_revoke(bytes)));
@@ -153,6 +172,8 @@ impl Freshness {
             state: watch::Sender::new((Contact::Seeking, 0)),
             is_caught_up: AtomicBool::new(false),
             has_caught_up: AtomicBool::new(false),
+            turned_at_millis: AtomicU64::new(since_boot().as_millis() as u64),
+            silence_max: silence_max(election_timeout),
             restored,
             revocation: revocation.map_or(Index::ZERO, |entry| entry.id.index),
         }
@@ -160,6 +181,17 @@ impl Freshness {
 
     pub(in crate::node) fn is_caught_up(&self) -> bool {
         self.is_caught_up.load(Ordering::Acquire)
+    }
+
+    /// Whether the last turn of the event loop was too long before `now`, a time [since the boot](since_boot).
+    pub(in crate::node) fn is_paused(&self, now: Duration) -> bool {
+        let turned_at = Duration::from_millis(self.turned_at_millis.load(Ordering::Acquire));
+        now > turned_at + self.silence_max
+    }
+
+    /// Notes a turn of the event loop. This must follow the report of that turn.
+    pub(in crate::node) fn turned(&self, now: Duration) {
+        self.turned_at_millis.store(now.as_millis() as u64, Ordering::Release);
     }
 
     /// Takes a report of the [`Tracker`].
@@ -193,6 +225,9 @@ impl Client {
     /// The latest view, if this member may answer from it without asking its leader.
     pub(crate) fn servable_view(&self) -> Option<Arc<SharedEngine>> {
         let freshness = &self.published.freshness;
+        if freshness.is_paused(since_boot()) {
+            return None;
+        }
         // The view is taken second, so that it has all that the member has caught up with.
         if freshness.is_caught_up() {
             return Some(self.latest());
@@ -218,6 +253,8 @@ impl Client {
             }
             tokio::select! {
                 _ = reports.changed() => {}
+                // The end of a pause need not change the contact.
+                () = sleep(self.timeouts().heartbeat) => {}
                 () = self.stopped() => return None,
             }
         }
@@ -279,6 +316,7 @@ mod tests {
             hears_leader: false,
             is_disk_full: false,
             is_caught_up: false,
+            was_paused: false,
         }
     }
 
@@ -335,8 +373,19 @@ mod tests {
     }
 
     #[test]
+    fn a_member_that_resumes_waits_for_its_leader() {
+        assert_reports(&[
+            (silent(100, Some(1)), Some(CatchingUp)),
+            (steady(200, 1), None),
+            (Turn { hears_leader: false, was_paused: true, ..steady(5000, 1) }, Some(Seeking)),
+            (silent(6999, None), None),
+            (silent(7000, None), Some(CutOff)),
+        ]);
+    }
+
+    #[test]
     fn a_read_from_before_a_report_confirms_nothing() {
-        let freshness = Freshness::new(&Durable::empty(), Index::ZERO);
+        let freshness = Freshness::new(&Durable::empty(), Index::ZERO, SILENCE_MIN);
         freshness.report(CatchingUp);
         freshness.report(CatchingUp);
         freshness.confirm(1);

@@ -16,6 +16,8 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant, SystemTime};
 
+use nix::time::ClockId;
+
 use self::calls::{Call, Waiter};
 pub use self::proposals::Proposed;
 use self::published::Published;
@@ -262,6 +264,11 @@ impl Client {
     pub(crate) fn poll_interval(&self, interval: Duration) -> Duration {
         if self.config.is_sharded { interval * SHARDED_POLL_FACTOR } else { interval }
     }
+}
+
+/// The time since this machine started, suspensions included.
+pub(super) fn since_boot() -> Duration {
+    ClockId::CLOCK_BOOTTIME.now().expect("Linux has this clock").into()
 }
 
 /// This member's time in microseconds since 1970.

@@ -5,18 +5,15 @@
 
 use std::time::Duration;
 
-use nix::time::ClockId;
 use tokio::time::Instant;
+
+use crate::node::client::since_boot;
 
 /// The time since a host started, suspensions included.
 pub(super) struct Clock {
     started: Duration,
     /// One moment on this clock and on that of the timers.
     aligned: (Duration, Instant),
-}
-
-fn since_boot() -> Duration {
-    ClockId::CLOCK_BOOTTIME.now().expect("Linux has this clock").into()
 }
 
 impl Clock {

@@ -41,6 +41,7 @@ use crate::machine::Level;
 use crate::node::client::RaftStatus;
 use crate::node::client::calls::{Call, Waiter};
 use crate::node::client::freshness::{Freshness, Tracker, Turn};
+use crate::node::client::since_boot;
 use crate::node::membership::admission;
 use crate::node::membership::liveness::SharedVerdicts;
 use crate::node::metrics::Metrics;
@@ -432,16 +433,21 @@ impl<R: Rules> Driver<R> {
 
     /// Tells the clients when this member loses its leader, and when it must catch up.
     fn track_contact(&mut self, hears_leader: bool) {
+        let freshness = &self.channels.freshness;
+        // The time is read once, so that a pause in the middle of this turn shows in the next one.
+        let turned_at = since_boot();
         let turn = Turn {
             now: self.clock.now(),
             leader: self.status.leader,
             hears_leader: hears_leader || self.status.leader == Some(self.status.id),
             is_disk_full: self.is_disk_full,
-            is_caught_up: self.channels.freshness.is_caught_up(),
+            is_caught_up: freshness.is_caught_up(),
+            was_paused: freshness.is_paused(turned_at),
         };
         if let Some(contact) = self.channels.tracker.observe(turn) {
-            self.channels.freshness.report(contact);
+            freshness.report(contact);
         }
+        freshness.turned(turned_at);
     }
 
     /// Opens the queues to all members. The transport then connects at once, so that each peer records this

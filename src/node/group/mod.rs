@@ -202,7 +202,7 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
     ) -> io::Result<(Standby<R>, Client, GroupQueues, Guard)> {
         let Restored { storage, durable, running, roster, replica, effects } = self;
         let applied = storage.store.applied().index;
-        let freshness = Arc::new(Freshness::new(&durable, applied));
+        let freshness = Arc::new(Freshness::new(&durable, applied, settings.pace.election));
         let recorder = start_recorder(replica.node(), &effects, durable, applied, settings, process)?;
         let workers = workers::start(storage, &roster, settings, extras, process)?;
 

@@ -6,6 +6,7 @@
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::{Arc, Condvar, Mutex};
+use std::time::Duration;
 use std::{fs, thread};
 
 use dkv::api::messages::{RangeRequest, Request, RequestOp, TxnRequest};
@@ -285,4 +286,36 @@ fn a_member_without_a_quorum_serves_its_state_unless_its_log_has_a_later_revocat
     let alone = cluster.serve(0);
     assert_eq!(call(&alone, "", "kv/range", &read), Err("etcdserver: no leader".to_owned()));
     assert_eq!(alone.get("/livez").text(), "ok\n");
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn a_member_that_resumes_from_a_pause_denies_the_calls_that_have_waited() {
+    let cluster = Cluster::start("behind-paused", 3, SHORT_TIMEOUTS);
+    cluster.text(0, &format!("put {SECRET} hidden"));
+    let at = (0..3).find(|at| cluster.metric(*at, "etcd_server_is_leader") == 0).expect("two members follow");
+    let paused = cluster.member(at);
+    let other = cluster.member((at + 1) % 3);
+    let mut connections = Vec::new();
+    for _ in 0..8 {
+        let connection = connect(paused, "").await;
+        await_arrival(&connection).await;
+        connections.push(connection);
+    }
+
+    paused.signal("-STOP");
+    // A shorter pause counts as a lag.
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    enable(other);
+    let paths = ["/etcdserverpb.KV/Range", "/etcdserverpb.Maintenance/Snapshot"].into_iter().cycle();
+    let mut calls = Vec::new();
+    for (connection, path) in connections.iter().zip(paths) {
+        calls.push((path, begin(connection, path).await));
+    }
+    // The requests must be in the member's sockets when it resumes.
+    tokio::time::sleep(Duration::from_millis(300)).await;
+    paused.signal("-CONT");
+    for (path, call) in calls {
+        assert_denied(path, call).await;
+    }
 }
