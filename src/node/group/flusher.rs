@@ -82,6 +82,8 @@ impl Flusher {
         let mut measure_at = Instant::now();
         let mut flushed_at = Instant::now();
         writer.go_live();
+        // On a full disk the first flush waits, and the size must be known meanwhile.
+        writer.measure()?;
         self.source.follow(&writer, None);
         loop {
             // A running rewrite may have copied what a new request wants freed.

@@ -113,6 +113,28 @@ fn a_new_replica_waits_for_space_while_its_member_serves() {
     member.retry(&["put", "key", "later"]);
 }
 
+/// Puts large values until the member refuses one.
+fn fill_disk(member: &Member) {
+    let value = vec![b'v'; 1_000_000];
+    let mut count = 0;
+    poll(OFTEN, "the disk is full", || {
+        count += 1;
+        let mut put = dkv(&["put", &format!("large/{count}"), "--endpoints", &member.address]);
+        printed(&output_with_input(&mut put, &value)).contains("database space exceeded")
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_member_reports_its_size_while_its_first_flush_waits_for_space() {
+    let Some(disk) = SmallDisk::new(130) else { return };
+    let start = || Member::alone(&disk.join("member"), &["--engine=redb"]);
+    fill_disk(&start());
+    disk.leave_free(0);
+    let member = start();
+    poll(SELDOM, "the size is known", || member.metric("etcd_mvcc_db_total_size_in_bytes") > 0);
+}
+
 fn an_operator_frees_a_disk_that_puts_have_filled(kind: EngineKind) {
     let Some(disk) = SmallDisk::new(160).filter(|_| has("etcdctl")) else { return };
     let directory = disk.join("member");
@@ -121,13 +143,7 @@ fn an_operator_frees_a_disk_that_puts_have_filled(kind: EngineKind) {
     disk.leave_free(90);
     let member = start();
     member.put_large("large/first");
-    let value = vec![b'v'; 1_000_000];
-    let mut count = 0;
-    poll(OFTEN, "the disk is full", || {
-        count += 1;
-        let mut put = dkv(&["put", &format!("large/{count}"), "--endpoints", &member.address]);
-        printed(&output_with_input(&mut put, &value)).contains("database space exceeded")
-    });
+    fill_disk(&member);
     drop(member);
 
     disk.leave_free(0);
