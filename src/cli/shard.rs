@@ -133,7 +133,7 @@ enum ListError {
 enum WaitError {
     #[error(transparent)]
     Client(#[from] ClientError),
-    #[error("no change is under way, but not all replicas run: {}. Run `dkv doctor`", .0.join("; "))]
+    #[error("not all replicas run: {}. Run `dkv doctor`", .0.join("; "))]
     MissingReplicas(Vec<String>),
 }
 
@@ -250,6 +250,18 @@ fn cancelled_replica(departures: &[Departure], last: &ClusterReport) -> Option<S
     })
 }
 
+/// What `shard wait` waits for that may never happen, given the report's `notes`.
+fn obstacles(report: &ClusterReport, notes: &[String]) -> Vec<String> {
+    // A change and a new member end by themselves. A replica that is down may never come back.
+    let is_busy = !report.changes().is_empty() || report.groups.iter().any(|group| group.expects_member);
+    if !is_busy {
+        return notes.to_vec();
+    }
+    // A group that has lost its majority completes no change.
+    let leaderless = report.groups.iter().filter(|group| group.leader().is_none());
+    leaderless.map(|group| format!("group {} has no leader", group.group)).collect()
+}
+
 /// Prints the progress until a map of `version` or later has no change under way. Returns the first report and the last.
 /// After the command's own change, this outlasts an outage of all members. Without one, it also waits until every
 /// group has all its replicas, because an operator takes the next member down after it.
@@ -274,13 +286,11 @@ async fn wait(
                 let first = first.get_or_insert_with(|| report.clone());
                 if !has_changed {
                     let notes = report.notes_since(Some(first));
-                    // A change and a new member end by themselves. A replica that is down may never come back.
-                    let is_busy =
-                        !changes.is_empty() || report.groups.iter().any(|group| group.expects_member);
-                    missing.take_if(|(last, _)| is_busy || *last != notes);
-                    let (_, since) = missing.get_or_insert_with(|| (notes.clone(), Instant::now()));
+                    let obstacles = obstacles(&report, &notes);
+                    missing.take_if(|(last, _)| obstacles.is_empty() || *last != obstacles);
+                    let (_, since) = missing.get_or_insert_with(|| (obstacles.clone(), Instant::now()));
                     if since.elapsed() >= MISSING_MAX {
-                        return Err(WaitError::MissingReplicas(notes));
+                        return Err(WaitError::MissingReplicas(obstacles));
                     }
                     changes.extend(notes);
                 }
@@ -304,5 +314,18 @@ async fn wait(
             }
         }
         sleep(POLL_INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::dkv::GroupReport;
+
+    #[test]
+    fn a_change_is_no_reason_to_wait_for_a_group_without_a_leader() {
+        let group = GroupReport { group: 1, is_moving_replicas: true, ..GroupReport::default() };
+        let report = ClusterReport { groups: vec![group], ..ClusterReport::default() };
+        assert_eq!(obstacles(&report, &[]), ["group 1 has no leader"]);
     }
 }
