@@ -209,7 +209,7 @@ fn a_routed_put_does_not_reach_a_twin_at_a_recycled_address() {
 }
 
 #[test]
-fn the_page_does_not_show_a_stranger_at_a_recycled_client_address() {
+fn a_stranger_at_a_recycled_client_address_is_not_shown_as_a_member() {
     let dkv = Dkv::new("peers-stranger");
     let a = founder(&dkv, "a", free_port(), "");
     a.ask(&dkv, "config set open-join on");
@@ -228,6 +228,7 @@ fn the_page_does_not_show_a_stranger_at_a_recycled_client_address() {
     let mut about_b = events.filter(|line| line.starts_with(r#"data: {"name":"b""#));
     let first = about_b.next().expect("the page shows every member");
     assert!(first.contains("a member of another cluster answers at its address"), "{first}");
+    assert_eq!(parse(&a.ask(&dkv, "status --cluster --json")).as_array().map(Vec::len), Some(1));
 }
 
 #[test]
