@@ -23,7 +23,7 @@ use crate::apply::Flushable;
 use crate::auth::Caller;
 use crate::geo::puller::RoundLimits;
 use crate::geo::{self, Batch, Command, Peer, Reply, State};
-use crate::host::Rules;
+use crate::host::{Rules, Ticket};
 use crate::kv::{self, Delete, KeyRange, Put};
 use crate::machine::{self, Level, Op, Txn};
 use crate::random::Random;
@@ -66,6 +66,8 @@ pub(super) struct Links {
     copies: BTreeMap<u16, Region>,
     /// How often a cluster has started from a copy. Each time, the clocks move on by a microsecond.
     old_starts: u64,
+    /// The clusters that have not been identified since such a start, each with the attempt that is under way.
+    unidentified: BTreeMap<u16, Option<Ticket>>,
     /// How far each region's clock is ahead.
     skews_ms: [u64; REGIONS as usize],
     /// Where each region's search for tombstones goes on.
@@ -104,6 +106,7 @@ impl Links {
             regions: core::array::from_fn(|_| Region::with_sizes(groups.plan.sizes())),
             copies: BTreeMap::new(),
             old_starts: 0,
+            unidentified: BTreeMap::new(),
             skews_ms: Default::default(),
             revisited: Default::default(),
             cuts: BTreeMap::new(),
@@ -296,6 +299,9 @@ impl Links {
         at: u16,
         other: u16,
     ) {
+        if !self.identify_after_copy(groups, at) {
+            return;
+        }
         let name = format!("r{other}");
         let prefix = LONE_PREFIX.into();
         let peer_id = self.region(other).state().id;

@@ -7,11 +7,15 @@ use core::mem;
 
 use super::Links;
 use crate::apply::Flushable;
+use crate::auth::Caller;
+use crate::geo::{Command, Reply};
 use crate::host::Rules;
+use crate::machine::Level;
 use crate::sim::links::PREFIX;
 use crate::sim::servers::Situation;
+use crate::sim::servers::run::group::Answer;
 use crate::sim::servers::run::groups::Groups;
-use crate::state_machine;
+use crate::state_machine::{self, Proposal};
 
 impl Links {
     /// Copies all directories of the cluster `at` while it runs.
@@ -44,6 +48,7 @@ impl Links {
         self.journal.count(Situation::OldCopy, 1);
         self.journal.trace(format_args!("group {at}: it starts from the copy"));
         self.old_starts += 1;
+        self.unidentified.insert(at, None);
         let abandoned_group = mem::replace(groups.start(at), group);
         let abandoned_region = mem::replace(&mut self.regions[usize::from(at)], region);
         groups.start(at).crash_all();
@@ -54,5 +59,30 @@ impl Links {
             groups.copies.insert(at, abandoned_group);
             self.copies.insert(at, abandoned_region);
         }
+    }
+
+    /// Returns whether the cluster `at` has applied an `Identify` since it last started from a copy, and otherwise
+    /// proposes one. A server does so before each link, so that a new prefix gets no origin that was used before.
+    pub(super) fn identify_after_copy<E: Flushable, H: Rules, M: state_machine::Rules>(
+        &mut self,
+        groups: &mut Groups<E, H, M>,
+        at: u16,
+    ) -> bool {
+        let Some(attempt) = self.unidentified.get_mut(&at) else { return true };
+        let group = groups.start(at);
+        if let Some(ticket) = *attempt {
+            let Some(answer) = group.take_answer(ticket) else { return false };
+            if let Answer::Applied(_, response) = answer
+                && let Some(Reply::Id(_)) = Command::reply(response)
+            {
+                self.unidentified.remove(&at);
+                return true;
+            }
+        }
+        let member = group.pick_member(&mut self.random);
+        let command = Command::Identify(self.random.next_u64());
+        let has_links = group.cluster.level_at(member) >= Some(Level::HISTORY);
+        *attempt = has_links.then(|| group.submit(member, &command, &Caller::Anonymous));
+        false
     }
 }
