@@ -155,7 +155,12 @@ impl State {
     /// Applies a step in the notation of [`account_changes`]. Each kind of refusal is a witness.
     fn change_accounts(&mut self, step: &str) -> Result<(), Anomaly> {
         let command = account_changes::parse(step).unwrap_or_else(|| panic!("unknown step {step:?}"));
-        let (decision, _) = self.apply(&command.to_entry())?;
+        let entry = command.to_entry();
+        // A member without a leader serves its state although its log has such an entry unapplied.
+        let lasting = if auth::may_revoke(&entry) { Vec::new() } else { self.rights() };
+        let (decision, _) = self.apply(&entry)?;
+        let lost = lasting.into_iter().find(|(access, keys)| !self.allows(*access, keys));
+        ensure!(nothing_allowed_is_refused, lost.is_none(), "`{step}` takes away {lost:?}");
         self.shown = match decision {
             Err(AuthError::InvalidChange) => Some("change_is_invalid"),
             Err(AuthError::TooLarge) => Some("change_is_too_large"),
@@ -163,6 +168,13 @@ impl State {
             _ => None,
         };
         Ok(())
+    }
+
+    /// The rights of the user `app` to some keys and ranges.
+    fn rights(&self) -> Vec<(Access, &'static str)> {
+        let all =
+            ["a", "b", "a.."].into_iter().flat_map(|keys| [(Access::Read, keys), (Access::Write, keys)]);
+        all.filter(|(access, keys)| self.allows(*access, keys)).collect()
     }
 
     /// Whether the reference gives the user `app` this access to these keys.
