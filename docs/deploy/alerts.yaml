@@ -36,6 +36,13 @@ groups:
         annotations:
           summary: The leader changes often. Check the disks, the network and --election-timeout.
 
+      - alert: DkvSlowLink
+        expr: dkv_slow_link{job=~".*dkv.*"} == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: The link with member {{ $labels.To }} is slow or full. Run dkv doctor.
+
       - alert: DkvDiskFull
         expr: dkv_disk_has_room{job=~".*dkv.*"} == 0
         for: 1m

@@ -104,7 +104,7 @@ spec:
             timeoutSeconds: 3
           resources:
             requests: { cpu: 500m, memory: 2Gi }
-            # The default quota is a third of this limit.
+            # The member's budgets follow from this limit. The default quota is a third of it.
             limits: { memory: 2Gi }
           securityContext:
             allowPrivilegeEscalation: false

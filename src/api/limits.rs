@@ -3,18 +3,13 @@
 use std::time::Duration;
 
 use crate::kv::{KeyValue, TXN_OPS_MAX};
+use crate::node::quota::MemoryPlan;
 
 /// The default size of the largest request, as in etcd.
 pub(crate) const REQUEST_BYTES_MAX: usize = 3 << 19;
 
 /// The largest reply, as in etcd.
 pub(crate) const REPLY_BYTES_MAX: usize = i32::MAX as usize;
-
-/// The largest response to a write: its keys, its values and [`LISTED_KEY_BYTES`] for each key.
-pub(crate) const WRITE_REPLY_BYTES_MAX: usize = 64 << 20;
-
-/// The memory that the replies of one connection may reserve.
-pub(crate) const CONNECTION_RESERVED_BYTES: usize = 128 << 20;
 
 /// The long-lived streams of one connection.
 pub(crate) const CONNECTION_STREAMS: usize = 2048;
@@ -71,5 +66,51 @@ impl RequestLimits {
     /// The size of the largest key with its value, for estimates of memory.
     pub(crate) fn record_bytes(&self) -> usize {
         self.request_bytes.max(REQUEST_BYTES_MAX)
+    }
+}
+
+/// The memory for requests and replies. It follows the member's plan, but always has room for the largest request.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct MemoryLimits {
+    /// The size of the largest key with its value.
+    pub(crate) record_bytes: usize,
+    /// What all requests hold together until they are answered.
+    pub(crate) request_bytes: usize,
+    /// What all replies that are built whole may reserve together.
+    pub(crate) reserved_bytes: usize,
+    /// The long-lived streams of all connections.
+    pub(crate) streams: usize,
+}
+
+impl Default for MemoryLimits {
+    fn default() -> MemoryLimits {
+        MemoryLimits::new(MemoryPlan::AMPLE, RequestLimits::DEFAULT)
+    }
+}
+
+impl MemoryLimits {
+    pub(crate) fn new(plan: MemoryPlan, limits: RequestLimits) -> MemoryLimits {
+        let record_bytes = limits.record_bytes();
+        MemoryLimits {
+            record_bytes,
+            request_bytes: plan.request_bytes().max(4 * record_bytes),
+            reserved_bytes: plan.reply_bytes().max(8 * record_bytes),
+            streams: plan.streams().max(2 * CONNECTION_STREAMS),
+        }
+    }
+
+    /// What the requests of one connection may hold.
+    pub(crate) fn connection_request_bytes(&self) -> usize {
+        self.request_bytes / 8 * 5
+    }
+
+    /// What the replies of one connection may reserve.
+    pub(crate) fn connection_reserved_bytes(&self) -> usize {
+        self.reserved_bytes / 2
+    }
+
+    /// The largest response to a write: its keys, its values and [`LISTED_KEY_BYTES`] for each key.
+    pub(crate) fn write_reply_bytes(&self) -> usize {
+        self.reserved_bytes / 4
     }
 }

@@ -66,7 +66,7 @@ impl Router {
         let member =
             Arc::new(Member::new(client, cluster, options.links, options.dialers, options.credentials));
         let backend = Backend::new(member.clone(), options.shards);
-        let intake = Arc::new(Intake::new(options.limits, options.observers));
+        let intake = Arc::new(Intake::new(options.limits, member.client.memory(), options.observers));
         let tokens = Tokens::new(options.token_ttl.unwrap_or(DEFAULT_TOKEN_TTL), options.jwt, cluster);
         let watch = Arc::new(WatchService::new(member.clone(), backend.clone(), options.progress_interval));
         let lease = Arc::new(LeaseService::new(member.clone(), backend.clone()));

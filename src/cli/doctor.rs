@@ -58,6 +58,7 @@ fn to_text(diagnosis: &Diagnosis) -> String {
         writeln!(text, "{place}: {advice}").expect("writing to a string cannot fail");
     }
     text.extend(engines.iter().map(|engine| escape::line(engine) + "\n"));
+    text.extend(engines.iter().filter_map(|engine| Some(escape::line(&engine.memory_plan()?) + "\n")));
     text.extend(shards.as_ref().map(ToString::to_string));
     text.extend(levels.as_ref().map(ToString::to_string));
     if diagnosis.is_healthy() && !findings.iter().any(|finding| finding.problem.is_warning()) {

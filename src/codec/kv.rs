@@ -89,12 +89,16 @@ pub fn apply<E: Engine, R: Rules>(
     store.apply(id, &Command { session, op }).map_err(ApplyError::Engine)
 }
 
+/// Whether the bytes begin as a member metadata update that has no session.
+pub(crate) fn is_note(bytes: &[u8]) -> bool {
+    bytes.starts_with(&[COMMAND_VERSION, 0, OP_NOTE])
+}
+
 /// Decodes a member metadata update that has no session. Returns `None` for anything else.
 #[must_use]
 pub fn note(bytes: &[u8]) -> Option<MemberNote> {
     // Most commands are something else, and need not be decoded for that.
-    let is_note = bytes.starts_with(&[COMMAND_VERSION, 0, OP_NOTE]);
-    match super::from_bytes(if is_note { bytes } else { &[] }) {
+    match super::from_bytes(if is_note(bytes) { bytes } else { &[] }) {
         Ok(Command { op: Op::Note(note), .. }) => Some(note),
         _ => None,
     }

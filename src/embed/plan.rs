@@ -15,20 +15,15 @@ use crate::machine::Level;
 use crate::node::backups::Backups;
 use crate::node::links::Links;
 use crate::node::metadata::Metadata;
+use crate::node::quota::MemoryPlan;
 use crate::node::server::{Extras, Settings};
 use crate::node::storage::wal::SEGMENT_BYTES;
-use crate::node::{Timeouts, quota, recorder};
+use crate::node::{Timeouts, recorder};
 use crate::replica::SnapshotPolicy;
 use crate::tls::Credentials;
 
 /// How many entries behind a snapshot stay in the log, for members that lag a little; as many as etcd keeps.
 pub(crate) const KEEP_ENTRIES: u64 = 5_000;
-
-/// The log is in memory, so this many bytes of entries cause a snapshot, and no more stay behind one.
-const LOG_BYTES: u64 = 64 << 20;
-
-/// The same for an engine on disk, whose checkpoints are cheap.
-const LOG_BYTES_ON_DISK: u64 = 32 << 20;
 
 /// How many election timeouts a stopping leader spends on transferring leadership.
 pub(super) const TRANSFER_ELECTIONS: u32 = 3;
@@ -74,8 +69,10 @@ impl Plan {
         warnings.extend(peers.warnings.drain(..).chain(clients.warnings.drain(..)));
         warnings.extend(config.api.warning().into_iter().chain(config.records.warning()));
         warnings.extend(config.engine.warning(&extras));
+        let settings = settings(&config, &peers, &clients, timeouts, &extras);
+        warnings.extend(memory_warnings(&config, &settings, &extras));
         Ok(Plan {
-            settings: settings(&config, &peers, &clients, timeouts, extras.engine.is_on_disk()),
+            settings,
             links: Links::new(peer_credentials),
             link_access: LinkAccess {
                 user: config.geo_user_file.clone().map(UserFile::open).transpose()?,
@@ -95,6 +92,16 @@ impl Plan {
 
     pub(crate) fn name(&self) -> &str {
         &self.settings.note.name
+    }
+
+    /// The line that tells an operator how the member divides its memory.
+    pub(super) fn describe_memory(&self) -> String {
+        let Extras { memory, engine, .. } = &self.extras;
+        if engine.is_on_disk() {
+            format!("memory plan: {memory}, cache {} MiB", engine.cache_bytes >> 20)
+        } else {
+            format!("memory plan: {memory}, quota {} MiB", self.settings.quota_bytes >> 20)
+        }
     }
 
     /// How long a graceful stop may wait for the transfer of leadership and for open requests.
@@ -124,7 +131,7 @@ fn settings(
     peers: &Peers,
     clients: &Clients,
     timeouts: Timeouts,
-    is_on_disk: bool,
+    extras: &Extras,
 ) -> Settings {
     let metadata = |name: &str| {
         let url = peers.members[name].to_string();
@@ -140,22 +147,86 @@ fn settings(
         addresses: peers.members.iter().map(|(name, url)| (name.clone(), url.address.clone())).collect(),
         directory: config.directory(),
         pace: timeouts,
-        snapshots: SnapshotPolicy {
-            every_entries: config.snapshot_count,
-            // A member that misses the log copies the whole store, which costs much more on disk.
-            keep_entries: if is_on_disk { config.snapshot_count.max(KEEP_ENTRIES) } else { KEEP_ENTRIES },
-            by_size: true,
-            log_bytes: if is_on_disk { LOG_BYTES_ON_DISK } else { LOG_BYTES },
-        },
+        snapshots: snapshot_policy(config, extras),
         segment_bytes: SEGMENT_BYTES,
-        quota_bytes: match config.quota_backend_bytes {
-            0 if !is_on_disk => quota::default_bytes(),
-            // As in etcd, a negative quota is none. The API reports sizes as signed numbers.
-            bytes => i64::try_from(bytes).ok().filter(|bytes| *bytes > 0).unwrap_or(i64::MAX).unsigned_abs(),
-        },
+        quota_bytes: quota_bytes(config, extras),
         recording: config.record.clone().map(|path| recorder::Settings {
             file: if path.is_dir() { path.join(format!("{}.rec", config.name())) } else { path },
             bytes_max: config.record_bytes,
         }),
     }
+}
+
+fn snapshot_policy(config: &Config, extras: &Extras) -> SnapshotPolicy {
+    let is_on_disk = extras.engine.is_on_disk();
+    let mut policy = SnapshotPolicy {
+        every_entries: config.snapshot_count,
+        // A member that misses the log copies the whole store, which costs much more on disk.
+        keep_entries: if is_on_disk { config.snapshot_count.max(KEEP_ENTRIES) } else { KEEP_ENTRIES },
+        by_size: true,
+        log_bytes: 0,
+    };
+    extras.memory.limit_log(&mut policy, is_on_disk);
+    policy
+}
+
+/// The quota that the settings name, unless they leave it to the default.
+fn asked_quota_bytes(config: &Config) -> Option<u64> {
+    // As in etcd, a negative quota is none. The API reports sizes as signed numbers.
+    let bytes =
+        i64::try_from(config.quota_backend_bytes).ok().filter(|bytes| *bytes >= 0).unwrap_or(i64::MAX);
+    (bytes != 0).then_some(bytes.unsigned_abs())
+}
+
+fn quota_bytes(config: &Config, extras: &Extras) -> u64 {
+    let asked_bytes = asked_quota_bytes(config);
+    if extras.engine.is_on_disk() {
+        return asked_bytes.unwrap_or(i64::MAX.unsigned_abs());
+    }
+    // A member that refuses puts still serves. One that runs out of memory is killed again at each start.
+    asked_bytes.unwrap_or(extras.memory.default_quota_bytes()).min(extras.memory.quota_bytes_max())
+}
+
+/// The warnings about settings that do not fit into the memory.
+fn memory_warnings(config: &Config, settings: &Settings, extras: &Extras) -> Vec<String> {
+    let limit_bytes = extras.memory.limit_bytes();
+    let limit = format!("the memory limit of {} MiB", limit_bytes >> 20);
+    let mut warnings = Vec::new();
+    if limit_bytes < MemoryPlan::LIMIT_BYTES_MIN {
+        let least = MemoryPlan::LIMIT_BYTES_MIN >> 20;
+        warnings.push(format!("{limit} is below the {least} MiB that a member needs: give it more memory"));
+    }
+    if asked_quota_bytes(config).is_some_and(|asked_bytes| asked_bytes > settings.quota_bytes) {
+        warnings.push(format!(
+            "--quota-backend-bytes {} does not fit into {limit}, so puts are refused at {} bytes: give the member twice \
+             its quota in memory, or pass --engine disk",
+            config.quota_backend_bytes, settings.quota_bytes
+        ));
+    }
+    if let Some(request_bytes) = config.api.raised_request_bytes()
+        && let needed_bytes = MemoryPlan::limit_bytes_for(request_bytes)
+        && needed_bytes > limit_bytes
+    {
+        warnings.push(format!(
+            "--max-request-bytes {request_bytes} does not fit into {limit}, so the member may run out of memory: lower \
+             it, or give the member {} MiB",
+            needed_bytes.div_ceil(1 << 20)
+        ));
+    }
+    let process_bytes = MemoryPlan::of_process().limit_bytes();
+    if limit_bytes > process_bytes {
+        warnings.push(format!(
+            "{limit} exceeds the {} MiB that this process may use, so the member may run out of memory: lower \
+             --memory-limit",
+            process_bytes >> 20
+        ));
+    }
+    let cache_bytes = extras.engine.cache_bytes;
+    if extras.engine.is_on_disk() && cache_bytes > limit_bytes / 3 {
+        warnings.push(format!(
+            "--cache-bytes {} MiB takes more than a third of {limit}, so the member may run out of memory: lower it",
+            cache_bytes >> 20
+        ));
+    }
+    warnings
 }

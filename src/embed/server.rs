@@ -75,6 +75,8 @@ impl<R: Rules> Server<R> {
     where
         D: Disk<File: Send> + Send + Sync + 'static,
     {
+        // This comes first, because the replay of the log already needs the memory.
+        tracing::info!("{}", plan.describe_memory());
         let expiry_watch =
             expiry::watch(plan.config.credentials.link_files()).map_err(ServeError::Runtime)?;
         let workers = Arc::new(Workers::start(plan.config.api.threads()).map_err(ServeError::Workers)?);

@@ -1,5 +1,6 @@
 //! The entries that a leader proposes by itself. Each kind has at most one proposal under way, and pauses for a
-//! heartbeat interval after it. The state machine fences them, so one that arrives late or twice has no effect.
+//! heartbeat interval after it. One that arrives late or twice does no harm: the state machine fences it, or the
+//! leader corrects it.
 
 use core::time::Duration;
 
@@ -16,10 +17,11 @@ pub(super) enum Chore {
     Expire,
     Tick,
     Compact,
+    LimitEntries,
 }
 
 impl Chore {
-    const ALL: [Chore; 4] = [Chore::Raise, Chore::Expire, Chore::Tick, Chore::Compact];
+    const ALL: [Chore; 5] = [Chore::Raise, Chore::Expire, Chore::Tick, Chore::Compact, Chore::LimitEntries];
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -66,6 +68,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
                 Chore::Expire => self.due_expiry(),
                 Chore::Tick => self.due_tick(),
                 Chore::Compact => self.due_compaction(),
+                Chore::LimitEntries => self.due_entry_limits(),
             };
             self.chores.0[chore as usize] = if command.is_some() { State::Proposed } else { State::Idle };
             if let Some(command) = command {

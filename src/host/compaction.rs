@@ -67,7 +67,7 @@ enum Phase {
     Snapshot(Index),
 }
 
-pub(super) fn payload_bytes(entry: &Entry<Bytes>) -> u64 {
+pub(crate) fn payload_bytes(entry: &Entry<Bytes>) -> u64 {
     match &entry.payload {
         Payload::Command(command) => command.len() as u64,
         Payload::Noop | Payload::Configuration(_) => 0,

@@ -3,7 +3,7 @@
 use alloc::collections::BTreeMap;
 use core::time::Duration;
 
-use super::metadata::Metadata;
+use super::metadata::{Capacity, Metadata};
 use super::{IDS_PER_GENERATION, Retention, Rules, SavedTimers, Shipped, Thresholds};
 use crate::machine::{Level, Region};
 use crate::raft::NodeId;
@@ -78,6 +78,8 @@ pub struct Config {
     pub is_sharded: bool,
     /// The region that this member publishes.
     pub region: Option<Region>,
+    /// What this member publishes of its limits.
+    pub(crate) capacity: Option<Capacity>,
     /// What the previous run on this log has saved. With it, the host's time must start at zero.
     pub(crate) timers: SavedTimers,
     /// How long a leader may wait for an append that tells a follower of a commit. [`Config::new`] sets zero.
@@ -104,6 +106,7 @@ impl Config {
             is_spare: false,
             is_sharded: false,
             region: None,
+            capacity: None,
             timers: SavedTimers::default(),
             commit_delay: Duration::ZERO,
             thresholds: Thresholds::default(),

@@ -1,4 +1,4 @@
-//! Refuses proposals and leadership while disks are full.
+//! Refuses proposals and leadership while disks are full, and forwards while the [backlog](super::backlog) is.
 //!
 //! The log keeps one preallocated segment, so writes under way can finish. A leader refuses new proposals and
 //! resigns. A follower keeps appending what the leader sends, but ignores a request to take over.
@@ -15,6 +15,7 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use core::time::Duration;
 
+use super::lanes::is_urgent;
 use super::{Effect, Host, Output, Packet, Rules};
 use crate::codec::kv::note;
 use crate::raft::{Bytes, Envelope, Message, NodeId, Refusal, RequestId, Term};
@@ -38,36 +39,37 @@ pub(super) struct FullDisk {
 struct Forwards {
     /// The highest id that went to the replica.
     highest_taken: Option<u64>,
-    /// The lowest and highest id that was refused. No id between them goes to the replica any more.
-    refused: Option<(u64, u64)>,
+    /// The lowest and highest id that was refused, and the latest reason. No id between them goes to the replica any
+    /// more.
+    refused: Option<(u64, u64, Refusal)>,
 }
 
 impl Forwards {
     /// Returns the answer to a forward that must not reach the replica.
-    fn screen<H: Rules>(&mut self, request: u64, is_full: bool) -> Option<Failure> {
+    fn screen<H: Rules>(&mut self, request: u64, refusal: Option<Refusal>) -> Option<Failure> {
         // A copy of a refused forward must be refused too, even if the disk has space again.
-        let may_be_refused = self.refused.is_some_and(|(low, high)| (low..=high).contains(&request));
-        if !is_full && !may_be_refused {
+        let earlier = self.refused.filter(|(low, high, _)| (*low..=*high).contains(&request));
+        let Some(refusal) = refusal.or(earlier.map(|(_, _, refusal)| refusal)) else {
             self.highest_taken = self.highest_taken.max(Some(request));
             return None;
-        }
+        };
         // The replica may have taken a copy of this forward, so a refusal would be a false promise.
         if !H::is_unseen_forward(request, self.highest_taken) {
             return Some(Failure::Unknown);
         }
 
         if H::remembers_refused_forwards() {
-            let (low, high) = self.refused.unwrap_or((request, request));
-            self.refused = Some((low.min(request), high.max(request)));
+            let (low, high, _) = self.refused.unwrap_or((request, request, refusal));
+            self.refused = Some((low.min(request), high.max(request), refusal));
         }
-        Some(Failure::Refused(Refusal::NoRoom))
+        Some(Failure::Refused(refusal))
     }
 }
 
 impl<R: replica::Rules, H: Rules> Host<R, H> {
     /// Whether this member should neither stay nor become the leader.
     pub(super) fn is_unfit_to_lead(&self) -> bool {
-        self.full_disk.is_full || self.longest_stall().is_some()
+        self.full_disk.is_full || self.is_too_stuck_to_lead()
     }
 
     /// Whether a peer's latest notice of a full disk still holds.
@@ -76,7 +78,15 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             && self.full_disk.full_peers.get(&peer).is_some_and(|until| self.now < *until)
     }
 
-    /// Whether this member leads and must refuse a command. Edits of member metadata may use the followers' reserve,
+    /// Why this member must refuse a command, if it must.
+    pub(super) fn refusal_of(&self, command: &Bytes, is_urgent: bool) -> Option<Refusal> {
+        if self.lacks_space_for(command) {
+            return Some(Refusal::NoRoom);
+        }
+        (!is_urgent && self.is_backlogged()).then_some(Refusal::Busy)
+    }
+
+    /// Whether this member leads and has no space for a command. Edits of member metadata may use the followers' reserve,
     /// so that an operator can replace them.
     pub(super) fn lacks_space_for(&self, command: &Bytes) -> bool {
         // A follower forwards the command, and the leader decides.
@@ -133,14 +143,14 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             Packet::Forward { from, forward: Forward::Propose { request, term, ref command }, .. }
                 if self.node().is_leader() && term == self.node().term() =>
             {
-                let lacks_space = self.lacks_space_for(command);
+                let refusal = self.refusal_of(command, is_urgent::<H>(command));
                 let state = &mut self.full_disk;
                 if state.term != term {
                     state.term = term;
                     state.forwards = BTreeMap::new();
                 }
                 let forwards = state.forwards.entry(from).or_default();
-                let Some(failure) = forwards.screen::<H>(request.0, lacks_space) else { return true };
+                let Some(failure) = forwards.screen::<H>(request.0, refusal) else { return true };
                 refuse(request, failure);
                 false
             }

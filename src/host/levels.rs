@@ -14,7 +14,7 @@
 
 use alloc::collections::BTreeMap;
 
-use super::metadata::{advertised_level, advertised_region};
+use super::metadata::{Advertised, advertised_level};
 use super::{Host, Rules};
 use crate::codec::to_bytes;
 use crate::machine::{Command, Level, members_digest};
@@ -95,18 +95,28 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         levels.is_new
     }
 
-    /// Whether this member's metadata has lost its level or region. An older release drops them from all initial
-    /// members at each start.
+    /// What this member's settings make it advertise.
+    pub(super) fn advertised(&self) -> Advertised {
+        let config = &self.config;
+        Advertised {
+            level: config.max_level,
+            is_spare: config.is_spare,
+            region: config.region.clone(),
+            capacity: config.capacity,
+        }
+    }
+
+    /// Whether this member's metadata has lost what it advertises. An older release drops the fields that it does not
+    /// know from all initial members at each start.
     pub(super) fn must_advertise(&self) -> bool {
-        let level = self.config.max_level;
-        let region = &self.config.region;
-        // The level matters until the cluster has reached it. The region is at risk only while release 0.1.0 can run.
-        let level_matters = self.levels.current < level;
-        let region_is_at_risk = self.levels.current == Level::FIRST && region.is_some();
+        // The level matters until the cluster has reached it, and no older release runs after that. A member that holds
+        // the cluster at level 1 may still lose its region.
+        let level_matters = self.levels.current < self.config.max_level;
+        let region_is_at_risk = self.levels.current == Level::FIRST && self.config.region.is_some();
         if !level_matters && !region_is_at_risk {
             return false;
         }
         let own = self.roster.members.get(self.node().id());
-        own.is_some_and(|note| advertised_level(note) != level || advertised_region(note) != *region)
+        own.is_some_and(|note| Advertised::of(note) != self.advertised())
     }
 }

@@ -2,11 +2,13 @@
 //!
 //! ```text
 //! metadata   version u8 = 1  flags u8 (1 becomes a voter, 2 removed, 4 spare)  name  advertised URL  peer URLs: list  client URLs: list
-//!            level u8, only above level 1 or before a region  region, if the member has one
+//!            level u8, only above level 1 or before another field  region, empty if only the capacity needs it
+//!            capacity, if the member has one: quota u64  keys of an entry u64  bytes of an entry u64
 //! ```
 //!
 //! Each text is preceded by its length. The level is the highest feature level that the member agrees to. Release 0.1.0
-//! skips it, the region and the spare flag, and drops them when it rewrites the metadata.
+//! skips it, the region and the spare flag, and drops them when it rewrites the metadata. The releases up to 0.1.2 do
+//! the same with the capacity.
 //!
 //! A *spare* is a learner that stands by to replace a dead voter.
 
@@ -16,9 +18,10 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use super::address::Address;
+use crate::codec::kv::wire_fields;
 use crate::codec::{DecodeError, Reader, Wire, Writer};
 use crate::kv::Members;
-use crate::machine::{Level, Region};
+use crate::machine::{EntryLimits, Level, Region};
 use crate::raft::{Bytes, Configuration, NodeId};
 
 const VERSION: u8 = 1;
@@ -59,18 +62,22 @@ impl Metadata {
         bytes.into()
     }
 
-    /// Encodes the metadata with the level that the member advertises, whether it is a spare, and its region.
-    pub(super) fn to_bytes_with(&self, level: Level, is_spare: bool, region: Option<&Region>) -> Bytes {
+    /// Encodes the metadata with what the member advertises.
+    pub(super) fn to_bytes_with(&self, advertised: &Advertised) -> Bytes {
+        let Advertised { level, is_spare, region, capacity } = advertised;
         let mut bytes = self.to_bytes().to_vec();
-        if is_spare {
+        if *is_spare {
             bytes[1] |= SPARE;
         }
-        // Level 1 is left out, so that the bytes equal those of release 0.1.0. A region needs the level before it.
-        if level > Level::FIRST || region.is_some() {
+        // A field is left out unless it or a later one is set, so that the bytes equal those of earlier releases.
+        if *level > Level::FIRST || region.is_some() || capacity.is_some() {
             bytes.push(level.number());
         }
-        if let Some(region) = region {
-            region.encode(&mut bytes);
+        if region.is_some() || capacity.is_some() {
+            bytes.put_bytes(region.as_ref().map_or("", Region::as_str).as_bytes());
+        }
+        if let Some(capacity) = capacity {
+            capacity.encode(&mut bytes);
         }
         bytes.into()
     }
@@ -122,12 +129,45 @@ impl Metadata {
     }
 }
 
+/// What a member can hold.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Capacity {
+    pub(crate) quota_bytes: u64,
+    pub(crate) entry: EntryLimits,
+}
+
+wire_fields! {
+    Capacity<>, 24, { quota_bytes, entry };
+}
+
+/// The part of the metadata that only the member itself sets.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Advertised {
+    pub(super) level: Level,
+    pub(super) is_spare: bool,
+    pub(super) region: Option<Region>,
+    pub(super) capacity: Option<Capacity>,
+}
+
+impl Advertised {
+    /// Reads encoded metadata. A field that is missing or malformed has its default.
+    pub(super) fn of(bytes: &[u8]) -> Advertised {
+        let is_spare = matches!(bytes, [VERSION, flags, ..] if flags & SPARE != 0);
+        let mut reader = Reader::new(bytes);
+        let Ok(level) = Metadata::read(&mut reader).and_then(|_| reader.u8()) else {
+            return Advertised { level: Level::FIRST, is_spare, region: None, capacity: None };
+        };
+        let region = Region::decode(&mut reader).ok();
+        let capacity = Capacity::decode(&mut reader).ok();
+        Advertised { level: Level(level), is_spare, region, capacity }
+    }
+}
+
 /// The highest feature level that a member agrees to, according to its encoded metadata. It may be above the latest
 /// level of this build.
 #[must_use]
 pub fn advertised_level(bytes: &[u8]) -> Level {
-    let mut reader = Reader::new(bytes);
-    Metadata::read(&mut reader).and_then(|_| reader.u8()).map_or(Level::FIRST, Level)
+    Advertised::of(bytes).level
 }
 
 /// Whether a member has written this encoded metadata itself. No other member knows its client URLs or its level, and an
@@ -135,17 +175,6 @@ pub fn advertised_level(bytes: &[u8]) -> Level {
 #[must_use]
 pub fn is_announcement(bytes: &[u8]) -> bool {
     advertised_level(bytes) > Level::FIRST || Metadata::of(bytes).is_ok_and(|it| !it.client_urls.is_empty())
-}
-
-/// A member's region, according to its encoded metadata.
-pub(super) fn advertised_region(bytes: &[u8]) -> Option<Region> {
-    let mut reader = Reader::new(bytes);
-    Metadata::read(&mut reader).and_then(|_| reader.u8()).and_then(|_| Region::decode(&mut reader)).ok()
-}
-
-/// Whether a member offers itself as a spare, according to its encoded metadata.
-pub(super) fn offers_to_vote(bytes: &[u8]) -> bool {
-    matches!(bytes, [VERSION, flags, ..] if flags & SPARE != 0)
 }
 
 /// The configuration and the metadata of all members, past ones included, after some log entry.
@@ -179,13 +208,13 @@ impl Roster {
     #[must_use]
     pub fn is_spare(&self, member: NodeId) -> bool {
         self.configuration.learners.contains(&member)
-            && self.members.get(member).is_some_and(|note| offers_to_vote(note))
+            && self.members.get(member).is_some_and(|note| Advertised::of(note).is_spare)
     }
 
     /// The region that a member named at its latest start.
     #[must_use]
     pub fn region(&self, member: NodeId) -> Option<String> {
-        advertised_region(self.members.get(member)?).map(|region| region.as_str().into())
+        Advertised::of(self.members.get(member)?).region.map(|region| region.as_str().into())
     }
 
     /// Whether a member was removed. The metadata marks a member before the change, and also if the change then fails.
@@ -242,6 +271,19 @@ mod tests {
             .for_each(|length| assert!(Metadata::of(&bytes[..length]).is_err(), "cut to {length}"));
         bytes.extend_from_slice(b"of a later version");
         assert_eq!(Metadata::of(&bytes), Ok(note()));
+    }
+
+    #[test]
+    fn what_a_member_advertises_round_trips() {
+        let capacity = Capacity { quota_bytes: 1, entry: EntryLimits::new(2, 3) };
+        for region in [None, "west".parse().ok()] {
+            for capacity in [None, Some(capacity)] {
+                let advertised =
+                    Advertised { level: Level::LATEST, is_spare: true, region: region.clone(), capacity };
+                let bytes = note().to_bytes_with(&advertised);
+                assert_eq!((Metadata::of(&bytes), Advertised::of(&bytes)), (Ok(note()), advertised));
+            }
+        }
     }
 
     /// A member may be started with old settings after an operator has said where it is now.

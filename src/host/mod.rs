@@ -6,15 +6,20 @@
 //!
 //! | decision | file |
 //! |---|---|
-//! | when a Raft timer fires | this one |
+//! | when a Raft timer fires | `timers` |
+//! | how slow the disks and the members are | `delays` |
 //! | which id a request gets | `ids` |
 //! | when a request is batched, tried again or given up | `requests` |
+//! | how many bytes of writes are in flight, and when the rest is refused | `windows` |
 //! | how many writes a follower forwards at a time | `forwards` |
+//! | which packets pass others, and when a large probe is repeated | `lanes` |
+//! | how much memory the log may take | `backlog` |
+//! | which member's limits the cluster goes by | `capacity` |
 //! | which reads share a ReadIndex, and when it is repeated | `reads` |
 //! | when a leader tells a follower of a commit | `announcements` |
 //! | when a leader reads without a quorum, and how long its successor waits | `read_lease` |
 //! | in which region the leader and a new voter should be | `placement` |
-//! | what a member refuses while disks are full | `full_disk` |
+//! | what a member refuses while disks or the backlog are full | `full_disk` |
 //! | when a thread counts as stalled, and what follows | `watchdog` |
 //! | whether a leader begins a configuration change | `changes` |
 //! | the steps that add, promote, update or remove a member | `procedures` |
@@ -50,18 +55,22 @@
 pub(crate) mod address;
 pub mod admission;
 mod announcements;
+mod backlog;
 mod backoff;
+mod capacity;
 mod catch_up;
 mod changes;
 mod checkpoints;
 mod chores;
 mod compaction;
 mod config;
+mod delays;
 mod effects;
 mod forwards;
 mod full_disk;
 mod ids;
 pub(crate) mod integrity;
+pub(crate) mod lanes;
 mod leases;
 mod levels;
 pub mod metadata;
@@ -80,9 +89,11 @@ pub mod seeds;
 mod snapshots;
 mod steward;
 mod thresholds;
+mod timers;
 mod transfers;
 pub(crate) mod turn;
 mod watchdog;
+mod windows;
 
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
@@ -91,11 +102,16 @@ use core::marker::PhantomData;
 use core::time::Duration;
 
 use self::announcements::{Announcements, may_advance_commit};
+use self::backlog::Backlog;
+#[cfg(feature = "server")]
+pub(crate) use self::capacity::HISTORY_SHARE;
 use self::catch_up::CatchUp;
 use self::chores::Chores;
 use self::compaction::Compaction;
+pub(crate) use self::compaction::payload_bytes;
 pub(crate) use self::config::FORWARDS_MAX;
 pub use self::config::{Config, Timeouts};
+use self::delays::Delays;
 pub use self::effects::{
     ApplyWork, CopyWork, Effect, Fetched, Input, MembershipError, Outcome, Output, Repair, Reply, Request,
     SnapshotFault, SnapshotWork, Thread, Ticket,
@@ -103,9 +119,10 @@ pub use self::effects::{
 use self::full_disk::FullDisk;
 pub use self::ids::IDS_PER_GENERATION;
 use self::ids::RequestIds;
+use self::lanes::Probes;
 use self::leases::LeaseTimers;
 use self::levels::Levels;
-use self::metadata::Roster;
+use self::metadata::{Capacity, Roster};
 use self::placement::Placement;
 pub use self::placement::critical_regions;
 use self::procedures::Procedures;
@@ -121,12 +138,12 @@ pub(crate) use self::saved::SavedTimers;
 use self::snapshots::SnapshotFiles;
 use self::steward::Steward;
 pub(crate) use self::thresholds::Thresholds;
+use self::timers::Timers;
 use self::transfers::Transfers;
 use self::watchdog::Watchdog;
 use crate::checkpoint::is_checkpoint;
 use crate::machine::{Level, Report};
 use crate::raft::{Bytes, EntryId, Index, Message, Node, NodeId, Raft, Term, Timer};
-use crate::random::Random;
 use crate::replica::{self, Forward, Replica};
 use crate::state_machine::Response;
 
@@ -147,10 +164,11 @@ pub struct Host<R = Raft, H = Shipped> {
     config: Arc<Config>,
     /// The time of the latest step.
     now: Duration,
-    /// When each Raft timer fires, in the order of [`Timer::ALL`].
-    timers: [Option<Duration>; Timer::ALL.len()],
+    timers: Timers,
     /// The members as of the last applied entry.
     roster: Roster,
+    /// The least limits that those members advertise.
+    smallest_capacity: Option<Capacity>,
     /// When a packet last arrived from each peer.
     heard: BTreeMap<NodeId, Duration>,
     /// Until when this member removes itself without transferring leadership first.
@@ -164,6 +182,9 @@ pub struct Host<R = Raft, H = Shipped> {
     procedures: Procedures,
     full_disk: FullDisk,
     watchdog: Watchdog,
+    delays: Delays,
+    backlog: Backlog,
+    probes: Probes,
     snapshots: SnapshotFiles,
     compaction: Compaction,
     transfers: Transfers,
@@ -210,7 +231,8 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             ids: RequestIds::new::<H>(&config),
             config: Arc::new(config),
             now,
-            timers: [None; Timer::ALL.len()],
+            timers: Timers::default(),
+            smallest_capacity: Capacity::smallest(&roster),
             roster,
             heard: BTreeMap::new(),
             resigned_until: Duration::ZERO,
@@ -221,6 +243,9 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             procedures: Procedures::default(),
             full_disk: FullDisk::default(),
             watchdog: Watchdog::default(),
+            delays: Delays::default(),
+            backlog: Backlog::default(),
+            probes: Probes::default(),
             rules: PhantomData,
         };
 
@@ -235,7 +260,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         let configuration = host.node().configuration();
         let is_sole_voter = !configuration.is_joint() && configuration.voters.iter().eq([&host.node().id()]);
         if is_sole_voter && !host.node().is_leader() {
-            host.timers[Timer::Election as usize] = Some(now);
+            host.timers.begin_election_at(now);
         }
 
         host.announce();
@@ -252,7 +277,8 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     /// When the host needs an [`Input::Tick`] next.
     #[must_use]
     pub fn deadline(&self) -> Option<Duration> {
-        let own = [
+        let deadlines = [
+            self.timers.deadline(),
             self.requests.deadline(),
             self.read_deadline(),
             self.procedures.deadline(),
@@ -261,7 +287,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             self.history.deadline(),
             self.read_lease_deadline(),
         ];
-        self.timers.into_iter().chain(own).flatten().min()
+        deadlines.into_iter().flatten().min()
     }
 
     /// Whether no request or procedure is under way.
@@ -295,7 +321,10 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
                 // Even a packet that is dropped shows that its sender is up.
                 self.heard.insert(packet.from(), self.now);
                 self.steward.hear::<H>(packet.from());
-                if !self.is_early_chunk(&packet) && self.screen_packet(&packet, out) {
+                self.time_vote(&packet);
+                self.note_renewal(&packet);
+                let is_dropped = self.is_early_chunk(&packet) || self.overfills_backlog(&packet);
+                if !is_dropped && self.screen_packet(&packet, out) {
                     self.step_replica(ReplicaInput::Packet(packet), out);
                 }
             }
@@ -316,16 +345,26 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             Input::Fetched { leader, after, fetched } => self.take_fetched(leader, after, fetched, out),
             Input::CheckpointWanted(least) => self.take_checkpoint_request(least, out),
             Input::StoreSize(size_bytes) => self.take_store_size(size_bytes),
-            Input::Roster(roster) => self.roster = roster,
+            Input::Roster(roster) => {
+                self.smallest_capacity = Capacity::smallest(&roster);
+                self.roster = roster;
+            }
             Input::Machine(report) => self.take_machine_report(&report),
             Input::Swept { is_complete } => self.history.take_swept(is_complete, self.now),
             Input::PeerLevel(peer, level) => _ = self.levels.of_peers.insert(peer, level),
-            Input::Reconnected(peer) => self.repeat_forwards(peer, out),
+            Input::Reconnected(peer) => {
+                self.probes.forget(peer);
+                self.repeat_forwards(peer, out);
+            }
             Input::Hints(dead) => self.steward.hinted = dead,
             Input::Retention(retention) => Arc::make_mut(&mut self.config).retention = retention,
             Input::Released(members) => self.steward.released = members,
             Input::DiskFull(is_full) => self.full_disk.is_full = is_full,
-            Input::Stuck(threads) => self.watch_threads(threads, out),
+            Input::Stuck(threads) => {
+                let gap = self.watch_threads(threads, out);
+                self.sample_members(gap);
+                self.shed_load(gap, out);
+            }
             Input::GenerationReserved => self.ids.reserved(),
             Input::ChangeAnswered(request, outcome) => self.take_outcome(request, outcome, out),
         }
@@ -361,10 +400,11 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     /// Handles everything that is due.
     fn tick(&mut self, out: &mut Output) {
         for timer in Timer::ALL {
-            if self.timers[timer as usize].take_if(|at| *at <= self.now).is_some() {
+            if self.timers.take_due(timer, self.now) {
                 self.step_replica(ReplicaInput::Timeout(timer), out);
             }
         }
+        self.answer_renewals(out);
         self.expire_requests(out);
         self.check_read(out);
         self.release_announcements(out);
@@ -381,6 +421,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             self.advance_procedures(out);
             self.follow_transfers(out);
             self.advance_compaction(out);
+            self.bound_log(out);
             self.follow_checkpoints(out);
             self.advance_catch_up(out);
             self.advance_sweep(out);
@@ -414,7 +455,9 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         self.snapshots.observe(&input);
         // An acknowledgement or a finished write can advance a leader's commit index.
         let may_announce = may_advance_commit(&input);
+        let has_synced = matches!(input, ReplicaInput::Persisted(_));
         let effects = out.record(input, |input| self.replica.step(input));
+        self.time_syncs(has_synced);
         self.pass_on(effects, may_announce, out);
 
         if let Some(last) = self.snapshots.take_removal::<H>(self.node().applied_index()) {
@@ -427,9 +470,13 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     /// `may_announce` says that the step may have advanced a leader's commit index, so that its heartbeats may only
     /// announce the commit. `send_or_hold` may delay those briefly, because the next append would carry the same news.
     fn pass_on(&mut self, effects: ReplicaEffects, may_announce: bool, out: &mut Output) {
+        self.follow_timers(&effects);
+        self.follow_backlog();
+
         // Only a leader holds a read lease. Any other member may be elected next, and must then wait for the leases
         // that it has logged.
         if !self.node().is_leader() {
+            self.probes = Probes::default();
             self.read_lease.forget_own();
             self.read_lease.receive::<H>(self.now, effects.write.iter().flat_map(|write| &write.entries));
         }
@@ -439,9 +486,13 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         }
 
         for envelope in effects.messages {
-            match envelope.message {
-                Message::InstallSnapshot { .. } => self.send_chunk(envelope, out),
-                _ => self.send_or_hold(Packet::Raft { envelope, chunk: None }, may_announce, out),
+            if let Message::InstallSnapshot { .. } = envelope.message {
+                self.send_chunk(envelope, out);
+                continue;
+            }
+            let packet = Packet::Raft { envelope, chunk: None };
+            if !self.is_early_probe(&packet) {
+                self.send_or_hold(packet, may_announce, out);
             }
         }
         for (to, forward) in effects.forwards {
@@ -481,28 +532,6 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
 
         for replica::Answer { request, outcome } in effects.answers {
             self.take_outcome(request, outcome.map(Reply::from), out);
-        }
-
-        for timer in effects.cancelled.iter() {
-            self.timers[timer as usize] = None;
-        }
-        for timer in effects.set.iter() {
-            self.timers[timer as usize] = Some(self.now + self.duration(timer));
-        }
-    }
-
-    /// For how long a Raft timer runs. The election timeout is random, so that split votes are rare (§5.2).
-    fn duration(&self, timer: Timer) -> Duration {
-        let Timeouts { heartbeat, election, .. } = self.config.timeouts;
-        match timer {
-            Timer::Heartbeat => heartbeat,
-            Timer::LeaderFresh | Timer::CheckQuorum | Timer::Transfer => election,
-            Timer::Election => {
-                // The jitter depends on the time and not on a generator's state, so that models can merge paths.
-                let mut random = Random::new(self.config.seed ^ self.now.as_micros() as u64);
-                let micros = u64::try_from(election.as_micros()).unwrap_or(u64::MAX);
-                election + Duration::from_micros(random.below(micros.max(1)))
-            }
         }
     }
 }

@@ -28,12 +28,11 @@ use core::cmp::Reverse;
 use core::time::Duration;
 
 use super::address::Address;
-use super::metadata::{Metadata, Roster, advertised_level, advertised_region, offers_to_vote};
+use super::metadata::{Advertised, Metadata, Roster};
 use super::requests::{Caller, Operation};
 use super::{Effect, Host, MembershipError, Outcome, Output, Repair, Reply, Request, Rules, Ticket};
 use crate::codec::to_bytes;
 use crate::kv::{Command, MemberNote, Op};
-use crate::machine::Level;
 use crate::raft::{Bytes, Configuration, Index, MemberChange, NodeId};
 use crate::replica::{self, Failure};
 
@@ -198,7 +197,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         let mut reply = |reply| out.effects.push(Effect::Reply(ticket, Ok(reply)));
         // A membership change begins with a read, so that its checks see every change that was committed before it.
         let steps = match request {
-            Request::Propose(command) => return self.submit(client, Operation::Propose(command)),
+            Request::Propose(command) => return self.accept_write(ticket, command, out),
             Request::Read => return self.submit(client, Operation::Read),
             Request::Transfer(to) => return self.submit(client, Operation::Transfer(to)),
             Request::ForwardedChange(changes) => {
@@ -227,7 +226,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             Request::Sweep => return self.history.await_sweep(ticket),
             Request::TimeToLive(id) => return reply(Reply::Remaining(self.lease_remaining(id))),
             Request::ListLeases => return reply(Reply::Leases(self.lease_timers.list())),
-            Request::Resign => self.transfers(),
+            Request::Resign => self.transfers(|_| true),
         };
         self.procedures.begin(Purpose::Client(ticket), steps);
     }
@@ -246,15 +245,23 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     }
 
     fn must_resign(&self) -> bool {
-        self.node().is_leader() && self.is_unfit_to_lead()
+        // A healthy leader has neither reason, and need not look at the voters.
+        let has_reason = self.full_disk.is_full || self.longest_stall().is_some();
+        self.node().is_leader() && has_reason && !self.resignation().is_empty()
     }
 
-    /// A transfer to each other voter, the most promising first. A voter that is unfit ignores its transfer.
-    fn transfers(&self) -> Vec<Step> {
+    /// The transfers of a leader whose disk is full, or whose thread is stuck.
+    fn resignation(&self) -> Vec<Step> {
+        self.transfers(|voter| self.full_disk.is_full || self.is_outpaced_by(voter))
+    }
+
+    /// A transfer to each other voter that `suits`, the most promising first. A voter that is unfit ignores its
+    /// transfer.
+    fn transfers(&self, suits: impl Fn(NodeId) -> bool) -> Vec<Step> {
         let node = self.node();
         let peers = node.progress().into_iter().flatten();
-        let mut voters: Vec<_> =
-            peers.filter(|(id, _)| **id != node.id() && node.configuration().voters.contains(id)).collect();
+        let is_other_voter = |id: NodeId| id != node.id() && node.configuration().voters.contains(&id);
+        let mut voters: Vec<_> = peers.filter(|(id, _)| is_other_voter(**id) && suits(**id)).collect();
         // A voter with a full disk would decline, and writes wait while one that lags catches up.
         voters.sort_by_key(|(id, progress)| {
             (
@@ -280,7 +287,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             self.procedures.begin(Purpose::Announce, vec![pause, edit]);
         }
         if self.must_resign() && !self.procedures.has(Purpose::Resign) {
-            let number = self.procedures.begin(Purpose::Resign, self.transfers());
+            let number = self.procedures.begin(Purpose::Resign, self.resignation());
             self.advance_procedure(number, out);
         }
         if let Some(repair) = self.due_repair()
@@ -474,18 +481,12 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
 
     /// The encoded metadata of a member after an edit.
     fn edited_bytes(&self, id: NodeId, edit: &Edit) -> Bytes {
-        let edited = self.edited(id, edit);
-        // Only the member itself knows its level, its region and whether it is a spare. Every other edit keeps them.
-        match (edit, self.roster.members.get(id)) {
-            (Edit::Announce, _) => {
-                edited.to_bytes_with(self.config.max_level, self.config.is_spare, self.config.region.as_ref())
-            }
-            (_, Some(known)) => {
-                let region = advertised_region(known);
-                edited.to_bytes_with(advertised_level(known), offers_to_vote(known), region.as_ref())
-            }
-            (_, None) => edited.to_bytes_with(Level::FIRST, false, None),
-        }
+        // Only the member itself knows what it advertises. Every other edit keeps that.
+        let advertised = match edit {
+            Edit::Announce => self.advertised(),
+            _ => Advertised::of(self.roster.members.get(id).map_or(&[], |known| known)),
+        };
+        self.edited(id, edit).to_bytes_with(&advertised)
     }
 
     /// A member's metadata after an edit. The edit applies to the replicated metadata, or else to the initial one.

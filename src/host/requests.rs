@@ -7,8 +7,8 @@
 //! ```
 //!
 //! A parked request is queued again when the leader changes, and otherwise after a heartbeat interval. Each attempt
-//! has a new request id. All attempts share one deadline. On a follower, a queued write may also wait for
-//! [room to be forwarded](super::forwards).
+//! has a new request id. All attempts share one deadline. A queued write may also wait for room in its
+//! [window](super::windows).
 //!
 //! A forwarded proposal is answered by the leader that took it, which may be gone. Its entry precedes every entry of
 //! a later term, or never commits. So once a later term is applied, the proposal fails as unknown, and the client can
@@ -27,8 +27,9 @@ use core::time::Duration;
 
 use super::chores::Chore;
 use super::forwards::Forwards;
+use super::windows::{Claim, Class, Windows};
 use super::{Effect, Host, Leadership, Outcome, Output, Packet, Repair, ReplicaInput, Rules, Ticket};
-use crate::machine::Level;
+use crate::machine::{Level, is_renewal};
 use crate::raft::{Bytes, MemberChange, NodeId, Refusal, RequestId, Term};
 use crate::replica::{self, Failure, Forward};
 
@@ -72,6 +73,23 @@ struct Pending {
     attempt: Option<RequestId>,
     /// The term whose leader got the attempt in flight, if it is a forwarded proposal.
     forwarded_in: Option<Term>,
+    /// A write's part of its window.
+    claim: Option<Claim>,
+}
+
+/// The proposals that one dispatch passes to the replica together.
+struct Batch {
+    proposals: Vec<(RequestId, Bytes)>,
+    /// How many it may have.
+    room: usize,
+    /// Whether clients' writes wait for the first rise of the level.
+    holds_writes: bool,
+}
+
+impl Batch {
+    fn is_full(&self) -> bool {
+        self.proposals.len() >= self.room
+    }
 }
 
 /// The requests that have no outcome yet. A list may hold keys of requests that have ended.
@@ -82,7 +100,8 @@ pub(super) struct Requests {
     attempts: BTreeMap<RequestId, Key>,
     queued: Vec<Key>,
     parked: Vec<Key>,
-    forwards: Forwards,
+    pub(super) forwards: Forwards,
+    pub(super) windows: Windows,
     /// When the parked requests are looked at again.
     retry_at: Option<Duration>,
     /// The leadership after the previous input.
@@ -105,10 +124,7 @@ impl Requests {
     pub(super) fn deadline(&self) -> Option<Duration> {
         // Deadlines ascend with the keys, so the oldest request times out first.
         let oldest = self.pending.first_key_value().map(|(_, pending)| pending.deadline);
-        [oldest, self.retry_at, self.grace_until, self.forwards.doubted.map(|(_, until)| until)]
-            .into_iter()
-            .flatten()
-            .min()
+        [oldest, self.retry_at, self.grace_until, self.forwards.deadline()].into_iter().flatten().min()
     }
 
     /// Whether an entry of `term` is applied.
@@ -129,10 +145,17 @@ impl Requests {
         }
     }
 
+    /// Whether an open attempt renews leases.
+    pub(super) fn is_renewal(&self, request: RequestId) -> bool {
+        let pending = self.attempts.get(&request).and_then(|key| self.pending.get(key));
+        matches!(pending, Some(Pending { operation: Operation::Propose(command), .. }) if is_renewal(command))
+    }
+
     /// Forgets an attempt and frees its place among the forwards. Returns its request, unless the attempt has ended
     /// already.
     fn end_attempt(&mut self, request: RequestId) -> Option<Key> {
         self.forwards.in_flight.remove(&request);
+        self.forwards.renewed.remove(&request);
         let key = self.attempts.remove(&request);
         debug_assert!(
             self.forwards.in_flight.len() <= self.attempts.len(),
@@ -141,12 +164,12 @@ impl Requests {
         key
     }
 
-    /// The clients' requests that wait for an attempt, either parked or for room to be forwarded. They have had no
+    /// The clients' requests that wait for an attempt, either parked or for room in a window. They have had no
     /// effect.
     fn parked_tickets(&self) -> impl Iterator<Item = (Key, Ticket)> {
-        self.parked.iter().chain(&self.forwards.waiting).filter_map(|key| {
-            match self.pending.get(key)?.caller {
-                Caller::Client(ticket) => Some((*key, ticket)),
+        self.parked.iter().copied().chain(self.windows.waiting()).filter_map(|key| {
+            match self.pending.get(&key)?.caller {
+                Caller::Client(ticket) => Some((key, ticket)),
                 Caller::Procedure(_) | Caller::Chore(_) | Caller::Nobody => None,
             }
         })
@@ -157,9 +180,10 @@ impl Requests {
         tickets.sort_unstable();
         let cancelled = self.parked_tickets().filter(|(_, ticket)| tickets.binary_search(ticket).is_ok());
         for (key, _) in cancelled.collect::<Vec<_>>() {
-            self.pending.remove(&key);
+            if let Some(Pending { claim: Some(claim), .. }) = self.pending.remove(&key) {
+                self.windows.end(key, claim);
+            }
         }
-        self.forwards.waiting.retain(|key| self.pending.contains_key(key));
     }
 
     /// Queues all parked requests for another attempt.
@@ -177,6 +201,13 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
 
     /// Queues a request. The next [`dispatch`](Host::dispatch) attempts it, together with the others of this step.
     pub(super) fn submit(&mut self, caller: Caller, operation: Operation) {
+        let claim = match &operation {
+            Operation::Propose(command) => Some(Claim::new::<H>(caller, command, &self.config.thresholds)),
+            _ => None,
+        };
+        if let Some(claim) = &claim {
+            self.requests.windows.begin(claim);
+        }
         let pending = Pending {
             caller,
             operation,
@@ -186,6 +217,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             leadership: self.leadership(),
             attempt: None,
             forwarded_in: None,
+            claim,
         };
         let requests = &mut self.requests;
         debug_assert!(
@@ -195,6 +227,23 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         requests.pending.insert(requests.next_key, pending);
         requests.queued.push(requests.next_key);
         requests.next_key += 1;
+    }
+
+    /// Queues a client's write, or refuses it at once if the member holds too many.
+    pub(super) fn accept_write(&mut self, ticket: Ticket, command: Bytes, out: &mut Output) {
+        let caller = Caller::Client(ticket);
+        let claim = Claim::new::<H>(caller, &command, &self.config.thresholds);
+        if self.requests.windows.is_overloaded(claim.class, &self.config.thresholds) {
+            return out.effects.push(Effect::Reply(ticket, Err(Failure::Refused(Refusal::Busy))));
+        }
+        self.submit(caller, Operation::Propose(command));
+    }
+
+    /// Refuses the waiting writes that could not be served in time. The previous sample was `gap` ago.
+    pub(super) fn shed_load(&mut self, gap: Duration, out: &mut Output) {
+        for key in self.sample_windows(gap) {
+            self.finish(key, Err(Failure::Refused(Refusal::Busy)), out);
+        }
     }
 
     /// How many more proposals this member may hand to its replica now.
@@ -215,90 +264,100 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         if !self.ids.is_available::<H>() {
             return false;
         }
-        // The writes that have waited for room go first, so that newer ones cannot starve them.
         let room = self.room_for_proposals();
-        self.requests.queued.splice(..0, self.requests.forwards.release(room));
-        if self.requests.queued.is_empty() {
+        let has_waited = room > 0 && self.requests.windows.next::<H>(&self.config.thresholds).is_some();
+        if !has_waited && self.requests.queued.is_empty() {
             return false;
         }
+        let mut batch = Batch { proposals: Vec::new(), room, holds_writes: self.awaits_first_raise() };
 
-        let mut proposals = Vec::new();
-        let holds_writes = self.awaits_first_raise();
+        // The writes that have waited for room go first, so that newer ones cannot starve them.
+        while !batch.is_full()
+            && self.ids.is_available::<H>()
+            && let Some((key, class)) = self.requests.windows.next::<H>(&self.config.thresholds)
+        {
+            self.requests.windows.end_wait(key, class);
+            self.attempt(key, &mut batch, out);
+        }
+
         for key in take(&mut self.requests.queued) {
             // The release must be logged first, because a leader refuses proposals during a transfer.
             if let Some(Pending { operation: Operation::Transfer(_), .. }) = self.requests.pending.get(&key) {
                 self.release_read_lease(out);
             }
 
-            let leadership = self.leadership();
             // The request may have timed out or been cancelled while it waited.
-            let Some(pending) = self.requests.pending.get_mut(&key) else { continue };
-            if !self.ids.is_available::<H>() {
-                self.requests.queued.push(key);
-                continue;
-            }
-            if proposals.len() >= room && matches!(pending.operation, Operation::Propose(_)) {
-                self.requests.forwards.waiting.push_back(key);
-                continue;
-            }
-
-            pending.leadership = leadership;
-            // From here on the request may take effect, so a timeout must not report it as refused.
-            pending.failure = H::failure_in_flight(pending.failure);
-            let caller = pending.caller;
-            match pending.operation.clone() {
-                Operation::Propose(command) => {
-                    self.propose(key, caller, command, holds_writes, &mut proposals, out)
-                }
-                Operation::Read => {
-                    if !self.read_under_lease(key) {
-                        self.reads.join::<H>(key);
-                    }
-                }
-                Operation::Change { changes, is_forwarded } => self.change(key, changes, is_forwarded, out),
-                // A repair counts as forwarded, so that it never reaches a leader that has not decided on it.
-                Operation::Repair(repair) if self.due_repair() == Some(repair) || !H::rechecks_repair() => {
-                    self.change(key, repair.changes::<H>(), true, out);
-                }
-                // The decision no longer holds. For example, the dead member has come back.
-                Operation::Repair(_) => self.finish(key, Err(Failure::Lost), out),
-                Operation::Transfer(to) => {
-                    let request = replica::Request::TransferLeadership(self.begin_attempt(key), to);
-                    self.step_replica(ReplicaInput::Request(request), out);
-                }
+            let Requests { pending, windows, queued, .. } = &mut self.requests;
+            let Some(Pending { claim, .. }) = pending.get(&key) else { continue };
+            let fits =
+                |claim: &Claim| !batch.is_full() && windows.admits::<H>(claim, &self.config.thresholds);
+            match claim {
+                _ if !self.ids.is_available::<H>() => queued.push(key),
+                Some(claim) if !fits(claim) => windows.wait(key, claim),
+                _ => self.attempt(key, &mut batch, out),
             }
         }
 
         // One request for all proposals makes one log write.
-        if !proposals.is_empty() {
-            self.step_replica(ReplicaInput::Request(replica::Request::Propose(proposals)), out);
+        if !batch.proposals.is_empty() {
+            self.step_replica(ReplicaInput::Request(replica::Request::Propose(batch.proposals)), out);
         }
         true
     }
 
+    /// Makes one attempt at a pending request.
+    fn attempt(&mut self, key: Key, batch: &mut Batch, out: &mut Output) {
+        let leadership = self.leadership();
+        let pending = self.requests.pending.get_mut(&key).expect("only a pending request is attempted");
+        pending.leadership = leadership;
+        // From here on the request may take effect, so a timeout must not report it as refused.
+        pending.failure = H::failure_in_flight(pending.failure);
+
+        match pending.operation.clone() {
+            Operation::Propose(command) => self.propose(key, command, batch, out),
+            Operation::Read => {
+                if !self.read_under_lease(key) {
+                    self.reads.join::<H>(key);
+                }
+            }
+            Operation::Change { changes, is_forwarded } => self.change(key, changes, is_forwarded, out),
+            // A repair counts as forwarded, so that it never reaches a leader that has not decided on it.
+            Operation::Repair(repair) if self.due_repair() == Some(repair) || !H::rechecks_repair() => {
+                self.change(key, repair.changes::<H>(), true, out);
+            }
+            // The decision no longer holds. For example, the dead member has come back.
+            Operation::Repair(_) => self.finish(key, Err(Failure::Lost), out),
+            Operation::Transfer(to) => {
+                let request = replica::Request::TransferLeadership(self.begin_attempt(key), to);
+                self.step_replica(ReplicaInput::Request(request), out);
+            }
+        }
+    }
+
     /// Makes one attempt at a proposal. It usually joins `batch`, which the caller passes to the replica.
-    fn propose(
-        &mut self,
-        key: Key,
-        caller: Caller,
-        command: Bytes,
-        holds_writes: bool,
-        batch: &mut Vec<(RequestId, Bytes)>,
-        out: &mut Output,
-    ) {
+    fn propose(&mut self, key: Key, command: Bytes, batch: &mut Batch, out: &mut Output) {
+        let Requests { pending, windows, .. } = &mut self.requests;
+        let Some(Pending { caller, claim: Some(claim), .. }) = pending.get_mut(&key) else {
+            unreachable!("a pending write has a claim")
+        };
+        windows.enter_flight(claim, self.now);
+        let is_urgent = claim.class == Class::Urgent;
+        let caller = *caller;
+
         // An older release stops at any `Raise`, so one that is no longer due must not reach a log.
         let is_raise = caller == Caller::Chore(Chore::Raise);
         if is_raise && !self.may_append_raise(&command) {
             return self.finish(key, Err(Failure::Lost), out);
         }
         // The space that is left on a full disk is for the writes under way.
-        if self.lacks_space_for(&command) {
-            return self.finish(key, Err(Failure::Refused(Refusal::NoRoom)), out);
+        if let Some(refusal) = self.refusal_of(&command, is_urgent) {
+            return self.finish(key, Err(Failure::Refused(refusal)), out);
         }
         // A new cluster's writes wait for the level that keeps history. A member that has stalled could not answer, and
         // a parked write times out without effect.
-        let awaits_raise = holds_writes && matches!(caller, Caller::Client(_));
-        if awaits_raise || self.cannot_apply() {
+        let awaits_raise = batch.holds_writes && matches!(caller, Caller::Client(_));
+        let needs_own_store = self.node().is_leader() || !is_renewal(&command);
+        if awaits_raise || (self.cannot_apply() && needs_own_store) {
             return self.park(key, Failure::Refused(Refusal::NotLeader { hint: None }));
         }
 
@@ -307,7 +366,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             // It must not wait for the batch, which a configuration change may overtake.
             self.step_replica(ReplicaInput::Request(replica::Request::Propose(vec![proposal])), out);
         } else {
-            batch.push(proposal);
+            batch.proposals.push(proposal);
         }
     }
 
@@ -372,6 +431,9 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         pending.failure = failure;
         pending.attempt = None;
         pending.forwarded_in = None;
+        if let Some(claim) = &mut pending.claim {
+            requests.windows.leave_flight(claim);
+        }
 
         if leader.is_some() && pending.leadership != leadership {
             requests.queued.push(key);
@@ -384,11 +446,19 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
 
     /// Ends a request and hands its outcome to the caller. A request that has ended already gets no second one.
     fn finish(&mut self, key: Key, outcome: Outcome, out: &mut Output) {
-        match self.requests.pending.remove(&key).map(|pending| pending.caller) {
-            Some(Caller::Client(ticket)) => out.effects.push(Effect::Reply(ticket, outcome)),
-            Some(Caller::Procedure(number)) => self.procedures.resume(number, outcome),
-            Some(Caller::Chore(chore)) => self.chores.end(chore, self.now + self.config.timeouts.heartbeat),
-            Some(Caller::Nobody) | None => {}
+        let Some(Pending { caller, claim, .. }) = self.requests.pending.remove(&key) else { return };
+        if let Some(claim) = claim {
+            if outcome.is_ok() {
+                let pace = self.pace();
+                self.requests.windows.measure(&claim, self.now, &pace);
+            }
+            self.requests.windows.end(key, claim);
+        }
+        match caller {
+            Caller::Client(ticket) => out.effects.push(Effect::Reply(ticket, outcome)),
+            Caller::Procedure(number) => self.procedures.resume(number, outcome),
+            Caller::Chore(chore) => self.chores.end(chore, self.now + self.config.timeouts.heartbeat),
+            Caller::Nobody => {}
         }
     }
 
@@ -398,9 +468,13 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         let node = self.replica.node();
         let requests = &mut self.requests;
 
-        // An earlier leader may never answer, and its forwards must not hold up those to its successor.
+        // An earlier leader may never answer, and its writes must not hold up those to its successor.
         if requests.leadership.0 != term {
             requests.forwards.in_flight.clear();
+            let earlier = requests.pending.values_mut().filter(|pending| pending.leadership.0 != term);
+            for claim in earlier.filter_map(|pending| pending.claim.as_mut()) {
+                requests.windows.leave_flight(claim);
+            }
         }
         // A new leader may accept what its predecessor refused.
         if requests.leadership != leadership {

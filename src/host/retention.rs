@@ -191,7 +191,7 @@ impl History {
 
 impl<R: replica::Rules, H: Rules> Host<R, H> {
     pub(super) fn due_compaction(&self) -> Option<Command> {
-        self.history.due(self.config.retention, self.history.earlier_uptime + self.now).map(Command::Compact)
+        self.history.due(self.retention(), self.history.earlier_uptime + self.now).map(Command::Compact)
     }
 
     /// Samples the revision and sweeps. Followers sample too, so that a new leader knows how old the history is.

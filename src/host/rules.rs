@@ -70,6 +70,81 @@ pub trait Rules: Clone + Copy + Debug + Default + Eq + Hash {
         stuck_for >= limit
     }
 
+    /// How much longer a thread may be stuck if the latest sync of the log took this long.
+    fn stall_allowance(sync: Duration) -> Duration {
+        4 * sync
+    }
+
+    /// Whether a voter that takes `delay` for an entry should replace a leader that has been stuck for `stall`.
+    fn is_clearly_faster(delay: Duration, stall: Duration) -> bool {
+        4 * delay <= stall
+    }
+
+    /// Whether the election timer stands still while this member's term or vote is not durable.
+    fn election_waits_for_own_sync() -> bool {
+        true
+    }
+
+    /// The time that an election gets for the syncs of other members, which may have to finish a running sync first.
+    fn election_allowance(sync: Duration) -> Duration {
+        2 * sync
+    }
+
+    /// Whether a candidate allows in its next round for the time that the votes have taken.
+    fn learns_from_late_votes() -> bool {
+        true
+    }
+
+    /// Whether a follower that lags answers a renewal before it has applied the entry.
+    fn answers_renewal_unapplied() -> bool {
+        true
+    }
+
+    /// Whether heartbeats, votes and read confirmations have a connection without entries.
+    fn has_control_lane() -> bool {
+        true
+    }
+
+    /// Whether a member limits the bytes of the writes that it has in flight.
+    fn limits_writes_in_flight() -> bool {
+        true
+    }
+
+    /// Whether small writes wait apart from large ones.
+    fn small_writes_pass() -> bool {
+        true
+    }
+
+    /// Whether renewals of leases pass all waiting writes.
+    fn renewals_pass_writes() -> bool {
+        true
+    }
+
+    /// Whether a member refuses the writes that would wait for too long.
+    fn refuses_overload() -> bool {
+        true
+    }
+
+    /// Whether a leader pauses before it repeats a probe with many bytes.
+    fn spaces_large_probes() -> bool {
+        true
+    }
+
+    /// Whether the entries that wait to be applied have a limit in bytes.
+    fn bounds_backlog() -> bool {
+        true
+    }
+
+    /// Whether the applied entries in the log have a limit that does not grow with the store.
+    fn bounds_log() -> bool {
+        true
+    }
+
+    /// Whether a leader goes by the limits of the smallest member, and not by its own.
+    fn heeds_smallest_member() -> bool {
+        true
+    }
+
     /// Whether a peer counts towards a future quorum, given whether it has recently shown that it works.
     fn is_reachable(works: bool) -> bool {
         works

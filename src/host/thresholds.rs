@@ -20,6 +20,18 @@ pub(crate) struct Thresholds {
     pub(crate) withheld_log_bytes: u64,
     /// The same for a member on disk, which is expected to have less memory.
     pub(crate) withheld_log_bytes_on_disk: u64,
+    /// A larger write waits apart from the small ones.
+    pub(crate) small_write_bytes: u64,
+    /// How many bytes of small writes, and of large ones, a member may always have in flight.
+    pub(crate) window_bytes_min: u64,
+    /// How many small writes, and how many large ones, a member holds until their outcomes. More are refused.
+    pub(crate) held_writes: usize,
+    /// The same in bytes.
+    pub(crate) held_bytes: u64,
+    /// The limit on the entries that wait to be applied.
+    pub(crate) backlog_bytes: u64,
+    /// The limit on the applied entries since the last snapshot, however large the store is.
+    pub(crate) log_bytes: u64,
 }
 
 impl Default for Thresholds {
@@ -33,6 +45,12 @@ impl Default for Thresholds {
             announcement_pause_max: 256,
             withheld_log_bytes: 256 << 20,
             withheld_log_bytes_on_disk: 64 << 20,
+            small_write_bytes: 16 << 10,
+            window_bytes_min: 512 << 10,
+            held_writes: 1 << 16,
+            held_bytes: 512 << 20,
+            backlog_bytes: 64 << 20,
+            log_bytes: u64::MAX,
         }
     }
 }

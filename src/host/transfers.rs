@@ -212,7 +212,8 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         // The log is in memory, so it must not grow without bound for a follower that is stuck or too slow.
         let has_stalled = self.now >= withheld.progressed_at + stall;
         // Once the log has grown by twice the snapshot, a new snapshot is clearly less to send than those entries.
-        let is_outpaced = withheld.grown_bytes >= grown_bytes_min.max(2 * size_bytes);
+        let grown_bytes_max = grown_bytes_min.max(2 * size_bytes).min(self.config.thresholds.log_bytes);
+        let is_outpaced = withheld.grown_bytes >= grown_bytes_max;
         is_needed && !has_stalled && !is_outpaced
     }
 }

@@ -53,6 +53,11 @@ pub(crate) fn read_lease_command(bytes: &[u8]) -> Option<Command> {
     if let [VERSION, 10 | 11, ..] = bytes { from_bytes(bytes).ok() } else { None }
 }
 
+/// Whether the bytes begin as a [`Command::Renew`].
+pub(crate) fn is_renewal(bytes: &[u8]) -> bool {
+    bytes.starts_with(&[VERSION, 6])
+}
+
 /// Consumes the version if it is 2, and returns whether it was.
 fn take_version(reader: &mut Reader<'_>) -> bool {
     reader.clone().u8() == Ok(VERSION) && reader.u8().is_ok()

@@ -7,14 +7,14 @@
 use super::command::Refusal;
 use super::index::IndexRow;
 use super::meta::Level;
-use super::sizes::Sizes;
+use super::settings::EntryLimits;
 use super::tables::Tables;
-use crate::kv::KeyValue;
+use crate::kv::{EngineError, KeyValue};
 
 /// A key counts once for each started block of this size.
 pub(crate) const KEY_UNIT_BYTES: usize = 256;
 
-/// How often a key counts towards [`Sizes::removed_keys_max`].
+/// How often a key counts towards [`EntryLimits::removed_keys`].
 pub(super) fn key_units(key: &[u8]) -> u64 {
     key.len().div_ceil(KEY_UNIT_BYTES) as u64
 }
@@ -31,12 +31,12 @@ impl Budget {
     pub(super) const UNLIMITED: Budget = Budget { keys: u64::MAX, bytes: u64::MAX };
 
     /// The budget of an entry. Below level 3, the other members may run a release without limits.
-    pub(super) fn of_entry(level: Level, view: &impl Tables) -> Budget {
+    pub(super) fn of_entry(level: Level, view: &impl Tables) -> Result<Budget, EngineError> {
         if level < Level::QUEUES {
-            return Budget::UNLIMITED;
+            return Ok(Budget::UNLIMITED);
         }
-        let Sizes { removed_keys_max, loaded_bytes_max, .. } = view.sizes();
-        Budget { keys: removed_keys_max, bytes: loaded_bytes_max }
+        let limits = EntryLimits::of(view)?;
+        Ok(Budget { keys: limits.removed_keys, bytes: limits.loaded_bytes })
     }
 
     pub(super) fn is_limited(&self) -> bool {

@@ -19,6 +19,7 @@ use super::journal::Journal;
 use super::leases::{Lease, LeaseChange, TTL_SECONDS_MAX, attachment};
 use super::meta::{Level, Meta, members_digest};
 use super::rules::{Rules, Shipped};
+use super::settings::EntryLimits;
 use super::tables::{RowChange, Tables};
 use crate::kv::check::{TXN_OPS_CEILING, check_put};
 use crate::kv::txn::{self, Changes};
@@ -142,8 +143,8 @@ impl<'a, V: Tables, R: Rules> Evaluation<'a, V, R> {
     }
 
     /// An evaluation that refuses what one entry must not cost.
-    pub(super) fn of_entry(base: &'a V, meta: Meta) -> Self {
-        Evaluation { budget: Budget::of_entry(meta.level, base), ..Evaluation::new(base, meta) }
+    pub(super) fn of_entry(base: &'a V, meta: Meta, budget: Budget) -> Self {
+        Evaluation { budget, ..Evaluation::new(base, meta) }
     }
 
     /// Returns all changes of the evaluation.
@@ -396,7 +397,7 @@ impl<'a, V: Tables, R: Rules> Evaluation<'a, V, R> {
         }
         let count = Lease::counted_keys(self.base, lease)?.ok_or(Refusal::LeaseNotFound)?;
         // One entry must be able to delete all keys of a lease. A key that is already attached adds nothing to them.
-        if count >= self.base.sizes().removed_keys_max
+        if count >= EntryLimits::of(self.base)?.removed_keys
             && self.base.index_get(key)?.is_none_or(|(_, row)| row.lease() != lease)
         {
             return Err(Refusal::LeaseFull.into());

@@ -39,13 +39,12 @@ pub(super) struct DryRun<'a, E, R> {
 }
 
 impl<'a, E: TableEngine, R: Rules> DryRun<'a, E, R> {
-    pub(super) fn new(engine: &'a E, level: Level) -> Self {
+    pub(super) fn new(engine: &'a E, level: Level, budget: Budget) -> Self {
         let keeps_history = level >= Level::HISTORY || R::keeps_history_at_level_1();
         let position = engine.position();
         let effects = Effects::of_rows(engine, []);
         let writes = Vec::new();
         let loaded = Vec::new();
-        let budget = Budget::of_entry(level, engine);
         DryRun { engine, keeps_history, writes, loaded, budget, position, effects, rules: PhantomData }
     }
 

@@ -63,11 +63,12 @@ use core::marker::PhantomData;
 
 pub use self::auth_error::AuthError;
 pub use self::check::check_txn;
-pub(crate) use self::codec::{Decoded, read_lease_command};
+pub(crate) use self::codec::{Decoded, is_renewal, read_lease_command};
 #[cfg(feature = "server")]
 pub(crate) use self::command::txn_bytes;
 pub use self::command::{Command, Op, OpOutcome, Outcome, Refusal, Response, Txn, TxnOutcome, for_each_op};
 pub(crate) use self::command::{KeyUse, outcomes_bytes};
+use self::cost::Budget;
 #[cfg(feature = "server")]
 pub(crate) use self::cost::KEY_UNIT_BYTES;
 pub use self::counts::Counts;
@@ -90,7 +91,7 @@ pub(crate) use self::removal::{Place, Removal};
 pub(crate) use self::replay::Replay;
 pub use self::rules::{Rules, Shipped};
 pub(crate) use self::settings::READ_LEASE_MAX;
-pub use self::settings::{Setting, Settings};
+pub use self::settings::{EntryLimits, Setting, Settings};
 pub use self::sizes::Sizes;
 #[cfg(feature = "server")]
 pub(crate) use self::snapshot::{
@@ -184,8 +185,9 @@ impl<E: TableEngine, R: Rules> Machine<E, R> {
     ) -> Result<(Response, Effects), EngineError> {
         let meta = Meta::of(&self.engine)?;
         let has_history = meta.level >= Level::HISTORY;
-        let store = || DryRun::<E, R>::new(&self.engine, meta.level);
-        let mut evaluation = Evaluation::<E, R>::of_entry(&self.engine, meta);
+        let budget = Budget::of_entry(meta.level, &self.engine)?;
+        let store = || DryRun::<E, R>::new(&self.engine, meta.level, budget);
+        let mut evaluation = Evaluation::<E, R>::of_entry(&self.engine, meta, budget);
 
         // The store of level 1 evaluates its own commands, because it keeps their sessions. From level 2 on, a put or a
         // delete without a session does not need it, and is evaluated directly.
@@ -222,7 +224,8 @@ impl<E: TableEngine, R: Rules> Machine<E, R> {
         assert!(revision >= self.engine.position().revision, "entry {id} lowers the revision");
 
         // Unused sessions expire by the log index, so every entry must expire them, whichever part has evaluated it.
-        let expirations = || DryRun::<E, R>::new(&self.engine, Level::FIRST).store().expirations(id);
+        let expirations =
+            || DryRun::<E, R>::new(&self.engine, Level::FIRST, Budget::UNLIMITED).store().expirations(id);
         let sessions = sessions.unwrap_or_else(expirations);
         let changes = first_put.map(Change::Put).into_iter().chain(changes);
         let position = Position { applied: id, revision };

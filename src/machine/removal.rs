@@ -11,6 +11,7 @@ use super::command::{Command, KeyUse, Op, Txn};
 use super::index::{IndexRow, verdict};
 use super::leases::Lease;
 use super::rules::{Rules, Shipped};
+use super::settings::EntryLimits;
 use super::tables::Tables;
 use crate::kv::{self, Compare, EngineError, Key, KeyRange, LeaseId, SimpleOp, TxnOp};
 use crate::raft::Bytes;
@@ -90,7 +91,7 @@ impl Removal {
         // A delete of too many keys is refused before it reads any. With several ranges, the earlier ones are read.
         if let Removal::Ranges(ranges) = &removal
             && let [keys @ (KeyRange::Between(..) | KeyRange::From(_))] = &ranges[..]
-            && view.count(keys)? > view.sizes().removed_keys_max
+            && view.count(keys)? > EntryLimits::of(view)?.removed_keys
         {
             return Ok(None);
         }

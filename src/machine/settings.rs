@@ -1,8 +1,8 @@
-//! The cluster's replicated settings, which `dkv config` changes. One row lists those that were ever set.
+//! The cluster's replicated settings, which `dkv config` or the leader changes. One row lists those that were ever set.
 //!
 //! ```text
 //! setting   0 auto-replace:flag | 1 dead-after milliseconds:8 | 2 open-join:flag | 3 leader-region:option(text)
-//!           | 4 read-lease milliseconds:4
+//!           | 4 read-lease milliseconds:4 | 5 limits of an entry keys:8 bytes:8, from level 4 on
 //! ```
 //!
 //! If `read-lease` was ever longer than it is now, its longest value stays in the list, before the current one.
@@ -12,8 +12,9 @@ use core::mem::discriminant;
 use core::time::Duration;
 
 use super::region::Region;
+use super::sizes::Sizes;
 use super::tables::{Row, RowChange, Table, Tables};
-use crate::codec::kv::wire_variants;
+use crate::codec::kv::{wire_fields, wire_variants};
 use crate::codec::{DecodeError, Reader, Wire, Writer, from_bytes, to_bytes};
 use crate::kv::EngineError;
 
@@ -21,6 +22,43 @@ pub(super) const KEY: &[u8] = b"state/settings";
 
 /// The longest read lease. A new leader that cannot read the settings yet relies on this bound.
 pub(crate) const READ_LEASE_MAX: Duration = Duration::from_secs(5);
+
+/// What one entry may cost. The leader lowers these limits to what the member with the least memory can hold.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub struct EntryLimits {
+    /// How many keys one entry may delete and one lease may hold.
+    pub removed_keys: u64,
+    /// How many bytes of stored keys and values one entry may return or copy.
+    pub loaded_bytes: u64,
+}
+
+wire_fields! {
+    EntryLimits<>, 16, { removed_keys, loaded_bytes };
+}
+
+impl EntryLimits {
+    /// The limits of a cluster whose members all have enough memory.
+    pub const HIGHEST: EntryLimits =
+        EntryLimits::new(Sizes::PRODUCTION.removed_keys_max, Sizes::PRODUCTION.loaded_bytes_max);
+
+    /// The limits with these values.
+    #[must_use]
+    pub const fn new(removed_keys: u64, loaded_bytes: u64) -> EntryLimits {
+        EntryLimits { removed_keys, loaded_bytes }
+    }
+
+    /// The limits that hold for the next entry of a view.
+    pub(crate) fn of(view: &impl Tables) -> Result<EntryLimits, EngineError> {
+        let Sizes { removed_keys_max, loaded_bytes_max, .. } = view.sizes();
+        Ok(Settings::of(view)?.entry_limits.least(EntryLimits::new(removed_keys_max, loaded_bytes_max)))
+    }
+
+    /// The lower one of each limit.
+    pub(crate) fn least(self, other: EntryLimits) -> EntryLimits {
+        EntryLimits::new(self.removed_keys.min(other.removed_keys), self.loaded_bytes.min(other.loaded_bytes))
+    }
+}
 
 /// One setting with its value.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -36,6 +74,8 @@ pub enum Setting {
     LeaderRegion(Option<Region>),
     /// See [`Settings::read_lease`].
     ReadLeaseMillis(u32),
+    /// See [`Settings::entry_limits`]. It needs [level 4](super::Level::EPOCHS).
+    EntryLimits(EntryLimits),
 }
 
 wire_variants! {
@@ -45,6 +85,7 @@ wire_variants! {
         2 => OpenJoin { 0: is_on };
         3 => LeaderRegion { 0: region };
         4 => ReadLeaseMillis { 0: millis };
+        5 => EntryLimits { 0: limits };
     }
 }
 
@@ -64,6 +105,8 @@ pub struct Settings {
     pub read_lease: Duration,
     /// The highest value that `read_lease` has had. No lease in the applied log is longer.
     pub longest_read_lease: Duration,
+    /// What one entry may cost, from level 3 on.
+    pub entry_limits: EntryLimits,
 }
 
 impl Default for Settings {
@@ -75,6 +118,7 @@ impl Default for Settings {
             leader_region: None,
             read_lease: Duration::ZERO,
             longest_read_lease: Duration::ZERO,
+            entry_limits: EntryLimits::HIGHEST,
         }
     }
 }
@@ -93,6 +137,7 @@ impl Settings {
                     settings.read_lease = Duration::from_millis(millis.into()).min(READ_LEASE_MAX);
                     settings.longest_read_lease = settings.longest_read_lease.max(settings.read_lease);
                 }
+                Setting::EntryLimits(limits) => settings.entry_limits = limits,
             }
         }
         Ok(settings)

@@ -221,6 +221,7 @@ impl<R: Rules> Server<R> {
             never = warnings::log_disk_space(&client, &log) => never,
             never = warnings::log_quota(&client, &log) => never,
             never = warnings::log_stalls(&client, &log) => never,
+            never = warnings::log_slowness(&client, &log) => never,
             never = event_log::watch(&client, &log) => never,
             never = guard.run(client.poll_interval(CHECK_INTERVAL)) => never,
             never = follow_level(&client, &admission, &log) => never,
@@ -261,6 +262,8 @@ fn host_config(
     config.archive_bytes = extras.archive_bytes;
     config.commit_delay = COMMIT_DELAY;
     config.region.clone_from(&extras.region);
+    config.capacity = extras.capacity(settings.quota_bytes);
+    config.thresholds = extras.memory.thresholds();
     Ok(config)
 }
 

@@ -3,19 +3,16 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use super::quota::{self, Quota};
+use super::quota::{MemoryPlan, Quota};
 use super::recorder;
 use super::storage::engine::{EngineKind, Options};
 pub use crate::host::Keep;
 use crate::host::admission::Identity;
-use crate::host::metadata::Metadata;
-use crate::host::{Retention, Timeouts};
+use crate::host::metadata::{Capacity, Metadata};
+use crate::host::{HISTORY_SHARE, Retention, Timeouts};
 use crate::machine::{Level, Region};
 use crate::raft::NodeId;
 use crate::replica::SnapshotPolicy;
-
-/// The part of the quota that history may take before the leader compacts it.
-const HISTORY_SHARE: u64 = 4;
 
 /// The settings of a server.
 #[derive(Clone, Debug)]
@@ -59,6 +56,7 @@ pub struct Extras {
     pub(crate) is_sharded: bool,
     pub(crate) is_spare: bool,
     pub(crate) region: Option<Region>,
+    pub(crate) memory: MemoryPlan,
 }
 
 impl Default for Extras {
@@ -73,6 +71,7 @@ impl Default for Extras {
             is_sharded: false,
             is_spare: false,
             region: None,
+            memory: MemoryPlan::of_process(),
         }
     }
 }
@@ -140,12 +139,21 @@ impl Extras {
     }
 
     pub(super) fn quota(&self, limit_bytes: u64) -> Quota {
-        Quota { limit_bytes: limit_bytes.into(), compacts_history: self.compacts_by_size }
+        let smallest_bytes = u64::MAX.into();
+        Quota { limit_bytes: limit_bytes.into(), smallest_bytes, compacts_history: self.compacts_by_size }
+    }
+
+    /// What the member tells its peers of its limits, unless they must not depend on them.
+    pub(super) fn capacity(&self, quota_bytes: u64) -> Option<Capacity> {
+        // The quotas of data groups change as replicas come and go, and their leaders ask for them.
+        let quota_bytes = if self.is_sharded { u64::MAX } else { quota_bytes };
+        // At level 1, the metadata stays as release 0.1.0 writes it.
+        (self.max_level > Level::FIRST).then(|| Capacity { quota_bytes, entry: self.memory.entry_limits() })
     }
 
     pub(super) fn retention(&self, quota_bytes: u64) -> Retention {
         // A quota may exceed the memory, or be unlimited.
-        let limits = || (quota_bytes.min(quota::default_bytes()) / HISTORY_SHARE, quota_bytes);
+        let limits = || (quota_bytes.min(self.memory.default_quota_bytes()) / HISTORY_SHARE, quota_bytes);
         Retention { bytes: self.compacts_by_size.then(limits), keep: self.keep }
     }
 }

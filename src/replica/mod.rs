@@ -463,21 +463,17 @@ impl<C: Command, A: Clone + Eq + Ord, R: Rules> Replica<C, A, R> {
     }
 
     fn cancel(&mut self, request: RequestId, effects: &mut Effects<C, A>) {
-        let proposals = self.proposals.len();
-        // Each replica numbers its own clients' requests: another's may have the same number.
         let own = self.node.id();
-        self.proposals.retain(|_, waiting| waiting.request != request || waiting.origin != own);
-        let mut found = self.proposals.len() < proposals;
-        found |= self.forwarded.remove(&request);
-        found |= self.asking.remove(&request);
-        let reads = self.reads.len();
-        self.reads.retain(|(_, read)| *read != request);
-        found |= self.reads.len() < reads;
-        let answered = self.answered.len();
-        self.answered.retain(|(_, answered), _| *answered != request);
-        found |= self.answered.len() < answered;
-        found |= self.change.take_if(|(_, change)| *change == request).is_some();
-        found |= self.transfer.take_if(|(_, transfer)| *transfer == request).is_some();
+        // Each replica numbers its own clients' requests: another's may have the same number.
+        let is_own = |waiting: &Waiting| waiting.request == request && waiting.origin == own;
+        // A request is in one place. Requests time out in the order of their entries, so each search ends early.
+        let found = self.forwarded.remove(&request)
+            || self.asking.remove(&request)
+            || self.answered.extract_if(.., |(_, answered), _| *answered == request).next().is_some()
+            || self.proposals.extract_if(.., |_, waiting| is_own(waiting)).next().is_some()
+            || self.reads.extract_if(.., |(_, read)| *read == request).next().is_some()
+            || self.change.take_if(|(_, change)| *change == request).is_some()
+            || self.transfer.take_if(|(_, transfer)| *transfer == request).is_some();
         if found {
             effects.answer(request, Err(Failure::Unknown));
         }

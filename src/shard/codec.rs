@@ -222,6 +222,7 @@ wire_variants! {
         5 => Describe {};
         6 => Turn { txn: txn, index: index, part: part };
         7 => Measure { slots: slots, from: from };
+        8 => Events { keys: keys, slots: slots, from: from, prev_kv: prev_kv, feed: feed };
     }
     Request, 2, {
         0 => Propose { 0: command };

@@ -31,50 +31,16 @@ use core::mem::take;
 
 use super::map::{GroupId, Map};
 use super::message::{Command, Part, Query, Reply, Request, Scope, TxnId, Verdict, Vote};
-use super::plan::{Choice, Plan, groups_of};
+use super::outcome::{Answer, TxnError};
+use super::plan::{Choice, Plan, REQUEST_BYTES_MAX, groups_of};
 use super::procedure::{Call, Next, Pause, Procedure, Step, propose};
 use super::recovery::has_finished;
 use super::rules::{Rules, Shipped};
 use crate::kv::check::TXN_OPS_CEILING;
-use crate::kv::{self, LeaseId, Revision};
-use crate::machine::{KeyUse, Level, Op, Refusal, Txn, TxnOutcome, for_each_op};
+use crate::kv::{self, LeaseId};
+use crate::machine::{KeyUse, Level, Op, Refusal, Txn, for_each_op};
 use crate::raft::{self, Index};
 use crate::replica::Failure;
-
-/// The result of a request.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[non_exhaustive]
-pub struct Answer {
-    /// The outcome of the transaction.
-    pub outcome: TxnOutcome,
-    /// The groups that took part, each with its revision after the request if that is known. For a read these
-    /// revisions form a consistent cut of its keys.
-    pub revisions: Vec<(GroupId, Option<Revision>)>,
-}
-
-/// Why a request has no answer. It had no effect, unless the error is `Unknown`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[non_exhaustive]
-pub enum TxnError {
-    /// The store refuses it.
-    Refused(Refusal),
-    /// It covers more than [`REQUEST_BYTES_MAX`](super::REQUEST_BYTES_MAX).
-    TooLarge,
-    /// It kept meeting the locks of other transactions.
-    Contended,
-    /// Its slots were moving, or their group was starting, all the time.
-    Moving,
-    /// A group did not take it.
-    Unavailable(Failure),
-    /// It names a lease.
-    HasLease,
-    /// It reads at a revision without being pinned to a group.
-    NeedsGroup,
-    /// It is pinned to a group, and has a key of this other one.
-    OtherGroup(GroupId),
-    /// It may or may not take effect.
-    Unknown,
-}
 
 type Output = Result<Answer, TxnError>;
 
@@ -116,6 +82,8 @@ pub struct Coordinator<R = Shipped> {
     txn: Txn,
     is_read_only: bool,
     pinned: Option<GroupId>,
+    /// How many bytes the request may cover in all groups together.
+    bytes_max: u64,
     may_be_stale: bool,
     nonce: u64,
     attempt: u32,
@@ -143,6 +111,7 @@ impl<R: Rules> Coordinator<R> {
             txn,
             is_read_only,
             pinned: None,
+            bytes_max: REQUEST_BYTES_MAX,
             may_be_stale: false,
             nonce,
             attempt: 0,
@@ -160,6 +129,17 @@ impl<R: Rules> Coordinator<R> {
     #[must_use]
     pub fn pinned(self, pinned: Option<GroupId>) -> Coordinator<R> {
         Coordinator { pinned, ..self }
+    }
+
+    /// Keeps a write within what the member with the least memory can apply.
+    #[cfg(feature = "server")]
+    pub(crate) fn within(mut self, limits: crate::machine::EntryLimits) -> Coordinator<R> {
+        if !self.is_read_only {
+            // Each key counts with at least this size.
+            let key_bytes = crate::machine::Usage::of_key(0, 0);
+            self.bytes_max = self.bytes_max.min(limits.loaded_bytes).min(limits.removed_keys * key_bytes);
+        }
+        self
     }
 
     /// Lets a read within one group see any replica's state.
@@ -252,9 +232,9 @@ impl<R: Rules> Coordinator<R> {
         // request that was turned away tries the target in every other attempt.
         let may_have_moved = map.level >= Level::QUEUES && self.obstacle == TxnError::Moving;
         if may_have_moved && self.pinned.is_none() && self.attempt % 2 == 1 {
-            return groups_of(&self.txn, &map.switched(), self.pinned);
+            return groups_of(&self.txn, &map.switched(), self.pinned, self.bytes_max);
         }
-        groups_of(&self.txn, map, self.pinned)
+        groups_of(&self.txn, map, self.pinned, self.bytes_max)
     }
 
     /// Sends the whole request to its only group.

@@ -237,6 +237,9 @@ pub enum Query {
     Turn { txn: TxnId, index: Index, part: Part },
     /// Adds up the sizes of some keys of these slots, from a key on.
     Measure { slots: Slots, from: Key },
+    /// As `Changes`, for any number of slots, and from feature level 4 on. A replica waits for events only for a
+    /// member's `feed`, which names that member's version of the accounts. It answers `Conflict` if its own are later.
+    Events { keys: KeyRange, slots: Slots, from: Option<Revision>, prev_kv: bool, feed: Option<u64> },
 }
 
 /// What is asked of a group.

@@ -13,7 +13,7 @@
 //! | `evaluate`, `state`, `scope`, `locks` | what a group stores, and how it evaluates a command |
 //! | `participant`, `transfer`, `handover`, `reads` | a group's part in transactions, in moves and in reads |
 //! | `procedure` | the interface of work that takes several rounds of requests |
-//! | `plan`, `coordinator` | splits a transaction by group; runs it |
+//! | `plan`, `coordinator`, `outcome` | splits a transaction by group; runs it; its result |
 //! | `recovery`, `mover`, `replicas` | ends abandoned transactions; moves slots; moves replicas |
 //! | `control`, `admin` | what each member does by itself; what an operator may ask for |
 //! | `rules` | the decisions that a checker overrides one at a time |
@@ -52,6 +52,7 @@ mod locks;
 mod map;
 mod message;
 mod mover;
+mod outcome;
 mod participant;
 mod plan;
 mod procedure;
@@ -69,7 +70,7 @@ mod transfer;
 pub use self::codec::is_command;
 pub use self::compat::{apply, apply_entry};
 pub use self::control::Job;
-pub use self::coordinator::{Answer, Coordinator, TxnError};
+pub use self::coordinator::Coordinator;
 pub(crate) use self::evaluate::{evaluate, removal_of};
 pub use self::locks::{Footprint, LOCKS_MAX, blockers};
 pub use self::map::{
@@ -80,6 +81,7 @@ pub use self::message::{
     Command, Cursor, Page, Part, Query, Reply, Request, Scope, Summary, TxnId, Verdict, Vote,
 };
 pub use self::mover::Mover;
+pub use self::outcome::{Answer, TxnError};
 pub use self::plan::REQUEST_BYTES_MAX;
 pub use self::procedure::{Call, Next, Pause, Procedure, Step};
 pub use self::reads::answer;

@@ -25,7 +25,12 @@ const SHARE_BYTES_MIN: u64 = 4 << 20;
 
 /// The slots that a transaction covers in each group. A range that is not within one tag covers all slots, or only
 /// those of the group `pinned`. A transaction without keys goes to the first group.
-pub(super) fn groups_of(txn: &Txn, map: &Map, pinned: Option<GroupId>) -> BTreeMap<GroupId, Scope> {
+pub(super) fn groups_of(
+    txn: &Txn,
+    map: &Map,
+    pinned: Option<GroupId>,
+    bytes_max: u64,
+) -> BTreeMap<GroupId, Scope> {
     let mut covered = BTreeMap::<GroupId, Slots>::new();
     let mut is_wide = false;
     for_each_range(txn, |keys| match slot_of_range(keys) {
@@ -54,7 +59,7 @@ pub(super) fn groups_of(txn: &Txn, map: &Map, pinned: Option<GroupId>) -> BTreeM
     }
 
     // The groups check their parts independently, so each gets a fixed share of the limit.
-    let bytes_max = SHARE_BYTES_MIN.max(REQUEST_BYTES_MAX / covered.len() as u64);
+    let bytes_max = SHARE_BYTES_MIN.max(bytes_max / covered.len() as u64);
     covered.into_iter().map(|(group, slots)| (group, Scope { slots, bytes_max })).collect()
 }
 

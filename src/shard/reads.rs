@@ -25,7 +25,10 @@ pub fn answer<R: Rules>(view: &impl Tables, query: &Query) -> Result<Reply, Engi
         Query::Probe(part) => probe::<R>(view, part),
         Query::Confirm { part, chosen, since } => confirm::<R>(view, part, chosen, *since),
         Query::Export { epoch, slots, cursor } => transfer::export::<R>(view, *epoch, slots, cursor),
-        Query::Changes { keys, slot, from, prev_kv } => events::<R>(view, keys, *slot, *from, *prev_kv),
+        Query::Changes { keys, slot, from, prev_kv } => {
+            events::<R>(view, keys, &slot.map(Slots::one).unwrap_or_default(), *from, *prev_kv)
+        }
+        Query::Events { keys, slots, from, prev_kv, .. } => events::<R>(view, keys, slots, *from, *prev_kv),
         Query::Describe => describe(view),
         Query::Turn { txn, index, part } => participant::turn::<R>(view, *txn, *index, part),
         Query::Measure { slots, from } => transfer::measure(view, slots, from),
@@ -95,22 +98,21 @@ fn may_have_changed(
     Ok(false)
 }
 
-/// Answers [`Query::Changes`] with the events of `keys` from a revision on.
+/// Answers [`Query::Changes`] and [`Query::Events`] with the events of `keys` from a revision on.
 fn events<R: Rules>(
     view: &impl Tables,
     keys: &KeyRange,
-    slot: Option<u16>,
+    slots: &Slots,
     from: Option<Revision>,
     prev_kv: bool,
 ) -> Result<Reply, Stop> {
-    let slots = slot.map(Slots::one).unwrap_or_default();
-    let ownership = Scoped::admit::<R>(view, &slots)?.ownership;
+    let ownership = Scoped::admit::<R>(view, slots)?.ownership;
     let meta = Meta::of(view)?;
     let mut next = view.position().revision.next();
     let from = from.unwrap_or(next);
 
     // History does not move with a slot. To a watcher, the revisions before its arrival count as compacted.
-    let first = ownership.arrival(&slots).unwrap_or(Revision(0)).max(meta.first_event);
+    let first = ownership.arrival(slots).unwrap_or(Revision(0)).max(meta.first_event);
     if from < first {
         return Ok(Reply::Compacted(first));
     }

@@ -122,11 +122,11 @@ impl Permissions {
 
     /// Decides a client's query to a data group.
     pub fn decide_query(&self, view: &impl Tables, caller: &Caller, query: &shard::Query) -> Decision {
-        use shard::Query::{Changes, Confirm, Describe, Export, Measure, Probe, Run, Turn};
+        use shard::Query::{Changes, Confirm, Describe, Events, Export, Measure, Probe, Run, Turn};
         let requirements = match query {
             Run { txn, .. } => of_txn(txn, of_op),
             Probe(part) | Confirm { part, .. } | Turn { part, .. } => of_ops(&part.compares, &part.ops),
-            Changes { keys, .. } => vec![read(keys)],
+            Changes { keys, .. } | Events { keys, .. } => vec![read(keys)],
             Export { .. } | Measure { .. } | Describe => vec![Requirement::Root],
         };
         self.meets(view, caller, &requirements)
@@ -297,6 +297,7 @@ fn of_command(command: &machine::Command) -> Option<Requirements> {
         Txn(txn) => of_txn(txn, of_op),
         Grant { .. } => vec![],
         Revoke(id) => vec![Requirement::LeaseKeys(Access::Write, *id)],
+        Configure(machine::Setting::EntryLimits(_)) => return None,
         Configure(_) => vec![Requirement::Root],
         Raise { .. } | Compact(_) | Renew(_) | Expire { .. } | Tick(_) => return None,
         ReadLease { .. } | ReleaseReadLease(_) => return None,

@@ -47,10 +47,10 @@ variants! {
     kv::Op: NoOp Put Del Txn OpenSession CloseSession Note;
     machine::Command: Store Raise Put Txn Compact Grant Revoke Renew Expire Tick Configure ReadLease ReleaseReadLease;
     machine::Op: Range Put Delete Txn;
-    machine::Setting: AutoReplace DeadAfterMillis OpenJoin LeaderRegion ReadLeaseMillis;
+    machine::Setting: AutoReplace DeadAfterMillis OpenJoin LeaderRegion ReadLeaseMillis EntryLimits;
     shard::Change: Found AddGroup RemoveGroup MoveSlots MoveReplica Rebalance Switch EndMove Settle Retire Start Lose
         Cancel Revert Lead;
     shard::Command: Map Found Run Prepare Decide Finish Abort Forget Receive Import Freeze Release Purge Compact
         Enqueue Renew Suspend Resume Cancel Discard;
-    shard::Query: Run Probe Confirm Export Changes Describe Turn Measure;
+    shard::Query: Run Probe Confirm Export Changes Describe Turn Measure Events;
 }

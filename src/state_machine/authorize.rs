@@ -61,6 +61,8 @@ fn need_of_machine(command: &machine::Command) -> Option<Need<'_>> {
         Txn(txn) => Some(Need::Txn(txn)),
         Grant { .. } => Some(Need::User),
         Revoke(id) => Some(Need::Lease(Access::Write, *id)),
+        // The leader sets these limits by itself.
+        Configure(machine::Setting::EntryLimits(_)) => None,
         Configure(_) => Some(Need::Root),
         Raise { .. } | Compact(_) | Renew(_) | Expire { .. } | Tick(_) => None,
         ReadLease { .. } | ReleaseReadLease(_) => None,
@@ -75,7 +77,7 @@ pub fn need_of_query(query: &Query) -> Need<'_> {
         Query::Probe(part) | Query::Confirm { part, .. } | Query::Turn { part, .. } => {
             Need::Ops(&part.compares, &part.ops)
         }
-        Query::Changes { keys, .. } => Need::Read(keys),
+        Query::Changes { keys, .. } | Query::Events { keys, .. } => Need::Read(keys),
         Query::Export { .. } | Query::Measure { .. } | Query::Describe => Need::Root,
     }
 }

@@ -25,6 +25,12 @@ pub(crate) enum Command<'a> {
     Shard(shard::Command),
 }
 
+/// Whether an entry should not overtake the earlier ones of its kind. A link has several merges under way, and one that
+/// comes early is refused.
+pub(crate) fn keeps_order(entry: &[u8]) -> bool {
+    geo::is_command(entry) && !geo::is_write(entry)
+}
+
 /// An encoded command, and what its wrappers say about it.
 pub(crate) struct Envelope<'a> {
     /// The client on whose behalf the command was proposed.

@@ -33,7 +33,7 @@ use alloc::vec::Vec;
 
 use self::authorize::authorize;
 pub use self::authorize::{authorize_entry, need_of_query};
-pub(crate) use self::command::{Command, Envelope};
+pub(crate) use self::command::{Command, Envelope, keeps_order};
 pub use self::proposal::Proposal;
 pub use self::response::Response;
 pub use self::rules::{RuleSet, Rules, Shipped};

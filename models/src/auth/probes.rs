@@ -252,6 +252,13 @@ fn shard_queries() -> Vec<Query> {
         Query::Measure { slots: Slots::range(0..SLOTS), from: "".into() },
         Query::Confirm { part, chosen: Vec::new(), since: kv::Revision(1) },
         Query::Changes { keys: script::keys("a"), slot: None, from: None, prev_kv: true },
+        Query::Events {
+            keys: script::keys("a"),
+            slots: Slots::one(0),
+            from: None,
+            prev_kv: true,
+            feed: None,
+        },
         Query::Describe,
         export(),
     ];

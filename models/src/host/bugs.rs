@@ -1,18 +1,12 @@
-//! Injected bugs of the host. Each replaces one of its [`Rules`], or a rule of the state machine that only a cluster
+//! Injected bugs of the host. Each replaces one of its [`Rules`](dkv::host::Rules), or a rule of the state machine that only a cluster
 //! of hosts exercises in full. The model or the simulation must find it.
 
-use std::cell::Cell;
-use std::time::Duration;
+mod injected;
 
-use dkv::host::admission::LogPosition;
-use dkv::host::{Rules, Shipped};
-use dkv::kv::Revision;
-use dkv::machine;
-use dkv::raft::{Index, Term};
-use dkv::replica::Failure;
 use dkv::sim::servers::{Property, Run};
 use dkv::state_machine::RuleSet;
 
+pub(super) use self::injected::{Injected, with_bug};
 use super::{SCENARIOS, empty_engine};
 use crate::checker::injection::Finding;
 use crate::search::progress::Watch;
@@ -253,292 +247,51 @@ bugs! {
     RunningClusterUnchecked "running-cluster-unchecked"
         "A seed starts with its own list when any cluster runs."
         in Some("host-seeds"), breaks [OneCluster]
-}
-
-thread_local! {
-    static ACTIVE: Cell<Option<HostBug>> = const { Cell::new(None) };
-}
-
-/// Runs `body` with this bug active in this thread.
-pub(super) fn with_bug<T>(bug: Option<HostBug>, body: impl FnOnce() -> T) -> T {
-    let outer = ACTIVE.replace(bug);
-    let result = body();
-    ACTIVE.set(outer);
-    result
-}
-
-fn is(bug: HostBug) -> bool {
-    ACTIVE.get() == Some(bug)
-}
-
-/// The rules that ship, except for the active bug.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) struct Injected;
-
-impl Rules for Injected {
-    fn first_request_id(floor: u64, offset: u64, random: u64) -> u64 {
-        match ACTIVE.get() {
-            Some(HostBug::RequestIdsRandom) => random,
-            Some(HostBug::RequestIdsFromZero) => offset,
-            _ => Shipped::first_request_id(floor, offset, random),
-        }
-    }
-
-    fn may_issue_id(reserved: i64) -> bool {
-        is(HostBug::RequestIdsUnreserved) || Shipped::may_issue_id(reserved)
-    }
-
-    fn may_retry(failure: Failure) -> bool {
-        (is(HostBug::UnknownRetried) && failure == Failure::Unknown) || Shipped::may_retry(failure)
-    }
-
-    fn failure_in_flight(earlier: Failure) -> Failure {
-        if is(HostBug::TimeoutDeniesEffect) { earlier } else { Shipped::failure_in_flight(earlier) }
-    }
-
-    fn read_joins_open_batch() -> bool {
-        is(HostBug::ReadJoinsBatch) || Shipped::read_joins_open_batch()
-    }
-
-    fn repeats_read() -> bool {
-        !is(HostBug::ReadNotRepeated) && Shipped::repeats_read()
-    }
-
-    fn is_unseen_forward(request: u64, highest_taken: Option<u64>) -> bool {
-        is(HostBug::FullDiskRefusesCopy) || Shipped::is_unseen_forward(request, highest_taken)
-    }
-
-    fn remembers_refused_forwards() -> bool {
-        !is(HostBug::RefusedForwardForgotten) && Shipped::remembers_refused_forwards()
-    }
-
-    fn heeds_full_followers() -> bool {
-        !is(HostBug::FullFollowersIgnored) && Shipped::heeds_full_followers()
-    }
-
-    fn is_stalled(stuck_for: Duration, limit: Duration) -> bool {
-        !is(HostBug::StallUnnoticed) && Shipped::is_stalled(stuck_for, limit)
-    }
-
-    fn is_reachable(was_heard: bool) -> bool {
-        is(HostBug::DeadMemberCounted)
-            || is(HostBug::LaggingSparePromoted)
-            || Shipped::is_reachable(was_heard)
-    }
-
-    fn removal_waits_for_sync() -> bool {
-        !is(HostBug::SnapshotRemovedBeforeSync) && Shipped::removal_waits_for_sync()
-    }
-
-    fn may_remove_before(snapshot: Index, applied: Index) -> bool {
-        is(HostBug::SnapshotRemovedBeforeLoad) || Shipped::may_remove_before(snapshot, applied)
-    }
-
-    fn retry_pause(unit: Duration, failures: u32) -> Duration {
-        if is(HostBug::RetryWithoutPause) { Duration::ZERO } else { Shipped::retry_pause(unit, failures) }
-    }
-
-    fn retries_snapshot_write() -> bool {
-        !is(HostBug::SnapshotWriteAbandoned) && Shipped::retries_snapshot_write()
-    }
-
-    fn replaces_damaged_snapshot() -> bool {
-        !is(HostBug::DamagedSnapshotKept) && Shipped::replaces_damaged_snapshot()
-    }
-
-    fn repairs_in_place(snapshot: Index, applied: Index) -> bool {
-        !is(HostBug::RepairWithoutEntry) && Shipped::repairs_in_place(snapshot, applied)
-    }
-
-    fn snapshots_during_transfer() -> bool {
-        !is(HostBug::RepairWaitsForTransfer) && Shipped::snapshots_during_transfer()
-    }
-
-    fn keeps_log_for_followers() -> bool {
-        !is(HostBug::TransferOvertaken) && Shipped::keeps_log_for_followers()
-    }
-
-    fn may_raise(ready: usize, members: usize) -> bool {
-        (is(HostBug::RaiseOnMajority) && 2 * ready > members) || Shipped::may_raise(ready, members)
-    }
-
-    fn raise_counts_learners() -> bool {
-        !is(HostBug::RaiseForgetsLearners) && Shipped::raise_counts_learners()
-    }
-
-    fn raise_needs_handshake() -> bool {
-        !is(HostBug::RaiseWithoutHandshake) && Shipped::raise_needs_handshake()
-    }
-
-    fn rechecks_raise() -> bool {
-        !is(HostBug::RaiseForwarded) && Shipped::rechecks_raise()
-    }
-
-    fn lease_time(elapsed: Duration, election: Duration) -> Duration {
-        if is(HostBug::PauseCounted) { elapsed } else { Shipped::lease_time(elapsed, election) }
-    }
-
-    fn promotes_while_removing() -> bool {
-        !is(HostBug::RemovedBeforePromotion) && Shipped::promotes_while_removing()
-    }
-
-    fn spare_must_catch_up() -> bool {
-        !is(HostBug::LaggingSparePromoted)
-            && !is(HostBug::LaggingSpareChosen)
-            && Shipped::spare_must_catch_up()
-    }
-
-    fn packet_clears_suspicion() -> bool {
-        !is(HostBug::GossipAloneBelieved) && Shipped::packet_clears_suspicion()
-    }
-
-    fn suspicion_needs_hint() -> bool {
-        !is(HostBug::SilenceAloneBelieved) && Shipped::suspicion_needs_hint()
-    }
-
-    fn hint_can_be_withdrawn() -> bool {
-        !is(HostBug::WithdrawnHintKept) && Shipped::hint_can_be_withdrawn()
-    }
-
-    fn suspects_only_while_leading() -> bool {
-        !is(HostBug::FollowerSuspects) && Shipped::suspects_only_while_leading()
-    }
-
-    fn own_pause_clears_suspicion() -> bool {
-        !is(HostBug::PauseCountedAsSilence) && Shipped::own_pause_clears_suspicion()
-    }
-
-    fn cools_down_after_change() -> bool {
-        !is(HostBug::ReplacementsInARow) && Shipped::cools_down_after_change()
-    }
-
-    fn rechecks_repair() -> bool {
-        !is(HostBug::RepairNotRechecked) && Shipped::rechecks_repair()
-    }
-
-    fn removal_waits_for_replicas() -> bool {
-        !is(HostBug::RemovedWithReplicas) && Shipped::removal_waits_for_replicas()
-    }
-
-    fn replacement_keeps_placement() -> bool {
-        !is(HostBug::ReplacementIgnoresRegions) && Shipped::replacement_keeps_placement()
-    }
-
-    fn may_get_leadership(matched: Index, committed_earlier: Index) -> bool {
-        is(HostBug::LeaderMovedToLaggard) || Shipped::may_get_leadership(matched, committed_earlier)
-    }
-
-    fn leader_move_cool_down(election: Duration, failures: u32) -> Duration {
-        if is(HostBug::LeadershipFlaps) {
-            Duration::ZERO
-        } else {
-            Shipped::leader_move_cool_down(election, failures)
-        }
-    }
-
-    fn read_lease_start(proposed: Duration, applied: Duration) -> Duration {
-        if is(HostBug::ReadLeaseFromCommit) { applied } else { Shipped::read_lease_start(proposed, applied) }
-    }
-
-    fn read_lease_use(duration: Duration) -> Duration {
-        if is(HostBug::HolderWithoutMargin) { duration } else { Shipped::read_lease_use(duration) }
-    }
-
-    fn read_lease_wait(duration: Duration) -> Duration {
-        match ACTIVE.get() {
-            Some(HostBug::SuccessorWithoutMargin) => duration,
-            Some(HostBug::SuccessorDoesNotWait) => Duration::ZERO,
-            _ => Shipped::read_lease_wait(duration),
-        }
-    }
-
-    fn read_lease_clock(now: Duration, previous: Duration) -> Duration {
-        if is(HostBug::ClockReadBeforeRequest) { previous } else { Shipped::read_lease_clock(now, previous) }
-    }
-
-    fn lease_read_index(committed: Index, applied: Index) -> Index {
-        if is(HostBug::LeaseReadSkipsApply) { applied } else { Shipped::lease_read_index(committed, applied) }
-    }
-
-    fn store_counts_as_read_lease() -> bool {
-        !is(HostBug::RestartForgetsReadLease) && Shipped::store_counts_as_read_lease()
-    }
-
-    fn unloaded_snapshot_may_hold_lease() -> bool {
-        !is(HostBug::SnapshotHidesReadLease) && Shipped::unloaded_snapshot_may_hold_lease()
-    }
-
-    fn release_stops_lease_reads() -> bool {
-        !is(HostBug::ReadLeaseUsedAfterRelease) && Shipped::release_stops_lease_reads()
-    }
-
-    fn bootstrap_needs_agreement(agreed: usize, seeds: usize) -> bool {
-        (is(HostBug::BootstrapOnMajority) && 2 * agreed > seeds)
-            || Shipped::bootstrap_needs_agreement(agreed, seeds)
-    }
-
-    fn keeps_agreed_list() -> bool {
-        !is(HostBug::AgreedListReplaced) && Shipped::keeps_agreed_list()
-    }
-
-    fn checks_running_cluster() -> bool {
-        !is(HostBug::RunningClusterUnchecked) && Shipped::checks_running_cluster()
-    }
-
-    fn is_older_generation(generation: u64, known: u64) -> bool {
-        !is(HostBug::GenerationIgnored) && Shipped::is_older_generation(generation, known)
-    }
-
-    fn is_behind(position: LogPosition, acknowledged: LogPosition) -> bool {
-        !is(HostBug::PositionIgnored) && Shipped::is_behind(position, acknowledged)
-    }
-
-    fn records_probes() -> bool {
-        is(HostBug::ProbeRecorded) || Shipped::records_probes()
-    }
-
-    fn are_strangers(same: usize, different: usize) -> bool {
-        !is(HostBug::StrangerAdmitted) && Shipped::are_strangers(same, different)
-    }
-
-    fn obeys_unproven_refusal() -> bool {
-        is(HostBug::StrangerObeyed) || Shipped::obeys_unproven_refusal()
-    }
-
-    fn forgets_withdrawn_start() -> bool {
-        !is(HostBug::WithdrawalIgnored) && Shipped::forgets_withdrawn_start()
-    }
-
-    fn admits_after_withdrawal() -> bool {
-        is(HostBug::AdmittedAfterWithdrawal) || Shipped::admits_after_withdrawal()
-    }
-}
-
-impl machine::Rules for Injected {
-    fn raise_is_current(seen: u32, digest: u32) -> bool {
-        is(HostBug::RaiseUnfenced) || machine::Shipped::raise_is_current(seen, digest)
-    }
-
-    fn expiry_is_of_leader(decided_in: Term, entry: Term) -> bool {
-        is(HostBug::ExpiryOfOldLeader) || machine::Shipped::expiry_is_of_leader(decided_in, entry)
-    }
-
-    fn expiry_is_current(seen: Index, renewed: Index) -> bool {
-        is(HostBug::ExpiryIgnoresRenewal) || machine::Shipped::expiry_is_current(seen, renewed)
-    }
-
-    fn tick_is_current(seen: u64, ticks: u64) -> bool {
-        is(HostBug::TickCountedTwice)
-            || (!is(HostBug::LeaseClockStopped) && machine::Shipped::tick_is_current(seen, ticks))
-    }
-
-    fn starved_watcher_resumes() -> bool {
-        !is(HostBug::StarvedWatchSkips) && machine::Shipped::starved_watcher_resumes()
-    }
-
-    fn progress_reaches(revision: Revision, next: Revision) -> bool {
-        is(HostBug::LaggingMemberReports) || machine::Shipped::progress_reaches(revision, next)
-    }
+    SlowSyncIsStall "slow-sync-is-stall"
+        "A member reports each slow sync as a stall, and holds its writes back, as in release 0.1.2."
+        in None, breaks [ServesWhileSlow]
+    ResignsToSlowVoter "resigns-to-slow-voter"
+        "A leader with a slow disk resigns to a voter that is as slow, as in release 0.1.2."
+        in None, breaks [ServesWhileSlow]
+    ElectionIgnoresOwnSync "election-ignores-own-sync"
+        "The election timer runs while a member syncs its vote, as in release 0.1.2."
+        in None, breaks [ServesWhileSlow]
+    ElectionIgnoresVoterSyncs "election-ignores-voter-syncs"
+        "An election starts over before the voters have synced their votes, as in release 0.1.2."
+        in None, breaks [ServesWhileSlow]
+    LateVotesIgnored "late-votes-ignored"
+        "A candidate with a fast disk never waits for slow voters, as in release 0.1.2."
+        in None, breaks [ServesWhileSlow]
+    LeaseEndsBehindSlowDisk "lease-ends-behind-slow-disk"
+        "A lease expires while a slow member holds up the answer to its renewal, as in release 0.1.2."
+        in None, breaks [ServesWhileSlow]
+    HeartbeatsBehindEntries "heartbeats-behind-entries"
+        "Heartbeats and read confirmations share a connection with the entries, as in release 0.1.2."
+        in None, breaks [SmallRequestsPass]
+    WritesInFlightUnlimited "writes-in-flight-unlimited"
+        "A member passes all writes on to the log at once, as in release 0.1.2."
+        in None, breaks [QueuesAreBounded]
+    SmallWritesBehindLarge "small-writes-behind-large"
+        "A small write waits behind all large ones, as in release 0.1.2."
+        in None, breaks [SmallRequestsPass]
+    RenewalsBehindWrites "renewals-behind-writes"
+        "A renewal waits behind all other writes, as in release 0.1.2."
+        in None, breaks [SmallRequestsPass]
+    OverloadQueued "overload-queued"
+        "A member takes writes that can only time out, as in release 0.1.2."
+        in None, breaks [QueuesAreBounded]
+    ProbeRepeatedAtOnce "probe-repeated-at-once"
+        "A leader repeats a large probe at every heartbeat, as in release 0.1.2."
+        in None, breaks [QueuesAreBounded]
+    BacklogUnbounded "backlog-unbounded"
+        "The entries that wait to be committed or applied have no limit in bytes."
+        in None, breaks [QueuesAreBounded]
+    LogUnbounded "log-unbounded"
+        "The log may grow as large as the store, whatever the memory is, as in release 0.1.2."
+        in None, breaks [FitsSmallestMember]
+    SmallestMemberIgnored "smallest-member-ignored"
+        "A leader goes by its own limits, as in release 0.1.2."
+        in None, breaks [FitsSmallestMember]
 }
 
 impl HostBug {

@@ -129,7 +129,18 @@ impl FedModel {
         let keys = selector.keys.clone();
         let query =
             Query::Changes { slot: slot_of_range(&keys), keys, from: Some(*from), prev_kv: selector.prev_kv };
-        match shard::answer::<shard::Shipped>(view, &query).expect(IN_MEMORY) {
+        let reply = shard::answer::<shard::Shipped>(view, &query).expect(IN_MEMORY);
+        let slots = slot_of_range(&selector.keys).map(Slots::one).unwrap_or_default();
+        let of_feed = Query::Events {
+            keys: selector.keys.clone(),
+            slots,
+            from: Some(*from),
+            prev_kv: selector.prev_kv,
+            feed: None,
+        };
+        let shared = shard::answer::<shard::Shipped>(view, &of_feed).expect(IN_MEMORY);
+        require!(events_are_correct, shared == reply, "a feed gets {shared:?}, and a watcher {reply:?}");
+        match reply {
             Reply::Events { events, next } => {
                 let compacted = Meta::of(view).expect(IN_MEMORY).compacted;
                 let may_have_previous = |revision| selector.prev_kv && Some(revision) > compacted;

@@ -311,6 +311,10 @@ impl Reference {
             Setting::ReadLeaseMillis(millis) => {
                 settings.read_lease = Duration::from_millis(millis.min(5000).into())
             }
+            Setting::EntryLimits(limits) => {
+                settings.entry_limits = limits;
+                self.keys_max = self.keys_max.min(limits.removed_keys as usize);
+            }
             _ => panic!("the reference lacks {setting:?}"),
         }
         settings.longest_read_lease = settings.longest_read_lease.max(settings.read_lease);

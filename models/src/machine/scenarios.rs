@@ -160,7 +160,15 @@ const LEASE_CLOCK: Logs = Logs {
 
 /// From level 3 on, an entry deletes at most two keys and a lease holds two. Lease 1 has a key from level 2.
 const LIMITS: Logs = Logs {
-    prefix: &["raise", "grant 1", "grant 2", "put a lease 1", "raise 3", "put b lease 1"],
+    prefix: &[
+        "raise",
+        "grant 1",
+        "grant 2",
+        "put a lease 1",
+        "raise 3",
+        "set removed-keys 2",
+        "put b lease 1",
+    ],
     alphabet: &[
         "put [a lease 1|c lease 1|c lease 2|b|b same-lease]",
         "txn [put c lease 1, put d lease 1|delete a, delete b..]",
@@ -169,7 +177,6 @@ const LIMITS: Logs = Logs {
     ],
     length: 3,
     ranges: &["*"],
-    sizes: |sizes| sizes.removed_keys_max = 2,
     witnesses: &["lease_is_full", "delete_is_too_large"],
     ..LEVELS
 };

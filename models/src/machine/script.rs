@@ -20,7 +20,9 @@ use dkv::kv::{
     self, ClientId, Compare, Delete, KeyRange, LeaseId, MemberNote, Members, Put, Range, Relation, Revision,
     SimpleOp, Target, TxnOp,
 };
-use dkv::machine::{Command, Level, Op, ReferenceEngine, Response, Setting, Txn, members_digest};
+use dkv::machine::{
+    Command, EntryLimits, Level, Op, ReferenceEngine, Response, Setting, Txn, members_digest,
+};
 use dkv::raft::{Entry, EntryId, Index, NodeId, Payload, Term};
 use dkv::state_machine::{Proposal, RuleSet, StateMachine};
 
@@ -165,6 +167,9 @@ fn setting(name: &str, value: &str) -> Setting {
         "open-join" => Setting::OpenJoin(value == "on"),
         "leader-region" => Setting::LeaderRegion(value.parse().ok().filter(|_| value != "none")),
         "read-lease" => Setting::ReadLeaseMillis(number(value)),
+        "removed-keys" => {
+            Setting::EntryLimits(EntryLimits::new(number(value), EntryLimits::HIGHEST.loaded_bytes))
+        }
         _ => panic!("unknown setting {name:?}"),
     }
 }

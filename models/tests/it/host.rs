@@ -56,7 +56,7 @@ fn every_rule_has_a_bug() {
         let signatures = text.lines().filter_map(|line| line.strip_prefix("    fn "));
         signatures.filter_map(|signature| signature.split('(').next()).collect::<Vec<_>>()
     };
-    let injected = names(include_str!("../../src/host/bugs.rs"));
+    let injected = names(include_str!("../../src/host/bugs/injected.rs"));
     let rules = names(include_str!("../../../src/host/rules.rs"));
     assert!(
         rules.len() > 10 && rules.iter().all(|rule| injected.contains(rule)),

@@ -20,7 +20,7 @@ fn every_rule_has_a_bug() {
     };
     let mut injected = names(include_str!("../../src/machine/bugs.rs"));
     // The host model has the rules of lease expiry and of raising the level.
-    injected.extend(names(include_str!("../../src/host/bugs.rs")));
+    injected.extend(names(include_str!("../../src/host/bugs/injected.rs")));
     // The shard model has the rule for the rows of locks.
     injected.extend(names(include_str!("../../src/shard/bugs.rs")));
     let mut rules = names(include_str!("../../../src/machine/rules.rs"));

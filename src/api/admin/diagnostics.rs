@@ -1,10 +1,14 @@
 //! `dkv.Diagnostics/Problems`: what a member knows to be wrong, as data for programs such as `dkv doctor`.
 
+use std::collections::BTreeMap;
+
 use crate::api::backend::Backend;
 use crate::api::member::Member;
 use crate::auth::Summary;
 use crate::machine::Level;
 use crate::node::PeerRefusal;
+use crate::node::client::Client;
+use crate::node::metrics::slowness::Part;
 use crate::node::quota::QuotaUsage;
 use crate::proto::dkv::{Levels, MemberState, Problems, RefusalKind, RefusedPeer};
 
@@ -29,7 +33,19 @@ pub(crate) fn problems(Member { client, links, .. }: &Member, backend: &Backend)
         (id.0, MemberState { liveness: liveness.to_string(), is_spare, region })
     });
     let settings = client.settings();
+    let mut slow = slow_parts(client, backend);
+    let slow_disk_millis = slow.remove(&Part::Disk);
+    let slow_links = slow.into_iter().filter_map(|(part, millis)| match part {
+        Part::Link(peer) => Some((peer.0, millis)),
+        Part::Disk => None,
+    });
     Problems {
+        slow_disk_millis,
+        slow_link_millis: slow_links.collect(),
+        memory_limit_bytes: Some(client.memory().limit_bytes()),
+        memory_plan: Some(client.memory().to_string()),
+        smallest_quota_bytes: Some(client.cluster_quota_bytes())
+            .filter(|bytes| *bytes < client.quota_bytes()),
         members: members.collect(),
         auto_replace: settings.auto_replace,
         open_join: settings.open_join,
@@ -53,4 +69,13 @@ pub(crate) fn problems(Member { client, links, .. }: &Member, backend: &Backend)
         refused_peers: refused_peers.collect(),
         backup_failure: None,
     }
+}
+
+/// The slow parts of all groups on this member, each with the milliseconds of a slow operation.
+fn slow_parts(first: &Client, backend: &Backend) -> BTreeMap<Part, u64> {
+    let mut slow = first.slow_parts();
+    for (_, client) in backend.local_groups() {
+        slow.extend(client.slow_parts());
+    }
+    slow.into_iter().map(|(part, took)| (part, took.as_millis() as u64)).collect()
 }

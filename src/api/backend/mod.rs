@@ -65,7 +65,7 @@ impl Backend {
     pub(crate) fn new(member: Arc<Member>, shards: Option<Arc<Shards>>) -> Backend {
         match shards {
             None => Backend::Local(Local { member }),
-            Some(shards) => Backend::Sharded(Sharded { member, shards }),
+            Some(shards) => Backend::Sharded(Sharded::new(member, shards)),
         }
     }
 
@@ -176,7 +176,7 @@ impl Backend {
     pub(crate) fn local_groups(&self) -> Vec<(Option<GroupId>, Client)> {
         match self {
             Backend::Local(local) => vec![(None, local.member.client.clone())],
-            Backend::Sharded(Sharded { member, shards }) => {
+            Backend::Sharded(Sharded { member, shards, .. }) => {
                 let replicas = shards
                     .replicas()
                     .into_iter()

@@ -6,12 +6,9 @@ pub(crate) mod shards;
 
 use tonic::{Code, Status};
 
-use super::limits::{
-    CONNECTION_RESERVED_BYTES, EXTRA_VISITS_MAX, FREE_VISITS, LISTED_KEY_BYTES, REPLY_BYTES_MAX,
-    WRITE_REPLY_BYTES_MAX,
-};
+use super::limits::{EXTRA_VISITS_MAX, FREE_VISITS, LISTED_KEY_BYTES, REPLY_BYTES_MAX};
 use crate::kv::{EngineError, Refusal};
-use crate::machine::{KEY_UNIT_BYTES, Sizes};
+use crate::machine::{EntryLimits, KEY_UNIT_BYTES};
 use crate::node::membership::MembershipError;
 use crate::node::metrics::integrity::{Corrupt, REMEDY};
 use crate::node::storage::engine::is_ended_read;
@@ -113,14 +110,11 @@ pub(crate) fn reply_too_large(bytes: usize) -> Status {
     ))
 }
 
-/// The most keys that one entry deletes, and that one lease holds.
-const KEYS_MAX: u64 = Sizes::PRODUCTION.removed_keys_max;
-
 /// A write would return too much. It was not proposed.
-pub(crate) fn write_reply_too_large() -> Status {
+pub(crate) fn write_reply_too_large(limit_bytes: usize) -> Status {
     Status::resource_exhausted(format!(
         "the reply to this write could exceed {} MiB, so nothing was written: ask for fewer keys, or omit prev_kv",
-        WRITE_REPLY_BYTES_MAX >> 20
+        limit_bytes >> 20
     ))
 }
 
@@ -148,19 +142,19 @@ pub(crate) fn malformed(reason: &str) -> Status {
 }
 
 /// A read needs a list of more keys than a connection has memory for.
-pub(crate) fn too_many_keys() -> Status {
+pub(crate) fn too_many_keys(limit_bytes: usize) -> Status {
     Status::resource_exhausted(format!(
         "a sorted range or a transaction can return at most {} keys: set a limit, or read a smaller range",
-        CONNECTION_RESERVED_BYTES / LISTED_KEY_BYTES
+        limit_bytes / LISTED_KEY_BYTES
     ))
 }
 
 /// The same for a store on disk, where the list holds copies of the keys and values.
-pub(crate) fn list_too_large() -> Status {
+pub(crate) fn list_too_large(limit_bytes: usize) -> Status {
     Status::resource_exhausted(format!(
         "a sorted range or a transaction can hold at most {} MiB of keys and values at a member on disk: set a \
          limit, read a smaller range, or read it in key order outside a transaction",
-        CONNECTION_RESERVED_BYTES >> 20
+        limit_bytes >> 20
     ))
 }
 
@@ -238,29 +232,35 @@ pub(crate) fn not_moved(failure: Failure) -> Status {
 
 impl From<machine::Refusal> for Status {
     fn from(refusal: machine::Refusal) -> Status {
-        match refusal {
-            machine::Refusal::Store(refusal) => refused(refusal),
-            machine::Refusal::LevelTooLow => Status::unimplemented("the cluster's feature level is too low"),
-            machine::Refusal::Auth(error) => error.into(),
-            machine::Refusal::Compacted => compacted(),
-            machine::Refusal::FutureRevision => future_revision(),
-            machine::Refusal::LeaseNotFound => lease_not_found(),
-            machine::Refusal::LeaseExists => Status::failed_precondition("etcdserver: lease already exists"),
-            machine::Refusal::InvalidTtl => Status::out_of_range("etcdserver: too large lease TTL"),
-            machine::Refusal::TooManyKeys => Status::resource_exhausted(format!(
-                "this request would delete more than {KEYS_MAX} keys, so nothing was written: delete smaller ranges. \
+        refused_entry(refusal, EntryLimits::HIGHEST)
+    }
+}
+
+/// The state machine has refused a command under these limits.
+pub(crate) fn refused_entry(refusal: machine::Refusal, limits: EntryLimits) -> Status {
+    let EntryLimits { removed_keys, loaded_bytes } = limits;
+    match refusal {
+        machine::Refusal::Store(refusal) => refused(refusal),
+        machine::Refusal::LevelTooLow => Status::unimplemented("the cluster's feature level is too low"),
+        machine::Refusal::Auth(error) => error.into(),
+        machine::Refusal::Compacted => compacted(),
+        machine::Refusal::FutureRevision => future_revision(),
+        machine::Refusal::LeaseNotFound => lease_not_found(),
+        machine::Refusal::LeaseExists => Status::failed_precondition("etcdserver: lease already exists"),
+        machine::Refusal::InvalidTtl => Status::out_of_range("etcdserver: too large lease TTL"),
+        machine::Refusal::TooManyKeys => Status::resource_exhausted(format!(
+            "this request would delete more than {removed_keys} keys, so nothing was written: delete smaller ranges. \
                  A key above {KEY_UNIT_BYTES} bytes counts as several"
-            )),
-            machine::Refusal::TooManyBytes => Status::resource_exhausted(format!(
-                "this write would return or copy more than {} MiB, so nothing was written: ask for fewer keys, or \
+        )),
+        machine::Refusal::TooManyBytes => Status::resource_exhausted(format!(
+            "this write would return or copy more than {} MiB, so nothing was written: ask for fewer keys, or \
                  omit prev_kv and ignore_value",
-                Sizes::PRODUCTION.loaded_bytes_max >> 20
-            )),
-            machine::Refusal::LeaseFull => Status::resource_exhausted(format!(
-                "the lease has {KEYS_MAX} keys, which is the limit, so nothing was written: use another lease. \
+            loaded_bytes >> 20
+        )),
+        machine::Refusal::LeaseFull => Status::resource_exhausted(format!(
+            "the lease has {removed_keys} keys, which is the limit, so nothing was written: use another lease. \
                  A key above {KEY_UNIT_BYTES} bytes counts as several"
-            )),
-        }
+        )),
     }
 }
 

@@ -130,8 +130,8 @@ impl From<TxnError> for Status {
         match error {
             TxnError::Refused(refusal) => refusal.into(),
             TxnError::TooLarge => Status::resource_exhausted(format!(
-                "the request covers more than {} MiB of keys and values, or more than one group's share of that, so \
-                 it had no effect: set a limit, or use smaller ranges",
+                "the request covers more than {} MiB of keys and values, or more than one group's share of that, or \
+                 more than a member with little memory can apply, so it had no effect: set a limit, or use smaller ranges",
                 REQUEST_BYTES_MAX >> 20
             )),
             TxnError::Contended => Status::aborted(

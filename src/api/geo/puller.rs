@@ -88,7 +88,7 @@ impl Puller {
                     let conditions = Conditions {
                         now_micros: clock_micros(),
                         used_bytes: self.client.used_bytes(&self.client.view()),
-                        quota_bytes: self.client.quota_bytes(),
+                        quota_bytes: self.client.cluster_quota_bytes(),
                     };
                     let merges = puller
                         .take_round(round, &self.client.geo(), conditions)

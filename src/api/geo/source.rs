@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::Status;
@@ -11,6 +10,7 @@ use tonic::Status;
 use super::remote::SILENCE_MAX;
 use super::{GeoService, refused};
 use crate::api::errors;
+use crate::api::grpc::budget::Held;
 use crate::api::grpc::stream::Writer;
 use crate::api::member::caller;
 use crate::auth::Need;
@@ -31,7 +31,7 @@ impl GeoService {
     pub(crate) async fn pull(
         self: Arc<Self>,
         request: PullRequest,
-        memory: OwnedSemaphorePermit,
+        memory: Held,
         writer: Writer,
     ) -> Result<(), Status> {
         let _slot = self.pulls.try_acquire().map_err(|_| errors::too_many())?;

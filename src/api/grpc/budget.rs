@@ -1,7 +1,8 @@
-//! The memory and the threads that replies may use: a budget for the member, and a share of it for each connection.
+//! The memory and the threads that calls may use: a budget for the member, and a share of it for each connection.
 //!
 //! | resource | held | when it runs out |
 //! |---|---|---|
+//! | requests | until they are answered | the request is refused |
 //! | small replies | until HTTP/2 has written them | the reply is sent like a large one |
 //! | pieces of large replies | until HTTP/2 has written them | each connection continues with one piece of its own |
 //! | reservations, for what must be built whole | until the reply is encoded | unread replies are cancelled |
@@ -24,27 +25,23 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use crate::api::errors;
-use crate::api::limits::{CONNECTION_RESERVED_BYTES, CONNECTION_STREAMS, RequestLimits};
+use crate::api::limits::{CONNECTION_STREAMS, MemoryLimits};
+use crate::node::shards::RangePlaces;
 
 /// A reply of up to this size is small. A larger one is sent in pieces of this size.
 pub(crate) const PIECE_BYTES: usize = 32 << 10;
 
-const MEMBER_SMALL_BYTES: usize = 16 << 20;
-const MEMBER_PIECES: usize = (64 << 20) / PIECE_BYTES;
-const CONNECTION_PIECES: usize = (8 << 20) / PIECE_BYTES;
+/// The last quarter of the memory for requests is for those up to this size, so that unfinished large ones cannot lock
+/// out all clients.
+const SMALL_REQUEST_BYTES: usize = 64 << 10;
 
-const MEMBER_RESERVED_BYTES: usize = 256 << 20;
 const RESERVATION_TIMEOUT: Duration = Duration::from_secs(5);
-
-const MEMBER_LINE_BYTES: usize = 256 << 20;
 
 const MEMBER_TURNS: usize = 8;
 const CONNECTION_TURNS: usize = 2;
 
 const MEMBER_READS: usize = 64;
 const CONNECTION_READS: usize = 16;
-
-const MEMBER_STREAMS: usize = 32_768;
 
 fn semaphore(permits: usize) -> Arc<Semaphore> {
     Arc::new(Semaphore::new(permits))
@@ -54,8 +51,9 @@ pub(crate) async fn acquire(semaphore: &Arc<Semaphore>, permits: u32) -> OwnedSe
     Arc::clone(semaphore).acquire_many_owned(permits).await.expect("the semaphore is never closed")
 }
 
-/// What all replies of a member may use together.
+/// What all calls of a member may use together.
 pub(crate) struct Budget {
+    request_bytes: Arc<Semaphore>,
     small_bytes: Arc<Semaphore>,
     line_bytes: Arc<Semaphore>,
     pieces: Arc<Semaphore>,
@@ -65,42 +63,46 @@ pub(crate) struct Budget {
     streams: Arc<Semaphore>,
     /// How many requests wait for `reserved_bytes`.
     waiting: AtomicUsize,
-    record_bytes: usize,
+    limits: MemoryLimits,
 }
 
 impl Default for Budget {
     fn default() -> Budget {
-        Budget::new(RequestLimits::DEFAULT.record_bytes())
+        Budget::new(MemoryLimits::default())
     }
 }
 
 impl Budget {
-    pub(crate) fn new(record_bytes: usize) -> Budget {
+    pub(crate) fn new(limits: MemoryLimits) -> Budget {
         Budget {
-            record_bytes,
-            small_bytes: semaphore(MEMBER_SMALL_BYTES),
-            line_bytes: semaphore(MEMBER_LINE_BYTES),
-            pieces: semaphore(MEMBER_PIECES),
-            reserved_bytes: semaphore(MEMBER_RESERVED_BYTES),
+            limits,
+            request_bytes: semaphore(limits.request_bytes),
+            small_bytes: semaphore(limits.reserved_bytes / 16),
+            line_bytes: semaphore(limits.reserved_bytes),
+            pieces: semaphore(limits.reserved_bytes / 4 / PIECE_BYTES),
+            reserved_bytes: semaphore(limits.reserved_bytes),
             turns: semaphore(MEMBER_TURNS),
             reads: semaphore(MEMBER_READS),
-            streams: semaphore(MEMBER_STREAMS),
+            streams: semaphore(limits.streams),
             waiting: AtomicUsize::new(0),
         }
     }
 
     /// Waits for memory for a line of the JSON gateway. Returns `None` if the line would take more than half of all.
     pub(crate) async fn line(&self, bytes: usize) -> Option<Permit> {
-        let bytes = (bytes <= MEMBER_LINE_BYTES / 2).then_some(bytes as u32)?;
+        let bytes = (bytes <= self.limits.reserved_bytes / 2).then_some(bytes as u32)?;
         Some(Permit { _connection: None, _member: Some(acquire(&self.line_bytes, bytes).await) })
     }
 }
 
-/// What the replies of one connection may use.
+/// What the calls of one connection may use.
 pub(crate) struct Share {
     /// The client's address, unless it uses a Unix socket.
     pub(crate) address: Option<SocketAddr>,
     member: Arc<Budget>,
+    request_bytes: Arc<Semaphore>,
+    /// Its places for the ranges of a sharded cluster.
+    pub(crate) ranges: RangePlaces,
     /// One piece that does not count against the member's budget.
     own_piece: Arc<Semaphore>,
     pieces: Arc<Semaphore>,
@@ -120,6 +122,19 @@ impl Permit {
     /// Keeps the permit until HTTP/2 has written or discarded the bytes.
     pub(crate) fn attach(self, bytes: Vec<u8>) -> Bytes {
         Bytes::from_owner(Charged { bytes, _permit: self })
+    }
+}
+
+/// The memory that a request holds. Dropping it gives it back.
+pub(crate) struct Held {
+    connection: OwnedSemaphorePermit,
+    member: OwnedSemaphorePermit,
+}
+
+impl Held {
+    pub(crate) fn merge(&mut self, more: Held) {
+        self.connection.merge(more.connection);
+        self.member.merge(more.member);
     }
 }
 
@@ -145,17 +160,41 @@ impl Share {
             address,
             member: Arc::clone(member),
             own_piece: semaphore(1),
-            pieces: semaphore(CONNECTION_PIECES),
-            reserved_bytes: semaphore(CONNECTION_RESERVED_BYTES),
+            request_bytes: semaphore(member.limits.connection_request_bytes()),
+            ranges: RangePlaces::default(),
+            pieces: semaphore(member.limits.reserved_bytes / 32 / PIECE_BYTES),
+            reserved_bytes: semaphore(member.limits.connection_reserved_bytes()),
             turns: semaphore(CONNECTION_TURNS),
             reads: semaphore(CONNECTION_READS),
             streams: semaphore(CONNECTION_STREAMS),
         })
     }
 
-    /// The size of the largest key with its value.
-    pub(crate) fn record_bytes(&self) -> usize {
-        self.member.record_bytes
+    pub(crate) fn limits(&self) -> MemoryLimits {
+        self.member.limits
+    }
+
+    /// Takes memory for `count` more bytes of a request that holds `before`.
+    pub(crate) fn hold(&self, count: usize, before: usize) -> Result<Held, Status> {
+        let member = &self.member.request_bytes;
+        let is_small = before + count <= SMALL_REQUEST_BYTES;
+        // A connection's own renewals and reads must pass its large writes too.
+        let is_scarce = member.available_permits() < self.limits().request_bytes / 4
+            || self.request_bytes.available_permits() < self.limits().request_bytes / 16;
+        if !is_small && is_scarce {
+            return Err(errors::too_many());
+        }
+        // A frame has at most 16 MiB.
+        let take = |memory: &Arc<Semaphore>| {
+            Arc::clone(memory).try_acquire_many_owned(count as u32).map_err(|_| errors::too_many())
+        };
+        Ok(Held { connection: take(&self.request_bytes)?, member: take(member)? })
+    }
+
+    /// The member's memory that no request holds.
+    #[cfg(test)]
+    pub(crate) fn free_bytes(&self) -> usize {
+        self.member.request_bytes.available_permits()
     }
 
     /// Memory for a whole reply, if the reply is small and the memory is free now.
@@ -195,8 +234,9 @@ impl Share {
         if bytes <= PIECE_BYTES {
             return Ok(None);
         }
-        if bytes > CONNECTION_RESERVED_BYTES {
-            return Err(errors::too_many_keys());
+        let limit_bytes = self.limits().connection_reserved_bytes();
+        if bytes > limit_bytes {
+            return Err(errors::too_many_keys(limit_bytes));
         }
         let reserve = async {
             let connection = acquire(&self.reserved_bytes, bytes as u32).await;
@@ -290,11 +330,22 @@ mod tests {
         assert_eq!(take_all_pieces(&shares[9]).len(), 257);
     }
 
+    #[test]
+    fn one_connection_leaves_memory_for_the_requests_of_others() {
+        let budget = Arc::default();
+        let greedy = Share::of(&budget);
+        let take_all = |bytes| Vec::from_iter(std::iter::from_fn(|| greedy.hold(bytes, 0).ok()));
+        let large = take_all(1 << 20);
+        let small = take_all(SMALL_REQUEST_BYTES);
+        assert_eq!((large.len(), small.len()), (145, 240));
+        assert!(Share::of(&budget).hold(1 << 20, 0).is_ok());
+    }
+
     #[tokio::test]
     async fn a_reservation_beyond_the_share_is_refused() {
         let share = Share::of(&Arc::default());
-        assert!(share.reserve(CONNECTION_RESERVED_BYTES).await.is_ok_and(|permit| permit.is_some()));
-        let refusal = share.reserve(CONNECTION_RESERVED_BYTES + 1).await.err().map(|status| status.code());
+        assert!(share.reserve(128 << 20).await.is_ok_and(|permit| permit.is_some()));
+        let refusal = share.reserve((128 << 20) + 1).await.err().map(|status| status.code());
         assert_eq!(refusal, Some(tonic::Code::ResourceExhausted));
     }
 }

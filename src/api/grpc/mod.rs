@@ -28,13 +28,12 @@ use http_body_util::{BodyExt, Either};
 use hyper::body::{Bytes, Incoming};
 use prost::Message;
 use tokio::runtime::Handle;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tonic::Status;
 use tonic::body::Body;
 
-use self::budget::{Budget, Share};
+use self::budget::{Budget, Held, Share};
 use self::call::Call;
 use self::counters::Calls;
 use self::repeated::Bounded;
@@ -42,17 +41,11 @@ use self::reply::{PREFIX_BYTES, Reply};
 use self::sender::Sender;
 use self::trace::Trace;
 use super::errors;
-use super::limits::RequestLimits;
+use super::limits::{MemoryLimits, RequestLimits};
 use super::member::caller;
 use super::observe::Observers;
+use crate::node::quota::MemoryPlan;
 use crate::proto::metadata;
-
-/// What all requests hold together until they are answered.
-const REQUESTS_BYTES_MAX: usize = 256 << 20;
-
-/// A part of that which only small requests may use, so that unfinished large ones cannot lock out all clients.
-const RESERVED_BYTES: usize = REQUESTS_BYTES_MAX / 4;
-const SMALL_REQUEST_BYTES: usize = 64 << 10;
 
 /// The time in which a whole request must arrive.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -73,8 +66,6 @@ pub(crate) type RequestBody = Either<Incoming, BoxBody<Bytes, Status>>;
 
 /// Reads requests within the limits of a member, and runs their handlers.
 pub(crate) struct Intake {
-    /// Has a permit for each byte that requests can still use.
-    memory: Arc<Semaphore>,
     pub(crate) budget: Arc<Budget>,
     pub(crate) calls: Arc<Calls>,
     pub(crate) limits: RequestLimits,
@@ -82,16 +73,15 @@ pub(crate) struct Intake {
 
 impl Default for Intake {
     fn default() -> Intake {
-        Intake::new(RequestLimits::DEFAULT, Arc::default())
+        Intake::new(RequestLimits::DEFAULT, MemoryPlan::AMPLE, Arc::default())
     }
 }
 
 impl Intake {
-    pub(crate) fn new(limits: RequestLimits, observers: Arc<Observers>) -> Intake {
-        let memory = Arc::new(Semaphore::new(REQUESTS_BYTES_MAX));
-        let budget = Arc::new(Budget::new(limits.record_bytes()));
+    pub(crate) fn new(limits: RequestLimits, memory: MemoryPlan, observers: Arc<Observers>) -> Intake {
+        let budget = Arc::new(Budget::new(MemoryLimits::new(memory, limits)));
         let calls = Arc::new(Calls::new(observers));
-        Intake { memory, budget, calls, limits }
+        Intake { budget, calls, limits }
     }
 
     pub(crate) fn request_bytes_max(&self) -> usize {
@@ -129,7 +119,7 @@ impl Intake {
         let trace = Arc::clone(&call.trace);
         // Each function that took this future by value would copy it, and keep space for the copy.
         let work = pin!(async {
-            let (message, _held) = self.read_in_time(body, &trace).await?;
+            let (message, _held) = self.read_in_time(body, &of_handler, &trace).await?;
             let reply = handle(message, of_handler).await?;
             caller::recheck().map(|()| reply)
         });
@@ -151,8 +141,8 @@ impl Intake {
         let share = share(&request);
         let call = Call::begin(&self.calls, &request, &share, false);
         let begun = call.run(async {
-            let (message, _held) = self.read_in_time(request.into_body(), &call.trace).await?;
-            let reservation = share.reserve(STREAM_BYTES).await?;
+            let (message, _held) = self.read_in_time(request.into_body(), &share, &call.trace).await?;
+            let reservation = share.reserve(STREAM_BYTES.min(share.limits().write_reply_bytes())).await?;
             // The wait for the memory may have been long, and `begin` takes its view now.
             caller::admit().await?;
             Ok((reservation, begin(message)?))
@@ -188,10 +178,12 @@ impl Intake {
     pub(crate) async fn read_in_time<I: Bounded>(
         &self,
         body: RequestBody,
+        share: &Share,
         trace: &Trace,
-    ) -> Result<(I, OwnedSemaphorePermit), Status> {
-        let read =
-            timeout(REQUEST_TIMEOUT, self.read(body, trace)).await.map_err(|_| errors::request_late())?;
+    ) -> Result<(I, Held), Status> {
+        let read = timeout(REQUEST_TIMEOUT, self.read(body, share, trace))
+            .await
+            .map_err(|_| errors::request_late())?;
         let decoded = read.and_then(|(bytes, held)| Ok((message::<I>(&bytes)?, held)))?;
         trace.describe(&decoded.0);
         caller::admit().await.map(|()| decoded)
@@ -201,15 +193,16 @@ impl Intake {
     async fn read(
         &self,
         mut body: RequestBody,
+        share: &Share,
         trace: &Trace,
-    ) -> Result<(Vec<u8>, OwnedSemaphorePermit), Status> {
+    ) -> Result<(Vec<u8>, Held), Status> {
         let mut bytes = Vec::new();
-        let mut held = self.hold(0, 0)?;
+        let mut held = share.hold(0, 0)?;
         while let Some(frame) = body.frame().await {
             let frame = frame.map_err(|_| errors::request_cancelled())?;
             // Trailers are ignored.
             let Ok(data) = frame.into_data() else { continue };
-            held.merge(self.hold(data.len(), bytes.len())?);
+            held.merge(share.hold(data.len(), bytes.len())?);
             bytes.extend_from_slice(&data);
             if bytes.len() > PREFIX_BYTES + self.request_bytes_max() {
                 return Err(errors::too_large());
@@ -217,16 +210,6 @@ impl Intake {
         }
         trace.count_received(bytes.len());
         Ok((bytes, held))
-    }
-
-    /// Takes memory for `count` more bytes of a request that holds `before`.
-    pub(crate) fn hold(&self, count: usize, before: usize) -> Result<OwnedSemaphorePermit, Status> {
-        let is_small = before + count <= SMALL_REQUEST_BYTES;
-        if !is_small && self.memory.available_permits() < RESERVED_BYTES {
-            return Err(errors::too_many());
-        }
-        // A frame has at most 16 MiB.
-        Arc::clone(&self.memory).try_acquire_many_owned(count as u32).map_err(|_| errors::too_many())
     }
 }
 
@@ -289,12 +272,4 @@ pub(crate) fn answered(body: Body) -> Response<Body> {
 pub(crate) fn is_grpc<B>(request: &Request<B>) -> bool {
     let content_type = request.headers().get(http::header::CONTENT_TYPE);
     content_type.is_some_and(|found| found.as_bytes().starts_with(b"application/grpc"))
-}
-
-#[cfg(test)]
-impl Intake {
-    /// The memory that no request holds.
-    pub(crate) fn free_bytes(&self) -> usize {
-        self.memory.available_permits()
-    }
 }

@@ -87,6 +87,6 @@ mod tests {
     fn a_read_is_retried_after_overload_but_not_after_a_limit() {
         let code = |error| Retries::of("/etcdserverpb.KV/Range").reword(error).code();
         assert_eq!(code(errors::too_many()), Code::Unavailable);
-        assert_eq!(code(errors::too_many_keys()), Code::ResourceExhausted);
+        assert_eq!(code(errors::too_many_keys(1)), Code::ResourceExhausted);
     }
 }

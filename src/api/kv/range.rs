@@ -10,7 +10,7 @@ use crate::api::errors;
 use crate::api::grpc::budget::{PIECE_BYTES, Share};
 use crate::api::grpc::reply::{Reply, Scan};
 use crate::api::grpc::walk::{Walk, kv_bytes};
-use crate::api::limits::{CONNECTION_RESERVED_BYTES, LISTED_KEY_BYTES, REPLY_BYTES_MAX, SHORT_KEYS};
+use crate::api::limits::{LISTED_KEY_BYTES, REPLY_BYTES_MAX, SHORT_KEYS};
 use crate::kv::{KeyRange, KeyValue, RangeOutcome, Revision, View};
 use crate::machine::{Tables, count_at, index_at};
 use crate::node::SharedEngine;
@@ -31,7 +31,12 @@ struct Tally {
 }
 
 impl Tally {
-    fn of(view: &Walk<'_>, Read { range, shape, .. }: &Read, revision: Revision) -> Result<Tally, Status> {
+    fn of(
+        view: &Walk<'_>,
+        Read { range, shape, .. }: &Read,
+        revision: Revision,
+        list_bytes_max: usize,
+    ) -> Result<Tally, Status> {
         let enough = match shape.order {
             _ if range.count_only => 0,
             None => shape.limit.saturating_add(1),
@@ -53,8 +58,8 @@ impl Tally {
                 tally.copied += bytes;
                 tally.largest = tally.largest.max(bytes);
                 // The rest of the range may take seconds to read.
-                if shape.order.is_some() && tally.list_bytes() > CONNECTION_RESERVED_BYTES {
-                    return Err(errors::list_too_large());
+                if shape.order.is_some() && tally.list_bytes() > list_bytes_max {
+                    return Err(errors::list_too_large(list_bytes_max));
                 } else if tally.length > REPLY_BYTES_MAX {
                     return Err(errors::reply_too_large(tally.length));
                 }
@@ -75,6 +80,7 @@ fn sorted(
     Read { range, shape, .. }: &Read,
     revision: Revision,
     capacity: usize,
+    list_bytes_max: usize,
 ) -> Result<Vec<KeyValue>, Status> {
     let mut kvs = Vec::with_capacity(capacity);
     let mut bytes = 0;
@@ -90,8 +96,8 @@ fn sorted(
             bytes = kvs.iter().map(kv_bytes).sum();
         }
         bytes += kv_bytes(&kv);
-        if view.is_on_disk() && capacity * LISTED_KEY_BYTES + bytes > CONNECTION_RESERVED_BYTES {
-            return Err(errors::list_too_large());
+        if view.is_on_disk() && capacity * LISTED_KEY_BYTES + bytes > list_bytes_max {
+            return Err(errors::list_too_large(list_bytes_max));
         }
         kvs.push(kv);
     }
@@ -108,8 +114,10 @@ pub(super) async fn reply(
 ) -> Result<Reply, Status> {
     let revision = readable(&view, read.revision)?;
     let shape = read.shape;
+    let list_bytes_max = share.limits().connection_reserved_bytes();
     let counted = read.clone();
-    let tally = share.walk(&view, true, move |view| Tally::of(view, &counted, revision)).await?;
+    let tally =
+        share.walk(&view, true, move |view| Tally::of(view, &counted, revision, list_bytes_max)).await?;
     let reply = move || range_response(header.clone(), tally.passed > shape.limit, tally.count);
     let Some((target, _)) = shape.order.filter(|_| tally.passed > 1) else {
         // A scan holds one value while its client reads it.
@@ -121,14 +129,15 @@ pub(super) async fn reply(
     let capacity = tally.passed;
     let list_bytes = if view.is_on_disk() && capacity == shape.limit.saturating_mul(2) {
         // The tally has ended early, and the later keys may have any size.
-        (capacity * (LISTED_KEY_BYTES + share.record_bytes())).min(CONNECTION_RESERVED_BYTES)
+        (capacity * (LISTED_KEY_BYTES + share.limits().record_bytes)).min(list_bytes_max)
     } else {
         tally.list_bytes()
     };
     let reservation = share.reserve(list_bytes).await?;
     let may_be_short = target != SortTarget::Value && tally.count <= SHORT_KEYS as u64;
-    let list =
-        move |view: &Walk<'_>| Ok(reply().with_list(shape.field, sorted(view, &read, revision, capacity)?));
+    let list = move |view: &Walk<'_>| {
+        Ok(reply().with_list(shape.field, sorted(view, &read, revision, capacity, list_bytes_max)?))
+    };
     Ok(share.walk(&view, may_be_short, list).await?.with_reservation(reservation))
 }
 

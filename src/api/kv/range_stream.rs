@@ -5,7 +5,6 @@
 
 use std::sync::Arc;
 
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::yield_now;
 use tokio::time::timeout;
 use tonic::Status;
@@ -14,6 +13,7 @@ use super::KvService;
 use super::translate::{Read, Shape, range_response};
 use crate::api::backend::{Routing, readable};
 use crate::api::errors;
+use crate::api::grpc::budget::Held;
 use crate::api::grpc::reply::{Reply, work_of};
 use crate::api::grpc::sender::READ_TIMEOUT;
 use crate::api::grpc::stream::Writer;
@@ -77,7 +77,7 @@ impl KvService {
         self: Arc<Self>,
         request: RangeRequest,
         mut routing: Routing,
-        _memory: OwnedSemaphorePermit,
+        _memory: Held,
         writer: Writer,
     ) -> Result<(), Status> {
         let Read { range, revision, shape } = Read::of(&request)?;

@@ -72,7 +72,7 @@ impl LeaseService {
             let checked_version = client.accounts().version;
             require_leases(&client.view(), Access::Write, &ids, writer.share()).await?;
             let (revision, ttls) = self.renewals.renew(client, ids.clone()).await?;
-            // This member has now applied all entries before the renewal, and they may include a revocation.
+            // Unless it lags, this member has now applied all entries before the renewal. They may include a revocation.
             if client.accounts().version != checked_version {
                 require_leases(&client.view(), Access::Write, &ids, writer.share()).await?;
             }

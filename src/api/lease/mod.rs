@@ -18,7 +18,7 @@ use super::errors;
 use super::grpc::budget::Share;
 use super::grpc::reply::Reply;
 use super::grpc::walk::{Walk, try_without_disk};
-use super::limits::{CONNECTION_RESERVED_BYTES, SHORT_BYTES, SHORT_KEYS};
+use super::limits::{SHORT_BYTES, SHORT_KEYS};
 use super::member::{Member, caller};
 use crate::auth::{Access, Need, Shipped, permits};
 use crate::kv::{LeaseId, View};
@@ -111,7 +111,7 @@ impl LeaseService {
         let revision = view.position().revision;
         let header = Some(self.member.header(revision));
         let ids = self.member.client.leases().await.map_err(errors::failed)?;
-        let reservation = share.reserve(within_limit(ids.len() * LISTED_LEASE_BYTES)?).await?;
+        let reservation = share.reserve(within_limit(ids.len() * LISTED_LEASE_BYTES, &share)?).await?;
         let is_short = ids.len() <= SHORT_KEYS;
         let encode = move || {
             let leases = ids.into_iter().map(|id| LeaseStatus { id: id.0 }).collect();
@@ -155,9 +155,10 @@ async fn with_keys(
     share: &Share,
 ) -> Result<Reply, Status> {
     let mut bytes = response.encode_to_vec();
-    let length = share.walk(&view, true, move |view| keys_length(view, id)).await?;
+    let limit_bytes = share.limits().connection_reserved_bytes();
+    let length = share.walk(&view, true, move |view| keys_length(view, id, limit_bytes)).await?;
     let is_short = length <= SHORT_BYTES as usize / 16 && !view.is_on_disk();
-    let reservation = share.reserve(within_limit(length)?).await?;
+    let reservation = share.reserve(within_limit(length, share)?).await?;
     let encode = move || {
         bytes.reserve_exact(length);
         for key in Lease::keys(&view, id) {
@@ -172,21 +173,22 @@ async fn with_keys(
 }
 
 /// The encoded length of a lease's keys, or some length above the limit.
-fn keys_length(view: &Walk<'_>, id: LeaseId) -> Result<usize, Status> {
+fn keys_length(view: &Walk<'_>, id: LeaseId, limit_bytes: usize) -> Result<usize, Status> {
     let mut length = 0;
     for key in Lease::keys(view, id) {
         let key_bytes = key?.len();
         length += 1 + encoded_len_varint(key_bytes as u64) + key_bytes;
-        if length > CONNECTION_RESERVED_BYTES {
+        if length > limit_bytes {
             break;
         }
     }
     Ok(length)
 }
 
-fn within_limit(bytes: usize) -> Result<usize, Status> {
-    if bytes > CONNECTION_RESERVED_BYTES {
-        let limit = CONNECTION_RESERVED_BYTES >> 20;
+fn within_limit(bytes: usize, share: &Share) -> Result<usize, Status> {
+    let limit_bytes = share.limits().connection_reserved_bytes();
+    if bytes > limit_bytes {
+        let limit = limit_bytes >> 20;
         return Err(Status::resource_exhausted(format!("the list would exceed the limit of {limit} MiB")));
     }
     Ok(bytes)

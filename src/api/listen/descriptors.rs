@@ -13,7 +13,7 @@ use super::Service;
 use crate::api::router::Router;
 use crate::tls::refusals::{self, Ends};
 
-/// More connections are closed at once.
+/// More connections are closed at once, whatever the memory and the open-file limit are.
 const CONNECTIONS_MAX: u64 = 20_000;
 
 /// Descriptors that clients cannot use: a quarter for the metrics ports, the rest for the disk and the peers.
@@ -74,7 +74,10 @@ impl Limits {
             needed += starting * engine.shared_among(listed.max(1)).descriptors(*open_files);
         }
         let left = unreserved.saturating_sub(needed.saturating_sub(RESERVED_FOR_GROUPS));
-        left.clamp(CONNECTIONS_MIN.min(*unreserved), CONNECTIONS_MAX)
+        left.clamp(
+            CONNECTIONS_MIN.min(*unreserved),
+            member.client.memory().connections().min(CONNECTIONS_MAX),
+        )
     }
 
     /// Returns a permit for a new connection, or logs that there is none.
@@ -95,6 +98,9 @@ impl Limits {
                 (Service::Watching, _) => "Look for a probe or scraper that leaks connections",
                 (_, CONNECTIONS_MAX) => {
                     "Spread the clients over more members, or look for a client that leaks connections"
+                }
+                _ if max == router.member.client.memory().connections() => {
+                    "Give the member more memory, or look for a client that leaks connections"
                 }
                 _ => "Raise the open-file limit (ulimit -n), or look for a client that leaks connections",
             };

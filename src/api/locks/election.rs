@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use tokio::sync::OwnedSemaphorePermit;
 use tonic::Status;
 
 use super::queue::candidates;
 use super::{FEATURE, LockService, as_in_etcd, one_key};
+use crate::api::grpc::budget::Held;
 use crate::api::grpc::budget::Share;
 use crate::api::grpc::reply::{Field, Reply};
 use crate::api::grpc::stream::Writer;
@@ -28,7 +28,7 @@ impl LockService {
     pub(in crate::api) async fn campaign(
         self: Arc<Self>,
         CampaignRequest { name, lease, value }: CampaignRequest,
-        memory: OwnedSemaphorePermit,
+        memory: Held,
         writer: Writer,
     ) -> Result<(), Status> {
         let mut call = self.join(&name, lease, value, memory).await?;
@@ -85,7 +85,7 @@ impl LockService {
     pub(in crate::api) async fn observe(
         self: Arc<Self>,
         request: LeaderRequest,
-        memory: OwnedSemaphorePermit,
+        memory: Held,
         writer: Writer,
     ) -> Result<(), Status> {
         let candidates = candidates(&request.name)?;

@@ -17,7 +17,6 @@ mod queue;
 
 use std::sync::Arc;
 
-use tokio::sync::OwnedSemaphorePermit;
 use tonic::{Code, Status};
 
 use super::errors;
@@ -25,6 +24,7 @@ use super::grpc::stream::Writer;
 use super::lease::LeaseService;
 use super::member::Member;
 use super::watch::WatchService;
+use crate::api::grpc::budget::Held;
 use crate::kv::{self, Delete, KeyRange};
 use crate::proto::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 
@@ -44,7 +44,7 @@ impl LockService {
     pub(super) async fn lock(
         self: Arc<Self>,
         request: LockRequest,
-        memory: OwnedSemaphorePermit,
+        memory: Held,
         writer: Writer,
     ) -> Result<(), Status> {
         let mut call = self.join(&request.name, request.lease, Vec::new(), memory).await?;

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
-use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::sync::watch;
 use tokio::time::sleep;
 use tonic::Status;
 
 use super::{FEATURE, LockService, as_in_etcd};
 use crate::api::errors;
+use crate::api::grpc::budget::Held;
 use crate::api::grpc::budget::Share;
 use crate::api::grpc::walk::Walk;
 use crate::api::member::caller::{self, HeldKeys};
@@ -61,7 +62,7 @@ impl LockService {
         name: &[u8],
         lease: i64,
         value: Vec<u8>,
-        memory: OwnedSemaphorePermit,
+        memory: Held,
     ) -> Result<Call, Status> {
         let candidates = candidates(name)?;
         self.member.require_history(FEATURE).await?;

@@ -107,7 +107,9 @@ impl Member {
         let (response, stamp) =
             self.client.submit(command, &caller::current()).await.map_err(errors::failed)?;
         match response.outcome {
-            Outcome::Refused(refusal) => Err(refusal.into()),
+            Outcome::Refused(refusal) => {
+                Err(errors::refused_entry(refusal, self.client.settings().entry_limits))
+            }
             Outcome::Store(kv::Outcome::Refused(refusal)) => Err(errors::refused(refusal)),
             _ => Ok((response, stamp)),
         }

@@ -3,8 +3,8 @@
 //! A `WatchResponse` is a short head for its watcher, followed by its events. Watchers with equal selectors share the
 //! bytes of the events.
 //!
-//! One revision may replace more values than fit into memory. Its events are then [deferred](Deferred): each stream
-//! reads and encodes them one fragment at a time, as its client takes them.
+//! One revision may replace more values than fit into memory, or than fit a second time. Its events are then
+//! [deferred](Deferred): each stream reads and encodes them one fragment at a time, as its client takes them.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -54,10 +54,12 @@ impl Part {
     }
 }
 
-/// The events of one fragment, with the view that has their previous values. A compaction does not change that view.
+/// The events of one fragment.
 pub(super) struct Deferred {
     events: Vec<Arc<Event>>,
-    view: Arc<SharedEngine>,
+    prev_kv: bool,
+    /// The view that has their previous values, unless all are loaded. A compaction does not change it.
+    view: Option<Arc<SharedEngine>>,
     /// The length of the encoded events.
     pub(super) length: usize,
     /// For the events of all fragments, until the last one is sent.
@@ -65,14 +67,13 @@ pub(super) struct Deferred {
 }
 
 impl Deferred {
-    /// Encodes the events. This reads from disk.
+    /// Encodes the events. This may read from disk.
     pub(super) fn encode(&self) -> Result<Vec<u8>, EngineError> {
         let mut bytes = Vec::with_capacity(self.length);
         for event in &self.events {
-            let mut fields = Fields::of(event, true);
-            if let Some(row) = &event.unread {
-                fields.prev_kv =
-                    Some(IndexRow::clone(row).key_value(event.key.clone(), &*self.view, true)?);
+            let mut fields = Fields::of(event, self.prev_kv);
+            if let Some((row, view)) = event.unread.as_ref().zip(self.view.as_deref()) {
+                fields.prev_kv = Some(IndexRow::clone(row).key_value(event.key.clone(), view, true)?);
             }
             fields.encode(&mut bytes);
         }
@@ -126,12 +127,8 @@ impl Encoder<'_> {
             }
             Body::Events { events, prev_kv, fragment } => {
                 if !Arc::ptr_eq(events, &self.list) {
-                    self.fragments = if message.needs_view {
-                        let view = self.view.as_ref().expect("the hub keeps a view that is needed");
-                        deferred_fragments(events, view, self.backlog)
-                    } else {
-                        fragments(events, *prev_kv, self.backlog)
-                    };
+                    let view = || self.view.as_ref().expect("the hub keeps a view that is needed");
+                    self.fragments = fragments(events, *prev_kv, message.needs_view.then(view), self.backlog);
                     self.list = Arc::clone(events);
                 }
                 let mut groups = self.fragments.chunks(if *fragment { 1 } else { usize::MAX }).peekable();
@@ -232,30 +229,34 @@ fn cut(lengths: impl Iterator<Item = usize>) -> Vec<(Range<usize>, usize)> {
     fragments
 }
 
-fn fragments(events: &[Arc<Event>], prev_kv: bool, backlog: &Backlog) -> Vec<Part> {
-    let fields = || events.iter().map(|event| Fields::of(event, prev_kv));
-    let fragments = cut(fields().map(|fields| field_len(fields.content_len())));
-    let length = fragments.iter().map(|(_, length)| length).sum();
-    let mut bytes = Vec::with_capacity(length);
-    fields().for_each(|fields| fields.encode(&mut bytes));
-    let mut bytes = Bytes::from_owner(Charged { bytes, _charge: backlog.charge(length) });
-    fragments.iter().map(|(_, length)| Part::Encoded(bytes.split_to(*length))).collect()
-}
-
-/// The fragments for a watcher with `prev_kv`, some of whose previous values are still in `view`.
-fn deferred_fragments(events: &[Arc<Event>], view: &Arc<SharedEngine>, backlog: &Backlog) -> Vec<Part> {
+/// Encodes events, or defers them. `view` is for a watcher with `prev_kv`, some of whose previous values are not loaded.
+fn fragments(
+    events: &[Arc<Event>],
+    prev_kv: bool,
+    view: Option<&Arc<SharedEngine>>,
+    backlog: &Backlog,
+) -> Vec<Part> {
     let mut loaded_bytes = 0;
     let fragments = cut(events.iter().map(|event| {
-        let loaded = Fields::of(event, true).content_len();
-        let unread = event.unread.as_ref().map_or(0, |row| PREV_KV.encoded_len_of(&event.key, row));
+        let loaded = Fields::of(event, prev_kv).content_len();
+        let row = event.unread.as_ref().filter(|_| view.is_some());
         loaded_bytes += size_of::<Event>() + loaded;
-        field_len(loaded + unread)
+        field_len(loaded + row.map_or(0, |row| PREV_KV.encoded_len_of(&event.key, row)))
     }));
+
+    let length = fragments.iter().map(|(_, length)| length).sum();
+    if view.is_none() && length <= backlog.charge_bytes_max() {
+        let mut bytes = Vec::with_capacity(length);
+        events.iter().for_each(|event| Fields::of(event, prev_kv).encode(&mut bytes));
+        let mut bytes = Bytes::from_owner(Charged { bytes, _charge: backlog.charge(length) });
+        return fragments.iter().map(|(_, length)| Part::Encoded(bytes.split_to(*length))).collect();
+    }
+
     let charge = Arc::new(backlog.charge(loaded_bytes));
     let defer = |(range, length): (Range<usize>, usize)| {
         let events = events[range].to_vec();
-        let view = Arc::clone(view);
-        Part::Deferred(Arc::new(Deferred { events, view, length, _charge: Arc::clone(&charge) }))
+        let _charge = Arc::clone(&charge);
+        Part::Deferred(Arc::new(Deferred { events, prev_kv, view: view.cloned(), length, _charge }))
     };
     fragments.into_iter().map(defer).collect()
 }

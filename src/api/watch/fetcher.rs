@@ -41,7 +41,6 @@ pub(super) struct Fetched {
     _memory: Charge,
 }
 
-#[derive(Default)]
 pub(super) struct Fetcher {
     pub(super) tasks: JoinSet<Fetched>,
     /// The pages that wait for the hub. They count apart from unsent replies, since the hub waits for those to shrink.
@@ -49,13 +48,18 @@ pub(super) struct Fetcher {
 }
 
 impl Fetcher {
+    pub(super) fn new(unread_bytes_max: usize) -> Fetcher {
+        Fetcher { tasks: JoinSet::new(), unread: Backlog::new(unread_bytes_max) }
+    }
+
     pub(super) fn start(&mut self, fetch: Fetch, source: &mut Source) {
         let unread = self.unread.clone();
         let watch = fetch.watch;
         let groups = Arc::clone(&source.groups);
+        let is_new = !source.tasks.contains_key(&watch);
         let task = async move {
             loop {
-                let page = groups.read(&fetch.selector, Some(fetch.from)).await;
+                let page = groups.read(&fetch.selector, fetch.from, is_new).await;
                 if !unread.is_full() {
                     return Fetched {
                         _memory: unread.charge(page.as_ref().map_or(0, Page::bytes)),

@@ -5,7 +5,7 @@
 //! a revision may have any number of events, so it does not run on a thread that serves connections. The thread starts
 //! with the first stream, and ends with the API or the server.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
@@ -22,7 +22,9 @@ use super::WatchStats;
 use super::backlog::{BACKLOG_POLL, Backlog, Charge};
 use super::encode::{Encoder, Part};
 use super::fetcher::{Fetched, Fetcher, Source};
+use super::places::{Places, Taken};
 use crate::api::errors;
+use crate::api::grpc::budget::Held;
 use crate::api::member::{Member, caller};
 use crate::auth::{AuthError, Caller, WatchGuard};
 use crate::kv::{EngineError, Revision, View};
@@ -92,11 +94,14 @@ impl Batch {
 }
 
 enum Command {
-    Open(Sink, Arc<Caller>, Option<Source>),
-    Request { request: Request, turn: OwnedSemaphorePermit, _memory: Option<OwnedSemaphorePermit> },
+    Open(Sink, Arc<Caller>, Option<Source>, ConnectionId),
+    Request { request: Request, turn: OwnedSemaphorePermit, _memory: Option<Held> },
     Credit(usize),
     Close,
 }
+
+/// Tells the open connections of clients apart. The watchers of locks and elections count as those of connection 0.
+pub(super) type ConnectionId = usize;
 
 type Commands = mpsc::UnboundedSender<(StreamId, Command)>;
 
@@ -121,12 +126,12 @@ pub(super) struct Hub {
 impl Hub {
     pub(super) fn new(member: Arc<Member>, progress_interval: Duration) -> Hub {
         Hub {
+            backlog: Backlog::new(member.client.memory().reply_bytes()),
             member,
             progress_interval,
             commands: OnceCell::new(),
             next_stream: AtomicU64::new(0),
             counters: Arc::default(),
-            backlog: Backlog::default(),
         }
     }
 
@@ -141,13 +146,18 @@ impl Hub {
     }
 
     /// Opens a stream for the current caller, which is fed if it has a source. If the hub has ended, the sink is dropped.
-    pub(super) async fn subscribe(&self, sink: Sink, source: Option<Source>) -> Result<Subscription, Status> {
+    pub(super) async fn subscribe(
+        &self,
+        sink: Sink,
+        source: Option<Source>,
+        connection: ConnectionId,
+    ) -> Result<Subscription, Status> {
         let commands = self.commands.get_or_try_init(|| self.start()).await;
         let commands = commands
             .map_err(|error| Status::unavailable(format!("cannot start the watch thread: {error}")))?;
         let stream = self.next_stream.fetch_add(1, Ordering::Relaxed);
         let subscription = Subscription { commands: commands.clone(), stream };
-        subscription.send(Command::Open(sink, caller::current(), source));
+        subscription.send(Command::Open(sink, caller::current(), source, connection));
         Ok(subscription)
     }
 
@@ -160,10 +170,11 @@ impl Hub {
             watchers: Watchers::leaving_values_unread(),
             guard: WatchGuard::default(),
             streams: BTreeMap::new(),
+            connections: BTreeSet::new(),
             unencoded: Vec::new(),
             filled: Vec::new(),
             ending: BTreeMap::new(),
-            fetcher: Fetcher::default(),
+            fetcher: Fetcher::new(self.member.client.memory().reply_bytes()),
             started: Instant::now(),
         };
         let work = worker.run(inbox, self.progress_interval);
@@ -184,12 +195,7 @@ pub(super) struct Subscription {
 
 impl Subscription {
     /// Passes a request on. `turn` is held until the reply is sent, and `memory` until the hub has taken the request.
-    pub(super) fn request(
-        &self,
-        request: Request,
-        turn: OwnedSemaphorePermit,
-        memory: Option<OwnedSemaphorePermit>,
-    ) {
+    pub(super) fn request(&self, request: Request, turn: OwnedSemaphorePermit, memory: Option<Held>) {
         self.send(Command::Request { request, turn, _memory: memory });
     }
 
@@ -211,6 +217,7 @@ impl Drop for Subscription {
 struct Stream {
     sink: Sink,
     source: Option<Source>,
+    connection: ConnectionId,
     /// The credit that the stream has when all its messages are sent.
     credit_max: usize,
     /// What the stream gets at the end of this round.
@@ -226,6 +233,8 @@ struct Worker {
     watchers: Watchers,
     guard: WatchGuard,
     streams: BTreeMap<StreamId, Stream>,
+    /// The streams of each connection.
+    connections: BTreeSet<(ConnectionId, StreamId)>,
     /// The output of the watchers.
     unencoded: Vec<Message>,
     /// The streams that have a batch.
@@ -308,7 +317,7 @@ impl Worker {
 
     fn execute(&mut self, id: StreamId, command: Command, view: &SharedEngine) -> Result<(), EngineError> {
         match command {
-            Command::Open(mut sink, caller, source) => {
+            Command::Open(mut sink, caller, source, connection) => {
                 self.guard.open(id, Arc::unwrap_or_clone(caller));
                 match source {
                     Some(_) => self.watchers.open_fed(id, CREDIT_BYTES),
@@ -317,13 +326,25 @@ impl Worker {
                 if let Sink::Once(watchers, _) = &mut sink {
                     watchers.drain(..).try_for_each(|create| self.create(id, create, view))?;
                 }
-                let stream =
-                    Stream { sink, source, credit_max: CREDIT_BYTES, batch: None, was_admitted: false };
+                let stream = Stream {
+                    sink,
+                    source,
+                    connection,
+                    credit_max: CREDIT_BYTES,
+                    batch: None,
+                    was_admitted: false,
+                };
                 self.streams.insert(id, stream);
+                self.connections.insert((connection, id));
             }
             Command::Request { request, turn, .. } => {
+                let lacks_place =
+                    matches!(&request, Request::Create(create, _) if !self.has_place(id, create));
                 let Some(stream) = self.streams.get_mut(&id) else { return Ok(()) };
                 match request {
+                    Request::Create(..) if lacks_place => {
+                        self.watchers.reject(id, Rejection::TooMany, view, &mut self.unencoded)
+                    }
                     Request::Create(create, latest) => {
                         if stream.credit_max < CREDIT_BYTES_MAX {
                             stream.credit_max += CREDIT_BYTES;
@@ -350,6 +371,15 @@ impl Worker {
         Ok(())
     }
 
+    /// Whether the connection of a stream may have this watcher too.
+    fn has_place(&self, id: StreamId, create: &Create) -> bool {
+        let Some(Stream { source, connection, .. }) = self.streams.get(&id) else { return false };
+        let taken = Taken { watchers: self.watchers.count(), key_bytes: self.watchers.key_bytes() };
+        let streams = self.connections.range((*connection, 0)..=(*connection, StreamId::MAX));
+        let held = || streams.map(|(_, stream)| self.watchers.count_of(*stream)).sum();
+        Places::new(self.member.client.memory(), source.is_some()).admits(taken, &create.selector.keys, held)
+    }
+
     fn create(&mut self, id: StreamId, create: Create, view: &SharedEngine) -> Result<(), EngineError> {
         self.guard.create(&mut self.watchers, id, create, view, &mut self.unencoded)
     }
@@ -357,7 +387,9 @@ impl Worker {
     fn close(&mut self, id: StreamId) -> Option<Sink> {
         self.watchers.close(id);
         self.guard.close(id);
-        self.streams.remove(&id).map(|stream| stream.sink)
+        let stream = self.streams.remove(&id)?;
+        self.connections.remove(&(stream.connection, id));
+        Some(stream.sink)
     }
 
     /// The batch of a client's stream in this round.

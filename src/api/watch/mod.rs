@@ -7,6 +7,7 @@
 //! | `hub` | the thread that owns all watchers, follows the store and fills the batches |
 //! | `encode` | turns messages into bytes |
 //! | `fetcher` | brings the hub the events of the groups of a sharded cluster |
+//! | `places` | limits the watchers of the member, and of one connection |
 //! | `backlog` | counts the memory of unsent batches |
 //!
 //! # A client that does not read
@@ -21,6 +22,7 @@ mod delivery;
 mod encode;
 mod fetcher;
 mod hub;
+mod places;
 
 use std::future::pending;
 use std::sync::Arc;
@@ -94,7 +96,10 @@ impl WatchService {
     ) -> Result<(), Status> {
         let groups = self.backend.open_watch(&routing).await?.map(Arc::new);
         let (sink, batches) = mpsc::unbounded_channel();
-        let subscription = self.hub.subscribe(Sink::Client(sink), groups.clone().map(Source::new)).await?;
+        // The share lives as long as the stream, so no other connection has its address meanwhile.
+        let connection = Arc::as_ptr(writer.share()).addr();
+        let source = groups.clone().map(Source::new);
+        let subscription = self.hub.subscribe(Sink::Client(sink), source, connection).await?;
         tokio::select! {
             outcome = self.pass_requests(reader, groups.as_deref(), &subscription) => outcome,
             outcome = Delivery::new(batches, &writer, &self.hub.backlog).run(&subscription) => outcome,
@@ -104,7 +109,7 @@ impl WatchService {
     /// Waits for the first event of any of these watchers. Returns `None` if a compaction has ended one.
     pub(super) async fn first_event(&self, watchers: Vec<Create>) -> Result<Option<Arc<Event>>, Status> {
         let (sink, event) = tokio::sync::oneshot::channel();
-        let _subscription = self.hub.subscribe(Sink::Once(watchers, sink), None).await?;
+        let _subscription = self.hub.subscribe(Sink::Once(watchers, sink), None, 0).await?;
         event.await.map_err(|_| errors::stopped())?
     }
 

@@ -79,6 +79,11 @@ impl ApiFlags {
         }
     }
 
+    /// The size of the largest request, if it is above the default.
+    pub(crate) fn raised_request_bytes(&self) -> Option<u64> {
+        (self.max_request_bytes > DEFAULT.request_bytes).then_some(self.max_request_bytes as u64)
+    }
+
     pub(crate) fn warning(&self) -> Option<String> {
         let calls = self.calls();
         (calls != self.max_concurrent_streams)

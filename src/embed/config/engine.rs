@@ -1,4 +1,4 @@
-//! The flags that choose a member's engine.
+//! The flags that choose a member's engine and its memory.
 
 use std::io;
 use std::path::Path;
@@ -7,6 +7,7 @@ use clap::ArgAction::Set;
 use clap::builder::BoolishValueParser;
 
 use crate::node::disk::{Directory, Disk};
+use crate::node::quota::MemoryPlan;
 use crate::node::server::Extras;
 use crate::node::storage::layout::store_of;
 use crate::node::{EngineKind, EngineOptions};
@@ -20,9 +21,14 @@ pub(crate) struct EngineFlags {
     /// redb; a data directory keeps its engine unless this names another [default: memory]
     #[arg(long, value_name = "ENGINE", value_parser = engine)]
     engine: Option<EngineKind>,
-    /// Size of the cache of an engine on disk, such as 64MiB or 2GiB; at least 1MiB [default: 128MiB]
+    /// Size of the cache of an engine on disk, such as 64MiB or 2GiB; at least 1MiB. A small --memory-limit lowers
+    /// the default [default: 128MiB]
     #[arg(long, value_name = "SIZE", value_parser = cache_size)]
     cache_bytes: Option<u64>,
+    /// The memory that this member may use, such as 512MiB; at least 128MiB. All budgets follow from it [default: the
+    /// limit of the container, or the memory of the machine]
+    #[arg(long, value_name = "SIZE", value_parser = memory_size)]
+    memory_limit: Option<u64>,
     /// Disk space for purged log entries, from which a follower catches up without copying the store; only on disk;
     /// 0 turns this off [default: 1GiB]
     #[arg(long, value_name = "SIZE", value_parser = size)]
@@ -71,6 +77,12 @@ pub(crate) fn cache_size(text: &str) -> Result<u64, &'static str> {
         .ok_or("the cache must have at least 1MiB")
 }
 
+fn memory_size(text: &str) -> Result<u64, &'static str> {
+    Some(size(text)?)
+        .filter(|bytes| *bytes >= MemoryPlan::LIMIT_BYTES_MIN)
+        .ok_or("a member needs at least 128MiB")
+}
+
 /// The engine that wrote a directory. After an interrupted conversion it is the engine of the older store.
 pub(crate) fn stored_engine(disk: &Directory) -> io::Result<EngineKind> {
     let oldest = disk.names()?.iter().filter_map(|name| store_of(name)).min_by_key(|(number, _)| *number);
@@ -84,12 +96,14 @@ pub(crate) fn engine_at(path: &Path) -> Option<EngineKind> {
 
 impl EngineFlags {
     /// Adds these settings to those of a server with this data directory.
-    pub(crate) fn apply(&self, extras: Extras, directory: &Path) -> Result<Extras, NoDirectIo> {
+    pub(crate) fn apply(&self, mut extras: Extras, directory: &Path) -> Result<Extras, NoDirectIo> {
         let engine = self.engine.or_else(|| engine_at(directory)).unwrap_or_default();
         if self.direct_io && engine != EngineKind::Redb {
             return Err(NoDirectIo(engine));
         }
-        let cache_bytes = self.cache_bytes.unwrap_or(EngineOptions::CACHE_BYTES);
+        extras.memory = self.memory_limit.map_or(extras.memory, MemoryPlan::new);
+        extras.engine.kept_flush_bytes = extras.memory.kept_flush_bytes();
+        let cache_bytes = self.cache_bytes.unwrap_or(extras.memory.cache_bytes());
         let extras = extras.archive_bytes(self.archive_bytes.unwrap_or(Extras::ARCHIVE_BYTES));
         Ok(extras.engine(engine).cache_bytes(cache_bytes).direct_io(self.direct_io))
     }

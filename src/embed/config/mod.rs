@@ -84,7 +84,7 @@ pub(crate) struct Config {
     #[arg(long, value_name = "ENTRIES", default_value_t = 100_000)]
     pub(super) snapshot_count: u64,
     /// Reject puts when keys, values, leases and history take more than this; -1 means no limit, and 0 a third of the
-    /// memory that the process may use, or no limit for an engine on disk
+    /// memory limit, or no limit for an engine on disk. In memory, at most half of the memory limit applies
     #[arg(long, value_name = "BYTES", default_value_t = 0, allow_negative_numbers = true)]
     pub(super) quota_backend_bytes: i128,
     /// Additional addresses that serve only metrics, health checks and the status page; plain HTTP unless the

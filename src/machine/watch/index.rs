@@ -11,13 +11,13 @@ use super::message::{Selector, StreamId, WatchId};
 use crate::kv::{Key, KeyRange};
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) struct Group {
-    pub(super) selector: Selector,
-    pub(super) watchers: BTreeSet<(StreamId, WatchId)>,
+pub(crate) struct Group {
+    pub(crate) selector: Selector,
+    pub(crate) watchers: BTreeSet<(StreamId, WatchId)>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) struct Index {
+pub(crate) struct Index {
     /// The groups of each anchor, sorted by selector.
     groups: BTreeMap<Key, Vec<Group>>,
     /// How many watchers of ranges have an anchor of each length.
@@ -48,7 +48,7 @@ impl Index {
     }
 
     /// Adds a watcher to the group of its selector.
-    pub(super) fn insert(&mut self, selector: &Selector, stream: StreamId, id: WatchId) {
+    pub(crate) fn insert(&mut self, selector: &Selector, stream: StreamId, id: WatchId) {
         self.len += 1;
         let (anchor, is_prefix) = anchor(&selector.keys);
         if is_prefix {
@@ -64,7 +64,7 @@ impl Index {
     }
 
     /// Removes a watcher, and with it any group, anchor or prefix length that no other watcher uses.
-    pub(super) fn remove(&mut self, selector: &Selector, stream: StreamId, id: WatchId) {
+    pub(crate) fn remove(&mut self, selector: &Selector, stream: StreamId, id: WatchId) {
         const FILED: &str = "the watcher is in this index";
         self.len -= 1;
         let (anchor, is_prefix) = anchor(&selector.keys);
@@ -89,7 +89,7 @@ impl Index {
     }
 
     /// The groups that may watch `key`.
-    pub(super) fn candidates<'a>(&'a self, key: &[u8]) -> impl Iterator<Item = &'a Group> {
+    pub(crate) fn candidates<'a>(&'a self, key: &[u8]) -> impl Iterator<Item = &'a Group> {
         let lengths = self.prefix_lengths.range(..key.len()).map(|(length, _)| *length).chain([key.len()]);
         lengths.filter_map(|length| self.groups.get(&key[..length])).flatten()
     }

@@ -33,7 +33,7 @@ use core::marker::PhantomData;
 use core::mem::replace;
 
 use self::feed::Feed;
-use self::index::Index;
+pub(crate) use self::index::Index;
 pub use self::message::{
     Body, Create, Fetch, Message, Page, Rejection, Selector, StreamId, WatchId, is_cured_by_login,
 };
@@ -108,7 +108,7 @@ pub struct Watchers<R = Shipped> {
     rules: PhantomData<R>,
 }
 
-fn key_bytes(keys: &KeyRange) -> usize {
+pub(crate) fn key_bytes(keys: &KeyRange) -> usize {
     match keys {
         KeyRange::One(key) | KeyRange::From(key) => key.len(),
         KeyRange::Between(from, until) => from.len() + until.len(),
@@ -206,6 +206,18 @@ impl<R: Rules> Watchers<R> {
         open.watchers.insert(id, watcher);
         self.schedule(stream);
         Ok(())
+    }
+
+    /// The size of the keys of all watchers.
+    #[cfg(feature = "server")]
+    pub(crate) fn key_bytes(&self) -> usize {
+        self.key_bytes
+    }
+
+    /// The number of a stream's watchers.
+    #[cfg(feature = "server")]
+    pub(crate) fn count_of(&self, stream: StreamId) -> usize {
+        self.streams.get(&stream).map_or(0, |open| open.watchers.len())
     }
 
     /// Checks and answers a create request. The new watcher counts against the limits, and the caller must insert it.

@@ -24,7 +24,8 @@ use self::published::Published;
 use super::metrics::Metrics;
 use super::metrics::activity::SLOW_READ;
 use super::metrics::integrity::Integrity;
-use super::quota::{Quota, QuotaUsage};
+use super::metrics::slowness::Part;
+use super::quota::{MemoryPlan, Quota, QuotaUsage};
 use super::runtime::wake_soon;
 pub use super::status::RaftStatus;
 /// The name in release 0.1.0.
@@ -73,7 +74,8 @@ pub(super) struct Config {
     pub(super) max_level: Level,
     pub(super) is_sharded: bool,
     pub(super) engine: Options,
-    pub(super) quota: Quota,
+    pub(super) quota: Arc<Quota>,
+    pub(super) memory: MemoryPlan,
 }
 
 /// Reaches the store on disk without the event loop.
@@ -235,6 +237,21 @@ impl Client {
     #[must_use]
     pub fn quota_bytes(&self) -> u64 {
         self.config.quota.limit_bytes.load(Ordering::Relaxed)
+    }
+
+    /// The size at which this member refuses puts: its own quota, or that of a smaller member.
+    pub(crate) fn cluster_quota_bytes(&self) -> u64 {
+        self.quota_bytes().min(self.config.quota.smallest_bytes.load(Ordering::Relaxed))
+    }
+
+    /// How this member divides its memory.
+    pub(crate) fn memory(&self) -> MemoryPlan {
+        self.config.memory
+    }
+
+    /// The disk and the links of this member that are slow now, each with the time of a slow operation.
+    pub(crate) fn slow_parts(&self) -> BTreeMap<Part, Duration> {
+        self.metrics.slowness.at(Instant::now(), self.config.timeouts.election)
     }
 
     /// Changes the quota and the limits on history. Returns false if the server is stopping or overloaded.

@@ -9,7 +9,6 @@ use crate::auth::Caller;
 use crate::host::{Reply, Request};
 use crate::kv::{Command, Response, View};
 use crate::machine::{self, Tables, Usage};
-use crate::node::quota::QuotaUsage;
 use crate::node::storage::engine::SharedEngine;
 use crate::raft::{Bytes, EntryId, Refusal};
 use crate::replica::Failure;
@@ -82,11 +81,15 @@ impl Client {
 
     /// Whether the quota admits a put. If history fills the quota and the leader is about to compact it, this waits.
     async fn await_quota(&self, usage: Usage) -> bool {
-        if usage.total_bytes() < self.quota_bytes() || self.quota_usage() == QuotaUsage::Full {
-            return usage.total_bytes() < self.quota_bytes();
+        let quota_bytes = self.cluster_quota_bytes();
+        if usage.total_bytes() < quota_bytes {
+            return true;
+        }
+        if self.used_bytes(&self.latest()) >= quota_bytes {
+            return false;
         }
         let has_room = |view: SharedEngine| {
-            view.size_bytes() < self.quota_bytes() || meta(&view).compacted == Some(view.position().revision)
+            view.size_bytes() < quota_bytes || meta(&view).compacted == Some(view.position().revision)
         };
         // A sweep frees memory without applying an entry, so it would not wake `view_where`.
         let freed = async {

@@ -20,6 +20,7 @@ use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -27,7 +28,6 @@ use tokio::task::{JoinSet, yield_now};
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::Running;
-use super::backlog::Backlog;
 use super::clock::Clock;
 use super::log_writer::{CHECK_INTERVAL, Job as LogJob};
 use super::snapshot_worker::Job as SnapshotJob;
@@ -36,7 +36,7 @@ use crate::handoff::{Closed, Publisher, Receiver, Sender, Watch};
 use crate::host::admission::LogPosition;
 use crate::host::metadata::Roster;
 use crate::host::turn::Waiters;
-use crate::host::{ApplyWork, CopyWork, Host, Input, Output, Packet, Request, Thread, Ticket};
+use crate::host::{ApplyWork, CopyWork, Host, Input, Output, Packet, Thread, Ticket};
 use crate::machine::Level;
 use crate::node::client::RaftStatus;
 use crate::node::client::calls::{Call, Waiter};
@@ -45,17 +45,22 @@ use crate::node::client::since_boot;
 use crate::node::membership::admission;
 use crate::node::membership::liveness::SharedVerdicts;
 use crate::node::metrics::Metrics;
+use crate::node::metrics::slowness::Part;
 use crate::node::process::Process;
+use crate::node::quota::Quota;
 use crate::node::recorder::Recorder;
 use crate::node::status::{Stall, Status};
 use crate::node::storage::pulse::Pulse;
 use crate::node::transport::peers::{Lane, Peers};
 use crate::node::transport::{FetchCall, ForwardedChange};
-use crate::raft::{Index, Message, NodeId, Refusal, Term};
-use crate::replica::{Failure, Rules};
+use crate::raft::{Index, Message, NodeId, Term};
+use crate::replica::Rules;
 
 /// How often the loop looks for waiting requests whose clients have gone.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The pause after that search is at least this multiple of its time, so that many clients cannot fill the loop.
+const SWEEP_PAUSE_FACTOR: u32 = 20;
 
 /// How often the loop samples the worker threads for the host's watchdog.
 pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
@@ -93,6 +98,7 @@ pub(super) struct Channels {
     pub(super) heartbeat: Duration,
     pub(super) verdicts: SharedVerdicts,
     pub(super) roster: Watch<Index, Roster>,
+    pub(super) quota: Arc<Quota>,
     pub(super) process: Process,
 }
 
@@ -121,7 +127,7 @@ pub(crate) struct Driver<R> {
     heartbeats: BTreeMap<NodeId, Instant>,
     /// The term and the time of the latest heartbeat.
     last_heartbeat: Option<(Term, Instant)>,
-    swept_at: Instant,
+    sweep_at: Instant,
     sample_at: Instant,
     log_checked_at: Instant,
     /// The budget that the log has been given for its archive.
@@ -130,7 +136,6 @@ pub(crate) struct Driver<R> {
     samples: [Option<u64>; Thread::ALL.len()],
     admission_sample: Option<u64>,
     store_sample: Option<u64>,
-    backlog: Backlog,
     stalls: Vec<Stall>,
     stalls_version: u64,
     is_disk_full: bool,
@@ -161,14 +166,13 @@ impl<R: Rules> Driver<R> {
             outstanding: JoinSet::new(),
             heartbeats: BTreeMap::new(),
             last_heartbeat: None,
-            swept_at: epoch,
+            sweep_at: epoch,
             sample_at: epoch,
             log_checked_at: epoch,
             archive_budget_bytes: None,
             samples: [None; Thread::ALL.len()],
             admission_sample: None,
             store_sample: None,
-            backlog: Backlog::default(),
             stalls: Vec::new(),
             stalls_version: 0,
             is_disk_full: false,
@@ -264,8 +268,6 @@ impl<R: Rules> Driver<R> {
         for report in inputs.reports.drain(..) {
             self.step(report);
         }
-        // The reports may have shortened the backlog, which decides on the packets and proposals below.
-        self.backlog.applied(self.host.replica().node().applied_index());
         // A peer names its level before it sends packets, and the host must see them in that order.
         for (peer, level) in inputs.levels.drain(..) {
             self.step(Input::PeerLevel(peer, level));
@@ -290,6 +292,7 @@ impl<R: Rules> Driver<R> {
         // These need not run in every turn, so they share the interval of the samples.
         if has_sampled {
             self.tend_log();
+            self.publish_quota();
             self.channels.timers.save(self.host.saved_timers(), &self.channels.process);
         }
     }
@@ -352,10 +355,10 @@ impl<R: Rules> Driver<R> {
     /// Keeps the host from retrying for clients that have gone.
     fn cancel_abandoned(&mut self) {
         // The search visits every request that can be cancelled, so it does not run in every turn.
-        if self.host.cancellable().next().is_none() || self.swept_at.elapsed() < SWEEP_INTERVAL {
+        if self.host.cancellable().next().is_none() || Instant::now() < self.sweep_at {
             return;
         }
-        self.swept_at = Instant::now();
+        let begun = Instant::now();
         let tickets: Vec<Ticket> = self
             .host
             .cancellable()
@@ -364,23 +367,18 @@ impl<R: Rules> Driver<R> {
         if !tickets.is_empty() {
             self.step(Input::Cancel(tickets));
         }
+        self.sweep_at = begun + SWEEP_INTERVAL.max(begun.elapsed() * SWEEP_PAUSE_FACTOR);
     }
 
-    /// Passes a peer's packet to the host, unless it would add to a full backlog.
+    /// Passes a peer's packet to the host.
     fn receive(&mut self, packet: Packet) {
-        if let Packet::Raft { envelope, .. } = &packet
-            && matches!(&envelope.message, Message::AppendEntries { entries, .. } if !entries.is_empty())
-            && self.backlog.is_full()
-        {
-            // The apply thread is too far behind, and more entries would only take memory. The leader sends them
-            // again, as after a loss in the network.
-            return;
-        }
         if let Packet::Raft { envelope, .. } = &packet
             && let Message::HeartbeatResponse { .. } = envelope.message
             && let Some(sent) = self.heartbeats.remove(&envelope.from)
         {
-            self.metrics.traffic_with(envelope.from).round_trips.add(sent.elapsed());
+            let took = sent.elapsed();
+            self.metrics.traffic_with(envelope.from).round_trips.add(took);
+            self.metrics.slowness.add(Part::Link(envelope.from), took);
         }
         self.step(Input::Packet(packet));
     }
@@ -389,11 +387,6 @@ impl<R: Rules> Driver<R> {
     fn submit(&mut self, calls: &mut Vec<Call>) {
         for call in calls.drain(..) {
             match call {
-                // The apply thread is too far behind. Only proposals would add to its backlog, so only they are
-                // refused.
-                Call::Request(Request::Propose(_), waiter) if self.backlog.is_full() => {
-                    drop(waiter.answer(Err(Failure::Refused(Refusal::Busy))));
-                }
                 Call::Input(input) => self.step(input),
                 Call::Request(request, waiter) => self.waiters.add(request, waiter),
                 Call::Status(responder) => responder.answer(Status::of(self.host.replica().node())),
@@ -427,6 +420,12 @@ impl<R: Rules> Driver<R> {
         self.channels.publish_status.publish(self.status_version, self.status.clone());
     }
 
+    /// Tells the clients the smallest quota of all members.
+    fn publish_quota(&self) {
+        let smallest_bytes = self.host.capacity().map_or(u64::MAX, |capacity| capacity.quota_bytes);
+        self.channels.quota.smallest_bytes.store(smallest_bytes, Ordering::Relaxed);
+    }
+
     fn is_from_leader(&self, packet: &Packet) -> bool {
         matches!(packet, Packet::Raft { envelope, .. } if Some(envelope.from) == self.status.leader)
     }
@@ -455,7 +454,8 @@ impl<R: Rules> Driver<R> {
     fn connect_to_members(&mut self) {
         let node = self.host.replica().node();
         for member in node.configuration().members().filter(|member| *member != node.id()) {
-            self.channels.peers.queue(member, Lane::Packets);
+            self.channels.peers.queue(member, Lane::Control);
+            self.channels.peers.queue(member, Lane::Entries);
         }
     }
 }

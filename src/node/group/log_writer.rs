@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use crate::handoff::{Receiver, Sender, commit_in_groups};
 use crate::host::{Input, ReplicaInput};
 use crate::node::metrics::Metrics;
+use crate::node::metrics::slowness::Part;
 use crate::node::storage::disk::Disk;
 use crate::node::storage::preallocator::FULL_DISK_PAUSE;
 use crate::node::storage::pulse::Pulse;
@@ -138,6 +139,7 @@ impl<D: Disk> Writer<'_, D> {
 
         let Writer { wal, metrics, .. } = self;
         metrics.log_syncs.add(wal.last_sync());
+        metrics.slowness.add(Part::Disk, wal.last_sync());
         metrics.activity.log_writes.add(time.saturating_sub(wal.last_sync()));
         metrics.activity.log_bytes.add(wal.last_batch_bytes() as u64);
         self.written_bytes += wal.last_batch_bytes();

@@ -18,7 +18,6 @@
 //! large values of a store from below feature level 3 out of its index rows, in steps.
 
 mod apply;
-mod backlog;
 mod clock;
 mod conversion;
 mod copier;
@@ -263,7 +262,7 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
             fetches_to_transport: workers.fetches_to_transport,
             running,
             to_admission: admission,
-            peers: Peers::new(queues_to_transport),
+            peers: Peers::new(queues_to_transport, extras.memory.queue_bytes()),
             changes_to_transport,
             publish_status,
             publish_position,
@@ -274,6 +273,7 @@ impl<D: Disk<File: Send> + Send + Sync + 'static, R: Rules> Restored<D, R> {
             heartbeat: client.config.timeouts.heartbeat,
             verdicts: client.published.verdicts.clone(),
             roster: client.published.roster.clone(),
+            quota: Arc::clone(&client.config.quota),
             process: process.clone(),
         };
         Ok((Standby { replica, effects, roster, channels, recorder }, client, queues, workers.guard))
@@ -319,7 +319,8 @@ fn client_config(settings: &Settings, extras: &Extras) -> Config {
         max_level: extras.max_level,
         is_sharded: extras.is_sharded,
         engine: extras.engine,
-        quota: extras.quota(settings.quota_bytes),
+        quota: Arc::new(extras.quota(settings.quota_bytes)),
+        memory: extras.memory,
     }
 }
 

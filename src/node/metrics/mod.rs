@@ -8,6 +8,7 @@
 pub(crate) mod activity;
 pub(crate) mod integrity;
 pub(crate) mod pullers;
+pub(crate) mod slowness;
 pub(crate) mod snapshot_faults;
 
 use std::collections::BTreeMap;
@@ -18,6 +19,7 @@ use std::time::Duration;
 use self::activity::Activity;
 use self::integrity::Integrity;
 use self::pullers::Pullers;
+use self::slowness::Slowness;
 use self::snapshot_faults::SnapshotFaults;
 /// The name in release 0.1.0.
 #[doc(hidden)]
@@ -121,6 +123,7 @@ pub struct Metrics {
     pub(crate) quorum_reads: Counter,
     pub(crate) integrity: Integrity,
     pub(crate) pullers: Pullers,
+    pub(crate) slowness: Slowness,
     traffic: Mutex<BTreeMap<NodeId, Arc<Traffic>>>,
     connections: Mutex<BTreeMap<NodeId, ConnectionHistory>>,
 }
@@ -145,6 +148,7 @@ impl Default for Metrics {
             quorum_reads: Counter::default(),
             integrity: Integrity::default(),
             pullers: Pullers::default(),
+            slowness: Slowness::default(),
             traffic: Mutex::default(),
             connections: Mutex::default(),
         }

@@ -1,10 +1,16 @@
 //! How much memory this process may use, according to Linux's `/proc` and its control groups.
 
+use std::fs;
 use std::path::{Path, PathBuf};
+
+/// The memory that this process may use, if the system tells.
+pub(super) fn process_limit_bytes() -> Option<u64> {
+    limit_bytes(&|path| fs::read_to_string(path).unwrap_or_default())
+}
 
 /// The least of the machine's memory and the limits of the process's cgroup and all its ancestors, in cgroup v1 or v2.
 /// `read` returns a file's content, or nothing if there is no such file.
-pub(super) fn limit_bytes(read: &dyn Fn(&Path) -> String) -> Option<u64> {
+fn limit_bytes(read: &dyn Fn(&Path) -> String) -> Option<u64> {
     let machine = read(Path::new("/proc/meminfo"));
     let total = machine.lines().find_map(|line| line.strip_prefix("MemTotal:"));
     let kibibytes = total.and_then(|total| total.split_whitespace().next()?.parse::<u64>().ok());

@@ -3,22 +3,19 @@
 //! All members hold the same keys. Without a limit, the operating system would kill one member in memory after another. So
 //! a member refuses puts at its quota, as etcd does. Deletes and reads continue. A member on disk has no quota by default.
 //!
-//! Each member applies its own quota to its own clients before it proposes. Entries in the log are always applied. The log
-//! and the requests in flight have separate limits.
+//! Every member applies every entry, so each refuses its clients' puts at the smallest quota of all members. Only the
+//! member whose own quota is reached has the alarm. The log and the requests in flight have limits of their own, which
+//! the memory plan sets.
 
 mod memory;
+mod plan;
 
-use std::fs;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+pub(crate) use self::plan::MemoryPlan;
 use crate::machine::Tables;
 use crate::node::storage::engine::{Monitor, SharedEngine};
 
-/// The part of the memory that keys may take by default. A member briefly holds two stores while it installs a snapshot,
-/// and the operating system needs memory too.
-const SHARE: u64 = 3;
-/// The default if the size of the memory is unknown. It is etcd's default.
-const UNKNOWN_BYTES: u64 = 2 << 30;
 /// A store has much padding if it takes more than this after a rewrite, in percent of its content.
 const PADDED_PERCENT: u64 = 150;
 
@@ -54,6 +51,8 @@ impl QuotaUsage {
 pub(crate) struct Quota {
     /// In a sharded cluster this follows the number of the member's replicas.
     pub(crate) limit_bytes: AtomicU64,
+    /// The smallest quota that a member advertises.
+    pub(crate) smallest_bytes: AtomicU64,
     /// Whether the leader compacts the history by size. The history then gives way to live keys, so it does not count.
     pub(crate) compacts_history: bool,
 }
@@ -72,8 +71,7 @@ impl Quota {
 /// The default quota in bytes: a third of the memory that this process may use.
 #[must_use]
 pub fn default_bytes() -> u64 {
-    let limit = memory::limit_bytes(&|path| fs::read_to_string(path).unwrap_or_default());
-    limit.map_or(UNKNOWN_BYTES, |bytes| bytes / SHARE)
+    MemoryPlan::of_process().default_quota_bytes()
 }
 
 /// etcd's `dbSize` and `dbSizeInUse`. Their difference is about what a defragmentation would free: nothing in memory.

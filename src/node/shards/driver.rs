@@ -11,7 +11,7 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::Shards;
-use super::limits::{Admission, Limits, Line};
+use super::limits::{Admission, Limits, Line, RangePlaces};
 use crate::auth::Caller;
 use crate::machine::Txn;
 use crate::raft::{Index, Refusal};
@@ -104,16 +104,18 @@ impl Shards {
         self: &Arc<Self>,
         txn: Txn,
         caller: Arc<Caller>,
+        connection: &RangePlaces,
         pinned: Option<GroupId>,
         may_be_stale: bool,
     ) -> Result<(Answer, Admission), TxnError> {
         self.await_map().await.ok_or(TxnError::Moving)?;
         let retry_time = self.retry_time();
         let busy = TxnError::Unavailable(Failure::Refused(Refusal::Busy));
-        let admission = timeout(retry_time, self.limits.admit(&txn)).await.map_err(|_| busy)?;
+        let admission = timeout(retry_time, self.limits.admit(&txn, connection)).await.map_err(|_| busy)?;
         let coordinator: Coordinator = Coordinator::new(txn, self.random());
         let shards = Arc::clone(self);
         let coordinator = coordinator.pinned(pinned).may_be_stale(may_be_stale);
+        let coordinator = coordinator.within(self.meta.settings().entry_limits);
         let (presence, _present) = oneshot::channel();
         let mut waiter = Waiter {
             caller,

@@ -144,6 +144,9 @@ impl Launcher {
         let mut extras = self.extras.clone().spare(false).max_level(machine::Level::HISTORY.number());
         extras.engine = extras.engine.shared_among(share);
         extras.archive_bytes = extras.archive_bytes.div_ceil(share);
+        extras.memory = extras.memory.shared_among(share);
+        extras.engine.kept_flush_bytes = extras.memory.kept_flush_bytes();
+        extras.memory.limit_log(&mut settings.snapshots, extras.engine.is_on_disk());
         (settings, extras)
     }
 

@@ -11,12 +11,14 @@ use crate::kv::{Compare, KeyRange, Target};
 use crate::machine::{Op, Txn, for_each_op};
 use crate::shard::GroupId;
 
-/// The size of all requests, and the least that one counts for.
-const REQUESTS_BYTES_MAX: usize = 256 << 20;
+/// The least that a request counts for.
 const REQUEST_BYTES_MIN: usize = 32 << 10;
 
 /// How many requests with a range of keys run at once. Each may hold many megabytes.
 const RANGE_REQUESTS_MAX: usize = 32;
+
+/// How many of them one connection may have.
+const CONNECTION_RANGE_REQUESTS_MAX: usize = 8;
 
 /// So many single values count as one range. A request for a few of them does not count.
 const VALUES_PER_RANGE: usize = 64;
@@ -30,14 +32,25 @@ const QUEUED_MAX: usize = 8;
 const QUEUE_WAIT_MAX: Duration = Duration::from_secs(30);
 
 pub(super) struct Limits {
+    /// The size of all requests.
+    request_bytes_max: usize,
     request_bytes: Arc<Semaphore>,
     values: Arc<Semaphore>,
     lines: Mutex<HashMap<GroupId, Arc<Line>>>,
 }
 
+/// One connection's part of the places for ranges.
+pub(crate) struct RangePlaces(Arc<Semaphore>);
+
+impl Default for RangePlaces {
+    fn default() -> RangePlaces {
+        RangePlaces(Semaphore::new(CONNECTION_RANGE_REQUESTS_MAX * VALUES_PER_RANGE).into())
+    }
+}
+
 /// A request's part of the limits. It is kept until the request has ended and its reply has memory of its own.
 pub(crate) struct Admission {
-    _permits: [Option<OwnedSemaphorePermit>; 2],
+    _permits: [Option<OwnedSemaphorePermit>; 3],
 }
 
 /// The requests that have met a conflict in one group.
@@ -77,7 +90,7 @@ fn weigh(txn: &Txn) -> (usize, usize) {
         bytes += more_bytes;
         values += more_values;
     });
-    (bytes.clamp(REQUEST_BYTES_MIN, REQUESTS_BYTES_MAX), values.min(VALUES_PER_RANGE))
+    (bytes.max(REQUEST_BYTES_MIN), values.min(VALUES_PER_RANGE))
 }
 
 async fn acquire(semaphore: &Arc<Semaphore>, permits: usize) -> Option<OwnedSemaphorePermit> {
@@ -85,18 +98,24 @@ async fn acquire(semaphore: &Arc<Semaphore>, permits: usize) -> Option<OwnedSema
 }
 
 impl Limits {
-    pub(super) fn new() -> Limits {
+    pub(super) fn new(request_bytes_max: usize) -> Limits {
         Limits {
-            request_bytes: Semaphore::new(REQUESTS_BYTES_MAX).into(),
+            request_bytes_max,
+            request_bytes: Semaphore::new(request_bytes_max).into(),
             values: Semaphore::new(RANGE_REQUESTS_MAX * VALUES_PER_RANGE).into(),
             lines: Mutex::default(),
         }
     }
 
-    pub(super) async fn admit(&self, txn: &Txn) -> Admission {
+    pub(super) async fn admit(&self, txn: &Txn, connection: &RangePlaces) -> Admission {
         let (bytes, values) = weigh(txn);
-        let values = if values > UNCOUNTED_VALUES_MAX { acquire(&self.values, values).await } else { None };
-        Admission { _permits: [values, acquire(&self.request_bytes, bytes).await] }
+        let place =
+            async |places| if values > UNCOUNTED_VALUES_MAX { acquire(places, values).await } else { None };
+        // A request first waits among those of its own connection, so that few of them are ahead of another client's.
+        let of_connection = place(&connection.0).await;
+        let of_member = place(&self.values).await;
+        let memory = acquire(&self.request_bytes, bytes.min(self.request_bytes_max)).await;
+        Admission { _permits: [of_connection, of_member, memory] }
     }
 
     pub(super) fn line(&self, group: GroupId) -> Arc<Line> {
@@ -135,10 +154,22 @@ mod tests {
 
     /// How many such requests a member takes at once.
     fn admitted(then: Vec<Op>) -> usize {
-        let limits = Limits::new();
+        let limits = Limits::new(256 << 20);
         let txn = Txn { compares: Vec::new(), then, otherwise: Vec::new() };
-        let admit = || std::pin::pin!(limits.admit(&txn)).poll(&mut Context::from_waker(Waker::noop()));
+        let mut context = Context::from_waker(Waker::noop());
+        let admit = || std::pin::pin!(limits.admit(&txn, &RangePlaces::default())).poll(&mut context);
         std::iter::repeat_with(admit).take_while(Poll::is_ready).collect::<Vec<_>>().len()
+    }
+
+    #[test]
+    fn one_connection_gets_a_quarter_of_the_places_for_ranges() {
+        let limits = Limits::new(256 << 20);
+        let connection = RangePlaces::default();
+        let then = vec![Op::Range(Range::new(KeyRange::all()), None)];
+        let txn = Txn { compares: Vec::new(), then, otherwise: Vec::new() };
+        let mut context = Context::from_waker(Waker::noop());
+        let admit = || std::pin::pin!(limits.admit(&txn, &connection)).poll(&mut context);
+        assert_eq!(std::iter::repeat_with(admit).take_while(Poll::is_ready).collect::<Vec<_>>().len(), 8);
     }
 
     #[test]

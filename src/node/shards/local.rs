@@ -8,7 +8,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::auth::{self, Caller, permits};
 use crate::host::address::Address;
 use crate::host::metadata::Listed;
-use crate::kv::{KeyRange, View};
+use crate::kv::{KeyRange, Revision, View};
 use crate::machine::{Halt, Op};
 use crate::node::SharedEngine;
 use crate::node::client::Client;
@@ -107,18 +107,20 @@ async fn read(
             Err(Halt::Refused(refusal)) => return Ok(Reply::Refused(refusal)),
             Err(Halt::Engine(_)) => return Err(Failure::Lost),
         }
+        // The member of a feed checks its watchers by its own accounts, which must not be older than these events.
+        if let Query::Events { feed: Some(version), .. } = query
+            && auth::Summary::of(&view).map_err(|_| Failure::Lost)?.version > *version
+        {
+            return Ok(Reply::Conflict);
+        }
         let reply = evaluate(view, query).await?;
         let wait = match (query, &reply) {
             (Query::Run { .. }, Reply::Conflict) => LOCK_WAIT,
-            (Query::Changes { keys, slot, from: Some(_), prev_kv }, Reply::Events { events, next })
-                if events.is_empty() && *next > position.revision =>
-            {
-                later = Some(Query::Changes {
-                    keys: keys.clone(),
-                    slot: *slot,
-                    from: Some(*next),
-                    prev_kv: *prev_kv,
-                });
+            (_, Reply::Events { events, next }) if events.is_empty() && *next > position.revision => {
+                later = continued(query, *next);
+                if later.is_none() {
+                    return Ok(reply);
+                }
                 EVENT_WAIT
             }
             _ => return Ok(reply),
@@ -129,6 +131,18 @@ async fn read(
             _ => return Ok(reply),
         }
     }
+}
+
+/// The same query from `next` on, if it is one that waits for events.
+fn continued(query: &Query, next: Revision) -> Option<Query> {
+    let mut later = query.clone();
+    match &mut later {
+        Query::Changes { from: Some(from), .. } | Query::Events { from: Some(from), feed: Some(_), .. } => {
+            *from = next
+        }
+        _ => return None,
+    }
+    Some(later)
 }
 
 /// A store that cannot be read stops its server, which logs the reason.
@@ -153,6 +167,7 @@ fn is_short(query: &Query) -> bool {
             (&part.compares, [&part.ops[..], &[]])
         }
         Query::Changes { slot, .. } => return slot.is_some(),
+        Query::Events { from, .. } => return from.is_none(),
         Query::Describe => return true,
         Query::Export { .. } | Query::Measure { .. } => return false,
     };

@@ -35,6 +35,7 @@ use tokio::time::timeout;
 pub(crate) use self::changes::AdminError;
 pub(crate) use self::holder::{GroupError, Launcher};
 use self::limits::Limits;
+pub(crate) use self::limits::RangePlaces;
 use self::route::Routes;
 use super::client::Client;
 use super::metrics::Counter;
@@ -80,12 +81,12 @@ impl Shards {
     pub(crate) fn new(meta: Client, cluster: u64, dialers: Dialers) -> std::io::Result<Arc<Shards>> {
         Ok(Arc::new(Shards {
             map: RwLock::new(read_map(&meta.view())?.map(Arc::new)),
+            limits: Limits::new(meta.memory().request_bytes()),
             meta: Arc::new(meta),
             cluster,
             dialers,
             replicas: RwLock::default(),
             routes: Routes::default(),
-            limits: Limits::new(),
             random: Mutex::new(Random::new(super::runtime::random()?)),
             has_joined: AtomicBool::new(false),
             counters: Counters::default(),

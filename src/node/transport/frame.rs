@@ -13,6 +13,9 @@ use crate::raft::{Index, Term};
 
 pub(super) const FRAME_HEADER_BYTES: usize = 8;
 
+/// The most that a connection's buffer keeps between two frames. The usual frames fit.
+pub(super) const KEPT_BUFFER_BYTES: usize = 4 << 20;
+
 /// The first byte of a frame that holds a position. No packet begins with it.
 const POSITION: u8 = 0xff;
 

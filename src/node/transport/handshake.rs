@@ -3,7 +3,7 @@
 //! ```text
 //! hello     magic "DKVPEERS"  lowest version u16  highest version u16  length u32  content
 //! content   cluster u64  from u64  to u64  directory u64  generation u64  token u64  term u64  last index u64
-//!           lane u64: 0 packets, 1 bulk, 2 gossip (since version 5), 3 one request (since version 7)
+//!           lane u64: 0 control, 1 bulk, 2 gossip (since version 5), 3 one request, 4 entries (both since version 7)
 //!           count u32  (member u64  directory u64)*: the peers that the sender has met; absent in release 0.1.0
 //!           level u8: the highest feature level that the sender agrees to; since version 4
 //!           holder, optional: from u64  five words as from directory on  peers met; since version 7
@@ -36,6 +36,9 @@ const LEVELS_SINCE: [u16; Level::LATEST.0 as usize] = [0, 4, 6, 7];
 
 /// From this version on, a member has the gossip lane.
 pub(super) const GOSSIP_SINCE: u16 = 5;
+
+/// From this version on, a member has the lane for entries.
+pub(super) const ENTRIES_SINCE: u16 = 7;
 
 /// From this version on, a request follows a handshake on the same connection.
 pub(super) const REQUESTS_SINCE: u16 = 7;
@@ -173,7 +176,8 @@ impl Hello {
             1 => Lane::Bulk,
             2 => Lane::Gossip,
             3 => Lane::Request,
-            _ => Lane::Packets,
+            4 => Lane::Entries,
+            _ => Lane::Control,
         };
         // An earlier version ends before one of these fields.
         let met = if reader.remaining() > 0 { met(&mut reader)? } else { BTreeMap::new() };

@@ -137,11 +137,11 @@ impl Links {
     /// # Errors
     /// The connection or the TLS handshake failed ([`tls::explain`]).
     pub(super) async fn connect(&self, address: &str) -> io::Result<Stream> {
-        self.open(address, false).await.map(|link| link.stream)
+        self.open(address, 0).await.map(|link| link.stream)
     }
 
-    /// As [`connect`](Links::connect). Over QUIC, what a bulk connection sends waits for all other connections.
-    pub(super) async fn open(&self, address: &str, is_bulk: bool) -> io::Result<Link> {
+    /// As [`connect`](Links::connect). Over QUIC, what the connection sends waits for those of a higher `priority`.
+    pub(super) async fn open(&self, address: &str, priority: i32) -> io::Result<Link> {
         let Some(quic) = &self.quic else {
             return Ok(Link { stream: self.connect_tcp(address).await?, awaited: None });
         };
@@ -153,7 +153,7 @@ impl Links {
         };
         let stream = tokio::select! {
             biased;
-            stream = wanted.open(is_bulk) => return Ok(Link { stream: stream?, awaited: None }),
+            stream = wanted.open(priority) => return Ok(Link { stream: stream?, awaited: None }),
             stream = over_tcp => stream?,
         };
         wanted.note_tcp();

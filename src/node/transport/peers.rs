@@ -1,4 +1,4 @@
-//! The outgoing queues: two per peer, so that heartbeats never wait behind snapshot chunks or large replies.
+//! The outgoing queues: one for each peer and [lane](crate::host::lanes), so that small packets pass large ones.
 //!
 //! A packet that finds its queue full is dropped, as a network might drop it. A slow or dead peer therefore costs
 //! bounded memory and no time. The queues of a peer are created on first use. The transport closes those of a
@@ -7,31 +7,44 @@
 use std::collections::BTreeMap;
 
 use crate::handoff::{Receiver, Sender, queue};
-use crate::host::{FORWARDS_MAX, Packet};
+use crate::host::{FORWARDS_MAX, Packet, Shipped, lanes};
 use crate::raft::NodeId;
-use crate::replica::Forward;
 
 /// How many packets may wait in one queue: a follower's forwards or their answers, and the Raft messages.
 pub(super) const WAITING_PACKETS_MAX: usize = FORWARDS_MAX + 1024;
 
-/// How many bytes of forwards and answers may wait in one queue. It is twice the memory for requests, and twice that
-/// for reserved replies. The replica limits the bytes of appends, and the snapshot worker the number of chunks.
-const WAITING_BYTES_MAX: u64 = 512 << 20;
-
-/// A larger reply takes the bulk lane.
-const SMALL_BYTES_MAX: u64 = 1 << 20;
-
 /// One of the connections to a peer. The numbers are part of the handshake.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Lane {
-    /// Small packets.
-    Packets = 0,
+    /// Heartbeats, votes and other small packets. Before version 7 it carried the entries too.
+    Control = 0,
     /// Snapshot chunks and large replies.
     Bulk = 1,
     /// The messages of the failure detector, which has queues of its own.
     Gossip = 2,
     /// One [request](super::requests) and its response. It has no queue.
     Request = 3,
+    /// Appends, forwarded writes and their responses.
+    Entries = 4,
+}
+
+impl Lane {
+    fn of(packet: &Packet) -> Lane {
+        match lanes::Lane::of::<Shipped>(packet) {
+            lanes::Lane::Control => Lane::Control,
+            lanes::Lane::Entries => Lane::Entries,
+            lanes::Lane::Bulk => Lane::Bulk,
+        }
+    }
+
+    /// Over QUIC, the lanes share one connection, which sends the one with the highest priority first.
+    pub(super) fn priority(self) -> i32 {
+        match self {
+            Lane::Control | Lane::Gossip => 1,
+            Lane::Entries | Lane::Request => 0,
+            Lane::Bulk => -1,
+        }
+    }
 }
 
 /// The queue of one peer and lane.
@@ -50,33 +63,28 @@ struct Queue {
 
 /// The queues to all peers.
 pub(crate) struct Peers {
-    queues: BTreeMap<NodeId, [Queue; 2]>,
+    queues: BTreeMap<(NodeId, Lane), Queue>,
     /// Hands each new queue to the transport.
     outgoing: Sender<Outgoing>,
+    /// How many bytes of forwards and answers may wait in one queue. The replica limits the bytes of appends, and the
+    /// snapshot worker the number of chunks.
+    forward_bytes_max: u64,
 }
 
 impl Peers {
-    pub(crate) fn new(outgoing: Sender<Outgoing>) -> Peers {
-        Peers { queues: BTreeMap::new(), outgoing }
+    pub(crate) fn new(outgoing: Sender<Outgoing>, forward_bytes_max: u64) -> Peers {
+        Peers { queues: BTreeMap::new(), outgoing, forward_bytes_max }
     }
 
     /// Queues a packet, or drops it. Returns whether it was queued.
     pub(crate) fn send(&mut self, packet: Packet) -> bool {
-        let (lane, bytes) = match &packet {
-            Packet::Forward { forward: Forward::Answer { outcome: Ok((_, response)), .. }, .. } => {
-                let bytes = response.size_bytes();
-                (if bytes > SMALL_BYTES_MAX { Lane::Bulk } else { Lane::Packets }, bytes)
-            }
-            Packet::Forward { forward: Forward::Propose { command, .. }, .. } => {
-                (Lane::Packets, command.len() as u64)
-            }
-            _ => (Lane::Packets, 0),
-        };
-        let queue = self.open(packet.to(), lane);
+        let bytes = if let Packet::Forward { .. } = packet { lanes::content_bytes(&packet) } else { 0 };
+        let forward_bytes_max = self.forward_bytes_max;
+        let queue = self.open(packet.to(), Lane::of(&packet));
         if queue.forward_bytes > 0 && queue.packets.waiting() == 0 {
             queue.forward_bytes = 0;
         }
-        let has_room = bytes == 0 || queue.forward_bytes < WAITING_BYTES_MAX;
+        let has_room = bytes == 0 || queue.forward_bytes < forward_bytes_max;
         let is_queued = has_room && queue.packets.push(packet).is_ok();
         if is_queued {
             queue.forward_bytes += bytes;
@@ -90,14 +98,11 @@ impl Peers {
     }
 
     fn open(&mut self, to: NodeId, lane: Lane) -> &mut Queue {
-        let queues = self.queues.entry(to).or_insert_with(|| {
-            [Lane::Packets, Lane::Bulk].map(|lane| {
-                let (sender, packets) = queue(WAITING_PACKETS_MAX);
-                drop(self.outgoing.push(Outgoing { to, lane, packets }));
-                Queue { packets: sender, forward_bytes: 0 }
-            })
-        });
-        &mut queues[lane as usize]
+        self.queues.entry((to, lane)).or_insert_with(|| {
+            let (sender, packets) = queue(WAITING_PACKETS_MAX);
+            drop(self.outgoing.push(Outgoing { to, lane, packets }));
+            Queue { packets: sender, forward_bytes: 0 }
+        })
     }
 }
 
@@ -106,13 +111,14 @@ mod tests {
     use super::*;
     use crate::handoff::block_on;
     use crate::raft::{Bytes, RequestId, Term};
+    use crate::replica::Forward;
 
     #[test]
     fn a_silent_peer_costs_bounded_packets_and_bytes() {
         for (size, expected) in [(1, WAITING_PACKETS_MAX), (1 << 20, 512)] {
             let (outgoing, mut opened) = queue(2);
             let mut lanes = Vec::new();
-            let mut peers = Peers::new(outgoing);
+            let mut peers = Peers::new(outgoing, 512 << 20);
             let forward = Forward::Propose {
                 request: RequestId(1),
                 term: Term(1),

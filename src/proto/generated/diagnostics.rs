@@ -124,6 +124,16 @@ pub struct Problems {
     pub has_open_peer_port: bool,
     #[prost(string, optional, tag = "32")]
     pub backup_failure: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(uint64, optional, tag = "33")]
+    pub slow_disk_millis: ::core::option::Option<u64>,
+    #[prost(btree_map = "uint64, uint64", tag = "34")]
+    pub slow_link_millis: ::prost::alloc::collections::BTreeMap<u64, u64>,
+    #[prost(uint64, optional, tag = "35")]
+    pub memory_limit_bytes: ::core::option::Option<u64>,
+    #[prost(string, optional, tag = "36")]
+    pub memory_plan: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(uint64, optional, tag = "37")]
+    pub smallest_quota_bytes: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MemberState {

@@ -20,6 +20,10 @@ pub enum Call {
     Write,
     /// Give one fixed key a value of this many bytes.
     Resize(u64),
+    /// Give that key a value of this many bytes that no other write has.
+    Fill(u64),
+    /// Delete the four keys that `Write` puts.
+    Clear,
     /// Put one key, and put or delete others, in one revision.
     Txn,
     /// Grant a lease for this many seconds.
@@ -104,6 +108,14 @@ impl Call {
             Call::Write => command(kv::Command::new(kv::Op::Put(put(ticket % 4))).into()),
             Call::Resize(bytes) => {
                 command(kv::Command::new(kv::Op::Put(Put::new("8", vec![0; bytes as usize]))).into())
+            }
+            Call::Fill(bytes) => {
+                let value = format!("{ticket:<width$}", width = bytes as usize);
+                command(kv::Command::new(kv::Op::Put(Put::new("8", value.as_str()))).into())
+            }
+            Call::Clear => {
+                let keys = KeyRange::Between("0".into(), "4".into());
+                command(kv::Command::new(kv::Op::Del(Delete::new(keys))).into())
             }
             Call::Txn => {
                 let second = match ticket % 3 {

@@ -279,11 +279,11 @@ impl<M: Rules> Checker<M> {
             (Request::Propose(command), Ok(Reply::Applied(id, response))) => {
                 // The reply must name an entry with this command that was applied after the request began, and carry
                 // the reference's response. The member's readers must see the write, unless it has left and may never
-                // apply it.
+                // apply it. A renewal changes nothing that they read.
                 let is_own =
                     self.writes.get(&command).is_some_and(|proposals| proposals.applied.contains(&id.index));
                 let expected = self.logged(id.index).and_then(|(_, expected)| expected.as_ref());
-                let is_visible = id.index <= applied || has_left;
+                let is_visible = id.index <= applied || has_left || crate::machine::is_renewal(&command);
                 let is_right = is_own && id.index > floor && is_visible && expected == Some(response);
                 Property::Linearizable.require(is_right, describe)
             }

@@ -96,6 +96,17 @@ pub enum Property {
     SpaceReclaimed,
     /// Messages, pages, steps of work and unflushed changes stay within their size limits.
     WorkIsBounded,
+    /// While disks are slow, writes succeed within a few syncs, an election takes few rounds, and a lease that is
+    /// renewed does not end. A leader whose disk alone hangs is replaced at once.
+    ServesWhileSlow,
+    /// While writes flood the links, a read, a renewal or a small write waits for a bounded number of bytes. A read
+    /// at the leader waits for no large write. The leader stays.
+    SmallRequestsPass,
+    /// The entries that wait in a log or on a link have a bound in bytes. An overloaded member refuses writes at once,
+    /// and serves again when the load ends.
+    QueuesAreBounded,
+    /// No entry, history or log outgrows the limits of the smallest member.
+    FitsSmallestMember,
     /// Once faults stop, the cluster converges, and requests succeed at every member. The level rises if all members are
     /// upgraded, leases expire, watches catch up, compacted history is swept, and a lost member is replaced.
     Progress,
@@ -148,6 +159,10 @@ impl Property {
             Property::AlertsMatch => "alerts_match",
             Property::SpaceReclaimed => "space_reclaimed",
             Property::WorkIsBounded => "work_is_bounded",
+            Property::ServesWhileSlow => "serves_while_slow",
+            Property::SmallRequestsPass => "small_requests_pass",
+            Property::QueuesAreBounded => "queues_are_bounded",
+            Property::FitsSmallestMember => "fits_smallest_member",
             Property::Progress => "progress",
         }
     }

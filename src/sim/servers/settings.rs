@@ -4,6 +4,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use crate::host::metadata::Capacity;
 use crate::host::{Retention, Thresholds, Timeouts};
 use crate::machine::{Level, Sizes};
 use crate::raft::{Limits, NodeId};
@@ -82,6 +83,8 @@ pub struct Settings {
     pub(super) commit_delay: Duration,
     /// The thresholds of every host and apply loop.
     pub(super) thresholds: Thresholds,
+    /// The limits that members advertise.
+    pub(super) capacities: BTreeMap<NodeId, Capacity>,
     /// The members that advertise another peer URL than at their first start.
     pub(super) peer_urls: BTreeMap<NodeId, &'static str>,
 }
@@ -113,6 +116,7 @@ impl Settings {
             sizes: Sizes::PRODUCTION,
             commit_delay: Duration::ZERO,
             thresholds: Thresholds::default(),
+            capacities: BTreeMap::new(),
             peer_urls: BTreeMap::new(),
         }
     }

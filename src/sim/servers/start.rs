@@ -152,6 +152,7 @@ impl<E: Flushable> Start<'_, E> {
             is_spare: settings.is_spare(id) && release != Release::Old,
             is_sharded: settings.is_sharded,
             region: settings.region(id).filter(|_| release != Release::Old).map(region_name),
+            capacity: settings.capacities.get(&id).copied(),
             commit_delay: settings.commit_delay,
             thresholds: settings.thresholds,
             ..Config::new(

@@ -1,4 +1,4 @@
-//! The engines of running members, and how close their stores are to their quotas.
+//! The engines and the memory of running members, and how close their stores are to their quotas.
 
 use std::fmt;
 
@@ -20,8 +20,16 @@ pub(crate) struct MemberEngine {
     disk_bytes: Option<u64>,
     /// `None` without a quota.
     quota_bytes: Option<u64>,
+    /// The quota of a smaller member, at which this one refuses puts too.
+    smallest_quota_bytes: Option<u64>,
+    /// Releases up to 0.1.2 have no limit and no plan.
+    memory_limit_bytes: Option<u64>,
+    memory_plan: Option<String>,
     #[serde(skip)]
     is_full: bool,
+    /// Whether the store has reached the quota of a smaller member.
+    #[serde(skip)]
+    fills_smallest: bool,
     /// In a sharded cluster the sizes are those of the meta group.
     #[serde(skip)]
     is_sharded: bool,
@@ -40,7 +48,13 @@ impl MemberEngine {
                 .unwrap_or(status.db_size_in_use.unsigned_abs()),
             disk_bytes: (engine != memory).then_some(status.db_size.unsigned_abs()),
             quota_bytes: has_quota.then_some(status.db_size_quota.unsigned_abs()),
+            smallest_quota_bytes: problems.smallest_quota_bytes,
+            memory_limit_bytes: problems.memory_limit_bytes,
+            memory_plan: problems.memory_plan.clone(),
             is_full: problems.is_store_full,
+            fills_smallest: problems
+                .smallest_quota_bytes
+                .is_some_and(|quota| problems.used_bytes >= Some(quota)),
             is_sharded: problems.is_sharded,
             engine,
         }
@@ -50,9 +64,21 @@ impl MemberEngine {
         self.disk_bytes.is_some()
     }
 
-    /// The finding if the store is full or nearly full. `is_mixed` says whether other members are on disk.
-    pub(super) fn check_quota(&self, place: &str, is_mixed: bool) -> Option<Finding> {
+    /// The line that says how the member divides its memory.
+    pub(crate) fn memory_plan(&self) -> Option<String> {
+        Some(format!("member {}: memory plan: {}", self.id, self.memory_plan.as_ref()?))
+    }
+
+    /// The finding if the store is full or nearly full.
+    pub(super) fn check_quota(&self, place: &str) -> Option<Finding> {
         let size = self.used_bytes;
+        if let Some(quota) = self.smallest_quota_bytes.filter(|_| self.fills_smallest) {
+            let reason =
+                format!("the member rejects puts, because a smaller member has a quota of {quota} bytes");
+            let remedy =
+                "Delete keys. Or start the smaller member with more memory and a larger quota, or remove it";
+            return Some(Finding::new(place, Problem::FullStore, reason, remedy));
+        }
         let quota = self.quota_bytes?;
         let (problem, effect) = match QuotaUsage::of(size, quota) {
             _ if self.is_full => (Problem::FullStore, "rejects puts"),
@@ -60,17 +86,13 @@ impl MemberEngine {
             _ if self.is_on_disk() => return None,
             _ => (Problem::NearlyFullStore, "will soon reject puts"),
         };
-        let mut reason =
+        let reason =
             format!("the member {effect}: its store uses {size} bytes, and the quota is {quota} bytes");
-        if is_mixed && !self.is_on_disk() {
-            reason +=
-                ". It also applies the puts that the members on disk accept, so it can run out of memory";
-        }
         let other = if self.is_on_disk() {
             "if the disks have enough space, restart the members one at a time with a larger --quota-backend-bytes"
         } else {
-            "restart the members in memory one at a time: with --engine disk, or, if the machines have enough memory, \
-             with a larger --quota-backend-bytes"
+            "restart the members in memory one at a time: with --engine disk, or with more memory and a larger \
+             --quota-backend-bytes"
         };
         let remedy = format!(
             "Delete keys. With --auto-compaction off, also run `dkv compact REVISION`, because history counts. Or {other}"
@@ -96,8 +118,12 @@ impl fmt::Display for MemberEngine {
             write!(f, ", {:.1} MiB on disk", mebibytes(bytes))?;
         }
         match self.quota_bytes {
-            Some(bytes) => write!(f, ", quota {:.1} MiB", mebibytes(bytes)),
-            None => write!(f, ", no quota"),
+            Some(bytes) => write!(f, ", quota {:.1} MiB", mebibytes(bytes))?,
+            None => write!(f, ", no quota")?,
+        }
+        match self.smallest_quota_bytes {
+            Some(bytes) => write!(f, ", but a smaller member allows only {:.1} MiB", mebibytes(bytes)),
+            None => Ok(()),
         }
     }
 }
@@ -114,14 +140,13 @@ mod tests {
             let is_store_full = db_size_in_use >= db_size_quota;
             let problems =
                 Problems { engine: engine.map(str::to_owned), is_store_full, ..Problems::default() };
-            let finding = MemberEngine::of(&status, &problems).check_quota("a", true)?;
-            Some((finding.problem, finding.reason.contains("run out of memory")))
+            MemberEngine::of(&status, &problems).check_quota("a").map(|finding| finding.problem)
         };
         assert_eq!(check(Some("memory"), 89, 100), None);
-        assert_eq!(check(Some("memory"), 90, 100), Some((Problem::NearlyFullStore, true)));
-        assert_eq!(check(None, 100, 100), Some((Problem::FullStore, true)));
+        assert_eq!(check(Some("memory"), 90, 100), Some(Problem::NearlyFullStore));
+        assert_eq!(check(None, 100, 100), Some(Problem::FullStore));
         assert_eq!(check(Some("redb"), 90, 100), None);
-        assert_eq!(check(Some("redb"), 100, 100), Some((Problem::FullStore, false)));
+        assert_eq!(check(Some("redb"), 100, 100), Some(Problem::FullStore));
         assert_eq!(check(Some("fjall"), 100, i64::MAX), None);
     }
 }

@@ -11,6 +11,7 @@
 //! levels         the feature level, and the members that keep it from rising
 //! regions        the placement of the voters, and the links to other clusters
 //! repair         the settings for joining and replacement
+//! slowness       the disks and links that members report as slow
 //! certificate    the validity period of a certificate
 //! ```
 //!
@@ -26,6 +27,7 @@ mod levels;
 mod members;
 mod regions;
 mod repair;
+mod slowness;
 
 use std::path::Path;
 use std::{fmt, io};
@@ -55,6 +57,10 @@ pub(crate) enum Problem {
     StaleMember,
     /// A thread of a member makes no progress.
     StalledThread,
+    /// The syncs of a member's log are slow.
+    SlowDisk,
+    /// Heartbeats or entries are slow between two members.
+    SlowLink,
     /// The disk is full.
     FullDisk,
     /// The store has reached its quota.
@@ -118,10 +124,11 @@ impl Problem {
             || self.is_warning()
     }
 
-    /// Whether the cluster works, but its settings deserve a look.
+    /// Whether the cluster works, but its settings or its speed deserve a look.
     pub(crate) fn is_warning(self) -> bool {
         use Problem::{CriticalRegion, MissingReplica, MixedReleases, NoSpare, OpenJoin, OpenPeerPort};
         matches!(self, NoSpare | OpenJoin | OpenPeerPort | CriticalRegion | MissingReplica | MixedReleases)
+            || matches!(self, Problem::SlowDisk | Problem::SlowLink)
     }
 }
 
@@ -134,6 +141,8 @@ impl fmt::Display for Problem {
             Problem::ForeignDirectory => "foreign directory",
             Problem::StaleMember => "stale member",
             Problem::StalledThread => "stalled thread",
+            Problem::SlowDisk => "slow disk",
+            Problem::SlowLink => "slow link",
             Problem::FullDisk => "full disk",
             Problem::FullStore => "full store",
             Problem::NearlyFullStore => "nearly full store",

@@ -8,6 +8,7 @@ tests:
       - { series: 'dkv_corrupt{job="dkv",instance="healthy"}', values: 0+0x40 }
       - { series: 'dkv_peer_answers{job="dkv",instance="healthy"}', values: 1+0x40 }
       - { series: 'etcd_server_leader_changes_seen_total{job="dkv",instance="healthy"}', values: 9+0x40 }
+      - { series: 'dkv_slow_link{job="dkv",instance="healthy"}', values: 0+0x40 }
       - { series: 'dkv_disk_has_room{job="dkv",instance="healthy"}', values: 1+0x40 }
       - { series: 'etcd_mvcc_db_total_size_in_use_in_bytes{job="dkv",instance="healthy"}', values: 80+0x40 }
       - { series: 'etcd_server_quota_backend_bytes{job="dkv",instance="healthy"}', values: 100+0x40 }
@@ -26,6 +27,7 @@ tests:
       - { series: 'dkv_corrupt{job="dkv",instance="failing"}', values: 1+0x40 }
       - { series: 'dkv_peer_answers{job="dkv",instance="failing"}', values: 0+0x40 }
       - { series: 'etcd_server_leader_changes_seen_total{job="dkv",instance="failing"}', values: 0+1x40 }
+      - { series: 'dkv_slow_link{job="dkv",instance="failing"}', values: 1+0x40 }
       - { series: 'dkv_disk_has_room{job="dkv",instance="failing"}', values: 0+0x40 }
       - { series: 'etcd_mvcc_db_total_size_in_use_in_bytes{job="dkv",instance="failing"}', values: 95+0x40 }
       - { series: 'etcd_server_quota_backend_bytes{job="dkv",instance="failing"}', values: 100+0x40 }
@@ -49,7 +51,7 @@ tests:
       - expr: count by (instance) (ALERTS{alertstate="firing"})
         eval_time: 30m
         exp_samples:
-          - { labels: '{instance="failing"}', value: 16 }
+          - { labels: '{instance="failing"}', value: 17 }
   # This alert is about a whole cluster. Only its leader has a recent time.
   - interval: 1m
     input_series:

@@ -13,6 +13,7 @@ mod gateway_chunks;
 mod handshakes;
 mod large_store;
 mod limits;
+mod little_memory;
 mod lost_directory;
 mod panics;
 mod passing_conditions;

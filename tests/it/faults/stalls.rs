@@ -1,4 +1,5 @@
-//! A leader whose disk hangs resigns and says so, and a leader whose followers' disks are full refuses writes.
+//! A leader whose disk hangs resigns and says so, and a leader whose followers' disks are full refuses writes. A cluster
+//! whose disks are all slow keeps its leader.
 
 use std::future::pending;
 use std::io;
@@ -31,6 +32,8 @@ enum Fault {
     /// Writes to all other files hang.
     HangExcept(&'static str),
     Full(&'static str),
+    /// Every sync takes this long.
+    SlowSyncs(Duration),
 }
 
 #[derive(Default)]
@@ -98,6 +101,10 @@ impl<F: DiskFile> DiskFile for Faulty<F> {
     }
 
     fn sync(&mut self) -> io::Result<()> {
+        let fault = *self.1.0.lock().expect("the lock is not poisoned");
+        if let Some(Fault::SlowSyncs(time)) = fault {
+            std::thread::sleep(time);
+        }
         self.0.sync()
     }
 }
@@ -194,6 +201,27 @@ async fn a_leader_with_a_stalled_thread_resigns_and_fails_its_probes_until_it_re
         })
         .await;
     }
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn members_on_slow_disks_serve_and_name_the_cause() {
+    let members = &cluster().await;
+    // A sync outlasts both the longest election timeout and the least stall.
+    members.iter().for_each(|member| member.switch.set(Some(Fault::SlowSyncs(Duration::from_millis(1200)))));
+    for member in members {
+        eventually_async("the warning", async || {
+            members[0].put().await.ok();
+            member
+                .log
+                .lock()
+                .expect("the lock is not poisoned")
+                .contains("the disk is slow: syncs of the log take")
+        })
+        .await;
+        assert!(member.get("/metrics").await.contains("\ndkv_slow_disk 1\n"));
+    }
+    eventually_async("a write", async || members[0].put().await.is_ok()).await;
 }
 
 /// The addresses and transports of three members. Only TCP admits peers and saves their log positions.

@@ -33,22 +33,28 @@ async fn a_stream_has_no_revision_of_its_own() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn watchers_up_to_the_limit_get_more_than_their_credit() {
-    const COUNT: usize = 4096;
+    // The limit is 4,096, and the first connection must leave an eighth to the others.
+    const COUNTS: [usize; 3] = [3584, 512, 0];
     let (_cluster, member) = single_member("watch-sharded-many", &["--shards", "2"]);
     let connection = Connection::to(&member).await;
     connection.put("a", "").await;
-    let mut stream = connection.watch().await;
-    for _ in 0..COUNT {
-        assert!(!stream.create(key("a")).await.canceled);
+    let mut streams = Vec::new();
+    for count in COUNTS {
+        let mut stream = Connection::to(&member).await.watch().await;
+        for _ in 0..count {
+            assert!(!stream.create(key("a")).await.canceled);
+        }
+        assert_eq!(stream.create(key("a")).await.cancel_reason, "etcdserver: too many requests");
+        streams.push(stream);
     }
-    assert_eq!(stream.create(key("a")).await.cancel_reason, "etcdserver: too many requests");
     let written = connection.put("a", vec![0; 4 << 10]).await;
-    let mut seen = BTreeMap::new();
-    for _ in 0..COUNT {
-        let response = stream.next().await;
-        seen.insert(response.watch_id, Vec::from_iter(revisions(&response)));
+    for (mut stream, count) in streams.into_iter().zip(COUNTS) {
+        let mut seen = BTreeMap::new();
+        for _ in 0..count {
+            let response = stream.next().await;
+            seen.insert(response.watch_id, Vec::from_iter(revisions(&response)));
+        }
+        assert!(seen.len() == count && seen.values().all(|revisions| *revisions == [written]));
     }
-    assert!(seen.len() == COUNT && seen.values().all(|revisions| *revisions == [written]));
-    drop(stream);
     member.await_metric(WATCHERS, |count| count == 0).await;
 }

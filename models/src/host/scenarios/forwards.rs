@@ -11,7 +11,7 @@ use super::{A, B, C, DEFAULT, REQUEST_TIMEOUT, Scenario};
 
 pub(super) const WINDOW: Scenario = Scenario {
     name: "host-window",
-    pinned: (171, 289),
+    pinned: (250, 418),
     reason: "writes wait for room to be forwarded, and the client of one goes away",
     forwards_max: Some(1),
     sequences: &[&[
@@ -26,7 +26,7 @@ pub(super) const WINDOW: Scenario = Scenario {
 
 pub(super) const TIMEOUT: Scenario = Scenario {
     name: "host-window-timeout",
-    pinned: (203, 352),
+    pinned: (227, 404),
     reason: "a write that times out while it waits to be forwarded has no effect",
     forwards_max: Some(1),
     sequences: &[&[Now(Call(B, 1, Write)), Now(Call(B, 2, Write)), Now(Elapse(B, REQUEST_TIMEOUT))]],
@@ -52,7 +52,7 @@ pub(super) const NEW_LEADER: Scenario = Scenario {
 
 pub(super) const RECONNECTION: Scenario = Scenario {
     name: "host-window-reconnect",
-    pinned: (128, 219),
+    pinned: (168, 273),
     reason: "a follower repeats a lost forward, and then one that the leader may have taken",
     releases: &[Release::Latest; 2],
     forwards_max: Some(1),

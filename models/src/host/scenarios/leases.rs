@@ -38,7 +38,7 @@ const UPGRADED: Scenario = Scenario { releases: &[Release::Latest; 3], ..DEFAULT
 
 pub(super) const RENEWAL: Scenario = Scenario {
     name: "host-lease-renewal",
-    pinned: (1_675, 3_232),
+    pinned: (1_715, 3_307),
     reason: "a follower's renewal races the expiry of its lease, and any one message may be lost",
     setup: &[ESTABLISH, (Call(A, LEASE, Grant(1)), 0), (Call(A, 8, Attach(LEASE)), 9)],
     sequences: &[
@@ -55,7 +55,7 @@ pub(super) const RENEWAL: Scenario = Scenario {
 
 pub(super) const PAUSE: Scenario = Scenario {
     name: "host-lease-pause",
-    pinned: (241, 333),
+    pinned: (246, 339),
     reason: "the leader pauses for longer than a lease lasts, while a follower renews it",
     setup: &[ESTABLISH, (Call(A, LEASE, Grant(2)), 1)],
     sequences: &[

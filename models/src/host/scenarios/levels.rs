@@ -47,7 +47,7 @@ pub(super) const LEARNER: Scenario = Scenario {
 
 pub(super) const ADD: Scenario = Scenario {
     name: "host-level-add",
-    pinned: (17_829, 49_169),
+    pinned: (20_347, 55_530),
     reason: "a member with an old release is added while the last upgrade lets the level rise",
     prelude: &[Start(B, 5)],
     sequences: &[&[Now(Elapse(A, HEARTBEAT))], &[Now(Call(A, 1, AddLearner)), WhenIdle(Start(C, 4)), TICK_A]],
@@ -58,7 +58,7 @@ pub(super) const ADD: Scenario = Scenario {
 
 pub(super) const ROLLBACK: Scenario = Scenario {
     name: "host-level-rollback",
-    pinned: (2_570, 4_954),
+    pinned: (2_712, 5_158),
     reason: "the last member to be upgraded is rolled back at any moment",
     prelude: &[Start(B, 5), Install(B, Old)],
     sequences: &[&[

@@ -139,7 +139,7 @@ const DEFAULT: Scenario = Scenario {
 pub static SCENARIOS: [Scenario; 53] = [
     Scenario {
         name: "host-restart",
-        pinned: (16_985, 33_960),
+        pinned: (17_231, 34_647),
         reason: "a follower forwards more writes than the leader remembers, restarts, and writes again",
         sequences: &[&[
             Now(Call(B, 1, Write)),
@@ -168,7 +168,7 @@ pub static SCENARIOS: [Scenario; 53] = [
     },
     Scenario {
         name: "host-full-disk",
-        pinned: (32_225, 76_048),
+        pinned: (13_036, 33_130),
         reason: "a leader's disk fills and frees while a learner's forwards are duplicated",
         members: 1,
         setup: &[(Call(A, 9, AddLearner), 0), (Start(B, 7), 3)],
@@ -241,7 +241,7 @@ pub static SCENARIOS: [Scenario; 53] = [
     },
     Scenario {
         name: "host-duplicates",
-        pinned: (1_902, 3_796),
+        pinned: (2_037, 4_022),
         reason: "a duplicate of a forwarded write arrives after the leader has forgotten it, and the real answer may be lost",
         members: 1,
         setup: &[(Call(A, 9, AddLearner), 0), (Start(B, 7), 3)],
@@ -262,7 +262,7 @@ pub static SCENARIOS: [Scenario; 53] = [
     },
     Scenario {
         name: "host-add",
-        pinned: (683, 909),
+        pinned: (718, 949),
         reason: "an added member starts, catches up and promotes itself",
         members: 1,
         sequences: &[
@@ -277,7 +277,7 @@ pub static SCENARIOS: [Scenario; 53] = [
     },
     Scenario {
         name: "host-remove",
-        pinned: (2_260, 5_012),
+        pinned: (2_261, 5_012),
         reason: "with one of three members dead, a live one can be removed only after the dead one",
         members: 3,
         setup: &[(Crash(C, 0), 25)],
@@ -299,7 +299,7 @@ pub static SCENARIOS: [Scenario; 53] = [
     },
     Scenario {
         name: "host-two-snapshots",
-        pinned: (122, 250),
+        pinned: (134, 267),
         reason: "a learner installs a second snapshot while its store has yet to load the first",
         members: 1,
         setup: &[(Call(A, 9, AddLearner), 0), (Start(B, 7), 3)],
@@ -365,7 +365,7 @@ pub static SCENARIOS: [Scenario; 53] = [
     },
     Scenario {
         name: "host-stale-directory",
-        pinned: (886, 1_922),
+        pinned: (906, 1_943),
         reason: "a member starts from a copy made at any moment, from an empty directory, and from its own",
         members: 3,
         sequences: &[

@@ -45,7 +45,7 @@ const LEASED: Scenario = Scenario {
 /// The intervals add up to exactly one lease, where a slow holder stops and a fast successor begins.
 pub(super) const DRIFT: Scenario = Scenario {
     name: "host-read-lease",
-    pinned: (12_614, 14_698),
+    pinned: (12_698, 14_763),
     reason: "a leader takes a read lease, is paused and is replaced, while the clocks drift",
     prelude: &[Cut((B, A), true)],
     sequences: &[
@@ -84,7 +84,7 @@ pub(super) const WRITES: Scenario = Scenario {
 
 pub(super) const RESTART: Scenario = Scenario {
     name: "host-read-lease-restart",
-    pinned: (3_764, 4_292),
+    pinned: (3_783, 4_302),
     reason: "the successor restarts before or after it applies a lease",
     prelude: &[],
     sequences: &[
@@ -171,7 +171,7 @@ pub(super) const TRANSFER: Scenario = Scenario {
 
 pub(super) const LATE_TRANSFER: Scenario = Scenario {
     name: "host-read-lease-late",
-    pinned: (3_036, 4_954),
+    pinned: (3_254, 5_310),
     reason: "a leader gives up a transfer and takes a lease, and the target campaigns at any moment",
     prelude: &[Cut((B, A), true), Call(A, 8, Transfer(B))],
     sequences: &[

@@ -58,7 +58,7 @@ pub(super) const REPLACEMENT: Scenario = Scenario {
 
 pub(super) const EVICT: Scenario = Scenario {
     name: "host-evict",
-    pinned: (2_956, 7_375),
+    pinned: (3_266, 8_038),
     reason: "gossip keeps changing its mind about a running learner, whose answers may be late",
     sequences: &[&[HALF_A, HALF_A, HALF_A]],
     hints: 3,
@@ -67,7 +67,7 @@ pub(super) const EVICT: Scenario = Scenario {
 
 pub(super) const EVICT_PAUSE: Scenario = Scenario {
     name: "host-evict-pause",
-    pinned: (367, 700),
+    pinned: (425, 776),
     reason: "the leader is paused, and auto-replace is turned off, at any moment of an eviction",
     prelude: &[Destroy(B), Cut((A, B), true)],
     sequences: &[&[HALF_A, HALF_A], &[Now(Elapse(A, TIMEOUT))], &[Now(Call(A, 1, AutoReplace(false)))]],
@@ -77,7 +77,7 @@ pub(super) const EVICT_PAUSE: Scenario = Scenario {
 
 pub(super) const EVICT_SHARDED: Scenario = Scenario {
     name: "host-evict-sharded",
-    pinned: (113, 216),
+    pinned: (123, 229),
     reason: "a dead member of a sharded cluster loses its last replica, and gets one again",
     is_sharded: true,
     prelude: &[Destroy(B), Cut((A, B), true)],
@@ -123,7 +123,7 @@ pub(super) const FALSE_HINTS: Scenario = Scenario {
 
 pub(super) const LAGGING_SPARE: Scenario = Scenario {
     name: "host-replace-lagging",
-    pinned: (166, 212),
+    pinned: (169, 213),
     reason: "the spare lacks a committed write, and its link recovers at any moment",
     prelude: &[Cut((A, D), true), Call(A, 1, Write)],
     sequences: &[&[WAIT_A, TICK_A], &[Now(Cut((A, D), false))]],
@@ -134,7 +134,7 @@ pub(super) const LAGGING_SPARE: Scenario = Scenario {
 
 pub(super) const HUNG_SPARE: Scenario = Scenario {
     name: "host-replace-hung-spare",
-    pinned: (1_901, 2_002),
+    pinned: (1_992, 2_092),
     reason: "the log of the first spare hangs after it has caught up, and the second spare must take the vote",
     prelude: &[
         Call(A, 6, AddLearner),

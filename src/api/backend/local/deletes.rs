@@ -44,7 +44,7 @@ impl Local {
         };
         let deletion = deletion();
         let view = match named_keys(&deletion) {
-            Some(count) if ((count * share.record_bytes()) as u64) < limit_bytes => return Ok(()),
+            Some(count) if ((count * share.limits().record_bytes) as u64) < limit_bytes => return Ok(()),
             Some(_) => self.member.client.view(),
             // The view of a member that is behind may lack any number of keys.
             None => self.member.read().await?,

@@ -10,7 +10,7 @@ use super::Local;
 use crate::api::errors;
 use crate::api::grpc::budget::{Permit, Share};
 use crate::api::grpc::walk::Walk;
-use crate::api::limits::{CONNECTION_RESERVED_BYTES, LISTED_KEY_BYTES, SHORT_KEYS, WRITE_REPLY_BYTES_MAX};
+use crate::api::limits::{LISTED_KEY_BYTES, MemoryLimits, SHORT_KEYS};
 use crate::kv::{Delete, KeyRange, Put, Range, Revision, View};
 use crate::machine::{Meta, Op, Txn, for_each_op, visits_at};
 use crate::node::SharedEngine;
@@ -67,21 +67,21 @@ impl Footprint {
     }
 
     /// Whether the response is within the limit whatever the store holds.
-    fn always_fits(&self, record_bytes: usize) -> bool {
+    fn always_fits(&self, limits: MemoryLimits) -> bool {
         let keys = self.returned.iter().map(|(range, _)| match (&range.keys, range.limit) {
             (KeyRange::One(_), _) => 1,
             (_, 0) => u64::MAX,
             (_, limit) => limit,
         });
-        keys.fold(0, u64::saturating_add) < (WRITE_REPLY_BYTES_MAX / record_bytes) as u64
+        keys.fold(0, u64::saturating_add) < (limits.write_reply_bytes() / limits.record_bytes) as u64
     }
 
-    fn bytes_max(&self) -> usize {
-        if self.is_read { CONNECTION_RESERVED_BYTES } else { WRITE_REPLY_BYTES_MAX }
+    fn bytes_max(&self, limits: MemoryLimits) -> usize {
+        if self.is_read { limits.connection_reserved_bytes() } else { limits.write_reply_bytes() }
     }
 
     /// The size of the response, or some size above the limit.
-    fn size(&self, view: &Walk<'_>) -> Result<usize, Status> {
+    fn size(&self, view: &Walk<'_>, bytes_max: usize) -> Result<usize, Status> {
         let latest = view.position().revision;
         let mut bytes = 0;
         for (range, named) in &self.returned {
@@ -103,7 +103,7 @@ impl Footprint {
             for visit in visits_at(view, &range.keys, named.map_or(latest, |named| named.min(latest))) {
                 let Some((key, row)) = visit?.found() else { continue };
                 bytes += size(key.len(), row.value_bytes());
-                if bytes > self.bytes_max() {
+                if bytes > bytes_max {
                     return Ok(bytes);
                 }
                 // A key that the transaction deletes first leaves its place within the limit to a later one.
@@ -124,11 +124,11 @@ impl Footprint {
             (true, false) => errors::too_many_keys,
             (false, _) => errors::write_reply_too_large,
         };
-        let bytes_max = self.bytes_max();
+        let bytes_max = self.bytes_max(share.limits());
         // Each range is matched against every put, and each key against every delete.
         let is_short = self.returned.len() + self.puts.len() + self.deletes.len() <= SHORT_KEYS;
-        let bytes = share.walk(view, is_short, move |view| self.size(view)).await?;
-        if bytes > bytes_max { Err(too_large()) } else { share.reserve(bytes).await }
+        let bytes = share.walk(view, is_short, move |view| self.size(view, bytes_max)).await?;
+        if bytes > bytes_max { Err(too_large(bytes_max)) } else { share.reserve(bytes).await }
     }
 }
 
@@ -152,7 +152,7 @@ impl Local {
             return Ok(None);
         }
         // The view of a member that is behind would give too low an estimate.
-        let view = if footprint.always_fits(share.record_bytes()) {
+        let view = if footprint.always_fits(share.limits()) {
             self.member.client.view()
         } else {
             self.member.read().await?

@@ -25,7 +25,7 @@ use crate::machine::{
     Command, Level, Machine, Meta, Op, OpOutcome, Refusal, Row, Table, Tables, Usage, commit_rows,
     members_digest,
 };
-use crate::node::shards::Shards;
+use crate::node::shards::{RangePlaces, Shards};
 use crate::node::{SharedEngine, backup};
 use crate::raft::{EntryId, Index, Term};
 use crate::shard::{Answer, GroupId, TxnError};
@@ -52,6 +52,7 @@ impl Source {
         let (mut answer, _) = self.runtime.block_on(self.shards.execute(
             txn,
             Arc::clone(&self.caller),
+            &RangePlaces::default(),
             at.map(|(group, _)| group),
             false,
         ))?;

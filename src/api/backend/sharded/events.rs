@@ -3,6 +3,8 @@
 //! A watcher of one key or one tag follows its slot. History does not move, so it may end as compacted when the slot does.
 //! A stream that is pinned to a group gets the writes that this group applies.
 //!
+//! A watcher that keeps up reads from the [feed](super::feeds) of its group. Any other asks the group itself.
+//!
 //! Any replica may answer, and its copy of the accounts may be old. So this member checks each answer against its own.
 
 use std::sync::Arc;
@@ -10,20 +12,33 @@ use std::sync::Arc;
 use tokio::time::Instant;
 use tonic::Status;
 
+use super::feeds::{Feeds, Follower};
 use crate::api::errors::no_leader;
 use crate::api::errors::shards::{no_map, no_such_group};
 use crate::api::member::Member;
 use crate::auth::{Caller, Need, Shipped, permits};
 use crate::kv::{KeyRange, Revision};
 use crate::machine::watch::{Page, Rejection, Selector};
-use crate::machine::{AuthError, Halt, Refusal};
+use crate::machine::{AuthError, Halt, Level, Refusal};
 use crate::node::shards::Shards;
-use crate::shard::{GroupId, Pause, Query, Reply, Request, slot_of_range};
+use crate::shard::{GroupId, Pause, Query, Reply, Request, Slots, slot_of_range};
+
+/// Where a read begins.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Start {
+    /// After the group's latest revision.
+    Latest,
+    /// At the first revision of a new watcher.
+    New(Revision),
+    /// Where the watcher's previous page has ended.
+    Next(Revision),
+}
 
 /// The groups as one stream sees them.
 pub(crate) struct GroupEvents {
     pub(super) member: Arc<Member>,
     pub(super) shards: Arc<Shards>,
+    pub(super) feeds: Arc<Feeds>,
     pub(super) pinned: Option<GroupId>,
     pub(super) caller: Arc<Caller>,
 }
@@ -34,25 +49,72 @@ impl GroupEvents {
         if self.pinned.is_none() && slot_of_range(&selector.keys).is_none() {
             return Ok(Err(Rejection::SpansGroups));
         }
-        Ok(match self.read(selector, None).await? {
+        Ok(match self.page(selector, Start::Latest).await? {
             Page::Events { next, .. } | Page::Compacted(next) => Ok(Revision(next.0.saturating_sub(1))),
             Page::Denied(error) => Err(Rejection::Denied(error)),
         })
     }
 
-    /// Reads the events from a revision on, and tries until a replica answers. The replica waits up to a second for the
-    /// first event. A read without a revision gives up after the retry time.
-    pub(crate) async fn read(&self, selector: &Selector, from: Option<Revision>) -> Result<Page, Status> {
+    /// Reads the events from a revision on, and tries until a replica answers. It waits up to a second for the first
+    /// event. `is_new` says that this is the watcher's first read.
+    pub(crate) async fn read(
+        &self,
+        selector: &Selector,
+        from: Revision,
+        is_new: bool,
+    ) -> Result<Page, Status> {
+        self.page(selector, if is_new { Start::New(from) } else { Start::Next(from) }).await
+    }
+
+    /// Asks a group once, or its feed.
+    async fn ask(&self, group: GroupId, slot: Option<u16>, selector: &Selector, start: Start) -> Reply {
+        let call = async |request: Request| self.shards.call_as(group, &request, Some(&self.caller)).await;
+        let keys = selector.keys.clone();
+        let prev_kv = selector.prev_kv;
+        let (Start::New(from) | Start::Next(from)) = start else {
+            return call(Request::Read(Query::Changes { keys, slot, from: None, prev_kv })).await;
+        };
+
+        let follower = Follower {
+            member: Arc::clone(&self.member),
+            shards: Arc::clone(&self.shards),
+            subject: (group, prev_kv),
+        };
+        // Below level 4, a replica may not know the query of a feed.
+        let has_feeds = self.member.client.level() >= Level::EPOCHS;
+        let feed = if has_feeds { self.feeds.get(follower, slot).await } else { None };
+        let Some(feed) = feed else {
+            return call(Request::StaleRead(Query::Changes { keys, slot, from: Some(from), prev_kv })).await;
+        };
+        // The feed may still have the events of a compacted revision, at which no watcher may start.
+        if start == Start::Next(from)
+            && let Some(reply) = feed.read(selector, from).await
+        {
+            return reply;
+        }
+
+        let _turn = feed.reader().await;
+        let slots = slot.map(Slots::one).unwrap_or_default();
+        let reply =
+            call(Request::StaleRead(Query::Events { keys, slots, from: Some(from), prev_kv, feed: None }))
+                .await;
+        // The replica is behind the feed. The watcher would otherwise ask again at once.
+        if start == Start::Next(from) && matches!(reply, Reply::Events { next, .. } if next == from) {
+            self.shards.pause(Pause::Moved, 0).await;
+        }
+        reply
+    }
+
+    /// Tries until a replica answers. A read of the latest revision gives up after the retry time.
+    async fn page(&self, selector: &Selector, start: Start) -> Result<Page, Status> {
         let slot = slot_of_range(&selector.keys).filter(|_| self.pinned.is_none());
-        let query = Query::Changes { keys: selector.keys.clone(), slot, from, prev_kv: selector.prev_kv };
-        let request = if from.is_some() { Request::StaleRead(query) } else { Request::Read(query) };
         let begun = Instant::now();
         for pauses in 0.. {
             let group = match slot {
                 Some(slot) => self.shards.await_map().await.ok_or_else(no_map)?.owner(slot),
                 None => self.pinned.expect("a watcher that spans groups is rejected"),
             };
-            let reply = self.shards.call_as(group, &request, Some(&self.caller)).await;
+            let reply = self.ask(group, slot, selector, start).await;
             if let Some(error) = self.denial(&selector.keys, &reply).await? {
                 return Ok(Page::Denied(error));
             }
@@ -65,7 +127,7 @@ impl GroupEvents {
                 Reply::Failed(_) => Pause::Unavailable,
                 _ => Pause::Moved,
             };
-            if from.is_none() && begun.elapsed() >= self.shards.retry_time() {
+            if start == Start::Latest && begun.elapsed() >= self.shards.retry_time() {
                 break;
             }
             self.shards.pause(pause, pauses).await;

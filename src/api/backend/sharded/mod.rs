@@ -5,17 +5,19 @@
 
 mod backup;
 mod events;
+mod feeds;
 
 use std::sync::Arc;
 
 use tonic::Status;
 
 pub(crate) use self::events::GroupEvents;
+use self::feeds::Feeds;
 use super::{Routing, compaction_revision};
 use crate::api::errors::{failed, shards as errors};
 use crate::api::grpc::budget::Share;
 use crate::api::grpc::reply::Reply;
-use crate::api::limits::{CONNECTION_RESERVED_BYTES, SHORT_BYTES};
+use crate::api::limits::SHORT_BYTES;
 use crate::api::member::{Member, caller};
 use crate::auth::Need;
 use crate::kv::Revision;
@@ -30,6 +32,7 @@ use crate::shard::{self, Answer, Command, GroupId, TxnError};
 pub(crate) struct Sharded {
     pub(super) member: Arc<Member>,
     pub(super) shards: Arc<Shards>,
+    feeds: Arc<Feeds>,
 }
 
 /// The error for a method that needs one order of all writes.
@@ -43,6 +46,10 @@ pub(super) fn unsupported(method: &str) -> Option<Status> {
 }
 
 impl Sharded {
+    pub(super) fn new(member: Arc<Member>, shards: Arc<Shards>) -> Sharded {
+        Sharded { member, shards, feeds: Arc::default() }
+    }
+
     /// The data group that the call names, if any.
     async fn pinned(&self, routing: &Routing) -> Result<Option<GroupId>, Status> {
         let Some(group) = routing.group()? else { return Ok(None) };
@@ -72,7 +79,7 @@ impl Sharded {
         let mut writes = false;
         for_each_op(&txn, &mut |op| writes |= matches!(op, Op::Put(_) | Op::Delete(_)));
         let (Answer { outcome, revisions }, _admission) =
-            self.shards.execute(txn, caller::current(), pinned, may_be_stale).await?;
+            self.shards.execute(txn, caller::current(), &share.ranges, pinned, may_be_stale).await?;
         let revision = if let [(_, Some(revision))] = revisions[..] { revision } else { Revision(0) };
         let header = self.member.header(revision);
         let size_bytes = txn_bytes(&outcome);
@@ -80,7 +87,8 @@ impl Sharded {
             return Ok(encode(outcome, header));
         }
         // A write has taken effect by now, so its error must not promise the opposite.
-        let reserved = share.reserve(CONNECTION_RESERVED_BYTES.min(size_bytes as usize)).await;
+        let reserved =
+            share.reserve(share.limits().connection_reserved_bytes().min(size_bytes as usize)).await;
         let reservation = reserved.map_err(|error| if writes { TxnError::Unknown.into() } else { error })?;
         share.compute(false, move || Ok(encode(outcome, header).with_reservation(reservation))).await
     }
@@ -91,6 +99,7 @@ impl Sharded {
         Ok(GroupEvents {
             member: Arc::clone(&self.member),
             shards: Arc::clone(&self.shards),
+            feeds: Arc::clone(&self.feeds),
             pinned,
             caller: caller::current(),
         })

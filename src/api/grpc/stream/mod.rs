@@ -21,7 +21,6 @@ mod writer;
 use std::sync::Arc;
 
 use http::{Request, Response};
-use tokio::sync::OwnedSemaphorePermit;
 use tonic::Status;
 use tonic::body::Body;
 
@@ -31,6 +30,7 @@ use super::call::Call;
 use super::repeated::Bounded;
 use super::{Intake, RequestBody};
 use crate::api::errors;
+use crate::api::grpc::budget::Held;
 use crate::api::grpc::{self};
 use crate::api::member::caller::{self, Handler};
 use crate::api::member::{Member, leadership};
@@ -57,7 +57,8 @@ impl Streams {
         let intake = Arc::clone(&self.intake);
         let service = Arc::clone(service);
         let run = |body, writer: Writer| async move {
-            let (feeder, reader) = reader::new(&intake, Arc::clone(&writer.trace));
+            let (feeder, reader) =
+                reader::new(&intake, Arc::clone(writer.share()), Arc::clone(&writer.trace));
             let serve = async {
                 caller::admit().await?;
                 caller::while_allowed(Box::pin(handle(service, reader, writer))).await
@@ -77,7 +78,7 @@ impl Streams {
         &self,
         request: Request<RequestBody>,
         service: &Arc<S>,
-        handle: impl FnOnce(Arc<S>, I, OwnedSemaphorePermit, Writer) -> F + Send + 'static,
+        handle: impl FnOnce(Arc<S>, I, Held, Writer) -> F + Send + 'static,
     ) -> Response<Body>
     where
         S: Send + Sync + 'static,
@@ -87,7 +88,7 @@ impl Streams {
         let intake = Arc::clone(&self.intake);
         let service = Arc::clone(service);
         let run = |body, writer: Writer| async move {
-            let (message, memory) = intake.read_in_time(body, &writer.trace).await?;
+            let (message, memory) = intake.read_in_time(body, writer.share(), &writer.trace).await?;
             caller::while_allowed(Box::pin(handle(service, message, memory, writer))).await
         };
         self.open(request, Box::new(|body, writer| Box::pin(run(body, writer)))).await

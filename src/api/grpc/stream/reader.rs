@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use crate::api::errors;
-use crate::api::grpc::budget::acquire;
+use crate::api::grpc::budget::{Held, Share, acquire};
 use crate::api::grpc::repeated::Bounded;
 use crate::api::grpc::reply::PREFIX_BYTES;
 use crate::api::grpc::trace::Trace;
@@ -31,15 +31,15 @@ struct Queued {
     /// The message with its prefix.
     bytes: Vec<u8>,
     /// Its part of the member's memory for requests.
-    held: OwnedSemaphorePermit,
+    held: Held,
     _space: OwnedSemaphorePermit,
 }
 
-pub(super) fn new<I>(intake: &Intake, trace: Arc<Trace>) -> (Feeder<'_>, Reader<I>) {
+pub(super) fn new<I>(intake: &Intake, share: Arc<Share>, trace: Arc<Trace>) -> (Feeder<'_>, Reader<I>) {
     let (sender, queue) = mpsc::unbounded_channel();
     let space = Arc::new(Semaphore::new(QUEUE_BYTES));
     (
-        Feeder { intake, trace: Arc::clone(&trace), queue: sender, space, rest: Bytes::new() },
+        Feeder { intake, share, trace: Arc::clone(&trace), queue: sender, space, rest: Bytes::new() },
         Reader { queue, trace, held: None, message: PhantomData },
     )
 }
@@ -49,7 +49,7 @@ pub(crate) struct Reader<I> {
     queue: mpsc::UnboundedReceiver<Queued>,
     trace: Arc<Trace>,
     /// The memory of the latest request, which counts until the handler asks for the next one.
-    held: Option<OwnedSemaphorePermit>,
+    held: Option<Held>,
     message: PhantomData<fn() -> I>,
 }
 
@@ -65,7 +65,7 @@ impl<I: Bounded> Reader<I> {
     }
 
     /// Takes the memory of the latest request, for a handler that passes the request on.
-    pub(crate) fn take_memory(&mut self) -> Option<OwnedSemaphorePermit> {
+    pub(crate) fn take_memory(&mut self) -> Option<Held> {
         self.held.take()
     }
 }
@@ -73,6 +73,7 @@ impl<I: Bounded> Reader<I> {
 /// Moves messages from a body to a [`Reader`].
 pub(super) struct Feeder<'a> {
     intake: &'a Intake,
+    share: Arc<Share>,
     trace: Arc<Trace>,
     queue: mpsc::UnboundedSender<Queued>,
     /// The free bytes of the queue.
@@ -112,10 +113,10 @@ impl Feeder<'_> {
     async fn read_message(
         &mut self,
         body: &mut (impl Body<Data = Bytes> + Unpin),
-    ) -> Result<(Vec<u8>, OwnedSemaphorePermit), Status> {
+    ) -> Result<(Vec<u8>, Held), Status> {
         let queued = QUEUE_BYTES - self.space.available_permits();
         let mut bytes = Vec::new();
-        let mut held = self.intake.hold(OVERHEAD_BYTES, queued)?;
+        let mut held = self.share.hold(OVERHEAD_BYTES, queued)?;
         loop {
             let length = match bytes.first_chunk::<PREFIX_BYTES>() {
                 Some(&[_, length @ ..]) => u32::from_be_bytes(length) as usize,
@@ -132,7 +133,7 @@ impl Feeder<'_> {
                 return Err(errors::malformed("the stream ends within a message"));
             }
             let part = self.rest.split_to(missing.min(self.rest.len()));
-            held.merge(self.intake.hold(part.len(), queued + bytes.len())?);
+            held.merge(self.share.hold(part.len(), queued + bytes.len())?);
             bytes.extend_from_slice(&part);
         }
     }
@@ -172,8 +173,9 @@ mod tests {
         // The body ends when its sender is dropped, so it must be drained without yielding.
         drop(client);
         let intake = Intake::default();
-        let free = intake.free_bytes();
-        let (feeder, mut reader) = new(&intake, Arc::default());
+        let share = Share::of(&intake.budget);
+        let free = share.free_bytes();
+        let (feeder, mut reader) = new(&intake, Arc::clone(&share), Arc::default());
         let collect = async move {
             let mut requests = Vec::new();
             while let Some(request) = reader.next().await? {
@@ -182,7 +184,7 @@ mod tests {
             Ok(requests)
         };
         let outcome = tokio::task::unconstrained(async { tokio::try_join!(feeder.run(body), collect) }).await;
-        assert_eq!(intake.free_bytes(), free);
+        assert_eq!(share.free_bytes(), free);
         outcome.map(|((), requests)| requests)
     }
 
@@ -222,7 +224,7 @@ mod tests {
     async fn a_cancelled_read_loses_nothing() {
         let intake = Intake::default();
         let (mut client, body) = Channel::<Bytes>::new(1);
-        let (feeder, mut reader) = new::<UnlockRequest>(&intake, Arc::default());
+        let (feeder, mut reader) = new::<UnlockRequest>(&intake, Share::of(&intake.budget), Arc::default());
         let mut feeder = pin!(feeder.run(body));
         for byte in framed(&request(9)) {
             assert!(poll(reader.next()).is_pending());

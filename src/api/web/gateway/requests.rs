@@ -12,13 +12,12 @@ use hyper::body::{Body, Frame};
 use prost::Message;
 use prost::bytes::{Buf, Bytes};
 use prost_reflect::{DeserializeOptions, DynamicMessage, MessageDescriptor};
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 use tonic::Status;
 
 use super::charged;
 use crate::api::errors;
-use crate::api::grpc::budget::Share;
+use crate::api::grpc::budget::{Held, Share};
 use crate::api::grpc::reply::PREFIX_BYTES;
 use crate::api::grpc::{self, Intake, REQUEST_TIMEOUT, RequestBody};
 
@@ -99,9 +98,9 @@ impl Requests {
         Ok(true)
     }
 
-    async fn read_object(&mut self) -> Result<(Vec<u8>, OwnedSemaphorePermit), Status> {
+    async fn read_object(&mut self) -> Result<(Vec<u8>, Held), Status> {
         let mut json = Vec::new();
-        let mut held = self.intake.hold(0, 0)?;
+        let mut held = self.share.hold(0, 0)?;
         let mut scanner = Scanner::default();
         loop {
             let last = self.rest.iter().position(|&byte| scanner.is_last(byte));
@@ -114,7 +113,7 @@ impl Requests {
                     "the request has more than {VALUES_MAX} JSON values: split it, or use gRPC"
                 )));
             }
-            held.merge(self.intake.hold(length, json.len())?);
+            held.merge(self.share.hold(length, json.len())?);
             json.extend_from_slice(&self.rest.split_to(length));
             if last.is_some() {
                 return Ok((json, held));

@@ -11,6 +11,7 @@ use super::{Exporter, Labels, activity, member_label};
 use crate::kv::View;
 use crate::machine::{Meta, Tables};
 use crate::node::client::Client;
+use crate::node::metrics::slowness::Part;
 use crate::node::quota::db_sizes;
 use crate::node::shards::Shards;
 use crate::proto::dkv::ReplicaState;
@@ -94,6 +95,8 @@ impl GroupMetrics {
             "Whether the disk has free space for writes and snapshots.",
             u64::from(client.has_space()),
         )?;
+        let is_slow = client.slow_parts().contains_key(&Part::Disk);
+        out.gauge("dkv_slow_disk", "Whether syncs of the log have recently been slow.", u64::from(is_slow))?;
         let failures = client.metrics().snapshot_faults.counts();
         out.family(
             MetricType::Counter,
@@ -207,6 +210,16 @@ impl GroupMetrics {
             "Failed attempts to reach a peer (To).",
             others
                 .map(|id| (member_label("To", id), self.client.metrics().connection_to(id).failed_attempts))
+                .collect(),
+        )?;
+        let slow = self.client.slow_parts();
+        let others = status.configuration.members().filter(|id| *id != status.id);
+        out.family(
+            MetricType::Gauge,
+            "dkv_slow_link",
+            "Whether heartbeats or entries on the link with a peer (To) have recently been slow.",
+            others
+                .map(|id| (member_label("To", id), u64::from(slow.contains_key(&Part::Link(id)))))
                 .collect(),
         )?;
         if status.leader == Some(status.id) {

@@ -94,9 +94,8 @@ impl<R: Rules> Driver<R> {
         }
     }
 
-    /// Queues work for the apply thread. Its entries count towards the backlog until they are applied.
-    fn apply(&mut self, work: ApplyWork, wakeups: &mut Wakeups) {
-        self.backlog.add(&work);
+    /// Queues work for the apply thread.
+    fn apply(&self, work: ApplyWork, wakeups: &mut Wakeups) {
         if let Ok(wakeup) = self.channels.to_applier.push_quietly(work) {
             wakeups.add(wakeup);
         }

@@ -17,6 +17,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use super::base::Base;
 use super::head::{Head, Replicated};
 use super::layer::{SPACES, change_bytes, split};
+use super::options::Options;
 use super::store::{Write, writes_before};
 use super::stored::StoredEngine;
 use super::writer::Writer as StoreWriter;
@@ -30,14 +31,11 @@ use crate::raft::{Bytes, Index, NodeId};
 pub(crate) type Cursor = crate::checkpoint::copy::Cursor<Vec<u8>>;
 pub(crate) type Fetch = crate::checkpoint::copy::Fetch<Vec<u8>>;
 
-/// The memory for flushes that recipients still need. A recipient that falls further behind starts over.
-const KEPT_BYTES_MAX: u64 = 128 << 20;
-
 /// The size of a piece of rows.
 const ROWS_BYTES: u64 = 4 << 20;
 
-/// The largest piece that a recipient accepts.
-pub(crate) const PIECE_BYTES_MAX: usize = 2 * KEPT_BYTES_MAX as usize;
+/// The largest piece that a recipient accepts: twice the flushes that any donor keeps.
+pub(crate) const PIECE_BYTES_MAX: usize = 2 * Options::KEPT_FLUSH_BYTES as usize;
 
 /// The first key after all spaces. What follows is derived, and each member derives it for itself.
 const END: [u8; 1] = [SPACES];
@@ -219,7 +217,7 @@ impl Source {
         let mut state = self.state();
         let kept =
             state.take().map(|state| state.donor).filter(|donor| donor.latest().lineage == writer.id.lineage);
-        let mut donor = kept.unwrap_or_else(|| Donor::new(writer.id, KEPT_BYTES_MAX));
+        let mut donor = kept.unwrap_or_else(|| Donor::new(writer.id, writer.options().kept_flush_bytes));
         if let Some(batch) = batch {
             let size_bytes = batch.iter().map(|(key, row)| change_bytes(key, row.as_ref())).sum();
             donor.flushed(Arc::new((batch, summary.clone())), size_bytes);

@@ -49,11 +49,16 @@ pub struct Options {
     pub direct_io: bool,
     /// The number of groups that share the process's open files.
     pub(crate) groups: u64,
+    /// The memory for flushes that members which copy the store still need. One that falls further behind starts over.
+    pub(crate) kept_flush_bytes: u64,
 }
 
 impl Options {
     /// The default of `cache_bytes`.
     pub const CACHE_BYTES: u64 = 128 << 20;
+
+    /// The default of `kept_flush_bytes`, and its highest value.
+    pub(crate) const KEPT_FLUSH_BYTES: u64 = 128 << 20;
 
     /// The smallest cache of a server.
     pub(crate) const CACHE_BYTES_MIN: u64 = 1 << 20;
@@ -61,7 +66,13 @@ impl Options {
     /// The default settings of an engine.
     #[must_use]
     pub fn new(kind: EngineKind) -> Options {
-        Options { kind, cache_bytes: Options::CACHE_BYTES, direct_io: false, groups: 1 }
+        Options {
+            kind,
+            cache_bytes: Options::CACHE_BYTES,
+            direct_io: false,
+            groups: 1,
+            kept_flush_bytes: Options::KEPT_FLUSH_BYTES,
+        }
     }
 
     pub(crate) fn is_on_disk(&self) -> bool {

@@ -12,6 +12,7 @@ use std::sync::{Arc, Weak};
 use super::base::Base;
 use super::head::{Head, Origin};
 use super::layer::change_bytes;
+use super::options::Options;
 use super::reclaimer::{SLACK_BYTES, bloated_bytes};
 use super::shared::{Flush, SharedEngine};
 use super::store::{Store, Write, writes_before};
@@ -73,6 +74,10 @@ impl Writer {
 
     pub(crate) fn name(&self) -> &str {
         self.store.name()
+    }
+
+    pub(super) fn options(&self) -> &Options {
+        &self.stores.options
     }
 
     /// The latest base.

@@ -109,9 +109,9 @@ impl Wanted {
     }
 
     /// Opens a stream as soon as the peer is connected.
-    pub(super) async fn open(&mut self, is_bulk: bool) -> io::Result<Stream> {
+    pub(super) async fn open(&mut self, priority: i32) -> io::Result<Stream> {
         let (send, receive) = self.connected().await.open_bi().await?;
-        send.set_priority(-i32::from(is_bulk))?;
+        send.set_priority(priority)?;
         Ok(Box::new(tokio::io::join(receive, send)))
     }
 

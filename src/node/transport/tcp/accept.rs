@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::io::{AsyncReadExt, BufReader};
 use tokio::sync::mpsc;
@@ -20,9 +20,10 @@ use crate::machine::Level;
 use crate::node::membership::admission::{self, Command};
 use crate::node::membership::wait_for_removal;
 use crate::node::metrics::Metrics;
+use crate::node::metrics::slowness::Part;
 use crate::node::monitor::report::Reporter;
 use crate::node::transport::addresses::Advertised;
-use crate::node::transport::frame::{FRAME_HEADER_BYTES, position};
+use crate::node::transport::frame::{FRAME_HEADER_BYTES, KEPT_BUFFER_BYTES, position};
 use crate::node::transport::handshake::{HANDSHAKE_TIMEOUT, Hello};
 use crate::node::transport::links::Incoming;
 use crate::node::transport::opening::{HANDSHAKES_MAX, Opening};
@@ -31,11 +32,14 @@ use crate::node::transport::{gossip, inquiries, requests, rpc};
 use crate::raft::NodeId;
 use crate::tls::Stream;
 
-/// The largest frame on the packet lane: an append of several entries, or one entry of the largest request.
+/// The largest frame on the lanes for control and entries: an append of several entries, or one entry of the largest request.
 const PACKET_BYTES_MAX: usize = 16 << 20;
 
 /// The largest frame on the bulk lane. The reply to a forwarded delete can hold all deleted values.
 const BULK_BYTES_MAX: usize = 1 << 30;
+
+/// The time to receive a frame of at least this size shows how fast its link is.
+const TIMED_BYTES_MIN: usize = 16 << 10;
 
 /// How long an RPC may take. It may have to wait for an election.
 const RPC_TIMEOUT: Duration = Duration::from_secs(60);
@@ -44,7 +48,7 @@ const RPC_TIMEOUT: Duration = Duration::from_secs(60);
 const FULL_QUEUE_PAUSE: Duration = Duration::from_millis(1);
 
 /// How many connections may carry packets at once. A peer that was cut off reconnects before this end notices.
-const RECEIVERS_MAX: usize = 4 * PEERS_MAX;
+const RECEIVERS_MAX: usize = 6 * PEERS_MAX;
 
 /// What the incoming connections of a member share.
 pub(super) struct Acceptor {
@@ -101,7 +105,8 @@ impl Acceptor {
                         version += 1;
                         publisher.publish(version, Arc::new(advertised.clone()));
                     }
-                    if connection.hello.lane == Lane::Packets && !connected.insert(peer) {
+                    let lane = connection.hello.lane;
+                    if matches!(lane, Lane::Control | Lane::Entries) && !connected.insert((peer, lane)) {
                         acceptor.gate.client.notify(Input::Reconnected(peer));
                     }
                     while receivers.try_join_next().is_some() {}
@@ -157,7 +162,7 @@ impl Acceptor {
         stream.read_exact(&mut advertised).await?;
         let (acknowledged, positions) = watch(LogPosition::default(), ());
         // The other lanes carry no acknowledgements.
-        let positions = Some(positions).filter(|_| hello.lane == Lane::Packets);
+        let positions = Some(positions).filter(|_| hello.lane == Lane::Control);
         let enter = |responder| Command::Enter(claim.clone(), permit, positions, responder);
         if admission::ask(&self.gate.admission, enter).await != Some(true) {
             return Err(io::ErrorKind::ConnectionRefused.into());
@@ -174,18 +179,26 @@ impl Acceptor {
     /// Reads packets until the connection ends or the peer is removed. It learns of its removal when it reconnects.
     async fn receive(self: Arc<Self>, connection: Connection) -> io::Result<()> {
         let peer = connection.hello.claim.from;
-        tokio::select! {
-            ended = self.receive_packets(connection) => ended,
+        let lane = connection.hello.lane;
+        let mut was_used = false;
+        let ended = tokio::select! {
+            ended = self.receive_packets(connection, &mut was_used) => ended,
             () = wait_for_removal(&self.gate.client.published.roster, peer) => Ok(()),
+        };
+        // A large reply may be lost. A new connection on this lane does not tell, because it may only be an introduction.
+        if lane == Lane::Bulk && was_used {
+            self.gate.client.notify(Input::Reconnected(peer));
         }
+        ended
     }
 
-    async fn receive_packets(&self, connection: Connection) -> io::Result<()> {
+    /// Sets `was_used` once a frame has begun.
+    async fn receive_packets(&self, connection: Connection, was_used: &mut bool) -> io::Result<()> {
         let Connection { hello, mut acknowledged, stream, .. } = connection;
         let from = hello.claim.from;
         let lane = hello.lane;
         let frame_bytes_max = match lane {
-            Lane::Packets => PACKET_BYTES_MAX,
+            Lane::Control | Lane::Entries => PACKET_BYTES_MAX,
             Lane::Bulk => BULK_BYTES_MAX,
             Lane::Gossip => gossip::MESSAGE_BYTES_MAX,
             Lane::Request => unreachable!("`open` passes a request to its handler"),
@@ -206,8 +219,14 @@ impl Acceptor {
             if length > frame_bytes_max {
                 return Err(invalid());
             }
+            *was_used = true;
             bytes.clear();
+            bytes.shrink_to(KEPT_BUFFER_BYTES);
+            let begun = (lane == Lane::Entries && length >= TIMED_BYTES_MIN).then(Instant::now);
             (&mut stream).take(length as u64).read_to_end(&mut bytes).await?;
+            if let Some(begun) = begun {
+                self.metrics.slowness.add(Part::Link(from), begun.elapsed());
+            }
             if bytes.len() < length || crc32c(&bytes) != checksum {
                 return Err(invalid());
             }

@@ -22,10 +22,11 @@ use crate::node::membership::admission::{self, Command, OTHER_CLUSTER};
 use crate::node::membership::wait_for_removal;
 use crate::node::process::{Event, Process};
 use crate::node::transport::addresses::Addresses;
-use crate::node::transport::frame::{put_frame, put_position};
+use crate::node::transport::frame::{KEPT_BUFFER_BYTES, put_frame, put_position};
 use crate::node::transport::gossip::Outbox;
 use crate::node::transport::handshake::{
-    GOSSIP_SINCE, HANDSHAKE_TIMEOUT, Hello, POSITION_FRAMES_SINCE, VERDICT_HEADER_BYTES, Verdict, check_level,
+    ENTRIES_SINCE, GOSSIP_SINCE, HANDSHAKE_TIMEOUT, Hello, POSITION_FRAMES_SINCE, VERDICT_HEADER_BYTES,
+    Verdict, check_level,
 };
 use crate::node::transport::links::{Link, Links, send};
 use crate::node::transport::peers::{Lane, Outgoing};
@@ -110,7 +111,7 @@ impl Dialer {
         lane: Lane,
     ) -> io::Result<(Link, Verdict)> {
         let handshake = async {
-            let mut link = self.links.open(address.as_str(), lane == Lane::Bulk).await?;
+            let mut link = self.links.open(address.as_str(), lane.priority()).await?;
             let stream = &mut link.stream;
             send(stream, &self.hello(to, lane).await?.to_bytes()).await?;
             let mut header = [0; VERDICT_HEADER_BYTES];
@@ -128,6 +129,20 @@ impl Dialer {
         timeout(HANDSHAKE_TIMEOUT, handshake).await?
     }
 
+    /// Opens a connection for the packets of a lane.
+    async fn open_lane(&self, address: &Address, to: NodeId, lane: Lane) -> io::Result<(Link, Verdict)> {
+        let opened = self.handshake(address, to, lane).await?;
+        // An earlier release would take this connection for the control lane, and stop following the acknowledgements
+        // on the true one. It accepts any packet on any number of bulk lanes.
+        if lane == Lane::Entries
+            && matches!(opened, (_, Verdict::Accepted(version)) if version < ENTRIES_SINCE)
+        {
+            drop(opened);
+            return self.handshake(address, to, Lane::Bulk).await;
+        }
+        Ok(opened)
+    }
+
     /// Asks every peer that answers within `wait` whether it would admit this member. Slower peers decide later.
     ///
     /// A member that `bootstraps` a cluster also stops if it finds another cluster. Members that lost their directories
@@ -143,7 +158,7 @@ impl Dialer {
             probes.spawn(timeout(wait, async move {
                 let mut refusal = None;
                 for address in dialer.addresses.of(peer) {
-                    match dialer.handshake(&address, peer, Lane::Packets).await {
+                    match dialer.handshake(&address, peer, Lane::Control).await {
                         Ok((_, Verdict::OtherCluster)) if bootstraps => {
                             return Some(ServerError::ClusterExists(address.to_string()));
                         }
@@ -167,7 +182,7 @@ impl Dialer {
     /// other no packets, and could otherwise not tell each other from strangers.
     pub(super) async fn introduce(self: Arc<Self>, to: NodeId) {
         let introduce = async {
-            // On the other lane this connection would replace the one whose acknowledgements the peer follows.
+            // On the control lane this connection would replace the one whose acknowledgements the peer follows.
             if let Some((mut link, _)) = self.reconnect(to, Lane::Bulk, &mut None).await {
                 drop(self.send_address(&mut link.stream).await);
             }
@@ -185,7 +200,7 @@ impl Dialer {
         peers.extend(self.addresses.initial.keys());
         let mut calls = JoinSet::new();
         for peer in peers {
-            let Ok(hello) = self.hello(peer, Lane::Packets).await else { return };
+            let Ok(hello) = self.hello(peer, Lane::Control).await else { return };
             for address in self.addresses.of(peer).into_iter().filter(|_| peer != hello.claim.from) {
                 let links = self.links.clone();
                 let inquiry = Inquiry::Withdraw(hello.clone());
@@ -203,7 +218,7 @@ impl Dialer {
             let mut last_address = None;
             let mut was_connected = false;
             while let Some((link, version)) = self.reconnect(to, lane, &mut last_address).await {
-                if std::mem::replace(&mut was_connected, true) && lane == Lane::Packets {
+                if std::mem::replace(&mut was_connected, true) && lane != Lane::Bulk {
                     self.client.notify(Input::Reconnected(to));
                 }
                 if self.stream_packets(link, version, to, lane, &mut packets).await.is_ok() {
@@ -240,7 +255,7 @@ impl Dialer {
                 addresses.retain(|candidate| *candidate != Address::of(&self.advertised));
             }
             for address in addresses.drain(..) {
-                let warning = match self.handshake(&address, to, lane).await {
+                let warning = match self.open_lane(&address, to, lane).await {
                     Ok((link, Verdict::Accepted(version))) => {
                         if found_other_cluster {
                             self.process.report(Event::OtherCluster(to, false));
@@ -269,7 +284,7 @@ impl Dialer {
                 };
                 // Only one lane warns, and only when the reason changes.
                 if let Some(reason) = warning.filter(|reason| {
-                    ![last_warning.as_str(), ""].contains(&reason.as_str()) && lane == Lane::Packets
+                    ![last_warning.as_str(), ""].contains(&reason.as_str()) && lane == Lane::Control
                 }) {
                     self.process
                         .report(Event::Warning(format!("cannot connect to peer {address}: {reason}")));
@@ -373,7 +388,7 @@ impl Dialer {
                 taken = packets.take(&mut batch) => if taken.is_err() { return Ok(()) },
             }
             let position = self.leader_position.latest().version;
-            if position > sent_position && lane == Lane::Packets && version >= POSITION_FRAMES_SINCE {
+            if position > sent_position && lane == Lane::Control && version >= POSITION_FRAMES_SINCE {
                 sent_position = position;
                 put_frame(&mut bytes, |bytes| put_position(position, bytes));
             }
@@ -389,6 +404,8 @@ impl Dialer {
                     send(&mut link.stream, &bytes).await?;
                     traffic.sent_bytes.add(bytes.len() as u64);
                     bytes.clear();
+                    // One large reply must not keep its memory for as long as the connection lasts.
+                    bytes.shrink_to(KEPT_BUFFER_BYTES);
                 }
             }
         }

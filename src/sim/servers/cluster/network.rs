@@ -7,6 +7,7 @@ use super::{Body, Cluster, Message};
 use crate::apply::Flushable;
 use crate::cluster::links::Link;
 use crate::host::admission::LogPosition;
+use crate::host::lanes::{Lane, content_bytes};
 use crate::host::{Input, Packet, Request, Rules, Ticket};
 use crate::raft::NodeId;
 use crate::sim::servers::properties::Checked;
@@ -14,6 +15,9 @@ use crate::state_machine;
 
 /// A host's ticket for a forwarded change has this bit, the sender's id, and the low bits of the sender's request id.
 const FORWARDED: Ticket = 1 << 63;
+
+/// What a message takes of a link beside its commands. It is as small as the simulated commands are.
+const HEADER_BYTES: u64 = 8;
 
 impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
     /// Removes the message at this position of a link.
@@ -24,6 +28,14 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
             self.links.remove(&link);
         }
         message
+    }
+
+    /// The lane and the size of each message on a link, the oldest first.
+    pub(in crate::sim::servers) fn queued(&self, link: Link) -> impl Iterator<Item = (Lane, u64)> {
+        self.links.get(&link).into_iter().flatten().map(|message| match &message.body {
+            Body::Packet(packet, _) => (Lane::of::<H>(packet), HEADER_BYTES + content_bytes(packet)),
+            Body::Change(..) | Body::Changed(..) | Body::Copy(_) => (Lane::Bulk, HEADER_BYTES),
+        })
     }
 
     /// Queues a message. A cut link loses it.

@@ -384,6 +384,7 @@ fn draw_limits(random: &mut Random, settings: &mut Settings) {
         announcement_pause_max: tiny(random, thresholds.announcement_pause_max, &[1, 2]),
         withheld_log_bytes: tiny(random, thresholds.withheld_log_bytes, &[1]),
         withheld_log_bytes_on_disk: tiny(random, thresholds.withheld_log_bytes_on_disk, &[1]),
+        ..thresholds
     };
     settings.commit_delay = Duration::from_millis(*random.pick(&[1, 1, 30]));
     settings.snapshots.every_entries = *random.pick(&[0, 2, 5, 20]);
@@ -404,4 +405,8 @@ fn draw_limits(random: &mut Random, settings: &mut Settings) {
     settings.is_recorded = random.chance(100);
     // A stream of its own leaves the later draws of a seed as they are.
     settings.archive_bytes = *Random::new(random.clone().next_u64()).pick(&[0, 300, 1 << 30, 1 << 30]);
+    let random = &mut Random::new(mix(random.clone().next_u64(), 1));
+    settings.thresholds.small_write_bytes = tiny(random, thresholds.small_write_bytes, &[20, 60]);
+    settings.thresholds.window_bytes_min = tiny(random, thresholds.window_bytes_min, &[1, 400]);
+    settings.thresholds.backlog_bytes = tiny(random, thresholds.backlog_bytes, &[1500, 5000]);
 }

@@ -10,7 +10,7 @@ use crate::node::storage::corruption::REPLACE;
 use crate::proto::Member;
 use crate::proto::dkv::{Problems, RefusalKind, RefusedPeer};
 use crate::tools::doctor::certificate::RENEW;
-use crate::tools::doctor::{Finding, Problem};
+use crate::tools::doctor::{Finding, Problem, slowness};
 
 /// The remedy for members of different clusters.
 const CHOOSE: &str = "Decide which cluster clients should use, and stop the members of the other clusters. \
@@ -56,9 +56,9 @@ pub(super) fn diagnose(answers: &Answers, reached: &BTreeMap<u64, u64>) -> (Vec<
     // A member that timed out may only be busy.
     let mut is_transient = answers.values().any(|answer| answer.as_ref().is_err_and(is_timeout));
 
-    let is_any_on_disk = answered.iter().any(|(_, answer)| answer.engine().is_on_disk());
     for (address, answer) in &answered {
-        findings.extend(answer.engine().check_quota(address, is_any_on_disk));
+        findings.extend(answer.engine().check_quota(address));
+        findings.extend(slowness::examine(address, &answer.problems, &answer.members));
         findings.extend(reported_problems(address, &answer.problems));
         findings.extend(clock_skew(address, answer));
         if let Some(finding) = lag(address, answer, &answered, reached) {

@@ -5,8 +5,9 @@ use alloc::vec;
 
 use super::{Drill, ELECTION, RECOVERY_HEARTBEATS_MAX, Result, SECOND, beats_in};
 use crate::apply::Flushable;
+use crate::auth::Caller;
 use crate::host::{Reply, Rules, Ticket};
-use crate::machine::TICK;
+use crate::machine::{Command, TICK};
 use crate::raft::NodeId;
 use crate::sim::servers::call::lease_of;
 use crate::sim::servers::{Action, Call};
@@ -21,8 +22,20 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
         }
     }
 
-    fn grant(&mut self, ttl_seconds: u64) -> Result<Ticket> {
+    pub(super) fn grant(&mut self, ttl_seconds: u64) -> Result<Ticket> {
         self.call(self.leader()?, Call::Grant(ttl_seconds)).map(|_| self.last_ticket)
+    }
+
+    /// Sends a renewal without a caller, as the API does, and delivers nothing yet.
+    pub(super) fn renew(&mut self, at: NodeId, lease: Ticket) -> Ticket {
+        self.last_ticket += 1;
+        let ticket = self.last_ticket;
+        self.journal.trace(format_args!("request {ticket} at {at}: a renewal of lease {lease}"));
+        // The second lease does not exist, and makes the command unique.
+        let command = Command::Renew(vec![lease_of(lease), lease_of(ticket)]);
+        self.cluster.submit(at, ticket, &command, &Caller::Anonymous, 0);
+        self.collect_replies();
+        ticket
     }
 
     /// Disturbs the cluster while a lease runs. The lease must keep the time that it had left, and then end on time.

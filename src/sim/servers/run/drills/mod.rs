@@ -16,9 +16,13 @@ macro_rules! require {
 }
 
 mod disks;
+mod floods;
 mod leaders;
 mod leases;
 mod members;
+mod memory;
+mod paced;
+mod slow_disks;
 mod space;
 mod watches;
 
@@ -93,8 +97,8 @@ pub(super) fn run<E: Flushable, H: Rules, M: state_machine::Rules>(
     if journal.has_failed() || voters.iter().any(|id| cluster.host(*id).is_none()) {
         return;
     }
-    let has_history = cluster.level_at(leader.id()) >= Some(Level::HISTORY);
-    let suited = suited_drills::<E, H, M>(voters.len() >= 3, has_history);
+    let level = cluster.level_at(leader.id()).unwrap_or(Level::FIRST);
+    let suited = suited_drills::<E, H, M>(voters.len() >= 3, level);
     let Kind { situation, property, steps, .. } = *random.pick(&suited);
     journal.trace(format_args!("-- one of the {}, on a copy of the cluster", situation.name()));
     journal.count(situation, 1);
@@ -123,12 +127,17 @@ pub(super) fn run<E: Flushable, H: Rules, M: state_machine::Rules>(
 /// The drills that a cluster can run. Some need three voters, so that a quorum remains without one of them.
 fn suited_drills<E: Flushable, H: Rules, M: state_machine::Rules>(
     has_three: bool,
-    has_history: bool,
+    level: Level,
 ) -> Vec<Kind<Drill<E, H, M>>> {
     use Property::{
-        LeaseKeepsItsAge, Progress, RepliesMatchStore, RetriesBackOff, SpaceReclaimed, WorkIsBounded,
+        FitsSmallestMember, LeaseKeepsItsAge, Progress, QueuesAreBounded, RepliesMatchStore, RetriesBackOff,
+        ServesWhileSlow, SmallRequestsPass, SpaceReclaimed, WorkIsBounded,
     };
-    use Situation::{DiskDrill, LeaderDrill, LeaseDrill, MembersDrill, SpaceDrill, WatchDrill};
+    use Situation::{
+        DiskDrill, FloodDrill, LeaderDrill, LeaseDrill, MembersDrill, MemoryDrill, SlowDiskDrill, SpaceDrill,
+        WatchDrill,
+    };
+    let has_history = level >= Level::HISTORY;
     let kind = |situation, property, suits, steps: fn(&mut Drill<E, H, M>) -> Result| Kind {
         situation,
         property,
@@ -151,6 +160,15 @@ fn suited_drills<E: Flushable, H: Rules, M: state_machine::Rules>(
         kind(SpaceDrill, SpaceReclaimed, has_history, Drill::limit_history),
         kind(SpaceDrill, SpaceReclaimed, has_three, Drill::keep_log_for_follower),
         kind(WatchDrill, WorkIsBounded, has_history, Drill::catch_up_streams),
+        kind(SlowDiskDrill, ServesWhileSlow, has_history, Drill::slow_down_all_disks),
+        kind(SlowDiskDrill, ServesWhileSlow, has_three && has_history, Drill::elect_on_slow_disks),
+        kind(SlowDiskDrill, ServesWhileSlow, has_three && has_history, Drill::hang_disk_of_leader),
+        kind(SlowDiskDrill, ServesWhileSlow, has_three && has_history, Drill::renew_at_slow_follower),
+        kind(FloodDrill, SmallRequestsPass, has_three && has_history, Drill::pass_flood),
+        kind(FloodDrill, QueuesAreBounded, has_three && has_history, Drill::refuse_flood),
+        kind(FloodDrill, QueuesAreBounded, has_three && has_history, Drill::return_over_thin_link),
+        kind(MemoryDrill, QueuesAreBounded, has_three, Drill::fill_backlog),
+        kind(MemoryDrill, FitsSmallestMember, level >= Level::EPOCHS, Drill::fit_smallest_member),
     ];
     kinds.into_iter().filter(|kind| kind.suits).collect()
 }
@@ -161,6 +179,10 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
         if !self.cluster.perform(action) {
             self.journal.retract();
         }
+        self.collect_replies();
+    }
+
+    fn collect_replies(&mut self) {
         for (ticket, outcome) in self.cluster.take_replies() {
             self.journal.trace(format_args!("  request {ticket} ends with {outcome:?}"));
             self.outcomes.insert(ticket, outcome);
