@@ -143,6 +143,8 @@ impl Arguments {
             Some("--spares needs at least 3 --nodes, because a quorum must survive a death".to_owned())
         } else if self.loss.is_some() && !is_quic {
             Some("--loss needs --peer-transport quic".to_owned())
+        } else if self.faults.contains(&Kind::ThinLinks) && is_quic {
+            Some("the fault thin-links needs --peer-transport tcp".to_owned())
         } else if self.upgrade_from.is_some() && is_quic {
             Some("--upgrade-from needs --peer-transport tcp, because release 0.1.0 has no QUIC".to_owned())
         } else {

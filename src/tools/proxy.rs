@@ -69,9 +69,21 @@ pub(super) struct LinkFaults {
     pub(super) duplication: u64,
     /// The probability that a packet resets the connection, in permille.
     pub(super) reset: u64,
+    /// The rate of each TCP connection. A sender that exceeds it has to wait.
+    pub(super) bytes_per_second: Option<u64>,
 }
 
 impl LinkFaults {
+    pub(super) const NONE: LinkFaults = LinkFaults {
+        is_cut: false,
+        is_held: false,
+        delay_max: Duration::ZERO,
+        loss: 0,
+        duplication: 0,
+        reset: 0,
+        bytes_per_second: None,
+    };
+
     /// When a packet that is sent now arrives.
     fn delivery_time(&self, random: &mut Random) -> Instant {
         Instant::now() + Duration::from_micros(random.below(self.delay_max.as_micros() as u64 + 1))
@@ -387,6 +399,7 @@ impl Proxy {
     /// Reads the sender's packets, applies the link's faults and queues the packets that remain.
     async fn enqueue(&self, link: &Link, channel: &Channel, source: OwnedReadHalf) -> io::Result<()> {
         let mut source = tokio::io::BufReader::with_capacity(1 << 16, source);
+        let mut busy_until = Instant::now();
         loop {
             let mut packet = vec![0; 8];
             source.read_exact(&mut packet).await?;
@@ -397,6 +410,14 @@ impl Proxy {
             packet.resize(8 + length, 0);
             source.read_exact(&mut packet[8..]).await?;
             let faults = *link.faults.borrow();
+            if let Some(rate) = faults.bytes_per_second {
+                let now = Instant::now();
+                busy_until = busy_until.max(now) + Duration::from_secs(packet.len() as u64) / rate as u32;
+                // A sleep takes at least a millisecond, so small packets share one.
+                if busy_until > now + Duration::from_millis(2) {
+                    sleep_until(busy_until).await;
+                }
+            }
             let mut random = self.random.lock().expect("no holder of the lock panics");
             if random.chance(faults.reset) {
                 return Err(io::ErrorKind::ConnectionReset.into());

@@ -85,6 +85,8 @@ pub(crate) enum ClusterError {
         "{name} served no write within {timeout:?} while region {region} was lost; the last error was {last:?}"
     )]
     Unavailable { name: String, region: String, timeout: Duration, last: String },
+    #[error("no member served a write within {timeout:?} while {fault}; the last error was {last:?}")]
+    NoService { fault: String, timeout: Duration, last: String },
 }
 
 impl ClusterError {
@@ -97,6 +99,7 @@ impl ClusterError {
             ClusterError::EarlyRaise { .. } => "the feature level rose too early",
             ClusterError::NoRaise(_) => "the feature level does not rise",
             ClusterError::Unavailable { .. } => "the cluster does not survive the loss of a region",
+            ClusterError::NoService { .. } => "a slow cluster does not serve",
         }
     }
 }

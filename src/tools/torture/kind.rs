@@ -55,6 +55,12 @@ pub(crate) enum Kind {
     CutPair,
     /// Delete a member's replicas, or its whole disk and replace it at its address; needs --shards and three members
     Wipe,
+    /// Make the log of every member slow
+    SlowDisks,
+    /// Limit the rate of all links, and send more than they carry; needs --peer-transport tcp
+    ThinLinks,
+    /// Send a burst of large writes to every member
+    Burst,
     /// Upgrade a member or roll it back. `--upgrade-from` selects this.
     #[value(skip)]
     SwitchRelease,
@@ -66,10 +72,16 @@ impl Kind {
         matches!(self, Kind::Stall | Kind::DamageSnapshot | Kind::BlockSnapshot | Kind::CrossAddresses)
     }
 
+    /// Whether this fault makes the cluster slow, and requires it to serve meanwhile.
+    pub(super) fn is_overload(self) -> bool {
+        matches!(self, Kind::SlowDisks | Kind::ThinLinks | Kind::Burst)
+    }
+
     /// Whether this fault needs a cluster whose keys are all in one group.
     pub(crate) fn needs_one_group(self) -> bool {
         use Kind::{BlockSnapshot, DamageSnapshot, FullDisk, InterruptCopy, ReplaceMember};
         matches!(self, FullDisk | ReplaceMember | DamageSnapshot | BlockSnapshot | InterruptCopy)
+            || self.is_overload()
     }
 
     /// Whether this fault can be injected into a cluster with spares, or into one without. With spares, a fault must not
@@ -124,6 +136,9 @@ impl Kind {
             Kind::CutRegion => "cut-region",
             Kind::CutPair => "cut-pair",
             Kind::Wipe => "wipe",
+            Kind::SlowDisks => "slow-disks",
+            Kind::ThinLinks => "thin-links",
+            Kind::Burst => "burst",
             Kind::SwitchRelease => "switch-release",
         }
     }

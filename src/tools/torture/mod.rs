@@ -35,6 +35,7 @@ mod lines;
 mod linked;
 mod members;
 mod nemesis;
+mod overload;
 mod regions;
 mod report;
 mod requests;
@@ -147,6 +148,9 @@ impl Options {
             });
             kinds.retain(|kind| self.shards.is_none() || !kind.needs_one_group());
             kinds.retain(|kind| *kind != Kind::Wipe || (self.shards.is_some() && self.nodes >= 3));
+            kinds.retain(|kind| *kind != Kind::ThinLinks || self.quic_loss.is_none());
+            // The releases up to 0.1.2 may stop serving when they are slow.
+            kinds.retain(|kind| old_release.is_none() || !kind.is_overload());
             kinds.retain(|kind| kind.suits(self.spares.is_some()));
             kinds.retain(|kind| kind.region_conflict(has_regions, has_links).is_none());
         }

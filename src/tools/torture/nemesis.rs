@@ -49,16 +49,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// The timeout of a status request.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(200);
 
-pub(super) const CUT: LinkFaults =
-    LinkFaults { is_cut: true, is_held: false, delay_max: Duration::ZERO, loss: 0, duplication: 0, reset: 0 };
-const LOSSY: LinkFaults = LinkFaults {
-    is_cut: false,
-    is_held: false,
-    delay_max: Duration::ZERO,
-    loss: 50,
-    duplication: 200,
-    reset: 2,
-};
+pub(super) const CUT: LinkFaults = LinkFaults { is_cut: true, ..LinkFaults::NONE };
+const LOSSY: LinkFaults = LinkFaults { loss: 50, duplication: 200, reset: 2, ..LinkFaults::NONE };
 
 pub(super) fn slow(milliseconds: u64) -> LinkFaults {
     LinkFaults { delay_max: Duration::from_millis(milliseconds), ..LinkFaults::default() }
@@ -200,6 +192,9 @@ impl Nemesis<'_> {
             Kind::CrossAddresses => self.cross_addresses().await,
             Kind::RollingRestart => self.restart_in_turn().await,
             Kind::FullDisk => self.fill_disk().await,
+            Kind::SlowDisks => self.slow_down_disks().await,
+            Kind::ThinLinks => self.thin_links().await,
+            Kind::Burst => self.send_bursts().await,
         }
     }
 

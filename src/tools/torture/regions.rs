@@ -113,7 +113,7 @@ impl Nemesis<'_> {
     }
 
     /// Sends one put. It is part of the history, so it must also survive the return of the region.
-    async fn write_at(&self, slot: usize) -> Result<(), String> {
+    pub(super) async fn write_at(&self, slot: usize) -> Result<(), String> {
         let key = Bytes::from(&b"probe"[..]);
         let value = Bytes::from(format!("probe.{}", self.recorder.tick()).into_bytes());
         let then = vec![Step::Get(key.clone()), Step::Put(key, value)];

@@ -87,6 +87,9 @@ fn unavailable_faults(kinds: &[Kind], has_disk: bool) -> Vec<(Kind, &'static str
     if kinds.contains(&Kind::Stall) && !thread::can_stop() {
         unavailable.push((Kind::Stall, "stall: ptrace is not available here"));
     }
+    if kinds.contains(&Kind::SlowDisks) && !thread::can_stop() {
+        unavailable.push((Kind::SlowDisks, "slow-disks: ptrace is not available here"));
+    }
     unavailable
 }
 

@@ -115,7 +115,15 @@ fn storage_and_address_faults_are_injected_and_survived() {
         assert!(!history.contains("could not be stopped"));
     };
     thread::scope(|scope| {
-        for fault in ["stall", "damage-snapshot", "block-snapshot", "cross-addresses"] {
+        for fault in [
+            "stall",
+            "damage-snapshot",
+            "block-snapshot",
+            "cross-addresses",
+            "slow-disks",
+            "thin-links",
+            "burst",
+        ] {
             scope.spawn(move || run(fault));
         }
     });
