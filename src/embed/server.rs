@@ -169,8 +169,10 @@ impl<R: Rules> Server<R> {
                 _ = stopped.changed() => {}
             }
         };
+        // These two futures are large. Without the boxes, a debug build copies them through every caller's frame, and
+        // overflows a thread's stack of 2 MiB.
         let first_group = async {
-            let outcome = self.first_group.try_run(log, shutdown).await;
+            let outcome = Box::pin(self.first_group.try_run(log, shutdown)).await;
             stopping.send_replace(true);
             outcome.map_err(ServeError::Stopped)
         };
@@ -185,7 +187,7 @@ impl<R: Rules> Server<R> {
                 log,
                 stop: stopping.subscribe(),
             };
-            let outcome = shards.run(launcher, self.routed_calls).await;
+            let outcome = Box::pin(shards.run(launcher, self.routed_calls)).await;
             stopping.send_replace(true);
             outcome.map_err(ServeError::GroupStopped)
         };
