@@ -159,7 +159,8 @@ fn run(
     let path = plan.settings.directory.clone();
     let mut holders = vec![plan.links.holders()];
     let mut has_locked = false;
-    let serve = async {
+    // The box keeps a debug build from copying this large future through every frame.
+    let serve = Box::pin(async {
         let start = Server::start(plan, |directory| {
             has_locked = true;
             directory
@@ -179,7 +180,7 @@ fn run(
             report.send_modify(|state| state.is_ready = true);
         });
         server.run(async { stop.await.unwrap_or(Stop::Immediate) }).await
-    };
+    });
     let runtime = runtime::new().map_err(|error| Error::new(ErrorKind::Other, error))?;
     let outcome: Result<(), ServeError> = runtime::run(runtime, async { supervisor.run(serve).await? });
     let outcome = outcome.map_err(|error| Error::new(error.kind(), error));

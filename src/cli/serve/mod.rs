@@ -102,7 +102,8 @@ where
         let signals = Signals::install(until_input_ends, plan.stop_time(), logger.clone())
             .map_err(ServeError::Runtime)?;
         let process = Process { program, signals, logs_json: log.is_json(), until_input_ends };
-        let start = async { Server::start(plan, disk).await.map(place_consensus) };
+        // The box keeps a debug build from copying this large future through every frame.
+        let start = Box::pin(async { Server::start(plan, disk).await.map(place_consensus) });
         runtime::run(runtime, async { supervisor.run(process.serve(start)).await? })
     });
     let Err(error) = outcome else { return ExitCode::SUCCESS };
