@@ -47,6 +47,10 @@ pub trait Rules: Send + Sync + Sized + 'static {
     /// Registers `waker` in a slot for one waiter, and returns the previous waker. The latest one must win, because a
     /// future may move to another task between polls.
     fn leave_waker(sleeper: &mut Option<Waker>, waker: &Waker) -> Option<Waker> {
+        // An event loop polls its empty queues in every turn, and a new waker costs two atomic operations.
+        if sleeper.as_ref().is_some_and(|registered| registered.will_wake(waker)) {
+            return None;
+        }
         sleeper.replace(waker.clone())
     }
 

@@ -35,9 +35,17 @@ impl Span {
     /// Moves the span, and counts only the entries that enter or leave it. The log must not have replaced an entry of
     /// the old span, unless the new one ends earlier.
     fn move_to(&mut self, log: &Log<Bytes>, after: Index, to: Index) {
-        let after = after.clamp(log.purged().index, log.last().index);
-        let to = to.clamp(after, log.last().index);
+        let last = log.last().index;
+        let after = after.clamp(log.purged().index, last);
+        let to = to.clamp(after, last);
+        // This runs after every step of the replica, and most steps move neither end.
+        if after == self.after && to == self.to {
+            return;
+        }
         let size_bytes = |after: Index, to: Index| -> u64 {
+            if after == to {
+                return 0;
+            }
             log.range(after, to).map(|entry| ENTRY_OVERHEAD_BYTES + payload_bytes(entry)).sum()
         };
         let overlaps = (log.purged().index..=after).contains(&self.after) && (after..=to).contains(&self.to);

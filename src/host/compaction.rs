@@ -26,6 +26,7 @@ use core::time::Duration;
 
 use super::backoff::Backoff;
 use super::requests::{Caller, Operation};
+use super::timers::earliest;
 use super::{ApplyWork, Effect, Host, Output, ReplicaInput, Reply, Rules, SnapshotFault, Ticket};
 use crate::codec::to_bytes;
 use crate::kv::{Command, Op};
@@ -98,7 +99,7 @@ impl Compaction {
             Some(Phase::Snapshot(_)) => None,
             None => self.shrunk_at,
         };
-        [next, self.repairs.pause(now), self.writes.pause(now)].into_iter().flatten().min()
+        earliest(&[next, self.repairs.pause(now), self.writes.pause(now)])
     }
 
     pub(super) fn defragment(&mut self, ticket: Ticket) {

@@ -31,8 +31,11 @@ pub(super) struct Forwards {
 
 impl Forwards {
     pub(super) fn deadline(&self) -> Option<Duration> {
-        let renewals = self.renewed.values().map(|(at, _)| *at);
-        renewals.chain(self.doubted.map(|(_, until)| until)).min()
+        let doubted = self.doubted.map(|(_, until)| until);
+        if self.renewed.is_empty() {
+            return doubted;
+        }
+        self.renewed.values().map(|(at, _)| *at).chain(doubted).min()
     }
 }
 

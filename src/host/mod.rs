@@ -287,7 +287,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             self.history.deadline(),
             self.read_lease_deadline(),
         ];
-        deadlines.into_iter().flatten().min()
+        timers::earliest(&deadlines)
     }
 
     /// Whether no request or procedure is under way.

@@ -143,6 +143,9 @@ impl Procedures {
     }
 
     pub(super) fn deadline(&self) -> Option<Duration> {
+        if self.running.is_empty() {
+            return None;
+        }
         let waits = self.running.values().filter_map(|procedure| match procedure.steps.front() {
             Some(Step::Wait(_, until)) => Some(*until),
             _ => None,
@@ -246,8 +249,8 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
 
     fn must_resign(&self) -> bool {
         // A healthy leader has neither reason, and need not look at the voters.
-        let has_reason = self.full_disk.is_full || self.longest_stall().is_some();
-        self.node().is_leader() && has_reason && !self.resignation().is_empty()
+        let has_reason = || self.full_disk.is_full || self.longest_stall().is_some();
+        self.node().is_leader() && has_reason() && !self.resignation().is_empty()
     }
 
     /// The transfers of a leader whose disk is full, or whose thread is stuck.

@@ -27,6 +27,7 @@ use core::time::Duration;
 
 use super::chores::Chore;
 use super::forwards::Forwards;
+use super::timers::earliest;
 use super::windows::{Claim, Class, Windows};
 use super::{Effect, Host, Leadership, Outcome, Output, Packet, Repair, ReplicaInput, Rules, Ticket};
 use crate::machine::{Level, is_renewal};
@@ -124,7 +125,7 @@ impl Requests {
     pub(super) fn deadline(&self) -> Option<Duration> {
         // Deadlines ascend with the keys, so the oldest request times out first.
         let oldest = self.pending.first_key_value().map(|(_, pending)| pending.deadline);
-        [oldest, self.retry_at, self.grace_until, self.forwards.deadline()].into_iter().flatten().min()
+        earliest(&[oldest, self.retry_at, self.grace_until, self.forwards.deadline()])
     }
 
     /// Whether an entry of `term` is applied.

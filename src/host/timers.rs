@@ -25,9 +25,23 @@ pub(super) struct Timers {
     vote_time: Duration,
 }
 
+/// The earliest of some deadlines. A server asks twice in each turn, and an iterator's `min` costs several times this.
+#[inline]
+pub(super) fn earliest<const COUNT: usize>(deadlines: &[Option<Duration>; COUNT]) -> Option<Duration> {
+    let mut earliest = None;
+    for deadline in deadlines {
+        if let Some(at) = *deadline
+            && earliest.is_none_or(|earliest| at < earliest)
+        {
+            earliest = Some(at);
+        }
+    }
+    earliest
+}
+
 impl Timers {
     pub(super) fn deadline(&self) -> Option<Duration> {
-        self.due.into_iter().flatten().min()
+        earliest(&self.due)
     }
 
     /// Stops a timer if it is due, and returns whether it was.

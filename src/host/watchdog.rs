@@ -90,7 +90,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
 
     /// For how long a thread has made no progress, if that would be a stall on a fast disk.
     pub(super) fn longest_stall(&self) -> Option<Duration> {
-        let longest = self.watchdog.stuck_for.into_iter().max();
+        let longest = self.watchdog.stuck_for.into_iter().filter(|time| !time.is_zero()).max();
         longest.filter(|stuck_for| H::is_stalled(*stuck_for, self.stall_limit()))
     }
 

@@ -24,6 +24,8 @@ pub(crate) struct TwoSlotFile<F> {
     file: F,
     /// The sequence number of the latest content. Its parity selects the slot.
     sequence: u64,
+    /// Both slots have only zeros from this offset on, so a write can end there.
+    used_bytes: usize,
 }
 
 impl<F: DiskFile> TwoSlotFile<F> {
@@ -39,7 +41,7 @@ impl<F: DiskFile> TwoSlotFile<F> {
         let writing = format!("{name}-writing");
         let mut file = disk.create(&writing)?;
         file.write_at(0, &[0; 2 * SLOT_BYTES])?;
-        let mut slots = TwoSlotFile { file, sequence: 0 };
+        let mut slots = TwoSlotFile { file, sequence: 0, used_bytes: 0 };
         slots.set(content)?;
         disk.rename(&writing, name)?;
         disk.sync_names()?;
@@ -64,7 +66,9 @@ impl<F: DiskFile> TwoSlotFile<F> {
             );
         };
         let content = content.to_vec();
-        Ok(Some((TwoSlotFile { file, sequence }, content)))
+        let last_used = bytes.chunks(SLOT_BYTES).filter_map(|slot| slot.iter().rposition(|byte| *byte != 0));
+        let used_bytes = last_used.max().map_or(0, |offset| offset + 1);
+        Ok(Some((TwoSlotFile { file, sequence, used_bytes }, content)))
     }
 
     /// Changes the content, durably.
@@ -89,12 +93,13 @@ impl<F: DiskFile> TwoSlotFile<F> {
             ));
         }
         let sequence = self.sequence + 1;
-        let mut slot = Vec::with_capacity(SLOT_BYTES);
+        self.used_bytes = self.used_bytes.max(HEADER_BYTES + content.len());
+        let mut slot = Vec::with_capacity(self.used_bytes);
         slot.put_u64(sequence);
         slot.put_count(content.len());
         slot.put_u32(checksum(sequence, content));
         slot.extend_from_slice(content);
-        slot.resize(SLOT_BYTES, 0);
+        slot.resize(self.used_bytes, 0);
         self.file.write_at(sequence % 2 * SLOT_BYTES as u64, &slot).map_err(explain_overwrite)?;
         self.sequence = sequence;
         Ok(())
@@ -165,6 +170,23 @@ mod tests {
                 TwoSlotFile::open(&&disk, "it").expect("it is intact").expect("it is there").1,
                 content(99)
             );
+        }
+    }
+
+    #[test]
+    fn shorter_content_leaves_only_zeros_behind_it() {
+        for reopens in [false, true] {
+            let disk = SimulatedDisk::new();
+            let mut slots = TwoSlotFile::create(&&disk, "it", &[7; 700]).expect("the disk works");
+            if reopens {
+                (slots, _) = TwoSlotFile::open(&&disk, "it").expect("it is intact").expect("it is there");
+            }
+            slots.set(b"a").expect("the disk works");
+            slots.set(b"b").expect("the disk works");
+            let (_, bytes) = read(&&disk, "it").expect("the disk works").expect("it is there");
+            for slot in bytes.chunks(SLOT_BYTES) {
+                assert!(slot[HEADER_BYTES + 1..].iter().all(|byte| *byte == 0), "reopens: {reopens}");
+            }
         }
     }
 
