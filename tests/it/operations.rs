@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
 use crate::kit::programs::{has, program};
-use crate::kit::{Member, Scratch, Up, dkv, free_port, http, parse, port_of, succeed};
+use crate::kit::{Cluster, Member, Scratch, Up, dkv, eventually, free_port, http, parse, port_of, succeed};
 
 /// Asserts that a command fails, and that its standard error contains `reason`.
 fn assert_refused(command: &mut Command, reason: &str) {
@@ -262,6 +262,21 @@ fn metrics_count_what_happens() {
     assert!(round_trips.len() == 2 && round_trips.iter().all(|(_, count)| **count > 0.0), "{round_trips:?}");
     let answers = leader.iter().filter(|(name, _)| name.starts_with("dkv_peer_answers{To="));
     assert_eq!(answers.map(|(_, answers)| *answers).collect::<Vec<_>>(), [1.0, 1.0]);
+}
+
+#[test]
+fn the_log_names_every_leader_however_short_its_term() {
+    let cluster = Cluster::start("short-terms", 3, "");
+    let mut terms = Vec::new();
+    for _ in 0..5 {
+        cluster.text(0, "move-leader b");
+        terms.push(cluster.metric(1, "dkv_raft_term"));
+        cluster.text(1, "move-leader a");
+    }
+    for term in terms {
+        let line = format!("became leader in term {term}\n");
+        eventually(&line, || cluster.dkv.log("b").contains(&line));
+    }
 }
 
 #[test]

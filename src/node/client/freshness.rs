@@ -260,6 +260,11 @@ impl Client {
         }
     }
 
+    /// A receiver that wakes when this member gets a new leader, loses its leader, or has caught up.
+    pub(in crate::node) fn contact_changes(&self) -> watch::Receiver<(Contact, u64)> {
+        self.published.freshness.state.subscribe()
+    }
+
     /// Whether this member has not caught up since its start, and either is doing so now or has no usable state.
     pub(crate) fn is_replaying(&self) -> bool {
         let freshness = &self.published.freshness;

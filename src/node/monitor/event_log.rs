@@ -1,6 +1,7 @@
 //! Logs changes of the cluster: the leader, the members, and the followers that a leader cannot reach. Also logs checkpoints.
 //!
-//! The state is polled, so a change that is undone between two polls is not logged. The term still reveals an election.
+//! A change of the leader is logged at once. The rest is polled, so a change that is undone between two polls is not
+//! logged.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -62,11 +63,16 @@ pub(crate) async fn watch<N>(client: &Client, log: &impl Fn(Level, &str)) -> N {
     let now = Instant::now();
     let mut heard = LastContact { members: BTreeMap::new(), leader: now, polled: now };
     let mut before = ClusterState::default();
+    let mut contact = client.contact_changes();
     loop {
         let now = poll(client, &mut heard).await;
         now.changes_since(&before).into_iter().for_each(|(level, line)| log(level, &line));
         before = now;
-        next_tick(client.poll_interval(POLL_INTERVAL)).await;
+        tokio::select! {
+            () = next_tick(client.poll_interval(POLL_INTERVAL)) => {}
+            // Operators compare the time of an election with other logs, and a poll may be over a second late.
+            Ok(()) = contact.changed() => {}
+        }
     }
 }
 
