@@ -10,6 +10,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use dkv::codec::{from_bytes, to_bytes};
 use dkv::kv::{Revision, View};
 use dkv::machine::watch::{Body, Create, Fetch, Message, Page, WatchId, Watchers};
 use dkv::machine::{AuthError, Meta, ReferenceEngine, Sizes, Tables};
@@ -140,6 +141,9 @@ impl FedModel {
         };
         let shared = shard::answer::<shard::Shipped>(view, &of_feed).expect(IN_MEMORY);
         require!(events_are_correct, shared == reply, "a feed gets {shared:?}, and a watcher {reply:?}");
+        // The page usually comes from another member.
+        let received = from_bytes::<Reply>(&to_bytes(&reply));
+        require!(events_are_correct, received.as_ref() == Ok(&reply), "{reply:?} arrives as {received:?}");
         match reply {
             Reply::Events { events, next } => {
                 let compacted = Meta::of(view).expect(IN_MEMORY).compacted;
