@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 
 use super::{Drill, ELECTION, REQUEST_TIMEOUT, Result, SECOND};
 use crate::apply::Flushable;
-use crate::host::{Rules, SnapshotFault, Thread};
+use crate::host::{Rules, SnapshotFault, Thread, Thresholds};
 use crate::raft::{NodeId, Refusal};
 use crate::replica::Failure;
 use crate::sim::servers::obligations::Alert;
@@ -47,6 +47,11 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
 
     /// A follower reports a stalled thread after a second. It then declines to lead, and holds writes back.
     pub(super) fn stall_follower(&mut self) -> Result {
+        // A tiny backlog may fill during the stall, and then refuses writes at once. `fill_backlog` checks that.
+        let backlog_bytes = Thresholds::default().backlog_bytes;
+        if self.cluster.settings().thresholds.backlog_bytes < backlog_bytes {
+            self.restart(|settings| settings.thresholds.backlog_bytes = backlog_bytes)?;
+        }
         let (leader, id) = self.leader_and_follower()?;
         let (worker, thread) =
             *self.random.pick(&[(Worker::Log, Thread::Log), (Worker::Apply, Thread::Apply)]);
