@@ -69,7 +69,7 @@ impl RequestLimits {
     }
 }
 
-/// The memory for requests and replies. It follows the member's plan, but always has room for the largest request.
+/// The memory for requests and replies. It follows the member's plan, but is never less than the largest request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MemoryLimits {
     /// The size of the largest key with its value.

@@ -1,6 +1,6 @@
 //! Keeps the cluster within what its smallest member can hold.
 //!
-//! Every member applies every entry, whoever has accepted it. So each member advertises its [`Capacity`] in its
+//! Every member applies every entry, whichever member accepted it. So each member advertises its [`Capacity`] in its
 //! [metadata](super::metadata), and all go by the smallest: for the quota, for the history, and for the cost of an entry.
 //!
 //! The cost decides the result of an entry, so its limits must be the same on all members. The leader therefore logs

@@ -21,7 +21,7 @@ pub(super) struct Timers {
     due: [Option<Duration>; Timer::ALL.len()],
     /// The term of this member's latest campaign, and when it asked for the votes. It ends when a leader is known.
     campaign: Option<(Term, Duration)>,
-    /// How long the latest vote took to arrive since then.
+    /// The time from that request until the latest vote arrived.
     vote_time: Duration,
 }
 

@@ -162,7 +162,7 @@ impl Windows {
         window.waiting_bytes += claim.size_bytes;
     }
 
-    /// The next waiting write that has room: an urgent one, or else the oldest.
+    /// The next waiting write that its window admits: an urgent one, or else the oldest.
     pub(super) fn next<H: Rules>(&self, thresholds: &Thresholds) -> Option<(Key, Class)> {
         let first = |class: Class| {
             let (key, _) = self.0[class as usize].waiting.first_key_value()?;

@@ -50,7 +50,7 @@ impl MemoryPlan {
         MemoryPlan::new(memory::process_limit_bytes().unwrap_or(UNKNOWN_BYTES))
     }
 
-    /// The least limit that has room for the copies of a few requests of this size.
+    /// The least limit that holds the copies of a few requests of this size.
     pub(crate) fn limit_bytes_for(request_bytes: u64) -> u64 {
         OVERHEAD_BYTES + 32 * request_bytes
     }
