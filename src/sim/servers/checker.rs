@@ -109,8 +109,9 @@ impl<M: Rules> Checker<M> {
     }
 
     /// Forgets the history, unless a write still awaits its reply. One may, at a member that was removed.
-    /// `watched` is the oldest revision that a watch needs.
-    pub(super) fn trim(&mut self, watched: Option<Revision>) {
+    ///
+    /// The events stay, even compacted ones. A member that replays an old log serves them to its watchers again.
+    pub(super) fn trim(&mut self) {
         if !self.open.values().any(|open| matches!(open.request, Request::Propose(_))) {
             self.log.clear();
             self.writes.clear();
@@ -119,9 +120,7 @@ impl<M: Rules> Checker<M> {
         }
         self.snapshots.clear();
 
-        // Keep the events that a new watch can still ask for, and those that an open one lacks.
         let bounds = meta(self.reference.engine());
-        self.events.forget_before(watched.map_or(bounds.first_event, |next| next.min(bounds.first_event)));
         if let Some(compacted) = bounds.compacted.filter(|_| bounds.level > Level::FIRST) {
             self.reference.sweep(compacted, usize::MAX).expect(IN_MEMORY);
         }

@@ -50,8 +50,4 @@ impl Events {
         let start = self.0.partition_point(|event| event.revision < first);
         self.0[start..].iter().take_while(move |event| event.revision <= last)
     }
-
-    pub(super) fn forget_before(&mut self, revision: Revision) {
-        self.0.retain(|event| event.revision >= revision);
-    }
 }

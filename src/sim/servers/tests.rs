@@ -124,7 +124,7 @@ fn two_members_that_both_leave_do_not_pass_leadership_back_and_forth() {
 fn the_checker_remembers_a_write_that_outlasts_a_recovery_phase() {
     let mut checker = super::checker::Checker::<crate::state_machine::Shipped>::default();
     checker.begin(1, FOLLOWER, &crate::host::Request::Propose("".into()), Timeouts::default().patience, None);
-    checker.trim(None);
+    checker.trim();
     assert_eq!(checker.cancel(1), Ok(()));
 }
 

@@ -526,6 +526,6 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
                 .require(obsolete.is_none(), || format!("{id} still has obsolete snapshot {obsolete:?}"))
         });
         self.violation = self.violation.take().or(checked.err());
-        self.checker.trim(self.watches.values().filter_map(|watch| watch.next).min());
+        self.checker.trim();
     }
 }

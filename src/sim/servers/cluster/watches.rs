@@ -29,7 +29,7 @@ pub(super) struct Watch {
     keys: KeyRange,
     caller: Caller,
     /// The first revision that the client lacks. A watch from the present learns it from its first message.
-    pub(super) next: Option<Revision>,
+    next: Option<Revision>,
     /// The revision that the request on the current stream has named.
     start: Option<Revision>,
     pub(super) stream: Option<(NodeId, StreamId)>,
