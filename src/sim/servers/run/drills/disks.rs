@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use super::{Drill, ELECTION, REQUEST_TIMEOUT, Result, SECOND};
 use crate::apply::Flushable;
 use crate::host::{Rules, SnapshotFault, Thread, Thresholds};
-use crate::raft::{NodeId, Refusal};
+use crate::raft::{Limits, NodeId, Refusal};
 use crate::replica::Failure;
 use crate::sim::servers::obligations::Alert;
 use crate::sim::servers::{Action, Call, Situation, Worker};
@@ -47,10 +47,18 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
 
     /// A follower reports a stalled thread after a second. It then declines to lead, and holds writes back.
     pub(super) fn stall_follower(&mut self) -> Result {
-        // A tiny backlog may fill during the stall, and then refuses writes at once. `fill_backlog` checks that.
-        let backlog_bytes = Thresholds::default().backlog_bytes;
-        if self.cluster.settings().thresholds.backlog_bytes < backlog_bytes {
-            self.restart(|settings| settings.thresholds.backlog_bytes = backlog_bytes)?;
+        // The follower also holds back the no-ops of a compaction, and sends them all when the stall ends. They would
+        // fill a tiny backlog, which then refuses writes at once. `fill_backlog` checks that refusal.
+        let bytes_max = Thresholds::default().backlog_bytes;
+        let entries_max = Limits::default().unapplied_entries_max;
+        let settings = self.cluster.settings();
+        if settings.thresholds.backlog_bytes < bytes_max
+            || settings.limits.unapplied_entries_max < entries_max
+        {
+            self.restart(|settings| {
+                settings.thresholds.backlog_bytes = bytes_max;
+                settings.limits.unapplied_entries_max = entries_max;
+            })?;
         }
         let (leader, id) = self.leader_and_follower()?;
         let (worker, thread) =
