@@ -29,12 +29,14 @@ pub(super) struct Levels {
     pub(super) of_peers: BTreeMap<NodeId, Level>,
     /// Whether this member started without any applied entry, and may still hold writes back.
     is_new: bool,
+    /// Whether this member's metadata differs from what it advertises.
+    pub(super) must_advertise: bool,
 }
 
 impl Levels {
     /// `is_new` says that this member starts without any applied entry, and supports a level above the first.
     pub(super) fn new(is_new: bool) -> Levels {
-        Levels { current: Level::FIRST, of_peers: BTreeMap::new(), is_new }
+        Levels { current: Level::FIRST, of_peers: BTreeMap::new(), is_new, must_advertise: false }
     }
 }
 
@@ -106,17 +108,46 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         }
     }
 
-    /// Whether this member's metadata has lost what it advertises. An older release drops the fields that it does not
-    /// know from all initial members at each start.
-    pub(super) fn must_advertise(&self) -> bool {
-        // The level matters until the cluster has reached it, and no older release runs after that. A member that holds
-        // the cluster at level 1 may still lose its region.
-        let level_matters = self.levels.current < self.config.max_level;
-        let region_is_at_risk = self.levels.current == Level::FIRST && self.config.region.is_some();
-        if !level_matters && !region_is_at_risk {
-            return false;
-        }
+    /// Notes whether this member's metadata in the roster has lost what it advertises. It then announces itself again.
+    ///
+    /// An older release drops the fields that it does not know from all initial members at each start. Its edit may
+    /// follow a `Raise` that it has not applied yet, so no level rules the loss out.
+    pub(super) fn check_own_metadata(&mut self) {
         let own = self.roster.members.get(self.node().id());
-        own.is_some_and(|note| Advertised::of(note) != self.advertised())
+        self.levels.must_advertise = own.is_some_and(|note| Advertised::of(note) != self.advertised());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use core::time::Duration;
+
+    use super::*;
+    use crate::host::metadata::{Metadata, Roster};
+    use crate::host::{Config, Input, Output, Timeouts};
+    use crate::raft::{Configuration, Durable, Limits};
+    use crate::replica::{Replica, SnapshotPolicy};
+
+    #[test]
+    fn a_member_notices_lost_metadata_at_the_latest_level() {
+        let id = NodeId(1);
+        let configuration = Configuration::of_voters([1, 2, 3].map(NodeId));
+        let genesis = Durable::genesis(id, configuration.clone());
+        let (replica, effects) =
+            Replica::bootstrap(id, Limits::default(), SnapshotPolicy::default(), &genesis);
+        let mut config = Config::new(Timeouts::default(), 1, 7, Metadata::default());
+        config.region = "west".parse().ok();
+        let mut roster = Roster { configuration, ..Roster::default() };
+        let mut host: Host =
+            Host::start(Duration::ZERO, config, replica, effects, roster.clone(), &mut Output::default());
+        host.levels.current = Level::LATEST;
+
+        let complete = Metadata::default().to_bytes_with(&host.advertised());
+        let of_old_release = Metadata::default().to_bytes();
+        for (metadata, is_lost) in [(complete.clone(), false), (of_old_release, true), (complete, false)] {
+            roster.members.set(id, metadata);
+            _ = host.step(Duration::ZERO, Input::Roster(roster.clone()));
+            assert_eq!(host.levels.must_advertise, is_lost);
+        }
     }
 }

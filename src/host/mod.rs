@@ -263,6 +263,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             host.timers.begin_election_at(now);
         }
 
+        host.check_own_metadata();
         host.announce();
         host.settle(out);
         host
@@ -348,6 +349,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             Input::Roster(roster) => {
                 self.smallest_capacity = Capacity::smallest(&roster);
                 self.roster = roster;
+                self.check_own_metadata();
             }
             Input::Machine(report) => self.take_machine_report(&report),
             Input::Swept { is_complete } => self.history.take_swept(is_complete, self.now),

@@ -283,7 +283,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         }
 
         // The reason for each of these lasts while its procedure runs, so only one of a kind runs at a time.
-        if !self.procedures.has(Purpose::Announce) && self.must_advertise() {
+        if !self.procedures.has(Purpose::Announce) && self.levels.must_advertise {
             // The pause lets an older member see that its own edit has won.
             let pause = Step::Wait(Condition::Never, self.now + self.config.timeouts.election);
             let edit = Step::Edit(self.node().id(), Edit::Announce);
