@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 
 use super::config::Config;
 use super::error::ConfigError;
-use super::initial_cluster::{Url, alone, id, identity, members};
+use super::initial_cluster::{DEFAULT_PEER_ADDRESS, InitialClusterError, Url, alone, id, identity, members};
 use super::join::{Applicant, Joining};
 use super::ports::{CLIENT_ADDRESS, Ports, fill_port};
-use super::urls::{ClientUrl, keep_first_peer_urls};
+use super::restart::{OwnFlags, has_member};
+use super::urls::{ClientUrl, check_own_entries, keep_first_peer_urls, own_entries};
 use crate::node::member::Identity;
 use crate::shard::Map;
 
@@ -21,8 +22,10 @@ pub(super) struct Peers {
     pub(super) identity: Identity,
     /// Whether `members` bootstrap a cluster.
     pub(super) bootstraps: bool,
-    /// Whether the settings name no other member.
-    pub(super) is_alone: bool,
+    /// Whether the data directory had a member when the plan was made.
+    pub(super) is_restart: bool,
+    /// Whether this member's address is only a default or a free port.
+    pub(super) lacks_address: bool,
     pub(super) joining: Option<Joining>,
     pub(super) warnings: Vec<String>,
 }
@@ -33,10 +36,15 @@ impl Peers {
         let listen = config.listen_peer_urls.iter().map(|url| Url::parse_peer_listener(url, uses_tls));
         let mut listen: Vec<Url> = listen.collect::<Result<_, _>>()?;
         listen.iter_mut().for_each(|url| ports.choose(&mut url.address));
+        let is_restart = has_member(&config.directory());
         let mut list = config.initial_cluster.clone();
         let mut advertised = config.initial_advertise_peer_urls.clone();
-        let warnings = keep_first_peer_urls(name, &mut list, &mut advertised, uses_tls)?;
+        if !is_restart {
+            check_own_entries(name, &list, &advertised, uses_tls)?;
+        }
+        let mut warnings = keep_first_peer_urls(name, &mut list, &mut advertised, uses_tls)?;
         let mut advertised = advertised.pop();
+        let has_free_port = advertised.as_ref().is_some_and(|url| url.ends_with(":0"));
         if let Some(url) = advertised.as_mut().filter(|_| list.is_empty()) {
             *url = with_port(Url::parse(url, uses_tls)?, listen.first(), ports).to_string();
         }
@@ -51,36 +59,40 @@ impl Peers {
         };
         let joining = config.join.plan(applicant, ports)?;
         let bootstraps = config.initial_cluster_state == "new" && joining.is_none();
-        let is_alone = list.is_empty() && joining.is_none();
-        let list = match &joining {
-            Some(joining) => alone(name, Some(&joining.own.to_string())),
-            None if is_alone && !bootstraps => return Err(ConfigError::NothingToJoin),
-            None if bootstraps && config.join.spare => return Err(ConfigError::InitialSpare),
-            None if is_alone => alone(name, advertised.as_deref()),
-            None => list,
+        let flags = OwnFlags {
+            advertised: advertised.map(|url| Url::parse(&url, uses_tls)).transpose()?,
+            listed: own_entries(name, &list, uses_tls)?.pop(),
+            listen: &listen,
+            uses_tls,
         };
-        let members = members(&list, uses_tls, bootstraps)?;
+        let mut lacks_address = false;
+        let members = match &joining {
+            Some(joining) => members(&alone(name, Some(&joining.own.to_string())), uses_tls, false)?,
+            None if is_restart => {
+                let own = flags.choose(config, &mut warnings)?;
+                lacks_address = own.is_none() || has_free_port;
+                let own = own.unwrap_or(Url { address: DEFAULT_PEER_ADDRESS.to_owned(), uses_tls });
+                members_at_restart(name, own, &list, &flags, &mut warnings)?
+            }
+            None if list.is_empty() && !bootstraps => return Err(ConfigError::NothingToJoin),
+            None if bootstraps && config.join.spare => return Err(ConfigError::InitialSpare),
+            None => {
+                lacks_address = list.is_empty() && flags.advertised.is_none();
+                members_at_first_start(name, list, flags, bootstraps)?
+            }
+        };
         let identity = identity(name, &members, &config.initial_cluster_token, config.shards)?;
 
-        let own = &members[name];
-        if let Some(advertised) = advertised
-            && Url::parse(&advertised, uses_tls)? != *own
-        {
-            return Err(ConfigError::PeerUrlMismatch {
-                name: name.to_owned(),
-                advertised,
-                listed: own.clone(),
-            });
-        }
-        let listen = if listen.is_empty() { vec![own.clone()] } else { listen };
+        let listen = if listen.is_empty() { vec![members[name].clone()] } else { listen };
         let listen = Vec::from_iter(listen.into_iter().map(|url| url.address));
         listen.iter().for_each(|address| ports.plan(address, "peers"));
-        Ok(Peers { listen, members, identity, bootstraps, is_alone, joining, warnings })
+        Ok(Peers { listen, members, identity, bootstraps, is_restart, lacks_address, joining, warnings })
     }
 
     /// Checks that the initial members of a new cluster can hold this many data groups.
     pub(super) fn check_shards(&self, groups: u16) -> Result<(), ConfigError> {
         let count = match &self.joining {
+            _ if self.is_restart => return Ok(()),
             Some(joining) if joining.bootstraps => joining.seeds.len(),
             None if self.bootstraps => self.members.len(),
             _ => return Ok(()),
@@ -88,6 +100,45 @@ impl Peers {
         Map::new(groups, &Vec::from_iter((0..count).map(id)))?;
         Ok(())
     }
+}
+
+/// The members in `list`, which must agree with the other flags.
+fn members_at_first_start(
+    name: &str,
+    list: Vec<String>,
+    flags: OwnFlags<'_>,
+    bootstraps: bool,
+) -> Result<BTreeMap<String, Url>, ConfigError> {
+    let own = flags.advertised.as_ref().map(Url::to_string);
+    let list = if list.is_empty() { alone(name, own.as_deref()) } else { list };
+    let members = members(&list, flags.uses_tls, bootstraps)?;
+    match flags.advertised.zip(flags.listed) {
+        Some((advertised, listed)) if advertised != listed => {
+            Err(ConfigError::PeerUrlMismatch { name: name.to_owned(), advertised, listed })
+        }
+        _ => Ok(members),
+    }
+}
+
+/// This member at `own`, and the others in `list`. Their addresses are only hints, so a stale list does no harm.
+fn members_at_restart(
+    name: &str,
+    own: Url,
+    list: &[String],
+    flags: &OwnFlags<'_>,
+    warnings: &mut Vec<String>,
+) -> Result<BTreeMap<String, Url>, InitialClusterError> {
+    // A member must not serve plain text where it was asked for TLS.
+    let mut urls = flags.advertised.iter().chain(&flags.listed).chain(Some(&own));
+    if let Some(url) = urls.find(|url| url.uses_tls && !flags.uses_tls) {
+        return Err(InitialClusterError::SchemeMismatch { name: name.to_owned(), url: url.clone() });
+    }
+    let mut members = members(list, flags.uses_tls, false).unwrap_or_else(|error| {
+        warnings.push(format!("ignoring --initial-cluster, which a restart does not need: {error}"));
+        BTreeMap::new()
+    });
+    members.insert(name.to_owned(), own);
+    Ok(members)
 }
 
 /// Replaces port 0 in an advertised URL with the port of the listener, or with a free port if there is no listener.

@@ -10,6 +10,8 @@ use super::error::ServeError;
 use super::force;
 use super::join::{Entered, JoinError};
 use super::plan::Plan;
+use super::restart::has_member;
+use super::stored_peers::StoredPeers;
 use crate::kv::{Revision, View};
 use crate::node::client::Client;
 use crate::node::disk::{Directory, Disk};
@@ -44,6 +46,8 @@ pub(super) async fn open(plan: &mut Plan, listener: &TcpListener) -> Result<(Dir
             let is_sharded = resume(plan, &disk, record).await?;
             Entered { is_sharded, tokens: Tokens::read(&disk).map_err(failed)? }
         }
+        // The flags of a restart were not checked for founding a cluster.
+        None if plan.peers.is_restart && !has_member(&path) => return Err(ServeError::Emptied(path)),
         None if plan.settings.is_founder => Entered::as_founder(plan.config.token(), plan.config.shards),
         None => join(plan, &disk, listener).await?,
     };
@@ -65,13 +69,21 @@ pub(super) async fn open(plan: &mut Plan, listener: &TcpListener) -> Result<(Dir
 async fn resume(plan: &mut Plan, disk: &Directory, record: Record) -> Result<bool, ServeError> {
     let Plan { settings, peers, links, .. } = plan;
     let directory = settings.directory.clone();
-    // Without --initial-cluster, this member would advertise the default peer address.
+    // This member would advertise an address that its peers cannot reach.
     let has_others = record.others.keys().any(|other| *other != record.identity.member);
-    if peers.is_alone && has_others && record.identity != settings.identity {
+    if peers.lacks_address && has_others && record.identity != settings.identity {
         return Err(ServeError::MissingInitialCluster(directory));
     }
     // The settings may now list other members than those with which the cluster began.
     settings.is_founder &= record.identity == settings.identity;
+    if !settings.is_founder {
+        match StoredPeers::read(&directory).and_then(|stored| stored.members_of(record.identity.cluster)) {
+            Some(members) if members.len() > 1 => settings.members = members,
+            // A member that an earlier release has restored knows its peers only by their positions in the flags.
+            _ if record.identity.member == settings.identity.member => {}
+            _ => settings.members.clear(),
+        }
+    }
     settings.identity = record.identity;
     if let Some(joining) = &peers.joining {
         joining
@@ -118,6 +130,14 @@ fn mark_sharded(disk: &Directory, settings: &Settings, is_sharded: bool) -> io::
         (true, groups) if !groups.is_dir() => disk.make_directory(GROUPS),
         (false, groups) if groups.is_dir() => fs::remove_dir(groups).and_then(|()| disk.sync_names()),
         _ => Ok(()),
+    }
+}
+
+/// Records the addresses for the next start. Call this after the admission, so that a refused start changes none.
+pub(super) fn remember_peers(settings: &Settings) {
+    // A member must start on a full disk.
+    if let Err(error) = StoredPeers::of(settings).write(&settings.directory) {
+        tracing::warn!("cannot record the peer addresses in {}: {error}", settings.directory.display());
     }
 }
 

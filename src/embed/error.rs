@@ -86,7 +86,7 @@ pub(crate) enum ConfigError {
     #[error("--initial-cluster-state existing needs --initial-cluster, with at least one running member")]
     NothingToJoin,
     #[error("--initial-advertise-peer-urls is {advertised}, but --initial-cluster has {listed} for {name}")]
-    PeerUrlMismatch { name: String, advertised: String, listed: Url },
+    PeerUrlMismatch { name: String, advertised: Url, listed: Url },
     #[error(
         "--election-timeout must be at least five times --heartbeat-interval, but they are {0} ms and {1} ms"
     )]
@@ -117,6 +117,8 @@ pub(crate) enum ServeError {
     ForeignDirectory { directory: PathBuf, file: String },
     #[error("{} belongs to a cluster with several members: pass --initial-cluster or --join, as at the first start", .0.display())]
     MissingInitialCluster(PathBuf),
+    #[error("{} lost its member during the start: start again", .0.display())]
+    Emptied(PathBuf),
     #[error("{}: {name} cannot join through any member in --initial-cluster: {reasons}", directory.display())]
     Join { directory: PathBuf, name: String, reasons: JoinError },
     #[error("{}: {source}", directory.display())]
@@ -160,6 +162,7 @@ impl ServeError {
                 source.get_ref().and_then(|cause| cause.downcast_ref()).map_or(ErrorKind::Storage, of_node)
             }
             Self::ForeignDirectory { .. }
+            | Self::Emptied(_)
             | Self::Force { .. }
             | Self::MissingGroups(_)
             | Self::StrayGroups(_)

@@ -8,6 +8,8 @@ use crate::node::member::Identity;
 use crate::node::transport::token::derived_id;
 use crate::raft::NodeId;
 
+pub(super) const DEFAULT_PEER_ADDRESS: &str = "127.0.0.1:2380";
+
 /// Why an address, a name or a list of members is invalid.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum InitialClusterError {
@@ -137,7 +139,7 @@ pub(crate) fn members(
 
 /// The default `--initial-cluster`: this member alone.
 pub(crate) fn alone(name: &str, address: Option<&str>) -> Vec<String> {
-    vec![format!("{name}={}", address.unwrap_or("127.0.0.1:2380"))]
+    vec![format!("{name}={}", address.unwrap_or(DEFAULT_PEER_ADDRESS))]
 }
 
 /// Checks that a name can appear in `--initial-cluster` and in the name of a directory.

@@ -16,7 +16,7 @@
 //! | step | modules | what happens |
 //! |---|---|---|
 //! | parse | `config` | Each setting is checked by itself. |
-//! | plan | `plan`, `addresses`, `ports` | The settings are checked together, certificates are loaded, and free ports are chosen. |
+//! | plan | `plan`, `addresses`, `restart`, `ports` | The settings are checked together, certificates are loaded, and free ports are chosen. |
 //! | listen | `sockets`, `listen` | All sockets are bound. |
 //! | identify | `directory`, `join`, `force` | The data directory is locked. The member resumes, bootstraps a cluster or joins one. |
 //! | serve | `server` | The Raft groups and the API start, and run until they stop together. |
@@ -43,8 +43,10 @@ mod member;
 mod plan;
 mod ports;
 pub(crate) mod recover;
+mod restart;
 mod server;
 mod sockets;
+pub(crate) mod stored_peers;
 mod urls;
 
 pub use self::builder::Builder;

@@ -119,7 +119,9 @@ fn timeouts(config: &Config) -> Result<Timeouts, ConfigError> {
 }
 
 fn extras(config: &Config) -> Result<Extras, ConfigError> {
-    let extras = config.engine.apply(config.history.extras()?, &config.directory())?;
+    let mut extras = config.engine.apply(config.history.extras()?, &config.directory())?;
+    // etcd takes any name at a restart, and RKE2 draws a new one whenever it forces a new cluster.
+    extras.allows_new_name = config.stands_in_for_etcd || config.force_new_cluster;
     if config.shards.is_some() && extras.max_level < Level::HISTORY {
         return Err(ConfigError::ShardsNeedHistory);
     }

@@ -1,7 +1,7 @@
 //! Turns a surviving member into the only member of a new cluster, for `dkv recover` and `--force-new-cluster`.
 
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use super::initial_cluster;
 use crate::node::SharedEngine;
@@ -9,6 +9,7 @@ use crate::node::disk::{Directory, Disk};
 use crate::node::member::Identity;
 use crate::node::storage::bootstrap::{BEFORE, NewMember, Survivor, random_ids, replace};
 use crate::node::storage::corruption::{Corruption, Kind};
+use crate::node::storage::layout::MEMBER;
 use crate::node::storage::wal::{OpenError, SEGMENT_BYTES};
 use crate::node::transport::token::token_of_file;
 
@@ -41,6 +42,7 @@ pub(crate) fn recover_at_startup(
     for line in warning(path.display(), survivor).lines().filter(|line| !line.is_empty()) {
         tracing::warn!("{line}");
     }
+    keep_earlier_archive(path)?;
     let kept = archive_and_replace(disk, path, identity, &survivor.state)?;
     tracing::warn!(
         "forced the new cluster {:016x}; the old files are in {}",
@@ -48,6 +50,18 @@ pub(crate) fn recover_at_startup(
         kept.display()
     );
     Ok(())
+}
+
+/// Gives the archive of an earlier recovery a number. A distribution that forces a new cluster would not move it away.
+fn keep_earlier_archive(path: &Path) -> io::Result<()> {
+    let archive = path.join(BEFORE);
+    if !archive.join(MEMBER).is_file() {
+        return Ok(());
+    }
+    let mut numbered = (1..=u32::MAX).map(|number| path.join(format!("{BEFORE}-{number}")));
+    let free = numbered.find(|path| !path.exists()).ok_or(io::ErrorKind::AlreadyExists)?;
+    tracing::warn!("moving the files of an earlier recovery to {}", free.display());
+    fs::rename(archive, free)
 }
 
 pub(crate) fn random_token() -> io::Result<String> {

@@ -96,6 +96,7 @@ impl<R: Rules> Server<R> {
         let client = &first_group.client;
         let cluster = settings.identity.cluster;
         directory::check_mark(&plan, client)?;
+        directory::remember_peers(settings);
         let shards = extras.is_sharded.then(|| Shards::new(client.clone(), cluster, dialers.clone()));
         let shards = shards.transpose().map_err(ServeError::Runtime)?;
         let checks = plan.config.corruption.checks();

@@ -75,23 +75,41 @@ impl fmt::Display for ClientUrl {
     }
 }
 
+/// The URLs that `cluster` lists for one member.
+pub(super) fn own_entries(
+    name: &str,
+    cluster: &[String],
+    uses_tls: bool,
+) -> Result<Vec<Url>, InitialClusterError> {
+    let urls = cluster.iter().filter_map(|entry| entry.strip_prefix(name)?.strip_prefix('='));
+    urls.map(|url| Url::parse(url, uses_tls)).collect()
+}
+
+/// As in etcd, a member with several entries must advertise them all. Otherwise two members may have the same name.
+pub(super) fn check_own_entries(
+    name: &str,
+    cluster: &[String],
+    advertised: &[String],
+    uses_tls: bool,
+) -> Result<(), InitialClusterError> {
+    let own = own_entries(name, cluster, uses_tls)?;
+    let urls = Url::parse_all(advertised, uses_tls)?;
+    if own.len() > 1 && !own.iter().all(|url| urls.contains(url)) {
+        return Err(InitialClusterError::DuplicateName(name.to_owned()));
+    }
+    Ok(())
+}
+
 /// Keeps the first peer URL of each member in `cluster`, and the matching one in `advertised`. Returns a notice for each
 /// other URL.
-///
-/// As in etcd, a member with several entries must advertise them all. Otherwise two members may have the same name.
 pub(super) fn keep_first_peer_urls(
     name: &str,
     cluster: &mut Vec<String>,
     advertised: &mut Vec<String>,
     uses_tls: bool,
 ) -> Result<Vec<String>, InitialClusterError> {
-    let own =
-        cluster.iter().filter_map(|entry| Some(entry.strip_prefix(name)?.strip_prefix('=')?.to_owned()));
-    let own = Url::parse_all(&Vec::from_iter(own), uses_tls)?;
+    let own = own_entries(name, cluster, uses_tls)?;
     let urls = Url::parse_all(advertised, uses_tls)?;
-    if own.len() > 1 && !own.iter().all(|url| urls.contains(url)) {
-        return Err(InitialClusterError::DuplicateName(name.to_owned()));
-    }
     if let Some(position) = urls.iter().position(|url| Some(url) == own.first()) {
         advertised.swap(0, position);
     }

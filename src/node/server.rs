@@ -131,7 +131,7 @@ impl<R: Rules> Server<R> {
         let position = LogPosition::by(&durable);
         let (files, incarnation) = AdmissionFiles::begin(&watched, identity, found, random)?;
         let restored = Restored::<D, R>::new(directory, wal, durable, settings, extras).await?;
-        let peers = peer_addresses(restored.node(), restored.roster(), settings)?;
+        let peers = peer_addresses(restored.node(), restored.roster(), settings, extras)?;
 
         // Start the threads. The transport needs the admission's thread for its handshakes.
         let (report, events) = queue(usize::MAX);
@@ -341,6 +341,7 @@ fn peer_addresses(
     node: &Node<Bytes, impl Rules>,
     roster: &Roster,
     settings: &Settings,
+    extras: &Extras,
 ) -> io::Result<BTreeMap<NodeId, Vec<String>>> {
     let id = node.id();
     let mut known = roster.clone();
@@ -350,7 +351,10 @@ fn peer_addresses(
     });
     edits.for_each(|edit| known.members.set(edit.member, edit.note));
     known.configuration = node.configuration().clone();
-    let logged_name = known.note(id).map(|own| own.name);
+    // The name of another member shows a mixed-up directory. In a sharded cluster, names tie replicas to their members.
+    let is_name_taken = known.list(&BTreeMap::new()).iter().any(|it| it.note.name == settings.note.name);
+    let may_rename = extras.allows_new_name && !extras.is_sharded && !is_name_taken;
+    let logged_name = known.note(id).map(|own| own.name).filter(|_| !may_rename);
     if let Some(name) = logged_name.filter(|name| !name.is_empty() && *name != settings.note.name) {
         let reason = format!(
             "the data directory belongs to member {name} ({id:x}), not to {}: check --name and \
@@ -361,6 +365,7 @@ fn peer_addresses(
     }
     let listed = known.list(&settings.members).into_iter().map(|member| (member.id, member.note));
     let configured = settings.members.iter().map(|(member, metadata)| (*member, metadata.clone()));
+    let configured = configured.filter(|(member, _)| !roster.has_lost(*member));
     let mut peers: BTreeMap<NodeId, Vec<String>> = BTreeMap::new();
     for (member, metadata) in listed.chain(configured).filter(|(member, _)| *member != id) {
         let addresses = peers.entry(member).or_default();

@@ -55,6 +55,8 @@ pub struct Extras {
     /// Whether the server is one group of a sharded cluster.
     pub(crate) is_sharded: bool,
     pub(crate) is_spare: bool,
+    /// Whether the member may start under another name than its log has.
+    pub(crate) allows_new_name: bool,
     pub(crate) region: Option<Region>,
     pub(crate) memory: MemoryPlan,
 }
@@ -70,6 +72,7 @@ impl Default for Extras {
             archive_bytes: Extras::ARCHIVE_BYTES,
             is_sharded: false,
             is_spare: false,
+            allows_new_name: false,
             region: None,
             memory: MemoryPlan::of_process(),
         }

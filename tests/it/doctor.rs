@@ -66,12 +66,6 @@ fn nothing_is_wrong_with_a_cluster_that_works() {
     let directories = [0, 1, 2].map(|member| cluster.directory(member));
     let [a, b, c] = directories.each_ref().map(|path| text(path));
     assert_eq!(doctor(&[&members[0].address, a, b, c]), (vec![], true));
-
-    drop(members);
-    let (_, log) = Member::try_start(&cluster.directory(1), free_port(), &["--name", "b"])
-        .err()
-        .expect("the member refuses to start alone");
-    assert!(log.contains("belongs to a cluster with several members: pass --initial-cluster"), "{log}");
 }
 
 #[test]

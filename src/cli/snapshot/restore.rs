@@ -13,6 +13,7 @@ use crate::cli::revision_bump::RevisionBump;
 use crate::cli::snapshot_file::{SnapshotFile, progress};
 use crate::codec::to_bytes;
 use crate::embed::initial_cluster;
+use crate::embed::stored_peers::StoredPeers;
 use crate::geo;
 use crate::kv::{EngineError, Revision, View};
 use crate::node::backup::Summary;
@@ -143,6 +144,7 @@ pub(super) fn restore(arguments: &Restore) -> Result<String, SnapshotError> {
         }
         None => file.rewrite(&store, report, put),
     })?;
+    StoredPeers::restored(identity, &members).write(&directory).map_err(io_error(&directory))?;
     Ok(next_steps(arguments, initial_cluster, &directory, revision, &notes))
 }
 

@@ -116,6 +116,9 @@ pub(crate) struct Config {
     /// Stop recording before the file exceeds this size
     #[arg(long, value_name = "BYTES", default_value_t = 1 << 30)]
     pub(super) record_bytes: u64,
+    /// Whether the program runs under the name `etcd`.
+    #[arg(skip)]
+    pub(super) stands_in_for_etcd: bool,
 }
 
 impl Config {
@@ -136,10 +139,10 @@ impl Config {
         self.peer_transport == "quic"
     }
 
-    /// Uses etcd's default for the data directory.
+    /// Uses etcd's default for the data directory, and its rules for a restart there.
     pub(crate) fn with_etcd_directory(self) -> Config {
         let default = format!("{}.etcd", self.name()).into();
-        Config { data_dir: self.data_dir.or(Some(default)), ..self }
+        Config { data_dir: self.data_dir.or(Some(default)), stands_in_for_etcd: true, ..self }
     }
 }
 

@@ -5,8 +5,6 @@ mod table;
 
 use std::fs;
 use std::io::{Read, Write};
-use std::os::unix::fs::symlink;
-use std::path::Path;
 use std::process::Command;
 
 use dkv::api::messages::Request;
@@ -16,28 +14,17 @@ use tonic::transport::Endpoint;
 use self::table::{FLAGS, GATES, Treatment, stable, treatment};
 use crate::kit::documents::{assert_generated, read};
 use crate::kit::etcd::{REFERENCE, etcd_version};
+use crate::kit::etcd_link::dkv_as_etcd;
 use crate::kit::grpc::{ask, assert_refused};
 use crate::kit::programs::{has, program};
 use crate::kit::requests::{prefix, put, txn};
 use crate::kit::{
-    DKV, Member, Scratch, dkv, free_address, free_port, make_certificates, port_of, serve_command, succeed,
+    Member, Scratch, dkv, free_address, free_port, make_certificates, port_of, serve_command, succeed,
     try_http,
 };
 
 fn flags_in(help: &str) -> Vec<&str> {
     help.lines().filter_map(|line| line.trim().strip_prefix("--")?.split([' ', '[']).next()).collect()
-}
-
-/// dkv, through a link named `etcd`.
-fn as_etcd(directory: &Path) -> Command {
-    let link = directory.join("etcd");
-    if !link.exists() {
-        symlink(DKV, &link).expect("the directory is writable");
-    }
-    let mut command = program(link);
-    // Cargo passes a `DKV_*` variable of the build script to tests, and a member logs unknown ones.
-    command.current_dir(directory).env_clear();
-    command
 }
 
 #[track_caller]
@@ -187,7 +174,7 @@ fn the_sample_file_starts_a_member_however_it_was_saved() {
     {
         fs::write(scratch.join("etcd.conf"), bytes).expect("there is space");
         let member = Member::launch(
-            as_etcd(scratch.path()).args(["--config-file", "etcd.conf", "--log-format=text"]),
+            dkv_as_etcd(scratch.path()).args(["--config-file", "etcd.conf", "--log-format=text"]),
             &clients,
         );
         assert_eq!(answer(&member, "put k v"), "OK\n");
@@ -203,7 +190,7 @@ fn a_link_named_etcd_takes_the_spellings_of_etcd() {
     let scratch = Scratch::new("etcd-link");
     let clients = free_address();
     let peers = free_address();
-    assert!(succeed(as_etcd(scratch.path()).arg("--version")).starts_with("etcd Version: 3.5."));
+    assert!(succeed(dkv_as_etcd(scratch.path()).arg("--version")).starts_with("etcd Version: 3.5."));
     let replaced = free_port();
     let http = free_port();
     let line = format!(
@@ -211,7 +198,7 @@ fn a_link_named_etcd_takes_the_spellings_of_etcd() {
          --listen-client-http-urls http://127.0.0.1:{http} -initial-advertise-peer-urls {peers} -enable-pprof \
          --enable-pprof=true --proxy=F --cert-file= --log-outputs log,stderr"
     );
-    let mut command = as_etcd(scratch.path());
+    let mut command = dkv_as_etcd(scratch.path());
     command.args(line.split(' ')).envs([("ETCD_ENABLE_PPROF", "1"), ("ETCD_ELECTION_TIMEOUT", "500\r")]);
     let mut member = Member::launch(&mut command, &clients);
     member.await_log("a: ready to serve client requests");

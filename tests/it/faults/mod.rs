@@ -11,6 +11,7 @@ mod etcd_flags;
 mod foreign_files;
 mod gateway_chunks;
 mod handshakes;
+mod initial_flags;
 mod large_store;
 mod limits;
 mod little_memory;

@@ -29,6 +29,7 @@ pub(crate) mod connection;
 pub(crate) mod documents;
 pub(crate) mod engines;
 pub(crate) mod etcd;
+pub(crate) mod etcd_link;
 pub(crate) mod gateway;
 pub(crate) mod grpc;
 mod guard;
