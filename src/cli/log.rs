@@ -50,6 +50,7 @@ pub(super) struct LogOptions {
 enum Level {
     Debug,
     Info,
+    #[value(alias = "warning")]
     Warn,
     #[value(aliases = ["dpanic", "panic", "fatal"])]
     Error,

@@ -1,12 +1,13 @@
 //! Works out where a member listens, what it advertises, and which peers it starts with.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 
 use super::config::Config;
 use super::error::ConfigError;
 use super::initial_cluster::{DEFAULT_PEER_ADDRESS, InitialClusterError, Url, alone, id, identity, members};
 use super::join::{Applicant, Joining};
-use super::ports::{CLIENT_ADDRESS, Ports, fill_port};
+use super::ports::{CLIENT_ADDRESS, Ports, fill_port, is_local};
 use super::restart::{OwnFlags, has_member};
 use super::urls::{ClientUrl, check_own_entries, keep_first_peer_urls, own_entries};
 use crate::node::member::Identity;
@@ -38,6 +39,10 @@ impl Peers {
         listen.iter_mut().for_each(|url| ports.choose(&mut url.address));
         let is_restart = has_member(&config.directory());
         let mut list = config.initial_cluster.clone();
+        // As in etcd, a default that is spelled out follows the name.
+        if name != "default" && list == ["default=http://localhost:2380"] {
+            list.clear();
+        }
         let mut advertised = config.initial_advertise_peer_urls.clone();
         if !is_restart {
             check_own_entries(name, &list, &advertised, uses_tls)?;
@@ -78,13 +83,17 @@ impl Peers {
             None if bootstraps && config.join.spare => return Err(ConfigError::InitialSpare),
             None => {
                 lacks_address = list.is_empty() && flags.advertised.is_none();
-                members_at_first_start(name, list, flags, bootstraps)?
+                members_at_first_start(name, list, flags, bootstraps, &mut warnings)?
             }
         };
         let identity = identity(name, &members, &config.initial_cluster_token, config.shards)?;
 
-        let listen = if listen.is_empty() { vec![members[name].clone()] } else { listen };
-        let listen = Vec::from_iter(listen.into_iter().map(|url| url.address));
+        let mut seen = BTreeSet::new();
+        let mut listen = Vec::from_iter(listen.into_iter().map(|url| url.address));
+        listen.retain(|address| seen.insert(address.clone()));
+        if listen.is_empty() {
+            listen.push(default_listener(config, &members, &mut warnings));
+        }
         listen.iter().for_each(|address| ports.plan(address, "peers"));
         Ok(Peers { listen, members, identity, bootstraps, is_restart, lacks_address, joining, warnings })
     }
@@ -108,16 +117,43 @@ fn members_at_first_start(
     list: Vec<String>,
     flags: OwnFlags<'_>,
     bootstraps: bool,
+    warnings: &mut Vec<String>,
 ) -> Result<BTreeMap<String, Url>, ConfigError> {
     let own = flags.advertised.as_ref().map(Url::to_string);
     let list = if list.is_empty() { alone(name, own.as_deref()) } else { list };
     let members = members(&list, flags.uses_tls, bootstraps)?;
-    match flags.advertised.zip(flags.listed) {
-        Some((advertised, listed)) if advertised != listed => {
-            Err(ConfigError::PeerUrlMismatch { name: name.to_owned(), advertised, listed })
+    if let Some((advertised, listed)) = flags.advertised.zip(flags.listed).filter(|(one, other)| one != other)
+    {
+        // etcd compares the two only for a new cluster, and after it has resolved them.
+        if advertised.uses_tls != listed.uses_tls || (bootstraps && !may_resolve_alike(&advertised, &listed))
+        {
+            return Err(ConfigError::PeerUrlMismatch { name: name.to_owned(), advertised, listed });
         }
-        _ => Ok(members),
+        warnings.push(format!(
+            "ignoring --initial-advertise-peer-urls {advertised}: --initial-cluster has {listed} for {name}"
+        ));
     }
+    Ok(members)
+}
+
+/// Whether a host name may make two URLs equal. The name of a pod may not resolve until the pod runs.
+fn may_resolve_alike(one: &Url, other: &Url) -> bool {
+    let has_name = [one, other].iter().any(|url| url.address.parse::<SocketAddr>().is_err());
+    has_name && one.address.rsplit(':').next() == other.address.rsplit(':').next()
+}
+
+/// Where a member listens for peers without `--listen-peer-urls`.
+fn default_listener(config: &Config, members: &BTreeMap<String, Url>, warnings: &mut Vec<String>) -> String {
+    let own = &members[config.name()].address;
+    // etcd listens on loopback, so a sole member may advertise the address of a proxy or of a container's host.
+    if config.stands_in_for_etcd && members.len() == 1 && !is_local(own) {
+        warnings.push(format!(
+            "{own} is not an address of this machine, so peers are served on {DEFAULT_PEER_ADDRESS}: set \
+             --listen-peer-urls"
+        ));
+        return DEFAULT_PEER_ADDRESS.to_owned();
+    }
+    own.clone()
 }
 
 /// This member at `own`, and the others in `list`. Their addresses are only hints, so a stale list does no harm.

@@ -7,11 +7,11 @@ use std::path::Path;
 use tokio::net::TcpListener;
 
 use super::error::ServeError;
-use super::force;
 use super::join::{Entered, JoinError};
 use super::plan::Plan;
 use super::restart::has_member;
 use super::stored_peers::StoredPeers;
+use super::{force, foreign};
 use crate::kv::{Revision, View};
 use crate::node::client::Client;
 use crate::node::disk::{Directory, Disk};
@@ -29,14 +29,7 @@ use crate::shard::read_map;
 pub(super) async fn open(plan: &mut Plan, listener: &TcpListener) -> Result<(Directory, Tokens), ServeError> {
     let path = plan.settings.directory.clone();
     let failed = |source| ServeError::Open { directory: path.clone(), source };
-    while let Ok(there) = Directory::look_at(&path)
-        && let Some(file) = bootstrap::foreign_file(&there).map_err(failed)?
-    {
-        // An interrupted first start may have left this directory, empty.
-        if file != GROUPS || fs::remove_dir(path.join(GROUPS)).is_err() {
-            return Err(ServeError::ForeignDirectory { directory: path, file });
-        }
-    }
+    foreign::check(&path, plan.config.stands_in_for_etcd)?;
     let disk = Directory::take(&path).map_err(failed)?;
     bootstrap::finish(&disk).map_err(failed)?;
     force::apply(plan.config.force_new_cluster, &disk, &path, plan.name())
@@ -49,7 +42,7 @@ pub(super) async fn open(plan: &mut Plan, listener: &TcpListener) -> Result<(Dir
         // The flags of a restart were not checked for founding a cluster.
         None if plan.peers.is_restart && !has_member(&path) => return Err(ServeError::Emptied(path)),
         None if plan.settings.is_founder => Entered::as_founder(plan.config.token(), plan.config.shards),
-        None => join(plan, &disk, listener).await?,
+        None => join(plan, &disk, listener).await.inspect_err(|_| leave_empty(&disk))?,
     };
     plan.extras.is_sharded = is_sharded;
     if plan.config.shards.is_some() && !plan.extras.is_sharded {
@@ -122,6 +115,14 @@ async fn join(plan: &mut Plan, disk: &Directory, listener: &TcpListener) -> Resu
         return Err(ServeError::Enter { directory, source: JoinError::OtherToken { seed, source } });
     }
     Ok(Entered::as_newcomer(settings, welcome))
+}
+
+/// Removes the lock file if there is no other. Talos omits the `--initial-*` flags once the directory is not empty, and
+/// a member that has failed to join would then found a cluster.
+fn leave_empty(disk: &Directory) {
+    if disk.names().is_ok_and(|names| names == [LOCK]) {
+        drop(disk.remove(LOCK));
+    }
 }
 
 /// Marks a directory as sharded or not, before its member is created. A restart then needs no flag.

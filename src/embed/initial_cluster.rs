@@ -63,7 +63,7 @@ impl Url {
             }
             Some(_) => None,
         };
-        match (Address::of(text), uses_tls) {
+        match (Address::of(&host_and_port(text)), uses_tls) {
             (address, Some(uses_tls)) if address.is_complete() => {
                 Ok(Url { address: address.to_string(), uses_tls })
             }
@@ -85,6 +85,18 @@ impl Url {
 
     pub(crate) fn parse_all(texts: &[String], uses_tls: bool) -> Result<Vec<Url>, InitialClusterError> {
         texts.iter().map(|text| Url::parse(text, uses_tls)).collect()
+    }
+}
+
+/// The host and the port of a URL, as the resolver takes them. etcd accepts a user, a query and a fragment, and uses none.
+fn host_and_port(url: &str) -> String {
+    let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
+    let rest = rest.split_once(['?', '#']).map_or(rest, |(rest, _)| rest);
+    let rest = rest.rsplit_once('@').map_or(rest, |(_, rest)| rest);
+    match rest.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
+        // A template may put any host in brackets, so that it serves both families.
+        Some((host, port)) if !host.contains(':') => format!("{host}{port}"),
+        _ => rest.to_owned(),
     }
 }
 

@@ -18,7 +18,7 @@
 //! | parse | `config` | Each setting is checked by itself. |
 //! | plan | `plan`, `addresses`, `restart`, `ports` | The settings are checked together, certificates are loaded, and free ports are chosen. |
 //! | listen | `sockets`, `listen` | All sockets are bound. |
-//! | identify | `directory`, `join`, `force` | The data directory is locked. The member resumes, bootstraps a cluster or joins one. |
+//! | identify | `directory`, `foreign`, `join`, `force` | The data directory is locked. The member resumes, bootstraps a cluster or joins one. |
 //! | serve | `server` | The Raft groups and the API start, and run until they stop together. |
 //!
 //! `dkv serve` takes these steps on its main thread, and a [`Member`] takes them on a thread of its own.
@@ -36,6 +36,7 @@ pub(crate) mod config;
 mod directory;
 mod error;
 mod force;
+mod foreign;
 pub(crate) mod initial_cluster;
 mod join;
 mod listen;

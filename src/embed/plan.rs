@@ -94,6 +94,10 @@ impl Plan {
         &self.settings.note.name
     }
 
+    pub(crate) fn is_restart(&self) -> bool {
+        self.peers.is_restart
+    }
+
     /// The line that tells an operator how the member divides its memory.
     pub(super) fn describe_memory(&self) -> String {
         let Extras { memory, engine, .. } = &self.extras;

@@ -37,6 +37,14 @@ fn route_to(seeds: &[Url]) -> io::Result<IpAddr> {
     socket.connect(seed).and_then(|()| socket.local_addr()).map(|address| address.ip())
 }
 
+/// Whether this machine has one of the IP addresses that `address` stands for.
+pub(super) fn is_local(address: &str) -> bool {
+    address.to_socket_addrs().into_iter().flatten().any(|mut at| {
+        at.set_port(0);
+        UdpSocket::bind(at).is_ok()
+    })
+}
+
 /// Whether two listeners would need the same port of the same interface.
 fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
     one == other || (one.port() == other.port() && (one.ip().is_unspecified() || other.ip().is_unspecified()))
@@ -134,9 +142,8 @@ impl Ports {
             return self.hold_first(choices).ok_or_else(|| io::ErrorKind::AddrNotAvailable.into());
         };
         let own = resolve(&listen.address)?;
-        let is_local = |at: SocketAddr| UdpSocket::bind((at.ip(), 0)).is_ok();
         let fits = |at: SocketAddr| {
-            at == own || (own.ip().is_unspecified() && at.port() == own.port() && is_local(at))
+            at == own || (own.ip().is_unspecified() && at.port() == own.port() && is_local(&at.to_string()))
         };
         match own_seeds.into_iter().find(|seed| resolve(seed).is_ok_and(fits)) {
             Some(seed) => Ok(seed),

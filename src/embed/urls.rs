@@ -21,8 +21,8 @@ pub(super) struct ClientUrl {
 impl ClientUrl {
     /// `uses_tls` applies to the addresses without a scheme.
     pub(super) fn parse_all(texts: &[String], uses_tls: bool) -> Result<Vec<ClientUrl>, InitialClusterError> {
-        let parse = |text: &String| match text.split_once("://") {
-            Some((scheme @ ("unix" | "unixs"), path)) if !path.is_empty() => Ok(ClientUrl {
+        let parse = |text: &String| match socket_path(text) {
+            Some((scheme, path)) => Ok(ClientUrl {
                 address: path.to_owned(),
                 is_unix: true,
                 is_mixed: false,
@@ -66,6 +66,15 @@ impl ClientUrl {
     pub(super) fn short(&self) -> String {
         if self.uses_tls || self.is_unix { self.to_string() } else { self.address.clone() }
     }
+}
+
+/// The scheme and the path in `unix://PATH`, or in `unix:PATH` as etcd 3.7 allows it.
+fn socket_path(text: &str) -> Option<(&str, &str)> {
+    let (scheme, rest) = text.split_once(':')?;
+    let path = rest.strip_prefix("//").unwrap_or(rest);
+    // `unix:2379` is a host and a port.
+    (matches!(scheme, "unix" | "unixs") && !path.is_empty() && rest.parse::<u16>().is_err())
+        .then_some((scheme, path))
 }
 
 impl fmt::Display for ClientUrl {

@@ -65,7 +65,7 @@ fn serve_as<R: Rules, D>(
 where
     D: Disk<File: Send> + Send + Sync + 'static,
 {
-    let (Arguments { member, log, until_input_ends, .. }, ignored, origins) =
+    let (Arguments { member, log, until_input_ends, .. }, notices, origins) =
         match settings::complete(program, flags, std::env::vars_os().collect()) {
             Ok(completed) => completed,
             Err(SettingsError::Arguments(error)) => {
@@ -82,6 +82,9 @@ where
         Ok(plan) => plan,
         Err(error) => return fail(USAGE, &origins.locate(&error)),
     };
+    if let Some(error) = notices.refusal_of_new_member.filter(|_| !plan.is_restart()) {
+        return fail(USAGE, &error);
+    }
     let logger = match log.install(plan.name()) {
         Ok(logger) => logger,
         Err(error) => {
@@ -94,7 +97,7 @@ where
     {
         tracing::warn!("{warning}");
     }
-    ignored.iter().chain(&plan.warnings).for_each(|warning| tracing::warn!("{warning}"));
+    notices.warnings.iter().chain(&plan.warnings).for_each(|warning| tracing::warn!("{warning}"));
     // With huge pages, memory that the allocator reuses is zeroed 2 MiB at a time (decision 0022).
     #[cfg(target_os = "linux")]
     nix::sys::prctl::set_thp_disable(true).ok();

@@ -2,7 +2,7 @@
 //!
 //! A test compares it with `etcd --help`, `dkv serve --help` and `docs/reference/etcd-flags.md`.
 
-use self::Treatment::{Ignored, Refused, Works};
+use self::Treatment::{Ignored, OnlyAtRestart, Refused, Works};
 
 /// etcd 3.6 dropped this prefix from many flags. Both spellings name the same flag.
 pub(super) const EXPERIMENTAL: &str = "experimental-";
@@ -13,6 +13,8 @@ pub(super) enum Treatment {
     Works,
     /// The member logs the reason once, and starts. No flag about security belongs here.
     Ignored(&'static str),
+    /// Ignored at a restart, as in etcd. A new member does not start, because it would found a cluster of its own.
+    OnlyAtRestart { advice: &'static str },
     /// The member does not start, unless the value is empty or asks for what dkv does anyway.
     Refused { unless: Option<&'static str>, advice: &'static str },
 }
@@ -97,6 +99,7 @@ pub(super) const FLAGS: &[(&str, Treatment)] = &[
         Ignored("the system chooses the source address of peer connections"),
     ),
     ("metrics", Ignored("dkv always exports all its metrics")),
+    ("disable-log-sampling", Ignored("dkv does not sample its log")),
     ("debug log-package-levels log-output", Ignored("use --log-level and --log-outputs")),
     (
         "enable-log-rotation log-rotation-config-json",
@@ -120,18 +123,18 @@ pub(super) const FLAGS: &[(&str, Treatment)] = &[
     ("enable-v2 experimental-enable-v2v3", Ignored("dkv has no v2 API, so clients must use v3")),
     (
         "cluster-active-size cluster-remove-delay cluster-sync-interval max-result-buffer max-retry-attempts \
-         peer-heartbeat-interval peer-election-timeout retry-interval",
+         peer-heartbeat-interval peer-election-timeout retry-interval force snapshot v vv",
         Ignored("etcd ignores it too"),
     ),
     (
         "discovery-fallback discovery-proxy discovery-srv-name discovery-dial-timeout discovery-request-timeout \
-         discovery-keepalive-time discovery-keepalive-timeout",
+         discovery-keepalive-time discovery-keepalive-timeout discovery-cert discovery-key discovery-cacert \
+         discovery-user discovery-password discovery-insecure-transport discovery-insecure-skip-tls-verify",
         Ignored("dkv uses no discovery service"),
     ),
     (
-        "discovery discovery-srv discovery-token discovery-endpoints discovery-cert discovery-key discovery-cacert \
-         discovery-user discovery-password discovery-insecure-transport discovery-insecure-skip-tls-verify",
-        Refused { unless: None, advice: "list the members in --initial-cluster, or use --join" },
+        "discovery discovery-srv discovery-token discovery-endpoints",
+        OnlyAtRestart { advice: "list the members in --initial-cluster, or use --join" },
     ),
     (
         "proxy",
@@ -156,7 +159,7 @@ pub(super) const FLAGS: &[(&str, Treatment)] = &[
     ),
 ];
 
-/// The feature gates of etcd 3.6, and the flag that each one stands for.
+/// The feature gates of etcd 3.6 and 3.7, and the flag that each one stands for.
 pub(super) const GATES: &[(&str, &str)] = &[
     ("InitialCorruptCheck", "initial-corrupt-check"),
     ("CompactHashCheck", "compact-hash-check-enabled"),

@@ -1,34 +1,28 @@
 //! Reads `--config-file`, which is TOML or etcd's YAML. The content decides which, whatever the file is called.
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
 use toml::de::{DeTable, DeValue};
-use yaml_rust2::parser::{Event, Parser};
-use yaml_rust2::scanner::TScalarStyle;
 
-use super::{Found, SettingsError, Source, lookalikes};
+use super::{Found, SettingsError, Source, lookalikes, yaml};
 
-const FILE_BYTES_MAX: usize = 1 << 20;
+pub(super) const FILE_BYTES_MAX: usize = 1 << 20;
 
-/// The keys of etcd's file whose values are mappings.
-const SECTIONS: [&str; 4] =
-    ["client-transport-security", "peer-transport-security", "socket-options", "discovery-config"];
-
-/// The keys of etcd's file for which 0 asks for the default, and whose flags refuse 0.
-const ZERO_IS_DEFAULT: [&str; 2] = ["self-signed-cert-validity", "auth-token-ttl"];
+pub(super) const WRONG_TYPE: &str = "the value must be a string, an integer, a boolean or an array of these";
 
 /// One key of a file.
-struct Entry {
-    line: usize,
-    setting: String,
-    value: String,
+pub(super) struct Entry {
+    pub(super) line: usize,
+    pub(super) setting: String,
+    /// The key that has the value, if that is nested below the setting.
+    pub(super) inner: Option<String>,
+    pub(super) value: String,
 }
 
 /// A line number, and what is wrong there.
-type Problem = (usize, String);
+pub(super) type Problem = (usize, String);
 
 pub(super) fn read(path: &Path) -> Result<Vec<Found>, SettingsError> {
     let text = load(path).map_err(|source| SettingsError::Read { path: path.to_owned(), source })?;
@@ -40,15 +34,18 @@ pub(super) fn read(path: &Path) -> Result<Vec<Found>, SettingsError> {
     {
         return Err(invalid(problem));
     }
-    let (source, entries) = if is_toml { (Source::Toml, toml(&text)) } else { (Source::Yaml, yaml(&text)) };
-    let found = entries.map_err(invalid)?.into_iter().map(|Entry { line, setting, value }| {
+    let (source, entries) =
+        if is_toml { (Source::Toml, toml(&text)) } else { (Source::Yaml, yaml::read(&text)) };
+    let found = entries.map_err(invalid)?.into_iter().map(|Entry { line, setting, inner, value }| {
         if value.contains(char::REPLACEMENT_CHARACTER) {
             return Err(invalid((
                 line,
                 format!("{setting}: the value is not UTF-8: save the file as UTF-8"),
             )));
         }
-        Ok(Found { place: format!("{}: {setting}", place(line)), setting, value: Some(value.into()), source })
+        let place = format!("{}: {setting}", place(line));
+        let setting = inner.map(|key| format!("{setting}.{key}")).unwrap_or(setting);
+        Ok(Found { place, setting, value: Some(value.into()), source })
     });
     found.collect()
 }
@@ -89,14 +86,10 @@ fn toml(text: &str) -> Result<Vec<Entry>, Problem> {
     let entries = table.get_ref().iter().map(|(key, value)| {
         let line = line(key.span().start);
         let setting = key.get_ref().to_string();
-        let value = plain(value.get_ref()).ok_or_else(|| wrong_type(line, &setting))?;
-        Ok(Entry { line, setting, value })
+        let value = plain(value.get_ref()).ok_or_else(|| (line, format!("{setting}: {WRONG_TYPE}")))?;
+        Ok(Entry { line, setting, inner: None, value })
     });
     entries.collect()
-}
-
-fn wrong_type(line: usize, key: &str) -> Problem {
-    (line, format!("{key}: the value must be a string, an integer, a boolean or an array of these"))
 }
 
 /// A value in the form that its flag takes.
@@ -111,102 +104,4 @@ fn plain(value: &DeValue<'_>) -> Option<String> {
         }
         _ => None,
     }
-}
-
-fn yaml(text: &str) -> Result<Vec<Entry>, Problem> {
-    let parser = Parser::new_from_str(text);
-    let anchors = BTreeMap::new();
-    let mut yaml = Yaml { parser, anchors, aliased_bytes: 0, entries: Vec::new() };
-    loop {
-        match yaml.next()? {
-            (Event::StreamEnd, _) => return Ok(yaml.entries),
-            (Event::StreamStart | Event::DocumentStart | Event::DocumentEnd, _) => {}
-            (Event::Scalar(text, ..), _) if text.is_empty() => {}
-            (Event::MappingStart(..), _) if yaml.entries.is_empty() => yaml.mapping("")?,
-            (_, line) => {
-                let expected = "expected one document of `key: value` (YAML) or `key = value` (TOML) lines";
-                return Err((line, expected.to_owned()));
-            }
-        }
-    }
-}
-
-/// Reads events and builds no tree, so that keys keep their lines and values keep their spelling.
-struct Yaml<'a> {
-    parser: Parser<std::str::Chars<'a>>,
-    anchors: BTreeMap<usize, String>,
-    aliased_bytes: usize,
-    entries: Vec<Entry>,
-}
-
-impl Yaml<'_> {
-    /// The next event and its line. A null becomes an empty scalar, and an alias becomes its scalar.
-    fn next(&mut self) -> Result<(Event, usize), Problem> {
-        let (mut event, marker) =
-            self.parser.next_token().map_err(|error| (error.marker().line(), error.info().to_owned()))?;
-        if let Event::Scalar(text, style, anchor, _) = &mut event {
-            if *style == TScalarStyle::Plain && ["~", "null", "Null", "NULL"].contains(&text.as_str()) {
-                text.clear();
-            }
-            self.anchors.insert(*anchor, text.clone());
-        } else if let Event::Alias(anchor) = event {
-            let Some(text) = self.anchors.get(&anchor).filter(|_| self.aliased_bytes < FILE_BYTES_MAX) else {
-                return Err((marker.line(), "an alias must name one short value: write it out".to_owned()));
-            };
-            self.aliased_bytes += text.len();
-            event = Event::Scalar(text.clone(), TScalarStyle::Plain, 0, None);
-        }
-        Ok((event, marker.line()))
-    }
-
-    /// Reads the rest of a mapping. `section` is empty at the top level.
-    fn mapping(&mut self, section: &str) -> Result<(), Problem> {
-        loop {
-            let (key, line) = match self.next()? {
-                (Event::MappingEnd, _) => return Ok(()),
-                // etcd ignores the case of keys.
-                (Event::Scalar(key, ..), line) => (key.to_ascii_lowercase(), line),
-                (_, line) => return Err((line, "a key must be the name of a setting".to_owned())),
-            };
-            let is_section = section.is_empty() && SECTIONS.contains(&key.as_str());
-            let value = match self.next()?.0 {
-                Event::MappingStart(..) if is_section => {
-                    self.mapping(&key)?;
-                    continue;
-                }
-                Event::Scalar(text, ..) => text.trim_end_matches('\n').to_owned(),
-                Event::SequenceStart(..) => self.list(&key)?,
-                _ => return Err(wrong_type(line, &key)),
-            };
-            let is_default = value.is_empty() || (value == "0" && ZERO_IS_DEFAULT.contains(&key.as_str()));
-            if !is_default {
-                self.entries.push(Entry { line, setting: flag(section, &key), value });
-            }
-        }
-    }
-
-    fn list(&mut self, key: &str) -> Result<String, Problem> {
-        let mut items = Vec::new();
-        loop {
-            match self.next()? {
-                (Event::SequenceEnd, _) => return Ok(items.join(",")),
-                (Event::Scalar(item, ..), _) => items.push(item),
-                (_, line) => return Err(wrong_type(line, key)),
-            }
-        }
-    }
-}
-
-/// The flag for a key of etcd's file.
-fn flag(section: &str, key: &str) -> String {
-    let prefix = match (section, key.starts_with("allowed-")) {
-        ("client-transport-security", true) => "client-cert-",
-        ("client-transport-security", false) if key == "crl-file" => "client-",
-        ("peer-transport-security", true) => "peer-cert-",
-        ("peer-transport-security", false) if !key.starts_with("peer-") => "peer-",
-        ("socket-options", _) => "socket-",
-        ("discovery-config", _) if !key.starts_with("discovery-") => "discovery-",
-        _ => "",
-    };
-    format!("{prefix}{key}").replace("catch-up", "catchup").replace("keep-alive", "keepalive")
 }

@@ -2,13 +2,17 @@
 //!
 //! `--heartbeat-interval` is `DKV_HEARTBEAT_INTERVAL` or `ETCD_HEARTBEAT_INTERVAL` in the environment, and
 //! `heartbeat-interval` in the file. All values become one command line, so the flag alone defines what is valid. Each
-//! value is first parsed by itself, so that an error names its source. [`etcd`] decides about the flags that dkv lacks.
+//! value is first parsed by itself, so that an error names its source. [`etcd`] decides about the flags that dkv lacks,
+//! [`values`] about values that only etcd accepts, and [`unknown`] about names that neither has.
 
 mod etcd;
 mod file;
 mod lookalikes;
 mod origins;
 mod process;
+mod unknown;
+mod values;
+mod yaml;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -20,7 +24,9 @@ use clap::{Arg, Command};
 
 use self::etcd::Treatment;
 use self::origins::Origins;
+use self::unknown::Unknown;
 use crate::embed::config::headline;
+use crate::node::durations::parse_duration;
 
 /// The setting that names the file.
 const FILE: &str = "config-file";
@@ -29,11 +35,8 @@ const FILE: &str = "config-file";
 const NEVER_UNSET: [&str; 5] =
     ["name", "data-dir", "initial-cluster", "initial-cluster-state", "initial-cluster-token"];
 
-/// An unknown gate or experimental flag with one of these in its name is not ignored.
-const SECURITY_WORDS: [&str; 12] = [
-    "allow", "auth", "ca-file", "cert", "cipher", "crl", "crypt", "password", "secur", "tls", "token",
-    "verif",
-];
+/// A file with more unknown keys than this is not a configuration of etcd.
+const UNKNOWN_KEYS_MAX: usize = 1000;
 
 /// The name under which the program was started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -103,8 +106,15 @@ impl Found {
     }
 }
 
+/// What the operator must be told about the settings.
+pub(super) struct Notices {
+    pub(super) warnings: Vec<String>,
+    /// Why the settings can only restart a member.
+    pub(super) refusal_of_new_member: Option<SettingsError>,
+}
+
 /// Reads the arguments of a command that has the flag `--config-file`, with what the environment and the file add to them.
-/// Also returns a notice for each setting that has no effect. A notice omits the value, which may be a secret.
+/// Also returns a notice for each setting that has no effect. It omits the value, which may be a secret.
 ///
 /// # Errors
 /// A value is invalid, a setting must not be ignored, or the file cannot be read.
@@ -112,10 +122,16 @@ pub(super) fn complete<A: clap::Args>(
     program: Program,
     given: &[OsString],
     variables: Vec<(OsString, OsString)>,
-) -> Result<(A, Vec<String>, Origins), SettingsError> {
+) -> Result<(A, Notices, Origins), SettingsError> {
     let command = A::augment_args(Command::new("dkv serve").no_binary_name(true));
-    let mut merge = Merge { command: &command, program, values: BTreeMap::new(), notices: Vec::new() };
-    process::flags(given)?
+    let mut merge = Merge {
+        command: &command,
+        program,
+        values: BTreeMap::new(),
+        unknown: Vec::new(),
+        notices: Vec::new(),
+    };
+    process::flags(given, &command)?
         .into_iter()
         .chain(process::variables(variables))
         .try_for_each(|it| merge.add(it))?;
@@ -126,7 +142,11 @@ pub(super) fn complete<A: clap::Args>(
         if settings.is_empty() {
             merge.notices.push(format!("the configuration file {} has no settings", path.display()));
         }
+        let unknown_max = merge.unknown.len() + UNKNOWN_KEYS_MAX;
         settings.into_iter().try_for_each(|found| merge.add(found))?;
+        if let Some(Unknown { found, .. }) = merge.unknown.get(unknown_max) {
+            return Err(found.invalid(format!("a file can have at most {UNKNOWN_KEYS_MAX} unknown keys")));
+        }
     }
     let (arguments, notices, origins) = merge.finish()?;
     let matches = command.try_get_matches_from(arguments).map_err(|error| match error.kind() {
@@ -143,6 +163,7 @@ struct Merge<'a> {
     command: &'a Command,
     program: Program,
     values: BTreeMap<String, Found>,
+    unknown: Vec<Unknown>,
     notices: Vec<String>,
 }
 
@@ -165,27 +186,24 @@ impl<'a> Merge<'a> {
         }
         let flag = self.flag(&found);
         let is_known = flag.is_some() || etcd::treatment(&found.setting).is_some();
-        match found.source {
-            Source::Yaml | Source::Toml | Source::Flag
-                if !is_known && found.setting.starts_with(etcd::EXPERIMENTAL) =>
-            {
-                return self.add_newer(&found.setting, found.place);
-            }
-            Source::Yaml | Source::Toml if !is_known || found.setting == FILE => {
-                return Err(found.invalid("there is no such setting".to_owned()));
-            }
-            Source::EtcdVariable | Source::DkvVariable if !is_known => {
-                self.notices.push(format!("ignoring {}: dkv has no such setting", found.place));
-                return Ok(());
-            }
-            // etcd's file has durations in nanoseconds.
-            Source::Yaml if flag.is_some_and(takes_duration) && found.text().parse::<u64>().is_ok() => {
-                found.value = Some(format!("{}ns", found.text()).into());
-            }
-            _ => {}
-        }
         if let Some(name) = flag.and_then(Arg::get_long) {
             name.clone_into(&mut found.setting);
+        }
+        match found.source {
+            // A key without a value unsets what an earlier key or a merge has set.
+            Source::Yaml if found.is("") => {
+                self.values.retain(|name, earlier| *name != found.setting || earlier.source != Source::Yaml);
+                return Ok(());
+            }
+            Source::Yaml if found.setting == FILE => {
+                self.notices.push(format!("ignoring {}: a file cannot name another", found.place));
+                return Ok(());
+            }
+            Source::Toml if found.setting == FILE => return self.add_unknown(found),
+            // etcd refuses an unknown flag too. The parser will suggest another.
+            Source::Flag if !found.setting.starts_with(etcd::EXPERIMENTAL) => {}
+            _ if !is_known => return self.add_unknown(found),
+            _ => {}
         }
         let is_list = flag.is_some_and(|flag| flag.get_value_delimiter().is_some());
         if is_list && found.value.is_some() {
@@ -195,9 +213,35 @@ impl<'a> Merge<'a> {
                 self.values.get(&found.setting).filter(|_| adds).map(Found::text).unwrap_or_default();
             found.value = Some(extend_list(&earlier, &found.text()).into());
         }
-        if self.values.get(&found.setting).is_none_or(|earlier| earlier.source <= found.source) {
-            self.values.insert(found.setting.clone(), found);
+        match self.values.get(&found.setting).filter(|earlier| earlier.source > found.source) {
+            None => drop(self.values.insert(found.setting.clone(), found)),
+            Some(winner)
+                if self.program == Program::Etcd
+                    && found.source == Source::Yaml
+                    && !winner.is(&found.text()) =>
+            {
+                self.notices.push(format!(
+                    "{} overrides {}, whereas etcd would use the file",
+                    winner.place, found.place
+                ));
+            }
+            Some(_) => {}
         }
+        Ok(())
+    }
+
+    /// Keeps an unknown setting until it is clear which known ones are set.
+    fn add_unknown(&mut self, found: Found) -> Result<(), SettingsError> {
+        if found.source == Source::Toml && !found.setting.starts_with(etcd::EXPERIMENTAL) {
+            return Err(found.invalid("there is no such setting".to_owned()));
+        }
+        let outer = found.setting.split_once('.').filter(|_| found.source == Source::Yaml);
+        if outer
+            .is_some_and(|(outer, _)| self.command.get_arguments().any(|flag| flag.get_long() == Some(outer)))
+        {
+            return Err(found.invalid(file::WRONG_TYPE.to_owned()));
+        }
+        self.unknown.push(Unknown { found, is_gate: false });
         Ok(())
     }
 
@@ -209,41 +253,93 @@ impl<'a> Merge<'a> {
                 return Err(found.invalid(format!("{gate:?} is not GATE=true or GATE=false")));
             };
             let place = format!("{} {name}", found.place);
+            let found =
+                Found { setting: name.to_owned(), value: Some(value.into()), place, source: found.source };
             match etcd::GATES.iter().find(|(known, _)| *known == name) {
-                Some(&(_, flag)) => self.add(Found {
-                    setting: flag.to_owned(),
-                    value: Some(value.into()),
-                    place,
-                    source: found.source,
-                })?,
-                None => self.add_newer(name, place)?,
+                Some(&(_, flag)) => self.add(Found { setting: flag.to_owned(), ..found })?,
+                None => self.unknown.push(Unknown { found, is_gate: true }),
             }
         }
         Ok(())
     }
 
-    /// Handles a gate or an experimental flag that a later etcd may have.
-    fn add_newer(&mut self, name: &str, place: String) -> Result<(), SettingsError> {
-        if SECURITY_WORDS.iter().any(|word| name.to_lowercase().contains(word)) {
-            return Err(SettingsError::Unsupported {
-                place,
-                advice: "it is unknown, and may be about security",
-            });
+    /// Whether a setting has a value that turns something on.
+    fn is_set(&self, setting: &str) -> bool {
+        self.values.get(setting).is_some_and(|found| !found.is("") && !found.is("false"))
+    }
+
+    /// The names that could have been meant by an unknown one.
+    fn known_names(&self, unknown: &Unknown) -> Vec<&'a str> {
+        if unknown.is_gate {
+            return etcd::GATES.iter().map(|(gate, _)| *gate).collect();
         }
-        self.notices.push(format!("ignoring {place}: dkv has no such setting"));
-        Ok(())
+        let own = self.command.get_arguments().filter(|flag| !flag.is_hide_set()).filter_map(Arg::get_long);
+        let own = own.filter(|_| unknown.found.source != Source::EtcdVariable);
+        own.chain(etcd::FLAGS.iter().flat_map(|(names, _)| names.split(' '))).map(etcd::stable).collect()
+    }
+
+    /// The treatment of a flag of etcd, given its value and the other settings.
+    fn treatment(&self, found: &Found) -> Option<Treatment> {
+        let has_empty_default = self.program == Program::Etcd && found.is("");
+        let counts_revisions =
+            self.values.get("auto-compaction-mode").is_some_and(|mode| mode.is("revision"));
+        let reason = match found.setting.as_str() {
+            _ if found.source == Source::Toml => return etcd::treatment(&found.setting),
+            "name" | "data-dir" if has_empty_default => "it is empty, so the default applies",
+            "ca-file" if self.is_set("trusted-ca-file") => "--trusted-ca-file has replaced it",
+            "peer-ca-file" if self.is_set("peer-trusted-ca-file") => "--peer-trusted-ca-file has replaced it",
+            // etcd uses 10 in the place of a cost above 31.
+            "bcrypt-cost"
+                if values::integer(&found.text()).is_some_and(|cost| !(10..=31).contains(&cost)) =>
+            {
+                "dkv hashes passwords with argon2, at a fixed cost"
+            }
+            // etcd keeps one revision for each nanosecond, which is no limit in practice.
+            values::RETENTION
+                if counts_revisions && parse_duration(&found.text()).is_ok_and(|time| !time.is_zero()) =>
+            {
+                "--auto-compaction-mode revision needs a number of revisions"
+            }
+            setting => return etcd::treatment(setting),
+        };
+        Some(Treatment::Ignored(reason))
+    }
+
+    /// Gives each value the form that its flag takes. dkv's own file gets no such help.
+    fn translate_values(&mut self) {
+        for mut found in std::mem::take(&mut self.values).into_values() {
+            if found.source != Source::Toml {
+                let is_duration = self.flag(&found).is_some_and(takes_duration);
+                self.notices.extend(values::translate(&mut found, is_duration));
+            }
+            self.values.insert(found.setting.clone(), found);
+        }
     }
 
     /// Returns the command line, the notices and the origins. An overridden value is never checked: only etcd may accept it.
-    fn finish(mut self) -> Result<(Vec<OsString>, Vec<String>, Origins), SettingsError> {
+    fn finish(mut self) -> Result<(Vec<OsString>, Notices, Origins), SettingsError> {
+        for unknown in &self.unknown {
+            let notice = unknown.judge(&self.known_names(unknown), |setting| self.is_set(setting))?;
+            self.notices.push(notice);
+        }
+        self.notices.dedup();
+        self.translate_values();
+
+        let treatments = Vec::from_iter(self.values.values().map(|found| self.treatment(found)));
+        let mut notices = Notices { warnings: self.notices, refusal_of_new_member: None };
         let mut arguments = Vec::new();
         let mut origins = Origins::default();
         let mut parser = self.command.clone();
-        for found in self.values.into_values() {
-            match etcd::treatment(&found.setting) {
+        for (found, treatment) in self.values.into_values().zip(treatments) {
+            match treatment {
                 Some(_) if found.is("") && !NEVER_UNSET.contains(&found.setting.as_str()) => {}
                 Some(Treatment::Ignored(reason)) => {
-                    self.notices.push(format!("ignoring {}: {reason}", found.place))
+                    notices.warnings.push(format!("ignoring {}: {reason}", found.place))
+                }
+                Some(Treatment::OnlyAtRestart { advice }) => {
+                    notices.warnings.push(format!("ignoring {}: a restart does not need it", found.place));
+                    notices.refusal_of_new_member =
+                        Some(SettingsError::Unsupported { place: found.place, advice });
                 }
                 Some(Treatment::Refused { unless: Some(harmless), .. }) if found.is(harmless) => {}
                 Some(Treatment::Refused { advice, .. }) => {
@@ -259,7 +355,7 @@ impl<'a> Merge<'a> {
                 }
             }
         }
-        Ok((arguments, self.notices, origins))
+        Ok((arguments, notices, origins))
     }
 }
 

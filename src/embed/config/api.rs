@@ -1,6 +1,7 @@
 //! The flags for requests: their threads, limits, tokens and the JSON gateway.
 
 use std::num::NonZeroU16;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +13,9 @@ use crate::kv::check::TXN_OPS_CEILING;
 use crate::node::durations::parse_duration;
 
 const DEFAULT: RequestLimits = RequestLimits::DEFAULT;
+
+pub(crate) const KEEPALIVE_RANGE: RangeInclusive<Duration> =
+    Duration::from_secs(1)..=Duration::from_secs(365 * 86_400);
 
 #[derive(clap::Args, Debug, Clone)]
 pub(crate) struct ApiFlags {
@@ -63,7 +67,7 @@ fn up_to(ceiling: usize) -> RangedU64ValueParser<usize> {
 }
 
 fn keepalive(text: &str) -> Result<Duration, &'static str> {
-    let is_valid = |time: &Duration| time.is_zero() || (1..=365 * 86_400).contains(&time.as_secs());
+    let is_valid = |time: &Duration| time.is_zero() || KEEPALIVE_RANGE.contains(time);
     parse_duration(text).ok().filter(is_valid).ok_or("expected 0, or a duration from 1s to 365d")
 }
 

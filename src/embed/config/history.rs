@@ -6,7 +6,7 @@ use crate::node::durations::parse_duration;
 use crate::node::server::{Extras, Keep};
 
 /// The shortest interval between progress notifications, as in etcd.
-const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
+pub(crate) const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 #[derive(clap::Args, Debug, Clone)]
 pub(crate) struct HistoryFlags {

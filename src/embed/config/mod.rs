@@ -4,13 +4,13 @@
 //! [`Builder`](super::Builder) both parse their input with these declarations, so they accept the same values.
 //! [`Plan::new`](super::Plan::new) then checks how the settings combine.
 
-pub(super) mod api;
+pub(crate) mod api;
 mod auto_tls;
 pub(super) mod corruption;
 pub(crate) mod engine;
-pub(super) mod history;
+pub(crate) mod history;
 pub(super) mod records;
-pub(super) mod tls;
+pub(crate) mod tls;
 
 use std::path::PathBuf;
 

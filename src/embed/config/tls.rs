@@ -15,6 +15,8 @@ use crate::tls::{self, AllowedNames, Credentials, CredentialsError, Files, Polic
 /// The ALPN protocols of the client port, in order of preference.
 const CLIENT_PROTOCOLS: &[&[u8]] = &[b"h2", b"http/1.1"];
 
+pub(crate) const VALIDITY_YEARS_MAX: u32 = 100;
+
 /// The client port, the peer port and the links to other clusters have separate flags.
 #[derive(clap::Args, Debug, Clone)]
 pub(crate) struct MemberTls {
@@ -49,7 +51,7 @@ pub(crate) struct MemberTls {
     #[arg(long, value_name = "BOOL", action = Set, value_parser = BoolishValueParser::new(), num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true")]
     peer_auto_tls: bool,
     /// Validity of self-signed certificates, from 1 to 100 years
-    #[arg(long, value_name = "YEARS", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=100))]
+    #[arg(long, value_name = "YEARS", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=i64::from(VALIDITY_YEARS_MAX)))]
     self_signed_cert_validity: u32,
     /// Oldest TLS version: TLS1.2 or TLS1.3
     #[arg(long, value_name = "VERSION", default_value = "TLS1.2", value_parser = version)]

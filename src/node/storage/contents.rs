@@ -13,6 +13,18 @@ use super::wal::SEGMENT_MAGIC;
 /// The files that a crash can leave before a new member has a log or a `member` file.
 const FIRST_FILES: [&str; 2] = ["member-writing", "next"];
 
+/// The files that k3s and RKE2, Bitnami's image, OpenShift and etcd's `--auto-tls` keep in a data directory.
+const COMPANIONS: [&str; 8] = [
+    "config",
+    "name",
+    "tombstone",
+    "member_id",
+    "member_removal.log",
+    "new_member_envs",
+    "revision.json",
+    "fixtures",
+];
+
 /// Durably removes a member's files, and nothing else.
 ///
 /// The `member` file goes first, because a `member` file without a log looks like data loss. The log goes last,
@@ -34,7 +46,7 @@ pub(crate) fn remove_member_files(disk: &impl Disk) -> io::Result<()> {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Contents {
     /// A new member may be created here. The directory holds only `lost+found`, hidden files, the lock, the record
-    /// of a bootstrap and the archive of a recovery, or it belongs to a member that was never admitted.
+    /// of a bootstrap, the archive of a recovery and a distribution's files. Or it belongs to a member that was never admitted.
     Empty,
     /// The data of a member, which may be corrupt.
     Member,
@@ -50,12 +62,30 @@ pub(crate) fn contents(disk: &impl Disk) -> io::Result<Contents> {
     if bootstrap::is_recovering(disk)? {
         return Ok(Contents::Member);
     }
-    let names = disk.names()?;
+    if let Some(name) = foreign_names(disk)?.into_iter().next() {
+        return Ok(Contents::Foreign(name));
+    }
+    let has_files = disk.names()?.iter().any(|name| name == MEMBER || segment_number(name).is_some());
+    let is_used = has_files && !bootstrap::is_unused(disk)?;
+    Ok(if is_used { Contents::Member } else { Contents::Empty })
+}
+
+/// The unknown files of a directory that no member has claimed.
+///
+/// # Errors
+/// As for [`contents`].
+pub(crate) fn foreign_names(disk: &impl Disk) -> io::Result<Vec<String>> {
+    if bootstrap::is_recovering(disk)? {
+        return Ok(Vec::new());
+    }
+    let mut names = disk.names()?;
     let has_log = names.iter().any(|name| segment_number(name).is_some());
-    let has_record = match Record::read(disk) {
-        Err(error) if !has_log && is_unrecognized(&error) => return Ok(Contents::Foreign(MEMBER.to_owned())),
-        record => record?.is_some(),
-    };
+    match Record::read(disk) {
+        Err(error) if !has_log && is_unrecognized(&error) => return Ok(vec![MEMBER.to_owned()]),
+        Err(error) => return Err(error),
+        Ok(Some(_)) => return Ok(Vec::new()),
+        Ok(None) => {}
+    }
     let is_ballot = |name: &str| {
         name == "bootstrap-writing"
             || (name == BOOTSTRAP && matches!(TwoSlotFile::open(disk, name), Ok(Some(_))))
@@ -64,11 +94,8 @@ pub(crate) fn contents(disk: &impl Disk) -> io::Result<Contents> {
         |name: &str| name.starts_with('.') || ["lost+found", LOCK, BEFORE].contains(&name) || is_ballot(name);
     // Without a log, a name alone does not show that a file is dkv's.
     let is_own = |name: &str| if has_log { is_member_file(name) } else { is_first_file(disk, name) };
-    if !has_record && let Some(name) = names.iter().find(|name| !is_ignored(name) && !is_own(name)) {
-        return Ok(Contents::Foreign(name.clone()));
-    }
-    let is_used = (has_record || has_log) && !bootstrap::is_unused(disk)?;
-    Ok(if is_used { Contents::Member } else { Contents::Empty })
+    names.retain(|name| !is_ignored(name) && !is_own(name) && !COMPANIONS.contains(&name.as_str()));
+    Ok(names)
 }
 
 /// Whether the error says that `member` is not a member file.

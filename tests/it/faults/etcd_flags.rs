@@ -78,6 +78,9 @@ fn the_table_agrees_with_the_help_and_the_manual() {
         let effect = match expected {
             Treatment::Works => "works".to_owned(),
             Treatment::Ignored(reason) => format!("notice: {reason}"),
+            Treatment::OnlyAtRestart { advice } => {
+                format!("notice at a restart, and otherwise refused: {advice}")
+            }
             Treatment::Refused { unless: None, advice } => format!("refused: {advice}"),
             Treatment::Refused { unless: Some(value), advice } => {
                 format!("refused unless `{value}`: {advice}")
@@ -98,8 +101,8 @@ fn the_table_agrees_with_the_help_and_the_manual() {
 # etcd's flags
 
 `dkv serve` takes etcd's command line, its `ETCD_*` variables and its YAML file. The table has every flag in the help of
-etcd 3.4 and 3.5.30. It also has flags of 3.6, which were not compared with a running etcd. The prefix `experimental-` is
-optional. A few flags that work [behave differently](etcd-differences.md).
+etcd 3.4 and 3.5.30. It also has those of 3.6 and 3.7, which were read in its source and its manual. The prefix
+`experimental-` is optional. A few flags that work [behave differently](etcd-differences.md).
 
 A notice is one warning in the log at startup, and the flag has no other effect. A refused flag stops the member with
 status 2, unless its value is empty. A flag about security either works or is refused.
@@ -108,8 +111,10 @@ status 2, unless its value is empty. A flag about security either works or is re
 |---|---|
 {rows}
 
-These gates in `--feature-gates=GATE=true,…` stand for flags. Any other gate, and any unknown setting that starts with
-`experimental-`, gets a notice. It is refused if its name suggests security, as with `auth`, `cert` or `tls`.
+A `--bcrypt-cost` below 10 or above 31 gets a notice. So do `--ca-file` and `--peer-ca-file` beside their successors.
+
+These gates in `--feature-gates=GATE=true,…` stand for flags. Any other is an [unknown
+setting](configuration.md#unknown-settings).
 
 | Gate | Flag |
 |---|---|
@@ -126,7 +131,9 @@ fn a_refusal_is_the_same_for_a_flag_a_variable_and_a_key() {
     let peers = free_address();
     let member = || serve_command(scratch.path(), &clients, &peers);
     for (names, treatment) in FLAGS {
-        let Treatment::Refused { advice, .. } = treatment else { continue };
+        let (Treatment::Refused { advice, .. } | Treatment::OnlyAtRestart { advice }) = treatment else {
+            continue;
+        };
         for name in names.split(' ') {
             assert_stops(member().arg(format!("--{name}=x")), 2, advice);
             assert_stops(
@@ -142,8 +149,6 @@ fn a_refusal_is_the_same_for_a_flag_a_variable_and_a_key() {
         ("--feature-gates=StrictTLS=true", "may be about security"),
         ("--experimental-peer-auth", "may be about security"),
         ("--feature-gates=Other", "is not GATE=true"),
-        ("--max-request-bytes=10485761", "1..=10485760"),
-        ("--max-txn-ops=16385", "1..=16384"),
         ("--certfile=a.crt", "--cert-file"),
     ] {
         assert_stops(member().arg(flag), 2, expected);
@@ -153,8 +158,9 @@ fn a_refusal_is_the_same_for_a_flag_a_variable_and_a_key() {
         ("peer-transport-security:\n  cert-file: a", "--peer-key-file"),
         ("client-transport-security: {client-cert-auth: yes}", "--cert-file"),
         ("name: &a soon\nheartbeat-interval: *a", "line 2: heartbeat-interval: invalid value 'soon'"),
-        ("watch-progress-notify-interval: 5000", "invalid value '5000ns'"),
-        ("name: a\n---\nname: b", "line 3: expected one document"),
+        ("max-request-bytes = 10485761", "1..=10485760"),
+        ("max-txn-ops = 16385", "1..=16384"),
+        ("watch-progress-notify-interval = '5us'", "invalid value '5us'"),
         ("name: {a: b}", "line 1: name: the value must be"),
     ] {
         fs::write(scratch.join("file"), text).expect("there is space");

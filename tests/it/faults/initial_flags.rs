@@ -2,9 +2,9 @@
 
 use std::fs;
 
-use crate::kit::backups::backed_up;
+use crate::kit::backups::{backed_up, names};
 use crate::kit::etcd_link::dkv_as_etcd;
-use crate::kit::{Member, SELDOM, Scratch, free_address, poll, succeed_in};
+use crate::kit::{Member, SELDOM, Scratch, free_address, free_port, poll, succeed_in};
 
 /// Starts a member under the name `etcd`. Its name is that of its directory, unless `flags` has another.
 fn start(scratch: &Scratch, name: &str, flags: &str) -> Member {
@@ -91,4 +91,17 @@ fn a_cluster_is_reset_repeatedly_under_new_names() {
         assert_eq!(member.prints(&["get", "key"]), "key\nkept\n");
     }
     assert!(scratch.join("db/before-recovery-1/member").exists());
+}
+
+/// Talos passes the flags again only if the directory is empty.
+#[test]
+fn a_refused_join_leaves_the_directory_empty() {
+    let scratch = Scratch::new("refused-join");
+    let [one, two] = [(); 2].map(|()| free_address());
+    let founder = start(&scratch, "one", &format!("--initial-cluster=one={one}"));
+    founder.retry(&["member", "add", "two", &two]);
+    let cluster = format!("--initial-cluster=one={one},two={two}");
+    let flags = ["--name=two", &cluster, "--initial-cluster-state=existing", "--initial-cluster-token=other"];
+    assert!(Member::try_start(&scratch.join("two"), free_port(), &flags).is_err());
+    assert_eq!(names(&scratch.join("two")), [].into());
 }

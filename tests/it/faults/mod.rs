@@ -8,6 +8,7 @@ mod defragments;
 mod escapes;
 mod etcd_clients;
 mod etcd_flags;
+mod etcd_setups;
 mod foreign_files;
 mod gateway_chunks;
 mod handshakes;

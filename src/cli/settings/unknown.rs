@@ -1,0 +1,95 @@
+//! Decides about a setting that dkv does not know, where etcd would start with it.
+//!
+//! It gets a notice with the nearest known name. It is refused if it was probably meant to protect the member or its data.
+
+use super::{Found, SettingsError, Source, etcd};
+
+/// Without one of these, a member would be less protected, or would start with other data or another cluster.
+const GUARDED: [&str; 5] =
+    ["auth-token", "host-whitelist", "data-dir", "initial-cluster", "initial-cluster-state"];
+
+const TLS_WORDS: [&str; 9] =
+    ["allowed-", "ca-file", "cert", "cipher", "crl", "key-file", "secur", "ssl", "tls"];
+
+/// A later etcd may honour a gate or an experimental flag, so these words count there too.
+const SECURITY_WORDS: [&str; 6] = ["allow", "auth", "crypt", "password", "token", "verif"];
+
+/// Names are compared up to this many characters. No known name is as long.
+const COMPARED_MAX: usize = 80;
+
+/// A setting or a feature gate.
+pub(super) struct Unknown {
+    pub(super) found: Found,
+    pub(super) is_gate: bool,
+}
+
+impl Unknown {
+    /// Returns the notice. `known` has the names that its source accepts.
+    pub(super) fn judge(
+        &self,
+        known: &[&str],
+        is_set: impl Fn(&str) -> bool,
+    ) -> Result<String, SettingsError> {
+        let Found { setting, place, source, .. } = &self.found;
+        // A key that is nested under an unknown one may only be misplaced.
+        let key = setting.rsplit_once('.').map_or(setting.as_str(), |(_, key)| key);
+        let letters = letters(etcd::stable(key));
+        let distances =
+            known.iter().map(|name| (strsim::osa_distance(&letters, &self::letters(name)), *name));
+        let (distance, nearest) = distances.min().expect("some names are known");
+        let hint = format!("the nearest known name is {}", self.spell(nearest));
+
+        let is_misspelt = distance <= if letters.len() < 10 { 1 } else { 2 };
+        let is_variable = matches!(source, Source::EtcdVariable | Source::DkvVariable);
+        let may_be_newer = !is_variable && (self.is_gate || setting.starts_with(etcd::EXPERIMENTAL));
+        let is_risky = if may_be_newer {
+            has_any(setting, &TLS_WORDS) || has_any(setting, &SECURITY_WORDS)
+        } else if self.found.is("false") || *source == Source::DkvVariable {
+            false
+        } else if is_misspelt {
+            is_guarded(nearest) && !is_set(nearest)
+        } else {
+            // The scripts around etcd have variables of their own, such as ETCD_CERT_DIR.
+            !is_variable && is_about_tls(setting)
+        };
+        if is_risky {
+            return Err(self.found.invalid(format!(
+                "there is no such setting, and it may be about security or the member's data: correct or remove it; \
+                 {hint}"
+            )));
+        }
+        // The keys of one unknown mapping share a notice.
+        let hint = if key == setting { format!("; {hint}") } else { String::new() };
+        Ok(format!("ignoring {place}: dkv has no such setting{hint}"))
+    }
+
+    /// A name as this source would have it.
+    fn spell(&self, name: &str) -> String {
+        let variable = name.replace('-', "_").to_uppercase();
+        match self.found.source {
+            _ if self.is_gate => name.to_owned(),
+            Source::Yaml | Source::Toml => name.to_owned(),
+            Source::EtcdVariable => format!("ETCD_{variable}"),
+            Source::DkvVariable => format!("DKV_{variable}"),
+            Source::Flag => format!("--{name}"),
+        }
+    }
+}
+
+fn letters(name: &str) -> String {
+    String::from_iter(name.chars().filter(char::is_ascii_alphanumeric).take(COMPARED_MAX)).to_lowercase()
+}
+
+fn has_any(name: &str, words: &[&str]) -> bool {
+    let name = name.to_lowercase().replace('_', "-");
+    words.iter().any(|word| name.contains(word))
+}
+
+/// dkv never connects to a discovery service, so the TLS settings for one protect nothing.
+fn is_about_tls(name: &str) -> bool {
+    has_any(name, &TLS_WORDS) && !name.starts_with("discovery-")
+}
+
+fn is_guarded(name: &str) -> bool {
+    is_about_tls(name) || GUARDED.contains(&name)
+}

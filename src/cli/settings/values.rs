@@ -1,0 +1,112 @@
+//! Translates the numbers and durations that etcd accepts into those that dkv's flags accept.
+//!
+//! Another spelling changes silently. A value outside dkv's range becomes the nearest one inside, with a notice. A text
+//! that etcd refuses too stays as it is, so that the flag reports it.
+
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use super::{Found, Source, etcd};
+use crate::api::RequestLimits;
+use crate::embed::config::api::KEEPALIVE_RANGE;
+use crate::embed::config::history::PROGRESS_INTERVAL_MIN;
+use crate::embed::config::tls::VALIDITY_YEARS_MAX;
+use crate::kv::check::TXN_OPS_CEILING;
+use crate::node::durations::parse_duration;
+
+pub(super) const RETENTION: &str = "auto-compaction-retention";
+
+/// Rewrites the value of a flag that works. Returns a notice if its meaning has changed.
+pub(super) fn translate(found: &mut Found, is_duration: bool) -> Option<String> {
+    let text = found.text();
+    let (value, change) = match etcd::stable(&found.setting) {
+        "max-request-bytes" => limit(&text, RequestLimits::REQUEST_BYTES_CEILING as i128)?,
+        "max-txn-ops" => limit(&text, TXN_OPS_CEILING as i128)?,
+        "auth-token-ttl" => limit(&text, u32::MAX.into())?,
+        "self-signed-cert-validity" => limit(&text, VALIDITY_YEARS_MAX.into())?,
+        "heartbeat-interval"
+        | "election-timeout"
+        | "snapshot-count"
+        | "quota-backend-bytes"
+        | "max-concurrent-streams"
+        | "distributed-tracing-sampling-rate" => (integer(&text)?.to_string(), None),
+        RETENTION => match integer(&text) {
+            Some(count) => (count.max(0).to_string(), (count < 0).then(|| "0".to_owned())),
+            None => within(nanoseconds(&text)?, Duration::ZERO..=Duration::MAX)?,
+        },
+        setting if is_duration => {
+            let range = match setting {
+                "grpc-keepalive-interval" | "grpc-keepalive-timeout" => KEEPALIVE_RANGE,
+                "watch-progress-notify-interval" => PROGRESS_INTERVAL_MIN..=Duration::MAX,
+                _ => Duration::ZERO..=Duration::MAX,
+            };
+            // etcd's file has durations in nanoseconds.
+            let bare = integer(&text).filter(|count| found.source == Source::Yaml || *count == 0);
+            within(bare.or_else(|| nanoseconds(&text))?, range)?
+        }
+        _ => return None,
+    };
+    found.value = Some(value.into());
+    change.map(|used| format!("{} is {text}, which is out of dkv's range: using {used}", found.place))
+}
+
+/// The text for the flag, and what a notice calls it if it differs from what was asked.
+type Translated = (String, Option<String>);
+
+/// A number from 1 to `max`. An empty text unsets the flag.
+fn limit(text: &str, max: i128) -> Option<Translated> {
+    Some(match integer(text)? {
+        0 => (String::new(), Some("the default".to_owned())),
+        number => (number.min(max).to_string(), (number > max).then(|| max.to_string())),
+    })
+}
+
+/// Each of these flags gives 0 a meaning of its own, and etcd gives a negative duration the same.
+fn within(nanoseconds: i128, range: RangeInclusive<Duration>) -> Option<Translated> {
+    let asked = Duration::from_nanos(nanoseconds.max(0).try_into().ok()?);
+    let used = if asked.is_zero() { asked } else { asked.clamp(*range.start(), *range.end()) };
+    let text = humantime::format_duration(used).to_string();
+    Some((text.clone(), (used != asked || nanoseconds < 0).then_some(text)))
+}
+
+fn split_sign(text: &str) -> (i128, &str) {
+    text.strip_prefix('-').map_or((1, text.strip_prefix('+').unwrap_or(text)), |rest| (-1, rest))
+}
+
+/// Reads an integer of Go or YAML. A leading zero does not make it octal, because released versions read it as decimal.
+pub(super) fn integer(text: &str) -> Option<i128> {
+    let (sign, digits) = split_sign(text);
+    let digits = digits.replace('_', "").to_ascii_lowercase();
+    let magnitude = match digits.split_at_checked(2) {
+        Some(("0x", digits)) => u64::from_str_radix(digits, 16).ok(),
+        Some(("0o", digits)) => u64::from_str_radix(digits, 8).ok(),
+        Some(("0b", digits)) => u64::from_str_radix(digits, 2).ok(),
+        // Helm writes a large number as 8.589934592e+09. In `1.000`, the dot may separate thousands.
+        _ if digits.contains('e') || digits.ends_with(".0") => {
+            digits.parse::<f64>().ok()?.to_string().parse().ok()
+        }
+        _ => digits.parse().ok(),
+    };
+    Some(sign * i128::from(magnitude?))
+}
+
+/// Reads a duration of dkv or of Go, which also allows a sign, `.5s`, `5.s` and parts of a nanosecond.
+fn nanoseconds(text: &str) -> Option<i128> {
+    let (sign, mut rest) = split_sign(text);
+    if let Ok(duration) = parse_duration(rest) {
+        return Some(sign * i128::try_from(duration.as_nanos()).ok()?);
+    }
+    let is_numeric = |character: char| character.is_ascii_digit() || character == '.';
+    let mut sum = Duration::ZERO;
+    loop {
+        let (number, tail) = rest.split_at(rest.find(|character| !is_numeric(character))?);
+        let (unit, tail) = tail.split_at(tail.find(is_numeric).unwrap_or(tail.len()));
+        let unit = parse_duration(&format!("1{}", unit.replace('μ', "u"))).ok()?;
+        let part = Duration::try_from_secs_f64(number.parse::<f64>().ok()? * unit.as_secs_f64()).ok()?;
+        sum = sum.checked_add(part)?;
+        rest = tail;
+        if rest.is_empty() {
+            return Some(sign * i128::try_from(sum.as_nanos()).ok()?);
+        }
+    }
+}
