@@ -32,7 +32,7 @@ impl Unknown {
     ) -> Result<String, SettingsError> {
         let Found { setting, place, source, .. } = &self.found;
         // A key that is nested under an unknown one may only be misplaced.
-        let key = setting.rsplit_once('.').map_or(setting.as_str(), |(_, key)| key);
+        let (outer, key) = setting.rsplit_once('.').unwrap_or(("", setting));
         let letters = letters(etcd::stable(key));
         let distances =
             known.iter().map(|name| (strsim::osa_distance(&letters, &self::letters(name)), *name));
@@ -46,6 +46,9 @@ impl Unknown {
             has_any(setting, &TLS_WORDS) || has_any(setting, &SECURITY_WORDS)
         } else if self.found.is("false") || *source == Source::DkvVariable {
             false
+        } else if has_any(outer, &["transport", "secur"]) {
+            // Both sections for TLS have the same keys, so a key that is set in the other one proves nothing.
+            !outer.starts_with("discovery-")
         } else if is_misspelt {
             is_guarded(nearest) && !is_set(nearest)
         } else {

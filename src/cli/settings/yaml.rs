@@ -177,7 +177,9 @@ impl Yaml {
 
 /// The flag for a key of etcd's file.
 fn flag(section: &str, key: &str) -> String {
-    let prefix = match (section, key.starts_with("allowed-")) {
+    // Either half suffices, so that a misspelling of such a key is recognized too.
+    let restricts_names = ["allowed", "-cn", "-hostname"].iter().any(|part| key.contains(part));
+    let prefix = match (section, restricts_names && !key.contains("cert-")) {
         ("client-transport-security", true) => "client-cert-",
         ("client-transport-security", false) if key == "crl-file" => "client-",
         ("peer-transport-security", true) => "peer-cert-",
