@@ -1,4 +1,4 @@
-//! The program under the name `etcdutl`: `snapshot status` and `snapshot restore`, with that program's flags and output.
+//! The program under the name `etcdutl`: `snapshot status`, `snapshot restore` and `version`, with its flags and output.
 
 use std::ffi::OsString;
 use std::io::{self, Write};
@@ -7,6 +7,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 
+use super::cobra;
 use super::error::{SnapshotError, io_error};
 use super::input::{Input, nearest_directory};
 use super::restore::{Restore, restore};
@@ -15,16 +16,20 @@ use crate::cli::snapshot_file::{SnapshotFile, progress};
 use crate::cli::{FAILED, print, warn};
 use crate::kv::View;
 use crate::node::backup::has_sha256;
+use crate::proto::ETCD_VERSION;
 use crate::tools::etcd::snapshot::{self as etcd, Status};
 use crate::tools::{escape, json};
 
 /// dkv in place of etcdutl. It reads dkv's backups and etcd's snapshots, and restores data directories for dkv.
 #[derive(Parser, Debug)]
-#[command(name = "etcdutl", args_override_self = true)]
+#[command(name = "etcdutl", args_override_self = true, infer_subcommands = true)]
 struct Arguments {
     /// Output format of `snapshot status`
     #[arg(short, long, global = true, value_name = "FORMAT", default_value = "simple")]
     write_out: Format,
+    /// Has no effect; dkv does not wait for a lock on the file
+    #[arg(long = "timeout", global = true, value_name = "DURATION")]
+    _timeout: Option<String>,
     #[command(subcommand)]
     command: Command,
 }
@@ -42,6 +47,8 @@ enum Command {
     /// Check or restore a backup
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
+    /// Print the version of etcd that dkv reports, and dkv's own
+    Version,
     #[command(external_subcommand)]
     Other(Vec<String>),
 }
@@ -86,8 +93,8 @@ struct RestoreFlags {
 }
 
 pub(super) fn run(flags: &[OsString]) -> ExitCode {
-    let Arguments { write_out, command } =
-        match Arguments::try_parse_from([&["etcdutl".into()], flags].concat()) {
+    let Arguments { write_out, command, .. } =
+        match Arguments::try_parse_from([vec!["etcdutl".into()], cobra::for_clap(flags)].concat()) {
             Ok(arguments) => arguments,
             Err(error) => {
                 drop(error.print());
@@ -99,17 +106,46 @@ pub(super) fn run(flags: &[OsString]) -> ExitCode {
             status(input).map(|status| render(&status, write_out))
         }
         Command::Snapshot(SnapshotCommand::Restore(flags)) => restore_member(*flags).map(|()| String::new()),
+        Command::Version => Ok(version()),
         Command::Snapshot(SnapshotCommand::Other(words)) | Command::Other(words) => {
+            let name = words.first().map_or("", String::as_str);
             return fail(&format_args!(
-                "this etcdutl is a link to dkv. It has `snapshot status` and `snapshot restore`, but no command {:?}: \
-                 see `dkv --help`",
-                words.first().map_or("", String::as_str)
+                "this etcdutl is a link to dkv. It has `snapshot status` and `snapshot restore`, but no command \
+                 {name:?}: {}",
+                alternative(name)
             ));
         }
     };
     match outcome {
         Ok(text) => print(&text).err().unwrap_or(ExitCode::SUCCESS),
         Err(error) => fail(&error),
+    }
+}
+
+/// Scripts parse the first two lines.
+fn version() -> String {
+    let (api, _patch) = ETCD_VERSION.rsplit_once('.').expect("the version has three parts");
+    format!(
+        "etcdutl version: {ETCD_VERSION}\nAPI version: {api}\ndkv version: {}\n",
+        env!("CARGO_PKG_VERSION")
+    )
+}
+
+/// What to use in place of a command of `etcdutl` 3.5 to 3.7 that dkv lacks.
+fn alternative(command: &str) -> &'static str {
+    match command {
+        "save" | "backup" => "run `etcdctl snapshot save` against a running member",
+        "defrag" => "run `etcdctl defrag` against a running member",
+        "hash" | "hashkv" => {
+            "use `etcdutl snapshot status` for a backup, or `etcdctl endpoint hashkv` for a member"
+        }
+        "migrate" => "dkv's data directories need no migration",
+        "check" => "dkv has no v2 store, and `dkv doctor` checks a data directory",
+        "list-bucket" | "iterate-bucket" => {
+            "dkv has no buckets, and `dkv du` lists the prefixes of a running member"
+        }
+        "completion" => "`dkv completions` completes dkv's own commands",
+        _ => "see `dkv --help`",
     }
 }
 

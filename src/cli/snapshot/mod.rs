@@ -1,5 +1,6 @@
 //! `dkv snapshot`: saves, lists, verifies, restores and exports backups. It also reads etcd's snapshots.
 
+mod cobra;
 mod error;
 mod etcdutl;
 mod export;

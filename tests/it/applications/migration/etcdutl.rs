@@ -40,6 +40,7 @@ fn status_prints_what_the_real_program_prints() {
             "-w table snapshot status FILE",
             "snapshot --write-out=json status FILE",
             "snapshot status -wfields FILE",
+            "-w=json snap stat -- FILE",
             "snapshot status -w json FILE --write-out simple",
         ] {
             let line = line.replace("FILE", file);
@@ -56,10 +57,45 @@ fn status_prints_what_the_real_program_prints() {
         ("snapshot status missing.db", "Error: missing.db: No such file"),
         ("snapshot status full.db -w protobuf", "simple, table, json, fields"),
         ("defrag --data-dir first", "no command \"defrag\""),
+        ("--data-dir first defrag", "run `etcdctl defrag`"),
+        ("--rev 3 hashkv full.db", "etcdctl endpoint hashkv"),
+        ("--data-dri new snapshot restore full.db", "a similar argument exists: '--data-dir'"),
+        ("snapshot restore full.db --data-dir", "a value is required"),
+        ("snapshot restore damaged.db --skip-hash-check=0", "SHA-256 mismatch"),
         ("snapshot save other.db", "no command \"save\""),
     ] {
         fails(link("etcdutl", directory, line), reason);
     }
+}
+
+#[test]
+fn restore_takes_its_flags_where_the_real_program_does() {
+    let Some(scratch) = scratch("etcdutl-order") else { return };
+    let directory = scratch.path();
+    Server::etcd(directory, "first").run("snapshot save etcd.db");
+    for (line, created) in [
+        ("--data-dir new snapshot restore etcd.db", "new"),
+        ("--data-dir=new snapshot --skip-hash-check=True restore etcd.db", "new"),
+        ("--data-dir restore snap rest --mark-compacted etcd.db --bump-revision 5", "restore"),
+        ("--data-dir other snapshot restore --data-dir -new -- etcd.db", "-new"),
+        ("--name a --initial-cluster a=http://localhost:2380 snapshot --data-dir a restore etcd.db", "a"),
+    ] {
+        for etcdutl in [program, link] {
+            succeeds(etcdutl("etcdutl", directory, line));
+            fs::remove_dir_all(directory.join(created)).expect(line);
+        }
+    }
+    // etcd 3.5 lacks this flag.
+    succeeds(link("etcdutl", directory, "--timeout 5s snapshot status etcd.db"));
+}
+
+#[test]
+fn version_has_the_lines_of_the_real_program() {
+    let Some(scratch) = scratch("etcdutl-version") else { return };
+    let [real, own] = [program, link].map(|etcdutl| succeeds(etcdutl("etcdutl", scratch.path(), "version")));
+    assert!(own.replace(char::is_numeric, "").starts_with(&real.replace(char::is_numeric, "")), "{own}");
+    let server = succeeds(link("etcd", scratch.path(), "--version"));
+    assert_eq!(own.split_whitespace().nth(2), server.split_whitespace().nth(2));
 }
 
 #[test]
