@@ -52,6 +52,7 @@
 //! |---|---|
 //! | none | the modules without I/O; the crate is then `no_std` and has no dependencies |
 //! | `server` | also the server as a library |
+//! | `traces` | also the export of spans to an OpenTelemetry collector |
 //! | `std` (default) | also the `dkv` command, with its benchmarks, its torture tests and its allocator |
 //!
 //! A program that embeds a member builds faster with `default-features = false` and `features = ["server"]`.

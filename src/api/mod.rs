@@ -17,7 +17,7 @@
 //! | `kv`, `watch`, `lease`, `cluster`, `auth`, `health`, `geo`, `admin` | the other services |
 //! | `backend` | runs an operation in this member's group, or in the groups of a sharded cluster |
 //! | `grpc` | reads requests and sends replies, within deadlines and a budget of memory |
-//! | `observe` | logs requests, and counts them by client |
+//! | `observe` | logs and traces requests, and counts them by client |
 //! | `member` | this member's Raft group, the caller, and the guards |
 //! | `errors` | the status of each failure |
 //! | `limits` | the limits that several parts share |
@@ -53,6 +53,6 @@ pub use self::listen::connections::{Port, serve};
 pub(crate) use self::listen::sockets::Listener;
 pub(crate) use self::listen::workers::Workers;
 pub(crate) use self::listen::{Service, floor};
-pub(crate) use self::observe::{Audit, Observers};
+pub(crate) use self::observe::{Audit, Collector, Observers, Spans};
 pub(crate) use self::options::Options;
 pub use self::web::page;

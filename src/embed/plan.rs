@@ -67,7 +67,7 @@ impl Plan {
 
         let mut warnings = BTreeSet::from_iter(tls_warnings);
         warnings.extend(peers.warnings.drain(..).chain(clients.warnings.drain(..)));
-        warnings.extend(config.api.warning().into_iter().chain(config.records.warning()));
+        warnings.extend(config.api.warning().into_iter().chain(config.records.warnings()));
         warnings.extend(config.engine.warning(&extras));
         let settings = settings(&config, &peers, &clients, timeouts, &extras);
         warnings.extend(memory_warnings(&config, &settings, &extras));

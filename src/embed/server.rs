@@ -19,7 +19,7 @@ use super::listen::SocketFile;
 use super::plan::{Plan, TRANSFER_ELECTIONS};
 use super::sockets::{ClientSocket, bind_clients, bind_peers};
 use super::urls::ClientUrl;
-use crate::api::{self, Api, Audit, Observers, Workers};
+use crate::api::{self, Api, Observers, Workers};
 use crate::node::client::Client;
 use crate::node::disk::{Directory, Disk};
 use crate::node::integrity::Checker;
@@ -156,7 +156,7 @@ impl<R: Rules> Server<R> {
         let Plan { settings, extras, config, observers, .. } = self.plan;
         let client = self.first_group.client.clone();
         let election = settings.pace.election;
-        let _audit = FlushAudit(observers);
+        let _observers = StopObservers(observers);
         let (stopping, mut stopped) = watch::channel(false);
         let requested = async {
             if stop.await == Stop::Graceful {
@@ -197,12 +197,12 @@ impl<R: Rules> Server<R> {
     }
 }
 
-/// Writes the last lines of the audit log when the member ends, even if a panic ends it.
-struct FlushAudit(Arc<Observers>);
+/// Flushes the audit log and the spans when the member ends, even if a panic ends it.
+struct StopObservers(Arc<Observers>);
 
-impl Drop for FlushAudit {
+impl Drop for StopObservers {
     fn drop(&mut self) {
-        self.0.audit.iter().for_each(Audit::flush);
+        self.0.stop();
     }
 }
 

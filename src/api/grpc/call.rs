@@ -15,11 +15,12 @@ use super::reply::Reply;
 use super::retries::Retries;
 use super::trace::Trace;
 use crate::api::member::caller;
-use crate::api::observe::{Ending, Origin};
+use crate::api::observe::{Ending, Origin, Span};
 use crate::proto::method;
 
 pub(crate) struct Call {
     pub(crate) trace: Arc<Trace>,
+    span: Option<Span>,
     start: Instant,
     /// The client's `grpc-timeout`.
     timeout: Option<Duration>,
@@ -39,6 +40,7 @@ impl Call {
         Call {
             retries: Retries::of(path),
             trace,
+            span: calls.observers.spans.as_ref().and_then(|spans| spans.begin(path, request.headers())),
             start: Instant::now(),
             timeout,
             outcome: None,
@@ -83,7 +85,11 @@ impl Drop for Call {
         let cancelled = || if timed_out() { Code::DeadlineExceeded } else { Code::Cancelled };
         let (code, error) =
             self.outcome.as_ref().map_or_else(|| (cancelled(), ""), |(code, error)| (*code, error));
-        self.trace.end(&Ending { code, error, duration: self.start.elapsed(), revision: self.revision });
+        let ending = Ending { code, error, duration: self.start.elapsed(), revision: self.revision };
+        if let Some(span) = self.span.take() {
+            span.end(&self.trace.request(), &ending);
+        }
+        self.trace.end(&ending);
     }
 }
 

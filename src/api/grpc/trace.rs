@@ -84,7 +84,7 @@ impl Trace {
         self.calls.observers.ended(&self.request(), ending);
     }
 
-    fn request(&self) -> Request<'_> {
+    pub(super) fn request(&self) -> Request<'_> {
         Request {
             path: &self.method.path,
             origin: &self.origin,

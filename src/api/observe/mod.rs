@@ -6,12 +6,18 @@
 //! | `request` | one request, and whether it is a change or a security event |
 //! | `warnings` | slow requests and security events in the member's log |
 //! | `audit` | the audit log |
+//! | `collector`, `spans`, `no_spans` | distributed tracing |
 //! | `top` | counts requests by client and by prefix, while `dkv top` asks for it |
 //!
 //! By default, an ordinary request costs a copy of its first key and a few comparisons.
 
 mod audit;
+mod collector;
+#[cfg(not(feature = "traces"))]
+mod no_spans;
 mod request;
+#[cfg(feature = "traces")]
+mod spans;
 mod subject;
 mod top;
 mod warnings;
@@ -19,7 +25,12 @@ mod warnings;
 use std::time::Duration;
 
 pub(crate) use self::audit::Audit;
+pub(crate) use self::collector::Collector;
+#[cfg(not(feature = "traces"))]
+pub(crate) use self::no_spans::{Span, Spans};
 pub(crate) use self::request::{Ending, Origin, Request};
+#[cfg(feature = "traces")]
+pub(crate) use self::spans::{Span, Spans};
 pub(crate) use self::subject::{Described, Subject};
 pub(crate) use self::top::Samples;
 use self::warnings::Warnings;
@@ -30,12 +41,13 @@ const SLOW: Duration = Duration::from_millis(300);
 pub(crate) struct Observers {
     warnings: Warnings,
     pub(crate) audit: Option<Audit>,
+    pub(crate) spans: Option<Spans>,
     pub(crate) samples: Samples,
 }
 
 impl Default for Observers {
     fn default() -> Observers {
-        Observers::new(None, None)
+        Observers::new(None, None, None)
     }
 }
 
@@ -46,8 +58,14 @@ impl std::fmt::Debug for Observers {
 }
 
 impl Observers {
-    pub(crate) fn new(slow: Option<Duration>, audit: Option<Audit>) -> Observers {
-        Observers { warnings: Warnings::new(slow.unwrap_or(SLOW)), audit, samples: Samples::default() }
+    pub(crate) fn new(slow: Option<Duration>, audit: Option<Audit>, spans: Option<Spans>) -> Observers {
+        Observers { warnings: Warnings::new(slow.unwrap_or(SLOW)), audit, spans, samples: Samples::default() }
+    }
+
+    /// Writes the last lines of the audit log, and exports the last spans. Each has a deadline.
+    pub(crate) fn stop(&self) {
+        self.audit.iter().for_each(Audit::flush);
+        self.spans.iter().for_each(Spans::stop);
     }
 
     /// Reports the end of a call.

@@ -110,11 +110,12 @@ pub(super) const FLAGS: &[(&str, Treatment)] = &[
         Ignored("use --warning-unary-request-duration to find slow requests"),
     ),
     (
-        "enable-pprof experimental-enable-distributed-tracing experimental-distributed-tracing-address \
+        "experimental-enable-distributed-tracing experimental-distributed-tracing-address \
          experimental-distributed-tracing-service-name experimental-distributed-tracing-instance-id \
          experimental-distributed-tracing-sampling-rate",
-        Ignored("dkv exports no profiles or traces"),
+        Works,
     ),
+    ("enable-pprof", Ignored("dkv exports no profiles")),
     (
         "v2-deprecation proxy-failure-wait proxy-refresh-interval proxy-dial-timeout proxy-write-timeout \
          proxy-read-timeout",

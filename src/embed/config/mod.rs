@@ -11,6 +11,7 @@ pub(crate) mod engine;
 pub(crate) mod history;
 pub(super) mod records;
 pub(crate) mod tls;
+mod traces;
 
 use std::path::PathBuf;
 

@@ -1,10 +1,11 @@
-//! The flags for what a member records for its operator: slow requests, the audit log and scheduled backups.
+//! The flags for what a member records for its operator: slow requests, the audit log, traces and scheduled backups.
 
 use std::io;
 use std::path::{self, Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::traces::{TraceError, TraceFlags};
 use crate::api::{Audit, Observers};
 use crate::node::backups::{Backups, Location};
 use crate::node::durations::parse_duration;
@@ -20,6 +21,8 @@ pub(crate) struct RecordFlags {
     /// Which requests --audit-log has: changes and security events, or all
     #[arg(long, value_name = "KIND", default_value = "changes", value_parser = ["changes", "all"])]
     audit_requests: String,
+    #[command(flatten)]
+    traces: TraceFlags,
     /// Save backups to this directory or to s3://BUCKET/PREFIX while this member leads; pass it to all members
     #[arg(long, value_name = "LOCATION")]
     backup_to: Option<Location>,
@@ -35,6 +38,8 @@ pub(crate) struct RecordFlags {
 pub(crate) enum RecordError {
     #[error("--audit-log {}: {source}", path.display())]
     Audit { path: PathBuf, source: io::Error },
+    #[error(transparent)]
+    Traces(#[from] TraceError),
     #[error("{0} must be outside the data directory")]
     InsideDataDirectory(&'static str),
 }
@@ -56,7 +61,7 @@ fn require_outside(flag: &'static str, path: &Path, directory: &Path) -> Result<
 }
 
 impl RecordFlags {
-    /// Opens the audit log of the member with this name and data directory.
+    /// Opens the audit log of the member with this name and data directory, and starts the export of spans.
     pub(crate) fn observers(&self, name: &str, directory: &Path) -> Result<Arc<Observers>, RecordError> {
         let audit = self.audit_log.as_ref().map(|path| {
             if !matches!(path.to_str(), Some("stdout" | "stderr")) {
@@ -66,7 +71,7 @@ impl RecordFlags {
                 .map_err(|source| RecordError::Audit { path: path.clone(), source })
         });
         let slow = self.warning_unary_request_duration.filter(|time| !time.is_zero());
-        Ok(Arc::new(Observers::new(slow, audit.transpose()?)))
+        Ok(Arc::new(Observers::new(slow, audit.transpose()?, self.traces.start()?)))
     }
 
     pub(crate) fn backups(&self, directory: PathBuf) -> Result<Option<Arc<Backups>>, RecordError> {
@@ -77,8 +82,12 @@ impl RecordFlags {
         Ok(Some(Arc::new(Backups::new(location, self.backup_interval, self.backup_keep.into(), directory))))
     }
 
+    pub(crate) fn warnings(&self) -> impl Iterator<Item = String> {
+        self.backup_warning().into_iter().chain(self.traces.warning())
+    }
+
     /// A follower takes no backups, so it would not show this mistake before it leads.
-    pub(crate) fn warning(&self) -> Option<String> {
+    fn backup_warning(&self) -> Option<String> {
         let error = self.backup_to.as_ref()?.open(Arc::default()).err()?;
         Some(format!("scheduled backups will fail: {error}"))
     }

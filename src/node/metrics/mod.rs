@@ -35,6 +35,9 @@ pub(crate) static DROPPED_LOG_LINES: AtomicU64 = AtomicU64::new(0);
 /// The same for audit logs.
 pub(crate) static DROPPED_AUDIT_LINES: AtomicU64 = AtomicU64::new(0);
 
+/// The spans that did not fit into their queue, or whose export failed.
+pub(crate) static DROPPED_SPANS: AtomicU64 = AtomicU64::new(0);
+
 /// The traffic between this member and one peer.
 #[derive(Debug)]
 pub struct Traffic {

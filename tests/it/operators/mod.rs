@@ -1,11 +1,13 @@
-//! The daily tools of operators: the logs, `dkv top` and `dkv du`, the commands for keys and users, and scheduled
-//! backups.
+//! The daily tools of operators: logs, traces, `dkv top` and `dkv du`, the commands for keys and users, and
+//! scheduled backups.
 
 mod backups;
 mod breakdown;
+mod collector;
 mod commands;
 mod logs;
 mod s3;
+mod traces;
 
 use std::io::Write;
 use std::path::{Path, PathBuf};

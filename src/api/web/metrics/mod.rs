@@ -38,7 +38,7 @@ use crate::node::Liveness;
 use crate::node::backups::Backups;
 use crate::node::client::Client;
 use crate::node::links::Links;
-use crate::node::metrics::{Counter, DROPPED_AUDIT_LINES, DROPPED_LOG_LINES, Histogram};
+use crate::node::metrics::{Counter, DROPPED_AUDIT_LINES, DROPPED_LOG_LINES, DROPPED_SPANS, Histogram};
 use crate::node::shards::Shards;
 use crate::proto::ETCD_VERSION;
 use crate::raft::NodeId;
@@ -380,6 +380,8 @@ fn process(out: &mut Exporter<'_>, start: SystemTime) -> fmt::Result {
     )?;
     let dropped = DROPPED_AUDIT_LINES.load(Ordering::Relaxed);
     out.counter("dkv_audit_lines_dropped_total", "Lines that the audit log did not accept.", dropped)?;
+    let dropped = DROPPED_SPANS.load(Ordering::Relaxed);
+    out.counter("dkv_spans_dropped_total", "Spans that the collector of traces did not accept.", dropped)?;
     if let Ok(usage) = getrusage(UsageWho::RUSAGE_SELF) {
         let micros = usage.user_time().num_microseconds() + usage.system_time().num_microseconds();
         let seconds = Duration::from_micros(micros.unsigned_abs()).as_secs_f64();
