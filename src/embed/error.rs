@@ -145,7 +145,7 @@ pub(crate) enum ServeError {
 }
 
 impl ServeError {
-    pub(super) fn kind(&self) -> ErrorKind {
+    pub(crate) fn kind(&self) -> ErrorKind {
         let of_node = |error: &ServerError| match error {
             ServerError::Storage(_) | ServerError::Snapshot { .. } => ErrorKind::Storage,
             ServerError::Refused { .. } | ServerError::ClusterExists(_) => ErrorKind::Join,

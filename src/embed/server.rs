@@ -141,6 +141,10 @@ impl<R: Rules> Server<R> {
         })
     }
 
+    pub(crate) fn has_peers(&self) -> bool {
+        self.first_group.client.raft_status().configuration.members().count() > 1
+    }
+
     /// Serves a client within the process too, and returns its end of the connection.
     pub(super) fn open_pipe(&self) -> Pipe {
         Pipe::serve(&self.api, &self.workers)

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use super::service::{self, Signals};
 use super::settings::{Program, SettingsError};
 use super::{FAILED, USAGE, fail, log, print, settings};
-use crate::embed::{Config, Plan, ServeError, Server, Stop};
+use crate::embed::{Config, ErrorKind, Plan, ServeError, Server, Stop};
 use crate::node::disk::{Directory, Disk};
 use crate::node::runtime;
 use crate::raft::Raft;
@@ -117,6 +117,10 @@ where
         tracing::error!("{error}");
         return ExitCode::from(PANICKED);
     }
+    if program == Program::Etcd && error.kind() == ErrorKind::Removed {
+        // At this line, Bitnami's scripts clear the data directory and add the member again.
+        tracing::error!("the member has been permanently removed from the cluster");
+    }
     let was_running = matches!(error, ServeError::Stopped(_) | ServeError::GroupStopped(_));
     tracing::error!("{}", if was_running { error.to_string() } else { origins.locate(&error) });
     ExitCode::from(FAILED)
@@ -144,8 +148,13 @@ impl Process {
         if self.program == Program::Etcd {
             // Scripts for etcd wait for this line.
             let ready = server.ready();
-            tokio::spawn(async {
+            let has_peers = server.has_peers();
+            tokio::spawn(async move {
                 ready.await;
+                if has_peers {
+                    // Bitnami's scripts wait for these words, as the sign that the cluster still accepts the member.
+                    tracing::info!("established TCP streaming connection with remote peers");
+                }
                 tracing::info!("ready to serve client requests");
             });
         }

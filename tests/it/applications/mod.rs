@@ -2,6 +2,7 @@
 //!
 //! `.ci/install` puts Kubernetes and the libraries into `.tools`.
 
+mod bitnami;
 mod cluster;
 mod control_plane;
 mod dashboard;
