@@ -9,6 +9,7 @@ mod dashboard;
 mod deployment;
 mod disturbances;
 mod etcdctl;
+mod image;
 mod kubeadm;
 mod kubernetes;
 mod libraries;
