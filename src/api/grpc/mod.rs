@@ -13,6 +13,7 @@ pub(crate) mod repeated;
 pub(crate) mod reply;
 pub(crate) mod retries;
 pub(crate) mod sender;
+pub(crate) mod series;
 pub(crate) mod stream;
 pub(crate) mod trace;
 pub(crate) mod walk;

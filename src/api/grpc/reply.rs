@@ -12,6 +12,7 @@ use prost::{Message, encode_length_delimiter, length_delimiter_len};
 use tonic::Status;
 
 use super::budget::{PIECE_BYTES, Permit};
+use super::series::Series;
 use crate::api::errors;
 use crate::api::limits::{REPLY_BYTES_MAX, SHORT_BYTES, SHORT_KEYS};
 use crate::geo::Stamp;
@@ -40,6 +41,7 @@ pub(crate) struct Reply {
 
 enum Part {
     Encoded(Bytes),
+    Series(Box<Series>),
     List(Field, vec::IntoIter<KeyValue>),
     Scan(Field, Box<Scan>),
 }
@@ -98,15 +100,21 @@ impl Reply {
         Reply { length, parts, reservation: None, stamp: None }
     }
 
-    /// Bytes that are already encoded, in several parts.
-    pub(crate) fn joined(parts: Vec<Bytes>) -> Reply {
-        let length = parts.iter().map(Bytes::len).sum();
-        Reply {
-            length,
-            parts: parts.into_iter().map(Part::Encoded).collect(),
-            reservation: None,
-            stamp: None,
-        }
+    /// An empty run of messages, whose parts will bring their own prefixes.
+    pub(crate) fn with_capacity(parts: usize) -> Reply {
+        Reply { length: 0, parts: VecDeque::with_capacity(parts), reservation: None, stamp: None }
+    }
+
+    /// Appends bytes that are already encoded.
+    pub(crate) fn push_encoded(&mut self, bytes: Bytes) {
+        self.length += bytes.len();
+        self.parts.push_back(Part::Encoded(bytes));
+    }
+
+    /// Appends whole messages.
+    pub(crate) fn push_series(&mut self, series: Box<Series>) {
+        self.length += series.len();
+        self.parts.push_back(Part::Series(series));
     }
 
     /// Appends keys from a list.
@@ -187,6 +195,7 @@ impl Reply {
                     bytes.advance(piece.fill(bytes));
                     bytes.is_empty()
                 }
+                Part::Series(series) => series.write(|bytes| piece.fill(bytes)),
                 Part::List(field, kvs) => {
                     piece.put_kv(*field, kvs.next().expect("an empty list is removed"));
                     kvs.as_slice().is_empty()

@@ -14,6 +14,7 @@ use super::backlog::Backlog;
 use super::encode::{Deferred, Part};
 use super::hub::{Batch, CREDIT_BYTES, Subscription};
 use crate::api::errors;
+use crate::api::grpc::reply::Reply;
 use crate::api::grpc::sender::READ_TIMEOUT;
 use crate::api::grpc::stream::Writer;
 
@@ -86,14 +87,15 @@ impl<'a> Delivery<'a> {
     async fn send(&mut self, batch: &mut Batch) -> Result<(), Status> {
         let writer = self.writer;
         let holds_view = batch.holds_view();
-        let mut encoded = Vec::with_capacity(batch.parts.len());
+        let mut encoded = Reply::with_capacity(batch.parts.len());
         for part in take(&mut batch.parts) {
             match part {
-                Part::Encoded(bytes) => encoded.push(bytes),
+                Part::Encoded(bytes) => encoded.push_encoded(bytes),
+                Part::Series(series) => encoded.push_series(series),
                 Part::Deferred(events) => {
                     // All earlier bytes leave first, so that the stream has only one of these fragments in memory.
-                    self.unless_stalled(writer.send_unfinished(take(&mut encoded)), holds_view).await?;
-                    encoded.push(Box::pin(read(events, writer)).await?);
+                    self.unless_stalled(writer.send_unfinished(encoded), holds_view).await?;
+                    encoded = Reply::encoded(Box::pin(read(events, writer)).await?);
                 }
             }
         }

@@ -3,6 +3,10 @@
 //! A `WatchResponse` is a short head for its watcher, followed by its events. Watchers with equal selectors share the
 //! bytes of the events.
 //!
+//! A message becomes one response for each of its revisions, unless it is a [replay](super::replays). Each header has the
+//! revision of its events, so a client can resume after any response. The last one has the message's revision, which may
+//! be higher. The responses before the last usually form a [`Series`], so their number adds no work for each watcher here.
+//!
 //! One revision may replace more values than fit into memory, or than fit a second time. Its events are then
 //! [deferred](Deferred): each stream reads and encodes them one fragment at a time, as its client takes them.
 
@@ -16,6 +20,7 @@ use tonic::Status;
 use super::backlog::{Backlog, Charge};
 use crate::api::errors;
 use crate::api::grpc::reply::{Field, PREFIX_BYTES, field_len, put_head};
+use crate::api::grpc::series::{Series, Template, Templates};
 use crate::api::limits::{REPLY_BYTES_MAX, REQUEST_BYTES_MAX};
 use crate::kv::{EngineError, KeyValue, LeaseId, Record, Revision};
 use crate::machine::watch::{Body, Message, Rejection, is_cured_by_login};
@@ -38,10 +43,14 @@ const HEAD_BYTES_MAX: usize = 64;
 /// The events of a fragment. Only a single event can make a fragment larger than a request may be.
 const FRAGMENT_BYTES: usize = REQUEST_BYTES_MAX - HEAD_BYTES_MAX;
 
+/// The memory of a template, without its events.
+const TEMPLATE_BYTES: usize = size_of::<Template>() + HEAD_BYTES_MAX;
+
 /// Some bytes of a stream.
 #[derive(Clone)]
 pub(super) enum Part {
     Encoded(Bytes),
+    Series(Box<Series>),
     Deferred(Arc<Deferred>),
 }
 
@@ -49,9 +58,17 @@ impl Part {
     fn len(&self) -> usize {
         match self {
             Part::Encoded(bytes) => bytes.len(),
+            Part::Series(series) => series.len(),
             Part::Deferred(deferred) => deferred.length,
         }
     }
+}
+
+/// Events that fit into one response.
+struct Fragment {
+    /// The last revision of the response from which it is cut.
+    revision: Revision,
+    events: Part,
 }
 
 /// The events of one fragment.
@@ -90,18 +107,34 @@ pub(super) struct Encoder<'a> {
     view: Option<Arc<SharedEngine>>,
     /// The latest list of events.
     list: Arc<[Arc<Event>]>,
-    /// Its bytes, cut into fragments.
-    fragments: Vec<Part>,
+    is_replay: bool,
+    /// Its first responses, as far as each is one encoded fragment. They never include the last one.
+    templates: Option<Arc<Templates>>,
+    /// The rest of its bytes.
+    fragments: Vec<Fragment>,
 }
 
 impl Encoder<'_> {
     pub(super) fn new(header: ResponseHeader, backlog: &Backlog, view: Option<SharedEngine>) -> Encoder<'_> {
-        Encoder { header, backlog, view: view.map(Arc::new), list: Arc::default(), fragments: Vec::new() }
+        Encoder {
+            header,
+            backlog,
+            view: view.map(Arc::new),
+            list: Arc::default(),
+            is_replay: false,
+            templates: None,
+            fragments: Vec::new(),
+        }
     }
 
-    /// Appends a message, or its fragments, to `parts`.
-    pub(super) fn message(&mut self, message: &Message, parts: &mut Vec<Part>) -> Result<(), Status> {
-        let header = Some(ResponseHeader { revision: message.revision.0.cast_signed(), ..self.header });
+    /// Appends the responses of a message to `parts`, and returns their number.
+    pub(super) fn message(
+        &mut self,
+        message: &Message,
+        is_replay: bool,
+        parts: &mut Vec<Part>,
+    ) -> Result<usize, Status> {
+        let header = Some(self.header_at(message.revision));
         let watch_id = message.watch.unwrap_or(NO_WATCHER);
         let mut response = WatchResponse { header, watch_id, ..WatchResponse::default() };
         match &message.body {
@@ -126,20 +159,77 @@ impl Encoder<'_> {
                 response.header = Some(ResponseHeader { revision: 0, ..self.header });
             }
             Body::Events { events, prev_kv, fragment } => {
-                if !Arc::ptr_eq(events, &self.list) {
-                    let view = || self.view.as_ref().expect("the hub keeps a view that is needed");
-                    self.fragments = fragments(events, *prev_kv, message.needs_view.then(view), self.backlog);
-                    self.list = Arc::clone(events);
+                if !Arc::ptr_eq(events, &self.list) || is_replay != self.is_replay {
+                    self.load(events, *prev_kv, is_replay);
                 }
-                let mut groups = self.fragments.chunks(if *fragment { 1 } else { usize::MAX }).peekable();
-                while let Some(events) = groups.next() {
-                    response.fragment = groups.peek().is_some();
-                    frame(&response, events, parts)?;
-                }
-                return Ok(());
+                return self.responses(watch_id, message.revision, *fragment, parts);
             }
         }
-        frame(&response, &[], parts)
+        frame(&response, &[], parts)?;
+        Ok(1)
+    }
+
+    fn header_at(&self, revision: Revision) -> ResponseHeader {
+        ResponseHeader { revision: revision.0.cast_signed(), ..self.header }
+    }
+
+    /// Makes `events` the latest list.
+    fn load(&mut self, events: &Arc<[Arc<Event>]>, prev_kv: bool, is_replay: bool) {
+        // A large revision ends its message. It is encoded apart, so that the small ones before it are not deferred too.
+        let last = events.last().expect("a message has events").revision;
+        let earlier = if is_replay { 0 } else { events.partition_point(|event| event.revision < last) };
+        self.fragments.clear();
+        for run in [&events[..earlier], &events[earlier..]].into_iter().filter(|run| !run.is_empty()) {
+            let needs_view = prev_kv && run.iter().any(|event| event.unread.is_some());
+            let view = needs_view.then(|| self.view.as_ref().expect("the hub keeps a view that is needed"));
+            self.fragments.extend(fragments(run, prev_kv, is_replay, view, self.backlog));
+        }
+        self.templates = self.take_templates();
+        self.list = Arc::clone(events);
+        self.is_replay = is_replay;
+    }
+
+    /// Turns the first fragments into templates, as far as their responses differ only in the watcher's id.
+    fn take_templates(&mut self) -> Option<Arc<Templates>> {
+        let templates = Vec::from_iter(self.fragments.windows(2).map_while(|pair| match &pair[0] {
+            Fragment { revision, events: Part::Encoded(events) } if *revision < pair[1].revision => {
+                let head =
+                    WatchResponse { header: Some(self.header_at(*revision)), ..WatchResponse::default() };
+                Some(Template { before: head.encode_to_vec(), after: events.clone() })
+            }
+            _ => None,
+        }));
+        self.fragments.drain(..templates.len());
+        (!templates.is_empty()).then(|| Arc::new(Templates::new(templates)))
+    }
+
+    /// Appends one watcher's responses for the latest list, which brings it to `reached`. Returns their number.
+    fn responses(
+        &self,
+        watch_id: i64,
+        reached: Revision,
+        allows_fragments: bool,
+        parts: &mut Vec<Part>,
+    ) -> Result<usize, Status> {
+        let mut response = WatchResponse { watch_id, ..WatchResponse::default() };
+        let mut count = 0;
+        if let Some(templates) = &self.templates {
+            let series = Series::new(Arc::clone(templates), response.encode_to_vec());
+            parts.push(Part::Series(Box::new(series)));
+            count += templates.count();
+        }
+        let last = self.fragments.last().expect("the last fragment is no template").revision;
+        let is_joined = |one: &Fragment, next: &Fragment| !allows_fragments && one.revision == next.revision;
+        let mut groups = self.fragments.chunk_by(is_joined).peekable();
+        while let Some(group) = groups.next() {
+            let revision = group[0].revision;
+            // A client resumes after the header's revision, so that must not cover events which are still to come.
+            response.header = Some(self.header_at(if revision == last { reached } else { revision }));
+            response.fragment = groups.peek().is_some_and(|next| next[0].revision == revision);
+            frame(&response, group, parts)?;
+            count += 1;
+        }
+        Ok(count)
     }
 }
 
@@ -159,9 +249,9 @@ fn reason(rejection: Rejection) -> String {
 }
 
 /// Appends gRPC's prefix, a response and its encoded events.
-fn frame(response: &WatchResponse, events: &[Part], parts: &mut Vec<Part>) -> Result<(), Status> {
+fn frame(response: &WatchResponse, fragments: &[Fragment], parts: &mut Vec<Part>) -> Result<(), Status> {
     let head_bytes = response.encoded_len();
-    let length = head_bytes + events.iter().map(Part::len).sum::<usize>();
+    let length = head_bytes + fragments.iter().map(|fragment| fragment.events.len()).sum::<usize>();
     if length > REPLY_BYTES_MAX {
         return Err(Status::resource_exhausted(format!(
             "the events of one revision have {length} bytes, and the limit is {REPLY_BYTES_MAX}: watch with fragment"
@@ -172,7 +262,7 @@ fn frame(response: &WatchResponse, events: &[Part], parts: &mut Vec<Part>) -> Re
     head.extend((length as u32).to_be_bytes());
     response.encode(&mut head).expect("a vector grows");
     parts.push(Part::Encoded(head.into()));
-    parts.extend_from_slice(events);
+    parts.extend(fragments.iter().map(|fragment| fragment.events.clone()));
     Ok(())
 }
 
@@ -214,12 +304,19 @@ impl Fields {
     }
 }
 
-/// Cuts events with these encoded lengths into fragments. Returns the events of each fragment, and its length.
-fn cut(lengths: impl Iterator<Item = usize>) -> Vec<(Range<usize>, usize)> {
+/// Cuts events with these encoded lengths into fragments, each within one response. Returns the events of each fragment,
+/// and its length.
+fn cut(
+    lengths: impl Iterator<Item = usize>,
+    response_of: impl Fn(usize) -> Revision,
+) -> Vec<(Range<usize>, usize)> {
     let mut fragments: Vec<(Range<usize>, usize)> = Vec::new();
     for (at, event_length) in lengths.enumerate() {
         match fragments.last_mut() {
-            Some((events, length)) if *length + event_length <= FRAGMENT_BYTES => {
+            Some((events, length))
+                if *length + event_length <= FRAGMENT_BYTES
+                    && response_of(events.start) == response_of(at) =>
+            {
                 events.end += 1;
                 *length += event_length;
             }
@@ -233,30 +330,40 @@ fn cut(lengths: impl Iterator<Item = usize>) -> Vec<(Range<usize>, usize)> {
 fn fragments(
     events: &[Arc<Event>],
     prev_kv: bool,
+    is_replay: bool,
     view: Option<&Arc<SharedEngine>>,
     backlog: &Backlog,
-) -> Vec<Part> {
+) -> Vec<Fragment> {
+    let response_of = |at: usize| events[if is_replay { events.len() - 1 } else { at }].revision;
     let mut loaded_bytes = 0;
-    let fragments = cut(events.iter().map(|event| {
+    let lengths = events.iter().map(|event| {
         let loaded = Fields::of(event, prev_kv).content_len();
         let row = event.unread.as_ref().filter(|_| view.is_some());
         loaded_bytes += size_of::<Event>() + loaded;
         field_len(loaded + row.map_or(0, |row| PREV_KV.encoded_len_of(&event.key, row)))
-    }));
+    });
+    let fragments = cut(lengths, response_of);
 
     let length = fragments.iter().map(|(_, length)| length).sum();
     if view.is_none() && length <= backlog.charge_bytes_max() {
         let mut bytes = Vec::with_capacity(length);
         events.iter().for_each(|event| Fields::of(event, prev_kv).encode(&mut bytes));
-        let mut bytes = Bytes::from_owner(Charged { bytes, _charge: backlog.charge(length) });
-        return fragments.iter().map(|(_, length)| Part::Encoded(bytes.split_to(*length))).collect();
+        let _charge = backlog.charge(length + (fragments.len() - 1) * TEMPLATE_BYTES);
+        let mut bytes = Bytes::from_owner(Charged { bytes, _charge });
+        let split = |(range, length): (Range<usize>, usize)| Fragment {
+            revision: response_of(range.start),
+            events: Part::Encoded(bytes.split_to(length)),
+        };
+        return fragments.into_iter().map(split).collect();
     }
 
     let charge = Arc::new(backlog.charge(loaded_bytes));
     let defer = |(range, length): (Range<usize>, usize)| {
+        let revision = response_of(range.start);
         let events = events[range].to_vec();
         let _charge = Arc::clone(&charge);
-        Part::Deferred(Arc::new(Deferred { events, prev_kv, view: view.cloned(), length, _charge }))
+        let deferred = Deferred { events, prev_kv, view: view.cloned(), length, _charge };
+        Fragment { revision, events: Part::Deferred(Arc::new(deferred)) }
     };
     fragments.into_iter().map(defer).collect()
 }

@@ -23,6 +23,7 @@ use super::backlog::{BACKLOG_POLL, Backlog, Charge};
 use super::encode::{Encoder, Part};
 use super::fetcher::{Fetched, Fetcher, Source};
 use super::places::{Places, Taken};
+use super::replays::Replays;
 use crate::api::errors;
 use crate::api::grpc::budget::Held;
 use crate::api::member::{Member, caller};
@@ -224,6 +225,7 @@ struct Stream {
     batch: Option<Batch>,
     /// Whether its client has been allowed a watcher.
     was_admitted: bool,
+    replays: Replays,
 }
 
 struct Worker {
@@ -333,6 +335,7 @@ impl Worker {
                     credit_max: CREDIT_BYTES,
                     batch: None,
                     was_admitted: false,
+                    replays: Replays::default(),
                 };
                 self.streams.insert(id, stream);
                 self.connections.insert((connection, id));
@@ -410,7 +413,9 @@ impl Worker {
                 self.deliver();
                 sleep(BACKLOG_POLL).await;
             }
-            match (&message.body, self.streams.get_mut(&message.stream)) {
+            let mut stream = self.streams.get_mut(&message.stream);
+            let is_replay = stream.as_mut().is_some_and(|stream| stream.replays.observe(&message));
+            match (&message.body, stream) {
                 (Body::Created, Some(stream)) => stream.was_admitted = matches!(stream.sink, Sink::Client(_)),
                 (Body::Denied(error), _) if is_cured_by_login(*error) => {
                     self.ending.entry(message.stream).or_insert_with(errors::login_outdated);
@@ -428,7 +433,7 @@ impl Worker {
                 }
                 _ => {}
             }
-            self.route(&message, &mut encoder);
+            self.route(&message, is_replay, &mut encoder);
         }
         std::mem::take(&mut self.ending).into_iter().for_each(|(stream, status)| self.fail(stream, status));
     }
@@ -441,16 +446,17 @@ impl Worker {
         }
     }
 
-    fn route(&mut self, message: &Message, encoder: &mut Encoder<'_>) {
+    fn route(&mut self, message: &Message, is_replay: bool, encoder: &mut Encoder<'_>) {
         let Some(batch) = self.batch(message.stream) else { return self.wake(message) };
         batch.cost += message.cost;
-        batch.messages += 1;
         if let Body::Denied(error) | Body::Rejected(Rejection::Denied(error)) = message.body {
             batch.denial = Some(error);
         }
-        if let Err(status) = encoder.message(message, &mut batch.parts) {
-            self.fail(message.stream, status);
-        } else if let Body::Events { events, .. } = &message.body {
+        match encoder.message(message, is_replay, &mut batch.parts) {
+            Ok(count) => batch.messages += count as u64,
+            Err(status) => return self.fail(message.stream, status),
+        }
+        if let Body::Events { events, .. } = &message.body {
             self.counters.events_total.fetch_add(events.len() as u64, Ordering::Relaxed);
         }
     }

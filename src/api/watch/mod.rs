@@ -6,6 +6,7 @@
 //! | `delivery` | passes a stream's batches of replies to HTTP/2 |
 //! | `hub` | the thread that owns all watchers, follows the store and fills the batches |
 //! | `encode` | turns messages into bytes |
+//! | `replays` | decides which messages keep several revisions in one response |
 //! | `fetcher` | brings the hub the events of the groups of a sharded cluster |
 //! | `places` | limits the watchers of the member, and of one connection |
 //! | `backlog` | counts the memory of unsent batches |
@@ -23,6 +24,7 @@ mod encode;
 mod fetcher;
 mod hub;
 mod places;
+mod replays;
 
 use std::future::pending;
 use std::sync::Arc;

@@ -2,6 +2,7 @@
 
 mod previous;
 mod restored;
+mod revisions;
 mod sharded;
 
 use std::collections::BTreeMap;

@@ -80,18 +80,18 @@ impl Writer {
 
     /// Sends whole messages that have their prefixes, and waits until HTTP/2 has taken them. Streams can share the
     /// parts.
-    pub(crate) async fn send_and_flush(&self, parts: Vec<Bytes>, messages: u64) -> Result<(), Status> {
+    pub(crate) async fn send_and_flush(&self, parts: Reply, messages: u64) -> Result<(), Status> {
         self.flush(parts, messages, false).await
     }
 
     /// As [`send_and_flush`](Writer::send_and_flush), for parts that end inside a message. Its rest must come next.
-    pub(crate) async fn send_unfinished(&self, parts: Vec<Bytes>) -> Result<(), Status> {
+    pub(crate) async fn send_unfinished(&self, parts: Reply) -> Result<(), Status> {
         self.flush(parts, 0, true).await
     }
 
-    async fn flush(&self, parts: Vec<Bytes>, messages: u64, continues: bool) -> Result<(), Status> {
-        if !parts.is_empty() {
-            self.enqueue(Reply::joined(parts), messages, continues).await?;
+    async fn flush(&self, parts: Reply, messages: u64, continues: bool) -> Result<(), Status> {
+        if parts.remaining() > 0 {
+            self.enqueue(parts, messages, continues).await?;
             drop(self.space.acquire_many(QUEUE_BYTES as u32).await);
         }
         Ok(())
@@ -318,7 +318,7 @@ mod tests {
     #[test]
     fn a_flush_ends_when_the_last_piece_is_taken() {
         let (writer, _ending, mut outbox) = stream();
-        let mut flush = pin!(writer.send_and_flush(vec![vec![1; PIECE_BYTES].into(); 2], 2));
+        let mut flush = pin!(writer.send_and_flush(Reply::encoded(vec![1; 2 * PIECE_BYTES].into()), 2));
         for _ in 0..2 {
             assert!(now(&mut flush).is_none());
             assert!(frame(&mut outbox).is_some());
@@ -331,7 +331,7 @@ mod tests {
     fn an_abort_frees_the_replies_of_a_stalled_stream() {
         let (writer, _ending, mut outbox) = stream();
         let message = Bytes::from(vec![1; 100_000]);
-        assert!(now(writer.send_and_flush(vec![message.clone()], 1)).is_none());
+        assert!(now(writer.send_and_flush(Reply::encoded(message.clone()), 1)).is_none());
         assert!(frame(&mut outbox).is_some() && !message.is_unique());
         writer.abort(errors::stopped());
         assert!(message.is_unique());
@@ -341,7 +341,7 @@ mod tests {
     #[test]
     fn an_error_between_two_parts_of_a_message_resets_the_stream() {
         let (writer, ending, mut outbox) = stream();
-        assert!(now(writer.send_unfinished(vec![vec![1; 10].into()])).is_none());
+        assert!(now(writer.send_unfinished(Reply::encoded(vec![1; 10].into()))).is_none());
         assert!(frame(&mut outbox).is_some());
         ending.abort(errors::stopped());
         assert!(matches!(now(outbox.frame()), Some(Some(Err(_)))));
