@@ -84,7 +84,11 @@ impl Router {
                 unsettled: Default::default(),
             }),
             cluster: ClusterService { member: member.clone(), backend: backend.clone() },
-            maintenance: MaintenanceService { member: member.clone(), backend: backend.clone() },
+            maintenance: MaintenanceService {
+                member: member.clone(),
+                backend: backend.clone(),
+                omissions: Default::default(),
+            },
             auth: AuthService::new(member.clone(), backend.clone(), tokens),
             shards: ShardsService { member: member.clone(), backend: backend.clone() },
             settings: SettingsService { member: member.clone(), backend: backend.clone() },

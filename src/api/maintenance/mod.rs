@@ -30,6 +30,7 @@ use crate::raft::NodeId;
 pub(crate) struct MaintenanceService {
     pub(crate) member: Arc<Member>,
     pub(crate) backend: Backend,
+    pub(crate) omissions: alarms::Omissions,
 }
 
 impl MaintenanceService {

@@ -8,7 +8,7 @@ use dkv::api::messages::{AlarmMember, AlarmRequest, AlarmResponse, AlarmType};
 use serde_json::Value;
 use tonic::Status;
 
-use crate::kit::{Cluster, Member, dkv, succeed};
+use crate::kit::{Cluster, Member, dkv, eventually, succeed};
 
 async fn alarms(member: &Member) -> Result<Vec<AlarmMember>, Status> {
     let response = member.call("/etcdserverpb.Maintenance/Alarm", AlarmRequest::default()).await;
@@ -46,6 +46,27 @@ async fn alarms_and_the_page_do_not_depend_on_the_client_port() {
 
     drop(c);
     assert_eq!(alarms(&a).await.expect("as in etcd, a member that is down does not fail the call"), []);
+}
+
+#[tokio::test]
+async fn the_alarm_list_leaves_out_a_peer_that_is_paused_or_replaced_by_another_server() {
+    let cluster = Cluster::new("absent-alarms");
+    let [mut a, mut b] = [0, 1].map(|member| cluster.start_member(member, &[0, 1, 2]));
+    // Its client URL leads to another member, as an address does that was given to another machine.
+    let url = format!("--advertise-client-urls=http://{}", a.address);
+    let c = cluster.try_start_member(2, &[0, 1, 2], &[&url]).expect("the member starts");
+    for member in [&a, &b] {
+        eventually("the URL is known", || {
+            member.run(&["member", "list", "--json"]).1.matches(&a.address).count() == 2
+        });
+    }
+
+    c.signal("-STOP");
+    assert_eq!(alarms(&a).await.expect("a paused peer does not fail the call"), []);
+    a.await_log("leaves out member 3, which is not responding");
+    drop(c);
+    assert_eq!(alarms(&b).await.expect("a wrong server does not fail the call"), []);
+    b.await_log("leaves out member 3");
 }
 
 #[test]
