@@ -8,9 +8,11 @@ use super::geo::LinkAccess;
 use super::limits::RequestLimits;
 use super::observe::Observers;
 use crate::node::backups::Backups;
+use crate::node::integrity::Checks;
 use crate::node::links::Links;
 use crate::node::shards::Shards;
 use crate::node::tcp::Dialers;
+use crate::proto::EtcdVersion;
 use crate::tls::Credentials;
 
 #[derive(Clone, Default)]
@@ -25,6 +27,9 @@ pub(crate) struct Options {
     pub(crate) credentials: Option<Arc<Credentials>>,
     /// The TLS files and the user for links to other clusters.
     pub(crate) link_access: LinkAccess,
+    pub(crate) etcd_version: EtcdVersion,
+    /// The corruption checks, for the metrics.
+    pub(crate) checks: Checks,
     pub(crate) limits: RequestLimits,
     pub(crate) observers: Arc<Observers>,
     pub(crate) backups: Option<Arc<Backups>>,

@@ -29,7 +29,7 @@ use super::health;
 use super::kv::KvService;
 use super::lease::LeaseService;
 use super::locks::LockService;
-use super::maintenance::MaintenanceService;
+use super::maintenance::{MaintenanceService, downgrade};
 use super::member::caller::Context;
 use super::member::{Member, leadership};
 use super::options::Options;
@@ -87,6 +87,7 @@ impl Router {
             maintenance: MaintenanceService {
                 member: member.clone(),
                 backend: backend.clone(),
+                etcd_version: options.etcd_version,
                 omissions: Default::default(),
             },
             auth: AuthService::new(member.clone(), backend.clone(), tokens),
@@ -291,6 +292,7 @@ impl Router {
             method::maintenance::DEFRAGMENT => {
                 intake.unary(request, |message| maintenance.defragment(message)).await
             }
+            method::maintenance::DOWNGRADE => intake.unary(request, downgrade).await,
             method::maintenance::HASH => intake.reply(request, |(), share| maintenance.hash(share)).await,
             method::maintenance::HASH_KV => {
                 intake.reply(request, |message, share| maintenance.hash_kv(message, routing, share)).await

@@ -181,7 +181,7 @@ fn run_server(program: Program, flags: &[OsString]) -> ExitCode {
         // clap prints the help and exits.
         run_command(Arguments::parse_from(["dkv", "serve", "--help"]).command)
     } else if has(&["-version", "--version"]) {
-        print(&serve::help::etcd_version()).err().unwrap_or(ExitCode::SUCCESS)
+        print(&serve::help::etcd_version(program, flags)).err().unwrap_or(ExitCode::SUCCESS)
     } else {
         serve::run(program, flags)
     }

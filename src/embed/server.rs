@@ -226,6 +226,7 @@ fn new_api(
         observers: Arc::clone(&plan.observers),
         backups: plan.backups.clone(),
         worker_descriptors: workers.descriptors(),
+        checks: plan.config.corruption.checks(),
         progress_interval: plan.config.history.progress_interval(),
         ..plan.config.api.clone().options()
     };

@@ -52,6 +52,20 @@ impl Histogram {
         self.total_micros.add(u64::try_from(time.as_micros()).unwrap_or(u64::MAX));
     }
 
+    /// The observations of one or more histograms with the same buckets.
+    pub(crate) fn sum(parts: &[&Histogram]) -> Histogram {
+        let sum = Histogram::new(parts[0].first, parts[0].counts.len() - 1);
+        for part in parts {
+            assert!(
+                part.first == sum.first && part.counts.len() == sum.counts.len(),
+                "the buckets are equal"
+            );
+            sum.counts.iter().zip(&part.counts).for_each(|(sum, count)| sum.add(count.get()));
+            sum.total_micros.add(part.total_micros.get());
+        }
+        sum
+    }
+
     fn upper_bound(&self, bucket: usize) -> Duration {
         self.first * (1 << bucket)
     }

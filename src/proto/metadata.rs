@@ -6,6 +6,9 @@ pub(crate) const TOKEN: &str = "token";
 /// With the value `true`, a member refuses or ends the call when it has no leader.
 pub(crate) const REQUIRE_LEADER: &str = "hasleader";
 
+/// The first two numbers of the version of etcd's Go client.
+pub(crate) const CLIENT_API_VERSION: &str = "client-api-version";
+
 /// The revision that a serializable read has to see, in decimal.
 pub(crate) const MIN_REVISION: &str = "dkv-min-revision";
 

@@ -14,6 +14,7 @@ mod generated;
 mod groups;
 pub(crate) mod metadata;
 pub(crate) mod sentences;
+mod version;
 
 pub use self::generated::auth::*;
 pub use self::generated::authpb::*;
@@ -35,6 +36,7 @@ pub use self::generated::v3electionpb::*;
 pub use self::generated::v3lockpb::*;
 pub use self::generated::watch::*;
 pub(crate) use self::generated::{counting, method};
+pub(crate) use self::version::EtcdVersion;
 
 /// The messages of the services that etcd lacks.
 pub(crate) mod dkv {
@@ -44,10 +46,6 @@ pub(crate) mod dkv {
     pub(crate) use super::generated::shards::change_request::Action;
     pub(crate) use super::generated::shards::*;
 }
-
-/// The version of etcd that dkv follows and reports. Kubernetes relies on progress requests from 3.5.13 on, and kubeadm
-/// accepts no version before 3.5.24.
-pub(crate) const ETCD_VERSION: &str = "3.5.30";
 
 /// The encoded `FileDescriptorSet` of etcd's services, for the JSON gateway.
 pub(crate) const DESCRIPTORS: &[u8] = include_bytes!("generated/descriptors.bin");

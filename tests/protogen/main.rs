@@ -50,6 +50,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     paths.sort();
     let mut files = protox::compile(&paths, [SOURCES])?.file;
     files.iter_mut().for_each(adjust_fields);
+    files.iter_mut().for_each(keep_released_status);
 
     let output = Path::new(OUTPUT);
     fs::remove_dir_all(output)?;
@@ -88,6 +89,16 @@ fn adjust_fields(file: &mut FileDescriptorProto) {
             }
         }
     }
+}
+
+/// A released struct gains no fields. So `StatusResponse` loses the later ones, and `FullStatusResponse` has them all.
+fn keep_released_status(file: &mut FileDescriptorProto) {
+    let mut messages = file.message_type.iter_mut();
+    let Some(released) = messages.find(|message| message.name() == "StatusResponse") else { return };
+    let mut full = released.clone();
+    full.name = Some("FullStatusResponse".to_owned());
+    released.field.retain(|field| !["storageVersion", "downgradeInfo"].contains(&field.name()));
+    file.message_type.push(full);
 }
 
 /// The Rust module of one file. Each file gets its own, even if it shares its package with another.

@@ -68,6 +68,7 @@ pub(crate) fn problems(Member { client, links, .. }: &Member, backend: &Backend)
         snapshot_faults: client.metrics().snapshot_faults.current(),
         refused_peers: refused_peers.collect(),
         backup_failure: None,
+        release: Some(env!("CARGO_PKG_VERSION").to_owned()),
     }
 }
 

@@ -14,7 +14,9 @@ use crate::api::errors::auth::{
 use crate::api::grpc::repeated::Bounded;
 use crate::api::member::caller;
 use crate::api::observe::{Described, Subject};
-use crate::auth::{Access, Accounts, AuthError, Change, Command, Need, Permission, Secret, Summary, User};
+use crate::auth::{
+    Access, Accounts, AuthError, Caller, Change, Command, Need, Permission, Secret, Summary, User,
+};
 use crate::kv::{Revision, View};
 use crate::machine::Outcome;
 use crate::proto::{self, ResponseHeader, method};
@@ -219,7 +221,11 @@ impl AuthService {
                 Encoded::of(&proto::AuthRoleListResponse { header, roles })
             }
             _ => {
-                let Summary { is_enabled: enabled, revision, .. } = accounts(Need::Root)?.summary;
+                // As in etcd, the call needs no login, but a client with a stale token learns that it must log in again.
+                if matches!(*caller::current(), Caller::Token { .. } | Caller::InvalidToken) {
+                    caller::require(&view, Need::User)?;
+                }
+                let Summary { is_enabled: enabled, revision, .. } = Summary::of(&view)?;
                 Encoded::of(&proto::AuthStatusResponse { header, enabled, auth_revision: revision + 1 })
             }
         })

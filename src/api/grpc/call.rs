@@ -10,6 +10,7 @@ use tokio::time::{Instant, timeout_at};
 use tonic::{Code, Status};
 
 use super::budget::Share;
+use super::client_version::ClientVersion;
 use super::counters::Calls;
 use super::reply::Reply;
 use super::retries::Retries;
@@ -34,7 +35,8 @@ impl Call {
     pub(crate) fn begin<B>(calls: &Arc<Calls>, request: &Request<B>, share: &Share, is_unary: bool) -> Call {
         let path = request.uri().path();
         let origin = Origin { address: share.address, caller: caller::identified() };
-        let trace = Arc::new(Trace::begin(calls, path, origin, is_unary));
+        let version = ClientVersion::of(request.headers());
+        let trace = Arc::new(Trace::begin(calls, path, version, origin, is_unary));
         let timeout = request.headers().get("grpc-timeout");
         let timeout = timeout.and_then(|value| parse_timeout(value.to_str().ok()?));
         Call {

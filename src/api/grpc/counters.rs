@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use tonic::Code;
 
+use super::client_version::ClientVersion;
 use crate::api::observe::Observers;
 use crate::node::metrics::{Counter, Histogram};
 use crate::proto::method;
@@ -38,14 +39,29 @@ const METHODS: [&str; 24] = [
     method::maintenance::SNAPSHOT,
 ];
 
-/// The counters of one method.
+/// What the durations of a method are divided by.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Outcome {
+    pub(crate) is_success: bool,
+    /// Whether a transaction has a write.
+    pub(crate) writes: bool,
+}
+
+impl Outcome {
+    fn index(self) -> usize {
+        2 * usize::from(self.is_success) + usize::from(self.writes)
+    }
+}
+
+/// The counters of one method. A call adds to one element of each array, and a scrape adds them up.
 #[derive(Debug)]
 pub(crate) struct Method {
     pub(crate) path: String,
-    pub(crate) started: Counter,
+    started: [Counter; ClientVersion::COUNT],
     /// Finished calls by status code.
     handled: [Counter; Code::Unauthenticated as usize + 1],
-    pub(crate) durations: Histogram,
+    /// By [`Outcome`].
+    durations: [Histogram; 4],
     /// The messages of streams.
     pub(crate) received: Counter,
     pub(crate) sent: Counter,
@@ -59,7 +75,7 @@ impl Default for Method {
 
 impl Method {
     fn new(path: &str) -> Method {
-        let durations = Histogram::new(Duration::from_micros(625), 15);
+        let durations = std::array::from_fn(|_| Histogram::new(Duration::from_micros(625), 15));
         Method {
             path: path.to_owned(),
             started: Default::default(),
@@ -71,9 +87,28 @@ impl Method {
     }
 
     /// Counts the end of a call.
-    pub(crate) fn ended(&self, code: Code, time: Duration) {
+    pub(crate) fn ended(&self, code: Code, writes: bool, time: Duration) {
         self.handled[code as usize].add(1);
-        self.durations.add(time);
+        let outcome = Outcome { is_success: code == Code::Ok, writes };
+        self.durations[outcome.index()].add(time);
+    }
+
+    pub(crate) fn started(&self) -> u64 {
+        self.started.iter().map(Counter::get).sum()
+    }
+
+    pub(crate) fn started_by(&self, version: ClientVersion) -> u64 {
+        self.started[version.index()].get()
+    }
+
+    pub(crate) fn durations(&self) -> Histogram {
+        Histogram::sum(&self.durations.each_ref())
+    }
+
+    pub(crate) fn durations_by_outcome(&self) -> impl Iterator<Item = (Outcome, &Histogram)> {
+        let outcomes =
+            [false, true].map(|is_success| [false, true].map(|writes| Outcome { is_success, writes }));
+        outcomes.into_iter().flatten().map(|outcome| (outcome, &self.durations[outcome.index()]))
     }
 
     pub(crate) fn count(&self, code: Code) -> u64 {
@@ -85,7 +120,7 @@ impl Method {
     }
 
     pub(crate) fn running(&self) -> u64 {
-        self.started.get().saturating_sub(self.handled.iter().map(Counter::get).sum())
+        self.started().saturating_sub(self.handled.iter().map(Counter::get).sum())
     }
 
     /// The finished calls by status code. Only the paths in [`METHODS`] list a code that has not occurred.
@@ -132,7 +167,7 @@ impl Calls {
     }
 
     /// Counts the start of a call. `path` is a served method, such as `/etcdserverpb.KV/Put`.
-    pub(crate) fn began(&self, path: &str) -> Arc<Method> {
+    pub(crate) fn began(&self, path: &str, version: ClientVersion) -> Arc<Method> {
         let method = match METHODS.iter().position(|listed| *listed == path) {
             Some(at) => Arc::clone(&self.listed[at]),
             None => {
@@ -140,7 +175,7 @@ impl Calls {
                 Arc::clone(others.entry(path.to_owned()).or_insert_with(|| Arc::new(Method::new(path))))
             }
         };
-        method.started.add(1);
+        method.started[version.index()].add(1);
         method
     }
 

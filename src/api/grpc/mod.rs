@@ -8,6 +8,7 @@
 
 pub(crate) mod budget;
 pub(crate) mod call;
+pub(crate) mod client_version;
 pub(crate) mod counters;
 pub(crate) mod repeated;
 pub(crate) mod reply;

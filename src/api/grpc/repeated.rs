@@ -49,6 +49,7 @@ impl Bounded for dkv::UnlinkRequest {}
 impl Bounded for proto::AlarmRequest {}
 impl Bounded for proto::DefragmentRequest {}
 impl Bounded for proto::DeleteRangeRequest {}
+impl Bounded for proto::DowngradeRequest {}
 impl Bounded for proto::HashKvRequest {}
 impl Bounded for proto::HealthCheckRequest {}
 impl Bounded for proto::MemberListRequest {}

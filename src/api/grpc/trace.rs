@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tonic::Status;
 
+use super::client_version::ClientVersion;
 use super::counters::{Calls, Method};
 use crate::api::observe::{Described, Ending, Origin, Request, Subject};
 
@@ -24,10 +25,16 @@ pub(crate) struct Trace {
 
 impl Trace {
     /// Counts the start of a call.
-    pub(super) fn begin(calls: &Arc<Calls>, path: &str, origin: Origin, is_unary: bool) -> Trace {
+    pub(super) fn begin(
+        calls: &Arc<Calls>,
+        path: &str,
+        version: ClientVersion,
+        origin: Origin,
+        is_unary: bool,
+    ) -> Trace {
         Trace {
             calls: Arc::clone(calls),
-            method: calls.began(path),
+            method: calls.began(path, version),
             origin,
             is_unary,
             subject: Default::default(),
@@ -80,8 +87,9 @@ impl Trace {
     }
 
     pub(super) fn end(&self, ending: &Ending<'_>) {
-        self.method.ended(ending.code, ending.duration);
-        self.calls.observers.ended(&self.request(), ending);
+        let request = self.request();
+        self.method.ended(ending.code, request.subject.writes, ending.duration);
+        self.calls.observers.ended(&request, ending);
     }
 
     pub(super) fn request(&self) -> Request<'_> {

@@ -4,12 +4,14 @@
 //! purges its log.
 
 mod alarms;
+mod downgrade;
 mod schedule;
 
 use std::sync::Arc;
 
 use tonic::Status;
 
+pub(crate) use self::downgrade::downgrade;
 use super::admin::diagnostics;
 use super::backend::{Backend, Routing, named_revision, readable};
 use super::errors;
@@ -22,28 +24,32 @@ use crate::kv::{KeyRange, Revision, View};
 use crate::machine::{Meta, range_at};
 use crate::node::{SharedEngine, backup};
 use crate::proto::{
-    DefragmentRequest, DefragmentResponse, ETCD_VERSION, HashKvRequest, HashKvResponse, HashResponse,
-    MoveLeaderRequest, MoveLeaderResponse, SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,
+    DefragmentRequest, DefragmentResponse, DowngradeInfo, EtcdVersion, FullStatusResponse, HashKvRequest,
+    HashKvResponse, HashResponse, MoveLeaderRequest, MoveLeaderResponse, SnapshotRequest, SnapshotResponse,
+    StatusRequest,
 };
 use crate::raft::NodeId;
 
 pub(crate) struct MaintenanceService {
     pub(crate) member: Arc<Member>,
     pub(crate) backend: Backend,
+    pub(crate) etcd_version: EtcdVersion,
     pub(crate) omissions: alarms::Omissions,
 }
 
 impl MaintenanceService {
-    pub(crate) async fn status(&self, _request: StatusRequest) -> Result<StatusResponse, Status> {
+    pub(crate) async fn status(&self, _request: StatusRequest) -> Result<FullStatusResponse, Status> {
         let status = self.member.client.raft_status();
         let view = self.member.client.view();
         let bytes = |count: u64| i64::try_from(count).unwrap_or(i64::MAX);
         let [db_size, db_size_in_use] =
             crate::node::quota::db_sizes(self.member.client.engine_monitor(), &view).map(bytes);
         let position = view.position();
-        Ok(StatusResponse {
+        Ok(FullStatusResponse {
             header: Some(self.member.header(position.revision)),
-            version: ETCD_VERSION.to_owned(),
+            version: self.etcd_version.to_string(),
+            storage_version: self.etcd_version.without_patch().to_string(),
+            downgrade_info: Some(DowngradeInfo::default()),
             leader: status.leader.map_or(0, |leader| leader.0),
             // The view may be newer than the status.
             raft_index: status.commit.max(position.applied.index).0,
@@ -117,11 +123,12 @@ impl MaintenanceService {
     ) -> Result<impl FnOnce(Deliver<'_, SnapshotResponse>) -> Result<(), Status> + use<>, Status> {
         let (write, revision) = self.backend.backup()?;
         let header = self.member.header(revision);
+        let storage_version = self.etcd_version.without_patch();
         Ok(move |deliver: Deliver<'_, SnapshotResponse>| {
             write(&mut |blob, remaining_bytes| {
                 let header = Some(header.clone());
                 let blob = blob.to_vec();
-                let version = ETCD_VERSION.to_owned();
+                let version = storage_version.to_string();
                 deliver(&SnapshotResponse { header, remaining_bytes, blob, version })
             })
         })

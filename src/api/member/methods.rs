@@ -81,7 +81,8 @@ impl Policy {
 
             auth::AUTHENTICATE => (Anyone, Local, Admission),
             auth::USER_GET | auth::ROLE_GET => (Users, Provisional, Admission),
-            auth::AUTH_STATUS | auth::USER_LIST | auth::ROLE_LIST => (Root, Provisional, Admission),
+            auth::AUTH_STATUS => (Anyone, Provisional, Admission),
+            auth::USER_LIST | auth::ROLE_LIST => (Root, Provisional, Admission),
             auth::AUTH_ENABLE
             | auth::AUTH_DISABLE
             | auth::USER_ADD
@@ -100,7 +101,9 @@ impl Policy {
             }
             diagnostics::PROBLEMS => (Root, Any, Call),
 
-            maintenance::DEFRAGMENT | maintenance::MOVE_LEADER => (Root, Local, Admission),
+            maintenance::DEFRAGMENT | maintenance::DOWNGRADE | maintenance::MOVE_LEADER => {
+                (Root, Local, Admission)
+            }
             maintenance::HASH | maintenance::HASH_KV | maintenance::SNAPSHOT => (Root, Local, Call),
             diagnostics::TOP | diagnostics::SPACE | geo::STATUS | geo::PULL => (Root, Local, Call),
 

@@ -19,7 +19,7 @@ pub(crate) struct Subject {
     /// The user, role, lease or member.
     pub(super) detail: String,
     /// Whether a transaction has a write, or a call for alarms changes one.
-    pub(super) writes: bool,
+    pub(crate) writes: bool,
 }
 
 pub(super) struct Keys {
@@ -148,6 +148,7 @@ describe! {
 
     (): |_| Subject::NONE;
     proto::DefragmentRequest: |_| Subject::NONE;
+    proto::DowngradeRequest: |_| Subject::NONE;
     proto::HashKvRequest: |_| Subject::NONE;
     proto::HealthCheckRequest: |_| Subject::NONE;
     proto::LeaseKeepAliveRequest: |_| Subject::NONE;

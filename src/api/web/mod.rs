@@ -28,13 +28,22 @@ use self::page::events::Viewers;
 use self::response::{TEXT, json, text};
 use super::options::Options;
 use super::router::Router;
-use crate::proto::ETCD_VERSION;
+use crate::node::integrity::Checks;
+use crate::proto::EtcdVersion;
 
 /// The body of `/version`.
 #[derive(Serialize)]
 struct Version {
-    etcdserver: &'static str,
-    etcdcluster: &'static str,
+    etcdserver: String,
+    etcdcluster: String,
+    storage: String,
+}
+
+impl Version {
+    fn of(version: EtcdVersion) -> Version {
+        let storage = version.without_patch().to_string();
+        Version { etcdserver: version.to_string(), etcdcluster: storage.clone(), storage }
+    }
 }
 
 pub(crate) struct Web {
@@ -42,6 +51,7 @@ pub(crate) struct Web {
     access: gateway::Access,
     viewers: Viewers,
     probes: Arc<Probes>,
+    checks: Checks,
 }
 
 impl Web {
@@ -52,6 +62,7 @@ impl Web {
             access: gateway::Access::of(options),
             viewers: Viewers::default(),
             probes: Arc::default(),
+            checks: options.checks,
         }
     }
 
@@ -67,7 +78,7 @@ impl Web {
         match request.uri().path() {
             "/health" => self.health(query).await,
             "/metrics" => text(StatusCode::OK, crate::api::web::metrics::CONTENT_TYPE, self.metrics().await),
-            "/version" => json(StatusCode::OK, &Version { etcdserver: ETCD_VERSION, etcdcluster: "3.5.0" }),
+            "/version" => json(StatusCode::OK, &Version::of(self.router.maintenance.etcd_version)),
             path => match probes::checks(path) {
                 Some(checks) => {
                     self.probe(if path.starts_with("/livez") { "livez" } else { "readyz" }, &checks, query)

@@ -1,8 +1,12 @@
 //! The help of `dkv serve`, and the version that a program named `etcd` prints.
 
+use std::ffi::OsString;
+
 use clap::Arg;
 
-use crate::proto::ETCD_VERSION;
+use super::Arguments;
+use crate::cli::settings::{self, Program};
+use crate::proto::EtcdVersion;
 
 /// The flags that most deployments need. The help lists them first, in this order.
 const COMMON: &[&str] = &[
@@ -36,6 +40,16 @@ pub(in crate::cli) fn common_first(flag: Arg) -> Arg {
 }
 
 /// Scripts parse the first line. It has the version of the API, which `/version` reports too.
-pub(in crate::cli) fn etcd_version() -> String {
-    format!("etcd Version: {ETCD_VERSION}\ndkv Version: {}\n", env!("CARGO_PKG_VERSION"))
+pub(in crate::cli) fn etcd_version(program: Program, flags: &[OsString]) -> String {
+    let others =
+        Vec::from_iter(flags.iter().filter(|flag| *flag != "--version" && *flag != "-version").cloned());
+    let version = match settings::complete::<Arguments>(program, &others, std::env::vars_os().collect()) {
+        Ok((arguments, ..)) => arguments.member.etcd_version(),
+        // Installers ask for the version before the files that the settings name exist.
+        Err(error) => {
+            eprintln!("dkv: this is the default version, because the settings are invalid: {error}");
+            EtcdVersion::default()
+        }
+    };
+    format!("etcd Version: {version}\ndkv Version: {}\n", env!("CARGO_PKG_VERSION"))
 }

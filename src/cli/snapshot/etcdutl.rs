@@ -16,7 +16,7 @@ use crate::cli::snapshot_file::{SnapshotFile, progress};
 use crate::cli::{FAILED, print, warn};
 use crate::kv::View;
 use crate::node::backup::has_sha256;
-use crate::proto::ETCD_VERSION;
+use crate::proto::EtcdVersion;
 use crate::tools::etcd::snapshot::{self as etcd, Status};
 use crate::tools::{escape, json};
 
@@ -124,11 +124,9 @@ pub(super) fn run(flags: &[OsString]) -> ExitCode {
 
 /// Scripts parse the first two lines.
 fn version() -> String {
-    let (api, _patch) = ETCD_VERSION.rsplit_once('.').expect("the version has three parts");
-    format!(
-        "etcdutl version: {ETCD_VERSION}\nAPI version: {api}\ndkv version: {}\n",
-        env!("CARGO_PKG_VERSION")
-    )
+    let version = EtcdVersion::default();
+    let api = version.major_minor();
+    format!("etcdutl version: {version}\nAPI version: {api}\ndkv version: {}\n", env!("CARGO_PKG_VERSION"))
 }
 
 /// What to use in place of a command of `etcdutl` 3.5 to 3.7 that dkv lacks.

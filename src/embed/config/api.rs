@@ -11,6 +11,7 @@ use clap::builder::{BoolishValueParser, RangedU64ValueParser};
 use crate::api::{Jwt, Options, RequestLimits, Workers};
 use crate::kv::check::TXN_OPS_CEILING;
 use crate::node::durations::parse_duration;
+use crate::proto::EtcdVersion;
 
 const DEFAULT: RequestLimits = RequestLimits::DEFAULT;
 
@@ -52,6 +53,9 @@ pub(crate) struct ApiFlags {
     /// Host names that HTTP requests may use [default: all names]
     #[arg(long, value_name = "HOST,…", value_delimiter = ',')]
     host_whitelist: Vec<String>,
+    /// Version of etcd to report, for programs that insist on another one; the API stays the same
+    #[arg(long, value_name = "VERSION", default_value_t)]
+    etcd_version: EtcdVersion,
 }
 
 /// `None` means simple tokens.
@@ -69,6 +73,12 @@ fn up_to(ceiling: usize) -> RangedU64ValueParser<usize> {
 fn keepalive(text: &str) -> Result<Duration, &'static str> {
     let is_valid = |time: &Duration| time.is_zero() || KEEPALIVE_RANGE.contains(time);
     parse_duration(text).ok().filter(is_valid).ok_or("expected 0, or a duration from 1s to 365d")
+}
+
+impl super::Config {
+    pub(crate) fn etcd_version(&self) -> EtcdVersion {
+        self.api.etcd_version
+    }
 }
 
 impl ApiFlags {
@@ -107,6 +117,7 @@ impl ApiFlags {
             token_ttl: Some(Duration::from_secs(self.auth_token_ttl.into())),
             jwt: self.auth_token.0,
             is_gateway_disabled: !self.enable_grpc_gateway,
+            etcd_version: self.etcd_version,
             cors: self.cors,
             host_whitelist: self.host_whitelist,
             ..Options::default()

@@ -134,6 +134,8 @@ pub struct Problems {
     pub memory_plan: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(uint64, optional, tag = "37")]
     pub smallest_quota_bytes: ::core::option::Option<u64>,
+    #[prost(string, optional, tag = "38")]
+    pub release: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MemberState {

@@ -82,6 +82,7 @@ pub mod maintenance {
     pub const HASH_KV: &str = "/etcdserverpb.Maintenance/HashKV";
     pub const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
     pub const MOVE_LEADER: &str = "/etcdserverpb.Maintenance/MoveLeader";
+    pub const DOWNGRADE: &str = "/etcdserverpb.Maintenance/Downgrade";
 }
 
 pub mod settings {

@@ -51,6 +51,8 @@ auth/enable {}
 kv/txn {} | /0/message | null | "etcdserver: user name is empty"
 kv/put {} | /0/message | "etcdserver: key is not provided" | "etcdserver: user name is empty"
 auth/user/get {} | /0/message | "etcdserver: user name not found" | "etcdserver: user name is empty"
+# As in etcd 3.7, anyone may ask whether authentication is on.
+auth/status {} | /0/enabled | null | true
 # A login does not reveal that a user has no password.
 auth/authenticate {"name":"other","password":"secret"} | /0/code | 2 | 3
 auth/authenticate {"name":"ann","password":"secret"}

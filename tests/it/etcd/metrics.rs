@@ -39,7 +39,7 @@ fn scrape(server: &Server) -> BTreeSet<String> {
 #[tokio::test]
 async fn the_metrics_of_etcd_exist_and_count_alike() {
     let Some(version) = comparable_etcd() else { return };
-    let servers = [Server::etcd(&["--metrics=extensive"]), start_dkv(&[]).await];
+    let servers = [Server::etcd(&["--metrics=extensive"]), start_dkv(&["--etcd-version=3.5.30"]).await];
     for server in &servers {
         for (path, body) in [
             ("kv/put", r#"{"key":"YQ==","value":"YWJj"}"#),

@@ -21,6 +21,7 @@ mod differences;
 mod gateway;
 mod json;
 mod metrics;
+mod newer;
 mod requests;
 mod servers;
 mod sharded;

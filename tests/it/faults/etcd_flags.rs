@@ -196,7 +196,7 @@ fn a_link_named_etcd_takes_the_spellings_of_etcd() {
     let scratch = Scratch::new("etcd-link");
     let clients = free_address();
     let peers = free_address();
-    assert!(succeed(dkv_as_etcd(scratch.path()).arg("--version")).starts_with("etcd Version: 3.5."));
+    assert!(succeed(dkv_as_etcd(scratch.path()).arg("--version")).starts_with("etcd Version: 3.7."));
     let replaced = free_port();
     let http = free_port();
     let line = format!(

@@ -186,5 +186,8 @@ pub(super) fn add_metrics(facts: &mut Facts, response: Response, is_wanted: fn(&
             .collect();
         labels.sort();
         facts.add("metric", &format!("{name}{{{}}} {kind}", labels.join(",")));
+        // A release may add labels. A query that was written before this one still selects the series.
+        labels.retain(|label| label != "client_api_version");
+        facts.add("metric", &format!("{name}{{{}}} {kind}", labels.join(",")));
     }
 }

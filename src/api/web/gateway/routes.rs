@@ -35,6 +35,7 @@ const PATHS: &[(&str, &str)] = &[
     ("maintenance/hashkv", method::maintenance::HASH_KV),
     ("maintenance/snapshot", method::maintenance::SNAPSHOT),
     ("maintenance/transfer-leadership", method::maintenance::MOVE_LEADER),
+    ("maintenance/downgrade", method::maintenance::DOWNGRADE),
     ("auth/enable", method::auth::AUTH_ENABLE),
     ("auth/disable", method::auth::AUTH_DISABLE),
     ("auth/status", method::auth::AUTH_STATUS),

@@ -66,8 +66,15 @@ pub(super) fn of_group(out: &mut Exporter<'_>, client: &Client) -> fmt::Result {
 
 fn connections(out: &mut Exporter<'_>, client: &Client) -> fmt::Result {
     let status = client.raft_status();
+    let labels_of = |peer| [member_label("Local", status.id), member_label("Remote", peer)].concat();
+    out.family(
+        MetricType::Gauge,
+        "etcd_network_known_peers",
+        "1 for each member (Remote), including this one.",
+        status.configuration.members().map(|member| (labels_of(member), 1u64)).collect(),
+    )?;
     let peers = status.configuration.members().filter(|peer| *peer != status.id).map(|peer| {
-        let labels = [member_label("Local", status.id), member_label("Remote", peer)].concat();
+        let labels = labels_of(peer);
         let history = client.metrics().connection_to(peer);
         ((labels.clone(), u64::from(history.is_up)), (labels, history.losses))
     });
@@ -89,9 +96,11 @@ fn connections(out: &mut Exporter<'_>, client: &Client) -> fmt::Result {
 pub(super) fn of_calls(out: &mut Exporter<'_>, calls: &Calls) -> fmt::Result {
     let methods = calls.methods();
     let method = |path: &str| &*methods[path];
+    let ranges = method(method::kv::RANGE).count(Code::Ok) + method(method::kv::RANGE_STREAM).count(Code::Ok);
+    for name in ["etcd_mvcc_range_total", "etcd_debugging_mvcc_range_total"] {
+        out.counter(name, "Ranges and range streams served.", ranges)?;
+    }
     for (name, help, path) in [
-        ("etcd_mvcc_range_total", "Ranges served.", method::kv::RANGE),
-        ("etcd_debugging_mvcc_range_total", "Ranges served.", method::kv::RANGE),
         ("etcd_mvcc_txn_total", "Transactions served.", method::kv::TXN),
         (
             "etcd_server_learner_promote_successes",
@@ -120,32 +129,22 @@ pub(super) fn of_calls(out: &mut Exporter<'_>, calls: &Calls) -> fmt::Result {
             method::maintenance::SNAPSHOT,
         ),
     ] {
-        out.histograms(name, help, vec![(Labels::new(), &method(path).durations)])?;
+        out.histograms(name, help, vec![(Labels::new(), &method(path).durations())])?;
     }
     let labelled = || methods.iter().map(|(path, method)| (method_labels(path), method));
-    let durations = labelled().map(|(labels, method)| (labels, &method.durations));
+    let durations = Vec::from_iter(labelled().map(|(labels, method)| (labels, method.durations())));
     out.histograms(
         "grpc_server_handling_seconds",
         "The time of a call, in buckets that double from 0.625 ms.",
-        durations.collect(),
+        durations.iter().map(|(labels, times)| (labels.clone(), times)).collect(),
     )?;
     let is = |labels: &Labels, kind: &str| labels[0].1 == kind;
     let messages = labelled().map(|(labels, method)| {
-        let received = if is(&labels, "bidi_stream") { &method.received } else { &method.started };
+        let received = if is(&labels, "bidi_stream") { method.received.get() } else { method.started() };
         let sent = if is(&labels, "unary") { method.count(Code::Ok) } else { method.sent.get() };
-        ((labels.clone(), received.get()), (labels, sent))
+        ((labels.clone(), received), (labels, sent))
     });
     let (received, sent) = messages.unzip();
     out.family(MetricType::Counter, "grpc_server_msg_received_total", "Messages received.", received)?;
-    out.family(MetricType::Counter, "grpc_server_msg_sent_total", "Messages sent.", sent)?;
-    let requests = ["unary", "stream"].map(|kind| {
-        let of_kind = labelled().filter(|(labels, _)| labels[0].1.ends_with(kind));
-        (vec![("type", kind.to_owned())], of_kind.map(|(_, method)| method.started.get()).sum::<u64>())
-    });
-    out.family(
-        MetricType::Counter,
-        "etcd_server_client_requests_total",
-        "Calls started, by type.",
-        requests.into(),
-    )
+    out.family(MetricType::Counter, "grpc_server_msg_sent_total", "Messages sent.", sent)
 }

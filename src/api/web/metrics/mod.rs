@@ -14,6 +14,7 @@ mod certificates;
 mod groups;
 mod links;
 pub(crate) mod probes;
+mod requests;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,14 +34,16 @@ use self::probes::Probes;
 use super::Web;
 use crate::api::errors::code_name;
 use crate::api::grpc::counters::Calls;
+use crate::api::router::Router;
 use crate::api::watch::WatchStats;
 use crate::node::Liveness;
 use crate::node::backups::Backups;
 use crate::node::client::Client;
+use crate::node::integrity::Checks;
 use crate::node::links::Links;
 use crate::node::metrics::{Counter, DROPPED_AUDIT_LINES, DROPPED_LOG_LINES, DROPPED_SPANS, Histogram};
 use crate::node::shards::Shards;
-use crate::proto::ETCD_VERSION;
+use crate::proto::{AlarmType, EtcdVersion};
 use crate::raft::NodeId;
 use crate::shard::GroupId;
 
@@ -59,6 +62,9 @@ impl Web {
             shards: self.router.backend.shards().cloned(),
             links: self.router.member.links.clone(),
             backups: self.router.backups.clone(),
+            etcd_version: self.router.maintenance.etcd_version,
+            router: Arc::clone(&self.router),
+            checks: self.checks,
         };
         let groups = self.router.backend.local_groups();
         let scrape = tokio::task::spawn_blocking(move || {
@@ -170,6 +176,9 @@ struct MemberMetrics {
     shards: Option<Arc<Shards>>,
     links: Option<Links>,
     backups: Option<Arc<Backups>>,
+    etcd_version: EtcdVersion,
+    router: Arc<Router>,
+    checks: Checks,
 }
 
 impl fmt::Debug for MemberMetrics {
@@ -182,6 +191,8 @@ impl Collector for MemberMetrics {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let out = &mut Exporter(encoder);
         self.identity(out)?;
+        self.features(out)?;
+        self.alarms(out)?;
         self.watches(out)?;
         self.leases(out)?;
         self.repair(out)?;
@@ -193,6 +204,7 @@ impl Collector for MemberMetrics {
         self.grpc(out)?;
         self.probes.export(out)?;
         activity::of_calls(out, &self.calls)?;
+        requests::export(out, &self.calls)?;
         process(out, self.calls.start)
     }
 }
@@ -201,13 +213,12 @@ impl MemberMetrics {
     fn identity(&self, out: &mut Exporter<'_>) -> fmt::Result {
         let id = member_label("server_id", self.client.raft_status().id);
         out.info("etcd_server_id", "The id of this member, in hexadecimal in the label server_id.", id)?;
-        let version = vec![("server_version", ETCD_VERSION.into())];
+        let version = vec![("server_version", self.etcd_version.to_string())];
         out.info("etcd_server_version", "The etcd API version, in the label server_version.", version)?;
-        let (minor, _) = ETCD_VERSION.rsplit_once('.').expect("a version has three numbers");
         out.info(
             "etcd_cluster_version",
             "The first two numbers of the etcd API version, in the label cluster_version.",
-            vec![("cluster_version", minor.into())],
+            vec![("cluster_version", self.etcd_version.major_minor())],
         )?;
         out.gauge(
             "etcd_debugging_auth_revision",
@@ -219,6 +230,32 @@ impl MemberMetrics {
             "The version of dkv, in the label version.",
             vec![("version", env!("CARGO_PKG_VERSION").into())],
         )
+    }
+
+    fn features(&self, out: &mut Exporter<'_>) -> fmt::Result {
+        let gates = [
+            ("CompactHashCheck", self.checks.after_compaction.is_some()),
+            ("InitialCorruptCheck", self.checks.initial),
+            // A lease always keeps its remaining time, and a member always serves while it defragments.
+            ("LeaseCheckpoint", true),
+            ("LeaseCheckpointPersist", true),
+            ("StopGRPCServiceOnDefrag", false),
+        ];
+        let samples = gates
+            .map(|(name, is_on)| (vec![("name", name.into()), ("stage", "ALPHA".into())], u64::from(is_on)));
+        let help = "Whether this member acts as etcd does with a feature gate, by name and stage.";
+        out.family(MetricType::Gauge, "etcd_server_feature_enabled", help, samples.into())
+    }
+
+    fn alarms(&self, out: &mut Exporter<'_>) -> fmt::Result {
+        let active = self.router.maintenance.own_alarms();
+        let samples = [AlarmType::Nospace, AlarmType::Corrupt].map(|alarm| {
+            let mut labels = vec![("alarm_type", alarm.as_str_name().to_owned())];
+            labels.extend(member_label("server_id", self.client.raft_status().id));
+            (labels, u64::from(active.contains(&alarm)))
+        });
+        let help = "Whether this member (server_id) has an alarm, by alarm_type.";
+        out.family(MetricType::Gauge, "etcd_debugging_server_alarms", help, samples.into())
     }
 
     fn watches(&self, out: &mut Exporter<'_>) -> fmt::Result {
@@ -345,8 +382,7 @@ impl MemberMetrics {
         )?;
         out.counter("etcd_network_client_grpc_sent_bytes_total", "Bytes sent to clients.", sent)?;
         let methods = calls.methods();
-        let started =
-            methods.iter().map(|(path, method)| (method_labels(path), method.started.get())).collect();
+        let started = methods.iter().map(|(path, method)| (method_labels(path), method.started())).collect();
         out.family(
             MetricType::Counter,
             "grpc_server_started_total",

@@ -98,7 +98,7 @@ impl Totals {
             let succeeded = if READS.contains(path) { &mut totals.reads } else { &mut totals.writes };
             *succeeded += method.count(Code::Ok);
             totals.failed += method.failed();
-            for (at, (bound, count)) in method.durations.counts().enumerate() {
+            for (at, (bound, count)) in method.durations().counts().enumerate() {
                 if at == totals.buckets.len() {
                     let bound = bound.unwrap_or_else(|| 2 * totals.buckets[at - 1].0);
                     totals.buckets.push((bound, 0));
@@ -131,13 +131,16 @@ impl Totals {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::grpc::client_version::ClientVersion;
     use crate::proto::method::{lock, watch};
 
     /// The period in which these calls end: a method, a code, a duration in milliseconds, and how many there are.
     fn period(calls: &Calls, ended: &[(&str, Code, u64, usize)]) -> Period {
         let earlier = Totals::of(calls);
         for &(path, code, millis, count) in ended {
-            (0..count).for_each(|_| calls.began(path).ended(code, Duration::from_millis(millis)));
+            (0..count).for_each(|_| {
+                calls.began(path, ClientVersion::UNKNOWN).ended(code, false, Duration::from_millis(millis))
+            });
         }
         Totals::of(calls).since(&earlier, PERIOD)
     }

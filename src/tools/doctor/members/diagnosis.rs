@@ -348,10 +348,14 @@ fn differences(answered: &[(&String, &Answer)]) -> Option<Finding> {
 
 /// Whether members are of different versions.
 fn versions(answered: &[(&String, &Answer)]) -> Option<Finding> {
-    let versions: BTreeSet<&str> =
-        answered.iter().map(|(_, answer)| answer.status.version.as_str()).collect();
-    let list: Vec<_> = versions.into_iter().collect();
-    let reason = format!("the members run different releases, which serve etcd's API {}", list.join(" and "));
+    // A setting chooses the version of etcd, so that tells only those releases apart which do not name themselves.
+    let release = |answer: &Answer| match &answer.problems.release {
+        Some(release) => release.clone(),
+        None => format!("one that serves etcd's API {}", answer.status.version),
+    };
+    let releases = BTreeSet::from_iter(answered.iter().map(|(_, answer)| release(answer)));
+    let list = Vec::from_iter(releases);
+    let reason = format!("the members run different releases: {}", list.join(" and "));
     let remedy = "Finish the upgrade: bring all members to the same version, one at a time";
     (list.len() > 1).then(|| Finding::new("the cluster", Problem::MixedReleases, reason, remedy))
 }
@@ -388,6 +392,22 @@ mod tests {
         assert_eq!(found(&one, &answer(1, 10, 1, 0)), [Some(Problem::ReplicasDiffer), None]);
         assert_eq!(found(&one, &answer(1, 11, 4, 8)), [Some(Problem::ReplicasDiffer), None]);
         assert_eq!(found(&one, &answer(2, 10, 1, 0)), [None, Some(Problem::SeveralClusters)]);
+    }
+
+    #[test]
+    fn the_reported_version_of_etcd_does_not_decide_the_release() {
+        let place = String::new();
+        let member = |release: Option<&str>, version: &str| {
+            let mut answer = answer(1, 10, 4, 7);
+            answer.problems.release = release.map(str::to_owned);
+            answer.status.version = version.to_owned();
+            answer
+        };
+        let one = member(Some("0.1.3"), "3.5.30");
+        let differs = |other| versions(&[(&place, &one), (&place, &other)]).is_some();
+        assert!(!differs(member(Some("0.1.3"), "3.7.1")));
+        assert!(differs(member(Some("0.1.4"), "3.5.30")));
+        assert!(differs(member(None, "3.5.30")));
     }
 
     #[test]

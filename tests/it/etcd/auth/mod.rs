@@ -106,6 +106,9 @@ impl Pair {
             "Auth/UserGet" if is_anonymous && call.request.to::<AuthUserGetRequest>().name.is_empty() => {
                 ("a look-up of the empty name needs a user", invalid("user name is empty"))
             }
+            "Auth/AuthStatus" if matches!(&etcd, Err((code, _)) if *code != Code::Unauthenticated) => {
+                ("as in etcd 3.7, the status needs no login", self.send(ETCD, ROOT, call).await)
+            }
             "Auth/Authenticate" if refused.ends_with("no password user") => (
                 "a login does not reveal that a user has no password",
                 invalid("authentication failed, invalid user ID or password"),
