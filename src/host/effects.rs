@@ -11,6 +11,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use super::PeerLevels;
 use super::metadata::Roster;
 use super::recorded::{self, RecordedStep, recorded_effects};
 use super::{Packet, ReplicaEffects, ReplicaInput};
@@ -144,6 +145,8 @@ pub enum Input {
     },
     /// A peer has connected, and agrees to this feature level. This comes before the packets of that connection.
     PeerLevel(NodeId, Level),
+    /// As [`PeerLevel`](Input::PeerLevel), for a peer whose release may read more than the peer agrees to.
+    PeerLevels(NodeId, PeerLevels),
     /// A connection to or from this peer has been replaced. The packets on the old one may be lost.
     Reconnected(NodeId),
     /// Gossip reports these members as dead. This replaces the previous hints.

@@ -1,14 +1,15 @@
 //! The replicated metadata of members: names, URLs, and whether a member was removed. [`Members`] stores the bytes.
 //!
 //! ```text
-//! metadata   version u8 = 1  flags u8 (1 becomes a voter, 2 removed, 4 spare)  name  advertised URL  peer URLs: list  client URLs: list
+//! metadata   version u8 = 1  flags u8 (1 becomes a voter, 2 removed, 4 spare, 8 awaited)
+//!            name  advertised URL  peer URLs: list  client URLs: list
 //!            level u8, only above level 1 or before another field  region, empty if only the capacity needs it
 //!            capacity, if the member has one: quota u64  keys of an entry u64  bytes of an entry u64
 //! ```
 //!
 //! Each text is preceded by its length. The level is the highest feature level that the member agrees to. Release 0.1.0
 //! skips it, the region and the spare flag, and drops them when it rewrites the metadata. The releases up to 0.1.2 do
-//! the same with the capacity.
+//! the same with the capacity and the awaited flag.
 //!
 //! A *spare* is a learner that stands by to replace a dead voter.
 
@@ -27,6 +28,7 @@ use crate::raft::{Bytes, Configuration, NodeId};
 const VERSION: u8 = 1;
 
 const SPARE: u8 = 4;
+const AWAITED: u8 = 8;
 
 /// The metadata of a member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -62,12 +64,20 @@ impl Metadata {
         bytes.into()
     }
 
+    /// Encodes the metadata of an initial member that has not started, so that the feature level does not wait for it.
+    pub(crate) fn to_awaited_bytes(&self) -> Bytes {
+        self.to_bytes_with(&Advertised { is_awaited: true, ..Advertised::of(&[]) })
+    }
+
     /// Encodes the metadata with what the member advertises.
     pub(super) fn to_bytes_with(&self, advertised: &Advertised) -> Bytes {
-        let Advertised { level, is_spare, region, capacity } = advertised;
+        let Advertised { level, is_spare, is_awaited, region, capacity } = advertised;
         let mut bytes = self.to_bytes().to_vec();
         if *is_spare {
             bytes[1] |= SPARE;
+        }
+        if *is_awaited {
+            bytes[1] |= AWAITED;
         }
         // A field is left out unless it or a later one is set, so that the bytes equal those of earlier releases.
         if *level > Level::FIRST || region.is_some() || capacity.is_some() {
@@ -140,11 +150,13 @@ wire_fields! {
     Capacity<>, 24, { quota_bytes, entry };
 }
 
-/// The part of the metadata that only the member itself sets.
+/// The part of the metadata that only the member's own announcement changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Advertised {
     pub(super) level: Level,
     pub(super) is_spare: bool,
+    /// Another member has written the metadata of this initial member, which has advertised nothing yet.
+    pub(super) is_awaited: bool,
     pub(super) region: Option<Region>,
     pub(super) capacity: Option<Capacity>,
 }
@@ -153,13 +165,14 @@ impl Advertised {
     /// Reads encoded metadata. A field that is missing or malformed has its default.
     pub(super) fn of(bytes: &[u8]) -> Advertised {
         let is_spare = matches!(bytes, [VERSION, flags, ..] if flags & SPARE != 0);
+        let is_awaited = matches!(bytes, [VERSION, flags, ..] if flags & AWAITED != 0);
         let mut reader = Reader::new(bytes);
         let Ok(level) = Metadata::read(&mut reader).and_then(|_| reader.u8()) else {
-            return Advertised { level: Level::FIRST, is_spare, region: None, capacity: None };
+            return Advertised { level: Level::FIRST, is_spare, is_awaited, region: None, capacity: None };
         };
         let region = Region::decode(&mut reader).ok();
         let capacity = Capacity::decode(&mut reader).ok();
-        Advertised { level: Level(level), is_spare, region, capacity }
+        Advertised { level: Level(level), is_spare, is_awaited, region, capacity }
     }
 }
 
@@ -175,6 +188,14 @@ pub fn advertised_level(bytes: &[u8]) -> Level {
 #[must_use]
 pub fn is_announcement(bytes: &[u8]) -> bool {
     advertised_level(bytes) > Level::FIRST || Metadata::of(bytes).is_ok_and(|it| !it.client_urls.is_empty())
+}
+
+/// Whether the metadata proves that a member has never announced itself. The lack of an [announcement](is_announcement)
+/// is no proof, because an embedded member at level 1 announces only what the others know already.
+pub(crate) fn is_newcomer(members: &Members, member: NodeId) -> bool {
+    let Some(bytes) = members.get(member) else { return true };
+    let is_only_added = || Metadata::of(bytes).is_ok_and(|it| it.name.is_empty() && it.told.is_empty());
+    Advertised::of(bytes).is_awaited || (is_only_added() && !is_announcement(bytes))
 }
 
 /// The configuration and the metadata of all members, past ones included, after some log entry.
@@ -209,6 +230,11 @@ impl Roster {
     pub fn is_spare(&self, member: NodeId) -> bool {
         self.configuration.learners.contains(&member)
             && self.members.get(member).is_some_and(|note| Advertised::of(note).is_spare)
+    }
+
+    /// Whether a member has certainly never announced itself.
+    pub(crate) fn is_newcomer(&self, member: NodeId) -> bool {
+        is_newcomer(&self.members, member)
     }
 
     /// The region that a member named at its latest start.
@@ -278,8 +304,13 @@ mod tests {
         let capacity = Capacity { quota_bytes: 1, entry: EntryLimits::new(2, 3) };
         for region in [None, "west".parse().ok()] {
             for capacity in [None, Some(capacity)] {
-                let advertised =
-                    Advertised { level: Level::LATEST, is_spare: true, region: region.clone(), capacity };
+                let advertised = Advertised {
+                    level: Level::LATEST,
+                    is_spare: true,
+                    is_awaited: true,
+                    region: region.clone(),
+                    capacity,
+                };
                 let bytes = note().to_bytes_with(&advertised);
                 assert_eq!((Metadata::of(&bytes), Advertised::of(&bytes)), (Ok(note()), advertised));
             }

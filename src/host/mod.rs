@@ -30,9 +30,10 @@
 //! | when a follower catches up from purged entries, and how many a member keeps | `catch_up` |
 //! | when a follower copies the leader's store, and installs the copy | `checkpoints` |
 //! | when the feature level rises | `levels` |
+//! | whether a member that starts late may get the log | `newcomers` |
 //! | when a lease expires | `leases` |
 //! | when history is compacted and swept | `retention` |
-//! | how a leader proposes entries for those three | `chores` |
+//! | how a leader proposes entries for the level, leases and history | `chores` |
 //! | what those timers carry over a restart | `saved` |
 //! | whether a peer's data directory is stale, or of another cluster | [`admission`] |
 //! | which reads of a turn share a ticket, and which acknowledgements are omitted | `turn` |
@@ -74,6 +75,7 @@ pub(crate) mod lanes;
 mod leases;
 mod levels;
 pub mod metadata;
+mod newcomers;
 mod placement;
 mod procedures;
 mod read_batches;
@@ -122,6 +124,7 @@ use self::ids::RequestIds;
 use self::lanes::Probes;
 use self::leases::LeaseTimers;
 use self::levels::Levels;
+pub use self::levels::PeerLevels;
 use self::metadata::{Capacity, Roster};
 use self::placement::Placement;
 pub use self::placement::critical_regions;
@@ -254,6 +257,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         let node = host.replica.node();
         let unapplied = node.log().entries().filter(|entry| entry.id.index > node.applied_index());
         host.read_lease.receive::<H>(now, unapplied);
+        host.levels.raises.receive(host.levels.current, node.log().entries());
         host.pass_on(effects, false, out);
 
         // A sole voter has no leader to wait for.
@@ -324,7 +328,9 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
                 self.steward.hear::<H>(packet.from());
                 self.time_vote(&packet);
                 self.note_renewal(&packet);
-                let is_dropped = self.is_early_chunk(&packet) || self.overfills_backlog(&packet);
+                let is_dropped = self.is_early_chunk(&packet)
+                    || self.overfills_backlog(&packet)
+                    || self.is_barred_proposal(&packet);
                 if !is_dropped && self.screen_packet(&packet, out) {
                     self.step_replica(ReplicaInput::Packet(packet), out);
                 }
@@ -353,7 +359,10 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             }
             Input::Machine(report) => self.take_machine_report(&report),
             Input::Swept { is_complete } => self.history.take_swept(is_complete, self.now),
-            Input::PeerLevel(peer, level) => _ = self.levels.of_peers.insert(peer, level),
+            Input::PeerLevel(peer, level) => {
+                self.levels.of_peers.insert(peer, PeerLevels { agreed: level, readable: level });
+            }
+            Input::PeerLevels(peer, levels) => _ = self.levels.of_peers.insert(peer, levels),
             Input::Reconnected(peer) => {
                 self.probes.forget(peer);
                 self.repeat_forwards(peer, out);
@@ -387,6 +396,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         // A new cluster parks its clients' writes until the level rises.
         if self.levels.current != report.meta.level {
             self.levels.current = report.meta.level;
+            self.levels.raises.forget_up_to(report.meta.level);
             self.requests.unpark();
         }
         // The store was opened or replaced, and may cover a read lease whose entry this host has never seen.
@@ -483,11 +493,15 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             self.read_lease.receive::<H>(self.now, effects.write.iter().flat_map(|write| &write.entries));
         }
         if let Some(write) = effects.write {
+            self.levels.raises.receive(self.levels.current, write.entries.iter());
             self.snapshots.written::<H>(write.snapshot.as_ref().map(|snapshot| snapshot.last));
             out.effects.push(Effect::Write(write));
         }
 
         for envelope in effects.messages {
+            if self.is_unreadable(&envelope) {
+                continue;
+            }
             if let Message::InstallSnapshot { .. } = envelope.message {
                 self.send_chunk(envelope, out);
                 continue;

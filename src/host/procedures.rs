@@ -33,6 +33,7 @@ use super::requests::{Caller, Operation};
 use super::{Effect, Host, MembershipError, Outcome, Output, Repair, Reply, Request, Rules, Ticket};
 use crate::codec::to_bytes;
 use crate::kv::{Command, MemberNote, Op};
+use crate::machine::Level;
 use crate::raft::{Bytes, Configuration, Index, MemberChange, NodeId};
 use crate::replica::{self, Failure};
 
@@ -484,12 +485,15 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
 
     /// The encoded metadata of a member after an edit.
     fn edited_bytes(&self, id: NodeId, edit: &Edit) -> Bytes {
+        let edited = self.edited(id, edit);
         // Only the member itself knows what it advertises. Every other edit keeps that.
-        let advertised = match edit {
-            Edit::Announce => self.advertised(),
-            _ => Advertised::of(self.roster.members.get(id).map_or(&[], |known| known)),
-        };
-        self.edited(id, edit).to_bytes_with(&advertised)
+        match (edit, self.roster.members.get(id)) {
+            (Edit::Announce, _) => edited.to_bytes_with(&self.advertised()),
+            (_, Some(known)) => edited.to_bytes_with(&Advertised::of(known)),
+            // A member that is held at level 1 writes only what release 0.1.0 writes.
+            (_, None) if self.config.max_level == Level::FIRST => edited.to_bytes(),
+            (_, None) => edited.to_awaited_bytes(),
+        }
     }
 
     /// A member's metadata after an edit. The edit applies to the replicated metadata, or else to the initial one.

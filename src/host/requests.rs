@@ -138,6 +138,11 @@ impl Requests {
         self.applied_term >= term && self.grace_until.is_none()
     }
 
+    /// How long it takes until the term of the last applied entry is [established](Requests::is_established).
+    pub(super) fn grace_left(&self, now: Duration) -> Duration {
+        self.grace_until.unwrap_or_default().saturating_sub(now)
+    }
+
     /// The replica sent this attempt to the leader of `term`.
     pub(super) fn forwarded(&mut self, request: RequestId, term: Term) {
         if let Some(pending) = self.attempts.get(&request).and_then(|key| self.pending.get_mut(key)) {
@@ -505,7 +510,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         forwards.doubted = Some((last, self.now + self.config.timeouts.election));
 
         // With a full disk, release 0.1.0 refuses the copy of a forward that it has accepted.
-        if self.levels.of_peers.get(&peer).is_none_or(|level| *level == Level::FIRST) {
+        if self.levels.of_peers.get(&peer).is_none_or(|named| named.agreed == Level::FIRST) {
             return;
         }
         // Each copy has the id and the term of its original, so the leader proposes at most one of the two.

@@ -5,6 +5,7 @@ use core::hash::Hash;
 use core::time::Duration;
 
 use super::admission::LogPosition;
+use crate::machine::Level;
 use crate::raft::{Index, Refusal};
 use crate::replica::Failure;
 
@@ -211,6 +212,27 @@ pub trait Rules: Clone + Copy + Debug + Default + Eq + Hash {
     /// Whether a `Raise` is dropped unless it is still due when it is appended. An older release stops at any `Raise`,
     /// even one that has no effect.
     fn rechecks_raise() -> bool {
+        true
+    }
+
+    /// Whether the level may rise without a member. One that has never started must not keep features from a quorum.
+    /// One that has run may return with an older release.
+    fn may_raise_without(is_newcomer: bool) -> bool {
+        is_newcomer
+    }
+
+    /// Whether a newcomer holds the level from its handshake on. Its announcement takes longer.
+    fn raise_heeds_newcomer() -> bool {
+        true
+    }
+
+    /// The level that a newcomer must read, given the applied level and that of the highest `Raise` in the log.
+    fn level_of_log(applied: Level, appended: Level) -> Level {
+        applied.max(appended)
+    }
+
+    /// Whether a leader drops the proposals of a newcomer that cannot read the log.
+    fn bars_proposals_of_kept_out() -> bool {
         true
     }
 

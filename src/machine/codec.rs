@@ -53,6 +53,11 @@ pub(crate) fn read_lease_command(bytes: &[u8]) -> Option<Command> {
     if let [VERSION, 10 | 11, ..] = bytes { from_bytes(bytes).ok() } else { None }
 }
 
+/// The level of a [`Command::Raise`]. Any other command costs only a look at its tag.
+pub(crate) fn raised_level(bytes: &[u8]) -> Option<Level> {
+    if let [VERSION, 0, level, ..] = bytes { Some(Level(*level)) } else { None }
+}
+
 /// Whether the bytes begin as a [`Command::Renew`].
 pub(crate) fn is_renewal(bytes: &[u8]) -> bool {
     bytes.starts_with(&[VERSION, 6])

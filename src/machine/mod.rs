@@ -63,7 +63,7 @@ use core::marker::PhantomData;
 
 pub use self::auth_error::AuthError;
 pub use self::check::check_txn;
-pub(crate) use self::codec::{Decoded, is_renewal, read_lease_command};
+pub(crate) use self::codec::{Decoded, is_renewal, raised_level, read_lease_command};
 #[cfg(feature = "server")]
 pub(crate) use self::command::txn_bytes;
 pub use self::command::{Command, Op, OpOutcome, Outcome, Refusal, Response, Txn, TxnOutcome, for_each_op};

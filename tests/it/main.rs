@@ -27,6 +27,7 @@ mod invariants;
 mod joining;
 mod jwt;
 mod kit;
+mod late_members;
 mod leases;
 mod levels;
 mod linearizability;

@@ -142,6 +142,21 @@ bugs! {
     RaiseForwarded "raise-forwarded"
         "A deposed leader forwards its `Raise` to its successor."
         in Some("host-level-old-leader"), breaks [OldMemberSpared]
+    RaiseAwaitsLateMember "raise-awaits-late-member"
+        "A member that has never started holds the level back, as in release 0.1.2."
+        in Some("host-level-quorum"), breaks [Progress]
+    RaiseWithoutStoppedMember "raise-without-stopped-member"
+        "A member that is down counts as one that has never started."
+        in Some("host-level-down"), breaks [OldMemberSpared, LevelAdvertised]
+    RaiseIgnoresLateMember "raise-ignores-late-member"
+        "An old member that has connected holds the level only once it has announced itself."
+        in Some("host-level-late"), breaks [OldMemberSpared]
+    LateMemberGetsRaise "late-member-gets-raise"
+        "A leader keeps an old newcomer out only once it has applied the `Raise`."
+        in Some("host-level-late-failover"), breaks [OldMemberSpared]
+    KeptOutMemberAnnounces "kept-out-member-announces"
+        "A leader takes the announcement of a newcomer that cannot read the log."
+        in Some("host-level-late-announce"), breaks [OldMemberSpared]
     RaiseUnfenced "raise-unfenced"
         "A `Raise` takes effect although the metadata has changed since the decision."
         in Some("host-level-stale-view"), breaks [LevelAdvertised]

@@ -51,6 +51,14 @@ fn the_simulation_finds_stale_lease_reads_too() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn the_simulation_finds_bugs_with_late_members_too() {
+    for bug in [HostBug::RaiseAwaitsLateMember, HostBug::LateMemberGetsRaise] {
+        assert!(bug.simulate(&Watch::default()).is_some(), "{}", bug.name());
+    }
+}
+
+#[test]
 fn every_rule_has_a_bug() {
     let names = |text: &'static str| {
         let signatures = text.lines().filter_map(|line| line.strip_prefix("    fn "));

@@ -84,6 +84,21 @@ fn runs_of_servers_are_clean_and_reach_everything() {
     assert!(unreached <= size(40, 0), "not reached: {commands:?}, {situations:?}, {pairs:?}");
 }
 
+/// Few of the ordinary seeds have both an old release and a member that starts late.
+#[test]
+fn upgrades_with_late_members_are_clean() {
+    let mut situations = BTreeSet::new();
+    for seed in FIRST_SEED..FIRST_SEED + size(80, 2000) {
+        let features = if seed % 2 == 0 { "upgrades" } else { "upgrades,membership,disk" };
+        let mut plan = Plan::of_seed(seed);
+        plan.features = features.parse().expect("they combine");
+        let report = run_servers(plan, 1);
+        assert_eq!(report.violation, None, "dkv sim servers --seed {seed} --features {features} --rounds 1");
+        situations.extend(report.situations.into_keys());
+    }
+    assert!(situations.is_superset(&[Situation::RaisedWithoutMember, Situation::OldReleaseKeptOut].into()));
+}
+
 #[test]
 fn a_plan_of_servers_survives_its_text_form() {
     for seed in 0..10 {

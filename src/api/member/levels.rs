@@ -9,7 +9,8 @@ use super::Member;
 use crate::api::errors;
 use crate::machine::Level;
 
-/// How long a call waits for the level to rise, once this member is up to date. A new cluster needs a moment.
+/// How long a call waits for the level to rise, once this member is up to date. The leader of a new cluster waits
+/// for up to half as long for the members that have not started.
 const RAISE_WAIT: Duration = Duration::from_secs(2);
 
 impl Member {
@@ -32,8 +33,8 @@ impl Member {
             && started.all(|member| levels.get(&member.id) >= Some(&Level::HISTORY))
         {
             return Err(Status::unavailable(format!(
-                "{feature} needs feature level {}, which the cluster reaches when all its members run at once: start the \
-                 others, or remove them",
+                "{feature} needs feature level {}, and a member that is down holds the level back: start it, or remove it. \
+                 `dkv doctor` names it",
                 Level::HISTORY
             )));
         }

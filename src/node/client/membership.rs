@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::Client;
-use crate::host::metadata::{Listed, Roster, advertised_level};
+use crate::host::metadata::{Listed, Roster, advertised_level, is_newcomer};
 use crate::host::{Input, MembershipError, Reply, Request};
 use crate::machine::Level;
 use crate::node::membership::admission::Refusals;
@@ -91,11 +91,11 @@ impl Client {
         }
     }
 
-    /// The highest feature level that each current member has advertised.
+    /// The highest feature level that each current member has advertised. Omits those that have never started.
     pub(crate) fn advertised_levels(&self) -> BTreeMap<NodeId, Level> {
         let Roster { configuration, members } = self.published.roster.latest().value;
         let level = |id| members.get(id).map_or(Level::FIRST, |note| advertised_level(note));
-        configuration.members().map(|id| (id, level(id))).collect()
+        configuration.members().filter(|id| !is_newcomer(&members, *id)).map(|id| (id, level(id))).collect()
     }
 
     /// The region that a member has announced.

@@ -36,8 +36,7 @@ use crate::handoff::{Closed, Publisher, Receiver, Sender, Watch};
 use crate::host::admission::LogPosition;
 use crate::host::metadata::Roster;
 use crate::host::turn::Waiters;
-use crate::host::{ApplyWork, CopyWork, Host, Input, Output, Packet, Thread, Ticket};
-use crate::machine::Level;
+use crate::host::{ApplyWork, CopyWork, Host, Input, Output, Packet, PeerLevels, Thread, Ticket};
 use crate::node::client::RaftStatus;
 use crate::node::client::calls::{Call, Waiter};
 use crate::node::client::freshness::{Freshness, Tracker, Turn};
@@ -71,8 +70,8 @@ pub(super) struct Channels {
     pub(super) reads_from_clients: Receiver<Call>,
     pub(super) from_workers: Receiver<Input>,
     pub(super) packets_from_peers: Receiver<Packet>,
-    /// The feature level that each peer names when it connects.
-    pub(super) levels_from_peers: Receiver<(NodeId, Level)>,
+    /// The feature levels that each peer names when it connects.
+    pub(super) levels_from_peers: Receiver<(NodeId, PeerLevels)>,
     pub(super) has_space: Watch<u64, bool>,
     pub(super) pulses: [Arc<Pulse>; Thread::ALL.len()],
     /// The admission thread's writes. It has a pulse of its own, so that its progress hides no stall of the log.
@@ -107,7 +106,7 @@ pub(super) struct Channels {
 struct Inputs {
     reads: Vec<Call>,
     reports: Vec<Input>,
-    levels: Vec<(NodeId, Level)>,
+    levels: Vec<(NodeId, PeerLevels)>,
     packets: Vec<Packet>,
     calls: Vec<Call>,
 }
@@ -269,8 +268,8 @@ impl<R: Rules> Driver<R> {
             self.step(report);
         }
         // A peer names its level before it sends packets, and the host must see them in that order.
-        for (peer, level) in inputs.levels.drain(..) {
-            self.step(Input::PeerLevel(peer, level));
+        for (peer, levels) in inputs.levels.drain(..) {
+            self.step(Input::PeerLevels(peer, levels));
         }
         let hears_leader = inputs.packets.iter().any(|packet| self.is_from_leader(packet));
         for packet in inputs.packets.drain(..) {

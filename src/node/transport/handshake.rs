@@ -206,9 +206,14 @@ pub(super) fn common_version(theirs: &RangeInclusive<u16>) -> Result<u16, Versio
     }
 }
 
+/// The highest feature level that a peer with this protocol version can read, among those of this build.
+pub(super) fn readable_level(version: u16) -> Level {
+    Level(LEVELS_SINCE.partition_point(|since| *since <= version) as u8)
+}
+
 /// Refuses a protocol version whose members cannot read the log of a cluster at `level`.
 pub(super) fn check_level(version: u16, level: Level) -> Result<u16, Verdict> {
-    if version >= LEVELS_SINCE[usize::from(level.number()) - 1] {
+    if readable_level(version) >= level {
         return Ok(version);
     }
     Err(Verdict::Unavailable(format!(

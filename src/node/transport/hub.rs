@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use super::peers::Outgoing;
 use super::{Context, FetchCall, Transport, for_each};
 use crate::handoff::Sender;
-use crate::host::Packet;
+use crate::host::{Packet, PeerLevels};
 use crate::machine::Level;
 use crate::node::client::donations::Donations;
 use crate::raft::NodeId;
@@ -21,8 +21,8 @@ pub struct Hub(Arc<Mutex<BTreeMap<NodeId, Member>>>);
 
 struct Member {
     incoming: Sender<Packet>,
-    peer_levels: Sender<(NodeId, Level)>,
-    max_level: Level,
+    peer_levels: Sender<(NodeId, PeerLevels)>,
+    levels: PeerLevels,
     donations: Donations,
 }
 
@@ -34,8 +34,8 @@ impl Hub {
     fn join(&self, id: NodeId, own: Member) {
         let mut members = self.members();
         for (peer, other) in members.iter().filter(|(peer, _)| **peer != id) {
-            other.peer_levels.push((id, own.max_level)).ok();
-            own.peer_levels.push((*peer, other.max_level)).ok();
+            other.peer_levels.push((id, own.levels)).ok();
+            own.peer_levels.push((*peer, other.levels)).ok();
         }
         members.insert(id, own);
     }
@@ -53,12 +53,12 @@ impl Hub {
 impl Transport for Hub {
     async fn connect(self, member: Context) -> Result<(), String> {
         let id = member.identity.member;
-        let max_level = member.client.max_level();
+        let levels = PeerLevels { agreed: member.client.max_level(), readable: Level::LATEST };
         let donations = member.client.donations();
         let own = Member {
             incoming: member.queues.incoming,
             peer_levels: member.queues.peer_levels,
-            max_level,
+            levels,
             donations,
         };
         self.join(id, own);

@@ -43,8 +43,7 @@ use super::process::Process;
 use super::storage::fetch::Fetch;
 use crate::handoff::{Receiver, Responder, Sender, Watch};
 use crate::host::admission::{Identity, Incarnation, LogPosition};
-use crate::host::{Outcome, Packet};
-use crate::machine::Level;
+use crate::host::{Outcome, Packet, PeerLevels};
 use crate::raft::{MemberChange, NodeId};
 
 /// Connects a member with its peers.
@@ -93,8 +92,8 @@ pub struct Context {
 pub(crate) struct GroupQueues {
     /// Takes the packets that arrive.
     pub(crate) incoming: Sender<Packet>,
-    /// Takes the feature level that a peer agrees to, before the packets of its connection.
-    pub(crate) peer_levels: Sender<(NodeId, Level)>,
+    /// Takes a peer's feature levels, before the packets of its connection.
+    pub(crate) peer_levels: Sender<(NodeId, PeerLevels)>,
     /// Yields a queue for each peer and lane, when the group first uses it.
     pub(crate) outgoing: Receiver<Outgoing>,
     pub(crate) changes: Receiver<ForwardedChange>,

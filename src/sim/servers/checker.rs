@@ -15,7 +15,7 @@ use super::properties::{Checked, Property};
 use super::responses::{check_quota, check_response};
 use super::{Audit, Situation};
 use crate::codec::crc32c;
-use crate::host::metadata::advertised_level;
+use crate::host::metadata::{advertised_level, is_newcomer};
 use crate::host::{Outcome, Reply, Request, Ticket};
 use crate::kv::{Members, Revision, View};
 use crate::machine::{Command, Lease, Level, Meta, ReferenceEngine, Sizes, TableEngine, Tables};
@@ -76,6 +76,14 @@ pub(super) struct Checker<M: Rules> {
     snapshots: BTreeMap<Index, u32>,
     /// The members that were not ready for a `Raise` when it was appended, and have not been upgraded since.
     pub(super) unready: BTreeSet<NodeId>,
+    /// The members that have run, and only ever with the old release.
+    pub(super) always_old: BTreeSet<NodeId>,
+    /// Whether any member was rolled back.
+    pub(super) has_rolled_back: bool,
+    /// Whether any leader has appended a `Raise`.
+    pub(super) has_appended_raise: bool,
+    /// The entry that ended level 1.
+    pub(super) raised_at: Option<Index>,
     /// The term of the latest read lease.
     pub(super) read_lease: Option<Term>,
     /// The slots that a move waits for, because they have locks.
@@ -199,6 +207,10 @@ impl<M: Rules> Checker<M> {
             Command::Raise { .. } => {
                 check_advertised(after.level, configuration, view.members())?;
                 self.seen.push(Situation::LevelRaised);
+                self.raised_at.get_or_insert(entry.id.index);
+                if configuration.members().any(|id| is_newcomer(view.members(), id)) {
+                    self.seen.push(Situation::RaisedWithoutMember);
+                }
             }
             Command::ReadLease { term, .. } => self.read_lease = Some(term),
             Command::Compact(_) if after != before => self.seen.push(Situation::Compaction),
@@ -413,10 +425,10 @@ fn may_have_events(entry: &Entry<Bytes>) -> bool {
 }
 
 /// The level may rise only if every member has advertised it. A member that has not might stop at the next entry of
-/// that level.
+/// that level. A newcomer is exempt, because it gets no entry that it cannot read.
 fn check_advertised(level: Level, configuration: &Configuration, members: &Members) -> Checked {
-    let silent =
-        configuration.members().find(|id| members.get(*id).is_none_or(|note| advertised_level(note) < level));
+    let mut counted = configuration.members().filter(|id| !is_newcomer(members, *id));
+    let silent = counted.find(|id| members.get(*id).is_none_or(|note| advertised_level(note) < level));
     silent.map_or(Ok(()), |id| {
         Err(Property::LevelAdvertised
             .violated(format!("the level rises to {level}, which {id} does not advertise")))

@@ -123,4 +123,6 @@ situations! {
     ClockJump "clock_jumps" "The clock of a linked cluster jumped."
     Unlink "unlinks" "An operator ended a link."
     OldCopy "old_copies" "A linked cluster started from an old copy of its directories."
+    RaisedWithoutMember "raises_without_a_member" "The level rose although a member had never announced itself."
+    OldReleaseKeptOut "old_releases_kept_out" "An old release connected to a leader whose log it could not read."
 }

@@ -35,8 +35,9 @@ pub enum Property {
     StrangerHarmless,
     /// A member at level 1 meets no entry or snapshot of level 2, unless it joined after the leader decided to raise the
     /// level, or had advertised level 2 and was not yet connected to that leader after its rollback.
+    /// A member that has only ever run the old release is not even sent one, whenever it starts.
     OldMemberSpared,
-    /// The level rises only in an entry at which every member's metadata advertises it.
+    /// The level rises only in an entry at which every member that has ever announced itself advertises it.
     LevelAdvertised,
     /// A lease that is not revoked lasts for its time to live from the sending of its last acknowledged renewal.
     LeaseLastsItsTtl,

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use crate::host::metadata::Capacity;
-use crate::host::{Retention, Thresholds, Timeouts};
+use crate::host::{PeerLevels, Retention, Thresholds, Timeouts};
 use crate::machine::{Level, Sizes};
 use crate::raft::{Limits, NodeId};
 use crate::replica::SnapshotPolicy;
@@ -33,6 +33,12 @@ impl Release {
             Release::Latest => Level::LATEST,
         }
     }
+
+    /// What its handshake says.
+    pub(super) fn levels(self) -> PeerLevels {
+        let agreed = self.max_level();
+        PeerLevels { agreed, readable: if self == Release::Held { Level::LATEST } else { agreed } }
+    }
 }
 
 /// What stays fixed during a run.
@@ -55,6 +61,8 @@ pub struct Settings {
     pub release: Release,
     /// The releases of the first members, in the order of their ids.
     pub initial_releases: Vec<Release>,
+    /// An initial member that does not start with the others.
+    pub late_member: Option<NodeId>,
     /// How much history leaders keep.
     pub retention: Retention,
     /// The members from this id on offer themselves as spares.
@@ -102,6 +110,7 @@ impl Settings {
             forwards_max: crate::host::FORWARDS_MAX,
             release: Release::Held,
             initial_releases: Vec::new(),
+            late_member: None,
             retention: Retention::default(),
             first_spare: None,
             is_sharded: false,

@@ -42,11 +42,14 @@ impl LevelReport {
                     }),
                 ),
                 Some((_, None)) => (Some(first), Some("it runs release 0.1.0".to_owned())),
-                None if member.name.is_empty() => (None, Some("it has never started".to_owned())),
-                None => (
-                    reported().find_map(|levels| levels.advertised.get(&member.id).copied()),
-                    Some("it does not answer".to_owned()),
-                ),
+                None => {
+                    let advertised = reported().find_map(|levels| levels.advertised.get(&member.id).copied());
+                    // The members list only those that the level waits for.
+                    let is_counted = advertised.is_some() || reported().next().is_none();
+                    let reason =
+                        if member.name.is_empty() { "it has never started" } else { "it does not answer" };
+                    (advertised.filter(|_| !member.name.is_empty()), is_counted.then(|| reason.to_owned()))
+                }
             };
             let obstacle = obstacle.filter(|_| cluster < latest);
             MemberLevel { id: format!("{:x}", member.id), name: member.name.clone(), highest, obstacle }
@@ -69,8 +72,8 @@ impl fmt::Display for LevelReport {
         if self.cluster < Level::HISTORY.number().into() {
             writeln!(
                 f,
-                "  History, watches and leases need level {}. The level rises once the leader reaches every member, \
-                 and all agree to it.",
+                "  History, watches and leases need level {}. The level rises once the leader reaches every member \
+                 that has ever started, and all agree to it.",
                 Level::HISTORY
             )?;
         }
@@ -84,7 +87,7 @@ mod tests {
 
     #[test]
     fn each_member_that_holds_the_level_back_is_named_with_its_reason() {
-        let members = [1, 2, 3, 4].map(|id| Member { id, name: format!("n{id}"), ..Member::default() });
+        let members = [1, 2, 3, 4, 5].map(|id| Member { id, name: format!("n{id}"), ..Member::default() });
         let levels = |cluster, highest| Levels { cluster, highest, advertised: [(4, 2)].into() };
         let ready = levels(1, 2);
         let limited = levels(1, 1);
@@ -95,6 +98,7 @@ mod tests {
             (Some(1), Some("it runs with --max-level 1")),
             (Some(1), Some("it runs release 0.1.0")),
             (Some(2), Some("it does not answer")),
+            (None, None),
         ];
         assert_eq!((report.cluster, found), (1, expected.into()));
 

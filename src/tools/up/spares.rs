@@ -153,7 +153,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// The settings come first: they need feature level 2, which a member that has not started would hold back.
+    /// The settings come first: they need feature level 2, which a member that is just starting may hold back.
     async fn add(&self, spare: &Slot) -> Result<Option<Member>, ClientError> {
         for (name, value) in SETTINGS {
             let request = NamedValue { name: name.to_owned(), value: value.to_owned() };

@@ -191,6 +191,23 @@ impl Rules for Injected {
         !is(HostBug::RaiseWithoutHandshake) && Shipped::raise_needs_handshake()
     }
 
+    fn may_raise_without(is_newcomer: bool) -> bool {
+        !is(HostBug::RaiseAwaitsLateMember)
+            && Shipped::may_raise_without(is_newcomer || is(HostBug::RaiseWithoutStoppedMember))
+    }
+
+    fn raise_heeds_newcomer() -> bool {
+        !is(HostBug::RaiseIgnoresLateMember) && Shipped::raise_heeds_newcomer()
+    }
+
+    fn level_of_log(applied: machine::Level, appended: machine::Level) -> machine::Level {
+        if is(HostBug::LateMemberGetsRaise) { applied } else { Shipped::level_of_log(applied, appended) }
+    }
+
+    fn bars_proposals_of_kept_out() -> bool {
+        !is(HostBug::KeptOutMemberAnnounces) && Shipped::bars_proposals_of_kept_out()
+    }
+
     fn rechecks_raise() -> bool {
         !is(HostBug::RaiseForwarded) && Shipped::rechecks_raise()
     }

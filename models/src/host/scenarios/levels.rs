@@ -1,12 +1,12 @@
 //! The scenarios for the rise of the feature level.
 
 use dkv::sim::servers::Action::{Call, Crash, Cut, Elapse, Install, Start, Work};
-use dkv::sim::servers::Call::AddLearner;
+use dkv::sim::servers::Call::{AddLearner, Defragment, Write};
 use dkv::sim::servers::Release::{Held, Latest, Old};
 use dkv::sim::servers::{Action, Situation, Worker};
 
 use super::Step::{Now, WhenIdle};
-use super::{A, B, C, DEFAULT, HEARTBEAT, Scenario, TICK_A, TICK_B, TIMEOUT};
+use super::{A, B, C, DEFAULT, ELECTION, HEARTBEAT, Scenario, TICK_A, TICK_B, TIMEOUT};
 
 /// A crash that loses no write.
 const ALL: usize = usize::MAX;
@@ -47,7 +47,7 @@ pub(super) const LEARNER: Scenario = Scenario {
 
 pub(super) const ADD: Scenario = Scenario {
     name: "host-level-add",
-    pinned: (20_347, 55_530),
+    pinned: (15_937, 43_035),
     reason: "a member with an old release is added while the last upgrade lets the level rise",
     prelude: &[Start(B, 5)],
     sequences: &[&[Now(Elapse(A, HEARTBEAT))], &[Now(Call(A, 1, AddLearner)), WhenIdle(Start(C, 4)), TICK_A]],
@@ -120,5 +120,114 @@ pub(super) const OLD_LEADER: Scenario = Scenario {
     witness: ("old_leader_follows", |state| {
         state.cluster.host(A).is_some_and(|host| host.replica().node().leader() == Some(B))
     }),
+    ..DEFAULT
+};
+
+/// `A` and `B` have founded a cluster of three. With its next heartbeat, `A` stops waiting for `C`.
+const WITHOUT_C: Scenario = Scenario {
+    members: 3,
+    releases: &[Latest, Latest, Old],
+    late_member: Some(C),
+    setup: &[(Elapse(A, HEARTBEAT), 3)],
+    must_see: Some(Situation::RaisedWithoutMember),
+    witness: ("kept_out", |state| state.has_seen(Situation::OldReleaseKeptOut)),
+    ..DEFAULT
+};
+
+pub(super) const QUORUM: Scenario = Scenario {
+    name: "host-level-quorum",
+    pinned: (177, 189),
+    reason: "a quorum raises the level and takes a snapshot, and an old third member joins only after its upgrade",
+    sequences: &[&[
+        TICK_A,
+        WhenIdle(Call(A, 2, Defragment)),
+        Now(Start(C, 7)),
+        TICK_A,
+        Now(Crash(C, ALL)),
+        Now(Install(C, Latest)),
+        Now(Start(C, 6)),
+        TICK_A,
+        TICK_A,
+        WhenIdle(Call(C, 1, Write)),
+        TICK_A,
+    ]],
+    is_in_order: true,
+    must_succeed: &[1],
+    ..WITHOUT_C
+};
+
+pub(super) const LATE: Scenario = Scenario {
+    name: "host-level-late",
+    pinned: (367, 478),
+    reason: "an initial member first starts with an old release, just before or after the raise is appended",
+    sequences: &[&[Now(Start(C, 7)), Now(Elapse(C, TIMEOUT))], &[Now(Elapse(A, HEARTBEAT)), TICK_A]],
+    is_in_order: true,
+    must_see: None,
+    ..WITHOUT_C
+};
+
+pub(super) const LATE_FAILOVER: Scenario = Scenario {
+    name: "host-level-late-failover",
+    pinned: (111, 166),
+    reason: "an old member first starts and elects a leader that has logged a raise, but not applied it",
+    prelude: &[
+        Cut((B, A), true),
+        Elapse(A, HEARTBEAT),
+        Crash(A, ALL),
+        Cut((B, A), false),
+        Start(C, 7),
+        Elapse(C, ELECTION),
+    ],
+    sequences: &[&[Now(Elapse(B, TIMEOUT)), TICK_B, Now(Start(A, 6)), TICK_B, TICK_B]],
+    witness: ("successor_raises", |state| {
+        state.cluster.leader() == Some(B) && state.has_seen(Situation::LevelRaised)
+    }),
+    ..WITHOUT_C
+};
+
+pub(super) const LATE_ANNOUNCEMENT: Scenario = Scenario {
+    name: "host-level-late-announce",
+    pinned: (0, 0),
+    reason: "an old member has the first entries, but announces itself only after a restarted leader has raised the level",
+    setup: &[],
+    prelude: &[
+        Start(C, 7),
+        Elapse(A, HEARTBEAT),
+        Elapse(A, HEARTBEAT),
+        Cut((C, A), true),
+        Cut((C, B), true),
+        Crash(A, ALL),
+        Elapse(B, TIMEOUT),
+        Start(A, 6),
+        Elapse(A, TIMEOUT),
+        Elapse(A, HEARTBEAT),
+        Elapse(A, HEARTBEAT),
+        Elapse(A, HEARTBEAT),
+        Elapse(A, HEARTBEAT),
+        Elapse(A, HEARTBEAT),
+        Cut((C, A), false),
+    ],
+    sequences: &[&[TICK_A, TICK_A, TICK_A]],
+    slow_workers: &[(C, Worker::Apply)],
+    is_in_order: true,
+    ..WITHOUT_C
+};
+
+pub(super) const DOWN: Scenario = Scenario {
+    name: "host-level-down",
+    pinned: (17, 22),
+    reason: "an old member that has run and is down holds the level under a leader that has never met it",
+    members: 3,
+    releases: &[Latest, Latest, Old],
+    setup: &[
+        (Elapse(A, HEARTBEAT), 3),
+        (Crash(C, ALL), 0),
+        (Crash(A, ALL), 0),
+        (Elapse(B, TIMEOUT), 0),
+        (Start(A, 7), 0),
+        (Elapse(A, TIMEOUT), 12),
+    ],
+    sequences: &[&[Now(Call(A, 1, Write)), TICK_A]],
+    must_succeed: &[1],
     ..DEFAULT
 };

@@ -76,6 +76,8 @@ pub struct Scenario {
     members: u64,
     /// The first release of each member, by id. Any other member is held at level 1.
     releases: &'static [Release],
+    /// An initial member that starts only when an action says so.
+    late_member: Option<NodeId>,
     first_spare: Option<NodeId>,
     is_sharded: bool,
     regions: u64,
@@ -114,6 +116,7 @@ const DEFAULT: Scenario = Scenario {
     pinned: (0, 0),
     members: 2,
     releases: &[],
+    late_member: None,
     first_spare: None,
     is_sharded: false,
     regions: 0,
@@ -136,7 +139,7 @@ const DEFAULT: Scenario = Scenario {
 };
 
 /// All scenarios.
-pub static SCENARIOS: [Scenario; 53] = [
+pub static SCENARIOS: [Scenario; 58] = [
     Scenario {
         name: "host-restart",
         pinned: (17_231, 34_647),
@@ -425,6 +428,11 @@ pub static SCENARIOS: [Scenario; 53] = [
     levels::ROLLBACK,
     levels::STALE_VIEW,
     levels::OLD_LEADER,
+    levels::QUORUM,
+    levels::LATE,
+    levels::LATE_FAILOVER,
+    levels::LATE_ANNOUNCEMENT,
+    levels::DOWN,
     repairs::EVICT,
     repairs::EVICT_PAUSE,
     repairs::EVICT_SHARDED,
@@ -456,6 +464,7 @@ impl Scenario {
         settings.limits.remembered_forwards_max = 1;
         settings.ids_per_generation = 2;
         settings.initial_releases = self.releases.to_vec();
+        settings.late_member = self.late_member;
         settings.first_spare = self.first_spare;
         settings.is_sharded = self.is_sharded;
         settings.regions = self.regions;

@@ -10,13 +10,12 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::gate::{Gate, Greeting};
+use super::gate::{Gate, Greeting, wait_until_outdated};
 use super::port::{PeerPort, Visit};
 use crate::codec::{crc32c, from_bytes};
 use crate::handoff::{Publisher, Refused, Sender, watch};
 use crate::host::admission::{LogPosition, PEERS_MAX};
-use crate::host::{Input, Packet};
-use crate::machine::Level;
+use crate::host::{Input, Packet, PeerLevels};
 use crate::node::membership::admission::{self, Command};
 use crate::node::membership::wait_for_removal;
 use crate::node::metrics::Metrics;
@@ -24,7 +23,7 @@ use crate::node::metrics::slowness::Part;
 use crate::node::monitor::report::Reporter;
 use crate::node::transport::addresses::Advertised;
 use crate::node::transport::frame::{FRAME_HEADER_BYTES, KEPT_BUFFER_BYTES, position};
-use crate::node::transport::handshake::{HANDSHAKE_TIMEOUT, Hello};
+use crate::node::transport::handshake::{HANDSHAKE_TIMEOUT, Hello, readable_level};
 use crate::node::transport::links::Incoming;
 use crate::node::transport::opening::{HANDSHAKES_MAX, Opening};
 use crate::node::transport::peers::Lane;
@@ -54,7 +53,7 @@ const RECEIVERS_MAX: usize = 6 * PEERS_MAX;
 pub(super) struct Acceptor {
     pub(super) gate: Gate,
     pub(super) incoming: Sender<Packet>,
-    pub(super) peer_levels: Sender<(NodeId, Level)>,
+    pub(super) peer_levels: Sender<(NodeId, PeerLevels)>,
     pub(super) gossip: mpsc::Sender<Vec<u8>>,
     pub(super) port: PeerPort,
     pub(super) metrics: Arc<Metrics>,
@@ -65,6 +64,8 @@ pub(super) struct Acceptor {
 /// The connection of an admitted peer.
 struct Connection {
     hello: Hello,
+    /// The highest protocol version of the peer.
+    version: u16,
     advertised: String,
     /// Takes the positions that the peer acknowledges.
     acknowledged: Publisher<LogPosition, ()>,
@@ -167,23 +168,28 @@ impl Acceptor {
         if admission::ask(&self.gate.admission, enter).await != Some(true) {
             return Err(io::ErrorKind::ConnectionRefused.into());
         }
-        self.peer_levels.push((claim.from, hello.max_level)).ok();
+        let version = *greeting.versions.end();
+        let levels = PeerLevels { agreed: hello.max_level, readable: readable_level(version) };
+        self.peer_levels.push((claim.from, levels)).ok();
         Ok(Connection {
             hello,
+            version,
             advertised: String::from_utf8_lossy(&advertised).into_owned(),
             acknowledged,
             stream,
         })
     }
 
-    /// Reads packets until the connection ends or the peer is removed. It learns of its removal when it reconnects.
+    /// Reads packets until the connection ends, or the peer is removed or outdated. It learns why when it reconnects.
     async fn receive(self: Arc<Self>, connection: Connection) -> io::Result<()> {
         let peer = connection.hello.claim.from;
         let lane = connection.hello.lane;
+        let version = connection.version;
         let mut was_used = false;
         let ended = tokio::select! {
             ended = self.receive_packets(connection, &mut was_used) => ended,
             () = wait_for_removal(&self.gate.client.published.roster, peer) => Ok(()),
+            () = wait_until_outdated(&self.gate.client, version) => Ok(()),
         };
         // A large reply may be lost. A new connection on this lane does not tell, because it may only be an introduction.
         if lane == Lane::Bulk && was_used {

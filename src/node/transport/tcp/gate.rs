@@ -8,10 +8,13 @@ use std::sync::Weak;
 use super::dial::Dialer;
 use crate::handoff::Sender;
 use crate::host::admission::{Answer, Claim, Identity, Permit};
+use crate::machine::Level;
 use crate::node::client::Client;
 use crate::node::membership::admission::{self, Command};
 use crate::node::membership::wait_for_removal;
-use crate::node::transport::handshake::{Hello, PROOF_LEVEL, Verdict, check_level, common_version};
+use crate::node::transport::handshake::{
+    Hello, PROOF_LEVEL, Verdict, check_level, common_version, readable_level,
+};
 use crate::node::transport::links::{Incoming, TlsMismatch, send};
 use crate::node::transport::peers::Lane;
 use crate::node::transport::requests::Request;
@@ -68,6 +71,19 @@ fn log_stranger(ends: Option<Ends>) {
     refusals::log(ends, &"the caller is a member of another cluster", remedy);
 }
 
+fn log_outdated(ends: Option<Ends>, member: NodeId, level: Level) {
+    let cause = format_args!("member {member:x} runs a release that cannot read feature level {level}");
+    refusals::log(ends, &cause, "Upgrade that member");
+}
+
+/// Completes when `group` reaches a level that a peer with this protocol version cannot read.
+pub(super) async fn wait_until_outdated(group: &Client, version: u16) {
+    match Level::new(readable_level(version).number() + 1) {
+        Some(unreadable) if group.reached_level(unreadable).await.is_some() => {}
+        _ => pending().await,
+    }
+}
+
 async fn ask(admission: &Sender<Command>, claim: &Claim) -> Result<Answer, Verdict> {
     let answer = admission::ask(admission, |responder| Command::Answer(claim.clone(), responder)).await;
     // The group is stopping. That deserves no warning at the peer.
@@ -109,7 +125,8 @@ impl Gate {
         }
         let version =
             common_version(versions).map_err(|mismatch| Verdict::Unavailable(mismatch.to_string()))?;
-        check_level(version, self.client.level())?;
+        let level = self.client.level();
+        check_level(version, level).inspect_err(|_| log_outdated(ends, hello.claim.from, level))?;
         self.check_holder(hello, version, ends).await?;
 
         match ask(&self.admission, &hello.claim).await? {

@@ -42,7 +42,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
             replies: Vec::new(),
             violation: None,
         };
-        for id in cluster.settings.initial_members() {
+        let late_member = cluster.settings.late_member;
+        for id in cluster.settings.initial_members().filter(|id| Some(*id) != late_member) {
             cluster.perform(Action::Start(id, seed.wrapping_add(id.0 << 40)));
         }
         cluster
@@ -90,6 +91,12 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
             self.checker.seen.push(Situation::Upgrade);
         } else if max_level < previous.max_level() {
             self.checker.seen.push(Situation::Rollback);
+            self.checker.has_rolled_back = true;
+        }
+        if release != Release::Old {
+            self.checker.always_old.remove(&id);
+        } else if self.run_of(id) == Some(1) {
+            self.checker.always_old.insert(id);
         }
         if release == Release::Latest {
             self.checker.unready.remove(&id);
@@ -216,7 +223,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         let sender = self.servers.get(&from).filter(|sender| sender.directory.runs == run);
         let Some(sender) = sender.and_then(|sender| sender.process.as_ref()) else { return Ok(false) };
         let claim = sender.admission.claim(sender.incarnation, sender.position);
-        let level = self.servers[&from].release.max_level();
+        let levels = self.servers[&from].release.levels();
         let receiver = self.server_mut(to).expect("it runs");
         receiver.make_room_for(from);
         let Server { directory, met, process: Some(process), .. } = receiver else { unreachable!("it runs") };
@@ -227,7 +234,11 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         directory.record.clone_from(process.admission.record());
         process.connections.insert((from, run));
         met.insert(from, run);
-        self.step(to, Input::PeerLevel(from, level)).map(|()| true)
+        self.step(to, Input::PeerLevels(from, levels))?;
+        if self.host(to).is_some_and(|host| host.keeps_out(from)) {
+            self.checker.seen.push(Situation::OldReleaseKeptOut);
+        }
+        Ok(true)
     }
 
     /// Kills a member. Up to `keep` of its unsynced log writes survive. Returns whether it was running.

@@ -457,7 +457,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         let raise = appended_raise(&process.host, write);
         let change = appended_change(&process.host, write);
         if let Some(index) = raise {
-            self.note_raise(id, index);
+            self.note_raise(id, index)?;
         }
         if let Some((previous, next)) = change {
             self.check_removals(id, &previous, &next)?;
@@ -473,8 +473,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         else {
             return Some("there is no leader".into());
         };
-        let max_level = |id: NodeId| self.release_at(id).map(|release| self.settings.max_level(release));
-        let agreed = leader.configuration().members().map(max_level).min().flatten();
+        let agreed = self.agreed_level(leader.configuration());
         self.configured().find_map(|id| {
             let host = self.host(id)?;
             let store = self.view(id)?;
@@ -482,6 +481,9 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
             let applied = store.position().applied.index;
             if node.leader() != Some(leader.id()) || applied != leader.log().last().index {
                 return Some(format!("{id} is behind: {node}; the leader is {leader}"));
+            }
+            if self.roster(id)?.is_newcomer(id) {
+                return Some(format!("{id} has not announced itself"));
             }
             let level = meta(store).level;
             if Some(level) < agreed {

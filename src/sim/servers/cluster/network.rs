@@ -67,6 +67,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
                 if !self.connect(from, run, to)? {
                     return Ok(());
                 }
+                self.check_readable(&packet)?;
                 self.record_position(from, to, &packet, position);
                 Input::Packet(packet)
             }

@@ -356,6 +356,16 @@ impl Plan {
         if random.chance(250) && self.has(Feature::Shards) && !settings.is_data_group {
             settings.release = Release::Second;
         }
+        // The events of repairs and of several groups count on all voters.
+        if random.chance(300) && members >= 3 && !has_groups && !has_repairs {
+            settings.late_member = Some(NodeId(members));
+            // Mostly the others can raise the level before it comes.
+            if random.chance(800)
+                && let Some((_, others)) = settings.initial_releases.split_last_mut()
+            {
+                others.fill(Release::Latest);
+            }
+        }
         settings
     }
 }

@@ -159,10 +159,18 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         members.into_iter().for_each(|id| self.upgrade(id));
     }
 
-    /// Upgrades the members whose release has stopped at level 2.
+    /// Upgrades the members whose release has stopped at level 2, or is kept out.
     pub(super) fn upgrade_stopped(&mut self) {
-        let stopped: Vec<NodeId> =
-            self.cluster.members().filter(|id| self.cluster.host(*id).is_none()).collect();
+        let leader = self.cluster.leader().and_then(|id| self.cluster.host(id));
+        let is_kept_out = |id| {
+            let is_older = matches!(self.cluster.release_at(id), Some(Release::Old | Release::Second));
+            is_older && leader.is_some_and(|host| host.keeps_out(id))
+        };
+        let stopped: Vec<NodeId> = self
+            .cluster
+            .members()
+            .filter(|id| self.cluster.host(*id).is_none() || is_kept_out(*id))
+            .collect();
         stopped.into_iter().for_each(|id| self.upgrade(id));
     }
 

@@ -246,6 +246,18 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         }
         self.reseed(seed, 2);
         self.step_clients();
+        if let Some(id) = self.late_member() {
+            // The moment between the append of a `Raise` and its effect is short.
+            let is_raising = self.cluster.has_appended_raise() && !self.has_history();
+            if self.random.chance(if is_raising { 100 } else { 1 }) {
+                self.start(id);
+            }
+        }
+    }
+
+    /// The initial member that has not started yet.
+    fn late_member(&self) -> Option<NodeId> {
+        self.cluster.settings().late_member.filter(|id| !self.cluster.has_started(*id))
     }
 
     /// Whether the run has a feature. If so, switches to that feature's own stream of random numbers, so that the
@@ -278,12 +290,19 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
             .pairs
             .extend(Feature::pairs().filter(|(a, b)| used.contains(a) && used.contains(b)));
 
+        if let Some(id) = self.late_member() {
+            // The others must reach their level alone. After a change of members, they may not be a quorum.
+            if !self.has(Feature::Membership) {
+                self.recover();
+            }
+            self.start(id);
+        }
         // Links need level 2 in every cluster.
         if self.has(Feature::Upgrades) && (self.random.chance(400) || self.has(Feature::Links)) {
             self.upgrade_all();
         }
         self.recover();
-        // A member whose addition ended during the recovery has not started, and holds the level back.
+        // A member whose addition ended during the recovery has not started, and may hold the level back.
         if self.has(Feature::Links) && !self.has_history() {
             self.upgrade_all();
             self.recover();
