@@ -45,6 +45,7 @@ mod watch;
 mod web;
 
 pub(crate) use self::auth::Jwt;
+pub(crate) use self::backend::EtcdSnapshots;
 pub use self::compat::{LEAST_REVISION, messages, proto, read_refusal};
 pub(crate) use self::limits::RequestLimits;
 pub use self::listen::Api;

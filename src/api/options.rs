@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::auth::Jwt;
+use super::backend::EtcdSnapshots;
 use super::geo::LinkAccess;
 use super::limits::RequestLimits;
 use super::observe::Observers;
@@ -33,6 +34,8 @@ pub(crate) struct Options {
     pub(crate) limits: RequestLimits,
     pub(crate) observers: Arc<Observers>,
     pub(crate) backups: Option<Arc<Backups>>,
+    /// Is set if `Snapshot` answers in etcd's format.
+    pub(crate) etcd_snapshots: Option<Arc<EtcdSnapshots>>,
     /// The file descriptors that the worker threads use.
     pub(crate) worker_descriptors: u64,
     /// The lifetime of tokens that are not JWTs. The default is five minutes.

@@ -38,7 +38,7 @@ use crate::node::backups::Backups;
 use crate::node::client::Client;
 use crate::proto::Request::{DeleteRange, Put, Txn};
 use crate::proto::dkv::Problems;
-use crate::proto::method;
+use crate::proto::{metadata, method};
 
 const DEFAULT_TOKEN_TTL: Duration = Duration::from_secs(300);
 
@@ -89,6 +89,7 @@ impl Router {
                 backend: backend.clone(),
                 etcd_version: options.etcd_version,
                 omissions: Default::default(),
+                etcd_snapshots: options.etcd_snapshots,
             },
             auth: AuthService::new(member.clone(), backend.clone(), tokens),
             shards: ShardsService { member: member.clone(), backend: backend.clone() },
@@ -298,7 +299,9 @@ impl Router {
                 intake.reply(request, |message, share| maintenance.hash_kv(message, routing, share)).await
             }
             method::maintenance::SNAPSHOT => {
-                intake.stream(request, |message| maintenance.snapshot(message)).await
+                let format = request.headers().get(metadata::SNAPSHOT_FORMAT);
+                let asks_for_backup = format.is_some_and(|format| format == "dkv");
+                intake.stream(request, |message| maintenance.snapshot(message, asks_for_backup)).await
             }
             _ => unknown_method(method),
         }

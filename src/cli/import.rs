@@ -10,7 +10,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::request::block_on;
 use super::{FAILED, USAGE, fail, print};
 use crate::client::{ClientTls, Endpoints, Login, Secret};
-use crate::tools::etcd::import::{self, Plan, Progress};
+use crate::tools::import::{self, Plan, Progress};
 use crate::tools::json;
 
 const INTERRUPTED: u8 = 130;

@@ -31,6 +31,7 @@ mod replay;
 mod request;
 mod revision_bump;
 mod scenario;
+mod scratch;
 mod serve;
 mod service;
 mod settings;

@@ -4,6 +4,8 @@ use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use clap::builder::{PathBufValueParser, TypedValueParser};
+
 use super::revision_bump::{BumpError, RevisionBump};
 use super::{FAILED, USAGE, fail, print};
 use crate::embed::initial_cluster::{self, InitialClusterError};
@@ -12,6 +14,7 @@ use crate::embed::recover::{
 };
 use crate::node::EngineKind;
 use crate::node::disk::Directory;
+use crate::node::etcd::layout::existing_directory;
 use crate::node::storage::bootstrap::{finish, foreign_file, read_survivor};
 use crate::node::storage::engine::start::record_engine;
 use crate::tools::inspect;
@@ -19,6 +22,7 @@ use crate::tools::inspect;
 #[derive(clap::Args, Debug)]
 pub(super) struct Arguments {
     /// Data directory of the surviving member, which must be stopped
+    #[arg(value_parser = PathBufValueParser::new().map(existing_directory))]
     directory: PathBuf,
     /// Make this member the only member of a new cluster; writes that it has not received are lost
     #[arg(long, required = true)]

@@ -4,31 +4,22 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
+use super::scratch;
 use crate::codec::Crc32c;
 use crate::kv::{Engine, EngineError, Key, KeyRange, KeyValue, Members, Position, Sessions, View};
 use crate::machine::{Meta, Row, Shipped, Table, Tables, Usage, write_snapshot};
 use crate::node::backup::{self, Frame, Progress, Summary};
 use crate::node::backups::{Location, Target};
 use crate::node::disk::DiskFile;
+use crate::node::etcd::scratch::Scratch;
+use crate::node::etcd::snapshot::{self as etcd, Converted};
 use crate::node::storage::snapshots::{CHUNK_BYTES, Put};
 use crate::node::{SharedEngine, StoredEngine};
-use crate::tools::etcd::scratch::Scratch;
-use crate::tools::etcd::snapshot::{self as etcd, Converted};
-
-/// The time between two lines about long work.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Reports on standard error how far long work is.
 pub(super) fn progress(work: &str) -> impl FnMut(u64, u64) {
-    let mut reported_at = Instant::now();
-    move |done_bytes, total_bytes| {
-        if reported_at.elapsed() >= PROGRESS_INTERVAL {
-            reported_at = Instant::now();
-            drop(writeln!(io::stderr(), "{work}: {} of {} MiB", done_bytes >> 20, total_bytes >> 20));
-        }
-    }
+    backup::throttled(move |done| drop(writeln!(io::stderr(), "{work}: {done}")))
 }
 
 /// How to read a snapshot of etcd, and where temporary stores go.
@@ -43,8 +34,8 @@ pub(super) struct EtcdOptions<'a> {
 
 impl EtcdOptions<'_> {
     pub(super) fn scratch(&self) -> io::Result<Scratch> {
-        match Scratch::create(self.scratch_parent) {
-            Err(_) if self.may_fall_back => Scratch::create(&std::env::temp_dir()),
+        match scratch::for_store(self.scratch_parent) {
+            Err(_) if self.may_fall_back => scratch::for_store(&std::env::temp_dir()),
             scratch => scratch,
         }
     }
@@ -115,7 +106,10 @@ impl SnapshotFile {
         }
         let passes: [Progress<'_>; 2] =
             [&mut progress("reading etcd's revisions"), &mut progress("attaching keys to leases")];
-        let converted = Box::new(etcd::convert(&file, options.scratch()?, options.cache_bytes, passes)?);
+        // A signal ends the whole command.
+        let never_stops = || Ok(());
+        let converted =
+            Box::new(etcd::convert(&file, options.scratch()?, options.cache_bytes, passes, &never_stops)?);
         let store = converted.view();
         let mut length_bytes = 0;
         let mut sum = Crc32c::new();

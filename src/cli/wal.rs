@@ -11,11 +11,14 @@ use std::process::ExitCode;
 
 use serde::Serialize;
 
+use clap::builder::{PathBufValueParser, TypedValueParser};
+
 use super::entries::describe;
 use super::{FAILED, USAGE, fail, print};
 use crate::checkpoint::is_checkpoint;
 use crate::node::EngineKind;
 use crate::node::disk::Directory;
+use crate::node::etcd::layout::existing_directory;
 use crate::node::member::{self, Identity, Record};
 use crate::node::storage::bootstrap::is_unused;
 use crate::node::storage::corruption::{Corruption, Kind, REPLACE};
@@ -43,6 +46,7 @@ enum Command {
 #[derive(clap::Args, Debug)]
 struct Place {
     /// The member's data directory
+    #[arg(value_parser = PathBufValueParser::new().map(existing_directory))]
     directory: PathBuf,
     /// Print JSON
     #[arg(long)]

@@ -24,6 +24,7 @@ use prost::bytes::Bytes;
 use tokio::time::timeout;
 use tokio_stream::Stream;
 use tonic::client::Grpc;
+use tonic::metadata::MetadataValue;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{IntoRequest, Request, Response, Status, Streaming};
 use tonic_prost::ProstCodec;
@@ -35,7 +36,7 @@ pub(crate) use self::error::{ClientError, EndpointError, Unreachable};
 pub(crate) use self::failover::{Failover, NO_LEADER, requiring_leader};
 pub(crate) use self::login::{Login, Secret};
 pub(crate) use self::token::{Token, is_denied, needs_login};
-use crate::proto::{SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse, method};
+use crate::proto::{SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse, metadata, method};
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Endpoints {
@@ -130,7 +131,9 @@ where
 
 /// Starts streaming a backup from a member.
 pub(crate) async fn stream(connection: impl Into<Connection>) -> Result<Streaming<SnapshotResponse>, Status> {
-    call_streaming(connection.into(), method::maintenance::SNAPSHOT, Request::new(SnapshotRequest {})).await
+    let mut request = Request::new(SnapshotRequest {});
+    request.metadata_mut().insert(metadata::SNAPSHOT_FORMAT, MetadataValue::from_static("dkv"));
+    call_streaming(connection.into(), method::maintenance::SNAPSHOT, request).await
 }
 
 impl Endpoints {

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 
 use super::config::Config;
 use super::error::ConfigError;
+use super::from_etcd::Unconverted;
 use super::initial_cluster::{DEFAULT_PEER_ADDRESS, InitialClusterError, Url, alone, id, identity, members};
 use super::join::{Applicant, Joining};
 use super::ports::{CLIENT_ADDRESS, Ports, fill_port, is_local};
@@ -37,7 +38,8 @@ impl Peers {
         let listen = config.listen_peer_urls.iter().map(|url| Url::parse_peer_listener(url, uses_tls));
         let mut listen: Vec<Url> = listen.collect::<Result<_, _>>()?;
         listen.iter_mut().for_each(|url| ports.choose(&mut url.address));
-        let is_restart = has_member(&config.directory());
+        let unconverted = Unconverted::find(config);
+        let is_restart = unconverted.is_some() || has_member(&config.directory());
         let mut list = config.initial_cluster.clone();
         // As in etcd, a default that is spelled out follows the name.
         if name != "default" && list == ["default=http://localhost:2380"] {
@@ -74,7 +76,7 @@ impl Peers {
         let members = match &joining {
             Some(joining) => members(&alone(name, Some(&joining.own.to_string())), uses_tls, false)?,
             None if is_restart => {
-                let own = flags.choose(config, &mut warnings)?;
+                let own = flags.choose(config, unconverted, &mut warnings)?;
                 lacks_address = own.is_none() || has_free_port;
                 let own = own.unwrap_or(Url { address: DEFAULT_PEER_ADDRESS.to_owned(), uses_tls });
                 members_at_restart(name, own, &list, &flags, &mut warnings)?

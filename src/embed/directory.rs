@@ -11,10 +11,11 @@ use super::join::{Entered, JoinError};
 use super::plan::Plan;
 use super::restart::has_member;
 use super::stored_peers::StoredPeers;
-use super::{force, foreign};
+use super::{force, foreign, from_etcd};
 use crate::kv::{Revision, View};
 use crate::node::client::Client;
 use crate::node::disk::{Directory, Disk};
+use crate::node::etcd::scratch;
 use crate::node::member::Record;
 use crate::node::server::Settings;
 use crate::node::storage::bootstrap;
@@ -27,10 +28,15 @@ use crate::shard::read_map;
 /// Locks the directory, and completes the plan with the member's identity and with whether its cluster is sharded.
 /// Also returns the tokens of that cluster.
 pub(super) async fn open(plan: &mut Plan, listener: &TcpListener) -> Result<(Directory, Tokens), ServeError> {
+    check_snapshot_format(plan, plan.config.shards.is_some())?;
+    from_etcd::prepare(plan)
+        .await
+        .map_err(|source| ServeError::FromEtcd { directory: plan.config.data_directory(), source })?;
     let path = plan.settings.directory.clone();
     let failed = |source| ServeError::Open { directory: path.clone(), source };
     foreign::check(&path, plan.config.stands_in_for_etcd)?;
     let disk = Directory::take(&path).map_err(failed)?;
+    scratch::remove_leftovers(&path).map_err(failed)?;
     bootstrap::finish(&disk).map_err(failed)?;
     force::apply(plan.config.force_new_cluster, &disk, &path, plan.name())
         .map_err(|source| ServeError::Force { directory: path.clone(), source })?;
@@ -48,6 +54,7 @@ pub(super) async fn open(plan: &mut Plan, listener: &TcpListener) -> Result<(Dir
     if plan.config.shards.is_some() && !plan.extras.is_sharded {
         return Err(ServeError::NotSharded(path));
     }
+    check_snapshot_format(plan, is_sharded)?;
     mark_sharded(&disk, &plan.settings, plan.extras.is_sharded).map_err(failed)?;
     // The flag counts at a restart too: after a restore, the operator's files may keep the token of the old cluster.
     let tokens = tokens.with(plan.config.token());
@@ -123,6 +130,14 @@ fn leave_empty(disk: &Directory) {
     if disk.names().is_ok_and(|names| names == [LOCK]) {
         drop(disk.remove(LOCK));
     }
+}
+
+/// A member that could not send a snapshot says so at its start, and not when a backup is due.
+fn check_snapshot_format(plan: &Plan, is_sharded: bool) -> Result<(), ServeError> {
+    if is_sharded && plan.config.records.sends_etcd_snapshots() {
+        return Err(ServeError::ShardedEtcdSnapshots);
+    }
+    Ok(())
 }
 
 /// Marks a directory as sharded or not, before its member is created. A restart then needs no flag.

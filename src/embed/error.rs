@@ -7,6 +7,7 @@ use super::config::engine::NoDirectIo;
 use super::config::history::RetentionIsTime;
 use super::config::records::RecordError;
 use super::config::tls::TlsFlagsError;
+use super::from_etcd::FromEtcdError;
 use super::initial_cluster::{InitialClusterError, Url};
 use super::join::{self, JoinFlagsError};
 use super::recover::RecoverError;
@@ -128,6 +129,12 @@ pub(crate) enum ServeError {
     UncertifiedAddress { file: PathBuf, address: String },
     #[error("{}: --force-new-cluster: {source}", directory.display())]
     Force { directory: PathBuf, source: RecoverError },
+    #[error("{}: {source}", directory.display())]
+    FromEtcd { directory: PathBuf, source: FromEtcdError },
+    #[error(
+        "--snapshot-format etcd needs one order of all writes, which a sharded cluster does not have: set it to dkv"
+    )]
+    ShardedEtcdSnapshots,
     #[error("stopping: {0}")]
     Stopped(ServerError),
     #[error("stopping: {0}")]
@@ -156,6 +163,8 @@ impl ServeError {
             Self::MissingInitialCluster(_) | Self::NotSharded(_) | Self::UncertifiedAddress { .. } => {
                 ErrorKind::Config
             }
+            Self::ShardedEtcdSnapshots => ErrorKind::Config,
+            Self::FromEtcd { source: FromEtcdError::EtcdRuns, .. } => ErrorKind::Locked,
             Self::Listen { .. } | Self::ListenUdp { .. } => ErrorKind::Listen,
             Self::Open { source, .. } if source.kind() == io::ErrorKind::WouldBlock => ErrorKind::Locked,
             Self::Open { source, .. } => {
@@ -164,6 +173,7 @@ impl ServeError {
             Self::ForeignDirectory { .. }
             | Self::Emptied(_)
             | Self::Force { .. }
+            | Self::FromEtcd { .. }
             | Self::MissingGroups(_)
             | Self::StrayGroups(_)
             | Self::Enter { source: join::JoinError::Disk(_), .. } => ErrorKind::Storage,

@@ -69,6 +69,11 @@ impl Plan {
         warnings.extend(peers.warnings.drain(..).chain(clients.warnings.drain(..)));
         warnings.extend(config.api.warning().into_iter().chain(config.records.warnings()));
         warnings.extend(config.engine.warning(&extras));
+        if config.wal_dir.is_some() {
+            warnings.insert(
+                "ignoring --wal-dir for dkv's write-ahead log, which stays in the data directory".to_owned(),
+            );
+        }
         let settings = settings(&config, &peers, &clients, timeouts, &extras);
         warnings.extend(memory_warnings(&config, &settings, &extras));
         Ok(Plan {

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use super::config::Config;
+use super::from_etcd::Unconverted;
 use super::initial_cluster::{DEFAULT_PEER_ADDRESS, InitialClusterError, Url};
 use super::stored_peers::{StoredPeers, logged_url};
 use crate::node::Address;
@@ -28,6 +29,7 @@ impl OwnFlags<'_> {
     pub(super) fn choose(
         &self,
         config: &Config,
+        unconverted: Option<Unconverted>,
         warnings: &mut Vec<String>,
     ) -> Result<Option<Url>, InitialClusterError> {
         let directory = config.directory();
@@ -37,8 +39,10 @@ impl OwnFlags<'_> {
         if flags_decide && flagged.as_ref().is_some_and(|url| url.uses_tls == self.uses_tls) {
             return Ok(flagged);
         }
-        let stored =
-            StoredPeers::read(&directory).map(|stored| stored.url).or_else(|| logged_url(&directory));
+        let stored = match unconverted {
+            Some(member) => member.peer_url,
+            None => StoredPeers::read(&directory).map(|stored| stored.url).or_else(|| logged_url(&directory)),
+        };
         let stored = stored.map(|url| Url::parse(&url, self.uses_tls)).transpose()?;
         let (Some(new), Some(old)) = (&flagged, &stored) else { return Ok(flagged.or(stored)) };
         if new == old || self.show_a_move(old, new) {

@@ -19,7 +19,7 @@ use super::listen::SocketFile;
 use super::plan::{Plan, TRANSFER_ELECTIONS};
 use super::sockets::{ClientSocket, bind_clients, bind_peers};
 use super::urls::ClientUrl;
-use crate::api::{self, Api, Observers, Workers};
+use crate::api::{self, Api, EtcdSnapshots, Observers, Workers};
 use crate::node::client::Client;
 use crate::node::disk::{Directory, Disk};
 use crate::node::integrity::Checker;
@@ -217,7 +217,10 @@ fn new_api(
     dialers: &Dialers,
     workers: &Workers,
 ) -> Api {
+    let cache_bytes = plan.extras.memory.cache_bytes() / 2;
+    let etcd_snapshots = || Arc::new(EtcdSnapshots::new(plan.settings.directory.clone(), cache_bytes));
     let options = api::Options {
+        etcd_snapshots: plan.config.records.sends_etcd_snapshots().then(etcd_snapshots),
         shards,
         links: Some(plan.links.clone()),
         dialers: Some(dialers.clone()),

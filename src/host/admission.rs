@@ -119,6 +119,17 @@ impl Record {
         }
     }
 
+    /// Records the hash of the store that the member begins with, for a cluster whose id does not depend on that store.
+    ///
+    /// The hash counts as the directory of a peer with id 0, which no member has. Members that begin with different
+    /// stores thus disagree about the only peer that both know, and are strangers.
+    #[cfg(feature = "server")]
+    pub(crate) fn with_initial_store(mut self, hash: u64) -> Record {
+        assert!(self.others.is_empty(), "the member has not started");
+        self.others.insert(NodeId(0), Incarnation { directory: hash, ..Incarnation::default() });
+        self
+    }
+
     /// Why a peer would refuse the next start from this directory. The peer knows the incarnation `known` and the
     /// position `acknowledged`, and the directory's log is at `position`.
     #[must_use]

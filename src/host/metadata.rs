@@ -13,7 +13,7 @@
 //!
 //! A *spare* is a learner that stands by to replace a dead voter.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
@@ -29,6 +29,9 @@ const VERSION: u8 = 1;
 
 const SPARE: u8 = 4;
 const AWAITED: u8 = 8;
+
+/// dkv counts its ids from 1, and stays far below this.
+const COUNTED_IDS: u64 = 1 << 32;
 
 /// The metadata of a member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -272,7 +275,11 @@ impl Roster {
     pub fn next_id(&self) -> NodeId {
         // Metadata is never deleted, so it covers the removed members too.
         let noted = self.members.iter().map(|(member, _)| member);
-        NodeId(noted.chain(self.configuration.members()).max().map_or(1, |last| last.0 + 1))
+        let used = BTreeSet::from_iter(noted.chain(self.configuration.members()));
+        // The ids that come from etcd are hashes. A program that reads JSON numbers as floats could not tell one from its
+        // successor, so the count leaves them out.
+        let last = used.range(..NodeId(COUNTED_IDS)).next_back().map_or(0, |last| last.0);
+        (last + 1..).map(NodeId).find(|id| !used.contains(id)).expect("most ids are unused")
     }
 }
 
@@ -343,5 +350,7 @@ mod tests {
         roster.configuration.learners.insert(NodeId(3));
         assert!(!roster.has_lost(NodeId(3)), "its removal is not committed yet");
         assert_eq!(roster.list(&BTreeMap::new()).len(), 3);
+        roster.configuration.learners.insert(NodeId(u64::MAX));
+        assert_eq!(roster.next_id(), NodeId(4), "an id from etcd does not count");
     }
 }

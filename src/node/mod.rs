@@ -6,7 +6,7 @@
 //! |---|---|
 //! | `compat` | released names that dkv no longer uses |
 //! | `integrity` | compares the member's replicas with their peers |
-//! | `backups`, `breakdown`, `output` | scheduled backups; space and load by prefix; the thread that writes a log |
+//! | `backups`, `breakdown`, `etcd`, `output` | scheduled backups; space and load by prefix; etcd's files; the thread that writes a log |
 //! | `shards` | the replicas and the routed requests of a sharded cluster |
 //! | [`server`] | starts and stops one replica |
 //! | `group` | the event loop and the worker threads of one replica |
@@ -39,6 +39,7 @@ pub mod client;
 mod compat;
 pub(crate) mod durations;
 mod error;
+pub(crate) mod etcd;
 mod group;
 mod instruments;
 pub(crate) mod integrity;

@@ -15,5 +15,8 @@ pub(crate) const MIN_REVISION: &str = "dkv-min-revision";
 /// The one group of a sharded cluster to which a call is limited, in decimal.
 pub(crate) const SHARD: &str = "dkv-shard";
 
+/// With the value `dkv`, `Snapshot` sends a backup in dkv's format, whatever `--snapshot-format` the member has.
+pub(crate) const SNAPSHOT_FORMAT: &str = "dkv-snapshot-format";
+
 /// In the response to a write of a replicated key, its stamp: `TIME.ORIGIN`, both in decimal.
 pub(crate) const STAMP: &str = "dkv-stamp";

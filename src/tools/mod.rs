@@ -7,7 +7,7 @@ pub(crate) mod campaign;
 pub(crate) mod certificates;
 pub(crate) mod doctor;
 pub(crate) mod escape;
-pub(crate) mod etcd;
+pub(crate) mod import;
 pub(crate) mod inspect;
 pub(crate) mod json;
 pub(crate) mod mesh;

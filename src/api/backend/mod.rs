@@ -26,6 +26,7 @@ use std::vec;
 
 use tonic::Status;
 
+pub(crate) use self::local::EtcdSnapshots;
 use self::local::Local;
 pub(crate) use self::routing::Routing;
 pub(crate) use self::sharded::GroupEvents;
@@ -156,11 +157,17 @@ impl Backend {
         }
     }
 
-    /// Begins a backup of all keys. Also returns the revision for its replies.
-    pub(crate) fn backup(&self) -> Result<(WriteBackup, Revision), Status> {
+    /// Begins a backup of all keys, in etcd's format if `as_etcd` is given. Also returns the revision for its replies.
+    pub(crate) fn backup(
+        &self,
+        as_etcd: Option<Arc<EtcdSnapshots>>,
+    ) -> Result<(WriteBackup, Revision), Status> {
         match self {
-            Backend::Local(local) => local.backup(),
-            Backend::Sharded(sharded) => Ok((sharded.backup(), Revision(0))),
+            Backend::Local(local) => local.backup(as_etcd),
+            Backend::Sharded(sharded) => {
+                assert!(as_etcd.is_none(), "a sharded member does not start with etcd's format");
+                Ok((sharded.backup(), Revision(0)))
+            }
         }
     }
 

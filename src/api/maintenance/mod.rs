@@ -13,7 +13,7 @@ use tonic::Status;
 
 pub(crate) use self::downgrade::downgrade;
 use super::admin::diagnostics;
-use super::backend::{Backend, Routing, named_revision, readable};
+use super::backend::{Backend, EtcdSnapshots, Routing, named_revision, readable};
 use super::errors;
 use super::grpc::Deliver;
 use super::grpc::budget::Share;
@@ -35,6 +35,8 @@ pub(crate) struct MaintenanceService {
     pub(crate) backend: Backend,
     pub(crate) etcd_version: EtcdVersion,
     pub(crate) omissions: alarms::Omissions,
+    /// Is set if `Snapshot` answers in etcd's format.
+    pub(crate) etcd_snapshots: Option<Arc<EtcdSnapshots>>,
 }
 
 impl MaintenanceService {
@@ -120,8 +122,10 @@ impl MaintenanceService {
     pub(crate) fn snapshot(
         &self,
         _request: SnapshotRequest,
+        asks_for_backup: bool,
     ) -> Result<impl FnOnce(Deliver<'_, SnapshotResponse>) -> Result<(), Status> + use<>, Status> {
-        let (write, revision) = self.backend.backup()?;
+        let as_etcd = self.etcd_snapshots.clone().filter(|_| !asks_for_backup);
+        let (write, revision) = self.backend.backup(as_etcd)?;
         let header = self.member.header(revision);
         let storage_version = self.etcd_version.without_patch();
         Ok(move |deliver: Deliver<'_, SnapshotResponse>| {

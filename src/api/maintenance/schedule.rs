@@ -80,7 +80,7 @@ impl MaintenanceService {
         // While authentication is on, the user root exists and has the role root.
         let root = Arc::new(Caller::Certificate(ROOT.to_owned()));
         let context = Context::new(Arc::clone(&self.member), Some(root), method::maintenance::SNAPSHOT);
-        let (write, revision) = context.scope(async { self.backend.backup() }).await.map_err(failed)?;
+        let (write, revision) = context.scope(async { self.backend.backup(None) }).await.map_err(failed)?;
         spawn_blocking(move || {
             taking.take(revision.0, |put| {
                 write(&mut |chunk, _| put(chunk).map_err(|error| Status::internal(error.to_string())))

@@ -74,7 +74,7 @@ where
             }
             Err(error) => return fail(USAGE, &error),
         };
-    // A member that replaces etcd must find etcd's directory and refuse it, and not start empty beside it.
+    // A member that replaces etcd must find etcd's directory, and not start empty beside it.
     let member = if program == Program::Etcd { member.with_etcd_directory() } else { member };
     // Making the plan starts the first threads.
     let supervisor = Supervisor::of_process();

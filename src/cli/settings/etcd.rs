@@ -54,7 +54,6 @@ pub(super) const FLAGS: &[(&str, Treatment)] = &[
         Works,
     ),
     ("log-level log-format log-outputs logger experimental-warning-unary-request-duration", Works),
-    ("wal-dir", Ignored("the write-ahead log stays in the data directory")),
     (
         "max-snapshots max-wals",
         Ignored("dkv deletes snapshots and log segments when it no longer needs them"),

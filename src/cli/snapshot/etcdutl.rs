@@ -16,8 +16,8 @@ use crate::cli::snapshot_file::{SnapshotFile, progress};
 use crate::cli::{FAILED, print, warn};
 use crate::kv::View;
 use crate::node::backup::has_sha256;
+use crate::node::etcd::snapshot::{self as etcd, Status};
 use crate::proto::EtcdVersion;
-use crate::tools::etcd::snapshot::{self as etcd, Status};
 use crate::tools::{escape, json};
 
 /// dkv in place of etcdutl. It reads dkv's backups and etcd's snapshots, and restores data directories for dkv.

@@ -1,6 +1,6 @@
 //! `dkv snapshot export`: converts a backup into a snapshot of etcd.
 
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
@@ -8,14 +8,15 @@ use super::error::{SnapshotError, io_error, require_local};
 use super::input::{Input, describe_accounts, oldest_revision, refuse_sharded};
 use super::passwords::PasswordFile;
 use crate::auth::Accounts;
+use crate::cli::scratch;
 use crate::cli::snapshot_file::progress;
 use crate::geo;
 use crate::kv::View;
 use crate::machine::Meta;
-use crate::node::backup::{Progress, Summary};
-use crate::node::disk::sync_parent;
-use crate::tools::etcd::export::write;
-use crate::tools::etcd::scratch::Scratch;
+use crate::node::backup::{Progress, Summary, sha256};
+use crate::node::disk::{create_for_owner, sync_parent};
+use crate::node::etcd::export::write;
+use crate::node::{SharedEngine, StoredEngine};
 
 /// The default of etcd's `--quota-backend-bytes`.
 const ETCD_QUOTA_BYTES: u64 = 2 << 30;
@@ -38,7 +39,7 @@ pub(super) fn export(Export { input, output, passwords_file }: &Export) -> Resul
     let passwords = passwords_file.as_deref().map(PasswordFile::read).transpose()?.unwrap_or_default();
     let directory = output.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     // The snapshot is written beside its final place, in a directory that an error or a signal removes.
-    let staging = Scratch::create_plainly(directory).map_err(io_error(directory))?;
+    let staging = scratch::create(directory).map_err(io_error(directory))?;
     let staged = staging.path.join("snapshot");
 
     let (file, summary) = input.open(directory)?;
@@ -50,16 +51,29 @@ pub(super) fn export(Export { input, output, passwords_file }: &Export) -> Resul
     let store = file.load(&summary, &options).map_err(io_error(&input.file))?;
     let scratch = options.scratch().map_err(failed)?;
     let sorter = scratch.empty_store(options.cache_bytes).map_err(failed)?;
-    let passes: [Progress<'_>; 3] = [
-        &mut progress("sorting the keys by revision"),
-        &mut progress("writing the snapshot"),
-        &mut progress("computing the checksum"),
-    ];
-    write(&store.view, &accounts, sorter, &staged, passes).map_err(|error| failed(scratch.explain(error)))?;
+    write_snapshot(&store.view, &accounts, sorter, &staged)
+        .map_err(|error| failed(scratch.explain(error)))?;
     let size_bytes = fs::metadata(&staged).map_err(failed)?.len();
     let report = report(output, size_bytes, &summary, &accounts, &locked)?;
     fs::rename(&staged, output).and_then(|()| sync_parent(output)).map_err(failed)?;
     Ok(report)
+}
+
+/// Durably writes the database and its checksum.
+fn write_snapshot(
+    store: &SharedEngine,
+    accounts: &Accounts,
+    sorter: StoredEngine,
+    path: &Path,
+) -> io::Result<()> {
+    let file = create_for_owner(path)?;
+    let passes: [Progress<'_>; 2] =
+        [&mut progress("sorting the keys by revision"), &mut progress("writing the snapshot")];
+    let size_bytes = write(store, accounts, sorter, &file, passes)?;
+    // The first pages are written last, so the checksum needs its own pass.
+    let checksum = sha256(&fs::File::open(path)?, size_bytes, &mut progress("computing the checksum"))?;
+    file.write_all_at(&checksum, size_bytes)?;
+    file.sync_all()
 }
 
 /// The output may replace only a regular file, and none of the inputs.

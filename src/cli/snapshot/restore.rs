@@ -18,6 +18,7 @@ use crate::geo;
 use crate::kv::{EngineError, Revision, View};
 use crate::node::backup::Summary;
 use crate::node::disk::{Directory, missing_directories};
+use crate::node::etcd::layout::existing_directory;
 use crate::node::member::Identity;
 use crate::node::storage::bootstrap::{NewMember, create_member_with, finish, random_ids};
 use crate::node::storage::contents::{Contents, contents, remove_member_files};
@@ -219,6 +220,7 @@ fn next_steps(
 fn require_empty(disk: &Directory, path: &Path) -> Result<(), SnapshotError> {
     let found = match contents(disk).map_err(io_error(path))? {
         Contents::Empty if path.join(GROUPS).exists() => format!("{GROUPS:?}"),
+        Contents::Empty if existing_directory(path.to_owned()) != path => "a member's data".to_owned(),
         Contents::Empty => return Ok(()),
         Contents::Member => "a member's data".to_owned(),
         Contents::Foreign(name) => format!("{name:?}"),

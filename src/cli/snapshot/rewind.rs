@@ -14,8 +14,8 @@ use crate::geo;
 use crate::kv::{Batch, Change, Engine, EngineError, KeyRange, LeaseId, Revision, View};
 use crate::machine::{Lease, Meta, Replay, RowChange, Table, TableEngine, Tables, range_at};
 use crate::node::backup::Summary;
+use crate::node::etcd::scratch::Scratch;
 use crate::node::{SharedEngine, StoredEngine};
-use crate::tools::etcd::scratch::Scratch;
 
 /// The row of the `Meta` table that lists the replicated prefixes.
 const GEO_STATE: &[u8] = b"state/geo";

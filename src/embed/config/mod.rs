@@ -26,6 +26,7 @@ use self::records::RecordFlags;
 use self::tls::MemberTls;
 use super::join::JoinFlags;
 use crate::machine::Region;
+use crate::node::etcd::layout::member_directory;
 pub(crate) use crate::node::transport::token::DEFAULT_TOKEN;
 use crate::shard::GROUPS_MAX;
 
@@ -40,6 +41,9 @@ pub(crate) struct Config {
     /// Data directory, which is created with mode 0700 [default: NAME.dkv]
     #[arg(long, value_name = "DIRECTORY")]
     pub(super) data_dir: Option<PathBuf>,
+    /// Where etcd kept its write-ahead log, for a start on etcd's data directory; dkv's own log stays in --data-dir
+    #[arg(long, value_name = "DIRECTORY")]
+    pub(super) wal_dir: Option<PathBuf>,
     /// Names and peer addresses of all members; pass the same list to every member of a new cluster [default:
     /// only this member]
     #[arg(long, value_name = "NAME=ADDRESS,…", value_delimiter = ',')]
@@ -132,7 +136,13 @@ impl Config {
         Some(self.initial_cluster_token.as_str()).filter(|token| *token != DEFAULT_TOKEN)
     }
 
+    /// The directory of the member's files. In a data directory of etcd, that is a subdirectory.
     pub(super) fn directory(&self) -> PathBuf {
+        member_directory(self.data_directory())
+    }
+
+    /// The value of `--data-dir`.
+    pub(super) fn data_directory(&self) -> PathBuf {
         self.data_dir.clone().unwrap_or_else(|| format!("{}.dkv", self.name()).into())
     }
 

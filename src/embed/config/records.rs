@@ -1,4 +1,4 @@
-//! The flags for what a member records for its operator: slow requests, the audit log, traces and scheduled backups.
+//! The flags for what a member records for its operator: slow requests, the audit log, traces and backups.
 
 use std::io;
 use std::path::{self, Path, PathBuf};
@@ -32,6 +32,9 @@ pub(crate) struct RecordFlags {
     /// Number of scheduled backups to keep, from 1 to 65535
     #[arg(long, value_name = "COUNT", default_value_t = 24, value_parser = clap::value_parser!(u16).range(1..))]
     backup_keep: u16,
+    /// Format of the file that `etcdctl snapshot save` gets; etcd's tools can read and restore only etcd's
+    #[arg(long, value_name = "FORMAT", default_value = "dkv", value_parser = ["dkv", "etcd"])]
+    snapshot_format: String,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -84,6 +87,10 @@ impl RecordFlags {
 
     pub(crate) fn warnings(&self) -> impl Iterator<Item = String> {
         self.backup_warning().into_iter().chain(self.traces.warning())
+    }
+
+    pub(crate) fn sends_etcd_snapshots(&self) -> bool {
+        self.snapshot_format == "etcd"
     }
 
     /// A follower takes no backups, so it would not show this mistake before it leads.

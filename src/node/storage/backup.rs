@@ -13,6 +13,7 @@
 //! Left out: compression and incremental backups.
 
 use std::io;
+use std::time::{Duration, Instant};
 
 use sha2::{Digest, Sha256};
 
@@ -125,6 +126,20 @@ pub fn read(file: &impl DiskFile) -> io::Result<Backup> {
 
 /// Is told how many bytes of a pass over a file are done, and how many there are.
 pub(crate) type Progress<'a> = &'a mut dyn FnMut(u64, u64);
+
+/// The time between two lines about long work.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+
+/// A [`Progress`] that passes a text such as "3 of 8 MiB" to `report` from time to time.
+pub(crate) fn throttled(report: impl Fn(&str)) -> impl FnMut(u64, u64) {
+    let mut reported_at = Instant::now();
+    move |done_bytes, total_bytes| {
+        if reported_at.elapsed() >= PROGRESS_INTERVAL {
+            reported_at = Instant::now();
+            report(&format!("{} of {} MiB", done_bytes >> 20, total_bytes >> 20));
+        }
+    }
+}
 
 /// What surrounds the store in a backup whose SHA-256 is right.
 pub(crate) struct Frame {

@@ -40,6 +40,7 @@ use self::levels::LevelReport;
 use super::inspect::group_directories;
 use super::up::kept_in;
 use crate::client::{ClientTls, EndpointError, Endpoints, Login};
+use crate::node::etcd::layout::existing_directory;
 use crate::proto::dkv::ClusterReport;
 
 /// The kind of a finding.
@@ -302,6 +303,7 @@ pub(crate) fn examine(
     }
     let mut examined = Vec::new();
     for place in directories {
+        let place = &existing_directory(place.into()).display().to_string();
         let members: Vec<_> =
             kept_in(Path::new(place)).iter().map(|path| path.display().to_string()).collect();
         for place in if members.is_empty() { vec![place.clone()] } else { members } {

@@ -7,7 +7,7 @@ use std::{env, fs};
 use crate::kit::machines::Machines;
 use crate::kit::{DKV, Process, eventually, isolated, parse, run};
 
-const NAMES: [&str; 3] = ["a", "b", "c"];
+pub(super) const NAMES: [&str; 3] = ["a", "b", "c"];
 
 /// The variable that chooses the members' engine. The default is memory.
 const ENGINE: &str = "APPLICATIONS_ENGINE";
@@ -30,14 +30,19 @@ impl Cluster {
     }
 
     fn start_with(name: &str, spawn: fn(&Cluster, usize) -> Process) -> Cluster {
+        let mut cluster = Cluster::configure(name);
+        cluster.start_members(spawn);
+        cluster
+    }
+
+    /// Creates the certificates and the configuration files, and starts no member.
+    pub(super) fn configure(name: &str) -> Cluster {
         let engine = env::var(ENGINE).unwrap_or_else(|_| "memory".to_owned());
         let machines = Machines::configure(&format!("applications-{name}"), &engine);
         for member in 0..NAMES.len() {
             machines.run("progress", member);
         }
-        let mut cluster = Cluster { members: Vec::new(), machines };
-        cluster.start_members(spawn);
-        cluster
+        Cluster { members: Vec::new(), machines }
     }
 
     fn start_members(&mut self, spawn: fn(&Cluster, usize) -> Process) {
@@ -109,6 +114,10 @@ impl Cluster {
 
     pub(super) fn endpoint(&self, member: usize) -> String {
         format!("{}:{}", address(member), self.machines.client_port)
+    }
+
+    pub(super) fn peer_url(&self, member: usize) -> String {
+        format!("https://{}:{}", address(member), self.machines.peer_port)
     }
 
     /// The arguments of a command on the page, with this cluster's addresses.

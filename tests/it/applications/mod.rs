@@ -13,5 +13,6 @@ mod image;
 mod kubeadm;
 mod kubernetes;
 mod libraries;
+mod life;
 mod migration;
 mod objects;

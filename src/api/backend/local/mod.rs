@@ -5,24 +5,23 @@
 //!
 //! A put without a lease and a delete are encoded as commands of [level 1](Level) at every level.
 
+mod backup;
 mod deletes;
 mod estimate;
 mod txn_level_1;
 mod visits;
 
-use std::cell::{Cell, RefCell};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 use std::vec;
 
 use tonic::Status;
 
+pub(crate) use self::backup::EtcdSnapshots;
 use self::estimate::{Footprint, reserve_for_read};
-use super::{Encode, Routing, SendChunk, WriteBackup, compaction_revision};
+use super::{Encode, Routing, compaction_revision};
 use crate::api::errors;
 use crate::api::grpc::budget::Share;
 use crate::api::grpc::reply::Reply;
-use crate::api::grpc::walk::Walk;
 use crate::api::limits::SHORT_BYTES;
 use crate::api::member::{Member, caller};
 use crate::auth::Need;
@@ -31,11 +30,8 @@ use crate::machine::{
     Command, KeyUse, Level, Op, OpOutcome, Outcome, Removal, Response, Txn, TxnOutcome, evaluate_txn,
     for_each_op,
 };
-use crate::node::{SharedEngine, backup};
+use crate::node::SharedEngine;
 use crate::proto::{CompactionRequest, ResponseHeader};
-
-/// A backup that has had nothing to send for this long sends an empty message.
-const BACKUP_SILENCE: Duration = Duration::from_secs(1);
 
 #[derive(Clone)]
 pub(crate) struct Local {
@@ -158,33 +154,6 @@ impl Local {
             self.member.client.await_sweep().await.map_err(errors::failed)?;
         }
         Ok(response.revision)
-    }
-
-    pub(super) fn backup(&self) -> Result<(WriteBackup, Revision), Status> {
-        let view = self.member.client.view();
-        let configuration = self.member.client.raft_status().configuration.clone();
-        caller::require(&view, Need::Root)?;
-        let cluster = self.member.cluster;
-        let revision = view.position().revision;
-        let write = move |send: SendChunk<'_>| {
-            // As in etcd, the checksum at the end does not count.
-            let remaining = Cell::new(backup::content_bytes(&view, &configuration)?);
-            let send = RefCell::new(send);
-            let sent_at = Cell::new(Instant::now());
-            let send = |blob: &[u8]| {
-                remaining.set(remaining.get().saturating_sub(blob.len() as u64));
-                let sent = send.borrow_mut()(blob, remaining.get());
-                sent_at.set(Instant::now());
-                sent
-            };
-            // Counting keys and skipping compacted history may take minutes. An empty message shows the client that the
-            // member is working, and it fails if the client has gone.
-            let step = |_| sent_at.get().elapsed() < BACKUP_SILENCE || send(&[]).is_ok();
-            let end = backup::write_content(&Walk::new(&view, &step), cluster, &configuration, send)?;
-            remaining.set(0);
-            end.iter().try_for_each(|piece| send(piece))
-        };
-        Ok((Box::new(write), revision))
     }
 }
 

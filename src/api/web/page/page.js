@@ -100,7 +100,8 @@ function compare(member) {
 
 /** How far a member is behind, as its leader sees it. */
 function lag(member, lead) {
-  const seen = lead?.status.followers[member.status?.id];
+  // An id from etcd has 64 bits. As a number it is rounded, and as a key it is not.
+  const seen = Object.entries(lead?.status.followers ?? {}).find(([id]) => Number(id) === member.status?.id)?.[1];
   if (!seen || lead === member) return '';
   const now = performance.now();
   if (seen.heard) member.heard = now;

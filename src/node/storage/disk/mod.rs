@@ -247,12 +247,15 @@ pub(crate) fn missing_directories(path: &Path) -> Vec<&Path> {
     path.ancestors().take_while(is_missing).collect()
 }
 
-/// Why dkv refuses a data directory of etcd.
-pub(crate) const ETCD_DIRECTORY: &str = "this is an etcd data directory, which dkv cannot read";
+/// The subdirectory of a data directory of etcd in which a member keeps dkv's files.
+pub(crate) const CONVERTED: &str = "dkv";
+
+/// Why a tool refuses a data directory of etcd.
+pub(crate) const ETCD_DIRECTORY: &str = "this is an etcd data directory";
 
 /// What to do instead.
 pub(crate) const ETCD_REMEDY: &str =
-    "Use another directory, and fill it from an etcd snapshot with `dkv snapshot restore`";
+    "Start `dkv serve` on it, or fill another directory from an etcd snapshot with `dkv snapshot restore`";
 
 /// Whether `path` has etcd's layout, in which `member` is a directory.
 pub(crate) fn is_etcd_directory(path: &Path) -> bool {

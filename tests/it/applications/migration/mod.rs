@@ -1,10 +1,12 @@
 //! Moves data from the `etcd` on the path to dkv, and back.
 
+mod directories;
 mod etcdutl;
 mod export;
 mod import;
 mod kubernetes;
 mod rewind;
+mod snapshot_format;
 mod snapshots;
 
 use std::fs::{self, File};
@@ -80,13 +82,19 @@ impl<'a> Server<'a> {
     }
 
     fn etcd_with(directory: &'a Path, scheme: &str, flags: &str, credentials: &str) -> Server<'a> {
+        let mut server = Server::spawn_etcd(directory, scheme, flags, credentials);
+        server.wait_until_ready();
+        server
+    }
+
+    fn spawn_etcd(directory: &'a Path, scheme: &str, flags: &str, credentials: &str) -> Server<'a> {
         let [address, peer] = [free_port(), free_port()].map(|port| format!("127.0.0.1:{port}"));
         let line = format!(
             "--listen-client-urls {scheme}://{address} --advertise-client-urls {scheme}://{address} \
              --listen-peer-urls http://{peer} --initial-advertise-peer-urls http://{peer} \
              --initial-cluster default=http://{peer} --bcrypt-cost 4 {flags}"
         );
-        Server::start(program("etcd", directory, &line), directory, address, credentials)
+        Server::spawn(program("etcd", directory, &line), directory, address, credentials)
     }
 
     fn dkv(directory: &'a Path, name: &str, credentials: &str) -> Server<'a> {
@@ -109,11 +117,20 @@ impl<'a> Server<'a> {
         Server::start(dkv(directory, &line), directory, address, credentials)
     }
 
-    fn start(mut command: Command, directory: &'a Path, address: String, credentials: &str) -> Server<'a> {
-        let process = Process::start(&address, &mut command);
-        let mut server = Server { process, command, directory, address, credentials: credentials.to_owned() };
+    fn start(command: Command, directory: &'a Path, address: String, credentials: &str) -> Server<'a> {
+        let mut server = Server::spawn(command, directory, address, credentials);
         server.wait_until_ready();
         server
+    }
+
+    fn spawn(mut command: Command, directory: &'a Path, address: String, credentials: &str) -> Server<'a> {
+        let process = Process::start(&address, &mut command);
+        Server { process, command, directory, address, credentials: credentials.to_owned() }
+    }
+
+    fn stop(&mut self) {
+        self.process.interrupt();
+        self.process.wait();
     }
 
     fn restart(&mut self) {

@@ -5,20 +5,18 @@
 
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
-use std::path::Path;
 
 use prost::Message;
 
 use super::bolt::writer::Writer;
+use super::extension;
 use crate::auth::Accounts;
-use crate::kv::{KeyRange, Record, Revision, View};
+use crate::kv::{KeyRange, Record, Revision};
 use crate::machine::{
     ChangeId, Lease, Meta, Row, RowChange, Table, Tables, changes, commit_rows, index_at, range_at,
 };
-use crate::node::backup::{Progress, sha256};
-use crate::node::disk::create_for_owner;
-use crate::node::{SharedEngine, StoredEngine};
+use crate::node::StoredEngine;
+use crate::node::backup::Progress;
 use crate::proto::{self, StoredLease};
 
 /// The table of the temporary store whose keys are a revision and the key that it wrote. Any table but `Meta` would do.
@@ -27,19 +25,19 @@ const BY_REVISION: Table = Table::Feed;
 /// The buckets that `etcdutl snapshot restore` and etcd fill.
 const EMPTY_BUCKETS: [&str; 4] = ["alarm", "cluster", "members", "members_removed"];
 
-/// Creates a durable snapshot at `path`. The hashes in `accounts` are written as they are. `sorter` is an empty store.
+/// Writes a database into an empty file, and returns its size. The hashes in `accounts` are written as they are. `sorter`
+/// is an empty store.
 ///
-/// The progress is that of sorting, of writing, and of computing the checksum.
+/// The progress is that of sorting, and of writing.
 pub(crate) fn write(
-    store: &SharedEngine,
+    store: &impl Tables,
     accounts: &Accounts,
     mut sorter: StoredEngine,
-    path: &Path,
-    [sorting, writing, hashing]: [Progress<'_>; 3],
-) -> io::Result<()> {
-    let file = create_for_owner(path)?;
+    file: &File,
+    [sorting, writing]: [Progress<'_>; 2],
+) -> io::Result<u64> {
     let meta = Meta::of(store)?;
-    let mut database = Writer::new(&file)?;
+    let mut database = Writer::new(file)?;
     sort_survivors(store, &meta, &mut sorter, sorting)?;
     write_keys(&mut database, store, &meta, &sorter, writing)?;
     for lease in Lease::all(store) {
@@ -54,10 +52,21 @@ pub(crate) fn write(
     database.end_bucket("meta")?;
     write_accounts(&mut database, accounts)?;
     EMPTY_BUCKETS.into_iter().try_for_each(|name| database.end_bucket(name))?;
-    let size_bytes = database.finish()?;
-    // The first pages are written last, so the checksum needs its own pass.
-    file.write_all_at(&sha256(&File::open(path)?, size_bytes, hashing)?, size_bytes)?;
-    file.sync_all()
+    extension::write(&mut database, store)?;
+    database.finish()
+}
+
+/// Writes a database without keys into an empty file.
+pub(super) fn write_empty(file: &File) -> io::Result<()> {
+    let mut database = Writer::new(file)?;
+    // RKE2 refuses a database that has applied no entry.
+    database.put(b"consistent_index", 1_u64.to_be_bytes().into())?;
+    database.end_bucket("meta")?;
+    for name in ["key", "lease"].into_iter().chain(EMPTY_BUCKETS) {
+        database.end_bucket(name)?;
+    }
+    write_accounts(&mut database, &Accounts::default())?;
+    database.finish().map(drop)
 }
 
 fn row_key(revision: Revision, sequence: u64) -> Vec<u8> {
@@ -66,7 +75,7 @@ fn row_key(revision: Revision, sequence: u64) -> Vec<u8> {
 
 /// Lists the records that can be read but have no event any more.
 fn sort_survivors(
-    store: &SharedEngine,
+    store: &impl Tables,
     meta: &Meta,
     sorter: &mut StoredEngine,
     progress: Progress<'_>,
@@ -84,14 +93,14 @@ fn sort_survivors(
             )?;
         }
         done_bytes += (key.len() + row.value_bytes()) as u64;
-        progress(done_bytes, store.size_bytes());
+        progress(done_bytes, store.usage().total_bytes());
     }
     Ok(())
 }
 
 fn write_keys(
     database: &mut Writer<'_>,
-    store: &SharedEngine,
+    store: &impl Tables,
     meta: &Meta,
     sorter: &StoredEngine,
     progress: Progress<'_>,
@@ -103,7 +112,7 @@ fn write_keys(
         last = revision;
         let mut row_key = row_key(revision, sequence);
         row_key.extend(record.is_none().then_some(b't'));
-        progress(database.size_bytes(), store.size_bytes().max(database.size_bytes()));
+        progress(database.size_bytes(), store.usage().total_bytes().max(database.size_bytes()));
         database.put(&row_key, key_value(key, record).encode_to_vec())
     };
     for found in sorter.rows(BY_REVISION, "".into()) {

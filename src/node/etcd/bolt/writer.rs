@@ -46,7 +46,7 @@ fn put_numbers(out: &mut Vec<u8>, numbers: &[(u64, usize)]) {
 }
 
 /// A database under construction.
-pub(in crate::tools::etcd) struct Writer<'a> {
+pub(in crate::node::etcd) struct Writer<'a> {
     out: BufWriter<&'a File>,
     pages: u64,
     /// The unfinished nodes of the current bucket, beginning with the leaf.
@@ -57,30 +57,30 @@ pub(in crate::tools::etcd) struct Writer<'a> {
 
 impl<'a> Writer<'a> {
     /// Begins the first bucket in an empty file.
-    pub(in crate::tools::etcd) fn new(file: &'a File) -> io::Result<Writer<'a>> {
+    pub(in crate::node::etcd) fn new(file: &'a File) -> io::Result<Writer<'a>> {
         let mut out = BufWriter::with_capacity(BUFFER_BYTES, file);
         out.write_all(&[0; META_PAGES as usize * PAGE_BYTES])?;
         Ok(Writer { out, pages: META_PAGES, nodes: vec![Vec::new()], buckets: BTreeMap::new() })
     }
 
-    pub(in crate::tools::etcd) fn size_bytes(&self) -> u64 {
+    pub(in crate::node::etcd) fn size_bytes(&self) -> u64 {
         self.pages * PAGE_BYTES as u64
     }
 
     /// Adds a row to the current bucket. Its key must be greater than the previous one.
-    pub(in crate::tools::etcd) fn put(&mut self, key: &[u8], value: Vec<u8>) -> io::Result<()> {
+    pub(in crate::node::etcd) fn put(&mut self, key: &[u8], value: Vec<u8>) -> io::Result<()> {
         self.push(0, Element { key: key.to_vec(), value, word: 0 })
     }
 
     /// Names the current bucket, and begins the next one.
-    pub(in crate::tools::etcd) fn end_bucket(&mut self, name: &'static str) -> io::Result<()> {
+    pub(in crate::node::etcd) fn end_bucket(&mut self, name: &'static str) -> io::Result<()> {
         let root = self.end_tree()?;
         self.buckets.insert(name, root);
         Ok(())
     }
 
     /// Writes the list of buckets and the meta pages. Returns the size of the file.
-    pub(in crate::tools::etcd) fn finish(mut self) -> io::Result<u64> {
+    pub(in crate::node::etcd) fn finish(mut self) -> io::Result<u64> {
         for (name, root) in mem::take(&mut self.buckets) {
             let mut value = Vec::new();
             put_numbers(&mut value, &[(root, 8), (0, 8)]);

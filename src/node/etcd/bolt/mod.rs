@@ -68,6 +68,11 @@ pub(super) fn is_database(file: &dyn DiskFile) -> bool {
 struct PageSet(Vec<u64>);
 
 impl PageSet {
+    fn new(pages: u64) -> io::Result<PageSet> {
+        let words = usize::try_from(pages.div_ceil(64)).map_err(corrupt)?;
+        Ok(PageSet(vec![0; words]))
+    }
+
     /// Returns whether the page is new.
     fn insert(&mut self, id: u64) -> bool {
         let word = &mut self.0[(id / 64) as usize];
@@ -140,8 +145,13 @@ impl<'a> Database<'a> {
         Ok(names)
     }
 
-    /// Visits the content of a bucket in the order of its keys. The bucket must exist.
-    pub(super) fn for_each(&self, bucket: &str, visit: Visitor<'_>) -> io::Result<()> {
+    /// The number of the latest transaction.
+    pub(super) fn transaction(&self) -> u64 {
+        self.transaction
+    }
+
+    /// The value that describes a bucket, if it exists.
+    fn find(&self, bucket: &str) -> io::Result<Option<Vec<u8>>> {
         let mut found = None;
         self.walk(self.root, &mut |name, value| {
             if name == bucket.as_bytes() {
@@ -149,7 +159,28 @@ impl<'a> Database<'a> {
             }
             Ok(())
         })?;
-        let value = found.ok_or_else(|| corrupt(format_args!("the bucket {bucket:?} is missing")))?;
+        Ok(found)
+    }
+
+    /// Whether a bucket is missing or has no rows.
+    pub(super) fn is_empty(&self, bucket: &str) -> io::Result<bool> {
+        let Some(value) = self.find(bucket)? else { return Ok(true) };
+        let root = match number(&value, 0, 8)? {
+            0 => value.get(BUCKET_HEADER_BYTES..).unwrap_or_default().to_vec(),
+            root => self.page(root, &mut PageSet::new(self.pages)?)?,
+        };
+        Ok(elements(&root)?.next().is_none())
+    }
+
+    /// As [`for_each`](Database::for_each), for a bucket that may be missing.
+    pub(super) fn for_each_if_any(&self, bucket: &str, visit: Visitor<'_>) -> io::Result<()> {
+        if self.is_empty(bucket)? { Ok(()) } else { self.for_each(bucket, visit) }
+    }
+
+    /// Visits the content of a bucket in the order of its keys. The bucket must exist.
+    pub(super) fn for_each(&self, bucket: &str, visit: Visitor<'_>) -> io::Result<()> {
+        let value =
+            self.find(bucket)?.ok_or_else(|| corrupt(format_args!("the bucket {bucket:?} is missing")))?;
         let mut last = Vec::new();
         let visit: Visitor<'_> = &mut |key, value| {
             if *key <= *last {
@@ -165,9 +196,8 @@ impl<'a> Database<'a> {
     }
 
     fn walk(&self, root: u64, visit: Visitor<'_>) -> io::Result<()> {
-        let words = usize::try_from(self.pages.div_ceil(64)).map_err(corrupt)?;
         let mut pending = vec![root];
-        let mut seen = PageSet(vec![0; words]);
+        let mut seen = PageSet::new(self.pages)?;
         while let Some(id) = pending.pop() {
             let page = self.page(id, &mut seen)?;
             if number(&page, 8, 2)? == BRANCH {

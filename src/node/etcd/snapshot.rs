@@ -7,6 +7,7 @@
 //! | `lease` | the id | [`StoredLease`] |
 //! | `auth` | `authEnabled`, `authRevision` | one byte, eight bytes |
 //! | `authUsers`, `authRoles` | the name | `authpb.User`, `authpb.Role` |
+//! | `dkv` | | see [`extension`] |
 //!
 //! Numbers are big-endian. The other buckets describe the old cluster's members and alarms, and are not read.
 
@@ -16,6 +17,7 @@ use std::io;
 use prost::Message;
 
 use super::bolt::{self, Database, corrupt};
+use super::extension;
 use super::scratch::Scratch;
 use crate::auth::{Access, Accounts, Permission, User};
 use crate::codec::Crc32c;
@@ -95,15 +97,17 @@ pub(crate) fn status(file: &File, progress: Progress<'_>) -> io::Result<Status> 
 
 /// Reads a snapshot or a bare database into `scratch`. The result depends only on the content of its buckets.
 ///
-/// The first progress is that of reading the file, and the second that of attaching keys to leases.
+/// The first progress is that of reading the file, and the second that of attaching keys to leases. An error of
+/// `check_running` ends the conversion.
 pub(crate) fn convert(
     file: &File,
     scratch: Scratch,
     cache_bytes: u64,
     progress: [Progress<'_>; 2],
+    check_running: &dyn Fn() -> io::Result<()>,
 ) -> io::Result<Converted> {
-    let (store, detached_keys) =
-        replay(file, scratch.empty_store(cache_bytes)?, progress).map_err(|error| scratch.explain(error))?;
+    let (store, detached_keys) = replay(file, scratch.empty_store(cache_bytes)?, progress, check_running)
+        .map_err(|error| scratch.explain(error))?;
     Ok(Converted { store, detached_keys, _scratch: scratch })
 }
 
@@ -111,6 +115,7 @@ fn replay(
     file: &File,
     empty: StoredEngine,
     [progress, attaching]: [Progress<'_>; 2],
+    check_running: &dyn Fn() -> io::Result<()>,
 ) -> io::Result<(StoredEngine, usize)> {
     let database = Database::open(file)?;
     let mut replay = Replay::new(empty, compacted(&database)?);
@@ -119,6 +124,7 @@ fn replay(
     database.for_each("key", &mut |key, value| {
         done_bytes += (key.len() + value.len()) as u64;
         progress(done_bytes, total_bytes);
+        check_running()?;
         let (revision, is_delete) = revision(key)?;
         replay.advance(revision);
         // `etcdutl snapshot restore --bump-revision` marks its revision with an empty value.
@@ -129,7 +135,10 @@ fn replay(
     })?;
     grant_leases(&database, &mut replay)?;
     let (mut store, detached_keys) = replay.finish(|read_bytes| attaching(read_bytes, done_bytes))?;
-    commit_rows(&mut store, accounts(&database)?.to_rows())?;
+    let saved_version = extension::read(&database, &mut store)?;
+    let mut accounts = accounts(&database)?;
+    accounts.summary.version = accounts.summary.version.max(saved_version);
+    commit_rows(&mut store, accounts.to_rows())?;
     Ok((store, detached_keys))
 }
 
