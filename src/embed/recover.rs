@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use super::initial_cluster;
+use super::stored_peers::StoredPeers;
 use crate::node::SharedEngine;
 use crate::node::disk::{Directory, Disk};
 use crate::node::member::Identity;
@@ -95,6 +96,10 @@ pub(crate) fn archive_and_replace(
     // The operator's configuration keeps its token, so both the new cluster and the old one go by it.
     for name in disk.names()?.iter().filter(|name| token_of_file(name).is_some()) {
         disk.create(&format!("{BEFORE}/{name}"))?;
+    }
+    // The archive is a data directory too, and must start without flags as the old one did.
+    if let Some(peers) = StoredPeers::read(path) {
+        peers.write(&kept)?;
     }
     Ok(kept)
 }
