@@ -187,7 +187,7 @@ pub(super) const LATE_FAILOVER: Scenario = Scenario {
 
 pub(super) const LATE_ANNOUNCEMENT: Scenario = Scenario {
     name: "host-level-late-announce",
-    pinned: (0, 0),
+    pinned: (18, 17),
     reason: "an old member has the first entries, but announces itself only after a restarted leader has raised the level",
     setup: &[],
     prelude: &[
