@@ -22,7 +22,7 @@ pub(super) enum Treatment {
 /// The names of flags, separated by spaces, and their treatment.
 pub(super) const FLAGS: &[(&str, Treatment)] = &[
     (
-        "name data-dir config-file snapshot-count heartbeat-interval election-timeout quota-backend-bytes",
+        "name data-dir wal-dir config-file snapshot-count heartbeat-interval election-timeout quota-backend-bytes",
         Works,
     ),
     (
