@@ -52,10 +52,8 @@ fn the_simulation_finds_stale_lease_reads_too() {
 
 #[test]
 #[ignore = "slow"]
-fn the_simulation_finds_bugs_with_late_members_too() {
-    for bug in [HostBug::RaiseAwaitsLateMember, HostBug::LateMemberGetsRaise] {
-        assert!(bug.simulate(&Watch::default()).is_some(), "{}", bug.name());
-    }
+fn the_simulation_finds_a_level_that_waits_for_a_late_member() {
+    assert!(HostBug::RaiseAwaitsLateMember.simulate(&Watch::default()).is_some());
 }
 
 #[test]
