@@ -160,10 +160,13 @@ fn the_retention_flags_compact_the_history() {
 #[test]
 fn an_invalid_retention_stops_the_member_with_its_source() {
     let dkv = Dkv::new("retention-invalid");
+    // etcd starts with a duration in this mode, so only dkv's own file refuses one.
+    std::fs::write(dkv.path("dkv.toml"), "auto-compaction-retention = \"1h\"").expect("there is space");
     for (retention, expected) in
-        [("1h", "needs a number of revisions"), ("soon", "ETCD_AUTO_COMPACTION_RETENTION: invalid")]
+        [("", "needs a number of revisions"), ("soon", "ETCD_AUTO_COMPACTION_RETENTION: invalid")]
     {
-        let mut serve = dkv.command("serve --auto-compaction-mode revision --until-input-ends");
+        let mut serve =
+            dkv.command("serve --auto-compaction-mode revision --config-file dkv.toml --until-input-ends");
         let output =
             serve.env("ETCD_AUTO_COMPACTION_RETENTION", retention).output().expect("the binary starts");
         assert_eq!(output.status.code(), Some(2));

@@ -47,11 +47,8 @@ async fn a_watch_outlasts_the_start_of_a_cluster() {
 
     let _b = cluster.start_member(1, &[0, 1, 2]);
     lenient.put("a", "").await;
-    let waiting = watch(&lenient).await.expect_err("the level cannot rise without the third member");
-    assert_eq!(waiting.code(), Code::Unavailable, "{waiting}");
-    let _c = cluster.start_member(2, &[0, 1, 2]);
     a.await_metric("dkv_feature_level", |level| level >= 2).await;
-    assert!(watch(&lenient).await.expect("the cluster is complete").created);
+    assert!(watch(&lenient).await.expect("the cluster has a quorum").created);
 }
 
 #[tokio::test]
