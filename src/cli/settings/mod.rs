@@ -274,7 +274,9 @@ impl<'a> Merge<'a> {
             return etcd::GATES.iter().map(|(gate, _)| *gate).collect();
         }
         let own = self.command.get_arguments().filter(|flag| !flag.is_hide_set()).filter_map(Arg::get_long);
-        let own = own.filter(|_| unknown.found.source != Source::EtcdVariable);
+        // An `ETCD_` variable cannot set one of dkv's own flags, but it may be meant to.
+        let own =
+            own.filter(|name| unknown.found.source != Source::EtcdVariable || *name == unknown.found.setting);
         own.chain(etcd::FLAGS.iter().flat_map(|(names, _)| names.split(' '))).map(etcd::stable).collect()
     }
 

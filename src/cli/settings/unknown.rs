@@ -14,6 +14,9 @@ const TLS_WORDS: [&str; 9] =
 /// A later etcd may honour a gate or an experimental flag, so these words count there too.
 const SECURITY_WORDS: [&str; 6] = ["allow", "auth", "crypt", "password", "token", "verif"];
 
+/// A name with one of these asks for client certificates. Without that setting, a member serves every client.
+const TRUST_WORDS: [&str; 3] = ["trusted", "client-auth", "cert-auth"];
+
 /// Names are compared up to this many characters. No known name is as long.
 const COMPARED_MAX: usize = 80;
 
@@ -51,6 +54,8 @@ impl Unknown {
             !outer.starts_with("discovery-")
         } else if is_misspelt {
             is_guarded(nearest) && !is_set(nearest)
+        } else if has_any(setting, &TRUST_WORDS) {
+            !is_set(if setting.contains("peer") { "peer-trusted-ca-file" } else { "trusted-ca-file" })
         } else {
             // The scripts around etcd have variables of their own, such as ETCD_CERT_DIR.
             !is_variable && is_about_tls(setting)
@@ -72,8 +77,8 @@ impl Unknown {
         match self.found.source {
             _ if self.is_gate => name.to_owned(),
             Source::Yaml | Source::Toml => name.to_owned(),
-            Source::EtcdVariable => format!("ETCD_{variable}"),
-            Source::DkvVariable => format!("DKV_{variable}"),
+            Source::EtcdVariable if etcd::treatment(name).is_some() => format!("ETCD_{variable}"),
+            Source::EtcdVariable | Source::DkvVariable => format!("DKV_{variable}"),
             Source::Flag => format!("--{name}"),
         }
     }

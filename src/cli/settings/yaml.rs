@@ -6,6 +6,7 @@ use std::vec;
 use yaml_rust2::parser::{Event, Parser};
 use yaml_rust2::scanner::TScalarStyle;
 
+use super::etcd;
 use super::file::{Entry, FILE_BYTES_MAX, Problem};
 
 /// The keys of etcd's file whose values are mappings.
@@ -129,6 +130,17 @@ impl Yaml {
                 }
                 Token::Mapping => self.nested(&setting, line),
                 Token::List => self.list(setting, line),
+                // Every key of these sections is about security, so an unknown one keeps the section's name.
+                Token::Text(value)
+                    if section.ends_with("-security") && etcd::treatment(&setting).is_none() =>
+                {
+                    self.entries.push(Entry {
+                        line,
+                        setting: section.to_owned(),
+                        inner: Some(setting),
+                        value,
+                    });
+                }
                 Token::Text(value) => self.entries.push(Entry { line, setting, inner: None, value }),
                 Token::End => unreachable!("the parser gives each key a value"),
             }
