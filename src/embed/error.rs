@@ -129,6 +129,9 @@ pub(crate) enum ServeError {
     UncertifiedAddress { file: PathBuf, address: String },
     #[error("{}: --force-new-cluster: {source}", directory.display())]
     Force { directory: PathBuf, source: RecoverError },
+    #[error("{}: `member` was removed, but dkv keeps its data in the other files there: to wipe the member, empty the \
+             whole directory", .0.display())]
+    HalfWiped(PathBuf),
     #[error("{}: {source}", directory.display())]
     FromEtcd { directory: PathBuf, source: FromEtcdError },
     #[error(
@@ -174,6 +177,7 @@ impl ServeError {
             | Self::Emptied(_)
             | Self::Force { .. }
             | Self::FromEtcd { .. }
+            | Self::HalfWiped(_)
             | Self::MissingGroups(_)
             | Self::StrayGroups(_)
             | Self::Enter { source: join::JoinError::Disk(_), .. } => ErrorKind::Storage,

@@ -1,12 +1,13 @@
 //! Decides whether a new member may be created beside files that dkv did not write. dkv never changes such a file.
 
-use std::fs;
 use std::path::Path;
+use std::{fs, io};
 
 use super::error::ServeError;
-use crate::node::disk::Directory;
+use crate::node::disk::{Directory, Disk};
+use crate::node::storage::bootstrap::{is_recovering, is_unused};
 use crate::node::storage::contents::foreign_names;
-use crate::node::storage::layout::{BOOTSTRAP, GROUPS, is_member_file};
+use crate::node::storage::layout::{BOOTSTRAP, GROUPS, MEMBER, is_member_file, segment_number};
 
 /// Names that show another database, a system's root, a home directory, or the inside of etcd's `member` directory.
 const OTHER_OWNERS: [&str; 13] = [
@@ -32,8 +33,11 @@ const UNKNOWN_MAX: usize = 16;
 pub(super) fn check(path: &Path, stands_in_for_etcd: bool) -> Result<(), ServeError> {
     // Taking the directory creates it, or reports why it cannot be read.
     let Ok(disk) = Directory::look_at(path) else { return Ok(()) };
-    let mut names =
-        foreign_names(&disk).map_err(|source| ServeError::Open { directory: path.to_owned(), source })?;
+    let failed = |source| ServeError::Open { directory: path.to_owned(), source };
+    let mut names = foreign_names(&disk).map_err(failed)?;
+    if stands_in_for_etcd && is_half_wiped(&disk).map_err(failed)? {
+        return Err(ServeError::HalfWiped(path.to_owned()));
+    }
     let is_empty =
         |name: &str| fs::read_dir(path.join(name)).is_ok_and(|mut entries| entries.next().is_none());
     // An interrupted first start may have left this directory, empty.
@@ -46,6 +50,16 @@ pub(super) fn check(path: &Path, stands_in_for_etcd: bool) -> Result<(), ServeEr
         tracing::warn!("creating a member in {} beside other files, such as {file:?}", path.display());
     }
     Ok(())
+}
+
+/// Whether a member's data is left without its `member` file. Removing `member` wipes a member of etcd, so the operator
+/// does not expect that data to be served.
+fn is_half_wiped(disk: &Directory) -> io::Result<bool> {
+    let names = disk.names()?;
+    if names.iter().any(|name| name == MEMBER) || is_recovering(disk)? {
+        return Ok(false);
+    }
+    Ok(names.iter().any(|name| segment_number(name).is_some()) && !is_unused(disk)?)
 }
 
 /// The file that rules out a directory with these foreign files.

@@ -10,9 +10,8 @@ use crate::node::disk::{Directory, Disk};
 use crate::node::member::Identity;
 use crate::node::storage::bootstrap::{BEFORE, NewMember, Survivor, random_ids, replace};
 use crate::node::storage::corruption::{Corruption, Kind};
-use crate::node::storage::layout::MEMBER;
+use crate::node::storage::layout::{MEMBER, token_of_file};
 use crate::node::storage::wal::{OpenError, SEGMENT_BYTES};
-use crate::node::transport::token::token_of_file;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RecoverError {

@@ -18,11 +18,8 @@ use crate::node::member::Identity;
 use crate::node::metadata::Metadata;
 use crate::node::server::Settings;
 use crate::node::storage::bootstrap::read_survivor;
+use crate::node::storage::layout::{PEERS, PEERS_WRITING};
 use crate::raft::NodeId;
-
-/// Earlier releases ignore hidden files, so a member can still roll back.
-const FILE: &str = ".dkv-peers";
-const FILE_WRITING: &str = ".dkv-peers-writing";
 
 /// The content of the file, which is JSON.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,7 +63,7 @@ impl StoredPeers {
 
     /// Reads the file. One that is damaged counts as missing, because the flags or the log can replace it.
     pub(super) fn read(directory: &Path) -> Option<StoredPeers> {
-        serde_json::from_slice(&fs::read(directory.join(FILE)).ok()?).ok()
+        serde_json::from_slice(&fs::read(directory.join(PEERS)).ok()?).ok()
     }
 
     /// Durably replaces the file, unless it has this content.
@@ -74,11 +71,11 @@ impl StoredPeers {
         if StoredPeers::read(directory).as_ref() == Some(self) {
             return Ok(());
         }
-        let writing = directory.join(FILE_WRITING);
+        let writing = directory.join(PEERS_WRITING);
         let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&writing)?;
         let written = file.write_all(&serde_json::to_vec(self)?).and_then(|()| file.sync_all());
         written.inspect_err(|_| drop(fs::remove_file(&writing)))?;
-        fs::rename(writing, directory.join(FILE))?;
+        fs::rename(writing, directory.join(PEERS))?;
         File::open(directory)?.sync_all()
     }
 

@@ -152,7 +152,7 @@ pub fn finish(disk: &impl Disk) -> io::Result<()> {
 }
 
 /// Whether a recovery has reached its commit point and is not finished.
-pub(super) fn is_recovering(disk: &impl Disk) -> io::Result<bool> {
+pub(crate) fn is_recovering(disk: &impl Disk) -> io::Result<bool> {
     let first = segment_name(1);
     let names = disk.names()?;
     if names.contains(&format!("{STAGED_PREFIX}{first}")) {

@@ -5,7 +5,7 @@ use std::io;
 use super::bootstrap::{self, BEFORE};
 use super::corruption::{Corruption, Kind};
 use super::disk::{Disk, DiskFile};
-use super::layout::{BOOTSTRAP, LOCK, MEMBER, is_member_file, segment_number};
+use super::layout::{BOOTSTRAP, LOCK, MEMBER, is_member_file, is_settings_file, segment_number};
 use super::member_file::Record;
 use super::two_slot::TwoSlotFile;
 use super::wal::SEGMENT_MAGIC;
@@ -45,8 +45,9 @@ pub(crate) fn remove_member_files(disk: &impl Disk) -> io::Result<()> {
 /// What a data directory holds.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Contents {
-    /// A new member may be created here. The directory holds only `lost+found`, hidden files, the lock, the record
-    /// of a bootstrap, the archive of a recovery and a distribution's files. Or it belongs to a member that was never admitted.
+    /// A new member may be created here. The directory holds only `lost+found`, hidden files, the lock, the records
+    /// of a bootstrap and of settings, the archive of a recovery and a distribution's files. Or it belongs to a member
+    /// that was never admitted.
     Empty,
     /// The data of a member, which may be corrupt.
     Member,
@@ -90,8 +91,12 @@ pub(crate) fn foreign_names(disk: &impl Disk) -> io::Result<Vec<String>> {
         name == "bootstrap-writing"
             || (name == BOOTSTRAP && matches!(TwoSlotFile::open(disk, name), Ok(Some(_))))
     };
-    let is_ignored =
-        |name: &str| name.starts_with('.') || ["lost+found", LOCK, BEFORE].contains(&name) || is_ballot(name);
+    let is_ignored = |name: &str| {
+        name.starts_with('.')
+            || ["lost+found", LOCK, BEFORE].contains(&name)
+            || is_ballot(name)
+            || is_settings_file(name)
+    };
     // Without a log, a name alone does not show that a file is dkv's.
     let is_own = |name: &str| if has_log { is_member_file(name) } else { is_first_file(disk, name) };
     names.retain(|name| !is_ignored(name) && !is_own(name) && !COMPANIONS.contains(&name.as_str()));

@@ -1,7 +1,7 @@
 //! The names of a member's files.
 //!
-//! dkv removes, renames and overwrites only files for which [`is_member_file`] holds. Names are matched exactly, never
-//! by prefix. A new kind of file must be added here, or a recovery leaves it behind.
+//! dkv removes, renames and overwrites only files for which [`is_member_file`] or [`is_settings_file`] holds. Names are
+//! matched exactly, never by prefix. A new kind of file must be added here, or a recovery leaves it behind.
 
 use super::engine::EngineKind;
 use crate::raft::{EntryId, Index, Term};
@@ -17,6 +17,12 @@ pub(crate) const GROUPS: &str = "groups";
 
 /// The file in which `--bootstrap-expect` records the initial members. It exists before the member does.
 pub(crate) const BOOTSTRAP: &str = "bootstrap";
+
+/// The peer addresses of the latest start, and that file on its way to its name.
+pub(crate) const PEERS: &str = "dkv-peers";
+pub(crate) const PEERS_WRITING: &str = "dkv-peers-writing";
+
+const TOKEN_PREFIX: &str = "dkv-token-";
 
 /// An image on its way to its name.
 pub(crate) const IMAGE_WRITING: &str = "image-writing";
@@ -104,6 +110,23 @@ pub(crate) fn store_of(name: &str) -> Option<(u64, EngineKind)> {
 
 pub(crate) fn is_snapshot(name: &str) -> bool {
     snapshot_end(name).is_some()
+}
+
+pub(crate) fn token_name(digest: u64) -> String {
+    format!("{TOKEN_PREFIX}{digest:016x}")
+}
+
+/// The digest that a file of this name records, if it is the record of a token.
+pub(crate) fn token_of_file(name: &str) -> Option<u64> {
+    let digest = u64::from_str_radix(name.strip_prefix(TOKEN_PREFIX)?, 16).ok()?;
+    (name == token_name(digest)).then_some(digest)
+}
+
+/// Whether a file records settings of earlier starts. A recovery leaves these files in place.
+///
+/// They are not hidden, because scripts empty a data directory with `rm -r *`, and etcd's restore needs it empty.
+pub(crate) fn is_settings_file(name: &str) -> bool {
+    [PEERS, PEERS_WRITING].contains(&name) || token_of_file(name).is_some()
 }
 
 /// Whether a member writes a file with this name.

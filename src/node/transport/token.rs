@@ -7,7 +7,7 @@
 //! the token and the first names, which covers the directories of earlier releases.
 //!
 //! ```text
-//! file   an empty file `.token-DIGEST` for each token, with 16 hexadecimal digits
+//! file   an empty file `dkv-token-DIGEST` for each token, with 16 hexadecimal digits
 //! ```
 
 use std::collections::BTreeSet;
@@ -17,6 +17,7 @@ use sha2::{Digest, Sha256};
 
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::node::storage::disk::Disk;
+use crate::node::storage::layout::{token_name, token_of_file};
 use crate::shard::GROUPS_MAX;
 
 /// The default of `--initial-cluster-token`. The ids of existing clusters depend on it.
@@ -24,9 +25,6 @@ pub(crate) const DEFAULT_TOKEN: &str = "dkv";
 
 /// How many tokens a member remembers.
 const TOKENS_MAX: usize = 16;
-
-/// Earlier releases ignore hidden files, so a member can still roll back.
-const FILE_PREFIX: &str = ".token-";
 
 /// What a member logs when it turns a process away for its token.
 pub(super) const REMEDY: &str =
@@ -126,10 +124,10 @@ impl Tokens {
             return Ok(());
         }
         for digest in recorded.0.difference(&self.0) {
-            disk.remove(&file_name(*digest))?;
+            disk.remove(&token_name(*digest))?;
         }
         for digest in self.0.difference(&recorded.0) {
-            disk.create(&file_name(*digest))?;
+            disk.create(&token_name(*digest))?;
         }
         disk.sync_names()
     }
@@ -143,16 +141,6 @@ impl Tokens {
         let count = reader.counted(8)?.min(TOKENS_MAX);
         (0..count).map(|_| reader.u64()).collect::<Result<_, _>>().map(Tokens)
     }
-}
-
-fn file_name(digest: u64) -> String {
-    format!("{FILE_PREFIX}{digest:016x}")
-}
-
-/// The digest that a file of this name records, if it is the record of a token.
-pub(crate) fn token_of_file(name: &str) -> Option<u64> {
-    let digest = u64::from_str_radix(name.strip_prefix(FILE_PREFIX)?, 16).ok()?;
-    (name == file_name(digest)).then_some(digest)
 }
 
 #[cfg(test)]

@@ -21,8 +21,7 @@ use super::error::{ClusterError, Error, HarnessError, MemberFailure};
 use super::upgrade::{OldRelease, Release};
 use crate::node::EngineKind;
 use crate::node::recorder::is_recording;
-use crate::node::storage::layout::{GROUPS, LOCK, is_member_file, store_of};
-use crate::node::transport::token::token_of_file;
+use crate::node::storage::layout::{GROUPS, LOCK, is_member_file, is_settings_file, store_of};
 use crate::tools::certificates::{self, AUTHORITY, CLIENTS};
 use crate::tools::proxy::Proxy;
 use crate::tools::proxy::udp::{DatagramCounts, UdpProxy, UdpSlot};
@@ -195,7 +194,7 @@ pub(super) fn remove_replicas(directory: &Path) {
 fn remove_data(directory: &Path) {
     remove_replicas(directory);
     drop(fs::remove_dir(directory.join(GROUPS)));
-    remove_files(directory, |name, _| name == LOCK || is_member_file(name) || token_of_file(name).is_some());
+    remove_files(directory, |name, _| name == LOCK || is_member_file(name) || is_settings_file(name));
 }
 
 /// Removes the files whose name and path pass `is_ours`, and then the directory if it is empty.

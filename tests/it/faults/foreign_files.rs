@@ -83,9 +83,8 @@ fn restarts_snapshots_and_recovery_keep_other_files() {
     assert_kept(&old, SIMILAR);
     // Every file that the old member wrote is in the archive. The record of its token stays, as the operator's files do.
     let mut left = names(&old);
-    assert!(left.remove(".dkv-peers"));
-    let token = left.pop_first();
-    assert!(token.as_ref().is_some_and(|name| name.starts_with(".token-")), "{token:?}");
+    assert!(left.remove("dkv-peers"));
+    assert_eq!(left.extract_if(.., |name| name.starts_with("dkv-token-")).count(), 1);
     left.retain(|name| !SIMILAR.contains(&name.as_str()) && !name.starts_with("snapshot-"));
     assert_eq!(Vec::from_iter(left), ["before-recovery", "lock", "log-00000000000000000001", "member"]);
     let member = Member::alone(&old, &[]);

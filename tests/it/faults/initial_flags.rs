@@ -51,7 +51,7 @@ fn a_founder_and_a_joined_member_keep_their_addresses() {
     ));
     // The directories of earlier releases have the addresses only in their logs.
     for name in ["one", "two"] {
-        fs::remove_file(scratch.join(name).join(".dkv-peers")).expect("the file exists");
+        fs::remove_file(scratch.join(name).join("dkv-peers")).expect("the file exists");
     }
     restart("");
 }
@@ -104,4 +104,21 @@ fn a_refused_join_leaves_the_directory_empty() {
     let flags = ["--name=two", &cluster, "--initial-cluster-state=existing", "--initial-cluster-token=other"];
     assert!(Member::try_start(&scratch.join("two"), free_port(), &flags).is_err());
     assert_eq!(names(&scratch.join("two")), [].into());
+}
+
+#[test]
+fn the_usual_ways_to_wipe_etcd_leave_no_data_in_service() {
+    let scratch = Scratch::new("wipes");
+    let flags =
+        format!("--initial-advertise-peer-urls=http://{} --initial-cluster-token=mine", free_address());
+    start(&scratch, "db", &flags).put("key", "old");
+    let hidden = Vec::from_iter(names(&scratch.join("db")).into_iter().filter(|name| name.starts_with('.')));
+    assert!(hidden.is_empty(), "`rm -r *` would leave {hidden:?}");
+
+    fs::remove_file(scratch.join("db/member")).expect("the file exists");
+    let clients = free_address();
+    let line = format!("--name=db --data-dir=db --listen-client-urls={clients} {flags}");
+    let started = Member::try_launch(dkv_as_etcd(scratch.path()).args(line.split(' ')), clients);
+    let (_, log) = started.err().expect("the member does not start");
+    assert!(log.contains("empty the whole directory"), "{log}");
 }
