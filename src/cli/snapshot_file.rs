@@ -5,13 +5,14 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::sync::Arc;
 
-use super::scratch;
+use super::{scratch, warn};
 use crate::codec::Crc32c;
 use crate::kv::{Engine, EngineError, Key, KeyRange, KeyValue, Members, Position, Sessions, View};
 use crate::machine::{Meta, Row, Shipped, Table, Tables, Usage, write_snapshot};
 use crate::node::backup::{self, Frame, Progress, Summary};
 use crate::node::backups::{Location, Target};
 use crate::node::disk::DiskFile;
+use crate::node::etcd::layout::is_outdated;
 use crate::node::etcd::scratch::Scratch;
 use crate::node::etcd::snapshot::{self as etcd, Converted};
 use crate::node::storage::snapshots::{CHUNK_BYTES, Put};
@@ -100,6 +101,11 @@ impl SnapshotFile {
             let frame = backup::open(&file, &mut progress("verifying the checksum"))?;
             let summary = frame.summarize(&file, &mut progress("verifying the keys"))?;
             return Ok((SnapshotFile::Backup(file, frame), summary));
+        }
+        if is_outdated(path) {
+            warn(
+                &"dkv has converted this database, so it lacks all later writes: save a snapshot from the member",
+            );
         }
         if !options.skips_hash {
             etcd::check_hash(&file, &mut progress("verifying the checksum"))?;

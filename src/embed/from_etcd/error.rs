@@ -16,11 +16,21 @@ pub(crate) enum FromEtcdError {
     )]
     Refused { reason: String, commands: String },
     #[error(
-        "etcd's files have changed since dkv converted them, so etcd has run here or a snapshot was restored. Nothing \
-         was changed. To continue with dkv's data, run `{}`. To continue with etcd's data, run `{} && rm -f {}`",
-        move_aside(&.0.join("member")), move_aside(&.0.join(CONVERTED)), quote_path(&.0.join(NOTICE))
+        "--wal-dir is {}, but member/wal has a write-ahead log too. After a restore without --wal-dir, remove that \
+         flag. Otherwise move member/wal away", .0.display()
+    )]
+    TwoLogs(PathBuf),
+    #[error(
+        "etcd's files have changed since dkv converted them, so etcd or etcdutl has written here. Nothing was \
+         changed. To continue with dkv's data, run `{}`. To continue with etcd's data, run `{}`",
+        give_up(.0, "member"), give_up(.0, CONVERTED)
     )]
     Changed(PathBuf),
+    #[error(
+        "etcd's files were removed, but dkv keeps the member's data beside them. To continue with that data, run `rm \
+         {}`. To wipe the member, empty the whole directory", quote_path(&.0.join(NOTICE))
+    )]
+    Removed(PathBuf),
     #[error(
         "dkv has run on this directory, but its data is missing: there is no {}. Put the data back. To start without \
          the writes that dkv has taken, run `rm {}`",
@@ -70,9 +80,15 @@ pub(super) fn snapshot_commands(data: &Path, source: &Source) -> String {
     )
 }
 
+/// The command that leaves a data directory with only the other one of its two states.
+fn give_up(data: &Path, name: &str) -> String {
+    format!("{} && rm -f {}", move_aside(&data.join(name)), quote_path(&data.join(NOTICE)))
+}
+
 fn move_aside(path: &Path) -> String {
-    let path = quote_path(path);
-    format!("mv -T {path} {path}.old")
+    let mut numbered = (1..=u32::MAX).map(|number| path.with_extension(format!("old-{number}")));
+    let free = numbered.find(|path| !path.exists()).expect("no directory has that many entries");
+    format!("mv -T {} {}", quote_path(path), quote_path(&free))
 }
 
 fn quote_path(path: &Path) -> String {

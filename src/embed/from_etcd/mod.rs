@@ -11,7 +11,7 @@
 //!
 //! * etcd's files are opened only for reading.
 //! * A member's files are removed only while `.converting` exists, and no member runs then.
-//! * If etcd's files have changed since the conversion, or dkv's are gone, the operator chooses which data counts.
+//! * If etcd's files have changed since the conversion, or either side is gone, the operator chooses which data counts.
 
 mod convert;
 mod error;
@@ -120,12 +120,15 @@ impl Start {
     fn run(&self, check_running: CheckRunning<'_>) -> Result<(), FromEtcdError> {
         let notice = self.data.join(NOTICE);
         let is_converted = self.own.join(FINGERPRINT).exists();
-        if !is_converted && layout::needs_placeholder(&self.data) {
+        if layout::needs_placeholder(&self.data) {
             layout::create_placeholder(&self.data)?;
+            if is_converted {
+                self.accept_database()?;
+            }
         }
         let database = open_database(&self.data)?;
         if is_converted {
-            self.check_unchanged(database.as_ref())?;
+            self.check_unchanged()?;
         } else if notice.exists() {
             // A second conversion would silently undo all that dkv has written.
             return Err(FromEtcdError::ConvertedDataMissing(self.data.clone()));
@@ -146,18 +149,20 @@ impl Start {
         Ok(())
     }
 
-    /// Refuses to ignore a later run of etcd, or a restore into the directory.
-    fn check_unchanged(&self, database: Option<&File>) -> Result<(), FromEtcdError> {
-        let Some(database) = database else { return Ok(()) };
-        let changed = || FromEtcdError::Changed(self.data.clone());
-        let fingerprint = Fingerprint::of(database).map_err(|_| changed())?;
-        match fingerprint.compare(&File::open(self.own.join(FINGERPRINT))?)? {
+    /// Refuses to ignore a later run of etcd, a restore into the directory, or a wipe.
+    fn check_unchanged(&self) -> Result<(), FromEtcdError> {
+        match layout::compare(&self.data)? {
             Comparison::Same => Ok(()),
-            Comparison::Copied => {
-                Ok(record(&Directory::take(&self.own)?, ".from-etcd-writing", fingerprint)?)
-            }
-            Comparison::Changed => Err(changed()),
+            Comparison::Copied => Ok(self.accept_database()?),
+            Comparison::Changed => Err(FromEtcdError::Changed(self.data.clone())),
+            Comparison::Removed => Err(FromEtcdError::Removed(self.data.clone())),
         }
+    }
+
+    /// Records etcd's database as the one that later starts expect.
+    fn accept_database(&self) -> io::Result<()> {
+        let fingerprint = Fingerprint::of(&File::open(self.data.join(DATABASE))?)?;
+        record(&Directory::take(&self.own)?, ".from-etcd-writing", fingerprint)
     }
 
     fn convert(&self, database: Option<&File>, check_running: CheckRunning<'_>) -> Result<(), FromEtcdError> {
@@ -189,6 +194,10 @@ impl Start {
             reason,
             commands: snapshot_commands(&self.data, source),
         };
+        // A restore without the flag leaves the old log in place. It does not describe the restored database.
+        if layout::has_other_log(&self.data, &self.wal)? {
+            return Err(FromEtcdError::TwoLogs(self.wal.clone()));
+        }
         let source = Source::read(database, &self.wal)
             .map_err(|error| refuse(&Source::default(), error.to_string()))?;
         let decision =

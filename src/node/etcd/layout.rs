@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use super::bolt::Database;
-use super::export;
 use super::scratch::{self, Scratch};
+use super::{export, wal};
 use crate::node::disk::{
     CONVERTED, create_directory_for_owner, create_for_owner, is_etcd_directory, sync_parent,
 };
@@ -41,8 +41,8 @@ pub(crate) fn member_directory(data: PathBuf) -> PathBuf {
     existing_directory(data)
 }
 
-/// Whether this is a new directory of RKE2, which writes these two files before it starts etcd. At each later start, it
-/// looks for etcd's log and opens etcd's database, and fails if `member` is a file.
+/// Whether this directory is RKE2's and has no `member`. RKE2 writes these two files before it starts etcd. At each later
+/// start, it looks for etcd's log and opens etcd's database, and fails if `member` is a file.
 pub(crate) fn needs_placeholder(data: &Path) -> bool {
     let is_used = [MEMBER, LOCK, NOTICE].iter().any(|name| data.join(name).exists());
     !is_used && ["config", "name"].iter().all(|name| data.join(name).is_file())
@@ -66,6 +66,12 @@ pub(crate) fn create_placeholder(data: &Path) -> io::Result<()> {
     sync_parent(&data.join(MEMBER))
 }
 
+/// Whether the data directory has a log of its own, besides `wal_directory`.
+pub(crate) fn has_other_log(data: &Path, wal_directory: &Path) -> io::Result<bool> {
+    let own = data.join(WAL);
+    Ok(own.canonicalize().ok() != wal_directory.canonicalize().ok() && !wal::files(&own)?.is_empty())
+}
+
 /// Tells one state of etcd's database from another, without reading all of it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) struct Fingerprint {
@@ -83,6 +89,25 @@ pub(crate) enum Comparison {
     /// The whole directory was copied without its times, as `kubeadm upgrade` does.
     Copied,
     Changed,
+    /// The database is gone, but the notice is not. That is how scripts wipe a member of etcd.
+    Removed,
+}
+
+/// Compares etcd's database in a converted data directory with its fingerprint.
+pub(crate) fn compare(data: &Path) -> io::Result<Comparison> {
+    let path = data.join(DATABASE);
+    if !path.try_exists()? {
+        return Ok(if data.join(NOTICE).exists() { Comparison::Removed } else { Comparison::Same });
+    }
+    // The converted database was valid, so one that is not has changed.
+    let Ok(fingerprint) = Fingerprint::of(&File::open(path)?) else { return Ok(Comparison::Changed) };
+    fingerprint.compare(&File::open(data.join(CONVERTED).join(FINGERPRINT))?)
+}
+
+/// Whether a file is etcd's database in a directory that dkv has converted.
+pub(crate) fn is_outdated(file: &Path) -> bool {
+    let Ok(file) = file.canonicalize() else { return false };
+    file.ends_with(DATABASE) && file.ancestors().nth(3).is_some_and(|data| data.join(NOTICE).exists())
 }
 
 impl Fingerprint {
@@ -103,7 +128,7 @@ impl Fingerprint {
     }
 
     /// Compares this fingerprint with the one in a file.
-    pub(crate) fn compare(&self, file: &File) -> io::Result<Comparison> {
+    fn compare(&self, file: &File) -> io::Result<Comparison> {
         let recorded: Fingerprint = serde_json::from_reader(file)?;
         if *self == recorded {
             return Ok(Comparison::Same);

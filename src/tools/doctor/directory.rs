@@ -14,6 +14,7 @@ use super::{Finding, Problem};
 use crate::host::admission::LogPosition;
 use crate::node::EngineKind;
 use crate::node::disk::{Directory, Disk, ETCD_DIRECTORY, ETCD_REMEDY, is_etcd_directory};
+use crate::node::etcd::layout::{Comparison, compare as compare_etcd, existing_directory};
 use crate::node::member::{self, Identity, Record};
 use crate::node::membership::admission::saved_positions;
 use crate::node::storage::bootstrap::is_unused;
@@ -122,6 +123,17 @@ fn common_cluster(all: &[DataDirectory]) -> Option<u64> {
     let clusters = all.iter().map(DataDirectory::cluster);
     // The first one wins a tie.
     clusters.clone().rev().max_by_key(|cluster| clusters.clone().filter(|other| other == cluster).count())
+}
+
+/// The finding for a converted data directory of etcd from which its member would not start.
+pub(super) fn changed_etcd_files(place: &str) -> Option<Finding> {
+    let is_converted = existing_directory(place.into()) != Path::new(place);
+    if !is_converted || matches!(compare_etcd(Path::new(place)), Ok(Comparison::Same | Comparison::Copied)) {
+        return None;
+    }
+    let reason = "etcd's files were changed or removed after dkv converted them";
+    let remedy = "Start the member. It refuses, and prints the commands that choose which data counts";
+    Some(Finding::new(place, Problem::ForeignDirectory, reason, remedy))
 }
 
 /// Adds the findings for one directory, and returns its summary if it has a member file.

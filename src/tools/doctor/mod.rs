@@ -303,6 +303,7 @@ pub(crate) fn examine(
     }
     let mut examined = Vec::new();
     for place in directories {
+        findings.extend(directory::changed_etcd_files(place));
         let place = &existing_directory(place.into()).display().to_string();
         let members: Vec<_> =
             kept_in(Path::new(place)).iter().map(|path| path.display().to_string()).collect();

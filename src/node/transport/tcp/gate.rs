@@ -67,7 +67,7 @@ pub(in crate::node::transport) struct Greeting {
 
 fn log_stranger(ends: Option<Ends>) {
     let remedy = "Check which cluster each peer address belongs to, and give each cluster its own \
-                  --initial-cluster-token";
+                  --initial-cluster-token. After a restore, check that all members got the same file and flags";
     refusals::log(ends, &"the caller is a member of another cluster", remedy);
 }
 

@@ -8,7 +8,9 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use serde_json::Value;
 
 use super::{Server, dkv, events, fails, has_temporary_store, program, scratch, succeeds};
-use crate::kit::{Member, Process, change_file, eventually, free_address, isolated, parse, read_files, run};
+use crate::kit::{
+    Member, Process, change_file, eventually, free_address, isolated, parse, read_files, run, run_in,
+};
 
 fn etcd_files(data: &Path) -> [Vec<(String, Vec<u8>)>; 2] {
     ["member/snap", "member/wal"].map(|name| read_files(&data.join(name)))
@@ -80,7 +82,10 @@ fn a_stopped_sole_member_keeps_its_data_and_its_ids() {
 
     // A copy without the times is the same directory, and so is one without etcd's files.
     shell(directory, "cp -R data copy; touch -t 200101010000 copy/member/snap/db copy/dkv/.from-etcd");
-    shell(directory, "rm -r data/member data/MOVED-TO-DKV.txt");
+    let (_, output) = run_in(directory, "snapshot verify data/member/snap/db --skip-hash-check");
+    assert!(output.contains("lacks all later writes"), "{output}");
+    shell(directory, "rm -r data/member");
+    follow(directory, &refused(&data, "etcd's files were removed"), "To continue");
     for name in ["copy", "copy", "data"] {
         assert_eq!(Server::dkv(directory, name, &etcd.credentials).run("get later"), "later\nwrite\n");
     }
@@ -161,6 +166,8 @@ fn an_unsafe_directory_is_refused_with_commands_that_work() {
     refused(&directory.join("damaged"), "the write-ahead log is damaged");
     refused(&directory.join("forced"), "--wal-dir");
     follow(directory, &error, "For this member");
+    let with_old_log = Member::try_alone(&data, &["--wal-dir", &directory.join("wal").to_string_lossy()]);
+    assert!(with_old_log.is_err_and(|error| error.contains("has a write-ahead log too")));
     for (name, flags) in [("it's", ""), ("forced", "--force-new-cluster --wal-dir wal")] {
         let server = Server::dkv_with(directory, name, flags, "");
         assert_eq!(server.run("get only-in"), "only-in\nthe-log\n");
@@ -194,6 +201,8 @@ fn the_operator_chooses_if_either_side_has_changed() {
         "etcdutl snapshot restore etcd.db --data-dir new; rm -r data/member; mv new/member data",
     );
     refused(&data, "have changed since");
+    fails(dkv(directory, "doctor data"), "changed or removed");
+    shell(directory, "mkdir -p data/member.old-1/taken data/dkv.old-1/taken");
     write(Server::etcd(directory, "data"), "etcd");
     follow(directory, &refused(&data, "have changed since"), "with etcd's data");
     assert_eq!(write(start(), "dkv"), "etcd\n");
@@ -274,6 +283,9 @@ fn a_new_directory_of_rke2_gets_files_that_etcd_can_open() {
     shell(directory, "cp -R data copy");
     let etcd = Server::etcd_with(directory, "http", "--data-dir copy --force-new-cluster", "");
     assert_eq!(etcd.run("get /bootstrap --prefix"), "");
+    shell(directory, "rm -r data/member data/MOVED-TO-DKV.txt");
     server.restart();
+    server.restart();
+    assert!(directory.join("data/member/wal").is_dir());
     assert_eq!(server.run("get key"), "key\nvalue\n");
 }
