@@ -139,8 +139,15 @@ fn member_table(names: &[String], answers: &[Answer<'_>]) -> String {
 
 /// The table without `--cluster`.
 fn endpoint_table(answers: &[Answer<'_>]) -> String {
-    let mut lines =
-        String::from("endpoint               member   leader   term   applied  revision cluster\n");
+    // An id that came from etcd has up to 16 digits.
+    let statuses = answers.iter().filter_map(|(_, answer)| answer.as_ref().ok());
+    let mut ids = statuses
+        .flat_map(|status| status.header.iter().map(|header| header.member_id).chain([status.leader]));
+    let width = if ids.any(|id| id > u64::from(u32::MAX)) { 16 } else { 8 };
+    let mut lines = format!(
+        "endpoint               {:<width$} {:<width$} term   applied  revision cluster\n",
+        "member", "leader"
+    );
     for (address, answer) in answers {
         let cells = match answer {
             Ok(status) => {
@@ -148,7 +155,9 @@ fn endpoint_table(answers: &[Answer<'_>]) -> String {
                 let ResponseHeader { member_id, cluster_id, revision, .. } =
                     status.header.clone().unwrap_or_default();
                 let leader = leader_id(leader).unwrap_or_else(|| "none".to_owned());
-                format!("{member_id:<8x} {leader:<8} {term:<6} {applied:<8} {revision:<8} {cluster_id:016x}")
+                format!(
+                    "{member_id:<width$x} {leader:<width$} {term:<6} {applied:<8} {revision:<8} {cluster_id:016x}"
+                )
             }
             Err(error) => escape::line(error),
         };
