@@ -15,7 +15,8 @@ use dkv::node::membership::admission::saved_positions;
 use dkv::raft::NodeId;
 
 use crate::kit::{
-    Cluster, LONG_ELECTION, Member, Scratch, SmallDisk, copy_files, dkv, free_address, free_port, succeed,
+    Cluster, LONG_ELECTION, Member, Scratch, SmallDisk, TIMEOUT, copy_files, dkv, free_address, free_port,
+    succeed,
 };
 
 /// A member that restarts with less than it has acknowledged is refused, and exits. The others keep serving.
@@ -202,7 +203,9 @@ fn a_leader_that_is_told_to_stop_hands_over_first() {
 fn a_leader_says_what_it_holds_to_members_that_understand_it() {
     let cluster = Cluster::new("earlier-version");
     let listener = TcpListener::bind(("127.0.0.1", cluster.ports[2].peer)).expect("the peer port is free");
-    let members = [0, 1].map(|member| cluster.start_member(member, &[0, 1, 2]));
+    // The level would rise without the third member, and its release would then be refused.
+    let start = |member| cluster.try_start_member(member, &[0, 1, 2], &["--max-level", "1"]);
+    let members = [0, 1].map(|member| start(member).expect("the member starts"));
     members[0].put("key", "value");
     let (frames, arrived) = channel();
     // Each member first meets a peer with version 2, which is upgraded after 20 frames.
@@ -216,7 +219,7 @@ fn a_leader_says_what_it_holds_to_members_that_understand_it() {
     });
     let mut seen = BTreeSet::new();
     while !seen.contains(&(3, 0xff)) {
-        seen.insert(arrived.recv().expect("the members keep sending frames"));
+        seen.insert(arrived.recv_timeout(TIMEOUT).expect("the members keep sending frames"));
     }
     assert!(seen.contains(&(2, 0)) && !seen.contains(&(2, 0xff)), "{seen:?}");
 }

@@ -188,6 +188,8 @@ fn status(member: &Member) -> Value {
 async fn assert_denied(path: &str, mut call: Call<WatchResponse>) {
     let reason = match call.try_next().await {
         Ok(reply) if short(path) == "Watch/Watch" && reply.canceled => reply.cancel_reason,
+        // It needs no login, but must not answer from an old state. Its field `enabled` has the number of `watch_id`.
+        Ok(reply) if short(path) == "Auth/AuthStatus" && reply.watch_id == 1 => return,
         Ok(reply) => panic!("{path} is answered: {reply:?}"),
         // A sharded cluster lacks some methods, and refuses them whoever calls.
         Err(status) if status.code() == Code::Unimplemented => return,
