@@ -16,8 +16,8 @@ pub(super) const WRONG_TYPE: &str = "the value must be a string, an integer, a b
 pub(super) struct Entry {
     pub(super) line: usize,
     pub(super) setting: String,
-    /// The key that has the value, if that is nested below the setting.
-    pub(super) inner: Option<String>,
+    /// `OUTER.KEY`, if the value is nested in a place that no flag stands for.
+    pub(super) path: Option<String>,
     pub(super) value: String,
 }
 
@@ -36,7 +36,7 @@ pub(super) fn read(path: &Path) -> Result<Vec<Found>, SettingsError> {
     }
     let (source, entries) =
         if is_toml { (Source::Toml, toml(&text)) } else { (Source::Yaml, yaml::read(&text)) };
-    let found = entries.map_err(invalid)?.into_iter().map(|Entry { line, setting, inner, value }| {
+    let found = entries.map_err(invalid)?.into_iter().map(|Entry { line, setting, path, value }| {
         if value.contains(char::REPLACEMENT_CHARACTER) {
             return Err(invalid((
                 line,
@@ -44,7 +44,7 @@ pub(super) fn read(path: &Path) -> Result<Vec<Found>, SettingsError> {
             )));
         }
         let place = format!("{}: {setting}", place(line));
-        let setting = inner.map(|key| format!("{setting}.{key}")).unwrap_or(setting);
+        let setting = path.unwrap_or(setting);
         Ok(Found { place, setting, value: Some(value.into()), source })
     });
     found.collect()
@@ -87,7 +87,7 @@ fn toml(text: &str) -> Result<Vec<Entry>, Problem> {
         let line = line(key.span().start);
         let setting = key.get_ref().to_string();
         let value = plain(value.get_ref()).ok_or_else(|| (line, format!("{setting}: {WRONG_TYPE}")))?;
-        Ok(Entry { line, setting, inner: None, value })
+        Ok(Entry { line, setting, path: None, value })
     });
     entries.collect()
 }

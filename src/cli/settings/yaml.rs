@@ -134,14 +134,10 @@ impl Yaml {
                 Token::Text(value)
                     if section.ends_with("-security") && etcd::treatment(&setting).is_none() =>
                 {
-                    self.entries.push(Entry {
-                        line,
-                        setting: section.to_owned(),
-                        inner: Some(setting),
-                        value,
-                    });
+                    let path = Some(format!("{section}.{setting}"));
+                    self.entries.push(Entry { line, setting, path, value });
                 }
-                Token::Text(value) => self.entries.push(Entry { line, setting, inner: None, value }),
+                Token::Text(value) => self.entries.push(Entry { line, setting, path: None, value }),
                 Token::End => unreachable!("the parser gives each key a value"),
             }
         }
@@ -163,7 +159,7 @@ impl Yaml {
         }
         if let Some((Token::End, _)) = self.tokens.as_slice().first() {
             self.next();
-            self.entries.push(Entry { line, setting, inner: None, value: items.join(",") });
+            self.entries.push(Entry { line, setting, path: None, value: items.join(",") });
         } else {
             self.nested(&setting, line);
         }
@@ -171,7 +167,12 @@ impl Yaml {
 
     /// Reads the rest of a value that no setting takes. Its keys may show that settings were put in the wrong place.
     fn nested(&mut self, setting: &str, line: usize) {
-        let entry = |key, value| Entry { line, setting: setting.to_owned(), inner: Some(key), value };
+        let entry = |key: String, value| Entry {
+            line,
+            setting: setting.to_owned(),
+            path: Some(format!("{setting}.{key}")),
+            value,
+        };
         // This reports the value even if it has no keys.
         self.entries.push(entry(String::new(), "false".to_owned()));
         let mut depth = 1_usize;
