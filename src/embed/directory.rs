@@ -45,7 +45,7 @@ pub(super) async fn open(plan: &mut Plan, listener: &TcpListener) -> Result<(Dir
             let is_sharded = resume(plan, &disk, record).await?;
             Entered { is_sharded, tokens: Tokens::read(&disk).map_err(failed)? }
         }
-        // The flags of a restart were not checked for founding a cluster.
+        // The flags of a restart were not checked for bootstrapping a cluster.
         None if plan.peers.is_restart && !has_member(&path) => return Err(ServeError::Emptied(path)),
         None if plan.settings.is_founder => Entered::as_founder(plan.config.token(), plan.config.shards),
         None => join(plan, &disk, listener).await.inspect_err(|_| leave_empty(&disk))?,
@@ -125,7 +125,7 @@ async fn join(plan: &mut Plan, disk: &Directory, listener: &TcpListener) -> Resu
 }
 
 /// Removes the lock file if there is no other. Talos omits the `--initial-*` flags once the directory is not empty, and
-/// a member that has failed to join would then found a cluster.
+/// a member that has failed to join would then bootstrap a cluster.
 fn leave_empty(disk: &Directory) {
     if disk.names().is_ok_and(|names| names == [LOCK]) {
         drop(disk.remove(LOCK));

@@ -13,7 +13,7 @@ pub(super) enum Treatment {
     Works,
     /// The member logs the reason once, and starts. No flag about security belongs here.
     Ignored(&'static str),
-    /// Ignored at a restart, as in etcd. A new member does not start, because it would found a cluster of its own.
+    /// Ignored at a restart, as in etcd. A new member does not start, because it would create a cluster of its own.
     OnlyAtRestart { advice: &'static str },
     /// The member does not start, unless the value is empty or asks for what dkv does anyway.
     Refused { unless: Option<&'static str>, advice: &'static str },
