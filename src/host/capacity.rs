@@ -13,7 +13,7 @@ use super::{Host, Retention, Rules};
 use crate::machine::{Command, Level, Setting};
 use crate::replica;
 
-/// The part of the quota that history may take before the leader compacts it.
+/// The part of the quota that history may take before the leader compacts it, unless it has a limit on age.
 pub(crate) const HISTORY_SHARE: u64 = 4;
 
 impl Capacity {
@@ -38,8 +38,9 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     pub(super) fn retention(&self) -> Retention {
         let own = self.config.retention;
         let Some(Capacity { quota_bytes: least_bytes, .. }) = self.capacity() else { return own };
+        let share_bytes = if own.keep.is_some() { least_bytes } else { least_bytes / HISTORY_SHARE };
         let lower = |(history_bytes, quota_bytes): (u64, u64)| {
-            (history_bytes.min(least_bytes / HISTORY_SHARE), quota_bytes.min(least_bytes))
+            (history_bytes.min(share_bytes), quota_bytes.min(least_bytes))
         };
         Retention { bytes: own.bytes.map(lower), ..own }
     }

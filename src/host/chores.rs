@@ -5,7 +5,7 @@
 use core::time::Duration;
 
 use super::requests::{Caller, Operation};
-use super::{Host, Rules};
+use super::{Host, Output, Rules};
 use crate::codec::to_bytes;
 use crate::machine::Command;
 use crate::raft::Bytes;
@@ -50,7 +50,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     }
 
     /// Proposes what is due. A leader takes a step at least once per heartbeat interval, so chores need no deadline.
-    pub(super) fn advance_chores(&mut self) {
+    pub(super) fn advance_chores(&mut self, out: &mut Output) {
         // Until a leader has applied its own term, it may lack entries that change what is due.
         if !self.may_do_chores() {
             return;
@@ -67,7 +67,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
                 Chore::Raise => self.due_raise(),
                 Chore::Expire => self.due_expiry(),
                 Chore::Tick => self.due_tick(),
-                Chore::Compact => self.due_compaction(),
+                Chore::Compact => self.limit_history(out),
                 Chore::LimitEntries => self.due_entry_limits(),
             };
             self.chores.0[chore as usize] = if command.is_some() { State::Proposed } else { State::Idle };

@@ -220,6 +220,8 @@ pub enum Effect {
     /// Make this generation [durable](super::admission::Admission::reserve), and report
     /// [`Input::GenerationReserved`].
     ReserveGeneration(u64),
+    /// Tell the operator that a lack of space makes this leader compact at this revision sooner than promised.
+    CompactingEarly(Revision),
 }
 
 /// Work for the [apply loop](crate::apply), to be done in order.

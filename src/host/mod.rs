@@ -32,7 +32,7 @@
 //! | when the feature level rises | `levels` |
 //! | whether a member that starts late may get the log | `newcomers` |
 //! | when a lease expires | `leases` |
-//! | when history is compacted and swept | `retention` |
+//! | when history is compacted and swept | `retention`, `deletes` |
 //! | how a leader proposes entries for the level, leases and history | `chores` |
 //! | what those timers carry over a restart | `saved` |
 //! | whether a peer's data directory is stale, or of another cluster | [`admission`] |
@@ -66,6 +66,7 @@ mod chores;
 mod compaction;
 mod config;
 mod delays;
+mod deletes;
 mod effects;
 mod forwards;
 mod full_disk;
@@ -406,7 +407,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
 
         self.steward.settings.clone_from(&report.settings);
         self.lease_timers.follow(report);
-        self.history.follow(report);
+        self.history.follow(report, self.config.retention);
     }
 
     /// Handles everything that is due.
@@ -437,7 +438,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             self.follow_checkpoints(out);
             self.advance_catch_up(out);
             self.advance_sweep(out);
-            self.advance_chores();
+            self.advance_chores(out);
 
             // The steps above only queue their requests. Reads come last, so that the batch has all that are queued.
             let has_dispatched = self.dispatch(out);

@@ -3,11 +3,15 @@
 //! The leader proposes a `Compact` for whichever limit of its [`Retention`] is exceeded. Every member then sweeps the
 //! obsolete rows in small steps between its entries. The sweep starts one heartbeat interval late, so that synced
 //! watchers get the last events first.
+//!
+//! The history within the limit on age, and that of [recent deletes](super::deletes), is promised to the operator. A
+//! compaction that takes some of it for lack of space is *early*, and is reported.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use super::deletes::Deletes;
 use super::{ApplyWork, Config, Effect, Host, Output, Reply, Rules, SavedTimers, Ticket};
 use crate::kv::Revision;
 use crate::machine::{Command, Report, Usage};
@@ -17,7 +21,7 @@ use crate::replica;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Retention {
-    /// The limits on memory: for the history, and for the whole store.
+    /// The limits on size: for the history without its recent deletes, and for the whole store.
     pub bytes: Option<(u64, u64)>,
     /// A limit on age.
     pub keep: Option<Keep>,
@@ -39,6 +43,9 @@ pub(super) struct History {
     compacted: Option<Revision>,
     first_event: Revision,
     usage: Usage,
+    deletes: Deletes,
+    /// Whether this member has led since its start.
+    has_led: bool,
     /// For how long earlier runs have sampled. The host's time plus this is the uptime.
     earlier_uptime: Duration,
     /// The revision at earlier uptimes, oldest first.
@@ -58,6 +65,12 @@ enum Sweep {
     Running(Revision),
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Compaction {
+    revision: Revision,
+    is_early: bool,
+}
+
 impl History {
     /// The state at a start. Only a limit by period needs the samples of earlier runs.
     pub(super) fn resume(config: &Config) -> History {
@@ -75,7 +88,11 @@ impl History {
     }
 
     /// Takes the applied state, and repeats the sweep if more rows may be obsolete.
-    pub(super) fn follow(&mut self, report: &Report) {
+    pub(super) fn follow(&mut self, report: &Report, retention: Retention) {
+        if retention.bytes.is_some() {
+            self.deletes.follow(self.revision, self.usage, report.revision, report.usage);
+        }
+
         // Rows can become obsolete without a compaction. A group that gives up slots drops the events of its compacted
         // revision too, and a copy brings the rows that its donor has not swept.
         let may_have_obsolete_rows = self.first_event != report.meta.first_event || report.lists_all_leases;
@@ -111,17 +128,54 @@ impl History {
         }
     }
 
-    /// The revision to compact at if the history takes too much memory. Each round halves the number of revisions.
-    fn over_size(&self, history_bytes_max: u64, quota_bytes: u64) -> Option<Revision> {
+    /// The size that the history should stay within, if it has a limit.
+    fn wanted_bytes(&self, retention: Retention) -> Option<u64> {
+        let (history_bytes_max, quota_bytes) = retention.bytes?;
+        let usual_bytes = if retention.keep.is_some() {
+            history_bytes_max
+        } else {
+            // History that is not promised yields to live keys: it gets half of what they leave of the quota.
+            history_bytes_max.min(quota_bytes.saturating_sub(self.usage.live_bytes) / 2)
+        };
+        Some(usual_bytes.saturating_add(self.deletes.exempt_bytes()))
+    }
+
+    /// Prepares for a decision as the leader.
+    fn lead(&mut self, retention: Retention) {
+        let Some(wanted_bytes) = self.wanted_bytes(retention) else { return };
+        // The usage is too high until the previous compaction is swept.
+        if self.has_led || self.swept != self.compacted {
+            return;
+        }
+        self.has_led = true;
+        // This member does not know the deletes from before its start. They are why an earlier leader would have
+        // left so much history.
+        if self.usage.history_bytes > wanted_bytes {
+            self.deletes.assume(self.revision, self.usage.history_bytes);
+        }
+    }
+
+    /// The compaction for a history that is too large. Each round halves the number of revisions.
+    fn over_size(&self, retention: Retention) -> Option<Compaction> {
+        let (_, quota_bytes) = retention.bytes?;
+        let wanted_bytes = self.wanted_bytes(retention)?;
         let Usage { live_bytes, history_bytes, .. } = self.usage;
-        // The history yields to live keys: it gets at most half of what they leave of the quota.
-        if history_bytes <= history_bytes_max.min(quota_bytes.saturating_sub(live_bytes) / 2) {
+        let left_bytes = quota_bytes.saturating_sub(live_bytes);
+        // The last tenth takes the puts that arrive during the compaction.
+        if history_bytes <= wanted_bytes.min(left_bytes - left_bytes / 10) {
             return None;
         }
-        let half = (self.revision.0 - self.compacted.unwrap_or(Revision(0)).0) / 2;
-        // A store that has reached its quota keeps no history at all.
-        let kept = if self.usage.total_bytes() >= quota_bytes { 0 } else { half };
-        Some(Revision(self.revision.0 - kept))
+
+        let revision = if self.usage.total_bytes() < quota_bytes {
+            let half = (self.revision.0 - self.compacted.unwrap_or(Revision(0)).0) / 2;
+            Revision(self.revision.0 - half)
+        } else if self.deletes.before_latest() > self.compacted.unwrap_or(Revision::FIRST) {
+            // Puts are waiting, so there is no time to halve. The latest delete may fit without the older history.
+            self.deletes.before_latest()
+        } else {
+            self.revision
+        };
+        Some(Compaction { revision, is_early: retention.keep.is_some() || history_bytes <= wanted_bytes })
     }
 
     /// The revision to compact at if the history reaches back too far.
@@ -154,20 +208,19 @@ impl History {
         }
     }
 
-    /// The revision to compact at, if a limit is exceeded.
-    fn due(&self, retention: Retention, now: Duration) -> Option<Revision> {
+    /// The compaction to propose, if a limit is exceeded.
+    fn due(&self, retention: Retention, now: Duration) -> Option<Compaction> {
         // The usage is too high until the previous compaction is swept. The limit on age waits too: otherwise it could
         // keep a sweep pending for ever, and the size would never be checked.
         if self.swept != self.compacted {
             return None;
         }
 
-        let Retention { bytes, keep } = retention;
-        let by_size =
-            bytes.and_then(|(history_bytes_max, quota_bytes)| self.over_size(history_bytes_max, quota_bytes));
-        let by_age = keep.and_then(|keep| self.over_age(keep, now));
+        let by_age = retention.keep.and_then(|keep| self.over_age(keep, now));
         // The stricter limit wins, unless its revision is compacted already.
-        by_size.max(by_age).filter(|revision| *revision > self.compacted.unwrap_or(Revision::FIRST))
+        let by_size = self.over_size(retention).filter(|it| Some(it.revision) > by_age);
+        let due = by_size.or(by_age.map(|revision| Compaction { revision, is_early: false }));
+        due.filter(|it| it.revision > self.compacted.unwrap_or(Revision::FIRST))
     }
 
     /// Starts or continues the sweep, `delay` after a compaction, and answers the requests that waited for it.
@@ -190,8 +243,16 @@ impl History {
 }
 
 impl<R: replica::Rules, H: Rules> Host<R, H> {
-    pub(super) fn due_compaction(&self) -> Option<Command> {
-        self.history.due(self.retention(), self.history.earlier_uptime + self.now).map(Command::Compact)
+    /// The compaction that the caller must propose.
+    pub(super) fn limit_history(&mut self, out: &mut Output) -> Option<Command> {
+        let retention = self.retention();
+        self.history.lead(retention);
+        let Compaction { revision, is_early } =
+            self.history.due(retention, self.history.earlier_uptime + self.now)?;
+        if is_early {
+            out.effects.push(Effect::CompactingEarly(revision));
+        }
+        Some(Command::Compact(revision))
     }
 
     /// Samples the revision and sweeps. Followers sample too, so that a new leader knows how old the history is.
@@ -199,6 +260,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         if let Some(Keep::Period(period)) = self.config.retention.keep {
             self.history.sample(period, self.history.earlier_uptime + self.now);
         }
+        self.history.deletes.expire(self.history.compacted, self.now);
         self.history.sweep(self.now, self.config.timeouts.heartbeat, &mut out.effects);
     }
 }
@@ -222,7 +284,7 @@ mod tests {
     }
 
     fn due(history: &History, retention: Retention) -> Option<u64> {
-        history.due(retention, Duration::ZERO).map(|revision| revision.0)
+        history.due(retention, Duration::ZERO).map(|it| it.revision.0)
     }
 
     fn keeping(keep: Keep) -> Retention {
@@ -267,6 +329,56 @@ mod tests {
         assert_eq!(due(&sized(history(Some(20), 100), 2000, 1), BY_SIZE), Some(100));
     }
 
+    /// A store at revision 100, whose last revision has deleted all keys.
+    fn emptied(live_bytes: u64, history_bytes: u64) -> History {
+        let mut history = sized(history(Some(20), 100), 0, history_bytes);
+        history.deletes.follow(
+            Revision(99),
+            Usage { live_bytes, history_bytes: 0 },
+            Revision(100),
+            history.usage,
+        );
+        history
+    }
+
+    fn early(revision: u64) -> Option<Compaction> {
+        Some(Compaction { revision: Revision(revision), is_early: true })
+    }
+
+    #[test]
+    fn a_delete_shortens_the_history_only_near_the_quota() {
+        assert_eq!(due(&emptied(800, 900), BY_SIZE), None);
+        assert_eq!(emptied(800, 901).due(BY_SIZE, Duration::ZERO), early(60));
+        let full = emptied(800, 1000);
+        assert_eq!(full.due(BY_SIZE, Duration::ZERO), early(99), "the delete goes last");
+        let alone = History { compacted: Some(Revision(99)), swept: Some(Revision(99)), ..full };
+        assert_eq!(alone.due(BY_SIZE, Duration::ZERO), early(100));
+    }
+
+    #[test]
+    fn later_writes_push_a_delete_out() {
+        assert_eq!(due(&sized(emptied(400, 400), 0, 650), BY_SIZE), None);
+        let usual = Compaction { revision: Revision(60), is_early: false };
+        assert_eq!(sized(emptied(400, 400), 0, 651).due(BY_SIZE, Duration::ZERO), Some(usual));
+    }
+
+    #[test]
+    fn a_limit_on_age_holds_until_the_quota_is_nearly_reached() {
+        let promised = Retention { bytes: Some((1000, 1000)), keep: Some(Keep::Revisions(500)) };
+        assert_eq!(due(&sized(history(Some(20), 100), 400, 540), promised), None);
+        assert_eq!(sized(history(Some(20), 100), 400, 541).due(promised, Duration::ZERO), early(60));
+    }
+
+    #[test]
+    fn a_member_keeps_the_large_history_that_it_finds_when_it_first_leads() {
+        let mut found = sized(history(Some(20), 100), 0, 400);
+        found.lead(BY_SIZE);
+        assert_eq!(due(&found, BY_SIZE), None);
+        let mut grown = sized(found, 0, 651);
+        grown.lead(BY_SIZE);
+        assert_eq!(due(&grown, BY_SIZE), Some(60));
+    }
+
     #[test]
     fn a_number_of_revisions_is_kept_with_a_tenth_to_spare() {
         let hundred = keeping(Keep::Revisions(100));
@@ -286,7 +398,7 @@ mod tests {
             let now = Duration::from_secs(second);
             history.revision = Revision(second.min(300));
             history.sample(period, now);
-            if let Some(revision) = history.due(keeping(Keep::Period(period)), now) {
+            if let Some(Compaction { revision, .. }) = history.due(keeping(Keep::Period(period)), now) {
                 assert!(revision.0 + 100 <= second, "{revision:?} at second {second}");
                 history.compacted = Some(revision);
                 history.swept = Some(revision);
@@ -340,12 +452,12 @@ mod tests {
         };
         for (is_running, is_copy) in [(false, false), (true, false), (false, true), (true, true)] {
             let mut history = History::default();
-            history.follow(&report(Revision(20), true));
+            history.follow(&report(Revision(20), true), BY_SIZE);
             assert_eq!([Duration::ZERO, DELAY].map(|now| sweep(&mut history, now).0), [None, Some(20)]);
             if !is_running {
                 history.take_swept(true, DELAY);
             }
-            history.follow(&report(Revision(if is_copy { 20 } else { 21 }), is_copy));
+            history.follow(&report(Revision(if is_copy { 20 } else { 21 }), is_copy), BY_SIZE);
             history.take_swept(true, DELAY);
             assert!([DELAY, 2 * DELAY].iter().any(|now| sweep(&mut history, *now).0 == Some(20)));
         }

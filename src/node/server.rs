@@ -255,7 +255,7 @@ fn host_config(
     let mut config = host::Config::new(settings.pace, generation, random()?, settings.note.clone());
     config.initial_members = BTreeMap::clone(&client.config.initial_members);
     config.max_level = extras.max_level;
-    config.retention = extras.retention(settings.quota_bytes);
+    config.retention = extras.retention(settings.quota_bytes, &settings.directory, 1);
     config.is_on_disk = extras.engine.is_on_disk();
     config.is_spare = extras.is_spare;
     config.is_sharded = extras.is_sharded;

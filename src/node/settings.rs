@@ -1,10 +1,11 @@
 //! The settings of a server. The fields of [`Settings`] are frozen, so newer settings are in [`Extras`].
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use super::quota::{MemoryPlan, Quota};
 use super::recorder;
+use super::storage::disk::free_bytes;
 use super::storage::engine::{EngineKind, Options};
 pub use crate::host::Keep;
 use crate::host::admission::Identity;
@@ -90,7 +91,7 @@ impl Extras {
         Extras { max_level: Level::new(level.max(1)).unwrap_or(Level::LATEST), ..self }
     }
 
-    /// Sets whether the leader compacts the history when it takes a quarter of the quota, or crowds out live keys.
+    /// Sets whether the leader compacts the history when it takes too much of the quota, the memory or the disk.
     #[must_use]
     pub fn compact_by_size(self, is_on: bool) -> Extras {
         Extras { compacts_by_size: is_on, ..self }
@@ -154,9 +155,18 @@ impl Extras {
         (self.max_level > Level::FIRST).then(|| Capacity { quota_bytes, entry: self.memory.entry_limits() })
     }
 
-    pub(super) fn retention(&self, quota_bytes: u64) -> Retention {
+    /// The limits on the history of a replica in `directory`, which has this quota.
+    pub(super) fn retention(&self, quota_bytes: u64, directory: &Path, replicas: u64) -> Retention {
         // A quota may exceed the memory, or be unlimited.
-        let limits = || (quota_bytes.min(self.memory.default_quota_bytes()) / HISTORY_SHARE, quota_bytes);
-        Retention { bytes: self.compacts_by_size.then(limits), keep: self.keep }
+        let usual_bytes = quota_bytes.min(self.memory.default_quota_bytes()) / HISTORY_SHARE;
+        let history_bytes = match self.keep {
+            None => usual_bytes,
+            // A full disk refuses even a compaction, and a store needs space to be rewritten.
+            Some(_) if self.engine.is_on_disk() => {
+                usual_bytes.max(free_bytes(directory).unwrap_or(0) / HISTORY_SHARE / replicas)
+            }
+            Some(_) => quota_bytes.min(self.memory.limit_bytes() / 2),
+        };
+        Retention { bytes: self.compacts_by_size.then_some((history_bytes, quota_bytes)), keep: self.keep }
     }
 }

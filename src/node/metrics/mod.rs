@@ -124,6 +124,8 @@ pub struct Metrics {
     /// The linearizable reads that this member served under its read lease, and those that a quorum confirmed.
     pub(crate) lease_reads: Counter,
     pub(crate) quorum_reads: Counter,
+    /// The compactions that this member has proposed before the history's retention ended.
+    pub(crate) early_compactions: Counter,
     pub(crate) integrity: Integrity,
     pub(crate) pullers: Pullers,
     pub(crate) slowness: Slowness,
@@ -149,6 +151,7 @@ impl Default for Metrics {
             evictions: Counter::default(),
             lease_reads: Counter::default(),
             quorum_reads: Counter::default(),
+            early_compactions: Counter::default(),
             integrity: Integrity::default(),
             pullers: Pullers::default(),
             slowness: Slowness::default(),

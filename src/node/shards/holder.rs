@@ -162,7 +162,7 @@ impl Launcher {
     /// Returns whether the replica has taken its new share. History is kept for a move only while its size is limited.
     pub(super) fn set_share(&self, client: &Client, share: Share) -> bool {
         let quota_bytes = self.settings.quota_bytes / share.replicas;
-        let mut retention = self.extras.retention(quota_bytes);
+        let mut retention = self.extras.retention(quota_bytes, &self.settings.directory, share.replicas);
         retention.keep.take_if(|_| share.keeps_history && retention.bytes.is_some());
         client.set_quota(quota_bytes, retention)
     }

@@ -185,6 +185,11 @@ impl GroupMetrics {
             "The revision of the last compaction, or 0. At feature level 1, the revision of the store.",
             compacted,
         )?;
+        out.counter(
+            "dkv_history_early_compactions_total",
+            "Compactions that a lack of space forced on this member as leader, before the retention ended.",
+            self.client.metrics().early_compactions.get(),
+        )?;
         out.gauge("dkv_history_bytes", "The size of the history.", view.usage().history_bytes)
     }
 

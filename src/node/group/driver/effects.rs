@@ -71,6 +71,14 @@ impl<R: Rules> Driver<R> {
                     }
                 }
                 Effect::Repaired(repair) => self.report_repair(repair),
+                Effect::CompactingEarly(revision) => {
+                    self.metrics.early_compactions.add(1);
+                    self.warn(format!(
+                        "compacting the history early for lack of space: changes up to revision {} can no longer be \
+                         undone. A larger --quota-backend-bytes, or more memory or disk space, keeps more history",
+                        revision.0
+                    ));
+                }
                 Effect::MovingLeader(to) => {
                     let to = self.name(to);
                     self.warn(format!("transferring leadership to {to}, which is in the leader-region"));
