@@ -127,6 +127,29 @@ fn start(builder: Builder, name: &str, body: Box<dyn FnOnce() + Send>) -> io::Re
     })
 }
 
+/// Maps `items` on up to `count` threads under this thread's supervisor, and keeps their order.
+pub(crate) fn try_map<I: Sync, O: Send>(
+    items: &[I],
+    count: usize,
+    map: impl Fn(&I) -> io::Result<O> + Sync,
+) -> io::Result<Vec<O>> {
+    let inherit = inheritance();
+    thread::scope(|scope| {
+        let mut workers = Vec::new();
+        for share in items.chunks(items.len().div_ceil(count).max(1)) {
+            workers.push(Builder::new().spawn_scoped(scope, || {
+                inherit();
+                share.iter().map(&map).collect::<io::Result<Vec<O>>>()
+            })?);
+        }
+        let mut mapped = Vec::new();
+        for worker in workers {
+            mapped.extend(worker.join().map_err(|_| io::Error::other("a thread has panicked"))??);
+        }
+        Ok(mapped)
+    })
+}
+
 /// A function that puts the thread which calls it under this thread's supervisor.
 pub(crate) fn inheritance() -> impl Fn() + Send + Sync + 'static {
     let parent = OF_THREAD.with(|own| own.get().cloned());

@@ -37,7 +37,6 @@ use super::watch::WatchService;
 use crate::node::backups::Backups;
 use crate::node::client::Client;
 use crate::proto::Request::{DeleteRange, Put, Txn};
-use crate::proto::dkv::Problems;
 use crate::proto::{metadata, method};
 
 const DEFAULT_TOKEN_TTL: Duration = Duration::from_secs(300);
@@ -63,6 +62,9 @@ pub(crate) struct Router {
 
 impl Router {
     pub(crate) fn new(client: Client, cluster: u64, options: Options) -> Router {
+        if let Some(backups) = &options.backups {
+            client.metrics().backups.get_or_init(|| Arc::clone(&backups.health));
+        }
         let member =
             Arc::new(Member::new(client, cluster, options.links, options.dialers, options.credentials));
         let backend = Backend::new(member.clone(), options.shards);
@@ -148,11 +150,6 @@ impl Router {
             }
             method => Box::pin(self.route_other(method, routing, request)).await,
         }
-    }
-
-    fn problems(&self) -> Problems {
-        let backup_failure = self.backups.as_ref().and_then(|backups| backups.failure());
-        Problems { backup_failure, ..diagnostics::problems(&self.member, &self.backend) }
     }
 
     /// Serves the less frequent methods. They are apart so that they do not enlarge the future of every call.
@@ -329,7 +326,11 @@ impl Router {
             method::shards::CHANGE => intake.unary(request, |message| self.shards.change(message)).await,
             method::settings::LIST => intake.unary(request, |()| self.settings.list()).await,
             method::settings::SET => intake.unary(request, |message| self.settings.set(message)).await,
-            method::diagnostics::PROBLEMS => intake.unary(request, |()| async { Ok(self.problems()) }).await,
+            method::diagnostics::PROBLEMS => {
+                intake
+                    .unary(request, |()| async { Ok(diagnostics::problems(&self.member, &self.backend)) })
+                    .await
+            }
             method::diagnostics::TOP => {
                 let serve = |observers, message, _, writer| breakdown::top(observers, message, writer);
                 streams.server(request, &intake.calls.observers, serve).await

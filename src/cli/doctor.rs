@@ -37,7 +37,7 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
 }
 
 fn to_text(diagnosis: &Diagnosis) -> String {
-    let Diagnosis { findings, directories, furthest, levels, engines, shards } = diagnosis;
+    let Diagnosis { findings, directories, furthest, levels, engines, shards, backups } = diagnosis;
     let mut text = String::new();
     for Finding { place, problem, reason, remedy } in findings {
         let [place, reason, remedy] = [place, reason, remedy].map(escape::line);
@@ -60,6 +60,7 @@ fn to_text(diagnosis: &Diagnosis) -> String {
     text.extend(engines.iter().map(|engine| escape::line(engine) + "\n"));
     text.extend(engines.iter().filter_map(|engine| Some(escape::line(&engine.memory_plan()?) + "\n")));
     text.extend(shards.as_ref().map(ToString::to_string));
+    text.extend(backups.as_ref().map(ToString::to_string));
     text.extend(levels.as_ref().map(ToString::to_string));
     if diagnosis.is_healthy() && !findings.iter().any(|finding| finding.problem.is_warning()) {
         text.push_str("No action is needed.\n");

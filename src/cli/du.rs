@@ -100,12 +100,8 @@ pub(super) fn du(du: &Du) -> ExitCode {
 }
 
 fn add_file(space: &mut Space, path: &Path, scratch_dir: Option<&Path>) -> Result<(), DuError> {
-    let options = EtcdOptions {
-        skips_hash: false,
-        cache_bytes: EngineOptions::CACHE_BYTES,
-        scratch_parent: scratch_dir.unwrap_or(Path::new(".")),
-        may_fall_back: scratch_dir.is_none(),
-    };
+    let options =
+        EtcdOptions { cache_bytes: EngineOptions::CACHE_BYTES, ..EtcdOptions::of_client(scratch_dir) };
     let failed = |source| DuError::File { path: path.to_owned(), source };
     let (file, summary) = SnapshotFile::open(path, &options).map_err(failed)?;
     let added = match &file {

@@ -10,13 +10,15 @@ use crate::codec::Crc32c;
 use crate::kv::{Engine, EngineError, Key, KeyRange, KeyValue, Members, Position, Sessions, View};
 use crate::machine::{Meta, Row, Shipped, Table, Tables, Usage, write_snapshot};
 use crate::node::backup::{self, Frame, Progress, Summary};
-use crate::node::backups::{Location, Target};
+use crate::node::backups::Location;
 use crate::node::disk::DiskFile;
 use crate::node::etcd::layout::is_outdated;
 use crate::node::etcd::scratch::Scratch;
 use crate::node::etcd::snapshot::{self as etcd, Converted};
 use crate::node::storage::snapshots::{CHUNK_BYTES, Put};
 use crate::node::{SharedEngine, StoredEngine};
+
+const CLIENT_CACHE_BYTES: u64 = 16 << 20;
 
 /// Reports on standard error how far long work is.
 pub(super) fn progress(work: &str) -> impl FnMut(u64, u64) {
@@ -34,6 +36,16 @@ pub(super) struct EtcdOptions<'a> {
 }
 
 impl EtcdOptions<'_> {
+    /// The options of a command that has only `--scratch-dir`, and may run beside a member in its container.
+    pub(super) fn of_client(scratch_dir: Option<&Path>) -> EtcdOptions<'_> {
+        EtcdOptions {
+            skips_hash: false,
+            cache_bytes: CLIENT_CACHE_BYTES,
+            scratch_parent: scratch_dir.unwrap_or(Path::new(".")),
+            may_fall_back: scratch_dir.is_none(),
+        }
+    }
+
     pub(super) fn scratch(&self) -> io::Result<Scratch> {
         match scratch::for_store(self.scratch_parent) {
             Err(_) if self.may_fall_back => scratch::for_store(&std::env::temp_dir()),
@@ -53,8 +65,7 @@ fn open_or_download(path: &Path, options: &EtcdOptions<'_>) -> io::Result<File> 
         .filter(|(parent, name)| !name.is_empty() && !parent.ends_with('/'))
         .ok_or_else(not_one)?;
     let target = parent.parse::<Location>().map_err(io::Error::other)?.open(Arc::default())?;
-    let Target::S3(store) = target else { return Err(not_one()) };
-    let source = store.object(name)?;
+    let source = target.object(name)?;
     let mut report = progress("downloading");
     // The file stays readable after its directory is removed.
     let scratch = options.scratch()?;

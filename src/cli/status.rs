@@ -13,14 +13,15 @@ use super::request::{RequestOptions, leader_id, run};
 use super::table::{size, table};
 use super::{FAILED, cluster, geo, warn};
 use crate::client::{ClientError, Endpoints, submit};
-use crate::proto::dkv::{ClusterReport, GeoStatus, LinkStatus, ReplicaState};
+use crate::proto::dkv::{BackupStatus, ClusterReport, GeoStatus, LinkStatus, Problems, ReplicaState};
 use crate::proto::{ResponseHeader, StatusRequest, StatusResponse, method};
+use crate::tools::backups::BackupReport;
 use crate::tools::escape;
 use crate::tools::shards::list;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Arguments {
-    /// Ask all members, not only the endpoints, and add their names, roles, sizes and problems
+    /// Ask all members, not only the endpoints, and add their names, roles, sizes and problems, and the backups
     #[arg(long)]
     cluster: bool,
     #[command(flatten)]
@@ -54,6 +55,8 @@ enum StatusJson<'a> {
         size_in_use_bytes: i64,
         quota_bytes: Option<i64>,
         problems: &'a [String],
+        oldest_revision: Option<u64>,
+        backups: Option<&'a BackupStatus>,
         /// The member's replicas, in a sharded cluster.
         #[serde(skip_serializing_if = "Option::is_none")]
         groups: Option<Vec<&'a ReplicaState>>,
@@ -74,6 +77,24 @@ type Answer<'a> = (&'a String, Result<StatusResponse, ClientError>);
 
 /// The links to other clusters, by the endpoint that reported them.
 type Linked<'a> = BTreeMap<&'a String, GeoStatus>;
+
+/// What each endpoint reports beyond etcd's status.
+type Details<'a> = BTreeMap<&'a String, Problems>;
+
+/// How far back the history goes and, for a whole cluster, how its backups are doing.
+fn recovery_lines(answers: &[Answer<'_>], details: &Details<'_>, is_whole_cluster: bool) -> String {
+    let members =
+        answers.iter().filter_map(|(address, answer)| Some((answer.as_ref().ok()?, details.get(address)?)));
+    let members = Vec::from_iter(members);
+    // A member that lags may not have applied the latest compaction.
+    let oldest = members.iter().filter_map(|(_, problems)| problems.oldest_revision).max();
+    let mut lines = String::from_iter(oldest.map(|oldest| format!("History: back to revision {oldest}.\n")));
+    // A follower does not know of the leader's backups.
+    if is_whole_cluster && let Some(report) = BackupReport::of(&members) {
+        lines += &format!("{report}{}", report.problem_lines());
+    }
+    lines
+}
 
 fn replicas_of(report: &ClusterReport, member: u64) -> Vec<&ReplicaState> {
     let running = report.groups.iter().flat_map(|group| group.running());
@@ -171,6 +192,7 @@ fn to_json<'a>(
     answer: &'a Answer<'_>,
     name: Option<&'a String>,
     linked: &'a Linked<'_>,
+    details: &'a Details<'_>,
     report: Option<&'a ClusterReport>,
 ) -> StatusJson<'a> {
     let (endpoint, result) = answer;
@@ -193,6 +215,8 @@ fn to_json<'a>(
         size_in_use_bytes: status.db_size_in_use,
         quota_bytes: quota(status),
         problems: &status.errors,
+        oldest_revision: details.get(endpoint).and_then(|it| it.oldest_revision),
+        backups: details.get(endpoint).and_then(|it| it.backups.as_ref()),
         links: linked.get(endpoint).map(|geo| &geo.links),
         groups: report.map(|report| replicas_of(report, header.member_id)),
     }
@@ -200,23 +224,31 @@ fn to_json<'a>(
 
 /// The links in a member's answer. An error means that the member may have links, and could not list them.
 fn links_of(answer: Result<GeoStatus, ClientError>) -> Result<Option<GeoStatus>, ClientError> {
+    Ok(if_served(answer)?.filter(|geo| !geo.links.is_empty()))
+}
+
+/// The answer to one of dkv's own methods, unless the member does not serve it to this user.
+fn if_served<T>(answer: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
     match answer {
         // etcd and release 0.1.0 lack the method.
         Err(ClientError::Rejected(status)) if status.code() == Code::Unimplemented => Ok(None),
-        // A user who may not list the links still gets the status.
+        // A user who may not call it still gets the status.
         Err(error) if error.is_denied() => Ok(None),
-        answer => answer.map(|geo| Some(geo).filter(|geo| !geo.links.is_empty())),
+        answer => answer.map(Some),
     }
 }
 
-/// Asks all endpoints concurrently for their status and their links. The answers keep the order of the endpoints.
-async fn query_all(members: &Endpoints) -> Result<(Vec<Answer<'_>>, Linked<'_>), JoinError> {
+/// Asks all endpoints concurrently for their status, links and details. The answers keep the order of the endpoints.
+async fn query_all(members: &Endpoints) -> Result<(Vec<Answer<'_>>, Linked<'_>, Details<'_>), JoinError> {
     let tasks = members.endpoints.iter().map(|address| {
         let member = members.only(address);
         tokio::spawn(async move {
             let status = submit(&member, method::maintenance::STATUS, StatusRequest {}).await;
-            let geo = if status.is_ok() { links_of(geo::fetch(&member, false).await) } else { Ok(None) };
-            (status, geo)
+            if status.is_err() {
+                return (status, Ok(None), Ok(None));
+            }
+            let geo = links_of(geo::fetch(&member, false).await);
+            (status, geo, if_served(submit(&member, method::diagnostics::PROBLEMS, ()).await))
         })
     });
     // All tasks must be spawned before the first is awaited.
@@ -224,15 +256,20 @@ async fn query_all(members: &Endpoints) -> Result<(Vec<Answer<'_>>, Linked<'_>),
 
     let mut answers = Vec::new();
     let mut linked = Linked::new();
+    let mut details = Details::new();
     for (address, task) in members.endpoints.iter().zip(tasks) {
-        let (status, geo) = task.await?;
+        let (status, geo, problems) = task.await?;
         answers.push((address, status));
         match geo {
             Ok(geo) => linked.extend(geo.map(|geo| (address, geo))),
             Err(error) => warn(&format_args!("cannot list the links of {address}: {error}")),
         }
+        match problems {
+            Ok(problems) => details.extend(problems.map(|problems: Problems| (address, problems))),
+            Err(error) => warn(&format_args!("cannot ask {address} about its history and backups: {error}")),
+        }
     }
-    Ok((answers, linked))
+    Ok((answers, linked, details))
 }
 
 /// Lists the data groups. Returns `None` if the cluster is not sharded, or if no member has answered.
@@ -270,7 +307,7 @@ pub(super) fn status(Arguments { cluster: asks_all, options }: &Arguments) -> Ex
             (options.endpoints.endpoints.clone(), Vec::new())
         };
         let members = &Endpoints { endpoints, ..options.endpoints.only("") };
-        let (mut answers, linked) = query_all(members).await?;
+        let (mut answers, linked, details) = query_all(members).await?;
         has_failed = answers.iter().any(|(_, answer)| answer.is_err());
 
         let report = match list_groups(members, &answers).await {
@@ -292,10 +329,13 @@ pub(super) fn status(Arguments { cluster: asks_all, options }: &Arguments) -> Ex
         if let Some(report) = &report {
             lines = format!("Meta group:\n{lines}\nData groups:\n{report}");
         }
+        lines.push_str(&recovery_lines(&answers, &details, *asks_all));
         let objects: Vec<_> = answers
             .iter()
             .enumerate()
-            .map(|(position, answer)| to_json(answer, names.get(position), &linked, report.as_ref()))
+            .map(|(position, answer)| {
+                to_json(answer, names.get(position), &linked, &details, report.as_ref())
+            })
             .collect();
         Ok::<_, StatusError>(options.output(&objects, lines))
     });

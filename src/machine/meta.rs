@@ -102,6 +102,12 @@ impl Meta {
         RowChange::new(Table::Meta, KEY.into(), Some(Row { words, ..Row::default() }))
     }
 
+    /// The oldest revision that can be read.
+    #[cfg(feature = "server")]
+    pub(crate) fn oldest_revision(&self) -> Revision {
+        self.compacted.unwrap_or_default().max(Revision::FIRST)
+    }
+
     /// Checks that a store at revision `latest` can be read at `revision`.
     pub fn check_read(&self, revision: Revision, latest: Revision) -> Result<(), Refusal> {
         if revision > latest {

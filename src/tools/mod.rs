@@ -2,6 +2,7 @@
 //!
 //! `cli` parses the arguments, calls a tool and prints its result. No tool imports `cli`.
 
+pub(crate) mod backups;
 pub(crate) mod bench;
 pub(crate) mod campaign;
 pub(crate) mod certificates;

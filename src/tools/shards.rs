@@ -135,11 +135,12 @@ impl ReplicaReport {
 /// A table of the groups, followed by the changes that are under way.
 impl fmt::Display for ClusterReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let heading = ["group", "leader", "term", "revision", "keys", "MiB", "locks", "replicas", "slots"];
+        let heading =
+            ["group", "leader", "term", "revision", "keys", "MiB", "locks", "oldest", "replicas", "slots"];
         let rows: Vec<_> =
             [heading.map(str::to_owned)].into_iter().chain(self.groups.iter().map(row)).collect();
         let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
-        let widths: [usize; 8] = std::array::from_fn(width);
+        let widths: [usize; 9] = std::array::from_fn(width);
         for [cells @ .., slots] in &rows {
             cells.iter().zip(widths).try_for_each(|(cell, width)| write!(f, "{cell:<width$}  "))?;
             writeln!(f, "{slots}")?;
@@ -151,7 +152,7 @@ impl fmt::Display for ClusterReport {
 }
 
 /// The figures are those of the leader, or else of the replica that has applied the most.
-fn row(group: &GroupReport) -> [String; 9] {
+fn row(group: &GroupReport) -> [String; 10] {
     let shown = group.leader().or_else(|| group.running().max_by_key(|(_, state)| state.applied));
     let figure = |of: fn(&ReplicaState) -> String| shown.map_or("-".to_owned(), |(_, state)| of(state));
     let replicas: Vec<_> = group.replicas.iter().map(|replica| replica.label() + replica.remark()).collect();
@@ -163,6 +164,7 @@ fn row(group: &GroupReport) -> [String; 9] {
         figure(|state| state.keys.to_string()),
         figure(|state| format!("{:.1}", state.size_bytes as f64 / f64::from(1 << 20))),
         figure(|state| state.locks.to_string()),
+        figure(|state| state.oldest_revision.map_or("-".to_owned(), |oldest| oldest.to_string())),
         replicas.join(", "),
         group.slots.clone(),
     ]

@@ -31,7 +31,8 @@ const COPY: [&str; 10] = [
 ];
 
 /// The messages that commands print as JSON.
-const SERIALIZED: [&str; 10] = [
+const SERIALIZED: [&str; 11] = [
+    "BackupStatus",
     "CancellationReport",
     "ClusterReport",
     "GeoChangeResponse",

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::api::backend::Backend;
 use crate::api::member::Member;
 use crate::auth::Summary;
-use crate::machine::Level;
+use crate::machine::{Level, Meta};
 use crate::node::PeerRefusal;
 use crate::node::client::Client;
 use crate::node::metrics::slowness::Part;
@@ -39,6 +39,8 @@ pub(crate) fn problems(Member { client, links, .. }: &Member, backend: &Backend)
         Part::Link(peer) => Some((peer.0, millis)),
         Part::Disk => None,
     });
+    let backups = client.metrics().backups.get().map(|health| health.status());
+    let meta = Meta::of(&client.view()).ok().filter(|_| backend.shards().is_none());
     Problems {
         slow_disk_millis,
         slow_link_millis: slow_links.collect(),
@@ -67,7 +69,9 @@ pub(crate) fn problems(Member { client, links, .. }: &Member, backend: &Backend)
         is_store_full: client.quota_usage() == QuotaUsage::Full,
         snapshot_faults: client.metrics().snapshot_faults.current(),
         refused_peers: refused_peers.collect(),
-        backup_failure: None,
+        backup_failure: backups.as_ref().and_then(|backups| backups.problem.clone()),
+        backups,
+        oldest_revision: meta.map(|meta| meta.oldest_revision().0),
         release: Some(env!("CARGO_PKG_VERSION").to_owned()),
     }
 }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use super::error::{SnapshotError, io_error, require_local};
-use super::input::{Input, describe_accounts, oldest_revision, refuse_sharded};
+use super::input::{Input, describe_accounts, refuse_sharded};
 use super::passwords::PasswordFile;
 use crate::auth::Accounts;
 use crate::cli::scratch;
@@ -104,7 +104,7 @@ fn report(
 ) -> Result<String, SnapshotError> {
     let place = output.display();
     let revision = head.position().revision.0;
-    let oldest = oldest_revision(&Meta::of(head)?).0;
+    let oldest = Meta::of(head)?.oldest_revision().0;
     let mut text = format!(
         "Exported {place} at revision {revision}, with {keys} keys, {leases} leases and history from revision {oldest}.\n"
     );

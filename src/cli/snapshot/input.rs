@@ -6,7 +6,7 @@ use super::error::{SnapshotError, io_error};
 use crate::auth::Accounts;
 use crate::cli::snapshot_file::{EtcdOptions, SnapshotFile};
 use crate::embed::config::engine::cache_size;
-use crate::kv::{Revision, View};
+use crate::kv::View;
 use crate::machine::{Level, Meta};
 use crate::node::SharedEngine;
 use crate::node::backup::Summary;
@@ -46,11 +46,6 @@ impl Input {
 /// `path` if it is a directory, and otherwise its nearest parent that exists.
 pub(super) fn nearest_directory(path: &Path) -> &Path {
     path.ancestors().find(|path| path.is_dir()).unwrap_or(Path::new("."))
-}
-
-/// The oldest revision that can be read.
-pub(super) fn oldest_revision(meta: &Meta) -> Revision {
-    meta.compacted.unwrap_or_default().max(Revision::FIRST)
 }
 
 /// Whether a file is the backup of a sharded cluster.

@@ -1,9 +1,7 @@
 //! `dkv snapshot list`: lists the scheduled backups at a location.
 
-use std::fs;
 use std::io;
 use std::process::ExitCode;
-use std::sync::Arc;
 
 use serde::Serialize;
 
@@ -57,19 +55,13 @@ pub(super) fn list(List { location, json }: &List) -> ExitCode {
 }
 
 fn backups(location: &Location) -> io::Result<Vec<BackupJson>> {
-    // For a member, a missing directory is only empty.
-    if let Location::Directory(path) = location {
-        fs::read_dir(path)?;
-    }
-    let backups = location.open(Arc::default())?.list()?.into_iter().map(
-        |Stored { name, length_bytes, is_verified }| BackupJson {
-            time: humantime::format_rfc3339_seconds(name.time).to_string(),
-            revision: Some(name.revision).filter(|revision| *revision != 0),
-            size_bytes: length_bytes,
-            verified: is_verified,
-            cluster: format!("{:016x}", name.cluster),
-            file: location.join(&name),
-        },
-    );
-    Ok(backups.collect())
+    let describe = |backup @ Stored { name, .. }: &Stored| BackupJson {
+        time: humantime::format_rfc3339_seconds(name.time).to_string(),
+        revision: Some(name.revision).filter(|revision| *revision != 0),
+        size_bytes: backup.length_bytes,
+        verified: backup.is_verified(),
+        cluster: format!("{:016x}", name.cluster),
+        file: location.join(name),
+    };
+    Ok(location.list(None)?.iter().map(describe).collect())
 }

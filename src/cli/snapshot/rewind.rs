@@ -7,7 +7,7 @@
 use std::io;
 
 use super::error::{SnapshotError, io_error};
-use super::input::{Input, oldest_revision, refuse_sharded};
+use super::input::{Input, refuse_sharded};
 use crate::cli::snapshot_file::{EtcdOptions, SnapshotFile, progress};
 use crate::cli::warn;
 use crate::geo;
@@ -37,7 +37,7 @@ pub(super) fn rewind(
     options: &EtcdOptions<'_>,
 ) -> Result<Rewound, SnapshotError> {
     refuse_sharded(file, summary, "restore it without --revision")?;
-    let oldest = oldest_revision(&Meta::of(&summary.head)?);
+    let oldest = Meta::of(&summary.head)?.oldest_revision();
     let latest = summary.head.position().revision;
     if !(oldest..=latest).contains(&revision) {
         return Err(SnapshotError::OutsideHistory {

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use serde::Serialize;
 
-use super::input::{Input, describe_accounts, describe_size, nearest_directory, oldest_revision};
+use super::input::{Input, describe_accounts, describe_size, nearest_directory};
 use crate::auth::Accounts;
 use crate::cli::snapshot_file::SnapshotFile;
 use crate::cli::{FAILED, fail, print};
@@ -77,7 +77,7 @@ pub(super) fn verify(Verify { input, json }: &Verify) -> ExitCode {
     let position = head.position();
     let place = file.display();
     let level = meta.level;
-    let oldest_revision = oldest_revision(&meta).0;
+    let oldest_revision = meta.oldest_revision().0;
     let (origin, origin_text) = match opened {
         SnapshotFile::Backup(_, Frame { cluster, configuration, .. }) => (
             OriginJson::Dkv {

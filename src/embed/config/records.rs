@@ -10,6 +10,9 @@ use crate::api::{Audit, Observers};
 use crate::node::backups::{Backups, Location};
 use crate::node::durations::parse_duration;
 
+const BACKUP_INTERVAL: Duration = Duration::from_secs(3600);
+const BACKUP_KEEP: u16 = 24;
+
 #[derive(clap::Args, Debug, Clone)]
 pub(crate) struct RecordFlags {
     /// Log a request that takes longer than this; 0 means the default [default: 300ms]
@@ -26,12 +29,12 @@ pub(crate) struct RecordFlags {
     /// Save backups to this directory or to s3://BUCKET/PREFIX while this member leads; pass it to all members
     #[arg(long, value_name = "LOCATION")]
     backup_to: Option<Location>,
-    /// Time between scheduled backups, from 1s to 365d
-    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = interval)]
-    backup_interval: Duration,
-    /// Number of scheduled backups to keep, from 1 to 65535
-    #[arg(long, value_name = "COUNT", default_value_t = 24, value_parser = clap::value_parser!(u16).range(1..))]
-    backup_keep: u16,
+    /// Time between scheduled backups, from 1s to 365d [default: 1h]
+    #[arg(long, value_name = "DURATION", value_parser = interval)]
+    backup_interval: Option<Duration>,
+    /// Number of scheduled backups to keep, from 1 to 65535 [default: 24]
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..))]
+    backup_keep: Option<u16>,
     /// Format of the file that `etcdctl snapshot save` gets; etcd's tools can read and restore only etcd's
     #[arg(long, value_name = "FORMAT", default_value = "dkv", value_parser = ["dkv", "etcd"])]
     snapshot_format: String,
@@ -82,7 +85,9 @@ impl RecordFlags {
         if let Location::Directory(path) = &location {
             require_outside("--backup-to", path, &directory)?;
         }
-        Ok(Some(Arc::new(Backups::new(location, self.backup_interval, self.backup_keep.into(), directory))))
+        let interval = self.backup_interval.unwrap_or(BACKUP_INTERVAL);
+        let keep = self.backup_keep.unwrap_or(BACKUP_KEEP);
+        Ok(Some(Arc::new(Backups::new(location, interval, keep.into(), directory))))
     }
 
     pub(crate) fn warnings(&self) -> impl Iterator<Item = String> {
@@ -95,7 +100,13 @@ impl RecordFlags {
 
     /// A follower takes no backups, so it would not show this mistake before it leads.
     fn backup_warning(&self) -> Option<String> {
-        let error = self.backup_to.as_ref()?.open(Arc::default()).err()?;
+        let Some(location) = &self.backup_to else {
+            let has_schedule = self.backup_interval.is_some() || self.backup_keep.is_some();
+            let warning =
+                "this member takes no backups: --backup-interval and --backup-keep need --backup-to";
+            return has_schedule.then(|| warning.to_owned());
+        };
+        let error = location.open(Arc::default()).err()?;
         Some(format!("scheduled backups will fail: {error}"))
     }
 }

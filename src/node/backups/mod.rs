@@ -1,48 +1,48 @@
-//! Scheduled backups: when one is due, and how it is stored, verified and pruned. Every function here may block.
+//! Scheduled backups: when one is due, and how it is stored, verified and pruned. Every function here may block, but each
+//! wait for the target has a deadline.
 //!
-//! The names at the target are the only state, so a new leader continues the schedule.
+//! The files at the target are the only durable state, so a new leader continues the schedule.
 //!
 //! # Invariants
 //!
 //! * A name appears at the target only when its backup is complete.
-//! * A backup is removed only if enough newer ones have been read back and verified, or if it fails that check itself.
-//!   A marker beside each backup records its check, because the removal of a bad one may fail too.
-//! * Only backups of this cluster are removed. Two clusters may have the same id, so the name must also have the id of a
-//!   data directory that this member has met.
+//! * A verified backup is removed only if enough newer ones have been read back and verified. A marker beside each backup
+//!   records its check, because the removal of a bad one may fail too.
+//! * Only backups of this cluster are removed. The `catalog` decides which those are.
 
-mod credentials;
+mod catalog;
 mod name;
 mod s3;
 mod target;
+mod volume;
 
-use std::io;
+use std::collections::BTreeSet;
+use std::io::{self, ErrorKind};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
-pub(crate) use self::name::Name;
-pub(crate) use self::target::{Location, Stored, Target};
-use super::instruments::Counter;
+use self::catalog::Marker;
+pub(crate) use self::catalog::{Series, Stored};
+use self::name::Name;
+pub(crate) use self::target::Location;
+use self::target::Target;
+use super::metrics::backups::{BackupHealth, Moment};
 use super::storage::disk::Directory;
 use super::storage::snapshots::Put;
 use crate::host::admission::Record;
 
-/// How far the clock of another member may be ahead. A backup with a later time does not postpone the next one.
-const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
+/// How often a wait for the target checks whether the member is stopping.
+const STOP_POLL: Duration = Duration::from_millis(100);
 
-/// The scheduled backups of one member.
+/// The settings of one member's scheduled backups.
 pub(crate) struct Backups {
     pub(crate) location: Location,
-    pub(crate) interval: Duration,
+    pub(crate) health: Arc<BackupHealth>,
     keep: usize,
     data_directory: PathBuf,
     is_stopping: Arc<AtomicBool>,
-    /// The time of the latest backup that this member has verified.
-    last_good: Mutex<Option<SystemTime>>,
-    /// Why the latest attempt failed.
-    failure: Mutex<Option<String>>,
-    pub(crate) failures: Counter,
 }
 
 impl Backups {
@@ -52,33 +52,8 @@ impl Backups {
         keep: usize,
         data_directory: PathBuf,
     ) -> Backups {
-        Backups {
-            location,
-            interval,
-            keep,
-            data_directory,
-            is_stopping: Default::default(),
-            last_good: Default::default(),
-            failure: Default::default(),
-            failures: Default::default(),
-        }
-    }
-
-    pub(crate) fn last_good(&self) -> Option<SystemTime> {
-        *self.last_good.lock().expect("no holder panics")
-    }
-
-    pub(crate) fn failure(&self) -> Option<String> {
-        self.failure.lock().expect("no holder panics").clone()
-    }
-
-    /// Logs and counts a failure, or forgets the last one.
-    pub(crate) fn set_failure(&self, failure: Option<String>) {
-        if let Some(failure) = &failure {
-            tracing::warn!("{failure}");
-            self.failures.add(1);
-        }
-        *self.failure.lock().expect("no holder panics") = failure;
+        let health = Arc::new(BackupHealth::new(interval));
+        Backups { location, health, keep, data_directory, is_stopping: Arc::default() }
     }
 
     /// Makes a backup in progress fail soon.
@@ -86,118 +61,184 @@ impl Backups {
         self.is_stopping.store(true, Ordering::Relaxed);
     }
 
+    fn open(&self) -> io::Result<Target> {
+        self.location.open(Arc::clone(&self.is_stopping))
+    }
+
+    fn record(&self) -> io::Result<Record> {
+        let record = Record::read(&Directory::look_at(&self.data_directory)?)?;
+        record.ok_or_else(|| io::Error::other("the data directory has no member file"))
+    }
+}
+
+/// A complete backup that has not passed its check yet.
+#[derive(Clone)]
+struct Upload {
+    name: Name,
+    began: Moment,
+    length_bytes: u64,
+    marker: Marker,
+}
+
+/// Takes the backups of one member, and remembers what it has learned between its attempts.
+pub(crate) struct Keeper {
+    backups: Arc<Backups>,
+    /// The data directories of all members since this one started. Its record forgets the removed ones.
+    directories: BTreeSet<u64>,
+    /// The previous listing, whose markers need not be read again.
+    listed: Vec<Stored>,
+    /// The latest backup that this member has verified.
+    verified: Option<Name>,
+    unchecked: Option<Upload>,
+}
+
+impl Keeper {
+    pub(crate) fn new(backups: Arc<Backups>) -> Keeper {
+        Keeper { backups, directories: BTreeSet::new(), listed: Vec::new(), verified: None, unchecked: None }
+    }
+
+    /// Notes the data directories of the members. Returns whether one is new.
+    pub(crate) fn follow_members(&mut self) -> io::Result<bool> {
+        let Record { start, others, .. } = self.backups.record()?;
+        // Id 0 stands for the initial store, which two clusters may share.
+        let peers = others.iter().filter(|(id, _)| id.0 != 0).map(|(_, peer)| peer);
+        let count = self.directories.len();
+        self.directories.extend(peers.chain([&start]).map(|member| member.directory));
+        Ok(self.directories.len() > count)
+    }
+
     /// How long to wait for the next backup. The latest one counts only once this member has verified it.
-    pub(crate) fn time_until_due(&self) -> io::Result<Duration> {
-        let (target, record) = self.open()?;
-        let Some((latest, wait)) = pending(&own(&target, &record)?, SystemTime::now(), self.interval) else {
+    pub(crate) fn time_until_due(&mut self) -> io::Result<Duration> {
+        let target = self.backups.open()?;
+        // The target may have failed only during the check, and a second check costs less than a second upload.
+        if let Some(upload) = self.unchecked.clone()
+            && let Err(error) = self.finish(&target, &upload)
+        {
+            tracing::warn!("{}: {error}", self.backups.location.join(&upload.name));
+        }
+
+        let series = self.series(&target)?;
+        let health = &self.backups.health;
+        let Some((latest, wait)) = series.pending(SystemTime::now(), health.interval) else {
             return Ok(Duration::ZERO);
         };
-        if self.last_good() != Some(latest.time) {
-            if let Err(error) = target.verify(&latest.to_string()) {
-                tracing::warn!("cannot verify the backup {}: {error}", self.location.join(&latest));
-                if error.kind() == io::ErrorKind::InvalidData {
-                    drop(target.remove(&latest.marker()));
+        let name = latest.name;
+        if self.verified != Some(name) {
+            if let Err(error) = target.verify(&name.to_string()) {
+                let place = self.backups.location.join(&name);
+                health.set_failure(Some(format!("cannot verify the backup {place}: {error}")));
+                if error.kind() == ErrorKind::InvalidData {
+                    drop(target.remove(&name.marker()));
                 }
                 return Ok(Duration::ZERO);
             }
-            *self.last_good.lock().expect("no holder panics") = Some(latest.time);
+            self.verified = Some(name);
+            health.set_last_good(Moment::of(name.time));
         }
+
+        // All members may be replaced before the next backup. The new ones find this one by their directories.
+        let mut marker = latest.marker.clone().expect("only a verified backup postpones the next");
+        if !marker.directories.is_superset(&self.directories) {
+            marker.directories.extend(&self.directories);
+            self.mark(&target, &name, &marker)?;
+        }
+        self.prune(&target, &name);
         Ok(wait)
     }
 
-    /// Stores what `write` produces, verifies it, and prunes older backups.
+    /// Stores what `write` produces, verifies it, and prunes older backups. The store has about `size_bytes`.
     pub(crate) fn take(
-        &self,
+        &mut self,
         revision: u64,
+        size_bytes: u64,
         write: impl FnOnce(Put<'_>) -> io::Result<()>,
     ) -> io::Result<()> {
-        let (target, record) = self.open()?;
-        let name = Name::new(SystemTime::now(), record.identity.cluster, record.start.directory, revision);
-        let file = name.to_string();
-        target.remove_unfinished(|name| name.is_of(&record))?;
-        let length_bytes = target.put(&file, &self.data_directory, |put| {
-            write(&mut |chunk| {
-                if self.is_stopping.load(Ordering::Relaxed) { Err(stopping()) } else { put(chunk) }
-            })
-        })?;
-        if let Err(error) = target.verify(&file) {
-            drop(target.remove(&file));
-            return Err(io::Error::other(format!("cannot verify what was stored: {error}")));
+        let target = self.backups.open()?;
+        let Record { identity, start, .. } = self.backups.record()?;
+        let series = self.series(&target)?;
+        let mut name = Name::new(SystemTime::now(), identity.cluster, start.directory, revision);
+        // A clock that has gone back must not make this backup replace a good one.
+        while series.backups.iter().any(|backup| backup.name == name) {
+            name.time += Duration::from_secs(1);
         }
-        target.put(&name.marker(), &self.data_directory, |put| put(b"verified\n"))?;
-        *self.last_good.lock().expect("no holder panics") = Some(name.time);
-        tracing::info!("saved and verified the backup {} ({length_bytes} bytes)", self.location.join(&name));
-        let pruned = own(&target, &record).and_then(|all| {
-            expired(&all, &name, self.keep).iter().try_for_each(|old| {
-                if old.is_verified {
-                    target.remove(&old.name.marker())?;
-                }
-                target.remove(&old.name.to_string())
-            })
-        });
-        let failed = |error| format!("cannot remove old backups from {}: {error}", self.location);
-        self.set_failure(pruned.err().map(failed));
+        let began = Moment::of(name.time);
+        // The number is chosen now, so that the slow backup of a deposed leader does not pass newer ones.
+        let marker = series.next_marker(&self.directories);
+
+        target.remove_unfinished(|it| {
+            it.cluster == name.cluster && series.directories.contains(&it.directory)
+        })?;
+        let Backups { data_directory, is_stopping, .. } = &*self.backups;
+        let length_bytes = target.put(&name.to_string(), size_bytes, data_directory, |put| {
+            write(&mut |chunk| if is_stopping.load(Ordering::Relaxed) { Err(stopping()) } else { put(chunk) })
+        })?;
+
+        let upload = Upload { name, began, length_bytes, marker };
+        // A target that never allows the check must not fill up. The marker may have arrived although its write failed.
+        if let Some(previous) = self.unchecked.replace(upload.clone())
+            && series.backups.iter().any(|backup| backup.name == previous.name && !backup.is_verified())
+        {
+            // If this fails, the upload expires like any other.
+            drop(target.remove(&previous.name.to_string()));
+        }
+        self.finish(&target, &upload)?;
+        self.prune(&target, &name);
         Ok(())
     }
 
-    /// The credentials and the peers may change, so each attempt reads them again.
-    fn open(&self) -> io::Result<(Target, Record)> {
-        let record = Record::read(&Directory::look_at(&self.data_directory)?)?;
-        let record = record.ok_or_else(|| io::Error::other("the data directory has no member file"))?;
-        Ok((self.location.open(Arc::clone(&self.is_stopping))?, record))
+    /// Checks and marks an upload.
+    fn finish(&mut self, target: &Target, upload: &Upload) -> io::Result<()> {
+        let Upload { name, began, length_bytes, marker } = upload;
+        if let Err(error) = target.verify(&name.to_string()) {
+            // Any other error says nothing about the backup.
+            if matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::NotFound) {
+                self.unchecked = None;
+                drop(target.remove(&name.to_string()));
+            }
+            return Err(io::Error::other(format!("cannot verify what was stored: {error}")));
+        }
+        self.mark(target, name, marker)?;
+        self.unchecked = None;
+        self.verified = Some(*name);
+        self.backups.health.set_last_good(*began);
+        tracing::info!(
+            "saved and verified the backup {} ({length_bytes} bytes)",
+            self.backups.location.join(name)
+        );
+        Ok(())
+    }
+
+    fn mark(&self, target: &Target, name: &Name, marker: &Marker) -> io::Result<()> {
+        target.put(&name.marker(), 0, &self.backups.data_directory, |put| put(&marker.to_bytes())).map(drop)
+    }
+
+    /// Removes the expired backups. A failure is reported, but does not call for another backup.
+    fn prune(&mut self, target: &Target, latest: &Name) {
+        let pruned = self.series(target).and_then(|series| {
+            let mut outcome = Ok(());
+            for old in series.expired(latest, self.backups.keep) {
+                let unmarked = if old.is_verified() { target.remove(&old.name.marker()) } else { Ok(()) };
+                match unmarked.and_then(|()| target.remove(&old.name.to_string())) {
+                    // One protected backup must not keep all later ones.
+                    Err(error) if error.kind() == ErrorKind::PermissionDenied => outcome = Err(error),
+                    removed => removed?,
+                }
+            }
+            outcome
+        });
+        let failed = |error| format!("cannot remove old backups from {}: {error}", self.backups.location);
+        self.backups.health.set_failure(pruned.err().map(failed));
+    }
+
+    /// Lists the backups of this cluster.
+    fn series(&mut self, target: &Target) -> io::Result<Series> {
+        let Record { identity, start, .. } = self.backups.record()?;
+        self.directories.insert(start.directory);
+        self.listed = target.list(Some(identity.cluster), &self.listed)?;
+        Ok(Series::take(&mut self.listed.clone(), identity.cluster, self.directories.clone()))
     }
 }
 
 fn stopping() -> io::Error {
     io::Error::other("the member is stopping")
-}
-
-/// The backups of this cluster, the oldest first.
-fn own(target: &Target, record: &Record) -> io::Result<Vec<Stored>> {
-    Ok(target.list()?.into_iter().filter(|backup| backup.name.is_of(record)).collect())
-}
-
-/// The latest verified backup and the time until the next one, unless that is due.
-fn pending(all: &[Stored], now: SystemTime, interval: Duration) -> Option<(Name, Duration)> {
-    let latest = all.iter().rfind(|it| it.is_verified && it.name.time <= now + CLOCK_SKEW_MAX)?.name;
-    Some((latest, (latest.time + interval).duration_since(now).ok()?))
-}
-
-/// The backups that are older than `keep` verified ones. Those after the `latest` neither count nor expire.
-fn expired<'a>(all: &'a [Stored], latest: &Name, keep: usize) -> &'a [Stored] {
-    let mut counted = (0..all.len()).filter(|at| all[*at].is_verified && all[*at].name <= *latest);
-    &all[..counted.nth_back(keep - 1).unwrap_or(0)]
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn at(seconds: u64) -> SystemTime {
-        SystemTime::UNIX_EPOCH + Duration::from_secs(seconds)
-    }
-
-    fn stored(seconds: u64, is_verified: bool) -> Stored {
-        Stored { name: Name::new(at(seconds), 1, 2, 3), length_bytes: 0, is_verified }
-    }
-
-    fn wait(all: &[Stored], now: u64) -> Option<u64> {
-        pending(all, at(now), Duration::from_secs(100)).map(|(_, wait)| wait.as_secs())
-    }
-
-    #[test]
-    fn a_backup_from_a_wrong_clock_neither_stops_the_schedule_nor_displaces_good_ones() {
-        let all = [100, 200, 300, 9000].map(|seconds| stored(seconds, true));
-        assert_eq!([0, 290, 350, 401].map(|now| wait(&all, now)), [None, Some(110), Some(50), None]);
-        assert_eq!([1, 2, 3, 4].map(|keep| expired(&all, &all[2].name, keep).len()), [2, 1, 0, 0]);
-        assert_eq!(expired(&all, &all[0].name, 1).len(), 0);
-    }
-
-    #[test]
-    fn an_unverified_backup_neither_postpones_the_next_nor_displaces_good_ones() {
-        let all =
-            [(50, false), (100, true), (200, false), (300, false), (400, true)].map(|it| stored(it.0, it.1));
-        assert_eq!(wait(&all[..4], 310), None);
-        assert_eq!([1, 2, 3].map(|keep| expired(&all, &all[4].name, keep).len()), [4, 1, 0]);
-    }
 }

@@ -3,8 +3,6 @@
 use std::fmt;
 use std::time::{Duration, SystemTime};
 
-use crate::host::admission::Record;
-
 pub(super) const VERIFIED: &str = ".verified";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -15,7 +13,7 @@ pub(crate) struct Name {
     pub(crate) revision: u64,
     pub(crate) cluster: u64,
     /// The random id of the data directory of the member that took it.
-    directory: u64,
+    pub(super) directory: u64,
 }
 
 impl Name {
@@ -41,12 +39,6 @@ impl Name {
     /// The name of the small file that says that the backup has been verified.
     pub(super) fn marker(&self) -> String {
         format!("{self}{VERIFIED}")
-    }
-
-    /// Whether the member with this record, or one of its peers, took the backup.
-    pub(super) fn is_of(&self, Record { identity, start, others }: &Record) -> bool {
-        self.cluster == identity.cluster
-            && others.values().chain([start]).any(|member| member.directory == self.directory)
     }
 }
 

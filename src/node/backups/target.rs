@@ -1,33 +1,27 @@
 //! Where backups are kept: a directory, or a prefix in an S3 bucket.
 
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::fmt;
-use std::fs::{self, File};
-use std::io::{self, Write};
-use std::os::unix::fs::MetadataExt;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use prost::bytes::Bytes;
+
+use super::catalog::{self, MARKER_HEAD, Marker, Stored};
 use super::name::{Name, VERIFIED};
 use super::s3::Store;
+use super::volume::{UNFINISHED, Volume};
 use crate::node::storage::backup;
-use crate::node::storage::disk::{
-    DiskFile, create_directory_for_owner, create_for_owner, require_space, sync_parent,
-};
+use crate::node::storage::disk::DiskFile;
 use crate::node::storage::snapshots::Put;
+use crate::threads;
 
-/// Marks a file that is still being written.
-const UNFINISHED: &str = ".part";
-
-/// A file on the file system of the data directory is synced after this many bytes, because the syncs of the log wait
-/// behind it. Elsewhere the steps are larger.
-const SHARED_SYNC_BYTES: u64 = 1 << 20;
-const SYNC_BYTES: u64 = 8 << 20;
-
-/// The space that a backup leaves free on the file system of the data directory.
-const RESERVE_BYTES: u64 = 512 << 20;
+/// How many markers are read at once.
+const READERS: usize = 8;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Location {
@@ -82,139 +76,169 @@ impl Location {
     /// Reads the settings of a store, without contacting it. Its requests fail once `is_stopping` is set.
     pub(crate) fn open(&self, is_stopping: Arc<AtomicBool>) -> io::Result<Target> {
         Ok(match self {
-            Location::Directory(path) => Target::Directory(path.clone()),
+            Location::Directory(path) => Target::Directory(Volume { path: path.clone(), is_stopping }),
             Location::S3 { bucket, prefix } => Target::S3(Box::new(Store::new(bucket, prefix, is_stopping)?)),
         })
     }
-}
 
-/// A scheduled backup at a target.
-pub(crate) struct Stored {
-    pub(crate) name: Name,
-    pub(crate) length_bytes: u64,
-    pub(crate) is_verified: bool,
+    /// The scheduled backups of all clusters, or of those with this id. The oldest comes first.
+    pub(crate) fn list(&self, cluster: Option<u64>) -> io::Result<Vec<Stored>> {
+        let target = self.open(Arc::default())?;
+        // For a member, a missing directory is only empty.
+        if let Target::Directory(volume) = &target {
+            volume.require()?;
+        }
+        target.list(cluster, &[]).map(catalog::sorted)
+    }
 }
 
 pub(crate) enum Target {
-    Directory(PathBuf),
+    Directory(Volume),
     S3(Box<Store>),
 }
 
 impl Target {
-    /// The scheduled backups of all clusters, the oldest first.
-    pub(crate) fn list(&self) -> io::Result<Vec<Stored>> {
-        let files = match self {
-            Target::Directory(path) => files(path)?,
-            Target::S3(store) => store.list()?,
+    /// The scheduled backups in the order of their names. Takes the unchanged markers from an `earlier` result.
+    pub(super) fn list(&self, cluster: Option<u64>, earlier: &[Stored]) -> io::Result<Vec<Stored>> {
+        let files = BTreeMap::from_iter(match self {
+            Target::Directory(volume) => volume.list()?,
+            Target::S3(store) => store.list(|name| Name::parse(name.trim_end_matches(VERIFIED)).is_some())?,
+        });
+        let names = files.keys().filter_map(|file| Name::parse(file));
+        let mut names = Vec::from_iter(names.filter(|name| cluster.is_none_or(|id| id == name.cluster)));
+        names.sort_unstable();
+
+        let describe = |name: &Name| {
+            let known = earlier
+                .binary_search_by_key(name, |it| it.name)
+                .ok()
+                .and_then(|at| earlier[at].marker.clone());
+            let marker = match (files.get(&name.marker()), known) {
+                (None, _) => None,
+                (Some(length), _) if *length <= MARKER_HEAD.len() as u64 => Some(Marker::default()),
+                // A marker changes only by gaining directories.
+                (Some(length), Some(known)) if known.to_bytes().len() as u64 == *length => Some(known),
+                (Some(_), _) => self.read_marker(name)?,
+            };
+            Ok(Stored { name: *name, length_bytes: files[&name.to_string()], marker })
         };
-        let files = BTreeMap::from_iter(files);
-        let mut backups = Vec::from_iter(files.iter().filter_map(|(name, length_bytes)| {
-            let name = Name::parse(name)?;
-            Some(Stored {
-                name,
-                length_bytes: *length_bytes,
-                is_verified: files.contains_key(&name.marker()),
-            })
-        }));
-        backups.sort_by_key(|backup| backup.name);
-        Ok(backups)
+        threads::try_map(&names, READERS, describe)
     }
 
-    /// Stores what `write` produces, and returns its length.
+    fn read_marker(&self, name: &Name) -> io::Result<Option<Marker>> {
+        match self.read(&name.marker(), 0) {
+            Ok((bytes, _)) => Ok(Some(Marker::parse(&bytes))),
+            // The leader has pruned it since the listing.
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            // It is archived, or has another owner or key. That must not stop all later backups.
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(Some(Marker::default())),
+            Err(error) => Err(io::Error::other(format!("{}: {error}", name.marker()))),
+        }
+    }
+
+    /// Returns some bytes of a file from `offset` on, and the file's length.
+    fn read(&self, name: &str, offset: u64) -> io::Result<(Bytes, u64)> {
+        match self {
+            Target::Directory(volume) => volume.read(name, offset),
+            Target::S3(store) => store.read(name, offset),
+        }
+    }
+
+    /// A file that is fetched as it is read.
+    pub(crate) fn object<'a>(&'a self, name: &'a str) -> io::Result<Object<'a>> {
+        let (first, length_bytes) = self.read(name, 0)?;
+        Ok(Object {
+            target: self,
+            name,
+            length_bytes,
+            window: RefCell::new((0, first)),
+            has_failed: Cell::new(false),
+        })
+    }
+
+    /// Stores the about `size_bytes` that `write` produces, and returns their number.
     pub(super) fn put(
         &self,
         name: &str,
+        size_bytes: u64,
         data_directory: &Path,
         write: impl FnOnce(Put<'_>) -> io::Result<()>,
     ) -> io::Result<u64> {
-        let directory = match self {
-            Target::Directory(directory) => directory,
-            Target::S3(store) => return store.put(name, write),
-        };
-        // The parent must exist: if it is missing, a volume may not be mounted.
-        if !directory.exists() {
-            create_directory_for_owner(directory).and_then(|()| sync_parent(directory))?;
+        match self {
+            Target::Directory(volume) => volume.put(name, data_directory, write),
+            Target::S3(store) => store.put(name, size_bytes, write),
         }
-        let path = directory.join(name);
-        let unfinished = directory.join(format!("{name}{UNFINISHED}"));
-        let is_shared = directory.metadata()?.dev() == data_directory.metadata()?.dev();
-        let written = write_file(&unfinished, is_shared, write).and_then(|length_bytes| {
-            fs::rename(&unfinished, &path).and_then(|()| sync_parent(&path)).map(|()| length_bytes)
-        });
-        written.inspect_err(|_| drop(fs::remove_file(&unfinished)))
     }
 
-    /// Reads a backup, and checks its checksum and every key.
+    /// Reads a backup, and checks its checksum and every key. An error has the kind `InvalidData` only if the target has
+    /// answered every read.
     pub(super) fn verify(&self, name: &str) -> io::Result<()> {
-        fn check(file: &impl DiskFile) -> io::Result<()> {
-            backup::open(file, &mut |_, _| ())?.summarize(file, &mut |_, _| ()).map(drop)
-        }
-        match self {
-            Target::Directory(path) => check(&File::open(path.join(name))?),
-            Target::S3(store) => check(&store.object(name)?),
-        }
+        let file = self.object(name)?;
+        let checked =
+            backup::open(&file, &mut |_, _| ()).and_then(|frame| frame.summarize(&file, &mut |_, _| ()));
+        let kind = if file.has_failed.get() { ErrorKind::Other } else { ErrorKind::InvalidData };
+        checked.map(drop).map_err(|error| io::Error::new(kind, error))
     }
 
+    /// Removes a file, unless another member has done so.
     pub(super) fn remove(&self, name: &str) -> io::Result<()> {
-        match self {
-            Target::Directory(path) => fs::remove_file(path.join(name)),
+        let removed = match self {
+            Target::Directory(volume) => volume.remove(name),
             Target::S3(store) => store.remove(name),
-        }
+        };
+        removed.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
     }
 
     /// Removes the files that killed members have left. In a bucket, a lifecycle rule does this.
     pub(super) fn remove_unfinished(&self, is_own: impl Fn(&Name) -> bool) -> io::Result<()> {
-        let Target::Directory(path) = self else { return Ok(()) };
+        let Target::Directory(volume) = self else { return Ok(()) };
         let backup = |name: &str| Name::parse(name.strip_suffix(UNFINISHED)?.trim_end_matches(VERIFIED));
         let is_left = |name: &str| backup(name).is_some_and(|name| is_own(&name));
-        files(path)?.iter().filter(|(name, _)| is_left(name)).try_for_each(|(name, _)| self.remove(name))
+        volume.list()?.iter().filter(|(name, _)| is_left(name)).try_for_each(|(name, _)| self.remove(name))
     }
 }
 
-/// The names and lengths of the files in a directory, which need not exist.
-fn files(directory: &Path) -> io::Result<Vec<(String, u64)>> {
-    let entries = match fs::read_dir(directory) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries?.collect::<io::Result<Vec<_>>>()?,
-    };
-    let mut files = Vec::new();
-    for entry in entries {
-        // No backup has such a name.
-        let Ok(name) = entry.file_name().into_string() else { continue };
-        match entry.metadata() {
-            // Another member has removed or renamed the file since the listing.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            metadata => files.push((name, metadata?.len())),
-        }
-    }
-    Ok(files)
+/// A read-only file at a target.
+pub(crate) struct Object<'a> {
+    target: &'a Target,
+    name: &'a str,
+    length_bytes: u64,
+    /// The latest read and its offset.
+    window: RefCell<(u64, Bytes)>,
+    has_failed: Cell<bool>,
 }
 
-fn write_file(
-    path: &Path,
-    is_shared: bool,
-    write: impl FnOnce(Put<'_>) -> io::Result<()>,
-) -> io::Result<u64> {
-    let mut file = create_for_owner(path)?;
-    let mut length_bytes = 0;
-    let mut synced_bytes = 0;
-    write(&mut |chunk| {
-        if is_shared {
-            require_space(path, RESERVE_BYTES).map_err(|error| {
-                io::Error::other(format!(
-                    "{error}. The data directory is on the same file system, and needs them"
-                ))
-            })?;
-        }
-        file.write_all(chunk)?;
-        length_bytes += chunk.len() as u64;
-        if length_bytes - synced_bytes >= if is_shared { SHARED_SYNC_BYTES } else { SYNC_BYTES } {
-            synced_bytes = length_bytes;
-            file.sync_data()?;
+impl DiskFile for Object<'_> {
+    fn length_bytes(&self) -> io::Result<u64> {
+        Ok(self.length_bytes)
+    }
+
+    fn read_at(&self, mut offset: u64, mut bytes: &mut [u8]) -> io::Result<()> {
+        let (start, window) = &mut *self.window.borrow_mut();
+        while !bytes.is_empty() {
+            if offset < self.length_bytes && !(*start..*start + window.len() as u64).contains(&offset) {
+                *window = self.target.read(self.name, offset).inspect_err(|_| self.has_failed.set(true))?.0;
+                *start = offset;
+            }
+            let available = window.get(offset.saturating_sub(*start) as usize..).unwrap_or_default();
+            let count = available.len().min(bytes.len());
+            if count == 0 {
+                return Err(ErrorKind::UnexpectedEof.into());
+            }
+            bytes[..count].copy_from_slice(&available[..count]);
+            offset += count as u64;
+            bytes = &mut bytes[count..];
         }
         Ok(())
-    })?;
-    file.sync_all().map(|()| length_bytes)
+    }
+
+    fn write_at(&mut self, _: u64, _: &[u8]) -> io::Result<()> {
+        Err(ErrorKind::ReadOnlyFilesystem.into())
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@
 //! Left out: rates and averages, which the monitoring system derives.
 
 pub(crate) mod activity;
+pub(crate) mod backups;
 pub(crate) mod integrity;
 pub(crate) mod pullers;
 pub(crate) mod slowness;
@@ -13,10 +14,11 @@ pub(crate) mod snapshot_faults;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use self::activity::Activity;
+use self::backups::BackupHealth;
 use self::integrity::Integrity;
 use self::pullers::Pullers;
 use self::slowness::Slowness;
@@ -126,6 +128,8 @@ pub struct Metrics {
     pub(crate) quorum_reads: Counter,
     /// The compactions that this member has proposed before the history's retention ended.
     pub(crate) early_compactions: Counter,
+    /// Is set if the member has a target for backups.
+    pub(crate) backups: OnceLock<Arc<BackupHealth>>,
     pub(crate) integrity: Integrity,
     pub(crate) pullers: Pullers,
     pub(crate) slowness: Slowness,
@@ -152,6 +156,7 @@ impl Default for Metrics {
             lease_reads: Counter::default(),
             quorum_reads: Counter::default(),
             early_compactions: Counter::default(),
+            backups: OnceLock::new(),
             integrity: Integrity::default(),
             pullers: Pullers::default(),
             slowness: Slowness::default(),

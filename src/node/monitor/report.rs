@@ -15,7 +15,7 @@ use crate::node::metrics::activity::recent::{Requests, Usage};
 use crate::node::quota::QuotaUsage;
 use crate::node::status::Follower;
 use crate::node::storage::engine::SharedEngine;
-use crate::proto::dkv::LinkStatus;
+use crate::proto::dkv::{BackupStatus, LinkStatus};
 
 /// The body of `/status`.
 #[derive(Serialize)]
@@ -55,6 +55,8 @@ struct MemberStatus {
     version: &'static str,
     usage: Option<Usage>,
     requests: Requests,
+    /// `None` without a target for backups. Releases up to 0.1.2 lack it.
+    backups: Option<BackupStatus>,
 }
 
 #[derive(Serialize)]
@@ -126,7 +128,13 @@ impl Reporter {
             spare: self.client.is_spare(member.id),
         });
         let recent = &self.client.metrics().activity.recent;
+        let mut backups = self.client.metrics().backups.get().map(|health| health.status());
+        // The cause names the target, and may name the account for it.
+        if !shows_hash && let Some(BackupStatus { problem: Some(problem), .. }) = &mut backups {
+            "backups are failing, and `dkv doctor` shows why".clone_into(problem);
+        }
         let report = MemberStatus {
+            backups,
             members: members.collect(),
             links: self.client.link_statuses(),
             spare: self.client.is_spare(status.id),

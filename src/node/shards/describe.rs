@@ -11,6 +11,7 @@ use tokio::time::timeout;
 use super::{Shards, local, waiting};
 use crate::host::metadata::Listed;
 use crate::kv::View;
+use crate::machine::Meta;
 use crate::node::client::Client;
 use crate::node::quota::QuotaUsage;
 use crate::proto::dkv::{
@@ -42,6 +43,7 @@ fn state_of(group: GroupId, client: &Client, voters: Vec<u64>) -> ReplicaState {
         term: client.raft_status().term.0,
         applied: view.position().applied.index.0,
         revision: view.position().revision.0,
+        oldest_revision: Meta::of(&view).ok().map(|meta| meta.oldest_revision().0),
         keys: view.key_count() as u64,
         size_bytes: client.used_bytes(&view),
         quota_bytes: client.quota_bytes(),

@@ -136,6 +136,21 @@ pub struct Problems {
     pub smallest_quota_bytes: ::core::option::Option<u64>,
     #[prost(string, optional, tag = "38")]
     pub release: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(message, optional, tag = "39")]
+    pub backups: ::core::option::Option<BackupStatus>,
+    #[prost(uint64, optional, tag = "40")]
+    pub oldest_revision: ::core::option::Option<u64>,
+}
+#[derive(serde::Serialize, Clone, PartialEq, ::prost::Message)]
+pub struct BackupStatus {
+    #[prost(uint64, tag = "1")]
+    pub interval_seconds: u64,
+    #[prost(uint64, optional, tag = "2")]
+    pub age_seconds: ::core::option::Option<u64>,
+    #[prost(uint64, tag = "3")]
+    pub failures: u64,
+    #[prost(string, optional, tag = "4")]
+    pub problem: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MemberState {

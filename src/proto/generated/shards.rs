@@ -150,6 +150,8 @@ pub struct ReplicaState {
     #[prost(uint64, repeated, tag = "18")]
     #[serde(skip)]
     pub voters: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, optional, tag = "19")]
+    pub oldest_revision: ::core::option::Option<u64>,
 }
 #[derive(serde::Serialize, Clone, PartialEq, ::prost::Message)]
 pub struct MoveReport {

@@ -37,6 +37,7 @@ use serde::Serialize;
 use self::directory::{DataDirectory, DirectoryJson};
 use self::engines::MemberEngine;
 use self::levels::LevelReport;
+use super::backups::BackupReport;
 use super::inspect::group_directories;
 use super::up::kept_in;
 use crate::client::{ClientTls, EndpointError, Endpoints, Login};
@@ -72,8 +73,10 @@ pub(crate) enum Problem {
     PausedConversion,
     /// A snapshot cannot be written, read or received.
     FailedSnapshot,
-    /// The latest scheduled backup failed.
+    /// The latest scheduled backup failed, or none is being taken.
     FailedBackup,
+    /// A follower would take no backups as the leader.
+    NoBackupTarget,
     /// Two clocks differ, or one has gone back.
     ClockStep,
     /// There is no leader.
@@ -129,7 +132,7 @@ impl Problem {
     pub(crate) fn is_warning(self) -> bool {
         use Problem::{CriticalRegion, MissingReplica, MixedReleases, NoSpare, OpenJoin, OpenPeerPort};
         matches!(self, NoSpare | OpenJoin | OpenPeerPort | CriticalRegion | MissingReplica | MixedReleases)
-            || matches!(self, Problem::SlowDisk | Problem::SlowLink)
+            || matches!(self, Problem::SlowDisk | Problem::SlowLink | Problem::NoBackupTarget)
     }
 }
 
@@ -150,6 +153,7 @@ impl fmt::Display for Problem {
             Problem::PausedConversion => "paused conversion",
             Problem::FailedSnapshot => "failed snapshot",
             Problem::FailedBackup => "failed backup",
+            Problem::NoBackupTarget => "no backup target",
             Problem::ClockStep => "clock step",
             Problem::LostQuorum => "lost quorum",
             Problem::SeveralClusters => "several clusters",
@@ -221,6 +225,7 @@ struct DiagnosisJson<'a> {
     furthest: Option<&'a str>,
     levels: Option<&'a LevelReport>,
     engines: &'a [MemberEngine],
+    backups: Option<&'a BackupReport>,
     #[serde(skip_serializing_if = "Option::is_none")]
     shards: Option<&'a ClusterReport>,
 }
@@ -250,6 +255,8 @@ pub(crate) struct Diagnosis {
     pub(crate) engines: Vec<MemberEngine>,
     /// The data groups of a running sharded cluster.
     pub(crate) shards: Option<ClusterReport>,
+    /// The scheduled backups of a running cluster.
+    pub(crate) backups: Option<BackupReport>,
 }
 
 impl Diagnosis {
@@ -267,6 +274,7 @@ impl Diagnosis {
             furthest: self.furthest.as_deref(),
             levels: self.levels.as_ref(),
             engines: &self.engines,
+            backups: self.backups.as_ref(),
             shards: self.shards.as_ref(),
         }
     }
@@ -329,6 +337,7 @@ pub(crate) fn examine(
     directory::compare(&examined, running.as_ref(), &mut findings);
     let furthest = directory::furthest(&examined, running.as_ref()).map(|examined| examined.place.clone());
     let shards = running.as_mut().and_then(|running| running.shards.take());
+    let backups = running.as_mut().and_then(|running| running.backups.take());
     let (levels, engines) = running.map(|running| (running.levels, running.engines)).unzip();
     Ok(Diagnosis {
         findings,
@@ -337,5 +346,6 @@ pub(crate) fn examine(
         levels,
         engines: engines.unwrap_or_default(),
         shards,
+        backups,
     })
 }

@@ -5,7 +5,8 @@ use std::fs;
 use std::path::Path;
 
 use super::{Node, await_backup, dkv, words};
-use crate::kit::{Scratch, change_file, eventually, parse, run};
+use crate::kit::browser::Browser;
+use crate::kit::{Scratch, change_file, eventually, free_port, parse, run};
 
 const LAST_SUCCESS: &str = "dkv_backup_last_success_timestamp_seconds";
 
@@ -129,10 +130,12 @@ fn a_failing_target_is_reported_until_it_works() {
     assert!(node.metric("dkv_backup_failures_total") > 0.0 && node.metric(LAST_SUCCESS) == 0.0);
     let doctor = || run(dkv(scratch.path()).arg("doctor").arg(format!("127.0.0.1:{}", node.port)));
     assert!(doctor().is_err_and(|findings| findings.contains("failed backup")));
+    assert!(node.dkv("status --cluster").contains("the backup to volume/backups failed"));
     node.dkv("put k v");
     fs::create_dir(scratch.join("volume")).expect("the directory is writable");
     await_backup(&node, "volume/backups", 2, &[]);
-    eventually("a healthy member", doctor);
+    assert!(eventually("a healthy member", doctor).contains("Backups: every 1s; the latest is"));
+    assert!(node.json("status")[0]["backups"]["age_seconds"].is_u64());
 }
 
 #[test]
@@ -154,4 +157,110 @@ fn a_sharded_cluster_with_authentication_takes_backups() {
         ]))?);
         if found["keys"] == 3 && found["auth_enabled"] == true { Ok(()) } else { Err(found.to_string()) }
     });
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_directory_that_hangs_is_reported_and_does_not_stop_the_schedule() {
+    let scratch = Scratch::new("backups-hanging");
+    let mut node = Node::start(scratch.path(), "data", "--backup-to backups", &[]);
+    let first = scratch.join(await_backup(&node, "backups", 1, &[]));
+    node.dkv("put k v");
+    // Opening a named pipe blocks until it has a writer.
+    fs::remove_file(&first).expect("the file exists");
+    nix::unistd::mkfifo(&first, nix::sys::stat::Mode::S_IRWXU).expect("the directory is writable");
+    node.restart();
+    node.logs(&["WARN", "the directory has not answered for 30 seconds"]);
+    await_backup(&node, "backups", 2, &[]);
+    assert_eq!(node.metric("dkv_backup_failures_total"), 1.0);
+    node.process.interrupt();
+    assert!(node.process.wait().success(), "the blocked thread does not hold up the exit");
+}
+
+#[test]
+fn a_backup_from_the_future_is_listed_and_pruned_in_its_turn() {
+    let scratch = Scratch::new("backups-future");
+    let mut node = Node::start(scratch.path(), "data", "--backup-to backups --backup-keep 2", &[]);
+    for revision in 1..=2 {
+        let latest = await_backup(&node, "backups", revision, &[]);
+        node.dkv("put k v");
+        node.process.kill();
+        let future = format!("backups/{}-01-01{}", 3000 - revision, &latest["backups/YYYY-MM-DD".len()..]);
+        for suffix in ["", ".verified"] {
+            fs::rename(scratch.join(latest.clone() + suffix), scratch.join(future.clone() + suffix))
+                .expect("it exists");
+        }
+        node.restart();
+    }
+    await_backup(&node, "backups", 3, &[]);
+    await_files(scratch.path(), |files| files.len() == 2 && !files.iter().any(|name| name.contains("-r1-")));
+}
+
+/// Adds a voter to the cluster of `leader`, and returns it with its id.
+fn add_member(leader: &Node, name: &str, flags: &str) -> (Node, String) {
+    let address = format!("127.0.0.1:{}", free_port());
+    let added = leader.retry(&format!("member add {name} {address}"));
+    let members = added
+        .split([' ', '\n', '\''])
+        .find(|word| word.contains(',') && word.contains(&address))
+        .expect(&added);
+    let flags = format!("--name {name} --initial-cluster {members} --initial-cluster-state existing {flags}");
+    let node = Node::launch(&leader.directory, name, &flags, &[]);
+    node.await_ready();
+    eventually("a voter", || node.json("status")[0]["learner"] == false);
+    let id = node.json("status")[0]["member"].as_str().expect("it is a string").to_owned();
+    (node, id)
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_backup_is_pruned_although_all_members_were_replaced_within_one_interval() {
+    let scratch = Scratch::new("backups-replaced");
+    let flags = "--backup-to backups --backup-keep 1";
+    let mut leader = Node::start(scratch.path(), "data", flags, &[]);
+    let first = await_backup(&leader, "backups", 1, &[]);
+    let marker = || fs::read_to_string(scratch.join(format!("{first}.verified"))).expect("it exists");
+    let mut leader_id = "1".to_owned();
+    for name in ["b", "c"] {
+        let known = marker();
+        let (next, id) = add_member(&leader, name, flags);
+        eventually("the new member in the marker", || marker() != known);
+        leader.retry(&format!("move-leader {id}"));
+        next.retry(&format!("member remove {leader_id}"));
+        leader = next;
+        leader_id = id;
+    }
+    leader.retry("put k v");
+    leader.serve.arg("--backup-interval=1s");
+    leader.restart();
+    await_files(scratch.path(), |files| files.len() == 1 && !scratch.join(&first).exists());
+}
+
+#[test]
+fn a_member_without_the_target_of_the_others_is_reported() {
+    let scratch = Scratch::new("backups-no-target");
+    let first = Node::start(scratch.path(), "data", "--backup-to backups", &[]);
+    let (second, id) = add_member(&first, "b", "--backup-interval 1h");
+    second.logs(&["WARN", "this member takes no backups"]);
+    assert!(first.retry("status --cluster").contains(&format!("member {id} has no --backup-to")));
+    eventually("a leader without a target", || {
+        drop(first.attempt(&format!("move-leader {id}")));
+        let findings = run(dkv(scratch.path()).arg("doctor").arg(format!("127.0.0.1:{}", first.port)));
+        findings.is_err_and(|findings| findings.contains("the leader has no --backup-to"))
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_page_shows_a_failure_and_the_age_of_the_latest_backup() {
+    let Some(browser) = Browser::start() else { return };
+    let scratch = Scratch::new("backups-page");
+    let node = Node::start(scratch.path(), "data", "--backup-to <i>/backups --backup-interval 1s", &[]);
+    browser.open(&format!("http://127.0.0.1:{}/", node.port));
+    browser.await_text("the backup to <i>/backups failed");
+    node.dkv("user add root:r");
+    node.dkv("auth enable");
+    browser.await_text("backups are failing");
+    fs::create_dir(scratch.join("<i>")).expect("the directory is writable");
+    browser.await_text("s old. Failed attempts:");
 }

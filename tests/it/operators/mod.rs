@@ -1,5 +1,5 @@
-//! The daily tools of operators: logs, traces, `dkv top` and `dkv du`, the commands for keys and users, and
-//! scheduled backups.
+//! The daily tools of operators: logs, traces, `dkv top` and `dkv du`, the commands for keys and users,
+//! scheduled backups and undo.
 
 mod backups;
 mod breakdown;
@@ -7,6 +7,7 @@ mod collector;
 mod commands;
 mod logs;
 mod s3;
+mod s3_faults;
 mod traces;
 
 use std::io::Write;

@@ -37,7 +37,6 @@ use crate::api::grpc::counters::Calls;
 use crate::api::router::Router;
 use crate::api::watch::WatchStats;
 use crate::node::Liveness;
-use crate::node::backups::Backups;
 use crate::node::client::Client;
 use crate::node::integrity::Checks;
 use crate::node::links::Links;
@@ -61,7 +60,6 @@ impl Web {
             watches: self.router.watch.stats(),
             shards: self.router.backend.shards().cloned(),
             links: self.router.member.links.clone(),
-            backups: self.router.backups.clone(),
             etcd_version: self.router.maintenance.etcd_version,
             router: Arc::clone(&self.router),
             checks: self.checks,
@@ -175,7 +173,6 @@ struct MemberMetrics {
     watches: WatchStats,
     shards: Option<Arc<Shards>>,
     links: Option<Links>,
-    backups: Option<Arc<Backups>>,
     etcd_version: EtcdVersion,
     router: Arc<Router>,
     checks: Checks,
@@ -333,7 +330,7 @@ impl MemberMetrics {
 
     /// Without scheduled backups, all are 0.
     fn backups(&self, out: &mut Exporter<'_>) -> fmt::Result {
-        let backups = self.backups.as_deref();
+        let backups = self.client.metrics().backups.get();
         let interval = backups.map_or(0, |backups| backups.interval.as_secs());
         out.gauge(
             "dkv_backup_interval_seconds",
@@ -345,7 +342,11 @@ impl MemberMetrics {
         let help = "The time of the latest scheduled backup that this member has verified as leader, or 0.";
         out.gauge("dkv_backup_last_success_timestamp_seconds", help, last.unwrap_or_default().as_secs())?;
         let failures = backups.map_or(0, |backups| backups.failures.get());
-        out.counter("dkv_backup_failures_total", "Failed attempts to take or prune backups.", failures)
+        out.counter(
+            "dkv_backup_failures_total",
+            "Failed attempts to take, verify or prune backups.",
+            failures,
+        )
     }
 
     /// Without QUIC, all counters are 0.

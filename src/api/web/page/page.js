@@ -228,6 +228,22 @@ function drawLinks(lead) {
   find('links').hidden = links.length === 0;
 }
 
+/** A number of seconds, rounded down to a unit that suits it. */
+function span(seconds) {
+  const [size, unit] = [[86400, 'd'], [3600, 'h'], [60, 'min']].find(([least]) => seconds >= 2 * least) ?? [1, 's'];
+  return `${Math.floor(seconds / size)} ${unit}`;
+}
+
+/** Each member knows the backups that it has verified as the leader. */
+function drawBackups() {
+  const all = [...members.values()].filter(({ fault }) => !fault).map(({ status }) => status.backups).filter(Boolean);
+  const ages = all.map((backups) => backups.age_seconds).filter((age) => age !== null);
+  const failures = all.reduce((sum, backups) => sum + backups.failures, 0);
+  const latest = ages.length > 0 ? `The latest backup is ${span(Math.min(...ages))} old.` : 'No backup has been verified yet.';
+  say(find('backups'), failures > 0 ? `${latest} Failed attempts: ${failures}.` : latest);
+  find('backups').hidden = all.length === 0;
+}
+
 function drawSummary(lead) {
   const all = [...members.values()].filter((member) => listed(member) !== null);
   const isSharded = document.body.classList.contains('sharded');
@@ -237,6 +253,8 @@ function drawSummary(lead) {
   reached.filter((member) => !member.status.has_room).forEach((member) => faults.push(`${member.name} has a full disk`));
   reached.filter((member) => member.status.is_corrupt).forEach((member) => faults.push(`${member.name} has data that differs from the majority’s`));
   lead?.status.links?.filter((link) => link.problem).forEach((link) => faults.push(`link ${link.name} for ${link.prefix} is ${link.state}: ${link.problem}`));
+  reached.filter((member) => member.status.backups?.problem).forEach((member) => faults.push(`${member.name}: ${member.status.backups.problem}`));
+  if (lead?.status.backups === null && reached.some((member) => member.status.backups)) faults.push(`${lead.name} leads without --backup-to, so no backups are taken`);
   if (!lead && reached.length > 0) faults.unshift(isSharded ? 'the meta group has no leader: the groups cannot change' : 'no leader: writes are blocked');
   const list = find('faults');
   if (list.textContent !== faults.join('')) list.replaceChildren(...faults.map((fault) => element('li', '', fault)));
@@ -265,6 +283,7 @@ function draw() {
       drawEntries(member, lead, slide);
     });
     drawLinks(lead);
+    drawBackups();
     drawSummary(lead);
     listeners.forEach((listener) => listener());
   });

@@ -9,6 +9,7 @@ use crate::host::address::Address;
 use crate::node::storage::corruption::REPLACE;
 use crate::proto::Member;
 use crate::proto::dkv::{Problems, RefusalKind, RefusedPeer};
+use crate::tools::backups::BackupReport;
 use crate::tools::doctor::certificate::RENEW;
 use crate::tools::doctor::{Finding, Problem, slowness};
 
@@ -142,6 +143,17 @@ fn reported_problems(address: &str, problems: &Problems) -> Vec<Finding> {
         findings.push(Finding::new(address, Problem::FailedBackup, failure, remedy));
     }
     findings
+}
+
+/// The finding for the members that lack the target of the others.
+pub(super) fn missing_target(report: &BackupReport) -> Option<Finding> {
+    let members = Some(report.members_without_target.join(", ")).filter(|members| !members.is_empty())?;
+    let (problem, reason) = if report.is_leader_without_target {
+        (Problem::FailedBackup, "the leader has no --backup-to, so no backups are taken")
+    } else {
+        (Problem::NoBackupTarget, "the backups will stop when a member without --backup-to leads")
+    };
+    Some(Finding::new(format!("member {members}"), problem, reason, "Give every member the same --backup-to"))
 }
 
 /// The finding for a member whose clock differs from this machine's.

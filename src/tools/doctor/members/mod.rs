@@ -24,6 +24,7 @@ use crate::proto::{
     HashKvRequest, HashKvResponse, Member, MemberListRequest, MemberListResponse, StatusRequest,
     StatusResponse, method,
 };
+use crate::tools::backups::BackupReport;
 
 /// How long a member may take to answer.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
@@ -76,6 +77,7 @@ pub(super) struct RunningCluster {
     pub(super) levels: LevelReport,
     pub(super) engines: Vec<MemberEngine>,
     pub(super) shards: Option<ClusterReport>,
+    pub(super) backups: Option<BackupReport>,
 }
 
 /// The answer from each address.
@@ -108,7 +110,11 @@ pub(super) async fn examine(members: &Endpoints, findings: &mut Vec<Finding>) ->
                 .extend(repair::examine(&furthest.problems, &furthest.members, |id| own.contains_key(&id)));
             findings.extend(regions::placement(&furthest.problems, &furthest.members));
             findings.extend(own.values().flat_map(|answer| regions::links(&answer.problems)));
+            let backups =
+                BackupReport::of(&Vec::from_iter(own.values().map(|it| (&it.status, &it.problems))));
+            findings.extend(backups.as_ref().and_then(diagnosis::missing_target));
             return Some(RunningCluster {
+                backups,
                 shards: examine_groups(members, &answers, furthest, findings).await,
                 cluster: furthest.cluster(),
                 members: furthest.members.iter().map(|member| member.id).collect(),
