@@ -31,7 +31,7 @@ fn base(text: &str) -> Result<String, String> {
     is_valid.then(|| text.to_owned()).ok_or_else(|| format!("expected at most {PREFIX_BYTES_MAX} bytes"))
 }
 
-fn separator(text: &str) -> Result<u8, &'static str> {
+pub(super) fn separator(text: &str) -> Result<u8, &'static str> {
     if let [byte] = text.as_bytes() { Ok(*byte) } else { Err("expected one ASCII character") }
 }
 

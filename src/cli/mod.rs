@@ -20,11 +20,14 @@ mod entries;
 mod geo;
 mod get;
 mod help;
+mod history;
 mod import;
 mod lease;
 mod log;
+mod ls;
 mod maintenance;
 mod member;
+mod preview;
 mod put;
 mod recover;
 mod replay;
@@ -44,6 +47,7 @@ mod table;
 mod top;
 mod torture;
 mod txn;
+mod undo;
 mod up;
 mod wal;
 mod watch;
@@ -108,6 +112,14 @@ enum Command {
     /// Print the changes of a key, or of all keys with a prefix, as they happen
     #[command(after_long_help = include_str!("help/watch.md"))]
     Watch(watch::Watch),
+    /// List keys like files in folders
+    Ls(ls::Ls),
+    /// List the past changes of a key or a range, with their revisions
+    #[command(after_long_help = include_str!("help/history.md"))]
+    History(history::History),
+    /// Put a key or a range back as it was, from the history or a backup, while the cluster runs
+    #[command(after_long_help = include_str!("help/undo.md"))]
+    Undo(undo::Undo),
     /// Grant, renew, inspect or revoke leases, which delete their keys when they expire
     #[command(after_long_help = include_str!("help/lease.md"))]
     Lease(lease::Arguments),
@@ -219,6 +231,9 @@ fn run_command(command: Command) -> ExitCode {
         Command::Del(arguments) => del::del(&arguments),
         Command::Txn(arguments) => txn::txn(&arguments),
         Command::Watch(arguments) => watch::watch(arguments),
+        Command::Ls(arguments) => ls::ls(&arguments),
+        Command::History(arguments) => history::history(&arguments),
+        Command::Undo(arguments) => undo::undo(&arguments),
         Command::Lease(arguments) => lease::lease(&arguments),
         Command::Compact(arguments) => compact::compact(&arguments),
         Command::Status(arguments) => status::status(&arguments),

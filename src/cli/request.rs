@@ -9,8 +9,9 @@ use std::sync::LazyLock;
 
 use serde::{Serialize, Serializer};
 
+use super::preview::binary_object;
 use super::{FAILED, fail, print};
-use crate::client::{Endpoints, prefix_range};
+use crate::client::{ClientError, Endpoints, prefix_range};
 use crate::proto::{KeyValue, ResponseHeader};
 use crate::tools::{escape, json};
 
@@ -83,15 +84,17 @@ impl ShardOption {
     }
 }
 
+static IS_TERMINAL: LazyLock<bool> = LazyLock::new(|| io::stdout().is_terminal());
+
 /// A key and a line feed. On a terminal a key takes one line, whatever it contains.
 pub(super) fn key_line(key: &[u8]) -> Vec<u8> {
-    static IS_TERMINAL: LazyLock<bool> = LazyLock::new(|| io::stdout().is_terminal());
-    if *IS_TERMINAL { (escape::line(escape::lines(key)) + "\n").into_bytes() } else { [key, b"\n"].concat() }
+    if *IS_TERMINAL { (escape::key(key) + "\n").into_bytes() } else { [key, b"\n"].concat() }
 }
 
-/// A key and its value, as `etcdctl` prints them.
+/// A key and its value, as `etcdctl` prints them. On a terminal, a binary object of Kubernetes is described instead.
 pub(super) fn key_value_lines(kv: &KeyValue) -> Vec<u8> {
-    [&key_line(&kv.key)[..], &kv.value, b"\n"].concat()
+    let described = IS_TERMINAL.then(|| binary_object(&kv.value)).flatten();
+    [&key_line(&kv.key)[..], described.as_ref().map_or(&kv.value, String::as_bytes), b"\n"].concat()
 }
 
 /// A key with its value and metadata, for `--json`.
@@ -177,6 +180,36 @@ pub(super) fn run(request: impl Future<Output = Result<Vec<u8>, impl Display>>) 
         match request.await {
             Ok(output) => print(&output).err().unwrap_or(ExitCode::SUCCESS),
             Err(error) => fail(FAILED, &error),
+        }
+    })
+}
+
+/// Why a command that prints as it goes ends early.
+pub(super) enum Halt {
+    Client(ClientError),
+    /// The output has ended, with this status.
+    Output(ExitCode),
+}
+
+impl From<ClientError> for Halt {
+    fn from(error: ClientError) -> Halt {
+        Halt::Client(error)
+    }
+}
+
+impl From<ExitCode> for Halt {
+    fn from(status: ExitCode) -> Halt {
+        Halt::Output(status)
+    }
+}
+
+/// Runs such a command on a runtime of its own.
+pub(super) fn run_printing(command: impl Future<Output = Result<(), Halt>>) -> ExitCode {
+    block_on(async {
+        match command.await {
+            Ok(()) => ExitCode::SUCCESS,
+            Err(Halt::Client(error)) => fail(FAILED, &error),
+            Err(Halt::Output(status)) => status,
         }
     })
 }

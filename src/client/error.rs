@@ -4,7 +4,7 @@ use std::error::Error;
 use std::io;
 use std::path::PathBuf;
 
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::TIMEOUT;
 use super::token::{ANONYMOUS, is_denied};
@@ -30,6 +30,16 @@ pub(crate) enum ClientError {
 }
 
 impl ClientError {
+    /// The code of the member's answer, if it gave one.
+    pub(crate) fn code(&self) -> Option<Code> {
+        if let ClientError::Rejected(status) = self { Some(status.code()) } else { None }
+    }
+
+    /// Whether the member's answer has this text. etcd's errors differ only in their texts.
+    pub(crate) fn says(&self, text: &str) -> bool {
+        matches!(self, ClientError::Rejected(status) if status.message().contains(text))
+    }
+
     /// Whether the member refused the caller.
     pub(crate) fn is_denied(&self) -> bool {
         matches!(self, ClientError::Rejected(status) if is_denied(status))

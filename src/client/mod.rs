@@ -22,7 +22,7 @@ use http::uri::PathAndQuery;
 use prost::Message;
 use prost::bytes::Bytes;
 use tokio::time::timeout;
-use tokio_stream::Stream;
+use tokio_stream::{Stream, StreamExt};
 use tonic::client::Grpc;
 use tonic::metadata::MetadataValue;
 use tonic::transport::{Channel, Endpoint};
@@ -110,6 +110,26 @@ where
         client.server_streaming(request, PathAndQuery::from_static(method), ProstCodec::default()).await
     };
     connection.send(request, call).await.map(Response::into_inner)
+}
+
+/// As [`call_streaming`], but the requests of `rest` follow the first.
+pub(crate) async fn call_continued<I, O, S>(
+    connection: Connection,
+    method: &'static str,
+    first: Request<I>,
+    rest: impl Fn() -> S,
+) -> Result<Streaming<O>, Status>
+where
+    I: Message + Clone + 'static,
+    O: Message + Default + 'static,
+    S: Stream<Item = I> + Send + 'static,
+{
+    connection.refresh().await?;
+    let call = |mut client: Grpc<Channel>, first: Request<I>| {
+        let requests = first.map(|first| tokio_stream::once(first).chain(rest()));
+        async move { client.streaming(requests, PathAndQuery::from_static(method), ProstCodec::default()).await }
+    };
+    connection.send(first, call).await.map(Response::into_inner)
 }
 
 /// Opens a bidirectional stream, without a login. etcd accepts the stream only with its first response, so `requests`

@@ -16,6 +16,11 @@ pub(crate) fn line(text: impl Display) -> String {
     all_but(&[], text.to_string().as_bytes())
 }
 
+/// Escapes a key, so that it stays on one line.
+pub(crate) fn key(key: &[u8]) -> String {
+    all_but(&[], key)
+}
+
 /// Escapes text, but keeps its line feeds and tabs.
 pub(crate) fn lines(text: &[u8]) -> String {
     all_but(&['\n', '\t'], text)

@@ -12,7 +12,7 @@ use clap::{Command, CommandFactory};
 
 const GROUPS: [(&str, &str); 6] = [
     ("Commands to run a cluster", "up serve cert completions"),
-    ("Commands for keys", "put get del txn watch lease"),
+    ("Commands for keys", "put get ls del txn watch history undo lease"),
     (
         "Commands to operate a cluster",
         "status top du doctor member move-leader config alarm compact defrag shard geo",

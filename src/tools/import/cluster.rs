@@ -16,14 +16,10 @@ use crate::proto::{
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, RangeRequest, RangeResponse, ResponseHeader,
     WatchCreateRequest, WatchRequest, WatchResponse, method,
 };
+use crate::tools::keyspace::Pager;
 use crate::tools::shards::unless_unsharded;
 
 pub(super) const CONCURRENT_CALLS: usize = 256;
-
-/// The size that a page aims at. A request can limit only the number of keys.
-const PAGE_BYTES: usize = 4 << 20;
-const FIRST_PAGE_KEYS: usize = 16;
-const PAGE_KEYS_MAX: usize = 4096;
 
 /// The granted times to live of leases, in seconds, by id.
 pub(super) type Ttls = BTreeMap<i64, i64>;
@@ -239,36 +235,29 @@ impl<'a> Cluster<'a> {
 
 /// A cursor over all keys of a cluster.
 pub(super) struct Scan {
-    revision: i64,
+    pager: Pager,
     page: VecDeque<KeyValue>,
-    /// Where the next page starts, unless this one is the last.
-    next: Option<Vec<u8>>,
-    limit: usize,
 }
 
 impl Scan {
     /// Revision 0 reads each page at the current revision.
     pub(super) fn at(revision: i64) -> Scan {
-        Scan { revision, page: VecDeque::new(), next: Some(vec![0]), limit: FIRST_PAGE_KEYS }
+        Scan { pager: Pager::new(all_keys(revision)), page: VecDeque::new() }
     }
 
     /// The next key.
     pub(super) async fn peek(&mut self, cluster: &mut Cluster<'_>) -> Result<Option<&[u8]>, Error> {
         while self.page.is_empty()
-            && let Some(key) = self.next.clone()
+            && let Some(request) = self.pager.request()
         {
-            let request = RangeRequest { key, limit: self.limit as i64, ..all_keys(self.revision) };
             match cluster.failover.call::<_, RangeResponse>(method::kv::RANGE, request).await {
                 Ok(page) => {
                     cluster.check_header(page.header.as_ref())?;
-                    let key_bytes = page.encoded_len() / self.limit + 1;
-                    self.limit = (PAGE_BYTES / key_bytes).clamp(1, PAGE_KEYS_MAX.min(2 * self.limit));
-                    self.next =
-                        page.kvs.last().filter(|_| page.more).map(|last| [&last.key[..], &[0]].concat());
+                    self.pager.advance(&page);
                     self.page = page.kvs.into();
                 }
                 // The page may have been too large, for a limit of the member or for the timeout.
-                Err(_) if self.limit > 1 => self.limit = 1,
+                Err(_) if self.pager.shrink() => {}
                 Err(error) => cluster.recover(error).await?,
             }
         }

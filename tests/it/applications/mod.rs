@@ -16,3 +16,4 @@ mod libraries;
 mod life;
 mod migration;
 mod objects;
+mod undo;

@@ -9,6 +9,8 @@ mod logs;
 mod s3;
 mod s3_faults;
 mod traces;
+mod undo;
+mod undo_property;
 
 use std::io::Write;
 use std::path::{Path, PathBuf};

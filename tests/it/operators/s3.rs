@@ -99,6 +99,10 @@ fn backups_go_to_a_bucket_over_tls_and_come_back() {
         .expect("the backup is valid");
     let restored = Node::start(scratch.path(), "restored", "--initial-cluster-token new", &[]);
     assert_eq!(restored.dkv("get /k/ --prefix --count-only"), "10\n");
+    restored.dkv("del /k/ --prefix");
+    run(restored.command(&format!("undo /k/ --prefix --yes --backup {backup}")).envs(variables))
+        .expect("the backup is valid");
+    assert_eq!(restored.dkv("get /k/ --prefix --count-only"), "10\n");
 
     for (line, count, reason) in [
         (format!("snapshot verify {backup}"), 3, "certificate"),
