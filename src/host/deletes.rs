@@ -25,12 +25,23 @@ pub(super) struct Deletes {
     /// The most that has been missing in this period. It stays when the keys return, because an undo may be partial.
     current_bytes: u64,
     previous_bytes: u64,
+    /// What was exempt in the previous run. It waits until the member has replayed its log, and leads.
+    saved_bytes: u64,
     /// The revisions before and after the latest batch of entries that shrank the live keys.
     before_latest: Revision,
     latest: Revision,
 }
 
 impl Deletes {
+    pub(super) fn resume(saved_bytes: u64) -> Deletes {
+        Deletes { saved_bytes, ..Deletes::default() }
+    }
+
+    /// The exempt bytes, or those of the previous run if they are more.
+    pub(super) fn known_bytes(&self) -> u64 {
+        self.exempt_bytes().max(self.saved_bytes)
+    }
+
     /// The bytes of history that do not count against its usual limit.
     pub(super) fn exempt_bytes(&self) -> u64 {
         self.current_bytes + self.previous_bytes
@@ -59,24 +70,26 @@ impl Deletes {
         self.previous_bytes = self.previous_bytes.min(new.history_bytes - self.current_bytes);
     }
 
-    /// Exempts the whole history up to `revision`.
-    pub(super) fn assume(&mut self, revision: Revision, history_bytes: u64) {
-        *self = Deletes {
-            period: self.period,
-            current_bytes: history_bytes,
-            latest: revision,
-            ..Deletes::default()
-        };
+    /// Exempts at least so many bytes of the history up to `revision`, in place of the saved ones.
+    pub(super) fn assume(&mut self, revision: Revision, bytes: u64) {
+        self.saved_bytes = 0;
+        if bytes > self.exempt_bytes() {
+            self.current_bytes = bytes - self.previous_bytes;
+            self.latest = revision;
+        }
     }
 
     /// Forgets the deletes that are compacted or too old.
     pub(super) fn expire(&mut self, compacted: Option<Revision>, now: Duration) {
         let period = now.as_secs() / PERIOD.as_secs();
         if Some(self.latest) <= compacted {
-            *self = Deletes::default();
+            *self = Deletes { saved_bytes: self.saved_bytes, ..Deletes::default() };
         } else if period > self.period {
             self.previous_bytes = core::mem::take(&mut self.current_bytes);
             self.missing_bytes = 0;
+        }
+        if period > 0 {
+            self.saved_bytes = 0;
         }
         self.period = period;
     }

@@ -74,11 +74,19 @@ struct Compaction {
 impl History {
     /// The state at a start. Only a limit by period needs the samples of earlier runs.
     pub(super) fn resume(config: &Config) -> History {
-        let Some(Keep::Period(_)) = config.retention.keep else { return History::default() };
+        let history = History { deletes: Deletes::resume(config.timers.deleted_bytes), ..History::default() };
+        let Some(Keep::Period(_)) = config.retention.keep else { return history };
         let SavedTimers { uptime, samples, .. } = &config.timers;
         // The saved uptime is rounded down, and no sample may lie in its future.
         let samples = samples.iter().map(|(at, revision)| (*at.min(uptime), *revision)).collect();
-        History { earlier_uptime: *uptime, samples, ..History::default() }
+        History { earlier_uptime: *uptime, samples, ..history }
+    }
+
+    /// The size of recent deletes, for the next start. It moves in coarse steps, so that it is seldom saved.
+    pub(super) fn deleted_bytes(&self, retention: Retention) -> u64 {
+        let Some((history_bytes_max, _)) = retention.bytes else { return 0 };
+        let step_bytes = (history_bytes_max / 16).max(1);
+        self.deletes.known_bytes() / step_bytes * step_bytes
     }
 
     /// The uptime and the samples, if any history waits for its period to pass.
@@ -142,16 +150,16 @@ impl History {
 
     /// Prepares for a decision as the leader.
     fn lead(&mut self, retention: Retention) {
-        let Some(wanted_bytes) = self.wanted_bytes(retention) else { return };
         // The usage is too high until the previous compaction is swept.
-        if self.has_led || self.swept != self.compacted {
+        if retention.bytes.is_none() || self.has_led || self.swept != self.compacted {
             return;
         }
         self.has_led = true;
-        // This member does not know the deletes from before its start. They are why an earlier leader would have
-        // left so much history.
-        if self.usage.history_bytes > wanted_bytes {
-            self.deletes.assume(self.revision, self.usage.history_bytes);
+        let history_bytes = self.usage.history_bytes;
+        self.deletes.assume(self.revision, self.deletes.known_bytes().min(history_bytes));
+        // A new member knows no deletes. They are why an earlier leader would have left so much history.
+        if Some(history_bytes) > self.wanted_bytes(retention) {
+            self.deletes.assume(self.revision, history_bytes);
         }
     }
 
@@ -377,6 +385,17 @@ mod tests {
         let mut grown = sized(found, 0, 651);
         grown.lead(BY_SIZE);
         assert_eq!(due(&grown, BY_SIZE), Some(60));
+    }
+
+    #[test]
+    fn a_delete_below_the_limit_stays_exempt_after_a_restart() {
+        let deletes = Deletes::resume(emptied(240, 240).deleted_bytes(BY_SIZE));
+        let mut restarted = History { deletes, ..sized(history(Some(20), 100), 0, 240) };
+        restarted.lead(BY_SIZE);
+        assert_eq!(
+            [490, 491].map(|bytes| due(&sized(restarted.clone(), 0, bytes), BY_SIZE)),
+            [None, Some(60)]
+        );
     }
 
     #[test]

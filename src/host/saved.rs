@@ -1,6 +1,6 @@
 //! What a member's timers carry over a restart. Without it, a timer that is longer than the member's runs never fires.
 //!
-//! Each value is a lower bound on time that has passed. So an older copy, or none, only makes a timer late.
+//! Each clock is a lower bound on time that has passed. So an older copy, or none, only makes a timer late.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -20,6 +20,8 @@ pub(crate) struct SavedTimers {
     pub(crate) uptime: Duration,
     /// The revision at earlier readings of that clock, oldest first.
     pub(crate) samples: Vec<(Duration, Revision)>,
+    /// How much of the history came from recent deletes. Without it, they may be compacted like other changes.
+    pub(crate) deleted_bytes: u64,
 }
 
 impl<R: replica::Rules, H: Rules> Host<R, H> {
@@ -29,6 +31,13 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
         let (uptime, samples) = self.history.progress(self.now).unwrap_or_default();
         // The times are rounded down, so that they stay lower bounds and do not change at every step.
         let since_tick = Duration::from_millis(since_tick.as_millis() as u64 / 250 * 250);
-        SavedTimers { ticks, since_tick, uptime: Duration::from_secs(uptime.as_secs()), samples }
+        let deleted_bytes = self.history.deleted_bytes(self.retention());
+        SavedTimers {
+            ticks,
+            since_tick,
+            uptime: Duration::from_secs(uptime.as_secs()),
+            samples,
+            deleted_bytes,
+        }
     }
 }

@@ -77,7 +77,9 @@ fn encode(timers: &SavedTimers, log: u64) -> Vec<u8> {
     let nanos = |time: Duration| time.as_nanos() as u64;
     let head = [log, timers.ticks, nanos(timers.since_tick), nanos(timers.uptime)];
     let samples = timers.samples.iter().flat_map(|(at, revision)| [nanos(*at), revision.0]);
-    for word in head.into_iter().chain(samples) {
+    // Release 0.1.2 takes a file with this odd word for an empty one.
+    let deleted = Some(timers.deleted_bytes).filter(|bytes| *bytes > 0);
+    for word in head.into_iter().chain(samples).chain(deleted) {
         bytes.put_u64(word);
     }
     bytes
@@ -91,8 +93,11 @@ fn decode(content: &[u8], log: u64) -> Result<SavedTimers, DecodeError> {
         timers.ticks = reader.u64()?;
         timers.since_tick = Duration::from_nanos(reader.u64()?);
         timers.uptime = Duration::from_nanos(reader.u64()?);
-        while let Ok(at) = reader.u64() {
-            timers.samples.push((Duration::from_nanos(at), Revision(reader.u64()?)));
+        while let Ok(word) = reader.u64() {
+            match reader.u64() {
+                Ok(revision) => timers.samples.push((Duration::from_nanos(word), Revision(revision))),
+                Err(_) => timers.deleted_bytes = word,
+            }
         }
     }
     Ok(timers)

@@ -75,6 +75,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
     /// One member has little memory. Whichever member leads, no entry, history or log may outgrow it.
     pub(super) fn fit_smallest_member(&mut self) -> Result {
         self.revoke_leases()?;
+        // The deletes of earlier drills would not count against the limit on the history.
+        self.compact()?;
         let small = self.any_voter();
         let capacity = |id: NodeId| {
             let entry = if id == small { EntryLimits::new(3, 1 << 20) } else { EntryLimits::HIGHEST };

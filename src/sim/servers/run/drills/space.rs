@@ -33,7 +33,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
         meta(self.cluster.reference()).compacted.unwrap_or(Revision::FIRST)
     }
 
-    fn compact(&mut self) -> Result {
+    pub(super) fn compact(&mut self) -> Result {
         self.call(self.leader()?, Call::Compact(self.revision()))?;
         self.settle()
     }
