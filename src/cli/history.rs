@@ -89,10 +89,7 @@ pub(super) fn history(history: &History) -> ExitCode {
     run_printing(async {
         let (key, range_end) = history.keys.range();
         let mut keys = Keyspace::new(&history.options.endpoints, key, range_end, history.shard.group());
-        let groups = match (keys.groups().await?, keys.group) {
-            (Some(groups), None) => groups.into_iter().map(Some).collect(),
-            (_, chosen) => vec![chosen],
-        };
+        let groups = keys.groups().await?;
         history.print_heading(groups != [None])?;
         for group in groups {
             keys.group = group;

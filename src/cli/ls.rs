@@ -52,6 +52,8 @@ impl Ls {
         let mut prefix = self.prefix.clone().unwrap_or_default().into_bytes();
         let (key, range_end) = prefix_range(&prefix);
         let keys = &mut Keyspace::new(&self.options.endpoints, key, range_end, self.shard.group());
+        // This refuses --shard without a sharded cluster.
+        keys.groups().await?;
         // As in a shell, a folder can be named without its last separator.
         let folder = [&prefix[..], &[self.separator]].concat();
         if prefix.last().is_some_and(|last| *last != self.separator) && self.count(keys, &folder).await? > 0 {

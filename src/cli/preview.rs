@@ -48,7 +48,9 @@ pub(super) fn preview(value: &[u8]) -> String {
     if let Some(object) = binary_object(value) {
         return object;
     }
-    let Ok(text) = str::from_utf8(value) else { return format!("(binary, {size})") };
+    let Some(text) = str::from_utf8(value).ok().filter(|text| !text.contains('\0')) else {
+        return format!("(binary, {size})");
+    };
     let json: Option<Value> = text.trim_start().starts_with(['{', '[']).then(|| text.parse().ok()).flatten();
     match json.as_ref().and_then(json_object) {
         Some(object) => format!("{object} (JSON, {size})"),

@@ -39,7 +39,8 @@ pub(crate) fn problems(Member { client, links, .. }: &Member, backend: &Backend)
         Part::Link(peer) => Some((peer.0, millis)),
         Part::Disk => None,
     });
-    let backups = client.metrics().backups.get().map(|health| health.status());
+    let health = client.metrics().backups.get();
+    let backups = health.map(|health| health.status());
     let meta = Meta::of(&client.view()).ok().filter(|_| backend.shards().is_none());
     Problems {
         slow_disk_millis,
@@ -71,6 +72,7 @@ pub(crate) fn problems(Member { client, links, .. }: &Member, backend: &Backend)
         refused_peers: refused_peers.collect(),
         backup_failure: backups.as_ref().and_then(|backups| backups.problem.clone()),
         backups,
+        backup_directories: health.iter().flat_map(|health| health.directories()).collect(),
         oldest_revision: meta.map(|meta| meta.oldest_revision().0),
         release: Some(env!("CARGO_PKG_VERSION").to_owned()),
     }

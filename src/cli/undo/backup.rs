@@ -1,50 +1,91 @@
 //! `dkv undo --backup`: chooses a backup, and reads the old keys from it.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
+
+use tonic::Code;
 
 use super::Undo;
 use crate::cli::snapshot_file::{self, SnapshotFile};
 use crate::cli::warn;
+use crate::client::ClientError;
 use crate::kv::{KeyRange, Revision, View};
 use crate::machine::{Item, Meta, range_at, read_items};
 use crate::node::backup::Summary;
 use crate::node::backups::{Location, Series};
+use crate::proto::dkv::Problems;
+use crate::proto::method;
+use crate::tools::keyspace::Keyspace;
 use crate::tools::undo::{Plan, Progress, gather};
 
+/// What tells the backups of the running cluster from others. Clusters with the same names and token share an id.
+pub(super) struct Owner {
+    cluster: u64,
+    directories: BTreeSet<u64>,
+}
+
+impl Owner {
+    pub(super) async fn ask(keys: &mut Keyspace<'_>, cluster: u64) -> Result<Owner, ClientError> {
+        let problems: Problems = match keys.call(method::diagnostics::PROBLEMS, &()).await {
+            // A file that the user names needs no owner.
+            Err(error) if error.is_denied() || error.code() == Some(Code::Unimplemented) => {
+                Problems::default()
+            }
+            answer => answer?,
+        };
+        Ok(Owner { cluster, directories: problems.backup_directories.into_iter().collect() })
+    }
+}
+
 impl Undo {
-    /// Adds the old keys to the plan. `place` is a file, or the target of the cluster with this id.
+    /// Adds the old keys to the plan. `place` is a file, or a target of scheduled backups.
     pub(super) fn read_backup(
         &self,
         place: &Path,
-        cluster: u64,
+        owner: &Owner,
         plan: &mut Plan<'_>,
         progress: Progress<'_>,
     ) -> io::Result<()> {
         let mut reasons = Vec::new();
-        for path in self.candidates(place, cluster)? {
-            let (file, summary) = SnapshotFile::open(&path, &self.file_options())?;
+        for path in self.candidates(place, owner)? {
+            let name = path.file_name().unwrap_or_default().display();
+            let (file, summary) = match SnapshotFile::open(&path, &self.file_options()) {
+                Err(error) if path != place && error.kind() == io::ErrorKind::InvalidData => {
+                    reasons.push(format!("{name}: {error}"));
+                    continue;
+                }
+                opened => opened?,
+            };
             let oldest = Meta::of(&summary.head)?.oldest_revision().0;
             let latest = summary.head.position().revision.0;
             let wanted = self.wanted_revision().map_or(latest, i64::cast_unsigned);
             // An older backup still helps against a mistake, but it is not the state that --to asks for.
             if wanted < oldest || (wanted > latest && self.to.is_some()) {
-                let name = path.file_name().unwrap_or_default().display();
                 reasons.push(format!("{name} has revisions {oldest} to {latest}, and not {wanted}"));
                 continue;
             }
 
+            reasons.iter().for_each(|reason| warn(reason));
+            let lacks_mistake = self.mistake.is_some_and(|mistake| mistake.last.cast_unsigned() > latest);
+            if lacks_mistake && self.policy.overwrite {
+                return Err(io::Error::other(
+                    "--overwrite needs a backup from after the mistake. This one does not show which keys the mistake \
+                     changed, so all later writes would be reverted",
+                ));
+            }
             let revision = wanted.min(latest);
             warn(&format_args!("the old values are those of revision {revision} in {}", path.display()));
-            if matches!(&file, SnapshotFile::Backup(_, frame) if frame.cluster != cluster) {
+            if matches!(&file, SnapshotFile::Backup(_, frame) if frame.cluster != owner.cluster) {
                 warn(
                     &"the backup is from a cluster with another id, so its revisions and leases may be unrelated",
                 );
             }
-            if revision < wanted {
+            if lacks_mistake {
                 warn(
-                    &"the backup is older than the mistake: it lacks the writes in between, and brings back the keys \
-                      that were deleted in between",
+                    &"the backup is older than the mistake. It lacks any writes in between, and brings back keys that \
+                      were deleted in between. Every later write counts as written again. While the cluster's history \
+                      has the mistake, an undo without --backup is exact",
                 );
             }
             return self.add_keys(&file, &summary, Revision(revision), plan, progress);
@@ -53,7 +94,7 @@ impl Undo {
     }
 
     /// The files to try, the best first. There is at least one.
-    fn candidates(&self, place: &Path, cluster: u64) -> io::Result<Vec<PathBuf>> {
+    fn candidates(&self, place: &Path, owner: &Owner) -> io::Result<Vec<PathBuf>> {
         let url = place.to_str().filter(|text| text.contains("://") && !place.exists());
         let location = match url {
             Some(url) if !url.ends_with(".backup") => url.parse().map_err(io::Error::other)?,
@@ -65,14 +106,16 @@ impl Undo {
         if url.is_some() && backups.is_empty() {
             return Ok(vec![place.to_owned()]);
         }
-        backups.retain(|backup| backup.name.cluster == cluster && backup.is_verified());
-        let choose =
-            |reason| io::Error::other(format!("{reason}: pass a file that `dkv snapshot list` shows"));
-        let backups = match <[Series; 1]>::try_from(Series::divide(backups)) {
-            Ok([only]) => only.backups,
-            Err(none) if none.is_empty() => return Err(choose("it has no verified backup of this cluster")),
-            Err(_) => return Err(choose("its backups may be those of several clusters with one id")),
-        };
+        backups.retain(|backup| backup.is_verified());
+        let backups = Series::take(&mut backups, owner.cluster, owner.directories.clone()).backups;
+        if backups.is_empty() {
+            let reason = if owner.directories.is_empty() {
+                "only a member with --backup-to can tell which backups are its own, and it tells only root"
+            } else {
+                "it has no verified backup of this cluster"
+            };
+            return Err(io::Error::other(format!("{reason}. Pass a file that `dkv snapshot list` shows")));
+        }
 
         // The first backup after the revision has it, unless its history is compacted. The others are from before it.
         let before =

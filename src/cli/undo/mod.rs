@@ -11,7 +11,9 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use tokio::runtime::Runtime;
+use tonic::Code;
 
+use self::backup::Owner;
 use self::report::Report;
 use super::request::{KeyRange, RequestOptions, ShardOption};
 use super::snapshot_file::EtcdOptions;
@@ -68,9 +70,7 @@ fn revisions(text: &str) -> Result<Revisions, &'static str> {
 pub(super) fn undo(undo: &Undo) -> ExitCode {
     match undo.run() {
         Ok(status) => status,
-        Err(error @ (UndoError::NeedsGroup | UndoError::NotSharded | UndoError::ShardedBackup)) => {
-            fail(USAGE, &error)
-        }
+        Err(error @ (UndoError::NeedsGroup | UndoError::ShardedBackup)) => fail(USAGE, &error),
         Err(error) => fail(FAILED, &error),
     }
 }
@@ -88,7 +88,8 @@ impl Undo {
 
         let mut report = Report::new(&self.options, self.dry_run);
         let added_bytes = report.show_plan(plan, self.policy)?;
-        if report.planned() > 0 && self.backup.is_none() {
+        // The status of a sharded cluster does not describe its data groups.
+        if report.planned() > 0 && self.backup.is_none() && keys.group.is_none() {
             runtime.block_on(warn_of_compaction(keys, added_bytes))?;
         }
         if self.dry_run || report.planned() == 0 {
@@ -98,9 +99,16 @@ impl Undo {
             return Ok(fail(FAILED, &"nothing was written: answer y, or pass --yes"));
         }
 
-        if let Some(revision) = planned_at {
-            runtime.block_on(gather::deletes_since(plan, keys, revision))?;
+        for (group, revision) in planned_at {
+            keys.group = group;
+            match runtime.block_on(gather::deletes_since(plan, keys, revision)) {
+                // The group has been removed with its history.
+                Err(UndoError::Client(error)) if error.code() == Some(Code::NotFound) => {}
+                noted => noted?,
+            }
         }
+        // A key may have moved to another group since. It has kept its revision.
+        keys.group = None;
         let report = RefCell::new(report);
         let progress = progress();
         let record = |key: &[u8], action| report.borrow_mut().record(key, action, &progress);
@@ -126,18 +134,18 @@ impl Undo {
         self.mistake.map(|mistake| mistake.first - 1).or(self.to)
     }
 
-    /// Fills the plan. Returns the revision at which that began, unless the keys are in several groups.
+    /// Fills the plan. Returns the revision at which that began, in each group.
     fn gather(
         &self,
         runtime: &Runtime,
         plan: &mut Plan<'_>,
         keys: &mut Keyspace<'_>,
         progress: Progress<'_>,
-    ) -> Result<Option<i64>, UndoError> {
-        let is_sharded = runtime.block_on(keys.groups())?.is_some();
+    ) -> Result<Vec<(Option<u32>, i64)>, UndoError> {
+        let groups = runtime.block_on(keys.groups())?;
+        let is_sharded = groups != [None];
         let has_group = keys.group.is_some();
         match (is_sharded, &self.backup) {
-            (false, _) if has_group => return Err(UndoError::NotSharded),
             (true, None) if !has_group => return Err(UndoError::NeedsGroup),
             (true, Some(_)) if has_group || self.last_revision().is_some() => {
                 return Err(UndoError::ShardedBackup);
@@ -152,9 +160,19 @@ impl Undo {
             return Err(UndoError::Future { asked, latest });
         }
 
+        let mut planned_at = Vec::new();
+        for group in groups {
+            let mut part = keys.fork();
+            part.group = group;
+            let revision =
+                if group == keys.group { latest } else { runtime.block_on(part.header(0))?.revision };
+            planned_at.push((group, revision));
+        }
+
         if let Some(place) = &self.backup {
             let failed = |error| io::Error::other(format!("{}: {error}", place.display()));
-            self.read_backup(place, header.cluster_id, plan, progress).map_err(failed)?;
+            let owner = runtime.block_on(Owner::ask(keys, header.cluster_id))?;
+            self.read_backup(place, &owner, plan, progress).map_err(failed)?;
             runtime.block_on(gather::current_keys(plan, keys, self.mistake, progress))?;
         } else {
             let wanted = self.wanted_revision().expect("the parser requires a revision or a backup");
@@ -162,7 +180,7 @@ impl Undo {
             runtime.block_on(gather::from_history(plan, keys, revisions, latest, progress))?;
         }
         runtime.block_on(gather::leases(plan, keys, progress))?;
-        Ok((has_group || !is_sharded).then_some(latest))
+        Ok(planned_at)
     }
 }
 

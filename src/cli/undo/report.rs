@@ -12,13 +12,14 @@ use crate::machine::Usage;
 use crate::tools::escape;
 use crate::tools::undo::{Action, Plan, Policy, Progress};
 
-/// How many keys are listed for each kind of write, unless all are wanted.
+/// How many keys are listed for each kind of write, and of those that exist, unless all are wanted.
 const LISTED_MAX: u64 = 10;
 
 const WRITES: [Action; 3] = [Action::Create, Action::Change, Action::Delete];
 
 /// The reasons to leave a key alone, each with its remedy.
-const REASONS: [(Action, &str); 5] = [
+const REASONS: [(Action, &str); 6] = [
+    (Action::Exists, "that exist, but not as they were (--only-missing keeps them)"),
     (Action::WrittenAgain, "written again after the mistake (--overwrite reverts them too)"),
     (Action::LeaseEnded, "whose lease has ended (--drop-ended-leases brings them back as permanent keys)"),
     (Action::NotInBackup, "created after the backup and changed by the mistake (try a later backup)"),
@@ -79,7 +80,8 @@ impl<'a> Report<'a> {
             // A put adds the key and its event.
             let cost = |value_bytes| 2 * Usage::of_key(key.len(), 0) + value_bytes;
             added_bytes += written.map_or(0, |old| cost(old.length_bytes));
-            if self.count(action) <= LISTED_MAX || lists_all || drops_lease || !action.writes() {
+            let is_obstacle = !action.writes() && action != Action::Exists;
+            if self.count(action) <= LISTED_MAX || lists_all || drops_lease || is_obstacle {
                 self.show_key(&key, action, drops_lease)?;
             } else {
                 unlisted += 1;
@@ -93,9 +95,9 @@ impl<'a> Report<'a> {
         );
         text += &match self.totals.values().sum::<u64>() {
             _ if key.is_empty() => {
-                "Nothing to undo: no such key was changed. Check the revision and --prefix.\n".to_owned()
+                "Nothing to undo: no old state of such a key was found. Check the revision, --prefix and any backup.\n".to_owned()
             }
-            0 => "Nothing to undo: the keys are back already.\n".to_owned(),
+            0 => "Nothing to undo: the keys that were found are back already.\n".to_owned(),
             _ => format!(
                 "Keys to create: {create}, to change: {change}, to delete: {delete}.\n{}",
                 self.left_alone()
@@ -136,7 +138,7 @@ impl<'a> Report<'a> {
     /// Says what a failure has left.
     pub(super) fn unfinished(&self) -> String {
         format!(
-            "At least {} of {} keys are done, and the same command does the rest",
+            "At least {} of {} keys are done. Remove the cause, and run the command again while the history or a backup has the values",
             self.settled, self.planned
         )
     }
@@ -157,6 +159,7 @@ impl<'a> Report<'a> {
             Action::Create => "create",
             Action::Change => "change",
             Action::Delete => "delete",
+            Action::Exists => "exists",
             Action::WrittenAgain => "written again",
             Action::LeaseEnded => "lease ended",
             Action::NotInBackup => "not in backup",

@@ -68,7 +68,7 @@ pub(crate) struct Series {
 
 impl Series {
     /// Takes from `all` the backups of the cluster that has had these data directories.
-    pub(super) fn take(all: &mut Vec<Stored>, cluster: u64, mut directories: BTreeSet<u64>) -> Series {
+    pub(crate) fn take(all: &mut Vec<Stored>, cluster: u64, mut directories: BTreeSet<u64>) -> Series {
         let mut backups = Vec::new();
         // A directory belongs to one cluster only. So a backup that names a known one makes its others known too.
         loop {
@@ -94,7 +94,7 @@ impl Series {
     }
 
     /// Divides backups among their clusters. Those of release 0.1.2 form one series for each data directory.
-    pub(crate) fn divide(mut all: Vec<Stored>) -> Vec<Series> {
+    fn divide(mut all: Vec<Stored>) -> Vec<Series> {
         let mut series = Vec::new();
         while let Some(name) = all.first().map(|backup| backup.name) {
             series.push(Series::take(&mut all, name.cluster, [name.directory].into()));

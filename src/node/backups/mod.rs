@@ -16,7 +16,6 @@ mod s3;
 mod target;
 mod volume;
 
-use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -83,8 +82,6 @@ struct Upload {
 /// Takes the backups of one member, and remembers what it has learned between its attempts.
 pub(crate) struct Keeper {
     backups: Arc<Backups>,
-    /// The data directories of all members since this one started. Its record forgets the removed ones.
-    directories: BTreeSet<u64>,
     /// The previous listing, whose markers need not be read again.
     listed: Vec<Stored>,
     /// The latest backup that this member has verified.
@@ -94,7 +91,7 @@ pub(crate) struct Keeper {
 
 impl Keeper {
     pub(crate) fn new(backups: Arc<Backups>) -> Keeper {
-        Keeper { backups, directories: BTreeSet::new(), listed: Vec::new(), verified: None, unchecked: None }
+        Keeper { backups, listed: Vec::new(), verified: None, unchecked: None }
     }
 
     /// Notes the data directories of the members. Returns whether one is new.
@@ -102,9 +99,7 @@ impl Keeper {
         let Record { start, others, .. } = self.backups.record()?;
         // Id 0 stands for the initial store, which two clusters may share.
         let peers = others.iter().filter(|(id, _)| id.0 != 0).map(|(_, peer)| peer);
-        let count = self.directories.len();
-        self.directories.extend(peers.chain([&start]).map(|member| member.directory));
-        Ok(self.directories.len() > count)
+        Ok(self.backups.health.add_directories(peers.chain([&start]).map(|member| member.directory)))
     }
 
     /// How long to wait for the next backup. The latest one counts only once this member has verified it.
@@ -138,8 +133,9 @@ impl Keeper {
 
         // All members may be replaced before the next backup. The new ones find this one by their directories.
         let mut marker = latest.marker.clone().expect("only a verified backup postpones the next");
-        if !marker.directories.is_superset(&self.directories) {
-            marker.directories.extend(&self.directories);
+        let directories = health.directories();
+        if !marker.directories.is_superset(&directories) {
+            marker.directories.extend(directories);
             self.mark(&target, &name, &marker)?;
         }
         self.prune(&target, &name);
@@ -163,7 +159,7 @@ impl Keeper {
         }
         let began = Moment::of(name.time);
         // The number is chosen now, so that the slow backup of a deposed leader does not pass newer ones.
-        let marker = series.next_marker(&self.directories);
+        let marker = series.next_marker(&self.backups.health.directories());
 
         target.remove_unfinished(|it| {
             it.cluster == name.cluster && series.directories.contains(&it.directory)
@@ -215,6 +211,9 @@ impl Keeper {
     /// Removes the expired backups. A failure is reported, but does not call for another backup.
     fn prune(&mut self, target: &Target, latest: &Name) {
         let pruned = self.series(target).and_then(|series| {
+            if !series.backups.iter().any(|backup| backup.name == *latest) {
+                return Err(io::Error::other("its list lacks the latest backup"));
+            }
             let mut outcome = Ok(());
             for old in series.expired(latest, self.backups.keep) {
                 let unmarked = if old.is_verified() { target.remove(&old.name.marker()) } else { Ok(()) };
@@ -232,10 +231,9 @@ impl Keeper {
 
     /// Lists the backups of this cluster.
     fn series(&mut self, target: &Target) -> io::Result<Series> {
-        let Record { identity, start, .. } = self.backups.record()?;
-        self.directories.insert(start.directory);
+        let Record { identity, .. } = self.backups.record()?;
         self.listed = target.list(Some(identity.cluster), &self.listed)?;
-        Ok(Series::take(&mut self.listed.clone(), identity.cluster, self.directories.clone()))
+        Ok(Series::take(&mut self.listed.clone(), identity.cluster, self.backups.health.directories()))
     }
 }
 

@@ -1,5 +1,6 @@
 //! How a member's scheduled backups are doing. Ages come from the monotonic clock, so no jump of the wall clock hides one.
 
+use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant, SystemTime};
 
@@ -21,6 +22,8 @@ pub(crate) struct BackupHealth {
 
 #[derive(Debug, Default)]
 struct State {
+    /// The data directories of all members since this one started. Its record forgets the removed ones.
+    directories: BTreeSet<u64>,
     leads_since: Option<Instant>,
     /// The latest backup that this member has verified.
     last_good: Option<Moment>,
@@ -60,6 +63,18 @@ impl BackupHealth {
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().expect("no holder panics")
+    }
+
+    /// Returns whether one of them is new.
+    pub(crate) fn add_directories(&self, directories: impl Iterator<Item = u64>) -> bool {
+        let known = &mut self.state().directories;
+        let count = known.len();
+        known.extend(directories);
+        known.len() > count
+    }
+
+    pub(crate) fn directories(&self) -> BTreeSet<u64> {
+        self.state().directories.clone()
     }
 
     /// Only the leader takes backups, so only its failures are current.

@@ -33,6 +33,7 @@ fn state_of(group: GroupId, client: &Client, voters: Vec<u64>) -> ReplicaState {
         _ => Summary::default(),
     };
     let store = StoreStatus::of(&view).ok();
+    let arrival = store.as_ref().and_then(StoreStatus::last_arrival).unwrap_or_default();
     let stalls = client.stalls().into_iter().map(|stall| stall.to_string());
     let refusals =
         client.refusals().into_iter().map(|(peer, why)| format!("replica {peer:x} is refused: {why}"));
@@ -43,7 +44,7 @@ fn state_of(group: GroupId, client: &Client, voters: Vec<u64>) -> ReplicaState {
         term: client.raft_status().term.0,
         applied: view.position().applied.index.0,
         revision: view.position().revision.0,
-        oldest_revision: Meta::of(&view).ok().map(|meta| meta.oldest_revision().0),
+        oldest_revision: Meta::of(&view).ok().map(|meta| meta.oldest_revision().max(arrival).0),
         keys: view.key_count() as u64,
         size_bytes: client.used_bytes(&view),
         quota_bytes: client.quota_bytes(),

@@ -140,6 +140,8 @@ pub struct Problems {
     pub backups: ::core::option::Option<BackupStatus>,
     #[prost(uint64, optional, tag = "40")]
     pub oldest_revision: ::core::option::Option<u64>,
+    #[prost(uint64, repeated, tag = "41")]
+    pub backup_directories: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(serde::Serialize, Clone, PartialEq, ::prost::Message)]
 pub struct BackupStatus {

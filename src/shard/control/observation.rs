@@ -96,6 +96,12 @@ impl StoreStatus {
         Some(ownership.outgoing.as_ref()?.epoch).filter(|epoch| !ownership.has_committed(*epoch))
     }
 
+    /// The revision at which slots last arrived. Their history begins there.
+    #[cfg(feature = "server")]
+    pub(crate) fn last_arrival(&self) -> Option<crate::kv::Revision> {
+        self.ownership.as_ref().and_then(|it| it.arrival(&it.slots))
+    }
+
     /// Whether the store may have keys of slots that the group does not own.
     pub(crate) fn has_copy(&self) -> bool {
         self.ownership.as_ref().is_some_and(|it| it.incoming.is_some() || it.purge.is_some())

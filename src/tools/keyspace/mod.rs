@@ -58,10 +58,15 @@ impl<'a> Keyspace<'a> {
         RangeRequest { key: self.key.clone(), range_end: self.range_end.clone(), ..RangeRequest::default() }
     }
 
-    /// The data groups, or `None` if the cluster is not sharded.
-    pub(crate) async fn groups(&mut self) -> Result<Option<Vec<u32>>, ClientError> {
-        let report = unless_unsharded(self.call(method::shards::LIST, &()).await)?;
-        Ok(report.map(|report| report.groups.iter().map(|group| group.group).collect()))
+    /// The data groups that the calls cover. An unsharded cluster has the one group `None`.
+    pub(crate) async fn groups(&mut self) -> Result<Vec<Option<u32>>, ClientError> {
+        let answer = self.call(method::shards::LIST, &()).await;
+        if self.group.is_some() {
+            // The error says that the cluster is not sharded.
+            return answer.map(|_| vec![self.group]);
+        }
+        let Some(report) = unless_unsharded(answer)? else { return Ok(vec![None]) };
+        Ok(report.groups.iter().map(|group| Some(group.group)).collect())
     }
 
     /// The header of a linearizable read at a revision. 0 is the current one.

@@ -47,8 +47,8 @@ pub(crate) struct Old {
 #[derive(clap::Args, Clone, Copy, Debug)]
 pub(crate) struct Policy {
     /// Also revert the keys that were written again after the mistake
-    #[arg(long, requires = "mistake")]
-    overwrite: bool,
+    #[arg(long, requires = "mistake", conflicts_with = "to")]
+    pub(crate) overwrite: bool,
     /// Only create keys; change and delete none
     #[arg(long)]
     only_missing: bool,
@@ -64,6 +64,8 @@ pub(crate) enum Action {
     Create,
     Change,
     Delete,
+    /// Only missing keys are wanted.
+    Exists,
     WrittenAgain,
     LeaseEnded,
     NotInBackup,
@@ -85,11 +87,12 @@ impl Policy {
         let exists = facts.revision != 0;
         assert!(exists || !facts.has_old_value, "a missing key has no value");
         // This comes first, because an earlier run of the undo has written such a key again.
-        if facts.is_as_it_was() || (exists && self.only_missing) {
+        if facts.is_as_it_was() {
             return None;
         }
 
         Some(match facts.old {
+            _ if exists && self.only_missing => Action::Exists,
             _ if facts.is_written_again && !self.overwrite => Action::WrittenAgain,
             // Its absence from the backup does not mean that the mistake created it.
             _ if facts.is_newer_than_backup => Action::NotInBackup,

@@ -20,6 +20,7 @@ use std::{fmt, io};
 pub(crate) use self::decision::{Action, Policy};
 pub(crate) use self::plan::{Plan, PlanFiles};
 pub(crate) use self::write::write;
+use super::escape;
 use crate::client::ClientError;
 
 /// Is told how far the work is, as often as for each key.
@@ -46,8 +47,8 @@ pub(crate) enum UndoError {
         "each group of a sharded cluster has its own revisions: pass --shard, with the group that `dkv history` shows"
     )]
     NeedsGroup,
-    #[error("--shard needs a sharded cluster")]
-    NotSharded,
+    #[error("cannot write {}: {source}", escape::key(key))]
+    Denied { key: Vec<u8>, source: ClientError },
     #[error(
         "a backup has none of the revisions of a sharded cluster's groups: pass --backup without --mistake, --to and \
          --shard. --only-missing then leaves existing keys alone"

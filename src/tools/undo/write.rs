@@ -46,6 +46,12 @@ pub(crate) async fn write(
     tokio::try_join!(lane(), lane(), lane(), lane()).map(drop)
 }
 
+/// The first half comes last, because the batches wait on a stack.
+fn halves(mut batch: Vec<Step>) -> Vec<Vec<Step>> {
+    let second = batch.split_off(batch.len() / 2);
+    vec![second, batch]
+}
+
 fn is_over_a_limit(error: &ClientError) -> bool {
     matches!(error.code(), Some(Code::InvalidArgument | Code::ResourceExhausted))
         && !error.says("too many requests")
@@ -97,13 +103,14 @@ impl Writer<'_> {
             Err(error) if error.says("lease not found") => Action::LeaseEnded,
             Err(error) if error.says("request is too large") => Action::TooLarge,
             // Members have many limits that a smaller transaction may meet.
-            Err(error) if batch.len() > 1 && is_over_a_limit(&error) => Action::TooLarge,
+            Err(error) if batch.len() > 1 && is_over_a_limit(&error) => return Ok(halves(batch)),
+            Err(source) if source.code() == Some(Code::PermissionDenied) => match &batch[..] {
+                [only] => return Err(UndoError::Denied { key: only.key.clone(), source }),
+                _ => return Ok(halves(batch)),
+            },
             Err(error) => return Err(error.into()),
         };
-        let [step] = &mut batch[..] else {
-            let second = batch.split_off(batch.len() / 2);
-            return Ok(vec![second, batch]);
-        };
+        let [step] = &mut batch[..] else { return Ok(halves(batch)) };
 
         if obstacle == Action::LeaseEnded
             && self.policy.drop_ended_leases

@@ -111,8 +111,8 @@ fn a_wrong_delete_is_found_shown_and_undone() {
     assert_has(&confirm(node.plan(&undo)), &["Keys created: 299,", "Left alone: 1 written again"]);
     assert_has(&node.app(), &["0006 v 0007 new 0008 v", "0299 v later 1"]);
     assert_has(&node.dkv(&format!("{undo} --overwrite --yes")), &["Keys created: 0, changed: 1,"]);
-    assert_has(&node.dkv(&undo), &["the keys are back already"]);
-    assert_has(&node.dkv("undo /app/ --mistake 5"), &["no such key was changed"]);
+    assert_has(&node.dkv(&undo), &["back already"]);
+    assert_has(&node.dkv("undo /app/ --mistake 5"), &["no old state"]);
 
     node.dkv("compact 5");
     assert_has(&node.dkv("status"), &["History: back to revision 5."]);
@@ -120,7 +120,7 @@ fn a_wrong_delete_is_found_shown_and_undone() {
     node.refuses(&undo, "no longer has the keys of revision 4");
     node.refuses("undo k --to 999", "does not exist yet");
     node.refuses("undo k --mistake 9-8", "expected a revision");
-    node.refuses("undo k --mistake 6 --shard 1", "needs a sharded cluster");
+    node.refuses("undo k --mistake 6 --shard 1", "is not sharded");
     node.refuses("undo k", "--mistake");
 }
 
@@ -159,7 +159,7 @@ fn an_undo_obeys_permissions_and_the_limits_of_requests() {
     let undo = node.delete_all() + " --yes --user u:p";
     node.all(&["user add root:r", "user add u:p", "role add r", "user grant-role u r"]);
     node.all(&["role grant-permission r read /app/ --prefix", "auth enable"]);
-    node.refuses(&undo, "permission denied");
+    node.refuses(&undo, "cannot write /app/0000: etcdserver: permission denied");
     node.refuses("history / --prefix --user u:p", "permission denied");
     node.dkv("role grant-permission r readwrite /app/ --prefix --user root:r");
     assert_has(&node.dkv(&undo), &["Keys created: 9,"]);
@@ -186,6 +186,10 @@ fn an_undo_takes_the_best_backup_of_a_target() {
 
     let undo = "undo /app/ --prefix --yes";
     node.refuses(&format!("{undo} --to 6 --backup {older}"), "has revisions 1 to 4, and not 6");
+    node.refuses(
+        &format!("{undo} --mistake 7 --overwrite --backup {older}"),
+        "a backup from after the mistake",
+    );
     assert_has(&node.dkv(&format!("{undo} --mistake 7-9 --backup {older}")), &["not in backup  /app/d"]);
     assert_eq!(node.app(), "a old b later c newer d wrong");
     node.dkv(&format!("{undo} --mistake 7-9 --backup backups"));
@@ -195,7 +199,9 @@ fn an_undo_takes_the_best_backup_of_a_target() {
 
     let twin = Node::start(scratch.path(), "twin", "--backup-to backups", &[]);
     twin.logs(&["saved and verified"]);
-    node.refuses(&format!("{undo} --backup backups"), "several clusters with one id");
+    assert!(!twin.dkv("undo /app/ --prefix --backup backups").contains("/app/"), "both clusters have one id");
+    let stranger = Node::start(scratch.path(), "stranger", "", &[]);
+    stranger.refuses(&format!("{undo} --backup backups"), "which backups are its own");
     let names = fs::read_dir(scratch.path()).expect("it exists").flatten().map(|it| it.file_name());
     assert_eq!(names.filter(|name| name.to_string_lossy().starts_with(".dkv")).count(), 0);
 }
@@ -219,13 +225,19 @@ fn a_sharded_cluster_is_undone_by_group_or_from_a_backup() {
     assert_eq!(node.app(), before);
     assert_eq!(node.dkv("history /app/0001 --json").lines().count(), 3);
 
-    node.all(&[
-        "del /app/ --prefix",
-        "put /app/0001 new",
-        "undo /app/ --prefix --backup saved --only-missing --yes",
-    ]);
-    assert_eq!(node.app(), before.replace("0001 v", "0001 new"));
-    assert_eq!(node.json("ls"), json!({ "type": "folder", "name": "/app/", "keys": 60 }));
+    node.all(&["del /app/ --prefix", "put /app/0001 new"]);
+    let waiting = node.plan("undo /app/ --prefix --backup saved --only-missing");
+    node.all(&["put /app/0002 brief", "del /app/0002"]);
+    assert_has(&confirm(waiting), &["exists         /app/0001", "conflict       /app/0002"]);
+    assert_eq!(node.app(), before.replace("0001 v 0002 v", "0001 new"));
+    assert_eq!(node.json("ls"), json!({ "type": "folder", "name": "/app/", "keys": 59 }));
+
+    node.dkv("del /app/ --prefix");
+    let deletes = node.dkv("history /app/ --prefix --deletes --shard 2 --json");
+    let last = parse(deletes.lines().last().expect("the group had keys"));
+    let waiting = node.plan(&format!("undo /app/ --prefix --shard 2 --mistake {}", last["revision"]));
+    node.all(&["shard remove 2", "shard wait"]);
+    assert_has(&confirm(waiting), &[&format!("Keys created: {},", last["deletes"])]);
 }
 
 #[test]
@@ -254,6 +266,21 @@ fn a_large_delete_stays_in_the_history_across_a_restart() {
         assert_has(&node.dkv(&format!("{undo} --yes")), &["Keys created: 40,"]);
         assert_eq!((node.json("status")[0]["oldest_revision"].as_u64(), node.metric(EARLY)), (Some(1), 0.0));
     }
+}
+
+#[test]
+fn a_restarted_member_remembers_a_delete_that_is_below_the_limit() {
+    let scratch = Scratch::new("undo-remembered");
+    let mut node = Node::start(scratch.path(), "data", "--quota-backend-bytes 1000000", &[]);
+    node.fill(0..20, 10_000);
+    let undo = node.delete_all();
+    eventually("the saved size", || scratch.join("data/timers").exists());
+    node.dkv("defrag");
+    node.restart();
+    for _ in 0..15 {
+        node.transact(&[put("later", &"v".repeat(10_000))]);
+    }
+    assert_has(&node.dkv(&format!("{undo} --yes")), &["Keys created: 20,"]);
 }
 
 #[test]
