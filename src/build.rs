@@ -20,6 +20,7 @@ const PURE_MODULES: &[&str] = &[
     "src/kv",
     "src/lib.rs",
     "src/machine",
+    "src/policy",
     "src/raft",
     "src/random.rs",
     "src/recording",

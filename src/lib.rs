@@ -111,13 +111,15 @@ pub mod recording;
 #[doc(hidden)]
 pub mod sim;
 
-// The decisions of a server: timers, membership, the apply loop and checkpoints.
+// The decisions of a server: timers, membership, the apply loop, checkpoints, its files and its calls.
 #[doc(hidden)]
 pub mod apply;
 #[doc(hidden)]
 pub mod checkpoint;
 #[doc(hidden)]
 pub mod host;
+#[doc(hidden)]
+pub mod policy;
 
 // The state machine of a server, and its four parts: keys with history and leases, users, links and shards.
 #[doc(hidden)]

@@ -1,28 +1,27 @@
-//! Takes a member's data directory, and decides which member of which cluster runs in it.
+//! Takes a member's data directory, and finds out which member of which cluster runs in it.
 
 use std::fs::{self, File, TryLockError};
-use std::io;
 use std::path::Path;
 
 use tokio::net::TcpListener;
 
 use super::error::ServeError;
+use super::files::{Files, JOINING};
 use super::join::{Entered, JoinError};
 use super::plan::Plan;
-use super::restart::has_member;
 use super::stored_peers::StoredPeers;
-use super::{force, foreign, from_etcd};
+use super::{foreign, from_etcd};
 use crate::kv::{Revision, View};
 use crate::node::client::Client;
-use crate::node::disk::{Directory, Disk};
+use crate::node::disk::Directory;
 use crate::node::etcd::scratch;
 use crate::node::member::Record;
 use crate::node::server::Settings;
-use crate::node::storage::bootstrap;
 use crate::node::storage::layout::{GROUPS, LOCK};
 use crate::node::transport::discovery::present_token;
 use crate::node::transport::rpc::introduce;
 use crate::node::transport::token::Tokens;
+use crate::policy::directory::{self, Entry, Files as _, Flags, Peers};
 use crate::shard::read_map;
 
 /// Locks the directory, and completes the plan with the member's identity and with whether its cluster is sharded.
@@ -37,25 +36,29 @@ pub(super) async fn open(plan: &mut Plan, listener: &TcpListener) -> Result<(Dir
     foreign::check(&path, plan.config.stands_in_for_etcd)?;
     let disk = Directory::take(&path).map_err(failed)?;
     scratch::remove_leftovers(&path).map_err(failed)?;
-    bootstrap::finish(&disk).map_err(failed)?;
-    force::apply(plan.config.force_new_cluster, &disk, &path, plan.name())
-        .map_err(|source| ServeError::Force { directory: path.clone(), source })?;
-    let Entered { is_sharded, tokens } = match Record::read(&disk).map_err(failed)? {
-        Some(record) => {
-            let is_sharded = resume(plan, &disk, record).await?;
-            Entered { is_sharded, tokens: Tokens::read(&disk).map_err(failed)? }
+
+    let mut files = Files { disk: &disk, path: &path, name: plan.name().to_owned() };
+    let flags = Flags {
+        founds: plan.settings.is_founder,
+        lists_members: !plan.config.initial_cluster.is_empty(),
+        forces: plan.config.force_new_cluster,
+        is_restart: plan.peers.is_restart,
+        stands_in_for_etcd: plan.config.stands_in_for_etcd,
+    };
+    let entry = directory::prepare(&mut files, flags).map_err(|refusal| files.explain(refusal))?;
+    let Entered { is_sharded, tokens } = match entry {
+        Entry::Resume(record) => {
+            resume(plan, &disk, record).await?;
+            Entered { is_sharded: files.is_sharded(), tokens: Tokens::read(&disk).map_err(failed)? }
         }
-        // The flags of a restart were not checked for bootstrapping a cluster.
-        None if plan.peers.is_restart && !has_member(&path) => return Err(ServeError::Emptied(path)),
-        None if plan.settings.is_founder => Entered::as_founder(plan.config.token(), plan.config.shards),
-        None => join(plan, &disk, listener).await.inspect_err(|_| leave_empty(&disk))?,
+        Entry::Found => Entered::as_founder(plan.config.token(), plan.config.shards),
+        Entry::Join => join(plan, &disk, listener).await.inspect_err(|_| files.leave_empty())?,
     };
     plan.extras.is_sharded = is_sharded;
-    if plan.config.shards.is_some() && !plan.extras.is_sharded {
-        return Err(ServeError::NotSharded(path));
-    }
     check_snapshot_format(plan, is_sharded)?;
-    mark_sharded(&disk, &plan.settings, plan.extras.is_sharded).map_err(failed)?;
+    directory::mark_sharded(&mut files, is_sharded, plan.config.shards.is_some())
+        .map_err(|refusal| files.explain(refusal))?;
+
     // The flag counts at a restart too: after a restore, the operator's files may keep the token of the old cluster.
     let tokens = tokens.with(plan.config.token());
     // A member must start on a full disk, and this record only matters to a later start without the flag.
@@ -65,25 +68,21 @@ pub(super) async fn open(plan: &mut Plan, listener: &TcpListener) -> Result<(Dir
     Ok((disk, tokens))
 }
 
-/// Adopts the identity that the directory has recorded. Returns whether the cluster is sharded.
-async fn resume(plan: &mut Plan, disk: &Directory, record: Record) -> Result<bool, ServeError> {
+/// Adopts the identity that the directory has recorded.
+async fn resume(plan: &mut Plan, disk: &Directory, record: Record) -> Result<(), ServeError> {
     let Plan { settings, peers, links, .. } = plan;
     let directory = settings.directory.clone();
-    // This member would advertise an address that its peers cannot reach.
-    let has_others = record.others.keys().any(|other| *other != record.identity.member);
-    if peers.lacks_address && has_others && record.identity != settings.identity {
-        return Err(ServeError::MissingInitialCluster(directory));
+    let stored = StoredPeers::read(&directory).and_then(|stored| stored.members_of(record.identity.cluster));
+    let stored = stored.unwrap_or_default();
+    let source =
+        directory::resume(&record, settings.identity, settings.is_founder, peers.lacks_address, stored.len());
+    match source {
+        None => return Err(ServeError::MissingInitialCluster(directory)),
+        Some(Peers::Founders | Peers::Positions) => {}
+        Some(Peers::Stored) => settings.members = stored,
+        Some(Peers::Logged) => settings.members.clear(),
     }
-    // The settings may now list other members than those with which the cluster began.
-    settings.is_founder &= record.identity == settings.identity;
-    if !settings.is_founder {
-        match StoredPeers::read(&directory).and_then(|stored| stored.members_of(record.identity.cluster)) {
-            Some(members) if members.len() > 1 => settings.members = members,
-            // A member that an earlier release has restored knows its peers only by their positions in the flags.
-            _ if record.identity.member == settings.identity.member => {}
-            _ => settings.members.clear(),
-        }
-    }
+    settings.is_founder = source == Some(Peers::Founders);
     settings.identity = record.identity;
     if let Some(joining) = &peers.joining {
         joining
@@ -91,7 +90,7 @@ async fn resume(plan: &mut Plan, disk: &Directory, record: Record) -> Result<boo
             .await
             .map_err(|source| ServeError::Open { directory, source })?;
     }
-    Ok(settings.directory.join(GROUPS).is_dir())
+    Ok(())
 }
 
 /// Gets an identity from the other members.
@@ -124,14 +123,6 @@ async fn join(plan: &mut Plan, disk: &Directory, listener: &TcpListener) -> Resu
     Ok(Entered::as_newcomer(settings, welcome))
 }
 
-/// Removes the lock file if there is no other. Talos omits the `--initial-*` flags once the directory is not empty, and
-/// a member that has failed to join would then bootstrap a cluster.
-fn leave_empty(disk: &Directory) {
-    if disk.names().is_ok_and(|names| names == [LOCK]) {
-        drop(disk.remove(LOCK));
-    }
-}
-
 /// A member that could not send a snapshot says so at its start, and not when a backup is due.
 fn check_snapshot_format(plan: &Plan, is_sharded: bool) -> Result<(), ServeError> {
     if is_sharded && plan.config.records.sends_etcd_snapshots() {
@@ -140,24 +131,17 @@ fn check_snapshot_format(plan: &Plan, is_sharded: bool) -> Result<(), ServeError
     Ok(())
 }
 
-/// Marks a directory as sharded or not, before its member is created. A restart then needs no flag.
-fn mark_sharded(disk: &Directory, settings: &Settings, is_sharded: bool) -> io::Result<()> {
-    match (is_sharded, settings.directory.join(GROUPS)) {
-        (true, groups) if !groups.is_dir() => disk.make_directory(GROUPS),
-        (false, groups) if groups.is_dir() => fs::remove_dir(groups).and_then(|()| disk.sync_names()),
-        _ => Ok(()),
-    }
-}
-
 /// Records the addresses for the next start. Call this after the admission, so that a refused start changes none.
 pub(super) fn remember_peers(settings: &Settings) {
+    // A join is complete now. If its mark stays, the next start removes it.
+    drop(fs::remove_file(settings.directory.join(JOINING)));
     // A member must start on a full disk.
     if let Err(error) = StoredPeers::of(settings).write(&settings.directory) {
         tracing::warn!("cannot record the peer addresses in {}: {error}", settings.directory.display());
     }
 }
 
-/// Checks that the restored store agrees with that mark.
+/// Checks that the restored store agrees with the mark of a sharded directory.
 pub(super) fn check_mark(plan: &Plan, client: &Client) -> Result<(), ServeError> {
     let groups = plan.settings.directory.join(GROUPS);
     match plan.extras.is_sharded {

@@ -120,6 +120,18 @@ pub(crate) enum ServeError {
     MissingInitialCluster(PathBuf),
     #[error("{} lost its member during the start: start again", .0.display())]
     Emptied(PathBuf),
+    #[error(
+        "{}: an earlier start began to join a cluster, and these flags would create another. Pass --initial-cluster \
+         and --initial-cluster-state again, or remove the directory",
+        .0.display()
+    )]
+    UnfinishedJoin(PathBuf),
+    #[error(
+        "{} has a log, but the file `member` is missing, so the log may belong to another cluster. Put that file \
+         back, or join with an empty directory",
+        .0.display()
+    )]
+    UnknownLog(PathBuf),
     #[error("{}: {name} cannot join through any member in --initial-cluster: {reasons}", directory.display())]
     Join { directory: PathBuf, name: String, reasons: JoinError },
     #[error("{}: {source}", directory.display())]
@@ -175,6 +187,8 @@ impl ServeError {
             }
             Self::ForeignDirectory { .. }
             | Self::Emptied(_)
+            | Self::UnfinishedJoin(_)
+            | Self::UnknownLog(_)
             | Self::Force { .. }
             | Self::FromEtcd { .. }
             | Self::HalfWiped(_)

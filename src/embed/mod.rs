@@ -18,7 +18,7 @@
 //! | parse | `config` | Each setting is checked by itself. |
 //! | plan | `plan`, `addresses`, `restart`, `ports` | The settings are checked together, certificates are loaded, and free ports are chosen. |
 //! | listen | `sockets`, `listen` | All sockets are bound. |
-//! | identify | `directory`, `from_etcd`, `foreign`, `join`, `force` | The data directory is locked, and converted if it is etcd's. The member resumes, bootstraps a cluster or joins one. |
+//! | identify | `directory`, `from_etcd`, `foreign`, `join`, `files` | The data directory is locked, and converted if it is etcd's. The member resumes, bootstraps a cluster or joins one. |
 //! | serve | `server` | The Raft groups and the API start, and run until they stop together. |
 //!
 //! `dkv serve` takes these steps on its main thread, and a [`Member`] takes them on a thread of its own.
@@ -35,7 +35,7 @@ mod client;
 pub(crate) mod config;
 mod directory;
 mod error;
-mod force;
+mod files;
 mod foreign;
 mod from_etcd;
 pub(crate) mod initial_cluster;

@@ -19,26 +19,21 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::Member;
-use super::methods::{Audience, Basis, Policy, Span};
 use crate::api::errors;
 use crate::auth::{Caller, Need, Shipped, permits};
 use crate::client::needs_login;
-use crate::kv::{KeyRange, LeaseId};
+use crate::kv::View;
 use crate::machine::Tables;
 use crate::node::SharedEngine;
-use crate::raft::Bytes;
+pub(crate) use crate::policy::access::HeldKeys;
+use crate::policy::access::{Policy, Span, is_in_doubt};
+use crate::policy::reads::Wait;
 
 /// How long a member tries to catch up before it denies a call from its own state.
 const CATCH_UP_WAIT: Duration = Duration::from_secs(1);
 
 /// The running handler of a stream. It is boxed so that the code around it is compiled once.
 pub(crate) type Handler = Pin<Box<dyn Future<Output = Result<(), Status>> + Send>>;
-
-/// The keys that a stream uses for as long as it lasts.
-pub(crate) struct HeldKeys {
-    pub(crate) read: KeyRange,
-    pub(crate) written: Option<Bytes>,
-}
 
 /// What is known about the call that a task serves.
 #[derive(Clone)]
@@ -68,22 +63,7 @@ impl Context {
     fn check(&self) -> Result<(), Status> {
         let view = self.member.client.latest();
         let caller = self.caller.as_deref().unwrap_or(&Caller::Anonymous);
-        let held = self.held.get();
-        let written = held.and_then(|held| held.written.as_ref());
-        let needs = [
-            need_of(self.policy.audience),
-            held.map(|held| Need::Read(&held.read)),
-            written.map(|key| Need::Put { key, lease: LeaseId::NONE, prev_kv: false }),
-        ];
-        Ok(needs.into_iter().flatten().try_for_each(|need| permits::<Shipped>(&*view, caller, need))?)
-    }
-}
-
-fn need_of(audience: Audience) -> Option<Need<'static>> {
-    match audience {
-        Audience::Anyone => None,
-        Audience::Users => Some(Need::User),
-        Audience::Root => Some(Need::Root),
+        Ok(self.policy.check(&*view, caller, self.held.get().map(Arc::as_ref))?)
     }
 }
 
@@ -129,21 +109,17 @@ pub(crate) fn require(view: &impl Tables, need: Need<'_>) -> Result<(), Status> 
 
 /// Whether a member serves the method at this path while it catches up.
 pub(crate) fn is_served_behind(path: &str) -> bool {
-    Policy::of(path).basis == Basis::Any
+    Policy::of(path).is_served_behind()
 }
 
 /// Checks that the caller may use the method at all. For a call with one request, this runs when the request has arrived
 /// in full, so a client cannot hold a call open across a revocation.
 pub(crate) async fn admit() -> Result<(), Status> {
-    let (member, Policy { audience, basis, .. }) = member_and_policy()?;
-    match basis {
-        Basis::Any => {}
-        // A replay passes through old feature levels too, and they decide how a write is encoded.
-        Basis::Provisional if !member.client.is_replaying() => {}
-        Basis::Provisional | Basis::Local => drop(member.local_view().await?),
-        Basis::Current => drop(Box::pin(member.read()).await?),
+    let (member, policy) = member_and_policy()?;
+    if let Some(wait) = policy.wait(|| member.client.is_replaying()) {
+        Box::pin(member.view_after(wait)).await?;
     }
-    match need_of(audience) {
+    match policy.need() {
         Some(need) => member.authorize(need).await,
         None => Ok(()),
     }
@@ -151,8 +127,7 @@ pub(crate) async fn admit() -> Result<(), Status> {
 
 /// Fails if the caller has lost its rights since it was admitted, and the method needs them until its last reply.
 pub(crate) fn recheck() -> Result<(), Status> {
-    let lasts = |context: &Context| context.policy.span != Span::Admission;
-    with_context(|context| if lasts(context) { context.check() } else { Ok(()) }).unwrap_or(Ok(()))
+    with_context(|context| if context.policy.lasts() { context.check() } else { Ok(()) }).unwrap_or(Ok(()))
 }
 
 /// Fails if the caller has lost its rights since it was admitted. A handler calls this between a long wait and a change
@@ -164,7 +139,7 @@ pub(crate) fn confirm() -> Result<(), Status> {
 /// Makes the rest of a stream depend on these keys. Fails if the caller may not use them now.
 pub(crate) fn hold(keys: HeldKeys) -> Result<(), Status> {
     let hold = |context: &Context| {
-        assert_ne!(context.policy.span, Span::Admission, "nothing would check the keys");
+        assert!(context.policy.lasts(), "nothing would check the keys");
         assert!(context.held.set(Arc::new(keys)).is_ok(), "a stream holds its keys once");
         context.check()
     };
@@ -173,7 +148,7 @@ pub(crate) fn hold(keys: HeldKeys) -> Result<(), Status> {
 
 /// Runs the handler of a stream that was admitted, until it ends or the caller loses its rights.
 pub(crate) async fn while_allowed(handler: Handler) -> Result<(), Status> {
-    let (member, Policy { span, .. }) = member_and_policy()?;
+    let (member, policy) = member_and_policy()?;
     let mut versions = member.client.account_versions();
     let denied = async {
         loop {
@@ -184,15 +159,31 @@ pub(crate) async fn while_allowed(handler: Handler) -> Result<(), Status> {
     let outcome = tokio::select! {
         biased;
         outcome = handler => outcome,
-        outcome = denied, if span != Span::Admission => outcome,
+        outcome = denied, if policy.lasts() => outcome,
     };
     match outcome {
-        Err(error) if span == Span::ResumableCall && needs_login(&error) => Err(errors::login_outdated()),
+        Err(error) if policy.span == Span::ResumableCall && needs_login(&error) => {
+            Err(errors::login_outdated())
+        }
         outcome => outcome,
     }
 }
 
 impl Member {
+    /// The view that ends a wait.
+    pub(crate) async fn view_after(&self, wait: Wait) -> Result<Arc<SharedEngine>, Status> {
+        let client = &self.client;
+        match wait {
+            Wait::CaughtUp => client.catch_up().await.map_err(errors::failed)?,
+            Wait::Revision(least) => {
+                let behind = || errors::behind(client.view().position().revision.0, least.0);
+                Box::pin(client.view_after(least)).await.ok_or_else(behind)?;
+            }
+            Wait::Servable => return self.local_view().await,
+        }
+        Ok(client.latest())
+    }
+
     /// The view for an answer that needs no quorum. While this member catches up with its leader, the call waits, for at
     /// most the request timeout.
     pub(crate) async fn local_view(&self) -> Result<Arc<SharedEngine>, Status> {
@@ -218,9 +209,7 @@ impl Member {
 
     /// Fails if this member may deny the caller only because it lags. Clients do not retry a denied watcher.
     pub(crate) async fn catch_up_with_caller(&self) -> Result<(), Status> {
-        let is_ahead =
-            matches!(*current(), Caller::Token { issued, .. } if issued > self.client.accounts().version);
-        let is_in_doubt = is_ahead || require(&*self.client.latest(), Need::User).is_err();
+        let is_in_doubt = is_in_doubt(&*self.client.latest(), &current());
         if is_in_doubt { self.client.catch_up().await.map_err(errors::failed) } else { Ok(()) }
     }
 

@@ -2,59 +2,15 @@
 //!
 //! [`caller`](super::caller) enforces the table. The handlers and the state machine check the keys.
 
+use crate::policy::access::{Audience, Basis, Policy, Span};
 use crate::proto::method::{
     auth, cluster, diagnostics, election, geo, health, kv, lease, lock, maintenance, settings, shards, watch,
 };
 
-/// The callers that a method admits.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Audience {
-    Anyone,
-    Users,
-    Root,
-}
-
-/// The accounts that admit a call.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Basis {
-    /// Whichever this member has. The method shows only the member's condition, which operators need while it catches up.
-    Any,
-    /// This member's, for a first check. The call is checked again when its entry is applied, or in the view that it reads.
-    Provisional,
-    /// Those of a [local view](super::Member::local_view). The method works without a quorum.
-    Local,
-    /// Those of a linearizable read.
-    Current,
-}
-
-/// For how long the caller must keep its rights.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Span {
-    /// Until the call is admitted. A change must not be reported as denied after it has taken effect, and a read of keys is
-    /// checked in the view that answers it.
-    Admission,
-    /// Until the last reply. The call is checked before each reply, and a stream ends when the accounts deny it.
-    Call,
-    /// The same, but if a new login may help, the stream ends with an error after which clients open it again.
-    ResumableCall,
-}
-
-/// A row of the table.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Policy {
-    pub(super) audience: Audience,
-    pub(super) basis: Basis,
-    pub(super) span: Span,
-}
-
 impl Policy {
     /// The policy of the method at this path. A method that is not listed gets the strictest one.
     pub(super) fn of(path: &str) -> Policy {
-        Policy::listed(path).unwrap_or(Policy {
-            audience: Audience::Root,
-            basis: Basis::Current,
-            span: Span::Call,
-        })
+        Policy::listed(path).unwrap_or(Policy::STRICTEST)
     }
 
     /// No row covers a whole service, so the test below fails for a new method until it has one.
@@ -127,12 +83,52 @@ impl Policy {
 mod tests {
     use super::*;
 
+    fn paths() -> impl Iterator<Item = &'static str> {
+        let strings = include_str!("../../proto/generated/method.rs").split('"').skip(1).step_by(2);
+        strings.filter(|path| !path.ends_with('/'))
+    }
+
+    /// The methods whose policy has a property, each as `Service/Method`, in alphabetical order.
+    fn methods_with(property: impl Fn(Policy) -> bool) -> String {
+        let paths = paths().filter(|path| property(Policy::of(path)));
+        let mut names = Vec::from_iter(paths.filter_map(|path| path.rsplit('.').next()));
+        names.sort_unstable();
+        names.join(" ")
+    }
+
     #[test]
     fn every_method_has_a_row() {
-        let strings = include_str!("../../proto/generated/method.rs").split('"').skip(1).step_by(2);
-        let paths = Vec::from_iter(strings.filter(|path| !path.ends_with('/')));
-        assert!(paths.contains(&kv::RANGE));
-        let missing = Vec::from_iter(paths.into_iter().filter(|path| Policy::listed(path).is_none()));
+        assert!(paths().any(|path| path == kv::RANGE));
+        let missing = Vec::from_iter(paths().filter(|path| Policy::listed(path).is_none()));
         assert!(missing.is_empty(), "add {missing:?} to the table");
+    }
+
+    #[test]
+    fn only_these_methods_admit_others_than_root() {
+        assert_eq!(
+            methods_with(|policy| policy.audience == Audience::Anyone),
+            "Auth/AuthStatus Auth/Authenticate Health/Check Health/Watch Watch/Watch"
+        );
+        assert_eq!(
+            methods_with(|policy| policy.audience == Audience::Users),
+            "Auth/RoleGet Auth/UserGet Cluster/MemberList Election/Campaign Election/Leader Election/Observe \
+             Election/Proclaim Election/Resign KV/DeleteRange KV/Put KV/Range KV/RangeStream KV/Txn Lease/LeaseGrant \
+             Lease/LeaseKeepAlive Lease/LeaseLeases Lease/LeaseRevoke Lease/LeaseTimeToLive Lock/Lock Lock/Unlock \
+             Maintenance/Alarm Maintenance/Status Shards/List"
+        );
+    }
+
+    #[test]
+    fn a_lagging_member_shows_only_its_condition() {
+        assert_eq!(
+            methods_with(Policy::is_served_behind),
+            "Cluster/MemberList Diagnostics/Problems Health/Check Health/Watch Maintenance/Alarm Maintenance/Status \
+             Shards/List"
+        );
+        // Only these services check a call again, in the log or in the view that answers.
+        for method in methods_with(|policy| policy.basis == Basis::Provisional).split(' ') {
+            let services = ["Auth/", "Election/", "KV/", "Lease/", "Lock/"];
+            assert!(services.iter().any(|service| method.starts_with(service)), "{method}");
+        }
     }
 }

@@ -56,7 +56,7 @@ pub(super) fn list(List { location, json }: &List) -> ExitCode {
 
 fn backups(location: &Location) -> io::Result<Vec<BackupJson>> {
     let describe = |backup @ Stored { name, .. }: &Stored| BackupJson {
-        time: humantime::format_rfc3339_seconds(name.time).to_string(),
+        time: humantime::format_rfc3339_seconds(name.began()).to_string(),
         revision: Some(name.revision).filter(|revision| *revision != 0),
         size_bytes: backup.length_bytes,
         verified: backup.is_verified(),

@@ -8,9 +8,9 @@
 //! * A name appears at the target only when its backup is complete.
 //! * A verified backup is removed only if enough newer ones have been read back and verified. A marker beside each backup
 //!   records its check, because the removal of a bad one may fail too.
-//! * Only backups of this cluster are removed. The `catalog` decides which those are.
+//! * Only backups of this cluster are removed. A [`Series`] decides which those are.
 
-mod catalog;
+mod marker;
 mod name;
 mod s3;
 mod target;
@@ -22,15 +22,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
-use self::catalog::Marker;
-pub(crate) use self::catalog::{Series, Stored};
-use self::name::Name;
+use self::name::since_epoch;
 pub(crate) use self::target::Location;
 use self::target::Target;
 use super::metrics::backups::{BackupHealth, Moment};
 use super::storage::disk::Directory;
 use super::storage::snapshots::Put;
 use crate::host::admission::Record;
+use crate::policy::backups::{Marker, Name};
+pub(crate) use crate::policy::backups::{Series, Stored};
 
 /// How often a wait for the target checks whether the member is stopping.
 const STOP_POLL: Duration = Duration::from_millis(100);
@@ -114,7 +114,7 @@ impl Keeper {
 
         let series = self.series(&target)?;
         let health = &self.backups.health;
-        let Some((latest, wait)) = series.pending(SystemTime::now(), health.interval) else {
+        let Some((latest, wait)) = series.pending(since_epoch(SystemTime::now()), health.interval) else {
             return Ok(Duration::ZERO);
         };
         let name = latest.name;
@@ -128,7 +128,7 @@ impl Keeper {
                 return Ok(Duration::ZERO);
             }
             self.verified = Some(name);
-            health.set_last_good(Moment::of(name.time));
+            health.set_last_good(Moment::of(name.began()));
         }
 
         // All members may be replaced before the next backup. The new ones find this one by their directories.
@@ -152,27 +152,22 @@ impl Keeper {
         let target = self.backups.open()?;
         let Record { identity, start, .. } = self.backups.record()?;
         let series = self.series(&target)?;
-        let mut name = Name::new(SystemTime::now(), identity.cluster, start.directory, revision);
-        // A clock that has gone back must not make this backup replace a good one.
-        while series.backups.iter().any(|backup| backup.name == name) {
-            name.time += Duration::from_secs(1);
-        }
-        let began = Moment::of(name.time);
+        let now = since_epoch(SystemTime::now());
+        let name = series.unused_name(Name::new(now, identity.cluster, start.directory, revision));
+        let began = Moment::of(name.began());
         // The number is chosen now, so that the slow backup of a deposed leader does not pass newer ones.
         let marker = series.next_marker(&self.backups.health.directories());
 
-        target.remove_unfinished(|it| {
-            it.cluster == name.cluster && series.directories.contains(&it.directory)
-        })?;
+        target.remove_unfinished(|name| series.owns(name))?;
         let Backups { data_directory, is_stopping, .. } = &*self.backups;
         let length_bytes = target.put(&name.to_string(), size_bytes, data_directory, |put| {
             write(&mut |chunk| if is_stopping.load(Ordering::Relaxed) { Err(stopping()) } else { put(chunk) })
         })?;
 
         let upload = Upload { name, began, length_bytes, marker };
-        // A target that never allows the check must not fill up. The marker may have arrived although its write failed.
+        // A target that never allows the check must not fill up.
         if let Some(previous) = self.unchecked.replace(upload.clone())
-            && series.backups.iter().any(|backup| backup.name == previous.name && !backup.is_verified())
+            && series.is_unchecked(&previous.name)
         {
             // If this fails, the upload expires like any other.
             drop(target.remove(&previous.name.to_string()));

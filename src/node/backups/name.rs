@@ -3,23 +3,18 @@
 use std::fmt;
 use std::time::{Duration, SystemTime};
 
+use crate::policy::backups::Name;
+
 pub(super) const VERIFIED: &str = ".verified";
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Name {
-    /// When the backup began, in whole seconds.
-    pub(crate) time: SystemTime,
-    /// It is 0 for a sharded cluster.
-    pub(crate) revision: u64,
-    pub(crate) cluster: u64,
-    /// The random id of the data directory of the member that took it.
-    pub(super) directory: u64,
+/// The time since 1970.
+pub(super) fn since_epoch(time: SystemTime) -> Duration {
+    time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
 }
 
 impl Name {
-    pub(super) fn new(time: SystemTime, cluster: u64, directory: u64, revision: u64) -> Name {
-        let seconds = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
-        Name { time: SystemTime::UNIX_EPOCH + Duration::from_secs(seconds), revision, cluster, directory }
+    pub(crate) fn began(&self) -> SystemTime {
+        SystemTime::UNIX_EPOCH + self.time
     }
 
     /// Accepts only the exact form that dkv writes, so a copy under a similar name is never pruned.
@@ -28,7 +23,7 @@ impl Name {
         let [revision, cluster, directory] = Vec::from_iter(rest.split('-')).try_into().ok()?;
         let (date, clock) = time.split_once('T')?;
         let name = Name {
-            time: humantime::parse_rfc3339(&format!("{date}T{}", clock.replace('-', ":"))).ok()?,
+            time: since_epoch(humantime::parse_rfc3339(&format!("{date}T{}", clock.replace('-', ":"))).ok()?),
             revision: revision.parse().ok()?,
             cluster: u64::from_str_radix(cluster, 16).ok()?,
             directory: u64::from_str_radix(directory, 16).ok()?,
@@ -44,9 +39,9 @@ impl Name {
 
 impl fmt::Display for Name {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Name { time, revision, cluster, directory } = *self;
+        let Name { revision, cluster, directory, .. } = *self;
         // Some file systems and tools cannot handle colons.
-        let time = humantime::format_rfc3339_seconds(time).to_string().replace(':', "-");
+        let time = humantime::format_rfc3339_seconds(self.began()).to_string().replace(':', "-");
         write!(f, "{time}-r{revision}-{cluster:016x}-{directory:016x}.backup")
     }
 }
@@ -57,7 +52,7 @@ mod tests {
 
     #[test]
     fn only_the_exact_form_is_a_name() {
-        let name = Name::new(SystemTime::UNIX_EPOCH + Duration::from_millis(86_461_500), 10, 11, 12);
+        let name = Name::new(Duration::from_millis(86_461_500), 10, 11, 12);
         let text = "1970-01-02T00-01-01Z-r12-000000000000000a-000000000000000b.backup";
         assert_eq!((name.to_string().as_str(), Name::parse(text)), (text, Some(name)));
         for other in [format!("{text}.part"), format!("keep-{text}"), text.replace("r12", "r012"), "".into()]

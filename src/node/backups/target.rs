@@ -11,13 +11,14 @@ use std::sync::atomic::AtomicBool;
 
 use prost::bytes::Bytes;
 
-use super::catalog::{self, MARKER_HEAD, Marker, Stored};
-use super::name::{Name, VERIFIED};
+use super::marker::MARKER_HEAD;
+use super::name::VERIFIED;
 use super::s3::Store;
 use super::volume::{UNFINISHED, Volume};
 use crate::node::storage::backup;
 use crate::node::storage::disk::DiskFile;
 use crate::node::storage::snapshots::Put;
+use crate::policy::backups::{Marker, Name, Stored, sorted};
 use crate::threads;
 
 /// How many markers are read at once.
@@ -88,7 +89,7 @@ impl Location {
         if let Target::Directory(volume) = &target {
             volume.require()?;
         }
-        target.list(cluster, &[]).map(catalog::sorted)
+        target.list(cluster, &[]).map(sorted)
     }
 }
 

@@ -241,7 +241,7 @@ impl Client {
 
     /// The size at which this member refuses puts: its own quota, or that of a smaller member.
     pub(crate) fn cluster_quota_bytes(&self) -> u64 {
-        self.quota_bytes().min(self.config.quota.smallest_bytes.load(Ordering::Relaxed))
+        self.config.quota.current().limit_bytes()
     }
 
     /// How this member divides its memory.

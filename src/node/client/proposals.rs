@@ -8,8 +8,9 @@ use super::{Client, clock_micros, meta};
 use crate::auth::Caller;
 use crate::host::{Reply, Request};
 use crate::kv::{Command, Response, View};
-use crate::machine::{self, Tables, Usage};
+use crate::machine::{self, Tables};
 use crate::node::storage::engine::SharedEngine;
+use crate::policy::quota::Verdict;
 use crate::raft::{Bytes, EntryId, Refusal};
 use crate::replica::Failure;
 use crate::state_machine::Proposal;
@@ -27,8 +28,8 @@ impl Client {
     /// After [`Failure::Unknown`] the command may still take effect. That includes a server that stops
     /// meanwhile. After any other failure it has no effect.
     pub async fn propose(&self, command: &Command) -> Proposed {
-        let (entry, usage) = self.encode(&machine::Command::Store(command.clone()), &Caller::Anonymous);
-        let (id, (response, _)) = self.propose_entry::<machine::Command>(entry, usage).await?;
+        let (entry, verdict) = self.encode(&machine::Command::Store(command.clone()), &Caller::Anonymous);
+        let (id, (response, _)) = self.propose_entry::<machine::Command>(entry, verdict).await?;
         Ok((id, response.into_level_1()))
     }
 
@@ -39,8 +40,8 @@ impl Client {
         command: &P,
         caller: &Caller,
     ) -> Result<P::Reply, Failure> {
-        let (entry, usage) = self.encode(command, caller);
-        self.propose_entry::<P>(entry, usage).await.map(|(_, reply)| reply)
+        let (entry, verdict) = self.encode(command, caller);
+        self.propose_entry::<P>(entry, verdict).await.map(|(_, reply)| reply)
     }
 
     /// As [`submit`](Client::submit), for a member's own work, which the metrics of proposals leave out. The command is
@@ -55,23 +56,24 @@ impl Client {
         async move { applied::<P>(outcome.await?).map(|(_, reply)| reply) }
     }
 
-    /// Returns the command's entry, and the store's usage if the quota applies.
-    fn encode(&self, command: &impl Proposal, caller: &Caller) -> (Bytes, Option<Usage>) {
+    /// Returns the command's entry, and the verdict of the quota.
+    fn encode(&self, command: &impl Proposal, caller: &Caller) -> (Bytes, Verdict) {
         let view = self.latest();
         let entry = command.entry(&*view, caller, clock_micros).expect("the Meta table is in memory");
-        (entry.into(), command.needs_quota().then(|| view.usage()))
+        (entry.into(), if command.needs_quota() { self.verdict(&view) } else { Verdict::Admit })
     }
 
-    /// Proposes an entry that has the reply of a `P`. A `usage` is checked against the quota first.
+    /// Proposes an entry that has the reply of a `P`, if the quota admits it.
     pub(in crate::node) async fn propose_entry<P: Proposal>(
         &self,
         entry: Bytes,
-        usage: Option<Usage>,
+        mut verdict: Verdict,
     ) -> Result<(EntryId, P::Reply), Failure> {
         let mut proposal = self.metrics.begin_proposal();
-        if let Some(usage) = usage
-            && !self.await_quota(usage).await
-        {
+        if verdict == Verdict::Wait {
+            verdict = Box::pin(self.await_verdict()).await;
+        }
+        if verdict == Verdict::Refuse {
             return Err(Failure::Refused(Refusal::NoRoom));
         }
         let reply = self.request(Request::Propose(entry)).await?;
@@ -79,25 +81,24 @@ impl Client {
         applied::<P>(reply)
     }
 
-    /// Whether the quota admits a put. If history fills the quota and the leader is about to compact it, this waits.
-    async fn await_quota(&self, usage: Usage) -> bool {
-        let quota_bytes = self.cluster_quota_bytes();
-        if usage.total_bytes() < quota_bytes {
-            return true;
-        }
-        if self.used_bytes(&self.latest()) >= quota_bytes {
-            return false;
-        }
-        let has_room = |view: SharedEngine| {
-            view.size_bytes() < quota_bytes || meta(&view).compacted == Some(view.position().revision)
-        };
+    /// What the quota says about a put.
+    fn verdict(&self, view: &SharedEngine) -> Verdict {
+        self.config.quota.current().decide(view.usage(), view.position().revision, || meta(view).compacted)
+    }
+
+    /// Waits for another verdict than to wait, for at most the request timeout.
+    async fn await_verdict(&self) -> Verdict {
         // A sweep frees memory without applying an entry, so it would not wake `view_where`.
-        let freed = async {
-            while !has_room(self.view()) {
+        let decided = async {
+            loop {
                 sleep(QUOTA_POLL).await;
+                let verdict = self.verdict(&self.latest());
+                if verdict != Verdict::Wait {
+                    return verdict;
+                }
             }
         };
-        Box::pin(timeout(self.config.timeouts.patience, freed)).await.is_ok()
+        timeout(self.config.timeouts.patience, decided).await.unwrap_or(Verdict::Refuse)
     }
 }
 

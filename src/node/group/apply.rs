@@ -34,6 +34,7 @@ use crate::node::storage::disk::{Disk, DiskFile};
 use crate::node::storage::engine::{Base, Flush, SharedEngine, StoredEngine, Stores, start};
 use crate::node::storage::pulse::Pulse;
 use crate::node::storage::snapshots::Snapshots;
+use crate::policy::copier::take_accepted;
 use crate::raft::{Bytes, Configuration, Entry, EntryId, Index, Payload, SnapshotMeta};
 use crate::state_machine::Response;
 use crate::threads;
@@ -201,18 +202,17 @@ impl<D: Disk, F: DiskFile> Applier<D, F> {
 
     /// Takes the copy of the leader's store at this entry, and waits for the copier to pass it on if necessary.
     fn take_copy(&mut self, last: EntryId) -> Result<StoredEngine, End> {
-        loop {
-            if self.channels.accepted.is_empty() {
-                block_on(self.channels.from_copier.take(&mut self.channels.accepted))
-                    .map_err(|_| End::Closed)?;
+        let StoreChannels { from_copier, accepted, .. } = &mut self.channels;
+        let next = || {
+            if accepted.is_empty() {
+                block_on(from_copier.take(accepted)).map_err(|_| End::Closed)?;
             }
-            let copy = self.channels.accepted.remove(0);
-            if copy.position().applied == last {
-                return Ok(copy);
-            }
-            // A later snapshot overtook this copy before it was loaded.
-            copy.discard().map_err(|error| End::Failed(ServerError::Storage(error)))?;
-        }
+            let copy = accepted.remove(0);
+            Ok((copy.position().applied, copy))
+        };
+        take_accepted(last, next, |copy| {
+            copy.discard().map_err(|error| End::Failed(ServerError::Storage(error)))
+        })
     }
 }
 

@@ -39,7 +39,7 @@ use crate::host::turn::Waiters;
 use crate::host::{ApplyWork, CopyWork, Host, Input, Output, Packet, PeerLevels, Thread, Ticket};
 use crate::node::client::RaftStatus;
 use crate::node::client::calls::{Call, Waiter};
-use crate::node::client::freshness::{Freshness, Tracker, Turn};
+use crate::node::client::freshness::Freshness;
 use crate::node::client::since_boot;
 use crate::node::membership::admission;
 use crate::node::membership::liveness::SharedVerdicts;
@@ -52,6 +52,7 @@ use crate::node::status::{Stall, Status};
 use crate::node::storage::pulse::Pulse;
 use crate::node::transport::peers::{Lane, Peers};
 use crate::node::transport::{FetchCall, ForwardedChange};
+use crate::policy::freshness::{Tracker, Turn};
 use crate::raft::{Index, Message, NodeId, Term};
 use crate::replica::Rules;
 

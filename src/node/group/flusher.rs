@@ -1,44 +1,22 @@
-//! The thread that writes the live store: flushes, and between them the steps of a rewrite.
-//!
-//! Terms:
-//!
-//! * A *checkpoint* is the snapshot of a member on disk: a flush of its store that the log records, without a file.
-//! * An engine on disk keeps its latest changes in memory, over a *base*: an immutable view of its store. Each *flush*
-//!   writes those changes to the store and yields a new base.
-//! * The *conversion* moves the large values of a store from below feature level 3 out of its index rows, in steps.
-//! * A *rewrite* copies a store that takes too much space into a new one.
+//! The thread that writes the live store. It runs the [flusher], which decides the order of flushes and rewrites.
 
-use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Waker};
 use std::time::{Duration, Instant};
 
 use crate::checkpoint::FlushId;
 use crate::handoff::{Receiver, Responder, Sender};
 use crate::node::storage::disk::is_full;
 use crate::node::storage::engine::copy::Source;
-use crate::node::storage::engine::{Base, Flush, Stores, Writer};
+use crate::node::storage::engine::{Base, Flush, Store, Stores, Write, Writer};
+use crate::policy::flusher;
 
 /// How often an idle thread looks for failed reads, requested rewrites and stores to remove.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How often the store's size is measured.
-const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
-
-/// How long a store must stay too large before it is rewritten. It may be filled again at once.
-const BLOATED_FOR: Duration = Duration::from_secs(5);
-
-/// The pause after a rewrite for which the disk had no space.
-const FULL_DISK_PAUSE: Duration = Duration::from_secs(60);
-
-/// Work for the store, done in order.
-pub(super) enum Job {
-    Flush(Flush),
-    /// Go on with another store. The log no longer needs the current one.
-    Switch(Writer),
-}
+pub(super) type Job = flusher::Job<Flush, Writer>;
 
 /// The state of the thread, apart from the store's writer.
 pub(super) struct Flusher {
@@ -50,150 +28,141 @@ pub(super) struct Flusher {
     pub(super) from_clients: Receiver<Responder<bool>>,
 }
 
-/// When the next rewrite is due, and who waits for it.
-#[derive(Default)]
-struct Rewrites {
-    due_at: Option<Instant>,
-    /// The requests that wait for the jobs which were queued before them.
-    queued: Vec<Responder<bool>>,
-    /// Those jobs. Later ones stay in the queue, so that a stream of flushes cannot delay a request for ever.
-    earlier_jobs: VecDeque<Job>,
-    /// The requests that the running rewrite answers.
-    served: Vec<Responder<bool>>,
-    /// The requests whose rewrite is complete. They are answered once its old store is removed.
-    done: Vec<Responder<bool>>,
-}
-
 impl Flusher {
     /// Runs until the server stops.
     ///
     /// # Errors
     /// The store cannot be written or read.
     pub(super) fn run(mut self, writer: Writer, jobs: &mpsc::Receiver<Job>) -> io::Result<()> {
-        let outcome = self.work(writer, jobs);
+        let outcome =
+            Shell { thread: &mut self, writer, jobs, begun: Instant::now(), is_closed: false }.work();
         self.source.close();
         outcome
     }
+}
 
-    /// Alternates between one job and one step of a rewrite, so that neither waits long for the other.
-    fn work(&mut self, mut writer: Writer, jobs: &mpsc::Receiver<Job>) -> io::Result<()> {
-        let monitor = Arc::clone(&self.stores.monitor);
-        let mut rewrites = Rewrites::default();
-        let mut measure_at = Instant::now();
-        let mut flushed_at = Instant::now();
-        writer.go_live();
+/// The I/O of the flusher.
+struct Shell<'a> {
+    thread: &'a mut Flusher,
+    writer: Writer,
+    jobs: &'a mpsc::Receiver<Job>,
+    begun: Instant,
+    /// Whether the apply thread has ended.
+    is_closed: bool,
+}
+
+impl Shell<'_> {
+    fn work(mut self) -> io::Result<()> {
+        let mut flusher = flusher::Flusher::start(&mut self);
         // On a full disk the first flush waits, and the size must be known meanwhile.
-        writer.measure()?;
-        self.source.follow(&writer, None);
+        self.writer.measure()?;
         loop {
-            // A running rewrite may have copied what a new request wants freed.
-            if !writer.is_rewriting() {
-                rewrites.take_requests(&mut self.from_clients, jobs);
+            let turned = flusher.turn(&mut self);
+            // The stop of the server interrupts the rest of its last turn.
+            if self.is_closed {
+                return Ok(());
             }
-            // With a rewrite to work on, the thread takes only a job that is already there.
-            let has_work = writer.is_rewriting() || !rewrites.served.is_empty();
-            let job = match rewrites.earlier_jobs.pop_front() {
-                Some(job) => Ok(job),
-                None => jobs.recv_timeout(if has_work { Duration::ZERO } else { POLL_INTERVAL }),
-            };
-
-            match job {
-                Ok(Job::Flush(flush)) => {
-                    let begun = Instant::now();
-                    let batch = writer.write(flush, true)?;
-                    monitor.flushes.add(begun.elapsed());
-                    flushed_at = Instant::now();
-                    drop(self.to_applier.push(writer.base()));
-                    // A running rewrite must repeat the flush. Members that copy the store need it too, even if the
-                    // rewrite fails.
-                    let followed = writer.follow(&batch);
-                    self.source.follow(&writer, Some(batch));
-                    followed.or_else(|error| rewrites.give_up(&mut writer, error))?;
-                }
-                Ok(Job::Switch(next)) => {
-                    // Views may still read the old store, so it is removed later.
-                    let old = std::mem::replace(&mut writer, next);
-                    self.stores.reclaimer.retire(old.into_store());
-                    writer.go_live();
-                    self.source.follow(&writer, None);
-                }
-                Err(RecvTimeoutError::Timeout) => {}
-                // The apply thread has ended.
-                Err(RecvTimeoutError::Disconnected) => return Ok(()),
-            }
-
+            turned?;
             // A read may have failed on any thread. This one stops the server for it.
-            writer.check_reads()?;
-            let now = Instant::now();
-            if measure_at <= now {
-                measure_at = now + MEASURE_INTERVAL;
-                writer.measure()?;
-                if monitor.conversion_needs_bytes().is_some() {
-                    // This starts a batch, in which the apply thread looks at the free space again.
-                    drop(self.to_applier.push(writer.base()));
-                }
-                // A rewrite is due only if every measurement until then finds the store too large.
-                let is_idle = now - flushed_at >= BLOATED_FOR;
-                let is_bloated = writer.is_bloated(is_idle)?;
-                rewrites.due_at = is_bloated.then(|| rewrites.due_at.unwrap_or(now + BLOATED_FOR));
-            }
-            self.rewrite(&mut writer, &mut rewrites).or_else(|error| rewrites.give_up(&mut writer, error))?;
+            self.writer.check_reads()?;
         }
-    }
-
-    /// Takes one step of a rewrite, if one is under way, requested or due. Removes the stores that are no longer read.
-    fn rewrite(&mut self, writer: &mut Writer, rewrites: &mut Rewrites) -> io::Result<()> {
-        let is_due = writer.is_rewriting()
-            || !rewrites.served.is_empty()
-            || rewrites.due_at.is_some_and(|at| at <= Instant::now());
-        if is_due && let Some(old) = writer.rewrite()? {
-            // That was the last step, and the writer has switched to the new store.
-            rewrites.due_at = None;
-            self.stores.reclaimer.retire(old);
-            rewrites.done.append(&mut rewrites.served);
-            self.stores.monitor.rewrites.add(1);
-            self.source.follow(writer, None);
-            drop(self.to_applier.push(writer.base()));
-            let disk_bytes = writer.measure()?;
-            tracing::info!("rewrote the store to free disk space: it takes {} MiB now", disk_bytes >> 20);
-            // The apply thread lets go of the old store within moments. A client's view may keep it for longer.
-            return Ok(());
-        }
-
-        self.stores.reclaimer.remove_unread()?;
-        for request in rewrites.done.drain(..) {
-            request.answer(true);
-        }
-        Ok(())
     }
 }
 
-impl Rewrites {
-    /// Takes new requests if none is under way. Serves them once the jobs before them are done.
-    fn take_requests(&mut self, requests: &mut Receiver<Responder<bool>>, jobs: &mpsc::Receiver<Job>) {
-        if self.queued.is_empty() && self.served.is_empty() {
-            let taken = requests.poll_take(&mut Context::from_waker(Waker::noop()), &mut self.queued);
-            if taken == Poll::Ready(Ok(())) {
-                assert!(self.earlier_jobs.is_empty(), "only queued requests have earlier jobs");
-                // The flushes that wait may hold the deletes whose space the requests want back.
-                self.earlier_jobs.extend(jobs.try_iter());
-            }
-        }
-        if self.earlier_jobs.is_empty() {
-            self.served.append(&mut self.queued);
-        }
+impl flusher::Writer<Flush, Writer> for Shell<'_> {
+    type Batch = Vec<Write>;
+    type Old = Arc<Store>;
+    type Error = io::Error;
+
+    fn write(&mut self, flush: Flush) -> io::Result<Vec<Write>> {
+        let begun = Instant::now();
+        let batch = self.writer.write(flush, true)?;
+        self.thread.stores.monitor.flushes.add(begun.elapsed());
+        Ok(batch)
     }
 
-    /// Ends a rewrite for which the disk has no space. Passes any other error on.
-    fn give_up(&mut self, writer: &mut Writer, error: io::Error) -> io::Result<()> {
-        if !is_full(&error) {
-            return Err(error);
-        }
+    fn publish(&mut self) {
+        drop(self.thread.to_applier.push(self.writer.base()));
+    }
+
+    fn donate(&mut self, batch: Option<Vec<Write>>) {
+        self.thread.source.follow(&self.writer, batch);
+    }
+
+    fn repeat(&mut self, batch: &Vec<Write>) -> io::Result<()> {
+        self.writer.follow(batch)
+    }
+
+    fn switch(&mut self, next: Writer) -> Arc<Store> {
+        std::mem::replace(&mut self.writer, next).into_store()
+    }
+
+    fn go_live(&mut self) {
+        self.writer.go_live();
+    }
+
+    fn retire(&mut self, old: Arc<Store>) {
+        self.thread.stores.reclaimer.retire(old);
+    }
+}
+
+impl flusher::Rewriter<Flush, Writer, Responder<bool>> for Shell<'_> {
+    fn now(&self) -> Duration {
+        self.begun.elapsed()
+    }
+
+    fn next_job(&mut self, may_wait: bool) -> Option<Job> {
+        let job = self.jobs.recv_timeout(if may_wait { POLL_INTERVAL } else { Duration::ZERO });
+        self.is_closed = matches!(job, Err(RecvTimeoutError::Disconnected));
+        job.ok()
+    }
+
+    fn take_requests(&mut self) -> Vec<Responder<bool>> {
+        let mut requests = Vec::new();
+        _ = self.thread.from_clients.poll_take(&mut Context::from_waker(Waker::noop()), &mut requests);
+        requests
+    }
+
+    fn answer(&mut self, request: Responder<bool>, is_done: bool) {
+        request.answer(is_done);
+    }
+
+    fn is_bloated(&mut self, is_idle: bool) -> io::Result<bool> {
+        self.writer.measure()?;
+        self.writer.is_bloated(is_idle)
+    }
+
+    fn is_conversion_paused(&self) -> bool {
+        self.thread.stores.monitor.conversion_needs_bytes().is_some()
+    }
+
+    fn is_rewriting(&self) -> bool {
+        self.writer.is_rewriting()
+    }
+
+    fn rewrite(&mut self) -> io::Result<Option<Arc<Store>>> {
+        // A store with a failed read must stop the server, and the new store would hide that.
+        self.writer.check_reads()?;
+        if self.is_closed { Ok(None) } else { self.writer.rewrite() }
+    }
+
+    fn log_rewrite(&mut self) -> io::Result<()> {
+        self.thread.stores.monitor.rewrites.add(1);
+        let disk_bytes = self.writer.measure()?;
+        tracing::info!("rewrote the store to free disk space: it takes {} MiB now", disk_bytes >> 20);
+        Ok(())
+    }
+
+    fn cancel_rewrite(&mut self) -> io::Result<()> {
         tracing::warn!("cannot rewrite the store: the disk needs free space for a second copy of the data");
-        self.due_at = Some(Instant::now() + FULL_DISK_PAUSE);
-        for request in self.served.drain(..) {
-            request.answer(false);
-        }
-        writer.cancel_rewrite()
+        self.writer.cancel_rewrite()
+    }
+
+    fn remove_unread(&mut self) -> io::Result<()> {
+        self.thread.stores.reclaimer.remove_unread().map(drop)
+    }
+
+    fn is_full(error: &io::Error) -> bool {
+        is_full(error)
     }
 }

@@ -38,7 +38,7 @@ use std::time::Duration;
 use self::driver::{Channels, Driver, SAMPLE_INTERVAL};
 use self::guard::Guard;
 use self::workers::Storage;
-use super::client::freshness::{Freshness, Tracker};
+use super::client::freshness::Freshness;
 use super::client::published::Published;
 use super::client::{Client, Config, RaftStatus};
 use super::error::ServerError;
@@ -62,7 +62,9 @@ use crate::handoff::{Sender, Watch, queue, watch};
 use crate::host::admission::LogPosition;
 use crate::host::metadata::Roster;
 use crate::host::{self, Host, Output, ReplicaEffects};
-use crate::raft::{Bytes, Configuration, Durable, Index, Limits, Node, SnapshotMeta};
+use crate::policy::directory::genesis;
+use crate::policy::freshness::Tracker;
+use crate::raft::{Bytes, Durable, Index, Limits, Node};
 use crate::replica::{Replica, Rules};
 use crate::state_machine::{Response, StateMachine};
 
@@ -123,18 +125,11 @@ pub(crate) fn open_log<D: Disk>(
             applied_hint::is_reached(applied, &durable, file, offset_bytes)?;
             Ok((wal, durable))
         }
-        Err(OpenError::Missing) if is_new => {
-            // Only an initial member knows the voters. A member that joins learns them from the leader.
-            let voters = settings.members.keys().copied().filter(|_| settings.is_founder);
-            let configuration = Arc::new(Configuration::of_voters(voters));
-            let snapshot = SnapshotMeta { configuration, ..SnapshotMeta::default() };
-            let genesis = Durable { snapshot, ..Durable::empty() };
+        Err(OpenError::Missing) => {
+            let genesis = genesis(!is_new, settings.is_founder, settings.members.keys().copied())
+                .ok_or_else(|| io::Error::other(format!("the write-ahead log is missing. {REPLACE}")))?;
             let wal = Wal::create(Arc::clone(directory), random()?, &genesis, settings.segment_bytes)?;
             Ok((wal, genesis))
-        }
-        // The member has run before. With an empty log it would forget its votes and acknowledgements.
-        Err(OpenError::Missing) => {
-            Err(io::Error::other(format!("the write-ahead log is missing. {REPLACE}")))
         }
         Err(error) => Err(io::Error::other(error)),
     }

@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 pub(crate) use self::plan::MemoryPlan;
 use crate::machine::Tables;
 use crate::node::storage::engine::{Monitor, SharedEngine};
+use crate::policy::quota;
 
 /// A store has much padding if it takes more than this after a rewrite, in percent of its content.
 const PADDED_PERCENT: u64 = 150;
@@ -53,14 +54,22 @@ pub(crate) struct Quota {
     pub(crate) limit_bytes: AtomicU64,
     /// The smallest quota that a member advertises.
     pub(crate) smallest_bytes: AtomicU64,
-    /// Whether the leader compacts the history by size. The history then gives way to live keys, so it does not count.
+    /// Whether the leader compacts the history by size.
     pub(crate) compacts_history: bool,
 }
 
 impl Quota {
     /// The bytes of a view that count against the limit.
     pub(crate) fn used_bytes(&self, view: &SharedEngine) -> u64 {
-        if self.compacts_history { view.usage().live_bytes } else { view.usage().total_bytes() }
+        self.current().used_bytes(view.usage())
+    }
+
+    pub(crate) fn current(&self) -> quota::Quota {
+        quota::Quota {
+            own_bytes: self.limit_bytes.load(Ordering::Relaxed),
+            smallest_bytes: self.smallest_bytes.load(Ordering::Relaxed),
+            compacts_history: self.compacts_history,
+        }
     }
 
     pub(crate) fn usage(&self, view: &SharedEngine) -> QuotaUsage {

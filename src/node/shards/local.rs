@@ -5,30 +5,22 @@ use std::time::Duration;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::auth::{self, Caller, permits};
+use crate::auth::{self, Caller};
 use crate::host::address::Address;
 use crate::host::metadata::Listed;
-use crate::kv::{KeyRange, Revision, View};
-use crate::machine::{Halt, Op};
+use crate::kv::{KeyRange, View};
+use crate::machine::Op;
 use crate::node::SharedEngine;
 use crate::node::client::Client;
-use crate::raft::{Index, Refusal};
+use crate::policy::quota::Verdict;
+use crate::policy::routing::{Condition, Handling, objection, retry};
+use crate::raft::Index;
 use crate::replica::Failure;
 use crate::shard::control::Member;
 use crate::shard::{self, Command, Query, Reply, Request, Shipped, TxnId};
-use crate::state_machine::need_of_query;
-
-/// The request was not passed to the group.
-pub(super) const NO_LEADER: Reply = Reply::Failed(Failure::Refused(Refusal::NotLeader { hint: None }));
-
-/// How long a read waits here for a lock to go, before its coordinator counts a conflict.
-const LOCK_WAIT: Duration = Duration::from_millis(20);
 
 /// How long a queued lock waits here for its turn, before its coordinator renews it.
 const TURN_WAIT: Duration = Duration::from_millis(200);
-
-/// How long a watcher waits here for an event.
-const EVENT_WAIT: Duration = Duration::from_secs(1);
 
 pub(super) fn leads(client: &Client) -> bool {
     client.role().is_leader
@@ -44,31 +36,26 @@ pub(super) fn members(client: &Client) -> Vec<Member> {
     client.members().into_iter().map(member).collect()
 }
 
-/// Whether a replica should get a request. One that is cut off or still catching up would only delay it.
-pub(super) fn can_answer(client: &Client, request: &Request) -> bool {
+pub(super) fn condition(client: &Client) -> Condition {
     let role = client.role();
-    role.is_voter
-        && client.integrity().alarm().is_none()
-        && (role.knows_leader || matches!(request, Request::StaleRead(Query::Run { .. })))
+    let is_corrupt = client.integrity().alarm().is_some();
+    Condition { is_voter: role.is_voter, knows_leader: role.knows_leader, is_corrupt }
 }
 
 /// A request without a caller is a member's own.
 pub(super) async fn answer(client: &Client, request: &Request, caller: Option<&Caller>) -> Reply {
-    let answered = match request {
-        Request::Propose(page @ Command::Import { .. })
-            if page.overfills(client.used_bytes(&client.latest()), client.quota_bytes()) =>
-        {
-            Err(Failure::Refused(Refusal::NoRoom))
+    let quota = || (client.used_bytes(&client.latest()), client.quota_bytes());
+    let answered = match Handling::of(request, caller, quota) {
+        Handling::Refuse(failure) => Err(failure),
+        Handling::Submit(command, caller) => client.submit(command, caller).await,
+        Handling::Propose(entry) => {
+            client.propose_entry::<Command>(entry.clone(), Verdict::Admit).await.map(|(_, reply)| reply)
         }
-        Request::Propose(command) => client.submit(command, caller.unwrap_or(&Caller::Anonymous)).await,
-        Request::Entry(entry) => {
-            client.propose_entry::<Command>(entry.clone(), None).await.map(|(_, reply)| reply)
-        }
-        Request::Read(query) => match client.read().await {
+        Handling::Read(query) => match client.read().await {
             Ok(view) => read(client, view, query, caller).await,
             Err(failure) => Err(failure),
         },
-        Request::StaleRead(query) => {
+        Handling::ReadStale(query) => {
             if let Query::Turn { txn, index, .. } = query {
                 drop(timeout(TURN_WAIT, await_turn(client, *txn, *index)).await);
             }
@@ -102,47 +89,18 @@ async fn read(
     loop {
         let position = view.position();
         let query = later.as_ref().unwrap_or(query);
-        match caller.map_or(Ok(()), |caller| permits::<auth::Shipped>(&view, caller, need_of_query(query))) {
-            Ok(()) => {}
-            Err(Halt::Refused(refusal)) => return Ok(Reply::Refused(refusal)),
-            Err(Halt::Engine(_)) => return Err(Failure::Lost),
-        }
-        // The member of a feed checks its watchers by its own accounts, which must not be older than these events.
-        if let Query::Events { feed: Some(version), .. } = query
-            && auth::Summary::of(&view).map_err(|_| Failure::Lost)?.version > *version
-        {
-            return Ok(Reply::Conflict);
+        if let Some(reply) = objection::<auth::Shipped>(&view, query, caller) {
+            return Ok(reply);
         }
         let reply = evaluate(view, query).await?;
-        let wait = match (query, &reply) {
-            (Query::Run { .. }, Reply::Conflict) => LOCK_WAIT,
-            (_, Reply::Events { events, next }) if events.is_empty() && *next > position.revision => {
-                later = continued(query, *next);
-                if later.is_none() {
-                    return Ok(reply);
-                }
-                EVENT_WAIT
-            }
-            _ => return Ok(reply),
-        };
+        let Some((wait, next_query)) = retry(query, &reply, position.revision) else { return Ok(reply) };
+        later = Some(next_query);
         let changed = client.view_where(|view| view.position().applied != position.applied);
         match timeout_at(begun + wait, changed).await {
             Ok(Some(next)) if begun.elapsed() < wait => view = next,
             _ => return Ok(reply),
         }
     }
-}
-
-/// The same query from `next` on, if it is one that waits for events.
-fn continued(query: &Query, next: Revision) -> Option<Query> {
-    let mut later = query.clone();
-    match &mut later {
-        Query::Changes { from: Some(from), .. } | Query::Events { from: Some(from), feed: Some(_), .. } => {
-            *from = next
-        }
-        _ => return None,
-    }
-    Some(later)
 }
 
 /// A store that cannot be read stops its server, which logs the reason.

@@ -1,10 +1,6 @@
 //! Sends a request to a replica of its group: to the one on this member, or over the peer port.
 //!
-//! ```text
-//! request   group u16  a `shard::Request`  an optional `auth::Caller`;
-//!           or nothing, which asks for the state of all replicas
-//! reply     whether the replica leads u8  a `shard::Reply`; or the states in protobuf
-//! ```
+//! [`routing`] has the decisions and the encoding. An empty request asks for the state of all replicas, in protobuf.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -16,15 +12,14 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 use super::Shards;
-use super::local::{self, NO_LEADER};
+use super::local;
 use crate::auth;
-use crate::codec::{Reader, Wire, from_bytes, to_bytes};
 use crate::host::admission::Identity;
 use crate::node::client::Client;
 use crate::node::transport::calls::{self, Caller};
 use crate::node::transport::tcp::Admitted;
+use crate::policy::routing::{self, NO_LEADER, Route};
 use crate::raft::NodeId;
-use crate::replica::Failure;
 use crate::shard::{GroupId, Reply, Request};
 
 /// How long a member that did not accept a connection is not tried again.
@@ -56,8 +51,7 @@ impl Shards {
         request: &Request,
         caller: Option<&auth::Caller>,
     ) -> Reply {
-        let own =
-            self.replica(group).filter(|client| group == GroupId::META || local::can_answer(client, request));
+        let own = self.replica(group).filter(|client| local::condition(client).keeps(group, request));
         match own {
             Some(client) => local::answer(&client, request, caller).await,
             None => Box::pin(self.call_remote(group, request, caller)).await,
@@ -65,25 +59,22 @@ impl Shards {
     }
 
     async fn call_remote(&self, group: GroupId, request: &Request, caller: Option<&auth::Caller>) -> Reply {
-        let Some(map) = self.map() else { return NO_LEADER };
-        let Some(placement) = map.groups.get(&group) else {
-            return if map.is_removed(group) { Reply::Removed } else { Reply::NotOwner };
+        let holders = match routing::holders(self.map().as_deref(), group) {
+            Ok(holders) => holders,
+            Err(reply) => return reply,
         };
-        let own = self.meta.raft_status().id;
-        let holders: Vec<NodeId> = placement.holders().filter(|member| *member != own).collect();
         let preferred = || self.routes.preferred.lock().expect("no holder panics");
         let first = preferred().get(&group).copied().unwrap_or(0);
-        let mut bytes = to_bytes(&group);
-        request.encode(&mut bytes);
-        caller.cloned().encode(&mut bytes);
-        for at in (first..first + holders.len()).map(|at| at % holders.len()) {
-            let Some(reply) = self.send_to(holders[at], bytes.clone()).await else { continue };
+        let mut route = Route::new(holders, self.meta.raft_status().id, first);
+        let bytes = routing::encode_request(group, request, caller);
+        while let Some(holder) = route.next_holder() {
+            let Some(reply) = self.send_to(holder, bytes.clone()).await else { continue };
             let reply = timeout(2 * self.meta.timeouts().patience, reply).await.ok().and_then(Result::ok);
-            let decoded = reply.as_deref().and_then(<[u8]>::split_first);
-            let decoded = decoded.and_then(|(leads, reply)| Some((*leads == 1, from_bytes(reply).ok()?)));
-            let (leads, reply) = decoded.unwrap_or((false, Reply::Failed(Failure::Unknown)));
-            preferred().insert(group, at + usize::from(!leads));
-            if reply != NO_LEADER {
+            // A large reply is decoded outside the lock.
+            let mut next_first = first;
+            let reply = route.take_reply(reply.as_deref(), &mut next_first);
+            preferred().insert(group, next_first);
+            if let Some(reply) = reply {
                 self.counters.routed.add(1);
                 return reply;
             }
@@ -130,16 +121,14 @@ impl Shards {
         if request.is_empty() {
             return self.own_states().encode_to_vec();
         }
-        let mut reader = Reader::new(&request);
-        let client = GroupId::decode(&mut reader).ok().and_then(|group| self.replica(group));
-        let (leads, reply) = match (client, Request::decode(&mut reader), Option::decode(&mut reader)) {
-            (Some(client), Ok(request), Ok(caller)) if local::can_answer(&client, &request) => {
-                (local::leads(&client), local::answer(&client, &request, caller.as_ref()).await)
-            }
-            _ => (false, NO_LEADER),
+        let replica_of = |group| {
+            let client = self.replica(group)?;
+            let condition = local::condition(&client);
+            Some((client, condition))
         };
-        let mut bytes = vec![u8::from(leads)];
-        reply.encode(&mut bytes);
-        bytes
+        let Some((client, request, caller)) = routing::accept_request(&request, replica_of) else {
+            return routing::encode_reply(false, &NO_LEADER);
+        };
+        routing::encode_reply(local::leads(&client), &local::answer(&client, &request, caller.as_ref()).await)
     }
 }

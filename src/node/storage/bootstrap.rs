@@ -33,6 +33,7 @@ use crate::node::storage::layout::{self, is_member_file, segment_name};
 use crate::node::storage::member_file::{self, Identity, Record};
 use crate::node::storage::snapshots::{CHUNK_BYTES, Put, Snapshots};
 use crate::node::storage::wal::{SEGMENT_MAGIC, Wal, inspect};
+use crate::policy::directory;
 use crate::raft::{Configuration, Durable, EntryId, HardState, NodeId, Payload, SnapshotMeta};
 use crate::state_machine::StateMachine;
 
@@ -180,13 +181,8 @@ pub fn foreign_file(disk: &impl Disk) -> io::Result<Option<String>> {
 /// # Errors
 /// The directory cannot be read.
 pub fn is_unused(disk: &impl Disk) -> io::Result<bool> {
-    if Record::read(disk)?.is_some_and(|record| record.start.generation > 0) {
-        return Ok(false);
-    }
-    // What is damaged, or gone, is for whoever starts with it to complain of.
-    Ok(inspect(disk, |_| ()).is_ok_and(|(_, durable)| {
-        durable.hard_state == HardState::default() && durable.last() == EntryId::ZERO
-    }))
+    let log = || inspect(disk, |_| ()).ok().map(|(_, durable)| durable);
+    Ok(directory::is_unused(Record::read(disk)?.as_ref(), log))
 }
 
 /// The staged files of a directory, under their final names.

@@ -31,19 +31,23 @@ const ARROWS: &[(&str, &str)] = &[
     ("checkpoint", "raft kv machine"),
     ("host", "raft kv codec machine state_machine checkpoint replica"),
     ("apply", "raft kv codec machine state_machine host"),
+    ("policy", "raft kv codec machine state_machine shard auth checkpoint replica host"),
     ("cluster", "raft kv codec replica"),
-    ("sim", "raft kv codec machine state_machine shard geo auth checkpoint replica host apply cluster"),
+    (
+        "sim",
+        "raft kv codec machine state_machine shard geo auth checkpoint replica host apply policy cluster",
+    ),
     ("recording", "raft kv codec replica cluster"),
     (
         "node",
-        "raft kv codec machine state_machine shard geo auth checkpoint replica host apply handoff tls proto threads",
+        "raft kv codec machine state_machine shard geo auth checkpoint replica host apply policy handoff tls proto threads",
     ),
     (
         "api",
-        "raft kv codec machine state_machine shard geo auth replica node handoff tls proto client threads",
+        "raft kv codec machine state_machine shard geo auth replica policy node handoff tls proto client threads",
     ),
     ("client", "tls proto"),
-    ("embed", "raft kv machine shard replica node api proto client tls threads"),
+    ("embed", "raft kv machine shard replica policy node api proto client tls threads"),
     (
         "tools",
         "embed raft kv codec machine checkpoint replica host cluster sim node api tls proto client shard geo auth",

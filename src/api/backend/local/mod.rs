@@ -27,10 +27,10 @@ use crate::api::member::{Member, caller};
 use crate::auth::Need;
 use crate::kv::{self, Delete, KeyRange, LeaseId, Put, Revision, View};
 use crate::machine::{
-    Command, KeyUse, Level, Op, OpOutcome, Outcome, Removal, Response, Txn, TxnOutcome, evaluate_txn,
-    for_each_op,
+    Command, Level, Op, OpOutcome, Outcome, Removal, Response, Txn, TxnOutcome, evaluate_txn,
 };
 use crate::node::SharedEngine;
+use crate::policy::reads::{Shape, waits};
 use crate::proto::{CompactionRequest, ResponseHeader};
 
 #[derive(Clone)]
@@ -41,17 +41,13 @@ pub(crate) struct Local {
 impl Local {
     /// Returns the view that a read sees, if it gives the caller what the read needs.
     pub(super) async fn view(&self, need: Need<'_>, routing: &Routing) -> Result<Arc<SharedEngine>, Status> {
-        let client = &self.member.client;
-        let least = routing.min_revision()?;
-        if !routing.is_serializable {
-            client.catch_up().await.map_err(errors::failed)?;
+        let mut view = None;
+        for wait in waits(routing.is_serializable, routing.min_revision()?) {
+            // An old view must not keep its memory during the next wait.
+            drop(view);
+            view = Some(self.member.view_after(wait).await?);
         }
-        if let Some(least) = least {
-            let behind = || errors::behind(client.view().position().revision.0, least.0);
-            // This view does not answer, because it may be a step of a replay that has begun during the wait.
-            Box::pin(client.view_after(least)).await.ok_or_else(behind)?;
-        }
-        let view = if routing.is_serializable { self.member.local_view().await? } else { client.latest() };
+        let view = view.expect("every read has a wait");
         caller::require(&*view, need)?;
         Ok(view)
     }
@@ -103,13 +99,7 @@ impl Local {
         share: &Share,
         encode: impl Fn(TxnOutcome, ResponseHeader) -> Reply + Send + 'static,
     ) -> Result<Reply, Status> {
-        let mut writes = false;
-        let mut is_deep = false;
-        for_each_op(&txn, &mut |op| match op.key_use() {
-            KeyUse::Reads(_) => {}
-            KeyUse::Sets(_) | KeyUse::Deletes(_) => writes = true,
-            KeyUse::Nested(nested) => is_deep |= operations(nested).any(|op| matches!(op, Op::Txn(_))),
-        });
+        let Shape { writes, is_deep } = Shape::of(&txn);
         if is_deep {
             self.member.require_history("a transaction that is nested more than one level deep").await?;
         }

@@ -43,6 +43,7 @@ pub use self::options::{EngineKind, Options};
 pub(crate) use self::reclaimer::is_ended_read;
 pub(crate) use self::shared::Flush;
 pub use self::shared::SharedEngine;
+pub(crate) use self::store::{Store, Write};
 pub use self::stored::StoredEngine;
 pub(crate) use self::stores::Stores;
 pub(crate) use self::writer::Writer;

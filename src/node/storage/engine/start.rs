@@ -1,12 +1,5 @@
-//! Finds the state that a member starts from, and converts it to the configured engine.
-//!
-//! If the log names a snapshot file, every store is only a cache of that file and the log. If it names a checkpoint, a
-//! store or an image must have the state. A conversion builds a complete new store before it removes the old one, so a
-//! crash leaves one of them or both.
-//!
-//! A member may have stopped on a full disk. So a start removes what a crash has left before it needs any space.
+//! The files of a start. [`store`] decides which state a member starts from, and which stores it removes.
 
-use std::cmp::Reverse;
 use std::io;
 use std::sync::Arc;
 
@@ -15,7 +8,7 @@ use super::shared::SharedEngine;
 use super::store::REMEDY;
 use super::stored::StoredEngine;
 use super::stores::Stores;
-use crate::checkpoint::{Fitness, Shipped, fitness, is_checkpoint};
+use crate::checkpoint::{Shipped, is_checkpoint};
 use crate::kv::{SESSION_TTL_ENTRIES, View};
 use crate::machine::{Level, Snapshot, read_level};
 use crate::node::error::ServerError;
@@ -25,96 +18,166 @@ use crate::node::storage::disk::any::AnyDisk;
 use crate::node::storage::disk::{Directory, Disk, is_full};
 use crate::node::storage::layout::{UNFINISHED_NAMES, image_end, image_name, snapshot_end, store_of};
 use crate::node::storage::snapshots::Snapshots;
+use crate::policy::store::{self, Engine, Header, Listed, Opened, Problem, Refusal, Search};
 use crate::raft::{Bytes, Durable, Index, SnapshotMeta};
 
-/// The stores and images of a directory, in the order to try them: the configured kind first, then the newest.
-pub(super) fn candidates(stores: &Stores) -> io::Result<Vec<(String, EngineKind)>> {
-    let kind_of =
-        |name: &str| store_of(name).map(|(_, kind)| kind).or(image_end(name).map(|_| EngineKind::Memory));
-    let names = stores.disk.names()?.into_iter();
-    let mut found: Vec<_> = names.filter_map(|name| kind_of(&name).map(|kind| (name, kind))).collect();
-    found.sort_by_key(|(name, kind)| (*kind != stores.options.kind, Reverse(name.clone())));
-    Ok(found)
+/// The name of a store or an image.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Name(pub(super) String);
+
+impl Name {
+    fn kind(&self) -> EngineKind {
+        store_of(&self.0).map_or(EngineKind::Memory, |(_, kind)| kind)
+    }
 }
 
-/// What the search of a directory found.
-#[derive(Default)]
-struct Search {
-    usable: Option<(StoredEngine, EngineKind)>,
-    /// Whether that store has entries that the log has lost.
-    log_is_short: bool,
-    /// Why stores cannot be used.
-    problems: Vec<String>,
-    /// Whether a store could not be opened.
-    is_damaged: bool,
+/// The stores and images of a directory.
+pub(super) struct Files<'a>(pub(super) &'a Arc<Stores>);
+
+impl Files<'_> {
+    /// Opens a store or an image, unless it is incomplete.
+    fn try_open(&self, name: &Name) -> io::Result<Option<(StoredEngine, Header)>> {
+        let Files(stores) = self;
+        let (found, origin) = if name.kind() == EngineKind::Memory {
+            let image = backup::read(&stores.disk.open(&name.0)?)?;
+            (StoredEngine::new(stores, image.state, None), None)
+        } else if let Some((found, origin)) = StoredEngine::of_store(stores, &name.0, name.kind())? {
+            (found, Some(origin))
+        } else {
+            return Ok(None);
+        };
+        let header = Header {
+            applied: found.position().applied,
+            was_live: origin.is_some_and(|origin| origin.was_live),
+            is_of_this_log: origin.is_none_or(|origin| origin.log == stores.log),
+            size_bytes: found.engine.size_bytes(),
+        };
+        Ok(Some((found, header)))
+    }
 }
 
-impl Search {
-    fn run(stores: &Arc<Stores>, log: &Durable<Bytes>) -> io::Result<Search> {
-        let mut search = Search::default();
-        for (name, kind) in candidates(stores)? {
-            let open = || match image_end(&name) {
-                Some(last) if fitness::<Shipped, _>(last, false, log) != Fitness::Usable => Ok(None),
-                Some(_) => {
-                    let image = backup::read(&stores.disk.open(&name)?)?;
-                    Ok::<_, io::Error>(Some((StoredEngine::new(stores, image.state, None), false)))
-                }
-                None => {
-                    let found = StoredEngine::of_store(stores, &name, kind)?;
-                    Ok(found
-                        .filter(|(_, origin)| origin.log == stores.log)
-                        .map(|(found, origin)| (found, origin.was_live)))
-                }
-            };
-            match open() {
-                Ok(Some((found, was_live))) => {
-                    match fitness::<Shipped, _>(found.position().applied, was_live, log) {
-                        Fitness::Behind => {
-                            search.problems.push(format!("{name} ends at entry {}", found.position().applied))
-                        }
-                        Fitness::Uninstalled => {}
-                        verdict => {
-                            return Ok(Search {
-                                usable: Some((found, kind)),
-                                log_is_short: verdict != Fitness::Usable,
-                                ..search
-                            });
-                        }
-                    }
-                }
-                Ok(None) => {}
-                Err(error) => {
-                    let problem = format!("cannot open {name}: {}", cause(&error));
-                    let remedy = system_remedy(&problem).or(match error.kind() {
-                        io::ErrorKind::InvalidInput if stores.options.direct_io => Some("Omit --direct-io"),
-                        io::ErrorKind::WouldBlock => Some("Stop the process that uses it"),
-                        _ => None,
-                    });
-                    // The store may be intact, so no other may take its place.
-                    if let Some(remedy) = remedy {
-                        return Err(io::Error::new(error.kind(), format!("{problem}. {remedy}")));
-                    }
-                    search.is_damaged = true;
-                    search.problems.push(problem);
-                }
+impl store::Stores for Files<'_> {
+    type Name = Name;
+    type Store = StoredEngine;
+    type Error = ServerError;
+
+    fn list(&self) -> Result<Vec<Listed<Name>>, ServerError> {
+        let mut names = self.0.disk.names()?;
+        names.retain(|name| store_of(name).is_some() || image_end(name).is_some());
+        let describe = |name: Name| Listed {
+            is_configured: name.kind() == self.0.options.kind,
+            image_end: image_end(&name.0),
+            name,
+        };
+        Ok(names.into_iter().map(Name).map(describe).collect())
+    }
+
+    fn open(&self, name: &Name) -> Opened<StoredEngine, ServerError> {
+        let error = match self.try_open(name) {
+            Ok(Some((found, header))) => return Opened::Complete(found, header),
+            Ok(None) => return Opened::Incomplete,
+            Err(error) => error,
+        };
+        let problem = format!("cannot open {}: {}", name.0, cause(&error));
+        let remedy = system_remedy(&problem).or(match error.kind() {
+            io::ErrorKind::InvalidInput if self.0.options.direct_io => Some("Omit --direct-io"),
+            io::ErrorKind::WouldBlock => Some("Stop the process that uses it"),
+            _ => None,
+        });
+        match remedy {
+            Some(remedy) => {
+                Opened::Unavailable(io::Error::new(error.kind(), format!("{problem}. {remedy}")).into())
+            }
+            None => Opened::Damaged(io::Error::other(problem).into()),
+        }
+    }
+}
+
+impl store::StoresMut for Files<'_> {
+    fn name_of(&self, engine: &StoredEngine) -> Option<Name> {
+        Some(Name(match &engine.writer {
+            Some(writer) => writer.name().to_owned(),
+            None => image_name(engine.position().applied),
+        }))
+    }
+
+    fn convert(&mut self, name: &Name, found: StoredEngine) -> Result<StoredEngine, ServerError> {
+        let old = &found.engine;
+        let kind = name.kind();
+        let wanted = self.0.options.kind;
+        tracing::info!(
+            "converting the store from {kind} to {wanted}: {} keys, {} MiB",
+            old.key_count(),
+            old.size_bytes() >> 20
+        );
+        let explain = |error: io::Error| {
+            if !is_full(&error) {
+                return error;
+            }
+            let remedy = format!(
+                "The {kind} store is unchanged. Free space for a second copy, or start with --engine {kind}"
+            );
+            io::Error::new(error.kind(), format!("cannot convert the store to {wanted}: {error}. {remedy}"))
+        };
+        let mut new = StoredEngine::of_view(self.0, old).map_err(explain)?;
+        new.secure().map_err(explain)?;
+        tracing::info!("converted the store to {wanted}");
+        Ok(new)
+    }
+
+    fn build(&mut self, snapshot: Option<&SnapshotMeta>) -> Result<StoredEngine, ServerError> {
+        let Files(stores) = self;
+        let Some(snapshot) = snapshot else {
+            let mut empty = StoredEngine::create(stores)?;
+            empty.flush()?;
+            return Ok(empty);
+        };
+        if stores.options.is_on_disk() {
+            let kind = stores.options.kind;
+            tracing::info!("building the {kind} store from a snapshot of {} MiB", snapshot.size_bytes >> 20);
+        }
+        load(stores, &Snapshots::new(&stores.disk), snapshot)
+    }
+
+    fn verify(&mut self, snapshot: &SnapshotMeta) -> Result<(), ServerError> {
+        let verified = Snapshots::new(&self.0.disk).verify(snapshot);
+        verified.map(drop).map_err(|source| ServerError::Snapshot { last: snapshot.last, source })
+    }
+
+    fn record_engine(&mut self) -> Result<(), ServerError> {
+        Ok(self.0.create().map(drop)?)
+    }
+
+    fn remove(&mut self, name: &Name) -> Result<(), ServerError> {
+        Ok(self.0.disk.remove(&name.0)?)
+    }
+
+    fn remove_snapshots_after(&mut self, index: Index) -> Result<(), ServerError> {
+        for name in self.0.disk.names()? {
+            if snapshot_end(&name).is_some_and(|end| end.index > index) {
+                self.0.disk.remove(&name)?;
             }
         }
-        Ok(search)
+        Ok(())
     }
+}
 
-    /// The error if a checkpoint has no store.
-    fn missing(&self, checkpoint: &SnapshotMeta) -> io::Error {
-        let cause = if self.problems.is_empty() {
-            "the store is missing".to_owned()
-        } else {
-            self.problems.join("; ")
-        };
-        let reason = format!(
-            "{cause}. The log cannot rebuild it, because it starts after entry {}. Nothing was changed. {REMEDY}",
-            checkpoint.last
-        );
-        io::Error::new(io::ErrorKind::InvalidData, reason)
-    }
+fn describe(problems: &[Problem<Name, ServerError>]) -> String {
+    let texts = problems.iter().map(|problem| match problem {
+        Problem::Behind(Name(name), last) => format!("{name} ends at entry {last}"),
+        Problem::Damaged(error) => error.to_string(),
+    });
+    Vec::from_iter(texts).join("; ")
+}
+
+/// The error if a checkpoint has no store.
+fn missing(problems: &[Problem<Name, ServerError>], checkpoint: &SnapshotMeta) -> io::Error {
+    let cause = if problems.is_empty() { "the store is missing".to_owned() } else { describe(problems) };
+    let reason = format!(
+        "{cause}. The log cannot rebuild it, because it starts after entry {}. Nothing was changed. {REMEDY}",
+        checkpoint.last
+    );
+    io::Error::new(io::ErrorKind::InvalidData, reason)
 }
 
 /// The message of an error without the remedy.
@@ -149,59 +212,28 @@ pub(crate) fn open(
     log: &Durable<Bytes>,
     quota_bytes: u64,
 ) -> Result<StoredEngine, ServerError> {
+    // The member may have stopped on a full disk, so this comes before anything needs space.
     remove_unfinished(&stores.disk)?;
-    let wanted = stores.options.kind;
-    let needs_store = is_checkpoint(&log.snapshot);
-    let mut search = if needs_store || stores.options.is_on_disk() {
-        Search::run(stores, log)?
-    } else {
-        Search::default()
-    };
-    let opened = match search.usable.take() {
-        Some((found, _)) if search.log_is_short => {
+    let engine = if stores.options.is_on_disk() { Engine::OnDisk } else { Engine::InMemory(quota_bytes) };
+    store::open(&mut Files(stores), log, engine).map_err(|refusal| match refusal {
+        Refusal::Failed(error) => error,
+        Refusal::Missing(problems) => missing(&problems, &log.snapshot).into(),
+        Refusal::LogIsShort(applied) => {
             let last = log.last();
-            let applied = found.position().applied;
             let reason = format!(
                 "the log ends at entry {last}, but the store has entry {applied}. Nothing was changed. {GO_ON_WITHOUT}"
             );
-            return Err(io::Error::new(io::ErrorKind::InvalidData, reason).into());
+            io::Error::new(io::ErrorKind::InvalidData, reason).into()
         }
-        Some((found, kind)) if kind == wanted => found,
-        Some((found, kind)) => convert(stores, &found, kind, quota_bytes)?,
-        None if needs_store => return Err(search.missing(&log.snapshot).into()),
-        None if log.snapshot.last.index == Index::ZERO => {
-            let mut empty = StoredEngine::create(stores)?;
-            empty.flush().map(|()| empty)?
+        Refusal::TooLarge(name, size_bytes) => {
+            let kind = name.kind();
+            let reason = format!(
+                "the {kind} store holds {size_bytes} bytes, more than the quota of {quota_bytes} bytes for the memory \
+                 engine. Nothing was changed. Start with --engine {kind}, or raise --quota-backend-bytes"
+            );
+            io::Error::other(reason).into()
         }
-        None => {
-            if stores.options.is_on_disk() {
-                remove_useless_stores(stores, &log.snapshot)?;
-                tracing::info!(
-                    "building the {wanted} store from a snapshot of {} MiB",
-                    log.snapshot.size_bytes >> 20
-                );
-            }
-            load(stores, &Snapshots::new(&stores.disk), &log.snapshot)?
-        }
-    };
-    let kept = (needs_store || opened.writer.is_some()).then(|| name_of(&opened));
-    remove_stores_except(stores, kept.as_deref())?;
-
-    // A crash came between the renaming of this file and its record in the log.
-    for name in stores.disk.names()? {
-        if snapshot_end(&name).is_some_and(|end| end.index > log.snapshot.last.index) {
-            stores.disk.remove(&name)?;
-        }
-    }
-    Ok(opened)
-}
-
-/// The name of the store or the image that holds an engine's state.
-fn name_of(engine: &StoredEngine) -> String {
-    match &engine.writer {
-        Some(writer) => writer.name().to_owned(),
-        None => image_name(engine.position().applied),
-    }
+    })
 }
 
 /// Removes the files that a crash has left unfinished. One that stays only takes space, so the start goes on.
@@ -212,66 +244,6 @@ fn remove_unfinished(disk: &AnyDisk) -> io::Result<()> {
         }
     }
     Ok(())
-}
-
-/// Removes all stores and images but one.
-fn remove_stores_except(stores: &Stores, kept: Option<&str>) -> io::Result<()> {
-    for (name, _) in candidates(stores)? {
-        if Some(name.as_str()) != kept {
-            stores.disk.remove(&name)?;
-        }
-    }
-    Ok(())
-}
-
-/// Makes space for a store that is built from a snapshot file, because none of those in the directory can be used.
-fn remove_useless_stores(stores: &Stores, snapshot: &SnapshotMeta) -> Result<(), ServerError> {
-    if candidates(stores)?.is_empty() {
-        return Ok(());
-    }
-    // If the file is damaged, an older store is the best that this member has.
-    let verified = Snapshots::new(&stores.disk).verify(snapshot);
-    verified.map_err(|source| ServerError::Snapshot { last: snapshot.last, source })?;
-    remove_stores_except(stores, None)?;
-    // An empty store records the engine, in case the new one does not fit.
-    Ok(stores.create().map(drop)?)
-}
-
-fn convert(
-    stores: &Arc<Stores>,
-    found: &StoredEngine,
-    kind: EngineKind,
-    quota_bytes: u64,
-) -> io::Result<StoredEngine> {
-    let old = &found.engine;
-    let wanted = stores.options.kind;
-    let size_bytes = old.size_bytes();
-    if wanted == EngineKind::Memory && size_bytes > quota_bytes {
-        return Err(io::Error::other(format!(
-            "the {kind} store holds {size_bytes} bytes, more than the quota of {quota_bytes} bytes for the memory engine. \
-             Nothing was changed. Start with --engine {kind}, or raise --quota-backend-bytes"
-        )));
-    }
-    tracing::info!(
-        "converting the store from {kind} to {wanted}: {} keys, {} MiB",
-        old.key_count(),
-        size_bytes >> 20
-    );
-    // An earlier attempt may have left most of a new store.
-    remove_stores_except(stores, Some(&name_of(found)))?;
-    let explain = |error: io::Error| {
-        if !is_full(&error) {
-            return error;
-        }
-        let remedy = format!(
-            "The {kind} store is unchanged. Free space for a second copy, or start with --engine {kind}"
-        );
-        io::Error::new(error.kind(), format!("cannot convert the store to {wanted}: {error}. {remedy}"))
-    };
-    let mut new = StoredEngine::of_view(stores, old).map_err(explain)?;
-    new.secure().map_err(explain)?;
-    tracing::info!("converted the store to {wanted}");
-    Ok(new)
 }
 
 /// Records the engine in a directory without a store, by an incomplete one. The next start replaces that.
@@ -314,10 +286,12 @@ pub(crate) fn inspect_store(
         disk.path().ok_or_else(|| io::Error::other("a store can be inspected only in a local directory"))?;
     let stores =
         Stores::new(AnyDisk::new(Directory::look_at(&path)?), Options::new(EngineKind::Redb), log_id)?;
-    let mut search = Search::run(&Arc::new(stores.read_only()), log)?;
-    match search.usable.take() {
-        None if is_checkpoint(&log.snapshot) => Err(search.missing(&log.snapshot)),
-        None if search.is_damaged => Err(io::Error::other(search.problems.join("; "))),
-        found => Ok(found.map(|(found, _)| found.engine)),
+    let stores = Arc::new(stores.read_only());
+    let Search { chosen, problems } = store::search::<Shipped, _>(&Files(&stores), log)?;
+    let is_damaged = problems.iter().any(|problem| matches!(problem, Problem::Damaged(_)));
+    match chosen {
+        None if is_checkpoint(&log.snapshot) => Err(missing(&problems, &log.snapshot)),
+        None if is_damaged => Err(io::Error::other(describe(&problems))),
+        chosen => Ok(chosen.map(|chosen| chosen.store.engine)),
     }
 }

@@ -11,7 +11,7 @@ use super::base::Base;
 use super::head::{Head, Origin, Replicated};
 use super::options::{EngineKind, Options};
 use super::shared::SharedEngine;
-use super::start::candidates;
+use super::start::{Files, Name};
 use super::stores::Stores;
 use super::writer::Writer;
 use crate::apply::Flushable;
@@ -28,6 +28,7 @@ use crate::node::storage::disk::any::AnyDisk;
 use crate::node::storage::disk::{Disk, DiskFile};
 use crate::node::storage::layout::{IMAGE_WRITING, image_name};
 use crate::node::storage::snapshots::More;
+use crate::policy::store::candidates;
 use crate::raft::{Bytes, Configuration, EntryId};
 
 /// The time between two messages about long work.
@@ -55,12 +56,11 @@ impl StoredEngine {
         D: Disk<File: Send> + Send + Sync + 'static,
     {
         let stores = Arc::new(Stores::new(AnyDisk::new(disk), options, 0)?);
-        for (name, kind) in
-            candidates(&stores)?.into_iter().filter(|(_, kind)| *kind == options.kind && options.is_on_disk())
-        {
+        let listed = candidates(&Files(&stores))?.into_iter();
+        for Name(name) in listed.filter(|it| it.is_configured && options.is_on_disk()).map(|it| it.name) {
             let named =
                 |error: io::Error| io::Error::new(error.kind(), format!("cannot open {name}: {error}"));
-            if let Some((found, _)) = StoredEngine::of_store(&stores, &name, kind).map_err(named)? {
+            if let Some((found, _)) = StoredEngine::of_store(&stores, &name, options.kind).map_err(named)? {
                 return Ok(found);
             }
         }

@@ -54,7 +54,8 @@ use crate::codec::{Wire, Writer};
 use crate::node::storage::disk::tracking::BatchHeader;
 use crate::node::storage::disk::{Disk, DiskFile, explain_overwrite, is_full};
 use crate::node::storage::layout::segment_name;
-use crate::raft::{Bytes, Durable, EntryId, HardState, Index, SnapshotMeta, Write};
+use crate::policy::archive::Segment;
+use crate::raft::{Bytes, Durable, EntryId, HardState, SnapshotMeta, Write};
 
 /// The default size of a segment. A larger batch gets a larger segment.
 pub const SEGMENT_BYTES: usize = 16 << 20;
@@ -93,34 +94,6 @@ impl Base {
         }
         if let Some(purge) = write.purge {
             self.purged = purge.to;
-        }
-    }
-}
-
-/// What decides when a segment can be recycled, and which entries it has.
-#[derive(Clone, Copy, Debug)]
-struct Segment {
-    number: u64,
-    /// The purge point when it began.
-    purged: Index,
-    /// The highest index of an entry in it.
-    highest: Index,
-    /// The lowest index from which a write in it [replaces](archive::replaced_from) entries.
-    lowest: Index,
-}
-
-impl Segment {
-    fn new(number: u64, purged: Index) -> Segment {
-        Segment { number, purged, highest: Index::ZERO, lowest: Index(u64::MAX) }
-    }
-
-    /// Notes a write that the segment holds. `highest` never falls, because replaced entries stay in the file.
-    fn add(&mut self, write: &Write<Bytes>) {
-        if let Some(last) = write.entries.last() {
-            self.highest = self.highest.max(last.id.index);
-        }
-        if let Some(from) = archive::replaced_from(write) {
-            self.lowest = self.lowest.min(from);
         }
     }
 }
@@ -288,7 +261,7 @@ impl<D: Disk> Wal<D> {
         }
         // Readers of the archive get only purged entries, so only a purge changes what they may read.
         if writes.iter().any(|write| write.purge.is_some()) {
-            self.publish(&mut self.archive.catalog());
+            self.publish(&mut self.archive.listing());
         }
         Ok(())
     }

@@ -13,11 +13,11 @@
 use std::io;
 use std::sync::Arc;
 
-use super::archive::Catalog;
+use super::archive::name_of;
 use super::{AppendError, SPARE, Segment, Wal};
 use crate::node::storage::disk::{Disk, DiskFile, free_bytes};
 use crate::node::storage::layout::segment_name;
-use crate::raft::Index;
+use crate::policy::archive::{Catalog, File, free_segments, limit_bytes};
 
 /// A segment is begun early only if that frees at least this many others.
 const PURGED_SEGMENTS_MIN: usize = 2;
@@ -66,10 +66,11 @@ impl<D: Disk> Wal<D> {
     /// As for [`reclaim`](Wal::reclaim).
     pub(crate) fn set_archive_budget(&mut self, budget_bytes: u64) -> io::Result<u64> {
         let before = std::mem::replace(&mut self.archive_budget_bytes, budget_bytes);
-        if self.failure.is_none() && self.archive.size_bytes() > self.archive_limit() {
+        let size_bytes = self.archive.size_bytes();
+        if self.failure.is_none() && size_bytes > self.archive_limit(size_bytes) {
             self.recycle(0).map_err(|error| self.fail(error))?;
         }
-        self.publish(&mut self.archive.catalog());
+        self.publish(&mut self.archive.listing());
         Ok(before)
     }
 
@@ -85,8 +86,7 @@ impl<D: Disk> Wal<D> {
 
     /// How many segments had only purged entries when a segment began. `age` counts back from the newest segment.
     fn free_segments(&self, age: usize) -> usize {
-        let Some(at) = self.segments.len().checked_sub(age + 1) else { return 0 };
-        self.segments.range(..at).take_while(|segment| segment.highest <= self.segments[at].purged).count()
+        free_segments(&self.segments, age)
     }
 
     /// Takes `count` free segments out of the log, and further ones until there is a spare.
@@ -97,8 +97,9 @@ impl<D: Disk> Wal<D> {
         }
         let mut has_spare = self.disk.names()?.iter().any(|name| name == SPARE);
         let archive = Arc::clone(&self.archive);
-        let mut catalog = archive.catalog();
-        self.trim_archive(&mut catalog, self.archive_limit(), &mut has_spare)?;
+        let mut listing = archive.listing();
+        let evicted = listing.catalog.trim(self.archive_limit(archive.size_bytes()));
+        self.discard_archived(evicted, &mut has_spare)?;
 
         // The oldest segment goes first, so that a crash leaves no gap in the log.
         while (count > 0 || !has_spare)
@@ -106,10 +107,10 @@ impl<D: Disk> Wal<D> {
             && let Some(oldest) = self.segments.pop_front()
         {
             count = count.saturating_sub(1);
-            self.retire(oldest, &mut catalog, &mut has_spare)?;
+            self.retire(oldest, &mut listing.catalog, &mut has_spare)?;
         }
-        self.publish(&mut catalog);
-        drop(catalog);
+        self.publish(&mut listing);
+        drop(listing);
         self.disk.sync_names()
     }
 
@@ -118,21 +119,20 @@ impl<D: Disk> Wal<D> {
         let newest = self.segments.back().expect("a log keeps the segment that it writes");
         assert!(segment.highest <= newest.purged, "recovery needs no entry of a segment that leaves the log");
         let name = segment_name(segment.number);
-        let limit_bytes = self.archive_limit();
+        let limit_bytes = self.archive_limit(catalog.size_bytes());
         // Without an archive no segment fits, so its size need not be read.
         let size_bytes = if limit_bytes == 0 { u64::MAX } else { self.disk.open(&name)?.length_bytes()? };
-        // If the segment does not fit, this empties the archive. Older files are of no use before a gap.
-        self.trim_archive(catalog, limit_bytes.saturating_sub(size_bytes), has_spare)?;
-        if size_bytes > limit_bytes {
-            return self.discard(&name, has_spare);
+        let (evicted, kept) = catalog.retire(segment, size_bytes, limit_bytes);
+        self.discard_archived(evicted, has_spare)?;
+        match kept {
+            Some(file) => self.disk.rename(&name, &name_of(file)),
+            None => self.discard(&name, has_spare),
         }
-        self.disk.rename(&name, &self.archive.push(catalog, segment, size_bytes))
     }
 
-    /// Discards the oldest archived files until the rest is within the limit.
-    fn trim_archive(&self, catalog: &mut Catalog, limit_bytes: u64, has_spare: &mut bool) -> io::Result<()> {
-        while let Some(name) = self.archive.pop_beyond(catalog, limit_bytes) {
-            match self.discard(&name, has_spare) {
+    fn discard_archived(&self, files: Vec<File>, has_spare: &mut bool) -> io::Result<()> {
+        for file in files {
+            match self.discard(&name_of(file), has_spare) {
                 // An operator may delete the archive's files.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 discarded => discarded?,
@@ -151,19 +151,9 @@ impl<D: Disk> Wal<D> {
         Ok(())
     }
 
-    /// The disk space that the archive may take at present.
-    fn archive_limit(&self) -> u64 {
-        if self.archive_budget_bytes == 0 {
-            return 0;
-        }
-        // A snapshot has replaced the whole log, so no older entry leads up to the current ones.
-        if self.segments.iter().any(|segment| segment.lowest == Index::ZERO) {
-            return 0;
-        }
-        // The archive takes no more space than it leaves free.
-        let free_bytes = self.disk.path().and_then(|path| free_bytes(&path));
-        let half_bytes = free_bytes.map_or(u64::MAX, |free| free.midpoint(self.archive.size_bytes()));
-        self.archive_budget_bytes.min(half_bytes)
+    /// The disk space that an archive of this size may take at present.
+    fn archive_limit(&self, size_bytes: u64) -> u64 {
+        limit_bytes(self.archive_budget_bytes, size_bytes, &self.segments, || free_bytes(&self.disk.path()?))
     }
 
     /// Removes a spare that is larger than a segment. It was made for one large batch, and would be reused for ever.

@@ -3,50 +3,57 @@
 //! A name alone cannot say that. Clocks jump, members are replaced, and two clusters may have the same id. So the
 //! [`Marker`] of each backup has its number, and the ids of the cluster's data directories.
 
-use std::collections::BTreeSet;
-use std::time::{Duration, SystemTime};
-
-use serde::{Deserialize, Serialize};
-
-use super::name::Name;
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+use core::time::Duration;
 
 /// How far the clock of another member may be ahead. A backup with a later time does not postpone the next one.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
 
-/// The first line of a marker. Release 0.1.2 writes nothing else, and reads no marker.
-pub(super) const MARKER_HEAD: &[u8] = b"verified\n";
-
-/// The content of the file that says that a backup has been verified.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Marker {
-    /// Counts the backups of a cluster from 1. It is 0 if unknown.
-    pub(super) number: u64,
-    /// The random ids of the members' data directories, and of the former ones whose backups remain.
-    pub(super) directories: BTreeSet<u64>,
+/// What the name of a scheduled backup says. Names sort by time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Name {
+    /// When the backup began, in whole seconds since 1970.
+    pub time: Duration,
+    /// It is 0 for a sharded cluster.
+    pub revision: u64,
+    /// The id of its cluster.
+    pub cluster: u64,
+    /// The random id of the data directory of the member that took it.
+    pub directory: u64,
 }
 
-impl Marker {
-    /// A marker that says nothing more still counts, and links its backup to no other.
-    pub(super) fn parse(bytes: &[u8]) -> Marker {
-        bytes.strip_prefix(MARKER_HEAD).and_then(|json| serde_json::from_slice(json).ok()).unwrap_or_default()
+impl Name {
+    /// The name of a backup that begins at this time since 1970.
+    #[must_use]
+    pub fn new(time: Duration, cluster: u64, directory: u64, revision: u64) -> Name {
+        Name { time: Duration::from_secs(time.as_secs()), revision, cluster, directory }
     }
+}
 
-    pub(super) fn to_bytes(&self) -> Vec<u8> {
-        let json = serde_json::to_vec(self).expect("a marker is valid JSON");
-        [MARKER_HEAD, &json, b"\n"].concat()
-    }
+/// The content of the file that says that a backup has been verified.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Marker {
+    /// Counts the backups of a cluster from 1. It is 0 if unknown.
+    pub number: u64,
+    /// The random ids of the members' data directories, and of the former ones whose backups remain.
+    pub directories: BTreeSet<u64>,
 }
 
 /// A scheduled backup at a target.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Stored {
-    pub(crate) name: Name,
-    pub(crate) length_bytes: u64,
-    pub(super) marker: Option<Marker>,
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Stored {
+    /// Its name.
+    pub name: Name,
+    /// Its size.
+    pub length_bytes: u64,
+    /// Its marker, once it has been verified.
+    pub marker: Option<Marker>,
 }
 
 impl Stored {
-    pub(crate) fn is_verified(&self) -> bool {
+    /// Whether a member has read it back.
+    pub fn is_verified(&self) -> bool {
         self.marker.is_some()
     }
 
@@ -60,15 +67,16 @@ impl Stored {
 }
 
 /// The backups of one cluster.
-pub(crate) struct Series {
+pub struct Series {
     /// The oldest comes first.
-    pub(crate) backups: Vec<Stored>,
-    pub(super) directories: BTreeSet<u64>,
+    pub backups: Vec<Stored>,
+    cluster: u64,
+    directories: BTreeSet<u64>,
 }
 
 impl Series {
     /// Takes from `all` the backups of the cluster that has had these data directories.
-    pub(crate) fn take(all: &mut Vec<Stored>, cluster: u64, mut directories: BTreeSet<u64>) -> Series {
+    pub fn take(all: &mut Vec<Stored>, cluster: u64, mut directories: BTreeSet<u64>) -> Series {
         let mut backups = Vec::new();
         // A directory belongs to one cluster only. So a backup that names a known one makes its others known too.
         loop {
@@ -90,7 +98,7 @@ impl Series {
             let number = backup.number().or_else(|| earlier.map(|(_, number)| *number).max());
             (number, backup.name.revision, backup.name)
         });
-        Series { backups, directories }
+        Series { backups, cluster, directories }
     }
 
     /// Divides backups among their clusters. Those of release 0.1.2 form one series for each data directory.
@@ -102,8 +110,27 @@ impl Series {
         series
     }
 
+    /// Whether this cluster has begun the backup with this name.
+    pub fn owns(&self, name: &Name) -> bool {
+        name.cluster == self.cluster && self.directories.contains(&name.directory)
+    }
+
+    /// The name for the next backup. A clock that has gone back must not make it replace a good one.
+    pub fn unused_name(&self, mut name: Name) -> Name {
+        while self.backups.iter().any(|backup| backup.name == name) {
+            name.time += Duration::from_secs(1);
+        }
+        name
+    }
+
+    /// Whether a member may remove its own upload whose check has failed, once it has a newer one. The marker may have
+    /// arrived although its write failed.
+    pub fn is_unchecked(&self, name: &Name) -> bool {
+        self.backups.iter().any(|backup| backup.name == *name && !backup.is_verified())
+    }
+
     /// The marker of the next backup, given the directories of the members.
-    pub(super) fn next_marker(&self, members: &BTreeSet<u64>) -> Marker {
+    pub fn next_marker(&self, members: &BTreeSet<u64>) -> Marker {
         let highest = self.backups.iter().filter_map(Stored::number).max().unwrap_or(0);
         let takers = self.backups.iter().map(|backup| backup.name.directory);
         Marker {
@@ -113,17 +140,17 @@ impl Series {
     }
 
     /// The latest verified backup and the time until the next one, unless that is due.
-    pub(super) fn pending(&self, now: SystemTime, interval: Duration) -> Option<(&Stored, Duration)> {
+    pub fn pending(&self, now: Duration, interval: Duration) -> Option<(&Stored, Duration)> {
         let latest = self.backups.iter().rfind(|backup| backup.is_verified())?;
         // One of the clocks is wrong, so the age of the backup is unknown.
         if latest.name.time > now + CLOCK_SKEW_MAX {
             return None;
         }
-        Some((latest, (latest.name.time + interval).duration_since(now).ok()?))
+        Some((latest, (latest.name.time + interval).checked_sub(now)?))
     }
 
     /// The backups that are older than `keep` verified ones. Those after `latest` neither count nor expire.
-    pub(super) fn expired(&self, latest: &Name, keep: usize) -> Vec<&Stored> {
+    pub fn expired(&self, latest: &Name, keep: usize) -> Vec<&Stored> {
         assert!(keep > 0, "the last good backup always stays");
         // If `latest` is gone, another leader has pruned it, or the target loses what it is given.
         let Some(end) = self.backups.iter().position(|it| it.name == *latest) else { return Vec::new() };
@@ -137,7 +164,7 @@ impl Series {
 }
 
 /// Sorts the backups of any clusters by time, but those of each cluster in the order in which they were taken.
-pub(super) fn sorted(all: Vec<Stored>) -> Vec<Stored> {
+pub fn sorted(all: Vec<Stored>) -> Vec<Stored> {
     let mut placed = Vec::new();
     for Series { backups, .. } in Series::divide(all) {
         let by_time = BTreeSet::from_iter(backups.iter().map(|backup| backup.name));
@@ -153,8 +180,8 @@ mod tests {
 
     const CLUSTER: u64 = 1;
 
-    fn at(seconds: u64) -> SystemTime {
-        SystemTime::UNIX_EPOCH + Duration::from_secs(seconds)
+    fn at(seconds: u64) -> Duration {
+        Duration::from_secs(seconds)
     }
 
     /// A backup of the first of these directories. Like that of a sharded cluster, it has no revision.
@@ -169,7 +196,7 @@ mod tests {
 
     /// A backup of release 0.1.2.
     fn plain(seconds: u64, is_verified: bool) -> Stored {
-        Stored { marker: is_verified.then(|| Marker::parse(MARKER_HEAD)), ..numbered(0, seconds, &[7]) }
+        Stored { marker: is_verified.then(Marker::default), ..numbered(0, seconds, &[7]) }
     }
 
     fn series(all: &[Stored]) -> Series {
@@ -227,8 +254,7 @@ mod tests {
         let all = [&own[..], &[twin, recovered]].concat();
         assert_eq!(series(&all).backups, own);
         let marker = series(&all).next_marker(&[7, 8].into());
-        assert_eq!(marker.to_bytes(), b"verified\n{\"number\":4,\"directories\":[1,3,7,8]}\n");
-        assert_eq!(Marker::parse(&marker.to_bytes()), marker);
+        assert_eq!(marker, Marker { number: 4, directories: [1, 3, 7, 8].into() });
         assert_eq!(Series::divide(all).len(), 3);
     }
 }
