@@ -8,6 +8,7 @@
 //! | [`bug_search`] | searches for every injected bug |
 //! | [`explorer`] | stateright's Explorer, and traces as text |
 //! | [`suite`] | runs configurations and auxiliary models in parallel |
+//! | [`policy`] | exhaustive tests of a start, of a server's files and of its calls |
 //! | [`auth`] | the model of permissions and their revocation |
 //! | [`geo`] | the model of the replication between clusters |
 //! | [`shard`] | the model of transactions across groups, and of moves of slots |
@@ -98,6 +99,7 @@ pub mod geo;
 pub mod host;
 pub mod inputs;
 pub mod machine;
+pub mod policy;
 pub mod properties;
 pub mod refinement;
 pub mod search;

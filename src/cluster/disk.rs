@@ -11,7 +11,7 @@ use core::hash::Hash;
 
 use crate::codec::crc32c;
 use crate::raft::ready::Stage;
-use crate::raft::{Bytes, Command, Durable, EntryId, SnapshotMeta, Write};
+use crate::raft::{Bytes, Command, Durable, EntryId, Index, SnapshotMeta, Write};
 
 /// The guarantees of a disk. The default methods are the ones that the protocol needs. A checker overrides
 /// one to inject a bug.
@@ -187,6 +187,10 @@ impl<C: Command> Disk<C> {
 
     pub(crate) fn remove_snapshots_before(&mut self, needed: EntryId) {
         self.snapshots.retain(|last, _| *last >= needed);
+    }
+
+    pub(crate) fn remove_snapshots_after(&mut self, index: Index) {
+        self.snapshots.retain(|last, _| last.index <= index);
     }
 
     /// The last entry of the oldest snapshot file.

@@ -6,7 +6,7 @@ use crate::kv::Revision;
 use crate::machine::Usage;
 
 /// The limits on the size of a member's store.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Quota {
     /// The member's own quota.
     pub own_bytes: u64,

@@ -1,4 +1,4 @@
-//! One member on disk: the shipped [`ApplyLoop`] and [`fitness`], and a stand-in for the shell's threads and files.
+//! One member on disk: the shipped [`ApplyLoop`] and [`search`], and a stand-in for the shell's threads and files.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -10,6 +10,7 @@ use dkv::codec::kv::ApplyError;
 use dkv::host::metadata::Roster;
 use dkv::host::{ApplyWork, Input, ReplicaInput};
 use dkv::kv::Revision;
+use dkv::policy::store::{Header, Listed, Opened, Search, Stores, search};
 use dkv::raft::{Configuration, Durable, Entry, EntryId, Payload, SnapshotMeta, Term};
 use dkv::state_machine::StateMachine;
 
@@ -25,6 +26,29 @@ pub(super) struct Store {
     pub(super) position: Option<u8>,
     /// Whether the member has used it, as opposed to only copied into it.
     pub(super) was_live: bool,
+}
+
+/// The stores that a start finds. The one at `configured` is of the configured engine.
+struct Directory<'a> {
+    stores: &'a [Store],
+    configured: usize,
+}
+
+impl Stores for Directory<'_> {
+    type Name = usize;
+    type Store = Store;
+    type Error = Infallible;
+
+    fn list(&self) -> Result<Vec<Listed<usize>>, Infallible> {
+        let listed = |name| Listed { name, is_configured: name == self.configured, image_end: None };
+        Ok((0..self.stores.len()).map(listed).collect())
+    }
+
+    fn open(&self, name: &usize) -> Opened<Store, Infallible> {
+        let store @ Store { position, was_live, .. } = self.stores[*name];
+        let header = |last| Header { applied: entry(last), was_live, is_of_this_log: true, size_bytes: 0 };
+        position.map_or(Opened::Incomplete, |last| Opened::Complete(store, header(last)))
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -244,11 +268,17 @@ impl Member {
         stores.filter_map(with_fitness).collect()
     }
 
-    /// The stores that a start may choose from. It can create an empty one if the log names no checkpoint.
+    /// The stores that a start chooses, with each engine. It can create an empty one if the log names no checkpoint.
     pub(super) fn usable_stores(&self) -> Vec<Store> {
-        let usable = self.directory().into_iter().filter(|(_, fitness)| *fitness == Fitness::Usable);
-        let mut stores: Vec<_> = usable.map(|(store, _)| store).collect();
-        if stores.is_empty() && !is_checkpoint(&self.durable_log().snapshot) {
+        let log = self.durable_log();
+        let all = Vec::from_iter(self.directory().into_iter().map(|(store, _)| store));
+        let mut stores = Vec::new();
+        for configured in 0..all.len() {
+            let Ok(Search { chosen, .. }) =
+                search::<Injected, _>(&Directory { stores: &all, configured }, &log);
+            stores.extend(chosen.filter(|it| it.listed.is_configured && !it.log_is_short).map(|it| it.store));
+        }
+        if stores.is_empty() && !is_checkpoint(&log.snapshot) {
             stores.push(Store::default());
         }
         stores

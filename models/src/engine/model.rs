@@ -132,7 +132,7 @@ impl State {
                 if checkpoint < leader.mark() {
                     budget.stale_announcements -= 1;
                 }
-                copier.goal = Some(checkpoint);
+                copier.reach(checkpoint, member);
             }
             (Action::Copy, Some(leader)) => copier.step(leader, member, log, false),
             (Action::LoseAnswer, Some(leader)) => {
@@ -282,7 +282,7 @@ impl Model for EngineModel {
             Action::LeaderFlush => "the leader flushes",
             Action::LeaderCheckpoint => "the leader takes a checkpoint",
             Action::LeaderRestart(_) => "the leader restarts",
-            Action::Copy => "the copy takes a step: a request, its report, or the host's answer",
+            Action::Copy => "the copy takes a step: a request, or the host's answer to its report",
             Action::LoseAnswer => "the leader's answer to a request is lost",
         };
         text.to_owned()

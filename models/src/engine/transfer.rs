@@ -1,10 +1,15 @@
-//! The two ends of a copy: the shipped [`Donor`] and [`Recipient`], and a stand-in for the shell and the host.
+//! The two ends of a copy: the shipped [`Donor`] and [copier](copier::Copier), their I/O, and a stand-in for the host.
 //!
 //! A request and its answer are one step. A delay would change nothing, because the recipient waits for the answer.
 
+use std::convert::Infallible;
+use std::time::Duration;
+
 use dkv::checkpoint::FlushId;
-use dkv::checkpoint::copy::{Answer, Cursor, Donor, Fetch, Recipient};
-use dkv::raft::NodeId;
+use dkv::checkpoint::copy::{Answer, Cursor, Donor, Fetch};
+use dkv::host::{CopyWork, Input};
+use dkv::policy::copier::{self, Executor, Piece};
+use dkv::raft::{EntryId, NodeId};
 
 use super::bugs::{EngineBug, Injected, is};
 use super::member::{Member, Store};
@@ -21,11 +26,12 @@ pub(super) struct Leader {
     donor: Donor<(Layer, u8), Injected>,
 }
 
-/// What an answer carries.
-struct Batch {
-    is_start: bool,
-    layer: Layer,
-    cursor: Cursor<usize>,
+/// What an answer carries: changes, the first key that they must leave out, and the position after them.
+type Batch = Piece<usize, (Layer, usize, u8)>;
+
+/// Changes of keys beyond the cursor are left out, because those rows are still to come.
+fn batch(is_start: bool, layer: Layer, cursor: Cursor<usize>) -> Batch {
+    Batch { is_start, rows: (layer, cursor.rest.unwrap_or(KEYS), cursor.applied.0 as u8), cursor }
 }
 
 impl Leader {
@@ -73,14 +79,14 @@ impl Leader {
             }
             let applied = entry(self.flushed).index;
             let rest = rows.next().map(|(key, _)| key);
-            Batch { is_start, layer, cursor: Cursor { flush, applied, rest } }
+            batch(is_start, layer, Cursor { flush, applied, rest })
         };
         match self.donor.answer(NodeId(2), cursor) {
             Answer::Start(flush) => Some(one_row(true, flush, 0)),
             Answer::Rows(flush, from) => Some(one_row(false, flush, from)),
             Answer::Changes(flush, (layer, applied), rest) => {
                 let cursor = Cursor { flush, applied: entry(applied).index, rest };
-                Some(Batch { is_start: false, layer, cursor })
+                Some(batch(false, layer, cursor))
             }
             Answer::UpToDate => None,
         }
@@ -102,9 +108,9 @@ pub(super) enum Event {
 pub(super) struct Copier {
     /// The checkpoint that the host waits for.
     pub(super) goal: Option<u8>,
-    recipient: Recipient<usize, Injected>,
-    /// The last entry in the copy.
-    position: u8,
+    /// Its copy is the last entry in the member's new store.
+    shipped: copier::Copier<usize, u8, Injected>,
+    call: Option<Fetch<usize>>,
     /// The checkpoint of the report that the host has yet to answer.
     reported: Option<u8>,
     /// The latest notable event. Keeping all would multiply the states.
@@ -119,73 +125,134 @@ impl Copier {
 
     /// Whether the next step is a request for rows or changes.
     pub(super) fn is_fetching(&self) -> bool {
-        let next = self.goal.and_then(|goal| self.recipient.next(entry(goal).index));
-        self.reported.is_none() && matches!(next, Some(Fetch::After(_)))
+        matches!(self.call, Some(Fetch::After(_)))
     }
 
-    /// Takes the next step of the copy. If that is a request for rows or changes, its answer may be lost.
-    pub(super) fn step(&mut self, leader: &mut Leader, member: &mut Member, log: &Log, is_lost: bool) {
-        let Some(goal) = self.goal else { return };
+    /// The host orders a copy up to this checkpoint.
+    pub(super) fn reach(&mut self, checkpoint: u8, member: &mut Member) {
+        self.goal = Some(checkpoint);
+        self.run(None, Some(CopyWork::Reach(NodeId(1), entry(checkpoint))), member);
+    }
 
-        // The host answers a report. It declines the copy if the goal has moved in the meantime.
+    /// The host answers a report, or the leader a request. The answer with rows or changes may be lost.
+    pub(super) fn step(&mut self, leader: &mut Leader, member: &mut Member, log: &Log, is_lost: bool) {
+        // The host declines the copy if the goal has moved in the meantime.
         if let Some(reported) = self.reported.take() {
-            if reported == goal
-                && let Some(copy) = member.copy.take()
-            {
-                member.accept(goal, copy);
-                *self = Copier::default();
-            } else {
-                self.event = Some(Event::Declined);
-            }
-            return;
+            let is_accepted = self.goal.take_if(|goal| *goal == reported).is_some();
+            self.event = (!is_accepted).then_some(Event::Declined);
+            return self.run(
+                None,
+                Some(if is_accepted { CopyWork::Accepted } else { CopyWork::Declined }),
+                member,
+            );
         }
 
-        match self.recipient.next(entry(goal).index) {
-            // The copy is at the goal. It becomes durable with its position, and is reported.
-            None => {
-                member.copy.get_or_insert_default().position = Some(self.position);
-                self.reported = Some(goal);
+        let answer = match self.call.take() {
+            // The copy has passed the goal, and cannot go back. The announcement is an action of its own.
+            Some(Fetch::Checkpoint(least)) => {
+                if entry(leader.mark()).index < least {
+                    leader.checkpoint(log);
+                    self.event = Some(Event::NewerCheckpoint);
+                }
+                None
             }
-            // The copy has passed the goal, and cannot go back. It needs a later checkpoint.
-            Some(Fetch::Checkpoint(least)) if entry(leader.mark()).index < least => {
-                leader.checkpoint(log);
-                self.event = Some(Event::NewerCheckpoint);
-            }
-            // The leader has such a checkpoint. Its announcement is an action of its own.
-            Some(Fetch::Checkpoint(_)) => {}
             Some(Fetch::After(cursor)) => {
                 // The donor sees the request even if its answer is lost.
-                let Some(batch) = leader.answer(cursor.clone()) else { return };
-                if is_lost {
-                    return;
-                }
-                if let Some(event) = cursor.and_then(|before| event(&before, &batch)) {
-                    self.event = Some(event);
-                }
-                self.write(batch, member);
+                let batch = leader.answer(cursor.clone()).filter(|_| !is_lost);
+                self.event = cursor
+                    .zip(batch.as_ref())
+                    .and_then(|(before, batch)| event(&before, batch))
+                    .or(self.event);
+                batch
             }
-        }
+            None => return,
+        };
+        self.run(Some(answer), None, member);
     }
 
-    /// Writes an answer into the copy. Changes of keys beyond the cursor are left out, because those rows are still
-    /// to come.
-    fn write(&mut self, Batch { is_start, layer, cursor }: Batch, member: &mut Member) {
-        let end = cursor.rest.unwrap_or(KEYS);
-        let old_rows = member.live_rows();
-        self.position = cursor.applied.0 as u8;
-        let copy = member.copy.get_or_insert_default();
-        let must_start_over = self.recipient.advance(cursor, is_start);
-        if must_start_over {
-            *copy = Store::default();
-            if is(EngineBug::CopyMergedIntoOldStore) {
-                copy.rows = old_rows;
-            }
-        }
+    fn run(&mut self, answer: Option<Option<Batch>>, order: Option<CopyWork>, member: &mut Member) {
+        let mut shell = Shell { goal: self.goal, call: &mut self.call, reported: &mut self.reported, member };
+        let Ok(()) = self.shipped.step(Duration::ZERO, answer.map(Ok), order, &mut shell);
+    }
+}
+
+/// The I/O of the copier. Its disk never fails, and no time passes.
+struct Shell<'a> {
+    goal: Option<u8>,
+    call: &'a mut Option<Fetch<usize>>,
+    reported: &'a mut Option<u8>,
+    member: &'a mut Member,
+}
+
+impl Executor<usize, u8> for Shell<'_> {
+    type Rows = (Layer, usize, u8);
+    type Error = Infallible;
+
+    fn call(&mut self, _: NodeId, fetch: Fetch<usize>, _: Duration) {
+        *self.call = Some(fetch);
+    }
+
+    fn abandon_call(&mut self) {
+        *self.call = None;
+    }
+
+    fn create(&mut self) -> Result<u8, Infallible> {
+        let rows =
+            if is(EngineBug::CopyMergedIntoOldStore) { self.member.live_rows() } else { Rows::default() };
+        self.member.copy = Some(Store { rows, ..Store::default() });
+        Ok(0)
+    }
+
+    fn add(&mut self, position: &mut u8, rows: Self::Rows) -> Result<(), Infallible> {
+        let (layer, end, applied) = rows;
+        let copy = self.member.copy.as_mut().expect("it was created");
         write(&mut copy.rows, layer, end);
+        *position = applied;
         // A declined copy stays complete, so its position moves with its rows.
         if copy.position.is_some() && !is(EngineBug::DeclinedCopyKeepsPosition) {
-            copy.position = Some(self.position);
+            copy.position = Some(applied);
         }
+        Ok(())
+    }
+
+    fn secure(&mut self, position: &mut u8) -> Result<EntryId, Infallible> {
+        self.member.copy.as_mut().expect("it was created").position = Some(*position);
+        // The host takes the copy for the checkpoint that it has ordered, so that the properties compare the two.
+        *position = self.goal.expect("only a copy with a goal is complete");
+        Ok(entry(*position))
+    }
+
+    fn discard(&mut self, _: u8) -> Result<(), Infallible> {
+        self.member.copy = None;
+        Ok(())
+    }
+
+    fn hand_over(&mut self, checkpoint: u8) {
+        let copy = self.member.copy.take().expect("it was created");
+        self.member.accept(checkpoint, copy);
+    }
+
+    fn report(&mut self, report: Input) {
+        let Input::Copied(last) = report else { unreachable!("nothing fails") };
+        *self.reported = Some(last.index.0 as u8);
+    }
+
+    fn log(&mut self, _: copier::Event) {}
+
+    fn size_bytes(&self, _: &u8) -> u64 {
+        0
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        None
+    }
+
+    fn require_space(&self, _: u64) -> Result<(), Infallible> {
+        Ok(())
+    }
+
+    fn is_full(error: &Infallible) -> bool {
+        match *error {}
     }
 }
 

@@ -25,6 +25,7 @@ const LAYERS: &[&str] = &[
     "shard",
     "geo",
     "auth",
+    "policy",
     "suite",
     "explorer",
     "bug_search",

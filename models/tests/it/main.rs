@@ -23,6 +23,7 @@ mod memo;
 mod mistakes;
 mod old_paths;
 mod paths;
+mod policy;
 mod quorum;
 mod recorded;
 mod reference;

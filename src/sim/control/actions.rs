@@ -71,6 +71,8 @@ pub enum Action {
     Rebalance,
     /// `dkv shard cancel`.
     Cancel,
+    /// A client puts two keys in one transaction with this nonce. Its coordinator dies after so many requests.
+    Abandon([&'static str; 2], u64, u8),
 }
 
 fn require(holds: bool) -> Option<()> {
@@ -165,6 +167,7 @@ impl<R: Rules> Cluster<R> {
                 self.members.get_mut(&at).filter(|it| it.process.is_none())?.stale_map = Some(first);
             }
             Action::Put(key) => self.put(key).ok()?,
+            Action::Abandon(keys, nonce, requests) => self.abandon(keys, nonce, requests)?,
             Action::Compact(group) => {
                 let revision = self.groups.get(&group)?.store.engine().position().revision;
                 self.call(self.meta_leader()?, &(group, Request::Propose(Command::Compact(revision))));
@@ -244,6 +247,31 @@ impl<R: Rules> Cluster<R> {
             }
         }
         coordinator.give_up().map(drop)
+    }
+
+    /// Leaves the locks or the record of a transaction to the control plane. Its puts count once its home has decided.
+    fn abandon(&mut self, keys: [&'static str; 2], nonce: u64, mut requests: u8) -> Option<()> {
+        require(keys[0] != keys[1])?;
+        let at = self.running().next()?.0;
+        let then = keys.map(|key| Op::Put(Put::new(key, ""))).into();
+        let mut coordinator =
+            Coordinator::<R>::new(Txn { compares: Vec::new(), then, otherwise: Vec::new() }, nonce);
+        let mut replies = Vec::new();
+        while let Next::Round(calls) = coordinator.step(&self.map_at(at), core::mem::take(&mut replies)).next
+        {
+            for call in &calls {
+                let Some(left) = requests.checked_sub(1) else { return Some(()) };
+                requests = left;
+                let reply = self.call(at, call);
+                let decides =
+                    matches!(call, (_, Request::Propose(Command::Run { .. } | Command::Decide { .. })));
+                if decides && matches!(reply, Reply::Ran { .. } | Reply::Finished { .. }) {
+                    keys.into_iter().for_each(|key| *self.versions.entry(key).or_default() += 1);
+                }
+                replies.push(reply);
+            }
+        }
+        Some(())
     }
 
     /// Measures, page by page, the bytes that a move takes from its source group.

@@ -9,7 +9,9 @@ use super::state::{Cluster, IN_MEMORY, Member, TIMEOUT};
 use crate::kv::{KeyRange, View};
 use crate::machine::Level;
 use crate::raft::NodeId;
-use crate::shard::{Cause, Change, GroupId, Job, Map, Placement, Rules, Slots, served_slots, slot_of};
+use crate::shard::{
+    Cause, Change, GroupId, Job, Map, Placement, Rules, Slots, open_transactions, served_slots, slot_of,
+};
 
 /// The limit on the rounds of a fair run. In each round, every job takes one step.
 const ROUNDS_MAX: u32 = 3000;
@@ -166,6 +168,12 @@ impl<R: Rules> Cluster<R> {
                     Vec::from_iter(replicas),
                     self.map
                 ));
+            }
+        }
+        for id in self.map.groups.keys() {
+            let open = open_transactions(self.groups[id].store.engine()).expect(IN_MEMORY);
+            if !open.is_empty() {
+                return Some(format!("{id:?} has locks or records of {open:?}"));
             }
         }
         let misplaced = self.map.groups.iter().find(|(id, placement)| !self.is_placed(**id, placement));

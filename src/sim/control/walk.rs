@@ -12,7 +12,7 @@ const ADDRESSES: u64 = 6;
 const GROUPS_MAX: usize = 4;
 
 /// Picks a random action. Starts are the most frequent, so that members do not stay down for long.
-fn sample_action<R: Rules>(cluster: &Cluster<R>, random: &mut Random) -> Action {
+fn sample_action<R: Rules>(cluster: &Cluster<R>, random: &mut Random, has_transactions: bool) -> Action {
     let [at, other] = [(); 2].map(|()| random.between(1, ADDRESSES) as u8);
     let groups = &cluster.map.groups;
     let group: GroupId =
@@ -39,6 +39,9 @@ fn sample_action<R: Rules>(cluster: &Cluster<R>, random: &mut Random) -> Action 
         22 => Action::Elapse,
         23 | 24 => Action::Raise,
         25..=29 => Action::Put(key),
+        30..=32 if has_transactions => {
+            Action::Abandon([key, *random.pick(&KEYS)], random.next_u64(), random.between(1, 4) as u8)
+        }
         _ => Action::Start(at),
     }
 }
@@ -57,11 +60,14 @@ pub fn walk<R: Rules>(seed: u64, mut trace: impl FnMut(Action)) -> Result<(), (&
     if random.chance(500) {
         cluster.settle(|_| false);
     }
+    // Half of all seeds have transactions. The small seeds of the regression tests have none.
+    let has_transactions = seed > u64::MAX / 2;
     let permille = *random.pick(&[500, 800, 900]);
     for _ in 0..random.between(50, 600) {
         let steps = cluster.steps();
         let is_step = !steps.is_empty() && random.chance(permille);
-        let action = if is_step { *random.pick(&steps) } else { sample_action(&cluster, random) };
+        let action =
+            if is_step { *random.pick(&steps) } else { sample_action(&cluster, random, has_transactions) };
         if cluster.violation.is_none() && cluster.perform(action) {
             trace(action);
             cluster.check_suspensions();

@@ -8,12 +8,11 @@ use core::time::Duration;
 use super::state::{Cluster, Directory, IN_MEMORY, Peer, Replica};
 use crate::kv::View;
 use crate::machine::{RowChange, Tables};
+use crate::policy::routing::{Handling, NO_LEADER, holders};
 use crate::raft::{EntryId, NodeId, Refusal, Term};
 use crate::replica::Failure;
 use crate::shard::control::{Effect, Exit, Input, Outcome, Share, Task, Work};
 use crate::shard::{self, Call, Command, GroupId, Job, Map, Next, Procedure, Reply, Request, Rules};
-
-const NO_LEADER: Reply = Reply::Failed(Failure::Refused(Refusal::NotLeader { hint: None }));
 
 impl<R: Rules> Cluster<R> {
     pub(super) fn tick(&mut self, elapsed: Duration) {
@@ -191,23 +190,21 @@ impl<R: Rules> Cluster<R> {
 
         let group = &self.groups[id];
         let Some(leader) = group.leader.and_then(|leader| self.serving(*id, leader)) else {
-            return if self.map_at(at).is_removed(*id) { Reply::Removed } else { NO_LEADER };
+            return holders(Some(&self.map_at(at)), *id).err().unwrap_or(NO_LEADER);
         };
         let view = group.store.engine();
         let quota_bytes = self.setup.quota_bytes / leader.share.replicas;
         let used_bytes = view.usage().live_bytes;
-        let command = match request {
-            Request::Propose(command) => {
-                let grows_while_full = command.may_grow() && used_bytes >= quota_bytes;
-                if command.overfills(used_bytes, quota_bytes) || grows_while_full {
-                    return Reply::Failed(Failure::Refused(Refusal::NoRoom));
-                }
-                command
+        let command = match Handling::of(request, None, || (used_bytes, quota_bytes)) {
+            Handling::Refuse(failure) => return Reply::Failed(failure),
+            Handling::Submit(command, _) if command.may_grow() && used_bytes >= quota_bytes => {
+                return Reply::Failed(Failure::Refused(Refusal::NoRoom));
             }
-            Request::Read(query) | Request::StaleRead(query) => {
+            Handling::Submit(command, _) => command,
+            Handling::Read(query) | Handling::ReadStale(query) => {
                 return shard::answer::<R>(view, query).expect(IN_MEMORY);
             }
-            Request::Entry(entry) => &Command::of_entry(entry).expect("the cluster has no accounts"),
+            Handling::Propose(entry) => &Command::of_entry(entry).expect("the cluster has no accounts"),
         };
 
         let entry = EntryId::new(Term(1), view.position().applied.index.next());

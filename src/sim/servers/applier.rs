@@ -19,7 +19,10 @@ use crate::codec::packet::{open_snapshot_file, snapshot_file};
 use crate::host::metadata::Roster;
 use crate::host::{Input, SnapshotWork};
 use crate::kv::View;
-use crate::machine::{Level, Snapshot};
+use crate::machine::{Level, Snapshot, Tables};
+use crate::policy::conversion::{Conversion, Tree};
+use crate::policy::copier::take_accepted;
+use crate::policy::flusher::Job;
 use crate::raft::{Bytes, Configuration, Entry, EntryId, NodeId, SnapshotMeta};
 use crate::state_machine::{Response, Rules, StateMachine};
 
@@ -55,7 +58,9 @@ pub(super) struct Applier<'a, E, M, A> {
     pub(super) stores: &'a mut Stores,
     pub(super) applied: &'a mut EntryId,
     pub(super) flusher: &'a mut Option<Flusher>,
-    pub(super) copies: &'a mut VecDeque<u64>,
+    pub(super) copies: &'a mut VecDeque<(u64, Arc<Content>)>,
+    pub(super) conversion: &'a mut Conversion,
+    pub(super) is_disk_full: bool,
     pub(super) published: &'a mut Option<Engine<E>>,
     pub(super) snapshots: &'a mut VecDeque<SnapshotJob>,
     pub(super) reports: &'a mut Vec<Input>,
@@ -101,21 +106,22 @@ impl<E: Flushable, M: Rules, A: Audit> Applier<'_, E, M, A> {
     /// Opens the accepted copy that ends at the checkpoint `last`.
     fn load_copy(&mut self, last: EntryId) -> Result<Engine<E>, Violation> {
         let id = self.id;
-        // A later copy may overtake one that was never loaded.
-        let (lineage, copy) = loop {
-            let Some(lineage) = self.copies.pop_front() else {
-                return Err(
-                    Property::StoreSurvives.violated(format!("{id} has no copy at checkpoint {last}"))
-                );
-            };
-            match self.stores.get(lineage).filter(|copy| copy.content.head.position.applied == last) {
-                Some(copy) => break (lineage, copy),
-                None => self.stores.remove(lineage),
-            }
+        let next = || {
+            let missing =
+                || Property::StoreSurvives.violated(format!("{id} has no copy at checkpoint {last}"));
+            let (lineage, copy) = self.copies.pop_front().ok_or_else(missing)?;
+            Ok((copy.head.position.applied, (lineage, copy)))
         };
+        let (lineage, copy) = take_accepted(last, next, |(lineage, _)| {
+            self.stores.discard(lineage);
+            Ok::<_, Violation>(())
+        })?;
         let engine = match self.flusher {
-            Some(flusher) => flusher.switch(self.stores, lineage, self.empty),
-            None => Engine::of_image(self.empty, Content::clone(&copy.content)),
+            Some(flusher) => {
+                flusher.queue.push_back(Job::Switch(lineage));
+                Engine::on_disk(self.empty, copy, lineage)
+            }
+            None => Engine::of_image(self.empty, Arc::unwrap_or_clone(copy)),
         };
         self.audit.see(Situation::CopyInstalled);
         self.audit.snapshot(id, last.index, &content::<M>(&engine)).map(|()| engine)
@@ -144,8 +150,13 @@ impl<E: Flushable, M: Rules, A: Audit> Executor<Engine<E>> for Applier<'_, E, M,
         Ok(self.audit.apply(self.id, entry, configuration, response)?)
     }
 
+    fn may_convert(&mut self, engine: &Engine<E>) -> bool {
+        let free_bytes = if self.is_disk_full { 0 } else { u64::MAX };
+        self.conversion.admit_step(Tree::BTree, engine.usage().total_bytes(), free_bytes).is_ok()
+    }
+
     fn flush(&mut self, flush: Flush) -> Result<(), End> {
-        self.flusher.as_mut().expect("only a member on disk flushes").queue.push_back(flush);
+        self.flusher.as_mut().expect("only a member on disk flushes").queue.push_back(Job::Flush(flush));
         self.needs_flush = false;
         Ok(())
     }
@@ -157,8 +168,10 @@ impl<E: Flushable, M: Rules, A: Audit> Executor<Engine<E>> for Applier<'_, E, M,
             let loaded = load_file::<_, M>(self.empty, self.disk, self.id, snapshot.last)?;
             match self.flusher {
                 Some(flusher) => {
-                    let lineage = self.stores.add(self.id, Arc::new(Content::of(&loaded)), false);
-                    flusher.switch(self.stores, lineage, self.empty)
+                    let content = Arc::new(Content::of(&loaded));
+                    let lineage = self.stores.add(self.id, Arc::clone(&content), false);
+                    flusher.queue.push_back(Job::Switch(lineage));
+                    Engine::on_disk(self.empty, content, lineage)
                 }
                 None => loaded,
             }

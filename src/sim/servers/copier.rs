@@ -1,23 +1,24 @@
-//! The two ends of a [copy](crate::checkpoint::copy) between simulated servers. This is the counterpart of
-//! `node::group::copier`.
+//! The messages of a [copy](crate::checkpoint::copy) between simulated servers, and the I/O under the shipped [`Copier`].
 
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
+use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::engine::{Content, Head, Layer, RowKey};
 use super::stores::{Flusher, Stores};
+use super::{Audit, Situation};
 use crate::checkpoint::Shipped;
-use crate::checkpoint::copy::{Answer, Cursor, Fetch, Recipient};
+use crate::checkpoint::copy::{Answer, Cursor, Fetch};
 use crate::checkpoint::values::Space;
 use crate::host::{CopyWork, Fetched, Input, SnapshotFault};
+use crate::policy::copier::{self, Copier, Event, Executor};
 use crate::raft::{EntryId, Index, NodeId};
 
-/// The pause after an answer without content.
-const PAUSE: Duration = Duration::from_millis(50);
+const NO_SPACE: &str = "the simulated disk is full";
 
 /// How long a recipient waits for an answer.
-pub(super) const FETCH_TIMEOUT: Duration = Duration::from_millis(400);
+const FETCH_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// Names a call: the run of the recipient, and a count within that run.
 type CallId = (u64, u64);
@@ -31,29 +32,24 @@ pub(super) enum CopyMessage {
     Entries(Index, Fetched),
 }
 
-/// An answer that has content.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Piece {
-    is_start: bool,
-    /// The cursor after it.
-    cursor: Cursor<RowKey>,
-    layer: Layer,
-    head: Head,
-}
+/// Rows or changes, and the head after them.
+type Rows = (Layer, Head);
+
+pub(super) type Piece = copier::Piece<RowKey, Rows>;
 
 impl Piece {
     /// The answer of a donor to a recipient at `cursor`.
     pub(super) fn after(
         flusher: &mut Flusher,
-        stores: &Stores,
+        stores: &mut Stores,
         to: NodeId,
         cursor: Option<Cursor<RowKey>>,
         rows_max: usize,
     ) -> Option<Piece> {
-        let base = &stores.get(flusher.lineage()).expect("the live store exists").content;
+        let base = &stores.get(flusher.donor.latest().lineage).content;
         let piece = |is_start, flush, rest, layer, head: &Head| {
             let cursor = Cursor { flush, applied: head.position.applied.index, rest };
-            Some(Piece { is_start, cursor, layer, head: head.clone() })
+            Some(Piece { is_start, cursor, rows: (layer, head.clone()) })
         };
         let (is_start, flush, from) = match flusher.donor.answer(to, cursor) {
             Answer::UpToDate => return None,
@@ -73,143 +69,204 @@ impl Piece {
     }
 }
 
-/// The recipient's worker. A crash loses it, but not the stores that it has made durable.
+/// The store that a recipient fills.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Copier {
-    /// The donor and the checkpoint.
-    goal: Option<(NodeId, EntryId)>,
-    recipient: Recipient<RowKey>,
-    copy: Option<Arc<Content>>,
-    /// The lineage of the copy in the directory, once it has been complete.
+pub(super) struct StoreCopy {
+    content: Option<Arc<Content>>,
+    /// Its lineage in the directory, once it has been secured.
     durable: Option<u64>,
-    /// The number of the call whose answer counts, and when the next call is due.
-    call: u64,
-    call_at: Duration,
-    /// Whether the copy waits for the host's verdict, and the report until the host has it.
-    is_reported: bool,
-    report: Option<EntryId>,
-    /// The lineages of the copies that wait for their load.
-    pub(super) accepted: VecDeque<u64>,
 }
 
-/// What a step of the copier produces.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+enum Call {
+    /// It is sent to this donor at this time.
+    Due(Duration, NodeId, Fetch<RowKey>),
+    /// It fails at this time.
+    Sent(Duration),
+    Answered(Option<Piece>),
+}
+
+/// The queues around a copier.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Channels {
+    pub(super) orders: Vec<CopyWork>,
+    call: Option<Call>,
+    /// The number of the latest call that was sent.
+    calls: u64,
+    /// The checkpoint of each copy that is complete or has failed, until the host knows.
+    reports: VecDeque<Result<EntryId, EntryId>>,
+    /// The copies that wait for their load, each with its lineage.
+    pub(super) accepted: VecDeque<(u64, Arc<Content>)>,
+}
+
+/// What a step of the worker produces.
 pub(super) enum Output {
     Fetch(NodeId, CopyMessage),
     Report(Input),
 }
 
-impl Copier {
-    /// Takes an order of the host: to copy from a donor, to cancel, or its verdict on a finished copy.
-    pub(super) fn take_order(&mut self, order: CopyWork, stores: &mut Stores) {
-        match order {
-            CopyWork::Reach(donor, checkpoint) => {
-                // A new donor is called at once, and an answer of the old one no longer counts.
-                let previous = self.goal.replace((donor, checkpoint));
-                if previous.is_none_or(|(old, _)| old != donor) {
-                    self.end_call(Duration::ZERO);
-                }
-            }
-            CopyWork::Cancel => self.goal = None,
-            CopyWork::Accepted => {
-                self.accepted.push_back(self.durable.take().expect("the verdict follows a report"));
-                self.goal = None;
-                self.is_reported = false;
-            }
-            CopyWork::Declined => self.is_reported = false,
-        }
-
-        // A reported copy outlasts a cancellation, because the host may still accept it.
-        if self.goal.is_none() && !self.is_reported {
-            self.recipient = Recipient::default();
-            self.discard(stores);
-            self.end_call(Duration::ZERO);
-        }
-    }
-
-    fn discard(&mut self, stores: &mut Stores) {
-        self.copy = None;
-        if let Some(lineage) = self.durable.take() {
-            stores.remove(lineage);
-        }
-    }
-
-    /// Ends the open call, so that a late answer to it is ignored. The next call is due at `next_at`.
-    fn end_call(&mut self, next_at: Duration) {
-        self.call += 1;
-        self.call_at = next_at;
-    }
-
+impl Channels {
     /// Whether the copy is complete, and the host does not know yet.
     pub(super) fn has_report(&self) -> bool {
-        self.report.is_some()
+        matches!(self.reports.front(), Some(Ok(_)))
     }
 
     pub(super) fn has_work(&self, now: Duration) -> bool {
-        let is_due =
-            |(_, last): (NodeId, EntryId)| self.call_at <= now || self.recipient.next(last.index).is_none();
-        // A reported copy must not change before the host's verdict.
-        let can_advance = !self.is_reported && self.goal.is_some_and(is_due);
-        self.report.is_some() || can_advance
+        let is_due = self.call.as_ref().is_some_and(|call| match call {
+            Call::Due(at, ..) | Call::Sent(at) => *at <= now,
+            Call::Answered(_) => true,
+        });
+        is_due || !self.orders.is_empty() || !self.reports.is_empty()
     }
 
-    /// Asks for the next piece, makes a complete copy durable, or reports it.
-    pub(super) fn work(
-        &mut self,
-        id: NodeId,
-        run: u64,
-        now: Duration,
-        stores: &mut Stores,
-        is_image: bool,
-        writes_fail: bool,
-    ) -> Option<Output> {
-        if let Some(last) = self.report.take() {
-            return Some(Output::Report(Input::Copied(last)));
+    /// Takes the answer to a call of this run, unless that call has failed or was abandoned.
+    pub(super) fn take_piece(&mut self, call: u64, piece: Option<Piece>) {
+        if call == self.calls && matches!(self.call, Some(Call::Sent(_))) {
+            self.call = Some(Call::Answered(piece));
         }
-        let (donor, last) = self.goal.expect("it has work");
-        if writes_fail {
-            self.take_order(CopyWork::Cancel, stores);
-            return Some(Output::Report(Input::SnapshotFailed(
-                SnapshotFault::Receive,
-                last,
-                "a simulated fault".into(),
-            )));
+    }
+}
+
+/// The parts of a server that its copier reaches.
+pub(super) struct Shell<'a, A> {
+    pub(super) id: NodeId,
+    pub(super) now: Duration,
+    pub(super) channels: &'a mut Channels,
+    pub(super) stores: &'a mut Stores,
+    /// A member in memory keeps its copy as an image.
+    pub(super) is_image: bool,
+    pub(super) is_full: bool,
+    pub(super) audit: &'a mut A,
+}
+
+impl<A: Audit> Shell<'_, A> {
+    /// Delivers a report, or steps the copier and sends the call that is due.
+    pub(super) fn work(mut self, copier: &mut Copier<RowKey, StoreCopy>, run: u64) -> Option<Output> {
+        if let Some(report) = self.channels.reports.pop_front() {
+            let failure =
+                |last| Input::SnapshotFailed(SnapshotFault::Receive, last, "a simulated fault".into());
+            return Some(Output::Report(report.map_or_else(failure, Input::Copied)));
         }
-        if let Some(fetch) = self.recipient.next(last.index) {
-            self.end_call(now + FETCH_TIMEOUT);
-            return Some(Output::Fetch(donor, CopyMessage::Fetch((run, self.call), fetch)));
-        }
-        self.end_call(Duration::ZERO);
-        let copy = self.copy.clone().expect("a complete copy has had a piece");
-        self.is_reported = true;
-        self.report = Some(copy.head.position.applied);
-        // A copy that the host has declined is replaced by this later one.
-        let lineage = stores.add(id, copy, is_image);
-        if let Some(declined) = self.durable.replace(lineage) {
-            stores.remove(declined);
-        }
-        None
+        let answer = match self.channels.call.take() {
+            Some(Call::Answered(piece)) => Some(Ok(piece)),
+            Some(Call::Sent(at)) if at <= self.now => Some(Err("the call has timed out")),
+            open => {
+                self.channels.call = open;
+                None
+            }
+        };
+        let orders = core::mem::take(&mut self.channels.orders);
+        copier.step(self.now, answer, orders, &mut self).expect("a simulated disk fails only by being full");
+
+        let Channels { call, calls, .. } = self.channels;
+        let due = call.take_if(|call| matches!(call, Call::Due(at, ..) if *at <= self.now));
+        let Some(Call::Due(_, donor, fetch)) = due else { return None };
+        *call = Some(Call::Sent(self.now + FETCH_TIMEOUT));
+        *calls += 1;
+        Some(Output::Fetch(donor, CopyMessage::Fetch((run, *calls), fetch)))
+    }
+}
+
+impl<A: Audit> Executor<RowKey, StoreCopy> for Shell<'_, A> {
+    type Rows = Rows;
+    type Error = &'static str;
+
+    fn call(&mut self, donor: NodeId, fetch: Fetch<RowKey>, pause: Duration) {
+        self.channels.call = Some(Call::Due(self.now + pause, donor, fetch));
     }
 
-    /// Takes the answer to a call of this run. Returns whether a copy was discarded to start over.
-    pub(super) fn take_piece(
-        &mut self,
-        call: u64,
-        piece: Option<Piece>,
-        now: Duration,
-        stores: &mut Stores,
-    ) -> bool {
-        // The call has timed out, or its donor was replaced.
-        if call != self.call {
-            return false;
+    fn abandon_call(&mut self) {
+        self.channels.call = None;
+    }
+
+    fn create(&mut self) -> Result<StoreCopy, &'static str> {
+        self.require_space(1).map(|()| StoreCopy::default())
+    }
+
+    fn add(&mut self, copy: &mut StoreCopy, rows: Rows) -> Result<(), &'static str> {
+        self.require_space(1)?;
+        let (layer, head) = rows;
+        let content = copy.content.get_or_insert_with(|| Arc::new(Content::empty(&head)));
+        Arc::make_mut(content).receive::<Shipped>(&layer, &head);
+        // A store that has been complete stays so, and any further piece may be flushed to it.
+        if let Some(lineage) = copy.durable.filter(|_| !self.is_image) {
+            self.stores.get(lineage).content = Arc::clone(content);
         }
-        self.end_call(if piece.is_some() { Duration::ZERO } else { now + PAUSE });
-        let Some(Piece { is_start, cursor, layer, head }) = piece else { return false };
-        let starts_over = self.recipient.advance(cursor, is_start) && self.copy.is_some();
-        if starts_over {
-            self.discard(stores);
+        Ok(())
+    }
+
+    fn secure(&mut self, copy: &mut StoreCopy) -> Result<EntryId, &'static str> {
+        self.require_space(1)?;
+        let content = copy.content.as_ref().expect("a complete copy has had a piece");
+        if self.is_image || copy.durable.is_none() {
+            copy.durable = Some(self.stores.add(self.id, Arc::clone(content), self.is_image));
         }
-        let copy = self.copy.get_or_insert_with(|| Arc::new(Content::empty(&head)));
-        Arc::make_mut(copy).receive::<Shipped>(&layer, &head);
-        starts_over
+        Ok(content.head.position.applied)
+    }
+
+    fn discard(&mut self, copy: StoreCopy) -> Result<(), &'static str> {
+        copy.durable.into_iter().for_each(|lineage| self.stores.discard(lineage));
+        Ok(())
+    }
+
+    fn hand_over(&mut self, copy: StoreCopy) {
+        self.channels
+            .accepted
+            .push_back(copy.durable.zip(copy.content).expect("an accepted copy is durable"));
+    }
+
+    fn report(&mut self, report: Input) {
+        self.channels.reports.push_back(match report {
+            Input::Copied(last) => Ok(last),
+            Input::SnapshotFailed(SnapshotFault::Receive, last, _) => Err(last),
+            _ => unreachable!("a copier does not report {report:?}"),
+        });
+    }
+
+    fn log(&mut self, event: Event) {
+        if event == Event::StartedOver {
+            self.audit.see(Situation::CopyRestarted);
+        }
+    }
+
+    fn size_bytes(&self, copy: &StoreCopy) -> u64 {
+        copy.content.as_ref().map_or(0, |content| content.rows.len() as u64)
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        self.is_full.then_some(0)
+    }
+
+    fn require_space(&self, needed_bytes: u64) -> Result<(), &'static str> {
+        if self.is_full && needed_bytes > 0 { Err(NO_SPACE) } else { Ok(()) }
+    }
+
+    fn is_full(error: &&'static str) -> bool {
+        *error == NO_SPACE
+    }
+}
+
+/// A follower's call for the entries after an index.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct EntriesCall {
+    pub(super) leader: NodeId,
+    pub(super) after: Index,
+    /// When it fails, once it is sent.
+    pub(super) fails_at: Option<Duration>,
+}
+
+impl EntriesCall {
+    pub(super) fn is_due(&self, now: Duration) -> bool {
+        self.fails_at.is_none_or(|at| at <= now)
+    }
+
+    /// Sends the call, or gives it up. Returns the call if it is still open.
+    pub(super) fn work(self, now: Duration) -> (Option<EntriesCall>, Output) {
+        let EntriesCall { leader, after, fails_at } = self;
+        if fails_at.is_some() {
+            return (None, Output::Report(Input::Fetched { leader, after, fetched: Fetched::Failed }));
+        }
+        let sent = EntriesCall { fails_at: Some(now + FETCH_TIMEOUT), ..self };
+        (Some(sent), Output::Fetch(leader, CopyMessage::FetchEntries(after)))
     }
 }

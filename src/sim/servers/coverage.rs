@@ -125,4 +125,11 @@ situations! {
     OldCopy "old_copies" "A linked cluster started from an old copy of its directories."
     RaisedWithoutMember "raises_without_a_member" "The level rose although a member had never announced itself."
     OldReleaseKeptOut "old_releases_kept_out" "An old release connected to a leader whose log it could not read."
+    RequestRouted "routed_requests" "A request went to a replica on another member."
+    Reconfigured "changes_of_flags" "A member restarted with other flags."
+    PutRefused "puts_over_quota" "A member refused a put at the quota."
+    PutDelayed "puts_behind_compaction" "A put waited for a compaction."
+    CompactedEarly "early_compactions" "A leader compacted promised history for lack of space."
+    QuotaDrill "quota_drills" "A drill reached a quota, or the limit on the history."
+    TimerDrill "timer_drills" "A drill measured the delay of a timer or a retry."
 }

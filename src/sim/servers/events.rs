@@ -4,6 +4,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use crate::kv::{Key, KeyRange, Record, Revision, View};
+use crate::machine::watch::{Create, Selector};
 use crate::machine::{Command, Event};
 
 pub(super) fn live_keys(view: &impl View) -> BTreeMap<Key, Record> {
@@ -50,4 +51,23 @@ impl Events {
         let start = self.0.partition_point(|event| event.revision < first);
         self.0[start..].iter().take_while(move |event| event.revision <= last)
     }
+}
+
+/// The number of combinations of a watcher's options.
+pub(super) const OPTIONS: u64 = 6;
+
+/// A selector with one of those combinations. The first has previous values and no filter.
+pub(super) fn selector(keys: KeyRange, options: u8) -> Selector {
+    let mut selector = Create::new(keys).selector;
+    selector.prev_kv = options.is_multiple_of(2);
+    selector.no_put = options / 2 == 1;
+    selector.no_delete = options / 2 == 2;
+    selector
+}
+
+/// What a watcher must get of an event.
+pub(super) fn selected(selector: &Selector, event: &Event) -> Option<Event> {
+    let is_filtered = if event.record.is_some() { selector.no_put } else { selector.no_delete };
+    let previous = event.previous.clone().filter(|_| selector.prev_kv);
+    (selector.keys.contains(&event.key) && !is_filtered).then(|| Event { previous, ..event.clone() })
 }

@@ -2,11 +2,13 @@
 //! no other property would notice that the limit is gone.
 
 use alloc::format;
+use alloc::vec::Vec;
 
 use super::engine::IN_MEMORY;
+use super::events::selected;
 use super::properties::{Checked, Property};
 use crate::kv::{KeyRange, KeyValue, Record, View};
-use crate::machine::watch::{Body, Message};
+use crate::machine::watch::{Body, Message, Selector};
 use crate::machine::{Event, Sizes};
 use crate::shard::{Cursor, Page};
 
@@ -27,21 +29,21 @@ fn cost(event: &Event) -> usize {
         + event.previous.as_ref().map_or(0, |_| OVERHEAD_BYTES + event.key.len())
 }
 
-/// A message to a watcher with `prev_kv` costs what it holds. Only its last revision may reach a limit.
-pub(super) fn check_message(message: &Message, sizes: &Sizes, is_fed: bool) -> Checked {
+/// A message costs what its watcher gets of it. Only its last revision may reach a limit.
+pub(super) fn check_message(message: &Message, selector: &Selector, sizes: &Sizes, is_fed: bool) -> Checked {
     let Body::Events { events, .. } = &message.body else { return Ok(()) };
+    let events = Vec::from_iter(events.iter().filter_map(|event| selected(selector, event)));
     let last = events.last().map(|event| event.revision);
 
     // A revision is never split, so the limits apply only to the revisions before the last.
     let earlier = || events.iter().filter(|event| Some(event.revision) < last);
     let fits = if is_fed {
         earlier().count() < sizes.changes_per_query
-            && earlier().map(|it| data_bytes(it)).sum::<usize>() < sizes.event_bytes
+            && earlier().map(data_bytes).sum::<usize>() < sizes.event_bytes
     } else {
-        earlier().count() < sizes.changes_per_pass
-            && earlier().map(|it| cost(it)).sum::<usize>() < sizes.pass_bytes
+        earlier().count() < sizes.changes_per_pass && earlier().map(cost).sum::<usize>() < sizes.pass_bytes
     };
-    let is_paid = message.cost == OVERHEAD_BYTES + events.iter().map(|it| cost(it)).sum::<usize>();
+    let is_paid = message.cost == OVERHEAD_BYTES + events.iter().map(cost).sum::<usize>();
     Property::WorkIsBounded
         .require(fits && is_paid, || format!("{message:?} is too large, or has a wrong cost"))
 }

@@ -1,13 +1,13 @@
 //! Deterministic simulation of whole servers: each runs the shipped [`Host`](crate::host::Host),
-//! [`ApplyLoop`](crate::apply::ApplyLoop) and [`Admission`](crate::host::admission::Admission) over a simulated disk,
-//! network and clock.
+//! [`ApplyLoop`](crate::apply::ApplyLoop), [`Admission`](crate::host::admission::Admission) and
+//! [`policy`](crate::policy) over a simulated disk, network and clock.
 //!
 //! The rest of [`sim`](super) checks Raft's invariants on bare replicas. This module checks what clients and operators
 //! see of a server.
 //!
 //! | layer | job | used by |
 //! |---|---|---|
-//! | `server`, `start`, `applier`, `stores`, `copier` | one server: its directory, its process and its workers | the actor model, through [`Member`] |
+//! | `server`, `start`, `applier`, `stores`, `copier`, `segments` | one server: its directory, its process and its workers | the actor model, through [`Member`] |
 //! | [`ValueStore`] | one store with its values apart | the engine model |
 //! | [`Cluster`] | the servers of one Raft group and their network. It carries out [`Action`]s and checks each [`Property`], and draws no random numbers. | the model of the host, which enumerates the actions |
 //! | [`Run`] | draws a [`Plan`] and the actions of one or more groups from a seed | `dkv sim servers` |
@@ -15,12 +15,11 @@
 //! The cluster is generic over the engine in memory. `dkv sim` gives it the server's own, and compares every response
 //! with that of the reference engine. Both run the same state machine, so only a property can detect a bug in that.
 //!
-//! Left out: sockets, gRPC, the quota, redb and fjall, and the write-ahead log's bytes (`dkv sim logs` covers them).
+//! Left out: sockets, gRPC, redb and fjall, and the write-ahead log's bytes (`dkv sim logs` covers them).
 
 mod accounts;
 mod action;
 mod applier;
-mod archive;
 mod audit;
 mod call;
 mod checker;
@@ -38,6 +37,7 @@ mod properties;
 mod repairs;
 mod responses;
 mod run;
+mod segments;
 mod server;
 mod settings;
 mod snapshots;
@@ -57,6 +57,7 @@ pub use self::engine::Engine;
 pub use self::member::{Member, Message, command_name};
 pub use self::properties::{Property, Violation};
 pub use self::run::{Feature, Features, InvalidPlan, PRESET_ROUNDS, Plan, Report, Run, Turns, shrink};
+pub use self::segments::Segments;
 pub use self::server::Worker;
 pub use self::settings::{Release, Settings};
 pub use self::values::{Step, ValueStore, Write};

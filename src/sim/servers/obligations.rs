@@ -4,8 +4,9 @@ use alloc::format;
 
 use super::properties::{Checked, Property};
 use super::server::Process;
-use crate::host::{CopyWork, Effect, Input, Packet, Rules, SnapshotFault, SnapshotWork, Thread};
-use crate::raft::{Envelope, Message};
+use crate::host::{ApplyWork, CopyWork, Effect, Input, Packet, Rules, SnapshotFault, SnapshotWork, Thread};
+use crate::raft::{Envelope, Message, Refusal};
+use crate::replica::Failure;
 use crate::state_machine;
 
 /// A fault that a host has reported, and whose end it must report too.
@@ -18,12 +19,14 @@ pub(super) enum Alert {
 /// What the checks need to know of an input.
 pub(super) struct Cause {
     is_tick: bool,
+    /// Whether it brings no news, and comes before the deadline that the host has asked for.
+    is_early: bool,
     /// The copy that the input offers.
     offer: Option<CopyWork>,
 }
 
-impl Cause {
-    pub(super) fn of(input: &Input) -> Cause {
+impl<E, H: Rules, M: state_machine::Rules> Process<E, H, M> {
+    pub(super) fn cause(&self, input: &Input) -> Cause {
         let offer = match input {
             Input::Packet(Packet::Raft {
                 envelope: Envelope { from, message: Message::InstallSnapshot { snapshot, .. }, .. },
@@ -31,17 +34,30 @@ impl Cause {
             }) => Some(CopyWork::Reach(*from, snapshot.last)),
             _ => None,
         };
-        Cause { is_tick: matches!(input, Input::Tick), offer }
+        let is_tick = matches!(input, Input::Tick);
+        let is_empty =
+            is_tick || (matches!(input, Input::Stuck([false, false, false])) && self.alerts.is_empty());
+        let is_early = is_empty && self.host.deadline().is_none_or(|deadline| self.clock < deadline);
+        Cause { is_tick, is_early, offer }
     }
-}
 
-impl<E, H: Rules, M: state_machine::Rules> Process<E, H, M> {
     /// The host has taken a step with these effects.
     pub(super) fn check_obligations(&mut self, cause: &Cause, effects: &[Effect]) -> Checked {
         let id = self.host.replica().node().id();
         // A tick must move the deadline into the future, or the event loop would spin.
         let is_overdue = cause.is_tick && self.host.deadline().is_some_and(|deadline| deadline <= self.clock);
         Property::Progress.require(!is_overdue, || format!("{id} needs another tick at once"))?;
+        // A timer that the deadline omits would fire only when another input happens to come. Only the leader's own
+        // work may wait for the next heartbeat.
+        let needs_timer = |effect: &&Effect| match effect {
+            _ if cause.is_tick => true,
+            // The samples are the clock that measures an overload.
+            Effect::Reply(_, outcome) => *outcome != Err(Failure::Refused(Refusal::Busy)),
+            _ => matches!(effect, Effect::Apply(ApplyWork::Sweep(_))),
+        };
+        let unscheduled = effects.iter().filter(|_| cause.is_early).find(needs_timer);
+        Property::TimersAreSet
+            .require(unscheduled.is_none(), || format!("{id} had no timer for {unscheduled:?}"))?;
         effects.iter().try_for_each(|effect| {
             let (property, holds) = match *effect {
                 // Another member need not have this checkpoint, so a copy from it may never end.

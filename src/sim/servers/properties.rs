@@ -108,6 +108,12 @@ pub enum Property {
     QueuesAreBounded,
     /// No entry, history or log outgrows the limits of the smallest member.
     FitsSmallestMember,
+    /// A host asks for a tick at the time of each timer, so that none depends on another input.
+    TimersAreSet,
+    /// A timer fires neither early nor late, a retry repeats a bounded amount of work, and an idle cluster does none.
+    DelaysAreBounded,
+    /// Puts are refused exactly while the live keys fill the smallest quota. History gives way to them in time.
+    QuotaHolds,
     /// Once faults stop, the cluster converges, and requests succeed at every member. The level rises if all members are
     /// upgraded, leases expire, watches catch up, compacted history is swept, and a lost member is replaced.
     Progress,
@@ -164,6 +170,9 @@ impl Property {
             Property::SmallRequestsPass => "small_requests_pass",
             Property::QueuesAreBounded => "queues_are_bounded",
             Property::FitsSmallestMember => "fits_smallest_member",
+            Property::TimersAreSet => "timers_are_set",
+            Property::DelaysAreBounded => "delays_are_bounded",
+            Property::QuotaHolds => "quota_holds",
             Property::Progress => "progress",
         }
     }

@@ -11,12 +11,12 @@ use core::marker::PhantomData;
 use core::time::Duration;
 
 use super::applier::{Applier, End, SnapshotJob};
-use super::archive::{self, Archive};
-use super::copier::{self, Copier, CopyMessage, Piece};
-use super::engine::{Engine, IN_MEMORY, content};
-use super::obligations::{Alert, Cause};
+use super::copier::{self, Channels, CopyMessage, EntriesCall, Piece, StoreCopy};
+use super::engine::{Engine, IN_MEMORY, RowKey, content};
+use super::obligations::Alert;
 use super::properties::{Property, Violation};
 use super::repairs::Observer;
+use super::segments::Segments;
 use super::snapshots::SnapshotFaults;
 use super::stores::{Flusher, Stores};
 use super::{Audit, Release, Settings, Situation};
@@ -27,10 +27,13 @@ use crate::cluster::disk::{Disk, FaithfulDisk};
 use crate::host::admission::{Admission, Identity, Incarnation, LogPosition, Record};
 use crate::host::turn::Waiters;
 use crate::host::{
-    ApplyWork, Effect, Fetched, Host, Input, Output, Packet, ReplicaInput, Rules, SavedTimers, SnapshotWork,
-    Ticket,
+    ApplyWork, CopyWork, Effect, Fetched, Host, Input, Output, Packet, ReplicaInput, Request, Rules,
+    SavedTimers, SnapshotWork, Ticket,
 };
 use crate::machine::watch::{Message, Watchers};
+use crate::policy::conversion::Conversion;
+use crate::policy::copier::Copier;
+use crate::policy::quota::Quota;
 use crate::raft::{Bytes, Configuration, Durable, EntryId, NodeId, Raft};
 use crate::replica::Replica;
 use crate::{kv, state_machine};
@@ -73,7 +76,7 @@ impl Worker {
 pub(super) struct Directory {
     pub(super) disk: Disk<Bytes>,
     pub(super) stores: Stores,
-    pub(super) archive: Archive,
+    pub(super) segments: Option<Segments>,
     pub(super) record: Record,
     pub(super) positions: BTreeMap<NodeId, LogPosition>,
     pub(super) timers: SavedTimers,
@@ -89,12 +92,19 @@ impl Directory {
         Directory {
             disk: Disk::new(log),
             stores: Stores::default(),
-            archive: Archive::default(),
+            segments: None,
             record: Record::new(Identity { cluster: 1, member: id }, number),
             positions: BTreeMap::new(),
             timers: SavedTimers::default(),
             applied: EntryId::ZERO,
             runs: 0,
+        }
+    }
+
+    /// Adds the oldest unsynced writes to the segments, before they become durable.
+    pub(super) fn fill_segments(&mut self, count: usize) {
+        if let Some(segments) = &mut self.segments {
+            self.disk.unsynced().take(count).for_each(|write| segments.append(write));
         }
     }
 }
@@ -118,8 +128,14 @@ pub(super) struct Process<E, H, M: state_machine::Rules> {
     pub(super) flush_bytes: u64,
     pub(super) awaits_flush: bool,
     pub(super) flusher: Option<Flusher>,
-    pub(super) copier: Copier,
-    pub(super) fetch: Option<archive::Call>,
+    pub(super) copier: Copier<RowKey, StoreCopy>,
+    pub(super) copy_channels: Channels,
+    pub(super) conversion: Conversion,
+    /// The quota, without what the other members advertise.
+    pub(super) quota: Quota,
+    /// The puts that wait for a compaction, each with its deadline.
+    pub(super) over_quota: Vec<(Ticket, Request, Duration)>,
+    pub(super) fetch: Option<EntriesCall>,
     pub(super) watchers: Watchers<M::Machine>,
     pub(super) guard: WatchGuard<M::Auth>,
     pub(super) has_watch_work: bool,
@@ -142,7 +158,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Process<E, H, M> {
     /// Steps the host, and returns its effects.
     pub(super) fn step(&mut self, input: Input) -> Result<Vec<Effect>, Violation> {
         let mut output = Output { journal: self.replay.as_ref().map(|_| Vec::new()), ..Output::default() };
-        let cause = Cause::of(&input);
+        let cause = self.cause(&input);
         self.host.step_into(self.clock, input, &mut output);
         self.check_obligations(&cause, &output.effects)?;
         self.check_recording(output)
@@ -156,6 +172,13 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Process<E, H, M> {
                 .require(replayed == recorded, || format!("{recorded:?} is replayed as {replayed:?}"))?;
         }
         Ok(output.effects)
+    }
+
+    /// The load of a copy waits until the copier has handed it over.
+    fn can_take_apply_work(&self) -> bool {
+        let awaits_copy = matches!(self.apply_work.front(), Some(ApplyWork::Load(_)))
+            && self.copy_channels.orders.contains(&CopyWork::Accepted);
+        !self.awaits_flush && !awaits_copy && !self.apply_work.is_empty()
     }
 
     /// The state that readers see.
@@ -199,8 +222,9 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Server<E, H, M> {
     /// A server that has never run. An initial member has the log of a cluster that member 1 leads.
     pub(super) fn new(id: NodeId, settings: &Settings, release: Release) -> Self {
         let genesis = Durable::genesis(NodeId(1), Configuration::of_voters(settings.initial_members()));
-        let directory =
+        let mut directory =
             Directory::new(id, 1, if id.0 <= settings.members { genesis } else { Durable::empty() });
+        directory.segments = settings.writes_per_segment.map(|count| Segments::new(count, u64::MAX));
         Server { directory, release, copy: None, met: BTreeMap::new(), process: None }
     }
 
@@ -237,9 +261,9 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Server<E, H, M> {
             Effect::Write(write) => self.directory.disk.write::<FaithfulDisk>(write),
             Effect::Apply(work) => process.apply_work.push_back(work),
             Effect::Snapshot(work) => process.snapshots.push_back(SnapshotJob::Host(work)),
-            Effect::Copy(work) => process.copier.take_order(work, &mut self.directory.stores),
+            Effect::Copy(work) => process.copy_channels.orders.push(work),
             Effect::FetchEntries { leader, after } => {
-                process.fetch = Some(archive::Call { leader, after, fails_at: None })
+                process.fetch = Some(EntriesCall { leader, after, fails_at: None })
             }
             Effect::ReserveGeneration(generation) => process.reservation = Some(generation),
             other => return Some(other),
@@ -255,7 +279,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Server<E, H, M> {
         settings: &Settings,
         audit: &mut impl Audit,
     ) -> (Option<Input>, Option<CopyMessage>) {
-        let Directory { disk, stores, archive, runs, .. } = &mut self.directory;
+        let Directory { stores, segments, runs, .. } = &mut self.directory;
         let process = self.process.as_mut().expect("it runs");
         match message {
             // Only members of the configuration are served.
@@ -273,7 +297,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Server<E, H, M> {
                 (None, Some(CopyMessage::Piece(call, process.flusher.as_mut().and_then(piece))))
             }
             CopyMessage::FetchEntries(after) => {
-                let fetched = archive.answer(after, disk.synced().purged.index, settings.rows_per_piece);
+                let fetched = segments.as_ref().map_or(Fetched::Missing, |it| it.entries_after(after));
                 (None, Some(CopyMessage::Entries(after, fetched)))
             }
             CopyMessage::Entries(after, fetched) => {
@@ -288,8 +312,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Server<E, H, M> {
             }
             CopyMessage::Piece((run, call), piece) => {
                 // The call numbers start over with each run, so an answer to an earlier run is dropped.
-                if run == *runs && process.copier.take_piece(call, piece, process.clock, stores) {
-                    audit.see(Situation::CopyRestarted);
+                if run == *runs {
+                    process.copy_channels.take_piece(call, piece);
                 }
                 (None, None)
             }
@@ -301,7 +325,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Server<E, H, M> {
         self.process.as_ref().is_some_and(|process| match worker {
             Worker::Log => self.directory.disk.pending() > 0,
             Worker::Apply => {
-                let can_take_work = !process.awaits_flush && !process.apply_work.is_empty();
+                let can_take_work = process.can_take_apply_work();
                 let has_completed_flush =
                     process.flusher.as_ref().is_some_and(|flusher| !flusher.bases.is_empty());
                 can_take_work || has_completed_flush
@@ -311,7 +335,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Server<E, H, M> {
             Worker::Watch => process.has_watch_work,
             Worker::Flush => process.flusher.as_ref().is_some_and(|flusher| !flusher.queue.is_empty()),
             Worker::Copy => {
-                process.copier.has_work(process.clock)
+                process.copy_channels.has_work(process.clock)
                     || process.fetch.as_ref().is_some_and(|call| call.is_due(process.clock))
             }
         })
@@ -333,19 +357,20 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Server<E, H, M> {
             Worker::Admission => Ok(self.reserve_generation()),
             Worker::Watch => Ok(self.advance_watchers()),
             Worker::Flush => self.flush(empty, audit),
-            Worker::Copy => Ok(self.copy_or_fetch()),
+            Worker::Copy => Ok(self.copy_or_fetch(audit)),
         }
     }
 
     /// Makes all pending log writes durable.
     fn sync_log(&mut self) -> Worked {
-        let Directory { disk, archive, .. } = &mut self.directory;
         let process = self.process.as_ref().expect("it has work");
-        // The archive goes first, because the sync drops the purged entries.
-        if let Some(budget_bytes) = process.host.archive_budget_bytes() {
-            archive.follow(disk, budget_bytes);
+        if let Some(segments) = &mut self.directory.segments
+            && let Some(budget_bytes) = process.host.archive_budget_bytes()
+        {
+            segments.set_budget(budget_bytes);
         }
-        let count = disk.sync::<FaithfulDisk>(usize::MAX);
+        self.directory.fill_segments(usize::MAX);
+        let count = self.directory.disk.sync::<FaithfulDisk>(usize::MAX);
         Worked::reporting(Input::Report(ReplicaInput::Persisted(count as u32)))
     }
 
@@ -384,7 +409,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Server<E, H, M> {
         let id = process.host.replica().node().id();
         let flusher = process.flusher.as_mut().expect("it has work");
         audit.see(Situation::Flush);
-        if let Some(checkpoint) = flusher.write(&mut self.directory.stores)? {
+        if let Some(checkpoint) = flusher.work(&mut self.directory.stores)? {
             audit.see(Situation::Checkpoint);
             let last = checkpoint.head.position.applied.index;
             audit.snapshot(id, last, &content::<M>(&Engine::on_disk(empty, checkpoint, 0)))?;
@@ -393,7 +418,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Server<E, H, M> {
     }
 
     /// Advances the fetch of purged entries if it is due, and otherwise the copy of the leader's store.
-    fn copy_or_fetch(&mut self) -> Worked {
+    fn copy_or_fetch(&mut self, audit: &mut impl Audit) -> Worked {
         let Directory { stores, runs, .. } = &mut self.directory;
         let process = self.process.as_mut().expect("it has work");
         let now = process.clock;
@@ -403,9 +428,11 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Server<E, H, M> {
             Some(output)
         } else {
             let id = process.host.replica().node().id();
-            // A member in memory has no flusher, and keeps the copy as an image.
             let is_image = process.flusher.is_none();
-            process.copier.work(id, *runs, now, stores, is_image, process.snapshot_faults.writes_fail)
+            let is_full = process.snapshot_faults.writes_fail;
+            let channels = &mut process.copy_channels;
+            copier::Shell { id, now, channels, stores, is_image, is_full, audit }
+                .work(&mut process.copier, *runs)
         };
 
         match output {
@@ -425,7 +452,9 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Server<E, H, M> {
         let bases = process.flusher.iter_mut().flat_map(|flusher| flusher.bases.drain(..));
         bases.for_each(|base| process.apply.flushed(base));
         if !process.awaits_flush {
-            if let Some(work) = process.apply_work.pop_front() {
+            if process.can_take_apply_work()
+                && let Some(work) = process.apply_work.pop_front()
+            {
                 process.apply.push(work);
             }
         } else if process.apply.machine().engine().is_flushing() {
@@ -440,7 +469,9 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Server<E, H, M> {
             stores: &mut directory.stores,
             applied: &mut directory.applied,
             flusher: &mut process.flusher,
-            copies: &mut process.copier.accepted,
+            copies: &mut process.copy_channels.accepted,
+            conversion: &mut process.conversion,
+            is_disk_full: process.is_disk_full,
             published: &mut process.published,
             snapshots: &mut process.snapshots,
             reports: &mut worked.inputs,

@@ -6,7 +6,7 @@ use core::time::Duration;
 
 use crate::host::metadata::Capacity;
 use crate::host::{PeerLevels, Retention, Thresholds, Timeouts};
-use crate::machine::{Level, Sizes};
+use crate::machine::{EntryLimits, Level, Sizes};
 use crate::raft::{Limits, NodeId};
 use crate::replica::SnapshotPolicy;
 
@@ -41,7 +41,7 @@ impl Release {
     }
 }
 
-/// What stays fixed during a run.
+/// The settings of the members. Each reads them when it starts.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Settings {
@@ -75,7 +75,7 @@ pub struct Settings {
     pub on_disk: BTreeSet<NodeId>,
     /// The size of the changes at which a member on disk begins a flush.
     pub flush_bytes: u64,
-    /// How many rows or purged entries a donor sends at a time, at least 1.
+    /// How many rows a donor sends at a time, at least 1.
     pub rows_per_piece: usize,
     /// How many changed rows a donor keeps for its recipients.
     pub kept_rows_max: u64,
@@ -91,7 +91,11 @@ pub struct Settings {
     pub(super) commit_delay: Duration,
     /// The thresholds of every host and apply loop.
     pub(super) thresholds: Thresholds,
+    /// How many writes a segment of the log holds. Without segments, no member has an archive.
+    pub(super) writes_per_segment: Option<usize>,
     /// The limits that members advertise.
+    pub(super) capacity: Option<Capacity>,
+    /// The members that have other limits.
     pub(super) capacities: BTreeMap<NodeId, Capacity>,
     /// The members that advertise another peer URL than at their first start.
     pub(super) peer_urls: BTreeMap<NodeId, &'static str>,
@@ -125,6 +129,8 @@ impl Settings {
             sizes: Sizes::PRODUCTION,
             commit_delay: Duration::ZERO,
             thresholds: Thresholds::default(),
+            writes_per_segment: None,
+            capacity: None,
             capacities: BTreeMap::new(),
             peer_urls: BTreeMap::new(),
         }
@@ -133,6 +139,14 @@ impl Settings {
     /// The level that a member's host agrees to. A data group takes level 3 from the meta group.
     pub(super) fn max_level(&self, release: Release) -> Level {
         release.max_level().min(if self.is_data_group { Level::HISTORY } else { Level::LATEST })
+    }
+
+    pub(super) fn capacity_of(&self, id: NodeId) -> Option<Capacity> {
+        self.capacities.get(&id).copied().or(self.capacity)
+    }
+
+    pub(super) fn set_quota(&mut self, quota_bytes: u64) {
+        self.capacity = Some(Capacity { quota_bytes, entry: EntryLimits::HIGHEST });
     }
 
     /// The ids of the initial members.

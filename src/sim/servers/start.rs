@@ -5,22 +5,21 @@ use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use alloc::{format, vec};
+use core::marker::PhantomData;
 use core::time::Duration;
 
-use super::applier::load_file;
 use super::call::region_name;
 use super::commands::needs_level_2;
-use super::copier::Copier;
-use super::engine::{Content, Engine, IN_MEMORY, meta};
-use super::properties::Violation;
+use super::copier::Channels;
+use super::engine::{Engine, IN_MEMORY, meta};
+use super::properties::{Property, Violation};
 use super::repairs::Observer;
 use super::server::{Directory, Process};
 use super::snapshots::SnapshotFaults;
-use super::stores::Flusher;
+use super::stores::{Files, Flusher, State};
 use super::{Audit, Release, Settings, Situation};
 use crate::apply::{ApplyLoop, Flushable, replay};
 use crate::auth::WatchGuard;
-use crate::checkpoint::is_checkpoint;
 use crate::codec::kv::ApplyError;
 use crate::host::admission::{Admission, LogPosition};
 use crate::host::metadata::Metadata;
@@ -28,7 +27,11 @@ use crate::host::turn::Waiters;
 use crate::host::{Config, Effect, Host, Input, Output, Rules};
 use crate::machine::Level;
 use crate::machine::watch::Watchers;
-use crate::raft::{Bytes, EntryId, Index, NodeId, Raft};
+use crate::policy::conversion::Conversion;
+use crate::policy::copier::Copier;
+use crate::policy::quota::Quota;
+use crate::policy::store::{self, Refusal};
+use crate::raft::{Bytes, Index, NodeId, Raft};
 use crate::replica::{Effects, Replica};
 use crate::state_machine::{self, StateMachine};
 
@@ -47,6 +50,9 @@ pub(super) struct Start<'a, E> {
 /// A process that no peer has admitted yet, the effects of its start, and its host's first input.
 pub(super) type Started<E, H, M> = (Process<E, H, M>, Vec<Effect>, Option<Input>);
 
+/// An engine, and its flusher if it is on disk.
+type Opened<E> = (Engine<E>, Option<Flusher>);
+
 fn metadata(id: NodeId, url: Option<&str>) -> Metadata {
     let url = url.map_or_else(|| format!("http://member-{}", id.0), Into::into);
     Metadata { name: format!("m{}", id.0), peer_urls: vec![url.clone()], told: url, ..Metadata::default() }
@@ -57,14 +63,18 @@ impl<E: Flushable> Start<'_, E> {
         self.is_on_disk && self.release != Release::Old
     }
 
-    /// Returns `None` if the release cannot read the directory. The caller must then discard the changes to it.
+    /// Returns `None` if the member cannot use the directory. The caller must then discard the changes to it.
     pub(super) fn on<H: Rules, M: state_machine::Rules>(
         &self,
         directory: &mut Directory,
         audit: &mut impl Audit,
     ) -> Result<Option<Started<E, H, M>>, Violation> {
         let Start { settings, random, .. } = *self;
-        let (engine, flusher) = self.open_engine::<M>(directory, audit)?;
+        let Some((engine, flusher)) = self.open_engine::<M>(directory, audit)? else { return Ok(None) };
+        if let Some(segments) = &mut directory.segments {
+            // An operator may have deleted a file of the archive.
+            segments.reopen((random % 32) as usize);
+        }
         let durable = directory.disk.synced();
         let mut store = StateMachine::<_, M>::open(engine);
 
@@ -101,6 +111,14 @@ impl<E: Flushable> Start<'_, E> {
             awaits_flush: false,
             flusher,
             copier: Copier::default(),
+            copy_channels: Channels::default(),
+            conversion: Conversion::default(),
+            quota: Quota {
+                own_bytes: self.quota_bytes(),
+                smallest_bytes: u64::MAX,
+                compacts_history: settings.retention.bytes.is_some(),
+            },
+            over_quota: Vec::new(),
             fetch: None,
             watchers: Watchers::default(),
             guard: WatchGuard::default(),
@@ -152,7 +170,7 @@ impl<E: Flushable> Start<'_, E> {
             is_spare: settings.is_spare(id) && release != Release::Old,
             is_sharded: settings.is_sharded,
             region: settings.region(id).filter(|_| release != Release::Old).map(region_name),
-            capacity: settings.capacities.get(&id).copied(),
+            capacity: settings.capacity_of(id).filter(|_| matches!(release, Release::Held | Release::Latest)),
             commit_delay: settings.commit_delay,
             thresholds: settings.thresholds,
             ..Config::new(
@@ -164,39 +182,43 @@ impl<E: Flushable> Start<'_, E> {
         }
     }
 
-    /// Opens the configured engine at or after the log's snapshot, and removes all other stores.
+    /// Opens the configured engine at or after the log's snapshot. Returns `None` if the store exceeds the quota in memory.
     fn open_engine<M: state_machine::Rules>(
         &self,
         Directory { disk, stores, .. }: &mut Directory,
         audit: &mut impl Audit,
-    ) -> Result<(Engine<E>, Option<Flusher>), Violation> {
-        let snapshot = &disk.synced().snapshot;
+    ) -> Result<Option<Opened<E>>, Violation> {
+        let Start { id, empty, .. } = *self;
+        let log = disk.synced().clone();
         let is_on_disk = self.is_on_disk();
-        let content = if let Some(store) = stores.choose(disk.synced(), is_on_disk)? {
-            // An image belongs to an engine in memory, and any other store to one on disk.
-            if store.is_image == is_on_disk {
-                audit.see(Situation::EngineConverted);
+        let engine =
+            if is_on_disk { store::Engine::OnDisk } else { store::Engine::InMemory(self.quota_bytes()) };
+        let mut files =
+            Files { id, is_on_disk, empty, disk, stores, has_converted: false, rules: PhantomData::<M> };
+        let lineage = match store::open(&mut files, &log, engine) {
+            Ok(State::Stored(lineage)) => lineage,
+            Ok(State::Loaded(engine)) => return Ok(Some((engine, None))),
+            Err(Refusal::TooLarge(..)) => return Ok(None),
+            Err(Refusal::Failed(violation)) => return Err(violation),
+            Err(refusal) => {
+                let detail = format!("with a log from {} to {}: {refusal:?}", log.snapshot.last, log.last());
+                return Err(Property::StoreSurvives.violated(format!("{id} cannot start {detail}")));
             }
-            store.content
-        } else {
-            assert!(!is_checkpoint(snapshot), "a checkpoint has a store");
-            let engine = match snapshot.last {
-                EntryId::ZERO => self.empty.clone(),
-                last => load_file::<_, M>(self.empty, disk, self.id, last)?,
-            };
-            if !is_on_disk {
-                return Ok((engine, None));
-            }
-            Arc::new(Content::of(&engine))
         };
-        let lineage = stores.add(self.id, Arc::clone(&content), !is_on_disk);
-        Ok(if is_on_disk {
-            (
-                Engine::on_disk(self.empty, content, lineage),
-                Some(Flusher::new(lineage, self.settings.kept_rows_max)),
-            )
-        } else {
-            (Engine::of_image(self.empty, Arc::unwrap_or_clone(content)), None)
-        })
+        if files.has_converted {
+            audit.see(Situation::EngineConverted);
+        }
+
+        let lineage = stores.reopen(id, lineage);
+        let content = Arc::clone(&stores.get(lineage).content);
+        if !is_on_disk {
+            return Ok(Some((Engine::of_image(empty, Arc::unwrap_or_clone(content)), None)));
+        }
+        let flusher = Flusher::new(lineage, self.settings.kept_rows_max, stores);
+        Ok(Some((Engine::on_disk(empty, content, lineage), Some(flusher))))
+    }
+
+    fn quota_bytes(&self) -> u64 {
+        self.settings.capacity_of(self.id).map_or(u64::MAX, |capacity| capacity.quota_bytes)
     }
 }

@@ -7,8 +7,8 @@
 //!
 //! A run ends with a line that holds the verdict, the CPU time in seconds and a detail. The verdict is `passed`,
 //! `violated`, `panic`, `witness` or `count`. `DKV_CHECKERS` limits the list to the names with one of its prefixes.
+//! With `DKV_LONG_TESTS`, the simulations have as many seeds as in `.ci/run`.
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{env, fs, panic, process, thread};
@@ -18,12 +18,16 @@ use dkv::machine::ReferenceEngine;
 use dkv::sim::{links, servers, shards};
 use dkv_models::checker::report::{Report, Verdict};
 use dkv_models::configurations::Set;
+use dkv_models::policy;
 use dkv_models::properties::NO_PANIC;
 use dkv_models::search::progress::Watch;
 use dkv_models::suite::auxiliary;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// The first seed that `.ci/run` simulates.
+const FIRST_SEED: u64 = 1_000_000;
 
 /// One checker for each scenario of a model, except for the deep ones.
 macro_rules! model {
@@ -37,6 +41,7 @@ macro_rules! model {
 /// All checkers. A mutant meets the checkers that name its module earlier than the others.
 fn checkers() -> Vec<Checker> {
     let mut all = Vec::new();
+    all.extend(policy::CHECKS.iter().map(exhaustive_test));
     all.extend(model!(host, "host"));
     all.extend(model!(machine, "machine", is_deep));
     all.extend(model!(engine, "checkpoint apply", is_deep));
@@ -46,9 +51,16 @@ fn checkers() -> Vec<Checker> {
     let of_servers =
         auxiliary::ALL.iter().filter(|model| model.model() == "servers" && model.set == Set::Quick);
     all.extend(of_servers.map(|model| search("servers", model.name, "", |watch| model.check(None, watch))));
-    all.extend(simulation("sim-servers", "host apply state_machine machine", 0..800, 50, simulate_servers));
-    all.extend(simulation("sim-shards", "shard", 0..20, 5, simulate_shards));
-    all.extend(simulation("sim-links", "geo", 0..20, 5, simulate_links));
+    let [seeds, presets] = if env::var_os("DKV_LONG_TESTS").is_some() { [2000, 50] } else { [800, 20] };
+    all.extend(simulation(
+        "sim-servers",
+        "host apply state_machine machine policy",
+        seeds,
+        50,
+        simulate_servers,
+    ));
+    all.extend(simulation("sim-shards", "shard", presets, 5, simulate_shards));
+    all.extend(simulation("sim-links", "geo", presets, 5, simulate_links));
     all
 }
 
@@ -86,6 +98,15 @@ fn search(
     Checker { name: format!("{model}:{scenario}"), modules, run: Box::new(run) }
 }
 
+fn exhaustive_test(check: &'static policy::Check) -> Checker {
+    let run = |_: &Watch| match (check.run)() {
+        Ok(count) if count == check.pinned => ("passed", String::new()),
+        Ok(count) => ("count", format!("{count} cases are not the pinned count")),
+        Err(violation) => ("violated", violation),
+    };
+    Checker { name: format!("policy:{}", check.name), modules: "policy", run: Box::new(run) }
+}
+
 fn outcome(Report { verdict, distinct_states, transitions, .. }: Report) -> Outcome {
     match verdict {
         Verdict::Holds => ("passed", String::new()),
@@ -104,10 +125,11 @@ fn outcome(Report { verdict, distinct_states, transitions, .. }: Report) -> Outc
 fn simulation(
     name: &'static str,
     modules: &'static str,
-    seeds: Range<u64>,
+    count: u64,
     batch: usize,
     simulate: fn(u64) -> Option<&'static str>,
 ) -> impl Iterator<Item = Checker> {
+    let seeds = FIRST_SEED..FIRST_SEED + count;
     seeds.clone().step_by(batch).map(move |first| {
         let end = seeds.end.min(first + batch as u64);
         let run = move |_: &Watch| {

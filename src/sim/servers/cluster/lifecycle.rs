@@ -245,6 +245,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
     pub(super) fn crash(&mut self, id: NodeId, keep: usize) -> bool {
         let Some(server) = self.server_mut(id) else { return false };
         let Some(process) = server.process.take() else { return false };
+        server.directory.fill_segments(keep);
         server.directory.disk.crash::<FaithfulDisk>(keep);
         // The positions and the timers are not synced either, so they share the fate of the log's tail.
         if keep > 0 {

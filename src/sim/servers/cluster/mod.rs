@@ -2,6 +2,7 @@
 
 mod lifecycle;
 mod network;
+mod quota;
 mod regions;
 mod releases;
 mod repairs;
@@ -147,7 +148,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
 
     /// Whether a member's copy is complete, and its host does not know yet.
     pub(super) fn has_unreported_copy(&self, id: NodeId) -> bool {
-        self.process(id).is_some_and(|process| process.copier.has_report())
+        self.process(id).is_some_and(|process| process.copy_channels.has_report())
     }
 
     /// The time since a member has started.
@@ -377,9 +378,12 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         let Some(now) = self.advance_clock(id, duration) else { return Ok(false) };
         let sample = self.server_mut(id).expect("it runs").sample();
         self.step(id, sample)?;
-        if self.host(id).and_then(Host::deadline).is_some_and(|deadline| deadline <= now) {
+        // The runs with the most thorough checks also tick early, which must have no effect.
+        let is_due = self.host(id).and_then(Host::deadline).is_some_and(|deadline| deadline <= now);
+        if is_due || self.settings.is_recorded {
             self.step(id, Input::Tick)?;
         }
+        self.review_quota(id)?;
         self.checker.check_deadlines(id, now).map(|()| true)
     }
 
@@ -430,6 +434,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
                 Effect::Successors(spares) => {
                     self.process_mut(id).expect("it runs").observer.successors = spares
                 }
+                Effect::CompactingEarly(_) => self.checker.seen.push(Situation::CompactedEarly),
                 Effect::Dead(members) => self.check_reported_dead(id, members)?,
                 Effect::Repaired(repair) if repair.spare.is_some() => {
                     self.checker.seen.push(Situation::VoterReplaced)
@@ -503,7 +508,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
             if let Some(alert) = self.process(id)?.alerts.first() {
                 return Some(format!("{id} has not reported the end of {alert:?}"));
             }
-            (!host.is_idle()).then(|| format!("a request or procedure is still in progress at {id}"))
+            let is_idle = host.is_idle() && self.process(id)?.over_quota.is_empty();
+            (!is_idle).then(|| format!("a request or procedure is still in progress at {id}"))
         })
     }
 
@@ -523,6 +529,11 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
             Property::StateMachineSafety.require(content::<M>(store) == expected, || {
                 format!("the store of {id} differs from the reference store")
             })?;
+            let stores = self.servers[&id].directory.stores.count();
+            Property::SpaceReclaimed
+                .require(stores == usize::from(store.backlog_bytes().is_some()), || {
+                    format!("{id} keeps {stores} stores")
+                })?;
             let obsolete = disk.oldest_snapshot().filter(|oldest| *oldest < disk.synced().snapshot.last);
             Property::SnapshotFiles
                 .require(obsolete.is_none(), || format!("{id} still has obsolete snapshot {obsolete:?}"))

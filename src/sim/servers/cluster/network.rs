@@ -10,6 +10,7 @@ use crate::host::admission::LogPosition;
 use crate::host::lanes::{Lane, content_bytes};
 use crate::host::{Input, Packet, Request, Rules, Ticket};
 use crate::raft::NodeId;
+use crate::sim::servers::copier::CopyMessage;
 use crate::sim::servers::properties::Checked;
 use crate::state_machine;
 
@@ -36,6 +37,13 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
             Body::Packet(packet, _) => (Lane::of::<H>(packet), HEADER_BYTES + content_bytes(packet)),
             Body::Change(..) | Body::Changed(..) | Body::Copy(_) => (Lane::Bulk, HEADER_BYTES),
         })
+    }
+
+    /// Whether the oldest message of a link asks for purged entries.
+    pub(in crate::sim::servers) fn fetches_entries(&self, link: Link) -> bool {
+        self.links
+            .get(&link)
+            .is_some_and(|queue| matches!(queue[0].body, Body::Copy(CopyMessage::FetchEntries(_))))
     }
 
     /// Queues a message. A cut link loses it.

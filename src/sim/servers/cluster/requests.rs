@@ -8,6 +8,7 @@ use crate::apply::Flushable;
 use crate::auth::{Caller, Summary};
 use crate::host::{Input, Outcome, Request, Rules, Ticket};
 use crate::machine::{Command, Level};
+use crate::policy::quota::Verdict;
 use crate::raft::NodeId;
 use crate::replica::Failure;
 use crate::sim::servers::accounts::root;
@@ -28,13 +29,14 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         {
             self.dismissed.insert(id);
         }
-        self.request_of(at, ticket, call).map_or(Ok(false), |request| self.request(at, ticket, request))
+        let Some((request, verdict)) = self.request_of(at, ticket, call) else { return Ok(false) };
+        self.admit(at, ticket, request, verdict).map(|()| true)
     }
 
     /// The request of a call by root, unless the member is down or its API refuses the call.
-    fn request_of(&mut self, at: NodeId, ticket: Ticket, call: Call) -> Option<Request> {
+    fn request_of(&mut self, at: NodeId, ticket: Ticket, call: Call) -> Option<(Request, Verdict)> {
         match call.need(ticket) {
-            Need::Request(request) => self.process(at).map(|_| request),
+            Need::Request(request) => self.process(at).map(|_| (request, Verdict::Admit)),
             // The API refuses the commands of level 2 until the member has applied that level.
             Need::Command(command)
                 if !matches!(command, Command::Store(_)) && self.level_at(at) < Some(Level::HISTORY) =>
@@ -55,8 +57,8 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         caller: &Caller,
         clock: u64,
     ) -> bool {
-        let request = self.encode(at, command, caller, clock);
-        request.is_some_and(|request| self.attempt(|cluster| cluster.request(at, ticket, request)))
+        let Some((request, verdict)) = self.encode(at, command, caller, clock) else { return false };
+        self.attempt(|cluster| cluster.admit(at, ticket, request, verdict).map(|()| true))
     }
 
     /// Encodes `command` as the member `at` would propose it. Returns `None` if that member has no store to read.
@@ -66,7 +68,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         command: &impl Proposal,
         caller: &Caller,
         clock: u64,
-    ) -> Option<Request> {
+    ) -> Option<(Request, Verdict)> {
         let view = self.view(at)?;
         let entry = command.entry(view, caller, || clock).expect(IN_MEMORY).into();
 
@@ -75,7 +77,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         if *caller != Caller::Anonymous && Summary::of(view).expect(IN_MEMORY).version > 0 {
             self.checker.accounts.send(&entry, caller);
         }
-        Some(Request::Propose(entry))
+        Some((Request::Propose(entry), if command.needs_quota() { self.verdict(at) } else { Verdict::Admit }))
     }
 
     fn begin(&mut self, at: NodeId, ticket: Ticket, request: &Request) {
@@ -85,9 +87,9 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         self.checker.begin(ticket, at, request, deadline, compacted);
     }
 
-    fn request(&mut self, at: NodeId, ticket: Ticket, request: Request) -> Result<bool, Violation> {
+    pub(super) fn request(&mut self, at: NodeId, ticket: Ticket, request: Request) -> Checked {
         self.begin(at, ticket, &request);
-        self.step(at, Input::Requests(vec![(ticket, request)])).map(|()| true)
+        self.step(at, Input::Requests(vec![(ticket, request)]))
     }
 
     /// Passes three calls to a member as one batch, with tickets from `first` on. Returns `false` if there was no batch
@@ -99,7 +101,10 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         calls: [Call; 3],
     ) -> Result<bool, Violation> {
         for (ticket, call) in (first..).zip(calls) {
-            if let Some(request) = self.request_of(at, ticket, call) {
+            let Some((request, verdict)) = self.request_of(at, ticket, call) else { continue };
+            if verdict != Verdict::Admit {
+                self.admit(at, ticket, request, verdict)?;
+            } else {
                 self.begin(at, ticket, &request);
                 self.process_mut(at).expect("it runs").waiters.add(request, ticket);
             }
@@ -107,7 +112,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
         let Some(Input::Requests(batch)) =
             self.process_mut(at).and_then(|process| process.waiters.take_batch())
         else {
-            return Ok(false);
+            return Ok(!self.replies.is_empty());
         };
         let batch = batch.into_iter().map(|(ticket, request)| (OF_TURN | ticket, request)).collect();
         self.step(at, Input::Requests(batch)).map(|()| true)
@@ -166,6 +171,6 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
 
     /// Whether a request still waits for its reply. One that was cancelled, or whose member has stopped, does not.
     pub(in crate::sim::servers) fn is_open(&self, ticket: Ticket) -> bool {
-        self.checker.is_open(ticket)
+        self.checker.is_open(ticket) || self.awaits_quota(ticket)
     }
 }

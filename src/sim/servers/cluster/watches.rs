@@ -8,13 +8,14 @@ use crate::apply::Flushable;
 use crate::auth::{Caller, permits};
 use crate::host::Rules;
 use crate::kv::{KeyRange, Revision, View};
-use crate::machine::watch::{Body, Create, Fetch, Message, Page, Rejection, StreamId};
+use crate::machine::watch::{Body, Create, Fetch, Message, Page, Rejection, Selector, StreamId};
 use crate::machine::{Event, Halt, Level, Refusal};
 use crate::raft::NodeId;
 use crate::shard::{self, Query, Reply};
 use crate::sim::servers::accounts::root;
 use crate::sim::servers::checker::Checker;
 use crate::sim::servers::engine::{IN_MEMORY, meta};
+use crate::sim::servers::events::{selected, selector};
 use crate::sim::servers::limits::check_message;
 use crate::sim::servers::properties::{Checked, Property, Violation};
 use crate::sim::servers::server::Process;
@@ -26,7 +27,7 @@ const CREDIT_BYTES: usize = 400;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Watch {
-    keys: KeyRange,
+    selector: Selector,
     caller: Caller,
     /// The first revision that the client lacks. A watch from the present learns it from its first message.
     next: Option<Revision>,
@@ -38,7 +39,8 @@ pub(super) struct Watch {
 }
 
 impl Watch {
-    /// The clients differ in their keys, and start in the past, the present or the future.
+    /// The clients differ in their keys, and start in the past, the present or the future. The higher bits of a
+    /// client's number choose its options.
     fn new(client: WatchClient, oldest: Revision, latest: Revision) -> Watch {
         let (keys, next) = match client % 4 {
             0 => (KeyRange::all(), None),
@@ -46,7 +48,8 @@ impl Watch {
             2 => (KeyRange::One("1".into()), Some(oldest)),
             _ => (KeyRange::Between("1".into(), "6".into()), Some(Revision(latest.0 + 3))),
         };
-        Watch { keys, caller: root(), next, start: None, stream: None, unread: Vec::new() }
+        let selector = selector(keys, client / 4);
+        Watch { selector, caller: root(), next, start: None, stream: None, unread: Vec::new() }
     }
 
     /// Checks a message against the reference, and moves past it. `is_fed` says whether the watcher belongs to a data
@@ -67,7 +70,7 @@ impl Watch {
         }
         let next = *self.next.get_or_insert(message.revision.next());
         let describe =
-            || format!("a watch of {:?} that needs revision {} gets {message:?}", self.keys, next.0);
+            || format!("a watch of {:?} that needs revision {} gets {message:?}", self.selector, next.0);
         let (events, situation) = match &message.body {
             Body::Created => return Ok(()),
             Body::Events { events, .. } => (&events[..], Situation::WatchEvents),
@@ -93,13 +96,14 @@ impl Watch {
                 revision.sort_by(|a, b| a.key.cmp(&b.key));
             }
         }
-        let expected: Vec<&Event> = checker
+        let expected: Vec<Event> = checker
             .events
             .between(next, message.revision)
-            .filter(|event| self.keys.contains(&event.key))
+            .filter_map(|event| selected(&self.selector, event))
             .collect();
         let agrees = |event: &Event, expected: &Event| {
-            if event == expected {
+            // Watchers share their events, and the API drops the previous values that one has not asked for.
+            if selected(&self.selector, event).as_ref() == Some(expected) {
                 return true;
             }
             // A watch may start at a revision whose previous values a compaction has discarded.
@@ -155,10 +159,10 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
 
         self.streams_opened += 1;
         let stream = self.streams_opened;
-        let mut create = Create::new(watch.keys.clone());
+        let mut create = Create::new(KeyRange::all());
         create.start = watch.next;
         create.progress_notify = true;
-        create.selector.prev_kv = true;
+        create.selector = watch.selector.clone();
         watch.start = create.start;
         watch.stream = Some((at, stream));
         watch.unread = Vec::new();
@@ -244,9 +248,14 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
             // A fed watcher is checked with its first page.
             if !(self.settings.is_data_group && message.body == Body::Created) {
                 let view = self.servers[&source].process.as_ref().expect("it runs").view();
-                self.checker.accounts.check_message(view, &watch.caller, &watch.keys, &message.body)?;
+                self.checker.accounts.check_message(
+                    view,
+                    &watch.caller,
+                    &watch.selector.keys,
+                    &message.body,
+                )?;
             }
-            check_message(&message, &self.settings.sizes, self.settings.is_data_group)?;
+            check_message(&message, &watch.selector, &self.settings.sizes, self.settings.is_data_group)?;
             watch.unread.push(message);
         }
         Ok(())

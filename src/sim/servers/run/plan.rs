@@ -19,6 +19,9 @@ pub(super) const TIMEOUTS: Timeouts = Timeouts {
     patience: Duration::from_millis(2000),
 };
 
+/// The quota of a member, unless a fault or a drill has lowered it.
+pub(super) const QUOTA_BYTES: u64 = 1 << 30;
+
 pub(super) const REGIONS_MAX: u64 = 3;
 
 /// The longest fault phase, in turns.
@@ -419,4 +422,19 @@ fn draw_limits(random: &mut Random, settings: &mut Settings) {
     settings.thresholds.small_write_bytes = tiny(random, thresholds.small_write_bytes, &[20, 60]);
     settings.thresholds.window_bytes_min = tiny(random, thresholds.window_bytes_min, &[1, 400]);
     settings.thresholds.backlog_bytes = tiny(random, thresholds.backlog_bytes, &[1500, 5000]);
+    settings.thresholds.log_bytes = tiny(random, thresholds.log_bytes, &[3000, 30_000]);
+    settings.writes_per_segment = Some(*random.pick(&[1, 3, 6]));
+    settings.set_quota(QUOTA_BYTES);
+}
+
+/// Draws those limits again that follow from a member's flags.
+pub(super) fn redraw_flags(random: &mut Random, settings: &mut Settings) {
+    let mut drawn = Settings::new(settings.members);
+    draw_limits(random, &mut drawn);
+    settings.snapshots = drawn.snapshots;
+    settings.retention = drawn.retention;
+    settings.archive_bytes = drawn.archive_bytes;
+    settings.flush_bytes = drawn.flush_bytes;
+    settings.kept_rows_max = drawn.kept_rows_max;
+    settings.thresholds = drawn.thresholds;
 }

@@ -23,7 +23,7 @@ const LIMIT_BYTES: u64 = 3 * VALUE_BYTES;
 const QUOTA_BYTES: u64 = 20 * VALUE_BYTES;
 
 /// Leaves the members only the limits that a drill sets afterwards.
-fn lift_limits(settings: &mut Settings) {
+pub(super) fn lift_limits(settings: &mut Settings) {
     let defaults = Settings::new(settings.members);
     settings.limits = defaults.limits;
     settings.thresholds = defaults.thresholds;

@@ -22,8 +22,10 @@ mod leases;
 mod members;
 mod memory;
 mod paced;
+mod quota;
 mod slow_disks;
 mod space;
+mod timers;
 mod watches;
 
 use alloc::collections::BTreeMap;
@@ -78,6 +80,10 @@ struct Drill<E, H, M: state_machine::Rules> {
     stalled: Vec<(NodeId, Worker)>,
     /// The number of heartbeat intervals since the start.
     now: u64,
+    /// The number of deliveries and steps of workers since the start.
+    work: u64,
+    /// How many further fetches of purged entries are lost.
+    lost_fetches: u64,
     last_ticket: Ticket,
     outcomes: BTreeMap<Ticket, Outcome>,
 }
@@ -110,6 +116,8 @@ pub(super) fn run<E: Flushable, H: Rules, M: state_machine::Rules>(
         voters,
         stalled: Vec::new(),
         now: 0,
+        work: 0,
+        lost_fetches: 0,
         last_ticket: FIRST_TICKET,
         outcomes: BTreeMap::new(),
     };
@@ -130,12 +138,12 @@ fn suited_drills<E: Flushable, H: Rules, M: state_machine::Rules>(
     level: Level,
 ) -> Vec<Kind<Drill<E, H, M>>> {
     use Property::{
-        FitsSmallestMember, LeaseKeepsItsAge, Progress, QueuesAreBounded, RepliesMatchStore, RetriesBackOff,
-        ServesWhileSlow, SmallRequestsPass, SpaceReclaimed, WorkIsBounded,
+        DelaysAreBounded, FitsSmallestMember, LeaseKeepsItsAge, Progress, QueuesAreBounded, QuotaHolds,
+        RepliesMatchStore, RetriesBackOff, ServesWhileSlow, SmallRequestsPass, SpaceReclaimed, WorkIsBounded,
     };
     use Situation::{
-        DiskDrill, FloodDrill, LeaderDrill, LeaseDrill, MembersDrill, MemoryDrill, SlowDiskDrill, SpaceDrill,
-        WatchDrill,
+        DiskDrill, FloodDrill, LeaderDrill, LeaseDrill, MembersDrill, MemoryDrill, QuotaDrill, SlowDiskDrill,
+        SpaceDrill, TimerDrill, WatchDrill,
     };
     let has_history = level >= Level::HISTORY;
     let kind = |situation, property, suits, steps: fn(&mut Drill<E, H, M>) -> Result| Kind {
@@ -169,6 +177,14 @@ fn suited_drills<E: Flushable, H: Rules, M: state_machine::Rules>(
         kind(FloodDrill, QueuesAreBounded, has_three && has_history, Drill::return_over_thin_link),
         kind(MemoryDrill, QueuesAreBounded, has_three, Drill::fill_backlog),
         kind(MemoryDrill, FitsSmallestMember, level >= Level::EPOCHS, Drill::fit_smallest_member),
+        kind(QuotaDrill, QuotaHolds, level >= Level::EPOCHS, Drill::change_quota),
+        kind(QuotaDrill, QuotaHolds, level >= Level::EPOCHS, Drill::overwrite_at_quota),
+        kind(QuotaDrill, SpaceReclaimed, has_history, Drill::keep_deleted_history),
+        kind(TimerDrill, DelaysAreBounded, true, Drill::stay_idle),
+        kind(TimerDrill, DelaysAreBounded, has_three && level >= Level::QUEUES, Drill::return_after_purge),
+        kind(TimerDrill, DelaysAreBounded, has_three && has_history, Drill::follow_region),
+        kind(TimerDrill, DelaysAreBounded, has_three && has_history, Drill::replace_in_time),
+        kind(TimerDrill, DelaysAreBounded, has_three, Drill::resign_without_successor),
     ];
     kinds.into_iter().filter(|kind| kind.suits).collect()
 }
@@ -195,7 +211,14 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
             let Some(action) = self.cluster.next_unless(|worker| self.stalled.contains(worker)) else {
                 return;
             };
-            self.perform(action);
+            self.work += 1;
+            match action {
+                Action::Deliver(link, _) if self.lost_fetches > 0 && self.cluster.fetches_entries(link) => {
+                    self.lost_fetches -= 1;
+                    self.perform(Action::Drop(link));
+                }
+                _ => self.perform(action),
+            }
         }
         self.cluster.fail_progress("livelock: message delivery does not terminate".into());
     }

@@ -21,15 +21,15 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
         self.cluster.view(id).is_some_and(|view| view.backlog_bytes().is_some())
     }
 
-    fn usage(&self) -> Result<Usage> {
+    pub(super) fn usage(&self) -> Result<Usage> {
         Ok(self.cluster.view(self.leader()?).expect("the leader runs").usage())
     }
 
-    fn revision(&self) -> Revision {
+    pub(super) fn revision(&self) -> Revision {
         self.cluster.reference().position().revision
     }
 
-    fn compacted(&self) -> Revision {
+    pub(super) fn compacted(&self) -> Revision {
         meta(self.cluster.reference()).compacted.unwrap_or(Revision::FIRST)
     }
 
@@ -134,8 +134,13 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
             settings.retention = Default::default();
             settings.snapshots = Default::default();
             settings.snapshots.keep_entries = keep_entries;
-            settings.thresholds =
-                Thresholds { size_step_bytes: 100, shrunk_bytes, kept_bytes, ..settings.thresholds };
+            settings.thresholds = Thresholds {
+                size_step_bytes: 100,
+                shrunk_bytes,
+                kept_bytes,
+                log_bytes: u64::MAX,
+                ..settings.thresholds
+            };
         })?;
 
         // Write a value, overwrite it and compact it away. Only a large one makes up half of the store.

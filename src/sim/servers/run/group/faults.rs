@@ -52,6 +52,8 @@ pub(super) enum Event {
     Txn,
     /// A member begins a corruption check.
     Compare,
+    /// A member restarts with other flags.
+    Reconfigure,
 }
 
 impl Event {
@@ -62,7 +64,7 @@ impl Event {
 }
 
 /// Each event with its highest rate, per thousand steps.
-pub(super) const RATES: [(Event, u64); 27] = [
+pub(super) const RATES: [(Event, u64); 28] = [
     (Event::Write, 150),
     (Event::Read, 100),
     (Event::Membership, 12),
@@ -90,6 +92,7 @@ pub(super) const RATES: [(Event, u64); 27] = [
     (Event::Convert, 6),
     (Event::Txn, 30),
     (Event::Compare, 10),
+    (Event::Reconfigure, 4),
 ];
 
 impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
@@ -152,6 +155,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
             Event::Defragment => self.call(id, Call::Defragment),
             Event::Compare => self.begin_comparison(id),
             Event::Upgrade => self.run_old_release(id),
+            Event::Reconfigure => self.reconfigure(id),
             Event::Convert => {
                 let is_on_disk = self.random.chance(600);
                 self.perform(Action::Convert(id, is_on_disk));
@@ -165,7 +169,11 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
             Event::Reconnect => self.perform(Action::Reconnect(id, other)),
             Event::CrossedAddresses => self.perform(Action::CrossAddresses(id)),
             Event::Lag if id == leader => {}
-            Event::Lag => self.leave_behind(id, leader, &members),
+            // Two followers then need the leader's store at once.
+            Event::Lag if other != leader && members.len() > 3 => {
+                self.leave_behind(&[id, other], leader, &members)
+            }
+            Event::Lag => self.leave_behind(&[id], leader, &members),
 
             Event::Crash => self.crash(id),
             Event::CrashAll => self.crash_all(),
@@ -302,15 +310,15 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         }
     }
 
-    /// Cuts a follower off while the leader writes and defragments. The follower then needs a snapshot or a copy, and
+    /// Cuts followers off while the leader writes and defragments. Each then needs a snapshot or a copy, and
     /// the rest of the fault phase disturbs that transfer.
-    fn leave_behind(&mut self, id: NodeId, leader: NodeId, members: &[NodeId]) {
-        self.cut_between(&[id], members, true);
+    fn leave_behind(&mut self, lagging: &[NodeId], leader: NodeId, members: &[NodeId]) {
+        self.cut_between(lagging, members, true);
         for call in [self.write(), self.write(), Call::Defragment] {
             self.call(leader, call);
             self.drain();
         }
-        self.cut_between(&[id], members, false);
+        self.cut_between(lagging, members, false);
     }
 
     /// Cuts or restores both directions of each link between two sets of members.

@@ -12,7 +12,7 @@ use crate::machine::{Level, TICK};
 use crate::raft::NodeId;
 use crate::sim::servers::engine::meta;
 use crate::sim::servers::run::plan::{Feature, TIMEOUTS};
-use crate::sim::servers::{Action, Call, Property, Release, Situation, WatchClient};
+use crate::sim::servers::{Action, Call, Property, Release, Situation};
 use crate::state_machine;
 
 /// The step in which long times pass. It is short enough for a leader to stay.
@@ -23,8 +23,6 @@ const EXPIRY_SLACK: Duration = Duration::from_secs(1);
 
 /// The most times that a client reads its stream before it must have caught up, besides once for each revision.
 const CATCH_UP_READS_MAX: u64 = 20;
-
-const WATCH_CLIENTS: u64 = 4;
 
 /// Clients use this many of the latest leases.
 const LEASES_IN_USE: usize = 3;
@@ -88,7 +86,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
     pub(super) fn use_feature(&mut self, event: Event) {
         let members: Vec<NodeId> = self.cluster.members().collect();
         let Some(id) = self.pick(&members) else { return };
-        let client = self.random.below(WATCH_CLIENTS) as WatchClient;
+        let client = *self.random.pick(&self.watch_clients);
         let lease = self.pick(&self.leases.clone());
         let has_history = self.cluster.level_at(id) >= Some(Level::HISTORY);
         match (event, lease) {
@@ -191,7 +189,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         if self.has(Feature::Watches)
             && !self.has(Feature::Shards)
             && self.has_history()
-            && self.random.chance(100)
+            && self.random.chance(300)
         {
             self.probe_crowd(leader);
         }

@@ -13,6 +13,7 @@ mod regions;
 mod renewals;
 mod repairs;
 mod requests;
+mod settings;
 mod transactions;
 mod users;
 
@@ -27,7 +28,7 @@ use self::locks::Locks;
 use self::renewals::Renewals;
 pub(super) use self::requests::{Answer, Home};
 use self::transactions::Transaction;
-use super::plan::{Feature, Features, Plan, Stream, mix};
+use super::plan::{Feature, Features, Plan, QUOTA_BYTES, Stream, mix};
 use super::report::Journal;
 use crate::apply::Flushable;
 use crate::host::{Reply, Rules, Ticket};
@@ -37,7 +38,8 @@ use crate::raft::{Bytes, Entry, Index, NodeId, Payload};
 use crate::random::Random;
 use crate::sim::servers::commands::{kind, read_command};
 use crate::sim::servers::engine::meta;
-use crate::sim::servers::{Action, Call, Cluster, Property, Situation, Worker};
+use crate::sim::servers::events::OPTIONS;
+use crate::sim::servers::{Action, Call, Cluster, Property, Situation, WatchClient, Worker};
 use crate::state_machine;
 
 /// The most requests that wait at once, beside those between groups.
@@ -100,6 +102,9 @@ pub(super) struct Group<E, H, M: state_machine::Rules> {
     /// The features that have taken effect since the first fault of the phase.
     used: Option<BTreeSet<Feature>>,
     is_fault_phase: bool,
+    /// Whether members may run with different flags.
+    is_reconfigured: bool,
+    watch_clients: [WatchClient; 4],
     /// The members that were added, whether or not they have started.
     added: Vec<NodeId>,
     stalled: BTreeSet<(NodeId, Worker)>,
@@ -127,6 +132,10 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         }
         Group {
             cluster: Cluster::new(settings, engine, random.next_u64()),
+            // Half of the clients have the options that give the most to check.
+            watch_clients: [0, 1, 2, 3]
+                .map(|keys| keys + 4 * (random.below(OPTIONS) * random.below(2)) as u8),
+            is_reconfigured: false,
             number,
             features,
             journal,
@@ -280,6 +289,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
     pub(super) fn end_faults(&mut self, seed: u64) {
         self.reseed(seed, 0);
         self.is_fault_phase = false;
+        self.cluster.settings_mut().set_quota(QUOTA_BYTES);
 
         // Record which features have taken effect together. Level 1 has no event of its own, and always counts.
         let mut used = self.used.take().unwrap_or_default();
@@ -302,6 +312,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
             self.upgrade_all();
         }
         self.recover();
+        self.align_settings();
         // A member whose addition ended during the recovery has not started, and may hold the level back.
         if self.has(Feature::Links) && !self.has_history() {
             self.upgrade_all();

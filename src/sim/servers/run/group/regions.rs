@@ -31,11 +31,17 @@ pub(super) enum Event {
     /// The leader stops while the others go on. Its first input afterwards is a read.
     PauseLeader,
     SetLease,
+    SetRegion,
 }
 
 /// Each event with its highest rate, per thousand turns.
-pub(super) const RATES: [(Event, u64); 4] =
-    [(Event::CutRegion, 10), (Event::ReadAtLeaders, 100), (Event::PauseLeader, 10), (Event::SetLease, 5)];
+pub(super) const RATES: [(Event, u64); 5] = [
+    (Event::CutRegion, 10),
+    (Event::ReadAtLeaders, 100),
+    (Event::PauseLeader, 10),
+    (Event::SetLease, 12),
+    (Event::SetRegion, 3),
+];
 
 impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
     /// Lets real time pass if the clocks advance together. Returns whether they do.
@@ -88,14 +94,24 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
             Event::PauseLeader => self.pause_leader(members),
             Event::SetLease => {
                 let lease = *self.random.pick(&READ_LEASES);
+                // A leader has a lease only while clients read.
+                self.call(id, Call::Read);
                 self.call(id, Call::ReadLease(lease));
+                self.strike();
+            }
+            Event::SetRegion => {
+                let region = self.random.chance(700).then(|| self.random.below(REGIONS_MAX));
+                // The request may fail, so the recovery cannot expect either region.
+                self.preferred_region = None;
+                self.call(id, Call::LeaderRegion(region));
+                self.strike();
             }
         }
     }
 
     /// Pauses the leader for up to the longest lease, and then sends it a read. It must not serve that read from a
     /// lease that has ended.
-    fn pause_leader(&mut self, mut others: Vec<NodeId>) {
+    pub(super) fn pause_leader(&mut self, mut others: Vec<NodeId>) {
         let Some(leader) = self.cluster.leader() else { return };
         others.retain(|id| *id != leader);
 

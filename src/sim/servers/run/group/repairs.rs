@@ -62,6 +62,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
                 let dead_after = *self.random.pick(&DEAD_AFTER);
                 self.call(id, Call::DeadAfter(dead_after));
                 self.call(id, Call::AutoReplace(is_on));
+                self.strike();
             }
             Event::Wait => (0..self.random.between(1, 6)).for_each(|_| self.pass(TIMEOUTS.heartbeat)),
         }

@@ -57,14 +57,19 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         self.cluster.view(home.id).filter(|_| self.home(home.id) == Some(home))
     }
 
-    /// The leader more often than not, and otherwise any member.
-    pub(in crate::sim::servers::run) fn pick_member(&self, random: &mut Random) -> NodeId {
+    /// The members that may get a request.
+    pub(in crate::sim::servers::run) fn holders(&self) -> Vec<NodeId> {
         // A member that was removed, or never joined, would keep a request until its timeout.
-        let members: Vec<NodeId> = if self.is_fault_phase {
+        if self.is_fault_phase {
             self.cluster.members().collect()
         } else {
             self.cluster.configured().collect()
-        };
+        }
+    }
+
+    /// The leader more often than not, and otherwise any member.
+    pub(in crate::sim::servers::run) fn pick_member(&self, random: &mut Random) -> NodeId {
+        let members = self.holders();
         let any =
             members.get(random.below(members.len().max(1) as u64) as usize).copied().unwrap_or(NodeId(1));
         self.cluster.leader().filter(|_| random.chance(600)).unwrap_or(any)

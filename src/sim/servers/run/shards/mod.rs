@@ -31,7 +31,7 @@ use crate::raft::NodeId;
 use crate::random::Random;
 use crate::shard::control::{Config, Control, Input};
 use crate::shard::{
-    Change, Coordinator, Job, Map, Rules, open_transactions, read_map, served_slots, slot_of,
+    Change, Coordinator, GroupId, Job, Map, Rules, open_transactions, read_map, served_slots, slot_of,
 };
 use crate::sim::control::walk;
 use crate::sim::isolation::Transaction;
@@ -83,6 +83,8 @@ pub(super) struct Shards<R> {
     /// The requests that have reached their group in this turn, and those that a replica works on.
     arrived: Vec<Envelope>,
     routed: Vec<Routed>,
+    /// The position of the holder that is asked first, for each group.
+    preferred: BTreeMap<GroupId, usize>,
     workload: Workload,
     /// What the journal has of the workload's counts.
     counted: Counts,
@@ -117,6 +119,7 @@ impl<R: Rules> Shards<R> {
             events: BTreeMap::new(),
             arrived: Vec::new(),
             routed: Vec::new(),
+            preferred: BTreeMap::new(),
             workload: Workload::new(random.next_u64(), random.between(4, 8)),
             counted: Counts::default(),
             idle_clients: (0..random.between(3, 8)).map(|_| (map.clone(), None)).collect(),

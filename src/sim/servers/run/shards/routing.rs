@@ -1,15 +1,17 @@
-//! Takes requests to the replicas of their groups, and answers them there. This is the counterpart of
-//! `node::shards::local`.
+//! The network and the replicas under the shipped [routing] of requests.
 
 use alloc::format;
+use alloc::vec::Vec;
 
 use super::Shards;
-use super::tasks::{Envelope, Waiter};
+use super::tasks::Envelope;
 use crate::apply::Flushable;
-use crate::auth::{Caller, permits};
+use crate::auth::{self, Caller};
 use crate::host::{self, Ticket};
-use crate::machine::{Halt, Tables};
-use crate::raft::Refusal;
+use crate::kv::View;
+use crate::machine::{Refusal, Tables};
+use crate::policy::routing::{self, Condition, Handling, NO_LEADER, Route};
+use crate::raft::{EntryId, NodeId};
 use crate::replica::Failure;
 use crate::shard::{self, Command, Query, Reply, Request, Rules};
 use crate::sim::permissions::check_decision;
@@ -17,65 +19,141 @@ use crate::sim::servers::engine::IN_MEMORY;
 use crate::sim::servers::run::group::{Answer, Group};
 use crate::sim::servers::run::groups::Groups;
 use crate::sim::servers::{Engine, Property, Situation};
-use crate::state_machine::{self, Proposal, need_of_query};
+use crate::state_machine::{self, Proposal};
 
-const NOT_RUNNING: Reply = Reply::Failed(Failure::Refused(Refusal::NotLeader { hint: None }));
+/// A member that holds no replica of a data group.
+const OUTSIDER: NodeId = NodeId(0);
 
 /// A request that a replica has taken.
 pub(super) struct Routed {
-    group: u16,
-    ticket: Ticket,
-    /// The query and its caller, if the request is a read.
-    query: Option<(Query, Option<Caller>)>,
-    waiter: Option<Waiter>,
+    envelope: Envelope,
+    /// Its way so far, unless it began at this replica's member.
+    route: Option<Route>,
+    at: NodeId,
+    /// The caller, as the replica has got it.
+    caller: Option<Caller>,
+    phase: Phase,
     is_overdue: bool,
 }
 
+/// What a request waits for at its replica.
+enum Phase {
+    Proposed(Ticket),
+    /// The view for this query.
+    Reading(Ticket, Query),
+    /// A view after the entry `applied`, which may give a better reply.
+    Retrying {
+        query: Query,
+        reply: Reply,
+        applied: EntryId,
+        begun_ms: u64,
+        wait_ms: u64,
+    },
+    Done(Reply),
+}
+
 impl Routed {
-    /// Whether the request has outlasted a turn.
+    /// Whether the request has waited for its group for more than a turn.
     pub(super) fn is_overdue(&self) -> bool {
-        self.is_overdue
+        self.is_overdue && !matches!(self.phase, Phase::Retrying { .. })
     }
 }
 
+/// The condition of a replica, if it runs.
+fn condition<E: Flushable, H: host::Rules, M: state_machine::Rules>(
+    group: &Group<E, H, M>,
+    id: NodeId,
+) -> Option<Condition> {
+    let node = group.cluster.host(id)?.replica().node();
+    let is_voter = node.configuration().is_voter(id);
+    Some(Condition { is_voter, knows_leader: node.leader().is_some(), is_corrupt: false })
+}
+
 impl<R: Rules> Shards<R> {
-    /// Passes each request that has arrived to any replica of its group.
+    /// Lets each request that has arrived begin at any member.
     pub(super) fn route<E: Flushable, H: host::Rules, M: state_machine::Rules>(
         &mut self,
         groups: &mut Groups<E, H, M>,
     ) {
-        for Envelope { call: (id, request), caller, waiter } in core::mem::take(&mut self.arrived) {
+        for envelope in core::mem::take(&mut self.arrived) {
+            let (id, request) = &envelope.call;
             let Some(group) = groups.all.get_mut(&id.0) else {
-                self.reply(waiter, if self.map.is_removed(id) { Reply::Removed } else { NOT_RUNNING });
+                self.reply(
+                    envelope.waiter,
+                    routing::holders(Some(&self.map), *id).err().unwrap_or(NO_LEADER),
+                );
                 continue;
             };
-            self.trace(format_args!("group {id} gets from {waiter:?}: {request:?}"));
-
-            // The quota holds only during the faults, so that every move can end in the recovery.
-            let used_bytes = group.cluster.reference().usage().live_bytes;
-            if matches!(&request, Request::Propose(command) if command.overfills(used_bytes, self.quota_bytes))
-                && self.round.is_some()
-            {
-                self.count(Situation::TargetFull);
-                self.reply(waiter, Reply::Failed(Failure::Refused(Refusal::NoRoom)));
-                continue;
+            self.trace(format_args!("group {id} gets from {:?}: {request:?}", envelope.waiter));
+            let is_outside = id.0 > 0 && self.random.chance(400);
+            let own = if is_outside { OUTSIDER } else { group.pick_member(&mut self.random) };
+            if condition(group, own).is_some_and(|condition| condition.keeps(*id, request)) {
+                let caller = envelope.caller.clone();
+                let phase = self.begin(group, own, request, caller.as_ref());
+                self.routed.push(Routed { envelope, route: None, at: own, caller, phase, is_overdue: false });
+            } else {
+                // The members of a simulated group change without the map.
+                let route = Route::new(group.holders(), own, self.preferred.get(id).copied().unwrap_or(0));
+                self.forward(group, envelope, route);
             }
-            let at = group.pick_member(&mut self.random);
-            let (ticket, query) = match request {
-                Request::Propose(command) => (group.submit(at, &command, &caller.unwrap_or_default()), None),
-                // An encoded entry is either a page of a move or a copy of the accounts.
-                Request::Entry(entry) => {
-                    match (Command::of_entry(&entry), crate::auth::Command::of_entry(&entry)) {
-                        (Ok(page), _) => (group.submit(at, &page, &Caller::Anonymous), None),
-                        (_, copy) => {
-                            (group.submit(at, &copy.expect("it has accounts"), &Caller::Anonymous), None)
-                        }
-                    }
-                }
-                Request::Read(query) => (group.read(at), Some((query, caller))),
-                Request::StaleRead(query) => (group.read_stale(at), Some((query, caller))),
+        }
+    }
+
+    /// Sends a request to the next holder that runs.
+    fn forward<E: Flushable, H: host::Rules, M: state_machine::Rules>(
+        &mut self,
+        group: &mut Group<E, H, M>,
+        envelope: Envelope,
+        mut route: Route,
+    ) {
+        let (id, request) = &envelope.call;
+        let bytes = routing::encode_request(*id, request, envelope.caller.as_ref());
+        while let Some(at) = route.next_holder() {
+            let Some(condition) = condition(group, at) else { continue };
+            self.count(Situation::RequestRouted);
+            let (phase, caller) = match routing::accept_request(&bytes, |_| Some(((), condition))) {
+                Some(((), request, caller)) => (self.begin(group, at, &request, caller.as_ref()), caller),
+                None => (Phase::Done(NO_LEADER), None),
             };
-            self.routed.push(Routed { group: id.0, ticket, query, waiter, is_overdue: false });
+            return self.routed.push(Routed {
+                envelope,
+                route: Some(route),
+                at,
+                caller,
+                phase,
+                is_overdue: false,
+            });
+        }
+        self.reply(envelope.waiter, NO_LEADER);
+    }
+
+    /// Gives a request to a replica.
+    fn begin<E: Flushable, H: host::Rules, M: state_machine::Rules>(
+        &self,
+        group: &mut Group<E, H, M>,
+        at: NodeId,
+        request: &Request,
+        caller: Option<&Caller>,
+    ) -> Phase {
+        // The quota for pages holds only during the faults, so that every move can end in the recovery.
+        let quota_bytes = if self.round.is_some() { self.quota_bytes } else { u64::MAX };
+        let quota = || (group.cluster.view(at).expect("it runs").usage().live_bytes, quota_bytes);
+        match Handling::of(request, caller, quota) {
+            Handling::Refuse(failure) => {
+                self.count(Situation::TargetFull);
+                Phase::Done(Reply::Failed(failure))
+            }
+            Handling::Submit(command, caller) => Phase::Proposed(group.submit(at, command, caller)),
+            // An encoded entry is either a page of a move or a copy of the accounts.
+            Handling::Propose(entry) => Phase::Proposed(match Command::of_entry(entry) {
+                Ok(page) => group.submit(at, &page, &Caller::Anonymous),
+                Err(_) => {
+                    let copy = auth::Command::of_entry(entry).expect("it has accounts");
+                    group.submit(at, &copy, &Caller::Anonymous)
+                }
+            }),
+            Handling::Read(query) => Phase::Reading(group.read(at), query.clone()),
+            Handling::ReadStale(query) => Phase::Reading(group.read_stale(at), query.clone()),
         }
     }
 
@@ -84,52 +162,100 @@ impl<R: Rules> Shards<R> {
         &mut self,
         groups: &mut Groups<E, H, M>,
     ) {
-        for routed in core::mem::take(&mut self.routed) {
-            let Some(group) = groups.all.get_mut(&routed.group) else { continue };
-            let reply = match (group.take_answer(routed.ticket), &routed.query) {
-                (None, _) => {
-                    self.routed.push(Routed { is_overdue: true, ..routed });
-                    continue;
-                }
-                (Some(Answer::Failed(failure)), _) => Reply::Failed(failure),
-                (Some(Answer::Applied(_, response)), _) => {
-                    Command::reply(response).unwrap_or(Reply::Failed(Failure::Unknown))
-                }
-                (Some(Answer::View(view)), Some((query, caller))) => {
-                    self.answer(group, &view, query, caller.as_ref())
-                }
-                (Some(Answer::View(_)), None) => unreachable!("only a read gets a view"),
-            };
-            if matches!(reply, Reply::Ran { .. } | Reply::Finished { .. } | Reply::Done)
-                && routed.query.is_none()
-            {
-                group.count(Situation::GroupChanged);
+        for mut routed in core::mem::take(&mut self.routed) {
+            let (id, _) = routed.envelope.call;
+            let Some(group) = groups.all.get_mut(&id.0) else { continue };
+            if let Some(next) = self.next_phase(group, &routed) {
+                routed.phase = next;
             }
-            self.reply(routed.waiter, reply);
+            let Phase::Done(reply) = routed.phase else {
+                self.routed.push(Routed { is_overdue: true, ..routed });
+                continue;
+            };
+            let Some(route) = routed.route else {
+                self.reply(routed.envelope.waiter, reply);
+                continue;
+            };
+
+            let holder = group.cluster.host(routed.at).filter(|_| !self.random.chance(self.rates.loss));
+            let bytes: Option<Vec<u8>> =
+                holder.map(|host| routing::encode_reply(host.replica().node().is_leader(), &reply));
+            match route.take_reply(bytes.as_deref(), self.preferred.entry(id).or_default()) {
+                Some(reply) => self.reply(routed.envelope.waiter, reply),
+                None => self.forward(group, routed.envelope, route),
+            }
         }
     }
 
-    /// Answers a query from a view, and checks the permission against the reference. A member's own query needs none.
+    /// Returns `None` if the request goes on waiting.
+    fn next_phase<E: Flushable, H: host::Rules, M: state_machine::Rules>(
+        &self,
+        group: &mut Group<E, H, M>,
+        routed: &Routed,
+    ) -> Option<Phase> {
+        Some(match &routed.phase {
+            Phase::Proposed(ticket) => Phase::Done(match group.take_answer(*ticket)? {
+                Answer::Applied(_, response) => {
+                    let reply = Command::reply(response).unwrap_or(Reply::Failed(Failure::Unknown));
+                    if matches!(reply, Reply::Ran { .. } | Reply::Finished { .. } | Reply::Done) {
+                        group.count(Situation::GroupChanged);
+                    }
+                    reply
+                }
+                Answer::Failed(failure) => Reply::Failed(failure),
+                Answer::View(_) => unreachable!("only a read gets a view"),
+            }),
+            Phase::Reading(ticket, query) => match group.take_answer(*ticket)? {
+                Answer::View(view) => self.answer(group, &view, query, routed, self.now_ms),
+                Answer::Failed(failure) => Phase::Done(Reply::Failed(failure)),
+                Answer::Applied(..) => unreachable!("a read has no entry"),
+            },
+            Phase::Retrying { query, reply, applied, begun_ms, wait_ms } => {
+                match group.cluster.view(routed.at).filter(|_| self.now_ms < begun_ms + wait_ms) {
+                    Some(view) if view.position().applied.index <= applied.index => return None,
+                    Some(view) => self.answer(group, view, query, routed, *begun_ms),
+                    None => Phase::Done(reply.clone()),
+                }
+            }
+            Phase::Done(_) => return None,
+        })
+    }
+
+    /// Answers a query from a view, and checks the permission of the caller that has sent it against the reference.
     fn answer<E: Flushable, H: host::Rules, M: state_machine::Rules>(
         &self,
         group: &Group<E, H, M>,
         view: &Engine<E>,
         query: &Query,
-        caller: Option<&Caller>,
-    ) -> Reply {
-        if let Some(caller) = caller {
-            let refusal = match permits::<M::Auth>(view, caller, need_of_query(query)) {
-                Err(Halt::Refused(crate::machine::Refusal::Auth(error))) => Err(error),
+        routed: &Routed,
+        begun_ms: u64,
+    ) -> Phase {
+        let objection = routing::objection::<M::Auth>(view, query, routed.caller.as_ref());
+        if let Some(caller) = &routed.envelope.caller {
+            let decision = match objection {
+                Some(Reply::Refused(Refusal::Auth(error))) => Err(error),
                 _ => Ok(()),
             };
             let expected = group.cluster.permissions_of(view).decide_query(view, caller, query);
-            if let Err(anomaly) = check_decision(refusal, expected, || format!("{query:?} of {caller:?}")) {
+            if let Err(anomaly) = check_decision(decision, expected, || format!("{query:?} of {caller:?}")) {
                 self.journal.fail(Property::Authorized, anomaly.witness);
             }
-            if let Err(error) = refusal {
-                return Reply::Refused(crate::machine::Refusal::Auth(error));
-            }
         }
-        shard::answer::<R>(view, query).expect(IN_MEMORY)
+        if let Some(reply) = objection {
+            return Phase::Done(reply);
+        }
+
+        let reply = shard::answer::<R>(view, query).expect(IN_MEMORY);
+        let position = view.position();
+        let Some((wait, query)) = routing::retry(query, &reply, position.revision) else {
+            return Phase::Done(reply);
+        };
+        Phase::Retrying {
+            query,
+            reply,
+            applied: position.applied,
+            begun_ms,
+            wait_ms: wait.as_millis() as u64,
+        }
     }
 }

@@ -1,0 +1,65 @@
+//! Exhaustive tests of the [decisions beside the host](dkv::policy). `cargo test` runs all of them.
+//!
+//! Each gives the production code an executor without I/O, and tries every sequence of choices within its bounds. The
+//! simulation runs most of that code too, on whole servers.
+
+/// Fails a test with this message, unless the condition holds.
+macro_rules! ensure {
+    ($holds:expr, $($message:tt)+) => {
+        let holds: bool = $holds;
+        if !holds {
+            return Err(format!($($message)+));
+        }
+    };
+}
+
+mod access;
+mod archive;
+mod backups;
+mod choices;
+mod copier;
+mod directory;
+mod fixtures;
+mod flusher;
+mod freshness;
+mod routing;
+mod space;
+mod store;
+
+/// One exhaustive test.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Check {
+    /// Its name in reports.
+    pub name: &'static str,
+    /// The number of cases or transitions that it has. Another count shows that the code or a bound has changed.
+    pub pinned: u64,
+    /// Returns that count, or the violated property with the choices that lead to it.
+    pub run: fn() -> Result<u64, String>,
+}
+
+const fn check(name: &'static str, pinned: u64, run: fn() -> Result<u64, String>) -> Check {
+    Check { name, pinned, run }
+}
+
+/// All tests.
+pub static CHECKS: &[Check] = &[
+    check("start", 221_084, directory::starts),
+    check("resume", 256, directory::resumes),
+    check("store", 150_156, store::starts),
+    check("copier", 592_606, copier::orders_and_faults),
+    check("recipients", 78_125, copier::recipients),
+    check("flusher", 303_401, flusher::jobs_and_rewrites),
+    check("rewrite-timers", 24, flusher::timers),
+    check("archive", 398_784, archive::logs),
+    check("backups", 272_515, backups::leaders_and_clocks),
+    check("route", 1_404, routing::routes),
+    check("replica", 200, routing::replicas),
+    check("query", 120, routing::queries),
+    check("freshness", 1_672_440, freshness::contacts),
+    check("provenance", 2_560, freshness::provenance),
+    check("access", 1_008, access::methods),
+    check("reads", 8_104, access::reads),
+    check("quota", 1_296, space::quotas),
+    check("conversion", 1_024, space::conversions),
+];

@@ -1,0 +1,76 @@
+//! Applies the shipped [`Quota`] to the puts of a simulated member's clients.
+
+use core::time::Duration;
+
+use super::Cluster;
+use crate::apply::Flushable;
+use crate::host::{Request, Rules, Ticket};
+use crate::kv::View;
+use crate::machine::Tables;
+use crate::policy::quota::{Quota, Verdict};
+use crate::raft::{NodeId, Refusal};
+use crate::replica::Failure;
+use crate::sim::servers::Situation;
+use crate::sim::servers::engine::meta;
+use crate::sim::servers::properties::Checked;
+use crate::state_machine;
+
+impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
+    /// What the quota of a running member says about a put.
+    pub(super) fn verdict(&self, at: NodeId) -> Verdict {
+        let process = self.process(at).expect("only a running member takes a request");
+        let smallest_bytes = process.host.capacity().map_or(u64::MAX, |capacity| capacity.quota_bytes);
+        let quota = Quota { smallest_bytes, ..process.quota };
+        let view = process.view();
+        quota.decide(view.usage(), view.position().revision, || meta(view).compacted)
+    }
+
+    /// Carries out the verdict on a new request.
+    pub(super) fn admit(
+        &mut self,
+        at: NodeId,
+        ticket: Ticket,
+        request: Request,
+        verdict: Verdict,
+    ) -> Checked {
+        if verdict == Verdict::Wait {
+            self.checker.seen.push(Situation::PutDelayed);
+        }
+        self.admit_by(self.clock(at) + self.settings.timeouts.patience, at, ticket, request, verdict)
+    }
+
+    /// Decides again on the puts that wait at a member.
+    pub(super) fn review_quota(&mut self, at: NodeId) -> Checked {
+        let waiting = self.process_mut(at).map(|process| core::mem::take(&mut process.over_quota));
+        for (ticket, request, deadline) in waiting.unwrap_or_default() {
+            self.admit_by(deadline, at, ticket, request, self.verdict(at))?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn awaits_quota(&self, ticket: Ticket) -> bool {
+        let processes = self.servers.values().filter_map(|server| server.process.as_ref());
+        processes.flat_map(|process| &process.over_quota).any(|(waiting, ..)| *waiting == ticket)
+    }
+
+    fn admit_by(
+        &mut self,
+        deadline: Duration,
+        at: NodeId,
+        ticket: Ticket,
+        request: Request,
+        verdict: Verdict,
+    ) -> Checked {
+        match verdict {
+            Verdict::Admit => return self.request(at, ticket, request),
+            Verdict::Wait if self.clock(at) < deadline => {
+                self.process_mut(at).expect("it runs").over_quota.push((ticket, request, deadline));
+            }
+            Verdict::Wait | Verdict::Refuse => {
+                self.checker.seen.push(Situation::PutRefused);
+                self.replies.push((ticket, Err(Failure::Refused(Refusal::NoRoom))));
+            }
+        }
+        Ok(())
+    }
+}
