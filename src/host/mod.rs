@@ -305,6 +305,11 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             && self.compaction.is_idle()
     }
 
+    /// Whether a limit still counts a request, although all have ended. Such a count would grow until it refuses all.
+    pub(crate) fn has_leaked(&self) -> bool {
+        self.requests.has_leaked()
+    }
+
     /// Takes one input at time `now` and returns what to do, in order. Read the clock after the input has arrived.
     #[must_use = "dropping effects loses writes, packets and replies"]
     pub fn step(&mut self, now: Duration, input: Input) -> Vec<Effect> {

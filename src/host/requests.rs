@@ -118,6 +118,11 @@ impl Requests {
         self.pending.is_empty()
     }
 
+    pub(super) fn has_leaked(&self) -> bool {
+        let Requests { pending, attempts, forwards, windows, .. } = self;
+        pending.is_empty() && !(attempts.is_empty() && forwards.in_flight.is_empty() && windows.is_empty())
+    }
+
     pub(super) fn has_queued(&self) -> bool {
         !self.queued.is_empty()
     }

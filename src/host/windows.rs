@@ -132,6 +132,14 @@ impl Windows {
         self.0.iter().flat_map(|window| window.waiting.keys().copied())
     }
 
+    /// Whether no window counts a write.
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.iter().all(|window| {
+            let bytes = [window.in_flight_bytes, window.held_bytes, window.waiting_bytes];
+            window.held_count == 0 && bytes == [0; 3] && window.waiting.is_empty()
+        })
+    }
+
     /// Whether a new write of this class must be refused.
     pub(super) fn is_overloaded(&self, class: Class, thresholds: &Thresholds) -> bool {
         let window = &self.0[class as usize];

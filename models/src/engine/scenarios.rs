@@ -146,9 +146,9 @@ pub static SCENARIOS: &[Scenario] = &[
     quick("engine-overlay", (44_962, 119_806), OVERLAY),
     quick("engine-crash", (4_689, 15_286), CRASH),
     quick("engine-switch", (67_518, 238_175), SWITCH),
-    quick("copy-writes", (25_331, 51_362), WRITES),
-    quick("copy-faults", (32_386, 85_174), FAULTS),
-    quick("copy-crash", (10_890, 29_573), COPY_CRASH),
+    quick("copy-writes", (22_662, 45_253), WRITES),
+    quick("copy-faults", (29_378, 76_614), FAULTS),
+    quick("copy-crash", (9_563, 25_754), COPY_CRASH),
     of_values("values", false, (3_924, 8_394), VALUES),
     of_values("values-conversion", false, (9_416, 19_897), CONVERSION),
     of_values("values-waits", false, (1_270, 1_980), WAITS),
@@ -160,17 +160,17 @@ pub static SCENARIOS: &[Scenario] = &[
     ),
     deep(
         "copy-writes-deep",
-        (791_387, 1_910_046),
+        (714_526, 1_697_529),
         Setup { entries: &[TWO_KEYS, TWO_KEYS, TWO_KEYS], ..WRITES },
     ),
     deep(
         "copy-faults-deep",
-        (416_577, 1_338_439),
+        (396_468, 1_265_964),
         Setup { entries: &[&["put c"], &["delete a"], &["put b"]], kept_flushes: Some(2), ..FAULTS },
     ),
     deep(
         "copy-crash-deep",
-        (187_929, 643_623),
+        (168_397, 574_415),
         Setup { budget: Budget { crashes: 1, appends: 1, ..FAULTS.budget }, ..COPY_CRASH },
     ),
 ];

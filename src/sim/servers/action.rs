@@ -94,6 +94,8 @@ pub enum Action {
     Released(NodeId, NodeId, bool),
     /// Kill a member for good, and delete its directory.
     Destroy(NodeId),
+    /// A member on disk gets its latest base again, as it does at the end of a rewrite.
+    RenewBase(NodeId),
 }
 
 impl Action {
@@ -159,6 +161,7 @@ impl fmt::Display for Action {
             Action::Hint(at, id, false) => write!(f, "gossip tells {at} that {id} is alive"),
             Action::Released(at, id, true) => write!(f, "{at} learns that {id} holds no replica"),
             Action::Released(at, id, false) => write!(f, "{at} learns that {id} holds a replica"),
+            Action::RenewBase(id) => write!(f, "{id} gets its base again"),
             Action::Destroy(id) => write!(f, "{id} is destroyed"),
             Action::RunOldRelease(id, first) => {
                 write!(f, "{id} runs release 0.1.0, with ids from {first:#x}")

@@ -12,6 +12,7 @@ use super::events::{Events, live_keys};
 use super::leases::Leases;
 use super::limits::{check_page, check_purge};
 use super::properties::{Checked, Property};
+use super::recount::check_leases;
 use super::responses::{check_quota, check_response};
 use super::{Audit, Situation};
 use crate::codec::crc32c;
@@ -189,6 +190,7 @@ impl<M: Rules> Checker<M> {
             return Ok(());
         }
         let Some(command) = command else { return Ok(()) };
+        check_leases(self.reference.engine())?;
         self.follow_level_2(entry, &command, configuration, before)
     }
 

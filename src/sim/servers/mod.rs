@@ -34,6 +34,7 @@ mod limits;
 mod member;
 mod obligations;
 mod properties;
+mod recount;
 mod repairs;
 mod responses;
 mod run;

@@ -47,9 +47,14 @@ impl<E, H: Rules, M: state_machine::Rules> Process<E, H, M> {
         // A tick must move the deadline into the future, or the event loop would spin.
         let is_overdue = cause.is_tick && self.host.deadline().is_some_and(|deadline| deadline <= self.clock);
         Property::Progress.require(!is_overdue, || format!("{id} needs another tick at once"))?;
+        Property::CountsMatch
+            .require(!self.host.has_leaked(), || format!("{id} counts a request that has ended"))?;
+
         // A timer that the deadline omits would fire only when another input happens to come. Only the leader's own
         // work may wait for the next heartbeat.
         let needs_timer = |effect: &&Effect| match effect {
+            // Any step may repeat a request of the host that was refused at once, and that takes an id.
+            Effect::ReserveGeneration(_) => false,
             _ if cause.is_tick => true,
             // The samples are the clock that measures an overload.
             Effect::Reply(_, outcome) => *outcome != Err(Failure::Refused(Refusal::Busy)),

@@ -114,6 +114,8 @@ pub enum Property {
     DelaysAreBounded,
     /// Puts are refused exactly while the live keys fill the smallest quota. History gives way to them in time.
     QuotaHolds,
+    /// What a host or a store counts as it goes equals a count from scratch.
+    CountsMatch,
     /// Once faults stop, the cluster converges, and requests succeed at every member. The level rises if all members are
     /// upgraded, leases expire, watches catch up, compacted history is swept, and a lost member is replaced.
     Progress,
@@ -173,6 +175,7 @@ impl Property {
             Property::TimersAreSet => "timers_are_set",
             Property::DelaysAreBounded => "delays_are_bounded",
             Property::QuotaHolds => "quota_holds",
+            Property::CountsMatch => "counts_match",
             Property::Progress => "progress",
         }
     }

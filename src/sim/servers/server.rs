@@ -126,6 +126,7 @@ pub(super) struct Process<E, H, M: state_machine::Rules> {
     /// The view of a member on disk, whose engine runs ahead while a batch waits for a flush.
     pub(super) published: Option<Engine<E>>,
     pub(super) flush_bytes: u64,
+    pub(super) works_per_batch: usize,
     pub(super) awaits_flush: bool,
     pub(super) flusher: Option<Flusher>,
     pub(super) copier: Copier<RowKey, StoreCopy>,
@@ -252,6 +253,12 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Server<E, H, M> {
         let [log, apply, snapshots, flush] =
             workers.map(|worker| waiting.as_ref().is_some_and(|waiting| waiting.contains(&worker)));
         Input::Stuck([log, apply, snapshots || flush])
+    }
+
+    /// Returns whether the member runs on disk.
+    pub(super) fn renew_base(&mut self) -> bool {
+        let flusher = self.process.as_mut().and_then(|process| process.flusher.as_mut());
+        flusher.map(|flusher| flusher.renew_base(&mut self.directory.stores)).is_some()
     }
 
     /// Gives an effect of the host to the worker that it is for. Returns any other effect.
@@ -444,22 +451,18 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Server<E, H, M> {
         }
     }
 
-    /// Passes the completed flushes and the next item of work to the apply loop, and runs it.
+    /// Passes the completed flushes and the next items of work to the apply loop, and runs it.
     fn apply(&mut self, empty: &Engine<E>, audit: &mut impl Audit) -> Result<Worked, Violation> {
         let directory = &mut self.directory;
         let process = self.process.as_mut().expect("it has work");
         let mut worked = Worked::default();
         let bases = process.flusher.iter_mut().flat_map(|flusher| flusher.bases.drain(..));
         bases.for_each(|base| process.apply.flushed(base));
-        if !process.awaits_flush {
-            if process.can_take_apply_work()
-                && let Some(work) = process.apply_work.pop_front()
-            {
-                process.apply.push(work);
+        // A loop that waits for a flush runs again for any base, and takes no new work.
+        for _ in 0..process.works_per_batch {
+            if process.can_take_apply_work() {
+                process.apply.push(process.apply_work.pop_front().expect("there is work"));
             }
-        } else if process.apply.machine().engine().is_flushing() {
-            // The flush that the loop waits for is still running.
-            return Ok(worked);
         }
         let ran = process.apply.run(&mut Applier {
             id: process.host.replica().node().id(),

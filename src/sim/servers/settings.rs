@@ -91,6 +91,8 @@ pub struct Settings {
     pub(super) commit_delay: Duration,
     /// The thresholds of every host and apply loop.
     pub(super) thresholds: Thresholds,
+    /// How many items of queued work an apply loop takes as one batch.
+    pub(super) works_per_batch: usize,
     /// How many writes a segment of the log holds. Without segments, no member has an archive.
     pub(super) writes_per_segment: Option<usize>,
     /// The limits that members advertise.
@@ -129,6 +131,7 @@ impl Settings {
             sizes: Sizes::PRODUCTION,
             commit_delay: Duration::ZERO,
             thresholds: Thresholds::default(),
+            works_per_batch: 1,
             writes_per_segment: None,
             capacity: None,
             capacities: BTreeMap::new(),

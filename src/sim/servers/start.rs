@@ -108,6 +108,7 @@ impl<E: Flushable> Start<'_, E> {
             published: flusher.as_ref().map(|_| store.engine().clone()),
             apply: ApplyLoop::with_size_step(store, roster, flush_bytes, thresholds.size_step_bytes),
             flush_bytes,
+            works_per_batch: settings.works_per_batch,
             awaits_flush: false,
             flusher,
             copier: Copier::default(),

@@ -191,6 +191,10 @@ impl Flusher {
         flusher
     }
 
+    pub(super) fn renew_base(&mut self, stores: &mut Stores) {
+        flusher::Writer::publish(&mut Writer { flusher: self, stores });
+    }
+
     /// Does the oldest job. Returns the store's content if that job is a checkpoint.
     pub(super) fn work(&mut self, stores: &mut Stores) -> Result<Option<Arc<Content>>, Violation> {
         let job = self.queue.pop_front().expect("it has work");

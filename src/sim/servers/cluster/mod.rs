@@ -309,6 +309,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
             Action::RequestProgress(client) => return self.request_progress(client),
             Action::Hint(at, id, is_dead) => return self.hint(at, id, is_dead),
             Action::Released(at, id, is_released) => return self.release(at, id, is_released),
+            Action::RenewBase(id) => return Ok(self.server_mut(id).is_some_and(Server::renew_base)),
             Action::Destroy(id) => self.retire(id),
         }
         Ok(true)

@@ -424,6 +424,8 @@ fn draw_limits(random: &mut Random, settings: &mut Settings) {
     settings.thresholds.backlog_bytes = tiny(random, thresholds.backlog_bytes, &[1500, 5000]);
     settings.thresholds.log_bytes = tiny(random, thresholds.log_bytes, &[3000, 30_000]);
     settings.writes_per_segment = Some(*random.pick(&[1, 3, 6]));
+    settings.works_per_batch = *random.pick(&[1, 2, 16]);
+    settings.thresholds.held_writes = tiny(random, thresholds.held_writes, &[8]);
     settings.set_quota(QUOTA_BYTES);
 }
 

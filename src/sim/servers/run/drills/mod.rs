@@ -185,6 +185,9 @@ fn suited_drills<E: Flushable, H: Rules, M: state_machine::Rules>(
         kind(TimerDrill, DelaysAreBounded, has_three && has_history, Drill::follow_region),
         kind(TimerDrill, DelaysAreBounded, has_three && has_history, Drill::replace_in_time),
         kind(TimerDrill, DelaysAreBounded, has_three, Drill::resign_without_successor),
+        kind(TimerDrill, DelaysAreBounded, has_three && !has_history, Drill::raise_without_member),
+        kind(TimerDrill, DelaysAreBounded, has_history, Drill::age_over_restarts),
+        kind(TimerDrill, DelaysAreBounded, has_three, Drill::lose_connection),
     ];
     kinds.into_iter().filter(|kind| kind.suits).collect()
 }

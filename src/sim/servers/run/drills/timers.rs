@@ -1,12 +1,15 @@
 //! Drills that bound the delay of a timer from both sides, and the work of a retry.
 
 use alloc::vec::Vec;
+use core::time::Duration;
 
 use super::memory::lift_limits;
-use super::{Drill, ELECTION, REQUEST_TIMEOUT, Result, SECOND};
+use super::{Drill, ELECTION, REQUEST_TIMEOUT, Result, SECOND, beats_in};
 use crate::apply::Flushable;
-use crate::host::{Reply, Retention, Rules};
+use crate::host::{Keep, Reply, Retention, Rules};
+use crate::machine::Level;
 use crate::raft::NodeId;
+use crate::replica::Failure;
 use crate::sim::servers::{Action, Call, Release, Situation, Worker};
 use crate::state_machine;
 
@@ -57,12 +60,111 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
             self.isolate(id, false);
             self.cluster.take_situations();
             self.lost_fetches = lost_answers;
+            if lost_answers == 0 {
+                self.stall_while_fetching(id)?;
+            }
             // Each failure takes an election timeout, and so may the wait for the next announcement.
             let beats = (2 * lost_answers.min(3) + 2) * ELECTION;
             let has_returned = self.holds_within(beats, |drill| drill.cluster.unrest().is_none());
             require!(has_returned, "{id} is behind {beats} heartbeat intervals after its return");
             let copies = u64::from(lost_answers > 2);
             self.expect_count(Situation::CopyInstalled, copies..=copies)?;
+        }
+        Ok(())
+    }
+
+    /// No leader paces fetched entries, so the follower's slowest worker must. An append has two entries here.
+    fn stall_while_fetching(&mut self, id: NodeId) -> Result {
+        let worker = *self.random.pick(&[Worker::Log, Worker::Apply]);
+        let before = self.node(id)?.log().last().index.0;
+        self.stalled.push((id, worker));
+        self.wait(ELECTION);
+        let count = self.node(id)?.log().last().index.0 - before;
+        let count_max = if worker == Worker::Log { 2 } else { 4 };
+        require!(count <= count_max, "{id} takes {count} entries while its {worker:?} worker stalls");
+        self.stalled.clear();
+        Ok(())
+    }
+
+    /// A member that has agreed to a level may be rolled back while it is down. The level waits for it, and no longer.
+    pub(super) fn raise_without_member(&mut self) -> Result {
+        let last = self.any_voter();
+        let members: Vec<NodeId> = self.node(last)?.configuration().members().collect();
+        if members.iter().any(|id| self.cluster.host(*id).is_none()) {
+            return Ok(());
+        }
+        for id in &members {
+            self.perform(Action::Install(*id, if *id == last { Release::Held } else { Release::Latest }));
+        }
+        self.restart(|_| {})?;
+        let leader = *self.voters.iter().find(|id| **id != last).expect("there are three");
+        self.call(self.leader()?, Call::Transfer(leader))?;
+        let others: Vec<NodeId> = members.into_iter().filter(|id| ![leader, last].contains(id)).collect();
+        let absent = *self.random.pick(&others);
+        self.perform(Action::Crash(absent, usize::MAX));
+        self.wait(2 * ELECTION);
+
+        self.perform(Action::Crash(last, usize::MAX));
+        self.perform(Action::Install(last, Release::Latest));
+        self.start(last);
+        let has_risen = |drill: &Self| drill.cluster.level_at(leader) > Some(Level::FIRST);
+        require!(!self.holds_within(REQUEST_TIMEOUT, has_risen), "the level rises while {absent} is down");
+        self.start(absent);
+        require!(self.holds_within(ELECTION, has_risen), "the level does not rise when {absent} returns");
+        Ok(())
+    }
+
+    /// The age of history adds up over runs that are each shorter than the retention. Each restart loses under a second.
+    pub(super) fn age_over_restarts(&mut self) -> Result {
+        const PERIOD: Duration = Duration::from_secs(10);
+        self.revoke_leases()?;
+        self.restart(|settings| {
+            settings.retention = Retention { bytes: None, keep: Some(Keep::Period(PERIOD)) }
+        })?;
+        self.call(self.leader()?, Call::Write)?;
+        let revision = self.revision();
+        let written_at = self.now;
+        for _ in 0..6 {
+            if self.holds_within(2 * SECOND, |drill| drill.compacted() >= revision) {
+                require!(
+                    self.now >= written_at + beats_in(PERIOD),
+                    "restarts make {revision:?} age too quickly"
+                );
+                return Ok(());
+            }
+            self.restart(|_| {})?;
+        }
+        Err("history is never compacted while the members keep restarting".into())
+    }
+
+    /// A follower sends a write again that a broken connection has lost. If that fails too, it gives the write up after
+    /// an election timeout, and no later one.
+    pub(super) fn lose_connection(&mut self) -> Result {
+        self.revoke_leases()?;
+        self.restart(lift_limits)?;
+        self.wait(REQUEST_TIMEOUT);
+        let (leader, at) = self.leader_and_follower()?;
+        for _ in 0..2 {
+            let lost = self.send(at, Call::Write);
+            self.perform(Action::Drop((at, leader)));
+            self.drain();
+            // A write that has waited for a request id was not on the link.
+            if self.outcomes.contains_key(&lost) {
+                continue;
+            }
+            self.perform(Action::Reconnect(at, leader));
+            if self.cluster.release_at(leader) == Some(Release::Latest) && self.random.chance(500) {
+                self.expect_success(0, lost)?;
+                continue;
+            }
+            self.perform(Action::Drop((at, leader)));
+            self.call(at, Call::Write)?;
+            require!(
+                !self.outcomes.contains_key(&lost),
+                "{at} gives a write up, although its answer may be on the way"
+            );
+            let outcome = self.outcome_within(ELECTION, lost)?;
+            require!(outcome == Err(Failure::Unknown), "a lost write ends with {outcome:?}");
         }
         Ok(())
     }

@@ -54,6 +54,7 @@ pub(super) enum Event {
     Compare,
     /// A member restarts with other flags.
     Reconfigure,
+    RenewBase,
 }
 
 impl Event {
@@ -64,7 +65,7 @@ impl Event {
 }
 
 /// Each event with its highest rate, per thousand steps.
-pub(super) const RATES: [(Event, u64); 28] = [
+pub(super) const RATES: [(Event, u64); 29] = [
     (Event::Write, 150),
     (Event::Read, 100),
     (Event::Membership, 12),
@@ -93,6 +94,7 @@ pub(super) const RATES: [(Event, u64); 28] = [
     (Event::Txn, 30),
     (Event::Compare, 10),
     (Event::Reconfigure, 4),
+    (Event::RenewBase, 30),
 ];
 
 impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
@@ -155,6 +157,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
             Event::Defragment => self.call(id, Call::Defragment),
             Event::Compare => self.begin_comparison(id),
             Event::Upgrade => self.run_old_release(id),
+            Event::RenewBase => self.perform(Action::RenewBase(id)),
             Event::Reconfigure => self.reconfigure(id),
             Event::Convert => {
                 let is_on_disk = self.random.chance(600);
@@ -203,7 +206,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
         match event {
             Event::Write | Event::Read | Event::Transfer | Event::Turn => has_room,
             Event::Membership => has_room && self.has(Feature::Membership),
-            Event::Convert => self.has(Feature::Disk),
+            Event::Convert | Event::RenewBase => self.has(Feature::Disk),
             _ => true,
         }
     }

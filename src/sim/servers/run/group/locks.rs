@@ -137,6 +137,10 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
                 };
                 Some((home, Phase::Granting(self.submit(home.id, &grant, &root()))))
             }
+            // The connection breaks before the member notices, and the client calls again with the same lease.
+            (Event::Lock, Some((_, Phase::Watching(..))), Some(lease)) if self.random.chance(300) => {
+                Some((home, self.join(home, lease)))
+            }
             (
                 Event::Cancel,
                 Some((home, Phase::Watching(candidate, _) | Phase::Reading(candidate, ..))),

@@ -7,11 +7,12 @@
 //!
 //! The members of different groups are independent here. Replicas move in a [walk] without Raft, which ends each round.
 
+mod late;
 mod operator;
 mod routing;
 mod tasks;
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -31,7 +32,8 @@ use crate::raft::NodeId;
 use crate::random::Random;
 use crate::shard::control::{Config, Control, Input};
 use crate::shard::{
-    Change, Coordinator, GroupId, Job, Map, Rules, open_transactions, read_map, served_slots, slot_of,
+    Change, Command, Coordinator, GroupId, Job, Map, Rules, open_transactions, read_map, served_slots,
+    slot_of,
 };
 use crate::sim::control::walk;
 use crate::sim::isolation::Transaction;
@@ -85,6 +87,8 @@ pub(super) struct Shards<R> {
     routed: Vec<Routed>,
     /// The position of the holder that is asked first, for each group.
     preferred: BTreeMap<GroupId, usize>,
+    /// The commands that each group has been sent, and may get again.
+    sent: BTreeMap<GroupId, BTreeSet<Command>>,
     workload: Workload,
     /// What the journal has of the workload's counts.
     counted: Counts,
@@ -119,6 +123,7 @@ impl<R: Rules> Shards<R> {
             events: BTreeMap::new(),
             arrived: Vec::new(),
             routed: Vec::new(),
+            sent: BTreeMap::new(),
             preferred: BTreeMap::new(),
             workload: Workload::new(random.next_u64(), random.between(4, 8)),
             counted: Counts::default(),
@@ -183,6 +188,7 @@ impl<R: Rules> Shards<R> {
         if let Some(anomaly) = self.workload.anomalies().first() {
             self.journal.fail(Property::Serializable, format!("{}: {}", anomaly.name, anomaly.witness));
         }
+        self.repeat_late(groups);
         self.count_workload();
         self.walk_control_plane(seed);
     }

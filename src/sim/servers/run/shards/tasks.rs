@@ -153,6 +153,7 @@ impl<R: Rules> Shards<R> {
 
     /// Sends a request as `caller`, and sometimes schedules a duplicate of it.
     fn send_as(&mut self, call: Call, caller: Option<Caller>, waiter: Option<Waiter>) {
+        self.remember(&call);
         let (_, request) = &call;
         // A second `Run` would run its transaction again. All other requests must tolerate a duplicate.
         let is_run = matches!(request, Request::Propose(Command::Run { .. }));
