@@ -5,7 +5,7 @@ use dkv::codec::to_bytes;
 use dkv::kv::{self, MemberNote, View};
 use dkv::machine::{self, Level, ReferenceEngine};
 use dkv::raft::{Bytes, Entry, EntryId, Index, NodeId, Payload, Term};
-use dkv::state_machine::StateMachine;
+use dkv::state_machine::{Response, StateMachine};
 
 pub(super) type Machine = StateMachine<ReferenceEngine>;
 
@@ -15,9 +15,9 @@ pub(super) fn id(index: u64) -> EntryId {
 }
 
 /// Applies a command as the next entry.
-pub(super) fn apply(machine: &mut Machine, command: impl Into<Bytes>) {
+pub(super) fn apply(machine: &mut Machine, command: impl Into<Bytes>) -> Option<Response> {
     let id = id(machine.engine().position().applied.index.0 + 1);
-    machine.apply(&Entry { id, payload: Payload::Command(command.into()) }).expect("the command is valid");
+    machine.apply(&Entry { id, payload: Payload::Command(command.into()) }).expect("the command is valid")
 }
 
 pub(super) fn set_metadata(member: NodeId, note: Bytes) -> Vec<u8> {

@@ -21,6 +21,7 @@ mod copier;
 mod directory;
 mod fixtures;
 mod flusher;
+mod footprints;
 mod freshness;
 mod routing;
 mod space;
@@ -56,6 +57,7 @@ pub static CHECKS: &[Check] = &[
     check("route", 1_404, routing::routes),
     check("replica", 200, routing::replicas),
     check("query", 120, routing::queries),
+    check("footprints", 6_272, footprints::conflicts),
     check("freshness", 1_672_440, freshness::contacts),
     check("provenance", 2_560, freshness::provenance),
     check("access", 1_008, access::methods),

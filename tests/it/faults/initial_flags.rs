@@ -107,6 +107,41 @@ fn a_refused_join_leaves_the_directory_empty() {
 }
 
 #[test]
+fn a_start_without_flags_after_an_interrupted_join_founds_no_cluster() {
+    let scratch = Scratch::new("interrupted-join");
+    let [one, two, clients] = [(); 3].map(|()| free_address());
+    let command = |flags: &str| {
+        let line = format!(
+            "--name=two --data-dir=two --listen-client-urls={clients} --listen-peer-urls={two} {flags}"
+        );
+        let mut command = dkv_as_etcd(scratch.path());
+        command.args(line.split_whitespace());
+        command
+    };
+    let joins = format!("--initial-cluster=one={one},two={two} --initial-cluster-state=existing");
+    let joining = Member::spawn(&mut command(&joins), &clients);
+    poll(SELDOM, "the mark of the join", || scratch.join("two/.joining").exists());
+    drop(joining);
+    let exit = Member::try_launch(&mut command(""), &clients).err().expect("the start is refused");
+    assert!(format!("{exit:?}").contains("began to join a cluster"), "{exit:?}");
+
+    let founder = start(&scratch, "one", &format!("--initial-cluster=one={one}"));
+    founder.retry(&["member", "add", "two", &two]);
+    Member::launch(&mut command(&joins), &clients).put("joined", "at last");
+    assert!(!scratch.join("two/.joining").exists());
+}
+
+#[test]
+fn a_log_without_its_member_file_joins_no_cluster() {
+    let scratch = Scratch::new("unknown-log");
+    let directory = scratch.join("data");
+    Member::alone(&directory, &[]).put("of", "another cluster");
+    fs::remove_file(directory.join("member")).expect("the file exists");
+    let error = Member::try_alone(&directory, &["--join", &free_address()]).err().expect("it is refused");
+    assert!(error.contains("the log may belong to another cluster"), "{error}");
+}
+
+#[test]
 fn the_usual_ways_to_wipe_etcd_leave_no_data_in_service() {
     let scratch = Scratch::new("wipes");
     let flags =

@@ -26,6 +26,7 @@ use super::copier::CopyMessage;
 use super::engine::{Engine, awaits_sweep, content, meta};
 use super::obligations::Alert;
 use super::properties::{Checked, Property, Violation};
+use super::recount::check_walks;
 use super::server::{Process, Server, Worker};
 use super::{Action, Release, Settings, Situation, WatchClient};
 use crate::apply::Flushable;
@@ -539,6 +540,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Cluster<E, H, M> {
             Property::SnapshotFiles
                 .require(obsolete.is_none(), || format!("{id} still has obsolete snapshot {obsolete:?}"))
         });
+        let checked = checked.and_then(|()| check_walks(self.reference()));
         self.violation = self.violation.take().or(checked.err());
         self.checker.trim();
     }

@@ -53,6 +53,18 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Paced<'_, E, H, M> {
         }
     }
 
+    /// Lets the windows grow on faster links, and then gives them three seconds to adapt to the thin ones.
+    fn slow_down_links(&mut self, flood: &mut Flood) {
+        let thin_rate = self.link_rate;
+        for (rate, seconds) in [(10 * thin_rate, 1), (thin_rate, 3)] {
+            self.link_rate = rate;
+            for _ in 0..seconds * SECOND {
+                self.continue_flood(flood);
+                self.tick();
+            }
+        }
+    }
+
     fn continue_flood(&mut self, flood: &mut Flood) {
         for (at, ticket, sent) in &mut flood.clients {
             let has_outcome = self.drill.outcomes.contains_key(ticket);
@@ -99,6 +111,9 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
         let value_bytes = *paced.drill.random.pick(&[SMALL_BYTES, LARGE_BYTES, LARGE_BYTES]);
         let mut flood = paced.begin_flood(&members, value_bytes);
 
+        if paced.drill.random.chance(500) {
+            paced.slow_down_links(&mut flood);
+        }
         let mut calls = Vec::from([Call::Read, Call::Renew(lease)]);
         calls.extend((value_bytes == LARGE_BYTES).then_some(Call::Write));
         let polite = |call| Polite { at: paced.drill.any_voter(), call, bound: flood.bound, open: None };

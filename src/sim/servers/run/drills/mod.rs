@@ -179,6 +179,7 @@ fn suited_drills<E: Flushable, H: Rules, M: state_machine::Rules>(
         kind(MemoryDrill, FitsSmallestMember, level >= Level::EPOCHS, Drill::fit_smallest_member),
         kind(QuotaDrill, QuotaHolds, level >= Level::EPOCHS, Drill::change_quota),
         kind(QuotaDrill, QuotaHolds, level >= Level::EPOCHS, Drill::overwrite_at_quota),
+        kind(QuotaDrill, QuotaHolds, level >= Level::EPOCHS, Drill::reach_quota_after_delete),
         kind(QuotaDrill, SpaceReclaimed, has_history, Drill::keep_deleted_history),
         kind(TimerDrill, DelaysAreBounded, true, Drill::stay_idle),
         kind(TimerDrill, DelaysAreBounded, has_three && level >= Level::QUEUES, Drill::return_after_purge),

@@ -127,8 +127,8 @@ impl<'a, E: Flushable, H: Rules, M: state_machine::Rules> Paced<'a, E, H, M> {
                 let first = cluster.queued(link).enumerate().find(|(_, (its_lane, _))| *its_lane == lane);
                 let Some((position, (_, size_bytes))) = first else { continue };
                 let carried = self.lanes.entry((link, lane)).or_default();
-                let more_bytes =
-                    (size_bytes - carried.message_bytes).min(self.link_rate - carried.tick_bytes);
+                let more_bytes = (size_bytes - carried.message_bytes)
+                    .min(self.link_rate.saturating_sub(carried.tick_bytes));
                 carried.tick_bytes += more_bytes;
                 carried.message_bytes += more_bytes;
                 if carried.message_bytes == size_bytes {

@@ -100,6 +100,28 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
         self.expect_count(Situation::CompactedEarly, early)
     }
 
+    /// A put that reaches the quota costs the older history first, and the latest delete only if that does not fit.
+    pub(super) fn reach_quota_after_delete(&mut self) -> Result {
+        self.begin_history(Retention {
+            bytes: Some((QUOTA_BYTES, QUOTA_BYTES)),
+            keep: Some(Keep::Revisions(1000)),
+        })?;
+        let small = self.any_voter();
+        self.set_capacity(small, self.usage()?.total_bytes() + 50_000, EntryLimits::HIGHEST)?;
+        for size_bytes in [20_000, 20_000, 1] {
+            self.call(self.leader()?, Call::Fill(size_bytes))?;
+            self.wait(2);
+        }
+        let deleted = self.revision();
+        let fits = self.random.chance(700);
+        self.call(self.leader()?, Call::Fill(if fits { 15_000 } else { 40_000 }))?;
+        self.wait(SECOND);
+        let compacted = self.compacted();
+        let is_right = if fits { compacted.next() == deleted } else { compacted >= deleted };
+        require!(is_right, "a delete at {deleted:?} fits: {fits}; the history is compacted at {compacted:?}");
+        self.call(small, Call::Write).map(drop)
+    }
+
     /// The history of a large delete stays beyond the usual limit, under any leader. Later writes get no such exemption.
     pub(super) fn keep_deleted_history(&mut self) -> Result {
         const LIMIT_BYTES: u64 = 4000;
