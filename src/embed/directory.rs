@@ -41,6 +41,7 @@ pub(super) async fn open(plan: &mut Plan, listener: &TcpListener) -> Result<(Dir
     let flags = Flags {
         founds: plan.settings.is_founder,
         lists_members: !plan.config.initial_cluster.is_empty(),
+        is_alone: plan.settings.is_founder && plan.settings.members.len() == 1,
         forces: plan.config.force_new_cluster,
         is_restart: plan.peers.is_restart,
         stands_in_for_etcd: plan.config.stands_in_for_etcd,

@@ -122,13 +122,13 @@ pub(crate) enum ServeError {
     Emptied(PathBuf),
     #[error(
         "{}: an earlier start began to join a cluster, and these flags would create another. Pass --initial-cluster \
-         and --initial-cluster-state again, or remove the directory",
+         and --initial-cluster-state=existing again. To create a cluster after all, remove the file .joining there",
         .0.display()
     )]
     UnfinishedJoin(PathBuf),
     #[error(
         "{} has a log, but the file `member` is missing, so the log may belong to another cluster. Put that file \
-         back, or join with an empty directory",
+         back. Otherwise remove this member from its cluster, and add it again with an empty directory",
         .0.display()
     )]
     UnknownLog(PathBuf),

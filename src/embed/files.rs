@@ -10,8 +10,9 @@ use crate::node::disk::{Directory, Disk};
 use crate::node::member::Record;
 use crate::node::storage::bootstrap::{self, Survivor};
 use crate::node::storage::layout::{GROUPS, LOCK};
+use crate::node::storage::wal::inspect;
 use crate::policy::directory::{self, ForceMarker, Ignored, Refusal};
-use crate::raft::Configuration;
+use crate::raft::{Configuration, Payload};
 
 const FORCE_PREFIX: &str = ".force-new-cluster-";
 pub(super) const JOINING: &str = ".joining";
@@ -84,6 +85,15 @@ impl directory::Files for Files<'_> {
 
     fn has_member(&self) -> bool {
         has_member(self.path)
+    }
+
+    fn configuration(&self) -> Result<Configuration, ServeError> {
+        let (_, log) = inspect(self.disk, |_| ()).map_err(|error| self.failed(io::Error::other(error)))?;
+        let latest = log.entries.iter().rev().find_map(|entry| match &entry.payload {
+            Payload::Configuration(configuration) => Some(configuration),
+            Payload::Noop | Payload::Command(_) => None,
+        });
+        Ok(Configuration::clone(latest.unwrap_or(&log.snapshot.configuration)))
     }
 
     fn is_sharded(&self) -> bool {

@@ -26,6 +26,8 @@ pub struct Flags {
     pub founds: bool,
     /// Whether they have `--initial-cluster`.
     pub lists_members: bool,
+    /// Whether they describe the only member of a new cluster.
+    pub is_alone: bool,
     /// Whether they have `--force-new-cluster`.
     pub forces: bool,
     /// Whether they were read as those of a restart, because the directory had a member then.
@@ -65,6 +67,8 @@ pub trait Files {
     fn record(&self) -> Result<Option<Record>, Self::Error>;
     /// Whether the directory has a member's data, which may be corrupt.
     fn has_member(&self) -> bool;
+    /// The latest configuration in the log.
+    fn configuration(&self) -> Result<Configuration, Self::Error>;
     /// Whether the directory is marked as that of a sharded cluster.
     fn is_sharded(&self) -> bool;
     /// Changes that mark. A directory with replicas of data groups cannot lose it.
@@ -131,22 +135,25 @@ pub fn is_unused(record: Option<&Record>, log: impl FnOnce() -> Option<Durable<B
 /// The first step of a start, in a directory that this process has locked.
 pub fn prepare<F: Files>(files: &mut F, flags: Flags) -> Result<Entry, Refusal<F::Error>> {
     files.finish()?;
+    // Without its `member` file, a log may be of any cluster. A leader would take its entries for its own, wherever their
+    // ids are equal. Only a member that has been alone and stays so meets no other log.
+    if files.record()?.is_none() && files.has_member() {
+        let stays_alone = flags.is_alone && files.configuration()?.members().eq([NodeId(1)]);
+        if !stays_alone {
+            return Err(Refusal::UnknownLog);
+        }
+    }
     force(files, flags.forces)?;
     if let Some(record) = files.record()? {
         files.set_joining(false)?;
         return Ok(Entry::Resume(record));
     }
 
-    let has_log = files.has_member();
     // The flags of a restart were not checked for founding a cluster.
-    if flags.is_restart && !has_log {
+    if flags.is_restart && !files.has_member() {
         return Err(Refusal::Emptied);
     }
     if !flags.founds {
-        // A leader would take the entries of another cluster for its own, wherever their ids are equal.
-        if has_log {
-            return Err(Refusal::UnknownLog);
-        }
         files.set_joining(flags.stands_in_for_etcd)?;
         return Ok(Entry::Join);
     }

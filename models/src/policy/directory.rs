@@ -151,6 +151,10 @@ impl Files for Directory {
         self.recovered.is_some() || ((self.record.is_some() || self.log.is_some()) && !self.is_unused())
     }
 
+    fn configuration(&self) -> Result<Configuration, Stop> {
+        self.read_survivor().map(|(_, configuration)| configuration)
+    }
+
     fn is_sharded(&self) -> bool {
         self.is_sharded
     }
@@ -216,9 +220,11 @@ struct State {
 impl State {
     fn start(&mut self, choices: &mut Choices) -> Checked {
         let founds = choices.flip("founds");
+        let lists_members = !founds || choices.flip("lists members");
         let flags = Flags {
             founds,
-            lists_members: !founds || choices.flip("lists members"),
+            lists_members,
+            is_alone: !lists_members,
             forces: choices.flip("forces"),
             is_restart: !self.directory.has_member() && choices.flip("is emptied during the start"),
             stands_in_for_etcd: self.is_etcd,
@@ -287,6 +293,10 @@ impl State {
                 );
             }
             Some(Entry::Found) => {
+                ensure!(
+                    !has_promised || (flags.is_alone && voters == 1),
+                    "an unknown log meets other members"
+                );
                 let is_meant = flags.lists_members || !(self.is_etcd && self.is_joining);
                 ensure!(flags.founds && is_meant, "a member that was to join founds a second cluster");
                 ensure!(

@@ -45,7 +45,7 @@ const fn check(name: &'static str, pinned: u64, run: fn() -> Result<u64, String>
 
 /// All tests.
 pub static CHECKS: &[Check] = &[
-    check("start", 221_084, directory::starts),
+    check("start", 165_640, directory::starts),
     check("resume", 256, directory::resumes),
     check("store", 150_156, store::starts),
     check("copier", 592_606, copier::orders_and_faults),

@@ -1,6 +1,7 @@
 //! A restart needs no `--initial-*` flag, and stale ones change no address.
 
 use std::fs;
+use std::net::TcpListener;
 
 use crate::kit::backups::{backed_up, names};
 use crate::kit::etcd_link::dkv_as_etcd;
@@ -119,9 +120,12 @@ fn a_start_without_flags_after_an_interrupted_join_founds_no_cluster() {
         command
     };
     let joins = format!("--initial-cluster=one={one},two={two} --initial-cluster-state=existing");
+    // A member that never answers keeps the join under way.
+    let silent = TcpListener::bind(&one).expect("the port is free");
     let joining = Member::spawn(&mut command(&joins), &clients);
     poll(SELDOM, "the mark of the join", || scratch.join("two/.joining").exists());
     drop(joining);
+    drop(silent);
     let exit = Member::try_launch(&mut command(""), &clients).err().expect("the start is refused");
     assert!(format!("{exit:?}").contains("began to join a cluster"), "{exit:?}");
 
@@ -132,13 +136,18 @@ fn a_start_without_flags_after_an_interrupted_join_founds_no_cluster() {
 }
 
 #[test]
-fn a_log_without_its_member_file_joins_no_cluster() {
+fn a_log_without_its_member_file_meets_no_other_member() {
     let scratch = Scratch::new("unknown-log");
     let directory = scratch.join("data");
     Member::alone(&directory, &[]).put("of", "another cluster");
     fs::remove_file(directory.join("member")).expect("the file exists");
-    let error = Member::try_alone(&directory, &["--join", &free_address()]).err().expect("it is refused");
-    assert!(error.contains("the log may belong to another cluster"), "{error}");
+    let [one, two] = [(); 2].map(|()| free_address());
+    for flag in [format!("--join={two}"), format!("--initial-cluster=default={one},two={two}")] {
+        let exit = Member::try_start(&directory, free_port(), &[&flag]).err().expect("the start is refused");
+        assert!(format!("{exit:?}").contains("the log may belong to another cluster"), "{exit:?}");
+        assert!(!directory.join("member").exists());
+    }
+    assert!(Member::alone(&directory, &[]).prints(&["get", "of"]).contains("another cluster"));
 }
 
 #[test]

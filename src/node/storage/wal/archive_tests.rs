@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::tests::{SEGMENT, genesis, next_write};
 use super::*;
 use crate::node::storage::disk::simulated::{Fault, SimulatedDisk};
-use crate::raft::{Entry, Payload, Purge, Term};
+use crate::raft::{Entry, Index, Payload, Purge, Term};
 use crate::random::Random;
 
 const WORKS: &str = "the disk works";

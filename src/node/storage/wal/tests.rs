@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 use super::*;
 use crate::node::storage::disk::simulated::{Fault, SimulatedDisk};
-use crate::raft::{Configuration, Entry, NodeId, Payload, Purge, Term};
+use crate::raft::{Configuration, Entry, Index, NodeId, Payload, Purge, Term};
 use crate::random::Random;
 
 /// Small, so that a short workload fills several.
