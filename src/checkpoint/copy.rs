@@ -141,6 +141,33 @@ impl<F: Clone, R: Rules> Donor<F, R> {
     }
 }
 
+/// The state `S` at which a member in memory has started, or which it has copied.
+///
+/// Its log may name a checkpoint there, which a snapshot file replaces only after the next entry. As a leader, it cannot
+/// commit that entry while a quorum needs the checkpoint. So it serves this state as a store without flushes until then.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Image<S> {
+    pub(crate) state: S,
+    applied: Index,
+    flush: FlushId,
+}
+
+impl<S> Image<S> {
+    /// No other store may have had this lineage.
+    pub(crate) fn new(state: S, applied: Index, lineage: u64) -> Image<S> {
+        Image { state, applied, flush: FlushId { lineage, number: 0 } }
+    }
+
+    /// Whether a member that has applied this entry can take a snapshot instead.
+    pub(crate) fn is_obsolete(&self, applied: Index) -> bool {
+        applied > self.applied
+    }
+
+    pub(crate) fn answer<K, F: Clone>(&self, to: NodeId, cursor: Option<Cursor<K>>) -> Answer<K, F> {
+        Donor::<F>::new(self.flush, 0).answer(to, cursor)
+    }
+}
+
 /// The progress of a copy at its recipient.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Recipient<K, R = Shipped> {

@@ -53,7 +53,8 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
             out.effects.push(Effect::Copy(work));
         }
 
-        // A member on disk no longer needs a snapshot file, and a member in memory cannot serve a checkpoint.
+        // A member on disk no longer needs a snapshot file, and a member in memory serves a checkpoint only until its
+        // next entry.
         let snapshot = self.node().log().snapshot();
         let is_of_other_kind = is_checkpoint(snapshot) != self.config.is_on_disk;
         let has_checkpoints = self.levels.current >= Level::HISTORY;

@@ -20,6 +20,7 @@ use super::flusher;
 use super::snapshot_worker::Job;
 use crate::apply::{ApplyLoop, Executor, Flushable, Wait, convert_keys};
 use crate::auth::Summary;
+use crate::checkpoint::copy::Image;
 use crate::checkpoint::{FlushId, is_checkpoint};
 use crate::codec::kv::ApplyError;
 use crate::handoff::{Publisher, Receiver, Sender, Wakeups, block_on};
@@ -31,6 +32,7 @@ use crate::node::metrics::Metrics;
 use crate::node::metrics::activity::SLOW_APPLY;
 use crate::node::storage::applied_hint::AppliedHint;
 use crate::node::storage::disk::{Disk, DiskFile};
+use crate::node::storage::engine::copy::Source;
 use crate::node::storage::engine::{Base, Flush, SharedEngine, StoredEngine, Stores, start};
 use crate::node::storage::pulse::Pulse;
 use crate::node::storage::snapshots::Snapshots;
@@ -86,6 +88,9 @@ pub(super) struct Applier<D: Disk, F> {
     /// For the metrics: when the batch began, unless it has loaded a snapshot.
     pub(super) begun: Option<Instant>,
     pub(super) conversion: Conversion,
+    pub(super) source: Arc<Source>,
+    /// The state that `source` serves, if the engine is in memory.
+    pub(super) image: Option<Arc<Image<SharedEngine>>>,
 }
 
 impl<D: Disk, F: DiskFile> Applier<D, F> {
@@ -98,6 +103,7 @@ impl<D: Disk, F: DiskFile> Applier<D, F> {
         mut apply: ApplyLoop<SharedEngine>,
         mut from_driver: Receiver<ApplyWork>,
     ) -> Result<(), ServerError> {
+        self.image = self.source.offer(apply.machine().engine())?;
         let mut batch = Vec::new();
         let mut bases = Vec::new();
         let pulse = Arc::clone(&self.pulse);
@@ -282,6 +288,7 @@ impl<D: Disk, F: DiskFile> Executor<SharedEngine> for Applier<D, F> {
             self.channels.to_flusher.send(flusher::Job::Switch(writer)).map_err(|_| End::Closed)?;
         }
 
+        self.image = self.source.offer(&engine).map_err(|error| End::Failed(error.into()))?;
         self.metrics.activity.loads_ended.add(1);
         self.begun = None;
         self.lease_count = engine.lease_count();
@@ -290,6 +297,7 @@ impl<D: Disk, F: DiskFile> Executor<SharedEngine> for Applier<D, F> {
 
     fn publish(&mut self, roster: Option<&Roster>, engine: &SharedEngine) {
         let applied = engine.position().applied;
+        self.image.take_if(|image| image.is_obsolete(applied.index));
         // The hint precedes the view, so that a restarted member replays all that clients have seen.
         self.hint.set(applied);
         if let Some(roster) = roster {

@@ -105,7 +105,13 @@ pub(super) fn start<D: Disk<File: Send> + Send + Sync + 'static>(
         start_copier(&stores, fetches_to_transport.clone(), to_driver.clone(), process)?;
     let FlusherChannels { to_flusher, from_flusher, defragment } = flusher;
     let monitor = Arc::clone(&stores.monitor);
-    let handle = StoreHandle { monitor, source, defragment, archive, stores: Arc::downgrade(&stores) };
+    let handle = StoreHandle {
+        monitor,
+        source: Arc::clone(&source),
+        defragment,
+        archive,
+        stores: Arc::downgrade(&stores),
+    };
 
     let applied = store.applied().index;
     let (publish_view, view) = watch(applied, Arc::new(store.engine().clone()));
@@ -113,6 +119,8 @@ pub(super) fn start<D: Disk<File: Send> + Send + Sync + 'static>(
     let (publish_account_version, account_versions) = tokio::sync::watch::channel(0);
     let apply_loop = ApplyLoop::new(store, roster.clone(), stores.options.flush_bytes());
     let applier = Applier {
+        source,
+        image: None,
         stores,
         channels: StoreChannels { to_flusher, from_flusher, from_copier, accepted: Vec::new() },
         hint,

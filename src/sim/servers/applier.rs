@@ -12,6 +12,7 @@ use super::properties::{Property, Violation};
 use super::stores::{Flusher, Stores};
 use super::{Audit, Release, Situation};
 use crate::apply::{BACKLOG_FLUSHES, Executor, Flushable};
+use crate::checkpoint::copy::Image;
 use crate::checkpoint::is_checkpoint;
 use crate::cluster::disk::Disk;
 use crate::codec::kv::ApplyError;
@@ -58,6 +59,7 @@ pub(super) struct Applier<'a, E, M, A> {
     pub(super) stores: &'a mut Stores,
     pub(super) applied: &'a mut EntryId,
     pub(super) flusher: &'a mut Option<Flusher>,
+    pub(super) image: &'a mut Option<Image<Content>>,
     pub(super) copies: &'a mut VecDeque<(u64, Arc<Content>)>,
     pub(super) conversion: &'a mut Conversion,
     pub(super) is_disk_full: bool,
@@ -121,7 +123,11 @@ impl<E: Flushable, M: Rules, A: Audit> Applier<'_, E, M, A> {
                 flusher.queue.push_back(Job::Switch(lineage));
                 Engine::on_disk(self.empty, copy, lineage)
             }
-            None => Engine::of_image(self.empty, Arc::unwrap_or_clone(copy)),
+            None => {
+                let engine = Engine::of_image(self.empty, Arc::unwrap_or_clone(copy));
+                *self.image = Some(Image::new(Content::of(&engine), last.index, lineage));
+                engine
+            }
         };
         self.audit.see(Situation::CopyInstalled);
         self.audit.snapshot(id, last.index, &content::<M>(&engine)).map(|()| engine)
@@ -184,6 +190,7 @@ impl<E: Flushable, M: Rules, A: Audit> Executor<Engine<E>> for Applier<'_, E, M,
 
     fn publish(&mut self, _: Option<&Roster>, engine: &Engine<E>) {
         *self.applied = engine.position().applied;
+        self.image.take_if(|image| image.is_obsolete(self.applied.index));
         if let Some(view) = self.published {
             view.clone_from(engine);
         }

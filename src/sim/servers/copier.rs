@@ -5,8 +5,8 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::engine::{Content, Head, Layer, RowKey};
-use super::stores::{Flusher, Stores};
+use super::engine::{Content, Flush, Head, Layer, RowKey};
+use super::stores::Stores;
 use super::{Audit, Situation};
 use crate::checkpoint::Shipped;
 use crate::checkpoint::copy::{Answer, Cursor, Fetch};
@@ -38,20 +38,13 @@ type Rows = (Layer, Head);
 pub(super) type Piece = copier::Piece<RowKey, Rows>;
 
 impl Piece {
-    /// The answer of a donor to a recipient at `cursor`.
-    pub(super) fn after(
-        flusher: &mut Flusher,
-        stores: &mut Stores,
-        to: NodeId,
-        cursor: Option<Cursor<RowKey>>,
-        rows_max: usize,
-    ) -> Option<Piece> {
-        let base = &stores.get(flusher.donor.latest().lineage).content;
+    /// Fills the answer of a donor whose latest base is `base`.
+    pub(super) fn of(answer: Answer<RowKey, Arc<Flush>>, base: &Content, rows_max: usize) -> Option<Piece> {
         let piece = |is_start, flush, rest, layer, head: &Head| {
             let cursor = Cursor { flush, applied: head.position.applied.index, rest };
             Some(Piece { is_start, cursor, rows: (layer, head.clone()) })
         };
-        let (is_start, flush, from) = match flusher.donor.answer(to, cursor) {
+        let (is_start, flush, from) = match answer {
             Answer::UpToDate => return None,
             Answer::Changes(id, flush, rest) => {
                 let mut layer = flush.layer.clone();

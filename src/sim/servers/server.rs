@@ -12,7 +12,7 @@ use core::time::Duration;
 
 use super::applier::{Applier, End, SnapshotJob};
 use super::copier::{self, Channels, CopyMessage, EntriesCall, Piece, StoreCopy};
-use super::engine::{Engine, IN_MEMORY, RowKey, content};
+use super::engine::{Content, Engine, IN_MEMORY, RowKey, content};
 use super::obligations::Alert;
 use super::properties::{Property, Violation};
 use super::repairs::Observer;
@@ -22,7 +22,7 @@ use super::stores::{Flusher, Stores};
 use super::{Audit, Release, Settings, Situation};
 use crate::apply::{ApplyLoop, Flushable};
 use crate::auth::WatchGuard;
-use crate::checkpoint::copy::Fetch;
+use crate::checkpoint::copy::{Fetch, Image};
 use crate::cluster::disk::{Disk, FaithfulDisk};
 use crate::host::admission::{Admission, Identity, Incarnation, LogPosition, Record};
 use crate::host::turn::Waiters;
@@ -129,6 +129,7 @@ pub(super) struct Process<E, H, M: state_machine::Rules> {
     pub(super) works_per_batch: usize,
     pub(super) awaits_flush: bool,
     pub(super) flusher: Option<Flusher>,
+    pub(super) image: Option<Image<Content>>,
     pub(super) copier: Copier<RowKey, StoreCopy>,
     pub(super) copy_channels: Channels,
     pub(super) conversion: Conversion,
@@ -300,8 +301,17 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Server<E, H, M> {
                 (Some(Input::CheckpointWanted(least)), Some(CopyMessage::Piece(call, None)))
             }
             CopyMessage::Fetch(call, Fetch::After(cursor)) => {
-                let piece = |flusher| Piece::after(flusher, stores, from, cursor, settings.rows_per_piece);
-                (None, Some(CopyMessage::Piece(call, process.flusher.as_mut().and_then(piece))))
+                let rows_max = settings.rows_per_piece;
+                let piece = match (&mut process.flusher, &process.image) {
+                    (Some(Flusher { donor, .. }), _) => Piece::of(
+                        donor.answer(from, cursor),
+                        &stores.get(donor.latest().lineage).content,
+                        rows_max,
+                    ),
+                    (None, Some(image)) => Piece::of(image.answer(from, cursor), &image.state, rows_max),
+                    (None, None) => None,
+                };
+                (None, Some(CopyMessage::Piece(call, piece)))
             }
             CopyMessage::FetchEntries(after) => {
                 let fetched = segments.as_ref().map_or(Fetched::Missing, |it| it.entries_after(after));
@@ -472,6 +482,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Server<E, H, M> {
             stores: &mut directory.stores,
             applied: &mut directory.applied,
             flusher: &mut process.flusher,
+            image: &mut process.image,
             copies: &mut process.copy_channels.accepted,
             conversion: &mut process.conversion,
             is_disk_full: process.is_disk_full,

@@ -11,7 +11,7 @@ use core::time::Duration;
 use super::call::region_name;
 use super::commands::needs_level_2;
 use super::copier::Channels;
-use super::engine::{Engine, IN_MEMORY, meta};
+use super::engine::{Content, Engine, IN_MEMORY, meta};
 use super::properties::{Property, Violation};
 use super::repairs::Observer;
 use super::server::{Directory, Process};
@@ -20,6 +20,7 @@ use super::stores::{Files, Flusher, State};
 use super::{Audit, Release, Settings, Situation};
 use crate::apply::{ApplyLoop, Flushable, replay};
 use crate::auth::WatchGuard;
+use crate::checkpoint::copy::Image;
 use crate::codec::kv::ApplyError;
 use crate::host::admission::{Admission, LogPosition};
 use crate::host::metadata::Metadata;
@@ -50,8 +51,8 @@ pub(super) struct Start<'a, E> {
 /// A process that no peer has admitted yet, the effects of its start, and its host's first input.
 pub(super) type Started<E, H, M> = (Process<E, H, M>, Vec<Effect>, Option<Input>);
 
-/// An engine, and its flusher if it is on disk.
-type Opened<E> = (Engine<E>, Option<Flusher>);
+/// An engine, with its flusher if it is on disk, and with its image if it has started from one.
+type Opened<E> = (Engine<E>, Option<Flusher>, Option<Image<Content>>);
 
 fn metadata(id: NodeId, url: Option<&str>) -> Metadata {
     let url = url.map_or_else(|| format!("http://member-{}", id.0), Into::into);
@@ -70,7 +71,9 @@ impl<E: Flushable> Start<'_, E> {
         audit: &mut impl Audit,
     ) -> Result<Option<Started<E, H, M>>, Violation> {
         let Start { settings, random, .. } = *self;
-        let Some((engine, flusher)) = self.open_engine::<M>(directory, audit)? else { return Ok(None) };
+        let Some((engine, flusher, image)) = self.open_engine::<M>(directory, audit)? else {
+            return Ok(None);
+        };
         if let Some(segments) = &mut directory.segments {
             // An operator may have deleted a file of the archive.
             segments.reopen((random % 32) as usize);
@@ -111,6 +114,7 @@ impl<E: Flushable> Start<'_, E> {
             works_per_batch: settings.works_per_batch,
             awaits_flush: false,
             flusher,
+            image,
             copier: Copier::default(),
             copy_channels: Channels::default(),
             conversion: Conversion::default(),
@@ -198,7 +202,7 @@ impl<E: Flushable> Start<'_, E> {
             Files { id, is_on_disk, empty, disk, stores, has_converted: false, rules: PhantomData::<M> };
         let lineage = match store::open(&mut files, &log, engine) {
             Ok(State::Stored(lineage)) => lineage,
-            Ok(State::Loaded(engine)) => return Ok(Some((engine, None))),
+            Ok(State::Loaded(engine)) => return Ok(Some((engine, None, None))),
             Err(Refusal::TooLarge(..)) => return Ok(None),
             Err(Refusal::Failed(violation)) => return Err(violation),
             Err(refusal) => {
@@ -213,10 +217,13 @@ impl<E: Flushable> Start<'_, E> {
         let lineage = stores.reopen(id, lineage);
         let content = Arc::clone(&stores.get(lineage).content);
         if !is_on_disk {
-            return Ok(Some((Engine::of_image(empty, Arc::unwrap_or_clone(content)), None)));
+            let applied = content.head.position.applied.index;
+            let engine = Engine::of_image(empty, Arc::unwrap_or_clone(content));
+            let image = Image::new(Content::of(&engine), applied, lineage);
+            return Ok(Some((engine, None, Some(image))));
         }
         let flusher = Flusher::new(lineage, self.settings.kept_rows_max, stores);
-        Ok(Some((Engine::on_disk(empty, content, lineage), Some(flusher))))
+        Ok(Some((Engine::on_disk(empty, content, lineage), Some(flusher), None)))
     }
 
     fn quota_bytes(&self) -> u64 {

@@ -148,6 +148,49 @@ fn a_follower_on_fjall_catches_up_with_a_leader_on_fjall() {
     followers_catch_up([Fjall, Fjall, Memory], &[(0, 1)]);
 }
 
+/// The leader converts to memory exactly at a checkpoint, and has no quorum without a follower that needs that checkpoint.
+#[test]
+#[ignore = "slow"]
+fn a_leader_in_memory_sends_its_checkpoint() {
+    for follower in [Redb, Memory] {
+        let cluster = Cluster::new(3);
+        let start = |id: usize, kind| cluster.start(id, &extras(kind).archive_bytes(0));
+        let members = [start(0, Redb), start(1, Redb), start(2, follower)].map(Some);
+        make_leader(&members, 0);
+        let [leader, lost, lagging] = members.map(|member| member.expect("the member runs"));
+        poll(OFTEN, "the level rises", || {
+            Meta::of(&lagging.read()).expect(DISK_WORKS).level >= Level::QUEUES
+        });
+        lagging.stop();
+
+        // The live keys fill more than one piece of the copy, and so does their history.
+        for key in ["a", "b", "c", "d", "e"].repeat(2) {
+            block_on(leader.client.propose(&super::put(key, vec![7; 1 << 20]))).expect("the put succeeds");
+        }
+        let needed = leader.read().position().applied.index.0;
+        poll(OFTEN, "a checkpoint at the end of the log", || {
+            let last = leader.read().position().applied.index;
+            let is_there = leader.snapshot() == last && last.0 > needed + 2 * SNAPSHOT_ENTRIES;
+            // A checkpoint that is due gets time to finish.
+            if !is_there && last.0 < leader.snapshot().0 + SNAPSHOT_ENTRIES {
+                leader.put_all(0..1);
+            }
+            is_there
+        });
+        lost.stop();
+        leader.stop();
+
+        let members = [start(0, Memory), start(2, follower)];
+        let mut views = Vec::new();
+        poll(OFTEN, "both members are at one entry", || {
+            views = members.iter().map(Running::read).collect();
+            views[0].position() == views[1].position()
+        });
+        assert_same_backups(&views);
+        members.into_iter().for_each(Running::stop);
+    }
+}
+
 /// A follower misses entries that its leader purges, and the leader restarts. The follower then catches up from the
 /// archive while writes go on. After a longer absence it copies the store.
 fn a_follower_catches_up_from_the_archive(kinds: [EngineKind; 3]) {

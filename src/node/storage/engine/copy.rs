@@ -12,20 +12,23 @@
 //! the space of values occur only from level 3 on. Values follow the index, in the order in which they were written.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use super::base::Base;
 use super::head::{Head, Replicated};
-use super::layer::{SPACES, change_bytes, split};
+use super::layer::{SPACES, change_bytes, split, stored_key};
 use super::options::Options;
+use super::shared::SharedEngine;
 use super::store::{Write, writes_before};
 use super::stored::StoredEngine;
 use super::writer::Writer as StoreWriter;
-use crate::checkpoint::copy::{Answer, Donor};
+use crate::checkpoint::copy::{Answer, Donor, Image};
 use crate::checkpoint::values::{Space, Spaces};
 use crate::checkpoint::{FlushId, Shipped};
 use crate::codec::{DecodeError, Reader, Wire, Writer, crc32c};
-use crate::machine::{IndexRow, Level, Reference, Sizes, Value};
+use crate::kv::{KeyRange, View};
+use crate::machine::{IndexRow, Level, Reference, Sizes, Tables, Value};
+use crate::node::runtime::random;
 use crate::raft::{Bytes, Index, NodeId};
 
 pub(crate) type Cursor = crate::checkpoint::copy::Cursor<Vec<u8>>;
@@ -196,9 +199,13 @@ impl Piece {
     }
 }
 
-/// The donor of a member. It has nothing to give while the engine is in memory.
+/// The donor of a member.
 #[derive(Default)]
-pub(crate) struct Source(Mutex<Option<State>>);
+pub(crate) struct Source {
+    state: Mutex<Option<State>>,
+    /// Takes the place of `state` if the engine is in memory. The apply thread decides how long it lasts.
+    image: Mutex<Weak<Image<SharedEngine>>>,
+}
 
 struct State {
     donor: Donor<Arc<(Vec<Write>, Summary)>>,
@@ -208,7 +215,7 @@ struct State {
 
 impl Source {
     fn state(&self) -> MutexGuard<'_, Option<State>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Takes the latest base of a writer. `batch` is the flush that led to it, if there was one.
@@ -225,6 +232,16 @@ impl Source {
         *state = Some(State { donor, base: writer.base.clone(), summary });
     }
 
+    /// Serves the present state of an engine in memory, for as long as the caller keeps the result.
+    pub(crate) fn offer(&self, engine: &SharedEngine) -> io::Result<Option<Arc<Image<SharedEngine>>>> {
+        if engine.is_on_disk() {
+            return Ok(None);
+        }
+        let image = Arc::new(Image::new(engine.clone(), engine.position().applied.index, random()?));
+        *self.image.lock().unwrap_or_else(PoisonError::into_inner) = Arc::downgrade(&image);
+        Ok(Some(image))
+    }
+
     /// Gives up the store.
     pub(crate) fn close(&self) {
         *self.state() = None;
@@ -232,6 +249,10 @@ impl Source {
 
     /// The piece that follows a cursor. This blocks on the disk.
     pub(crate) fn piece(&self, to: NodeId, cursor: Option<Cursor>) -> io::Result<Vec<u8>> {
+        let image = self.image.lock().unwrap_or_else(PoisonError::into_inner).upgrade();
+        if let Some(image) = image {
+            return piece_of_image(&image, to, cursor);
+        }
         let mut guard = self.state();
         let Some(state) = &mut *guard else { return Ok(Piece::nothing()) };
         let answer = state.donor.answer(to, cursor);
@@ -250,4 +271,39 @@ impl Source {
         let (rows, rest) = base.piece(from, Some(END.to_vec()), ROWS_BYTES)?;
         Ok(Piece::encode(kind, id, rest, &summary, &rows))
     }
+}
+
+/// The rows of an engine in memory, with the keys that a store would give them. All values are in their rows.
+fn piece_of_image(image: &Image<SharedEngine>, to: NodeId, cursor: Option<Cursor>) -> io::Result<Vec<u8>> {
+    let (kind, id, from) = match image.answer(to, cursor) {
+        Answer::Start(id) => (START, id, Vec::new()),
+        Answer::Rows(id, from) => (ROWS, id, from),
+        Answer::UpToDate | Answer::Changes(_, (), _) => return Ok(Piece::nothing()),
+    };
+    let view = &image.state;
+    let summary = Summary::of(&view.head);
+    let (&first_space, first_key) = from.split_first().unwrap_or((&0, &[]));
+    let mut rows: Vec<Write> = Vec::new();
+    let mut size_bytes = 0;
+    for number in first_space..SPACES {
+        let first = if number == first_space { first_key } else { &[] };
+        let live = KeyRange::From(first.into());
+        let found: Box<dyn Iterator<Item = _>> = match split(&[number]) {
+            Some((Space::Live, _)) => Box::new(view.index_range(&live)),
+            Some((Space::Table(table), _)) => {
+                Box::new(view.rows(table, first.into()).map(|row| row.map(|(key, row)| (key, row.into()))))
+            }
+            Some((Space::Values, _)) | None => continue,
+        };
+        for row in found {
+            let (key, row) = row?;
+            let key = stored_key(number, &key);
+            if size_bytes >= ROWS_BYTES {
+                return Ok(Piece::encode(kind, id, Some(key), &summary, &rows));
+            }
+            size_bytes += change_bytes(&key, Some(&row));
+            rows.push((key, Some(row)));
+        }
+    }
+    Ok(Piece::encode(kind, id, None, &summary, &rows))
 }

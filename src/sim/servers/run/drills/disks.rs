@@ -2,6 +2,7 @@
 
 use alloc::vec::Vec;
 
+use super::memory::lift_limits;
 use super::{Drill, ELECTION, REQUEST_TIMEOUT, Result, SECOND};
 use crate::apply::Flushable;
 use crate::host::{Rules, SnapshotFault, Thread, Thresholds};
@@ -83,6 +84,35 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
         self.stalled.clear();
         self.expect_success(REQUEST_TIMEOUT, write)?;
         self.settle()
+    }
+
+    /// A leader changes its engine just after a snapshot, and has no quorum without a follower that needs that snapshot.
+    pub(super) fn convert_before_transfer(&mut self) -> Result {
+        self.revoke_leases()?;
+        let was_on_disk = self.random.chance(700);
+        for id in self.voters.clone() {
+            self.perform(Action::Convert(id, was_on_disk));
+        }
+        self.restart(|settings| {
+            lift_limits(settings);
+            settings.retention = Default::default();
+            settings.archive_bytes = 0;
+        })?;
+        let (leader, id) = self.leader_and_follower()?;
+        self.perform(Action::Crash(id, usize::MAX));
+        self.write_and_purge(leader)?;
+
+        let others: Vec<NodeId> =
+            self.voters.iter().copied().filter(|other| ![leader, id].contains(other)).collect();
+        for lost in &others[..(self.voters.len() - 1) / 2] {
+            self.perform(Action::Destroy(*lost));
+        }
+        self.perform(Action::Crash(leader, usize::MAX));
+        self.perform(Action::Convert(leader, !was_on_disk));
+        self.start(leader);
+        self.start(id);
+        self.settle()?;
+        self.call(id, Call::Write).map(drop)
     }
 
     /// A follower that cannot store a snapshot reports that, and tries again at growing intervals.

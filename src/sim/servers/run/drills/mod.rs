@@ -159,6 +159,7 @@ fn suited_drills<E: Flushable, H: Rules, M: state_machine::Rules>(
         kind(DiskDrill, Progress, true, Drill::fill_disks),
         kind(DiskDrill, Progress, has_three, Drill::stall_follower),
         kind(DiskDrill, RetriesBackOff, has_three, Drill::fail_transfer),
+        kind(DiskDrill, Progress, has_three && has_history, Drill::convert_before_transfer),
         kind(LeaderDrill, Progress, has_three, Drill::lose_leader),
         kind(LeaderDrill, Progress, has_three, Drill::move_leader),
         kind(LeaderDrill, Progress, has_three && has_history, Drill::read_under_lease),

@@ -169,7 +169,7 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
         Ok(())
     }
 
-    fn write_and_purge(&mut self, leader: NodeId) -> Result {
+    pub(super) fn write_and_purge(&mut self, leader: NodeId) -> Result {
         for _ in 0..8 {
             self.call(leader, Call::Write)?;
         }
