@@ -39,6 +39,9 @@ pub mod kv;
 #[cfg(feature = "thorough")]
 #[path = "../../src/machine/mod.rs"]
 pub mod machine;
+#[cfg(feature = "thorough")]
+#[path = "../../src/policy/mod.rs"]
+pub mod policy;
 #[path = "../../src/raft/mod.rs"]
 pub mod raft;
 #[path = "../../src/random.rs"]

@@ -176,7 +176,7 @@ pub const ALL: [AuxiliaryModel; 23] = [
         name: "servers-copy-wide",
         reason: "the actor model over whole servers: two puts, a copy and a leader change",
         set: Set::Deep,
-        pinned: (847_072, 2_203_152),
+        pinned: (845_553, 2_199_953),
         bounds: Bound::Servers(servers::configurations::COPY_WIDE, None, None),
     },
     AuxiliaryModel {
