@@ -159,6 +159,13 @@ impl<E, H: Rules, M: state_machine::Rules> Process<E, H, M> {
                 Effect::Snapshot(SnapshotWork::Send(envelope)) => envelope.to == to,
                 _ => false,
             };
+            // A newcomer may be rolled back during its transfer, or the level may rise. The transfer must then stop.
+            if self.host.keeps_out(to) {
+                Property::OldMemberSpared.require(!effects.iter().any(is_chunk), || {
+                    format!("{to} is kept out, and gets a chunk of {last}")
+                })?;
+                continue;
+            }
             Property::TransferCompletes.require(!needs_chunk || effects.iter().any(is_chunk), || {
                 format!("the transfer of snapshot {last} to {to} pauses at byte {offset} without a fault")
             })?;
