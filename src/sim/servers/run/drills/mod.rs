@@ -190,6 +190,8 @@ fn suited_drills<E: Flushable, H: Rules, M: state_machine::Rules>(
         kind(TimerDrill, DelaysAreBounded, has_three && !has_history, Drill::raise_without_member),
         kind(TimerDrill, DelaysAreBounded, has_history, Drill::age_over_restarts),
         kind(TimerDrill, DelaysAreBounded, has_three, Drill::lose_connection),
+        kind(TimerDrill, DelaysAreBounded, has_three && has_history, Drill::repeat_announcement),
+        kind(TimerDrill, DelaysAreBounded, has_three, Drill::change_at_stalled_store),
     ];
     kinds.into_iter().filter(|kind| kind.suits).collect()
 }

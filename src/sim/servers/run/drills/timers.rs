@@ -169,6 +169,53 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Drill<E, H, M> {
         Ok(())
     }
 
+    /// A member whose announcement is refused repeats it after a short pause, until it succeeds.
+    pub(super) fn repeat_announcement(&mut self) -> Result {
+        const URL: &str = "http://announced";
+        self.revoke_leases()?;
+        let (leader, id) = self.leader_and_follower()?;
+        self.perform(Action::Crash(id, usize::MAX));
+        self.cluster.settings_mut().peer_urls.insert(id, URL);
+        self.start(id);
+        let voters = self.voters.clone();
+        voters.iter().for_each(|id| self.perform(Action::DiskFull(*id, true)));
+        let is_announced = |drill: &Self| {
+            let metadata = drill.cluster.roster(leader).and_then(|roster| roster.note(id));
+            metadata.is_some_and(|metadata| metadata.peer_urls == [URL])
+        };
+        // Attempts without a pause would be a livelock.
+        require!(!self.holds_within(REQUEST_TIMEOUT, is_announced), "full disks take an announcement");
+        voters.iter().for_each(|id| self.perform(Action::DiskFull(*id, false)));
+        require!(
+            self.holds_within(2 * ELECTION, is_announced),
+            "{id} does not repeat its announcement in time"
+        );
+        Ok(())
+    }
+
+    /// The reply to a change of members waits one second for a store that has stalled.
+    pub(super) fn change_at_stalled_store(&mut self) -> Result {
+        self.revoke_leases()?;
+        self.restart(lift_limits)?;
+        self.wait(REQUEST_TIMEOUT);
+        let (leader, at) = self.leader_and_follower()?;
+        let removed = *self.voters.iter().find(|id| ![leader, at].contains(id)).expect("there are three");
+        let removal = self.send(at, Call::Remove(removed));
+        while self.node(at)?.configuration().contains(removed)
+            && let Some(action) = self.cluster.next_in_order()
+        {
+            self.perform(action);
+        }
+        self.stalled.push((at, Worker::Apply));
+        // If some voters lagged behind the last entry, the leader tries the change again with its next heartbeat.
+        let is_appended =
+            |drill: &Self| drill.node(at).is_ok_and(|node| !node.configuration().contains(removed));
+        require!(self.holds_within(1, is_appended), "{leader} does not append the removal of {removed}");
+        let early = self.outcome_within(SECOND - 1, removal).ok();
+        require!(early.is_none(), "{at} answers {early:?} before it lists the change");
+        self.expect_success(1, removal).map(drop)
+    }
+
     pub(super) fn write_and_purge(&mut self, leader: NodeId) -> Result {
         for _ in 0..8 {
             self.call(leader, Call::Write)?;
