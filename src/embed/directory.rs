@@ -39,7 +39,7 @@ pub(super) async fn open(plan: &mut Plan, listener: &TcpListener) -> Result<(Dir
 
     let mut files = Files { disk: &disk, path: &path, name: plan.name().to_owned() };
     let flags = Flags {
-        founds: plan.settings.is_founder,
+        bootstraps: plan.settings.is_founder,
         lists_members: !plan.config.initial_cluster.is_empty(),
         is_alone: plan.settings.is_founder && plan.settings.members.len() == 1,
         forces: plan.config.force_new_cluster,
@@ -52,7 +52,7 @@ pub(super) async fn open(plan: &mut Plan, listener: &TcpListener) -> Result<(Dir
             resume(plan, &disk, record).await?;
             Entered { is_sharded: files.is_sharded(), tokens: Tokens::read(&disk).map_err(failed)? }
         }
-        Entry::Found => Entered::as_founder(plan.config.token(), plan.config.shards),
+        Entry::Bootstrap => Entered::as_founder(plan.config.token(), plan.config.shards),
         Entry::Join => join(plan, &disk, listener).await.inspect_err(|_| files.leave_empty())?,
     };
     plan.extras.is_sharded = is_sharded;
@@ -79,11 +79,11 @@ async fn resume(plan: &mut Plan, disk: &Directory, record: Record) -> Result<(),
         directory::resume(&record, settings.identity, settings.is_founder, peers.lacks_address, stored.len());
     match source {
         None => return Err(ServeError::MissingInitialCluster(directory)),
-        Some(Peers::Founders | Peers::Positions) => {}
+        Some(Peers::Initial | Peers::Positions) => {}
         Some(Peers::Stored) => settings.members = stored,
         Some(Peers::Logged) => settings.members.clear(),
     }
-    settings.is_founder = source == Some(Peers::Founders);
+    settings.is_founder = source == Some(Peers::Initial);
     settings.identity = record.identity;
     if let Some(joining) = &peers.joining {
         joining

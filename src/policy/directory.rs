@@ -1,4 +1,4 @@
-//! Decides whether a data directory resumes its member, founds a cluster, joins one, or forces a new one.
+//! Decides whether a data directory resumes its member, bootstraps a cluster, joins one, or forces a new one.
 //!
 //! A start takes these steps, and may crash after any write:
 //!
@@ -23,7 +23,7 @@ use crate::raft::{Bytes, Configuration, Durable, EntryId, HardState, NodeId, Sna
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Flags {
     /// Whether they describe an initial member of a new cluster. The defaults do.
-    pub founds: bool,
+    pub bootstraps: bool,
     /// Whether they have `--initial-cluster`.
     pub lists_members: bool,
     /// Whether they describe the only member of a new cluster.
@@ -95,7 +95,7 @@ pub enum Entry {
     /// From its `member` file.
     Resume(Record),
     /// From its flags, as an initial member.
-    Found,
+    Bootstrap,
     /// From the other members.
     Join,
 }
@@ -149,20 +149,20 @@ pub fn prepare<F: Files>(files: &mut F, flags: Flags) -> Result<Entry, Refusal<F
         return Ok(Entry::Resume(record));
     }
 
-    // The flags of a restart were not checked for founding a cluster.
+    // The flags of a restart were not checked for bootstrapping a cluster.
     if flags.is_restart && !files.has_member() {
         return Err(Refusal::Emptied);
     }
-    if !flags.founds {
+    if !flags.bootstraps {
         files.set_joining(flags.stands_in_for_etcd)?;
         return Ok(Entry::Join);
     }
-    // Talos omits the `--initial-*` flags once the directory is not empty. Their defaults would found a second cluster.
+    // Talos omits the `--initial-*` flags once the directory is not empty. Their defaults would bootstrap a second cluster.
     if !flags.lists_members && files.is_joining()? {
         return Err(Refusal::UnfinishedJoin);
     }
     files.set_joining(false)?;
-    Ok(Entry::Found)
+    Ok(Entry::Bootstrap)
 }
 
 /// Carries out `--force-new-cluster`, at most once while the flag stays set.
@@ -199,8 +199,8 @@ fn force<F: Files>(files: &mut F, is_set: bool) -> Result<(), Refusal<F::Error>>
 /// Where a member that resumes finds its peers, until its log has their addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Peers {
-    /// In the flags, which are still those that founded the cluster.
-    Founders,
+    /// In the flags, which are still those that bootstrapped the cluster.
+    Initial,
     /// In the list that the directory has stored.
     Stored,
     /// By their positions in the flags. A member that an earlier release has restored knows nothing else.
@@ -215,7 +215,7 @@ pub enum Peers {
 pub fn resume(
     record: &Record,
     flagged: Identity,
-    founds: bool,
+    bootstraps: bool,
     lacks_address: bool,
     stored_count: usize,
 ) -> Option<Peers> {
@@ -224,8 +224,8 @@ pub fn resume(
         return None;
     }
     // The flags may now list other members than those with which the cluster began.
-    Some(if founds && record.identity == flagged {
-        Peers::Founders
+    Some(if bootstraps && record.identity == flagged {
+        Peers::Initial
     } else if stored_count > 1 {
         Peers::Stored
     } else if record.identity.member == flagged.member {

@@ -5,7 +5,7 @@
 //!
 //! | file | decides |
 //! |---|---|
-//! | [`directory`] | whether a directory resumes, founds, joins or forces a cluster |
+//! | [`directory`] | whether a directory resumes, bootstraps, joins or forces a cluster |
 //! | [`store`] | which store a member starts from, and which it removes |
 //! | [`flusher`] | when a flush counts as durable, and when a store is rewritten or retired |
 //! | [`copier`] | when a copy of the leader's store counts as durable, and when it is discarded |

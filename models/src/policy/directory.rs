@@ -103,14 +103,14 @@ impl Directory {
         let flagged = if flags.lists_members { LISTED } else { DEFAULT };
         let (identity, is_sharded) = match entry.insert(directory::prepare(self, flags)?) {
             Entry::Resume(record) => (record.identity, self.is_sharded),
-            Entry::Found => (flagged, has_shards_flag),
+            Entry::Bootstrap => (flagged, has_shards_flag),
             Entry::Join => (LISTED, joins_shards),
         };
         directory::mark_sharded(self, is_sharded, has_shards_flag)?;
         if self.log.is_none() {
             let members = (1..=if identity == LISTED { 3 } else { 1 }).map(NodeId);
-            let genesis =
-                directory::genesis(self.record.is_some(), flags.founds, members).ok_or(Stop::LogIsMissing)?;
+            let genesis = directory::genesis(self.record.is_some(), flags.bootstraps, members)
+                .ok_or(Stop::LogIsMissing)?;
             let configuration = Configuration::clone(&genesis.snapshot.configuration);
             self.write(|it| it.log = Some(Log { content: Content::Nothing, configuration }))?;
         }
@@ -219,10 +219,10 @@ struct State {
 
 impl State {
     fn start(&mut self, choices: &mut Choices) -> Checked {
-        let founds = choices.flip("founds");
-        let lists_members = !founds || choices.flip("lists members");
+        let bootstraps = choices.flip("bootstraps");
+        let lists_members = !bootstraps || choices.flip("lists members");
         let flags = Flags {
-            founds,
+            bootstraps,
             lists_members,
             is_alone: !lists_members,
             forces: choices.flip("forces"),
@@ -230,7 +230,8 @@ impl State {
             stands_in_for_etcd: self.is_etcd,
         };
         let has_shards_flag = choices.flip("has --shards");
-        let start = Start { flags, has_shards_flag, joins_shards: !founds && choices.flip("joins shards") };
+        let start =
+            Start { flags, has_shards_flag, joins_shards: !bootstraps && choices.flip("joins shards") };
         let before = self.directory.clone();
         self.directory.writes_left =
             choices.pick("crashes after writes", &[u8::MAX, 0, 1, 2, 3, 4, 5, 6, 7, 8]);
@@ -281,7 +282,7 @@ impl State {
         let voters = after.log.as_ref().map_or(0, |log| log.configuration.voters.len());
         match entry {
             Some(Entry::Join) => {
-                ensure!(!flags.founds, "an initial member joins");
+                ensure!(!flags.bootstraps, "an initial member joins");
                 ensure!(
                     after.content() == Content::Nothing && voters == 0,
                     "a member joins with {:?}",
@@ -292,13 +293,16 @@ impl State {
                     "a newcomer has the wrong mark"
                 );
             }
-            Some(Entry::Found) => {
+            Some(Entry::Bootstrap) => {
                 ensure!(
                     !has_promised || (flags.is_alone && voters == 1),
                     "an unknown log meets other members"
                 );
                 let is_meant = flags.lists_members || !(self.is_etcd && self.is_joining);
-                ensure!(flags.founds && is_meant, "a member that was to join founds a second cluster");
+                ensure!(
+                    flags.bootstraps && is_meant,
+                    "a member that was to join bootstraps a second cluster"
+                );
                 ensure!(
                     !self.is_running || after.is_sharded == has_shards_flag,
                     "a founder has the wrong mark"
@@ -369,16 +373,16 @@ pub(super) fn resumes() -> Counted {
         record.others.extend(met.iter().map(|id| (NodeId(*id), Incarnation::default())));
         let cluster = choices.pick("cluster in the flags", &[1, 2]);
         let flagged = Identity { cluster, member: NodeId(choices.pick("member in the flags", &[1, 2])) };
-        let founds = choices.flip("founds");
+        let bootstraps = choices.flip("bootstraps");
         let lacks_address = choices.flip("lacks an address");
         let stored = choices.pick("stored members", &[0, 1, 2, 3]);
 
-        let peers = directory::resume(&record, flagged, founds, lacks_address, stored);
+        let peers = directory::resume(&record, flagged, bootstraps, lacks_address, stored);
         let is_unreachable = lacks_address && flagged != LISTED && met.iter().any(|id| *id != 2);
         ensure!(peers.is_none() == is_unreachable, "the peers are {peers:?}");
-        let is_founder = founds && flagged == LISTED;
+        let is_founder = bootstraps && flagged == LISTED;
         let is_right = peers.is_none_or(|peers| match peers {
-            Peers::Founders => is_founder,
+            Peers::Initial => is_founder,
             Peers::Stored => !is_founder && stored > 1,
             Peers::Positions => !is_founder && stored <= 1 && flagged.member == LISTED.member,
             Peers::Logged => stored <= 1 && flagged.member != LISTED.member,

@@ -108,7 +108,7 @@ fn a_refused_join_leaves_the_directory_empty() {
 }
 
 #[test]
-fn a_start_without_flags_after_an_interrupted_join_founds_no_cluster() {
+fn a_start_without_flags_after_an_interrupted_join_bootstraps_no_cluster() {
     let scratch = Scratch::new("interrupted-join");
     let [one, two, clients] = [(); 3].map(|()| free_address());
     let command = |flags: &str| {
