@@ -4,13 +4,14 @@
 //! *donor* is the member whose store is copied.
 
 use alloc::format;
+use alloc::vec::Vec;
 use core::fmt::Display;
 use core::time::Duration;
 
 use crate::checkpoint::copy::{Cursor, Fetch, Recipient};
-use crate::checkpoint::{Rules, Shipped};
+use crate::checkpoint::{Rules, Shipped, is_checkpoint};
 use crate::host::{CopyWork, Input, SnapshotFault};
-use crate::raft::{EntryId, NodeId};
+use crate::raft::{EntryId, NodeId, SnapshotMeta};
 
 /// The pause after an answer without content, and after a failed call.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -300,18 +301,33 @@ impl<K: Clone, C, R: Rules> Copier<K, C, R> {
     }
 }
 
-/// Takes the copy at the checkpoint `last`. `next` yields the copies that were handed over, each with its last entry.
+/// The copies that were handed over and wait for their load, oldest first. Each comes with its last entry.
+pub type Accepted<C> = Vec<(EntryId, C)>;
+
+/// Prepares the load of a snapshot that the durable log names. Returns its copy if it is a checkpoint. `wait` returns
+/// the next copies that the copier hands over.
+///
+/// If one sync covers several snapshots, only the last is loaded. So this discards all earlier copies, before a snapshot
+/// file too. A file waits for no copy: one that is handed over later stays until the next load or start.
 pub fn take_accepted<C, E>(
-    last: EntryId,
-    mut next: impl FnMut() -> Result<(EntryId, C), E>,
+    snapshot: &SnapshotMeta,
+    accepted: &mut Accepted<C>,
+    mut wait: impl FnMut() -> Result<Accepted<C>, E>,
     mut discard: impl FnMut(C) -> Result<(), E>,
-) -> Result<C, E> {
-    loop {
-        let (applied, copy) = next()?;
-        if applied == last {
-            return Ok(copy);
-        }
-        assert!(applied.index < last.index, "only a later snapshot overtakes a copy before it is loaded");
+) -> Result<Option<C>, E> {
+    let is_overtaken = |(last, _): &(EntryId, C)| last.index < snapshot.last.index;
+    let needs_copy = is_checkpoint(snapshot);
+    while needs_copy && accepted.iter().all(is_overtaken) {
+        accepted.extend(wait()?);
+    }
+    let overtaken_count = accepted.partition_point(is_overtaken);
+    for (_, copy) in accepted.drain(..overtaken_count) {
         discard(copy)?;
     }
+    if !needs_copy {
+        return Ok(None);
+    }
+    let (last, copy) = accepted.remove(0);
+    assert_eq!(last, snapshot.last, "the log names only a checkpoint whose copy was accepted");
+    Ok(Some(copy))
 }

@@ -6,8 +6,8 @@ use std::time::Duration;
 use dkv::checkpoint::FlushId;
 use dkv::checkpoint::copy::{Answer, Cursor, Donor, Fetch};
 use dkv::host::{CopyWork, Input};
-use dkv::policy::copier::{Copier, Event, Executor, Piece};
-use dkv::raft::{EntryId, Index, NodeId};
+use dkv::policy::copier::{Copier, Event, Executor, Piece, take_accepted};
+use dkv::raft::{EntryId, Index, NodeId, SnapshotMeta};
 
 use super::choices::{Checked, Choices, Counted, explore, for_all};
 use super::fixtures::id;
@@ -227,6 +227,38 @@ pub(super) fn orders_and_faults() -> Counted {
         [Piece, NoPiece, CallFails, Wait(40), Wait(270), Disk(None), Disk(Some(FULL)), Disk(Some(BROKEN))];
     let actions = [&orders[..], &events].concat();
     explore([State::default()], 11, |state, choices| state.step(choices.pick("action", &actions)))
+}
+
+/// A load takes its own copy, discards the earlier ones that have arrived, and keeps the later ones.
+pub(super) fn loads() -> Counted {
+    const LOADED: u64 = 3;
+    for_all(|choices: &mut Choices| {
+        let checkpoints = Vec::from_iter((1..=5).filter(|_| choices.flip("is a checkpoint")));
+        let arrived_count = choices.pick("copies have arrived", &Vec::from_iter(0..=checkpoints.len()));
+        let is_file = !checkpoints.contains(&LOADED);
+        let snapshot =
+            SnapshotMeta { last: id(LOADED), size_bytes: u64::from(is_file), ..SnapshotMeta::default() };
+
+        let mut coming = checkpoints.iter().map(|index| (id(*index), *index));
+        let mut accepted = Vec::from_iter(coming.by_ref().take(arrived_count));
+        let mut discarded = Vec::new();
+        let wait = || match coming.next() {
+            Some((last, index)) if !is_file && index <= LOADED => Ok(vec![(last, index)]),
+            _ => Err("the load waits for a copy that it does not need"),
+        };
+        let taken = take_accepted(&snapshot, &mut accepted, wait, |index| {
+            discarded.push(index);
+            Ok(())
+        })?;
+
+        ensure!(taken == (!is_file).then_some(LOADED), "the load takes {taken:?}");
+        ensure!(discarded.iter().all(|index| *index < LOADED), "the load discards {discarded:?}");
+        ensure!(accepted.iter().all(|(_, index)| *index > LOADED), "the load keeps {accepted:?}");
+        let remaining = accepted.into_iter().chain(coming).map(|(_, index)| index);
+        let all = Vec::from_iter(discarded.into_iter().chain(taken).chain(remaining));
+        ensure!(all == checkpoints, "only {all:?} are discarded, loaded or kept");
+        Ok(())
+    })
 }
 
 /// A donor keeps exactly the flushes that some recipient needs and that fit, so no recipient disturbs another.

@@ -49,6 +49,7 @@ pub static CHECKS: &[Check] = &[
     check("resume", 256, directory::resumes),
     check("store", 150_156, store::starts),
     check("copier", 592_606, copier::orders_and_faults),
+    check("loads", 112, copier::loads),
     check("recipients", 78_125, copier::recipients),
     check("flusher", 303_401, flusher::jobs_and_rewrites),
     check("rewrite-timers", 24, flusher::timers),

@@ -12,7 +12,7 @@
 
 use std::future::poll_fn;
 use std::sync::{Arc, mpsc};
-use std::task::Poll;
+use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use super::conversion::Conversion;
@@ -20,8 +20,8 @@ use super::flusher;
 use super::snapshot_worker::Job;
 use crate::apply::{ApplyLoop, Executor, Flushable, Wait, convert_keys};
 use crate::auth::Summary;
+use crate::checkpoint::FlushId;
 use crate::checkpoint::copy::Image;
-use crate::checkpoint::{FlushId, is_checkpoint};
 use crate::codec::kv::ApplyError;
 use crate::handoff::{Publisher, Receiver, Sender, Wakeups, block_on};
 use crate::host::metadata::Roster;
@@ -36,7 +36,7 @@ use crate::node::storage::engine::copy::Source;
 use crate::node::storage::engine::{Base, Flush, SharedEngine, StoredEngine, Stores, start};
 use crate::node::storage::pulse::Pulse;
 use crate::node::storage::snapshots::Snapshots;
-use crate::policy::copier::take_accepted;
+use crate::policy::copier::{Accepted, take_accepted};
 use crate::raft::{Bytes, Configuration, Entry, EntryId, Index, Payload, SnapshotMeta};
 use crate::state_machine::Response;
 use crate::threads;
@@ -61,13 +61,16 @@ impl From<ApplyError> for End {
     }
 }
 
+/// The queue of accepted copies, each with its last entry.
+pub(super) type FromCopier = Receiver<(EntryId, StoredEngine)>;
+
 /// The apply thread's ends of its channels to the [flusher] and the [copier](super::copier).
 pub(super) struct StoreChannels {
     pub(super) to_flusher: mpsc::Sender<flusher::Job>,
     pub(super) from_flusher: Receiver<(Base, FlushId)>,
-    pub(super) from_copier: Receiver<StoredEngine>,
+    pub(super) from_copier: FromCopier,
     /// The copies that were taken from their queue.
-    pub(super) accepted: Vec<StoredEngine>,
+    pub(super) accepted: Accepted<StoredEngine>,
 }
 
 /// The executor of a server's apply loop.
@@ -206,17 +209,18 @@ impl<D: Disk, F: DiskFile> Applier<D, F> {
         }
     }
 
-    /// Takes the copy of the leader's store at this entry, and waits for the copier to pass it on if necessary.
-    fn take_copy(&mut self, last: EntryId) -> Result<StoredEngine, End> {
+    /// Takes the copy of the leader's store if the snapshot is a checkpoint, and removes the copies that it overtakes.
+    fn take_copy(&mut self, snapshot: &SnapshotMeta) -> Result<Option<StoredEngine>, End> {
         let StoreChannels { from_copier, accepted, .. } = &mut self.channels;
-        let next = || {
-            if accepted.is_empty() {
-                block_on(from_copier.take(accepted)).map_err(|_| End::Closed)?;
-            }
-            let copy = accepted.remove(0);
-            Ok((copy.position().applied, copy))
+        let mut arrived = Vec::new();
+        if from_copier.poll_take(&mut Context::from_waker(Waker::noop()), &mut arrived).is_ready() {
+            accepted.append(&mut arrived);
+        }
+        let wait = || {
+            block_on(from_copier.take(&mut arrived)).map_err(|_| End::Closed)?;
+            Ok(std::mem::take(&mut arrived))
         };
-        take_accepted(last, next, |copy| {
+        take_accepted(snapshot, accepted, wait, |copy| {
             copy.discard().map_err(|error| End::Failed(ServerError::Storage(error)))
         })
     }
@@ -278,10 +282,9 @@ impl<D: Disk, F: DiskFile> Executor<SharedEngine> for Applier<D, F> {
     fn load(&mut self, snapshot: &SnapshotMeta) -> Result<SharedEngine, End> {
         self.metrics.activity.loads_begun.add(1);
         // A checkpoint has no file. Its state is a copy of the leader's store.
-        let StoredEngine { engine, writer, .. } = if is_checkpoint(snapshot) {
-            self.take_copy(snapshot.last)?
-        } else {
-            start::load(&self.stores, &self.files, snapshot).map_err(End::Failed)?
+        let StoredEngine { engine, writer, .. } = match self.take_copy(snapshot)? {
+            Some(copy) => copy,
+            None => start::load(&self.stores, &self.files, snapshot).map_err(End::Failed)?,
         };
         // Later flushes belong to the new store, so the flusher must switch before it gets one.
         if let Some(writer) = writer {

@@ -26,7 +26,7 @@ pub(super) struct Channels {
     pub(super) from_driver: Receiver<CopyWork>,
     pub(super) to_transport: Sender<FetchCall>,
     /// Takes accepted copies to the apply thread.
-    pub(super) to_applier: Sender<StoredEngine>,
+    pub(super) to_applier: Sender<(EntryId, StoredEngine)>,
     pub(super) to_driver: Sender<Input>,
 }
 
@@ -123,7 +123,7 @@ impl Executor<Vec<u8>, StoredEngine> for Shell {
 
     fn hand_over(&mut self, copy: StoredEngine) {
         tracing::info!("copied {} keys, {} MiB", copy.engine.key_count(), copy.engine.size_bytes() >> 20);
-        drop(self.channels.to_applier.push(copy));
+        drop(self.channels.to_applier.push((copy.position().applied, copy)));
     }
 
     fn report(&mut self, report: Input) {

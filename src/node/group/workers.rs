@@ -9,7 +9,7 @@
 use std::io;
 use std::sync::{Arc, mpsc};
 
-use super::apply::{Applier, StoreChannels};
+use super::apply::{Applier, FromCopier, StoreChannels};
 use super::flusher::{self, Flusher};
 use super::guard::Guard;
 use super::timers::TimerFile;
@@ -25,9 +25,7 @@ use crate::node::settings::{Extras, Settings};
 use crate::node::storage::applied_hint::AppliedHint;
 use crate::node::storage::disk::{Disk, DiskFile};
 use crate::node::storage::engine::copy::Source;
-use crate::node::storage::engine::{
-    Base, SharedEngine, StoredEngine, Stores, Writer, report_reads_on_this_thread,
-};
+use crate::node::storage::engine::{Base, SharedEngine, Stores, Writer, report_reads_on_this_thread};
 use crate::node::storage::preallocator;
 use crate::node::storage::pulse::{Pulse, Pulsing};
 use crate::node::storage::snapshots::Snapshots;
@@ -257,7 +255,7 @@ fn start_copier(
     to_transport: Sender<FetchCall>,
     to_driver: Sender<Input>,
     process: &Process,
-) -> io::Result<(Sender<CopyWork>, Receiver<StoredEngine>)> {
+) -> io::Result<(Sender<CopyWork>, FromCopier)> {
     let (to_copier, from_driver) = queue(UNBOUNDED);
     let (to_applier, from_copier) = queue(UNBOUNDED);
     let stores = Arc::clone(stores);

@@ -13,7 +13,6 @@ use super::stores::{Flusher, Stores};
 use super::{Audit, Release, Situation};
 use crate::apply::{BACKLOG_FLUSHES, Executor, Flushable};
 use crate::checkpoint::copy::Image;
-use crate::checkpoint::is_checkpoint;
 use crate::cluster::disk::Disk;
 use crate::codec::kv::ApplyError;
 use crate::codec::packet::{open_snapshot_file, snapshot_file};
@@ -22,7 +21,7 @@ use crate::host::{Input, SnapshotWork};
 use crate::kv::View;
 use crate::machine::{Level, Snapshot, Tables};
 use crate::policy::conversion::{Conversion, Tree};
-use crate::policy::copier::take_accepted;
+use crate::policy::copier::{Accepted, take_accepted};
 use crate::policy::flusher::Job;
 use crate::raft::{Bytes, Configuration, Entry, EntryId, NodeId, SnapshotMeta};
 use crate::state_machine::{Response, Rules, StateMachine};
@@ -60,7 +59,7 @@ pub(super) struct Applier<'a, E, M, A> {
     pub(super) applied: &'a mut EntryId,
     pub(super) flusher: &'a mut Option<Flusher>,
     pub(super) image: &'a mut Option<Image<Content>>,
-    pub(super) copies: &'a mut VecDeque<(u64, Arc<Content>)>,
+    pub(super) copies: &'a mut Accepted<(u64, Arc<Content>)>,
     pub(super) conversion: &'a mut Conversion,
     pub(super) is_disk_full: bool,
     pub(super) published: &'a mut Option<Engine<E>>,
@@ -105,19 +104,16 @@ impl<E: Flushable, M: Rules, A: Audit> Applier<'_, E, M, A> {
         Ok(())
     }
 
-    /// Opens the accepted copy that ends at the checkpoint `last`.
-    fn load_copy(&mut self, last: EntryId) -> Result<Engine<E>, Violation> {
+    /// Opens the accepted copy if the snapshot is a checkpoint, and removes the copies that it overtakes.
+    fn load_copy(&mut self, snapshot: &SnapshotMeta) -> Result<Option<Engine<E>>, Violation> {
         let id = self.id;
-        let next = || {
-            let missing =
-                || Property::StoreSurvives.violated(format!("{id} has no copy at checkpoint {last}"));
-            let (lineage, copy) = self.copies.pop_front().ok_or_else(missing)?;
-            Ok((copy.head.position.applied, (lineage, copy)))
-        };
-        let (lineage, copy) = take_accepted(last, next, |(lineage, _)| {
+        let last = snapshot.last;
+        let wait = || Err(Property::StoreSurvives.violated(format!("{id} has no copy at checkpoint {last}")));
+        let taken = take_accepted(snapshot, self.copies, wait, |(lineage, _)| {
             self.stores.discard(lineage);
-            Ok::<_, Violation>(())
+            Ok(())
         })?;
+        let Some((lineage, copy)) = taken else { return Ok(None) };
         let engine = match self.flusher {
             Some(flusher) => {
                 flusher.queue.push_back(Job::Switch(lineage));
@@ -130,7 +126,7 @@ impl<E: Flushable, M: Rules, A: Audit> Applier<'_, E, M, A> {
             }
         };
         self.audit.see(Situation::CopyInstalled);
-        self.audit.snapshot(id, last.index, &content::<M>(&engine)).map(|()| engine)
+        self.audit.snapshot(id, last.index, &content::<M>(&engine)).map(|()| Some(engine))
     }
 }
 
@@ -168,8 +164,8 @@ impl<E: Flushable, M: Rules, A: Audit> Executor<Engine<E>> for Applier<'_, E, M,
     }
 
     fn load(&mut self, snapshot: &SnapshotMeta) -> Result<Engine<E>, End> {
-        let engine = if is_checkpoint(snapshot) {
-            self.load_copy(snapshot.last)?
+        let engine = if let Some(copy) = self.load_copy(snapshot)? {
+            copy
         } else {
             let loaded = load_file::<_, M>(self.empty, self.disk, self.id, snapshot.last)?;
             match self.flusher {

@@ -12,7 +12,7 @@ use crate::checkpoint::Shipped;
 use crate::checkpoint::copy::{Answer, Cursor, Fetch};
 use crate::checkpoint::values::Space;
 use crate::host::{CopyWork, Fetched, Input, SnapshotFault};
-use crate::policy::copier::{self, Copier, Event, Executor};
+use crate::policy::copier::{self, Accepted, Copier, Event, Executor};
 use crate::raft::{EntryId, Index, NodeId};
 
 const NO_SPACE: &str = "the simulated disk is full";
@@ -89,7 +89,7 @@ pub(super) struct Channels {
     /// The checkpoint of each copy that is complete or has failed, until the host knows.
     reports: VecDeque<Result<EntryId, EntryId>>,
     /// The copies that wait for their load, each with its lineage.
-    pub(super) accepted: VecDeque<(u64, Arc<Content>)>,
+    pub(super) accepted: Accepted<(u64, Arc<Content>)>,
 }
 
 /// What a step of the worker produces.
@@ -203,9 +203,8 @@ impl<A: Audit> Executor<RowKey, StoreCopy> for Shell<'_, A> {
     }
 
     fn hand_over(&mut self, copy: StoreCopy) {
-        self.channels
-            .accepted
-            .push_back(copy.durable.zip(copy.content).expect("an accepted copy is durable"));
+        let (lineage, content) = copy.durable.zip(copy.content).expect("an accepted copy is durable");
+        self.channels.accepted.push((content.head.position.applied, (lineage, content)));
     }
 
     fn report(&mut self, report: Input) {
