@@ -193,6 +193,10 @@ impl<E: Flushable, R: Rules> ApplyLoop<E, R> {
                 }
                 ApplyWork::Load(snapshot) => self.load(snapshot, executor)?,
                 ApplyWork::Sweep(compacted) => self.sweep(*compacted, executor).map(|()| None)?,
+                ApplyWork::WriteFile(configuration) => {
+                    self.snapshots.push((self.machine.engine().clone(), configuration.clone()));
+                    None
+                }
             };
             let Some(wait) = wait else { continue };
             // The next call resumes this item.

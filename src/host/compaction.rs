@@ -28,6 +28,7 @@ use super::backoff::Backoff;
 use super::requests::{Caller, Operation};
 use super::timers::earliest;
 use super::{ApplyWork, Effect, Host, Output, ReplicaInput, Reply, Rules, SnapshotFault, Ticket};
+use crate::checkpoint::is_checkpoint;
 use crate::codec::to_bytes;
 use crate::kv::{Command, Op};
 use crate::raft::progress::Flow;
@@ -345,12 +346,21 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     /// Orders a snapshot of everything that was handed to the store.
     fn order_snapshot(&mut self, out: &mut Output) {
         assert!(!self.compaction.is_writing, "the host orders one snapshot at a time");
-        let snapshot = Some(self.node().log().configuration_at(self.node().handed_index()).clone());
-        out.effects.push(Effect::Apply(ApplyWork::Entries {
-            entries: Vec::new(),
-            wants_responses: false,
-            snapshot,
-        }));
+        let handed = self.node().handed_index();
+        let log = self.node().log();
+        let configuration = log.configuration_at(handed).clone();
+
+        // A member on disk has a file after a conversion, or from its leader. A checkpoint at the same entry would not
+        // replace that file.
+        let rewrites_file = handed == log.snapshot().last.index
+            && self.compaction.is_damaged(log.snapshot().last)
+            && !is_checkpoint(log.snapshot());
+        let work = if rewrites_file && self.config.is_on_disk {
+            ApplyWork::WriteFile(configuration)
+        } else {
+            ApplyWork::Entries { entries: Vec::new(), wants_responses: false, snapshot: Some(configuration) }
+        };
+        out.effects.push(Effect::Apply(work));
         self.compaction.is_writing = true;
     }
 }

@@ -241,6 +241,8 @@ pub enum ApplyWork {
     Load(SnapshotMeta),
     /// Remove some of the rows that the compaction at this revision made obsolete, and report [`Input::Swept`].
     Sweep(Revision),
+    /// Write a snapshot file with this configuration, although the engine is on disk, and report `SnapshotWritten`.
+    WriteFile(Configuration),
 }
 
 /// Work on snapshot files, to be done in order.

@@ -148,14 +148,13 @@ fn a_follower_on_fjall_catches_up_with_a_leader_on_fjall() {
     followers_catch_up([Fjall, Fjall, Memory], &[(0, 1)]);
 }
 
-/// The leader converts to memory exactly at a checkpoint, and has no quorum without a follower that needs that checkpoint.
-#[test]
-#[ignore = "slow"]
-fn a_leader_in_memory_sends_its_checkpoint() {
+/// The leader changes its engine exactly at a snapshot, and then loses its snapshot file if it has one. It has no quorum
+/// without a follower that needs that snapshot.
+fn a_converted_leader_sends_its_snapshot(before: EngineKind, after: EngineKind) {
     for follower in [Redb, Memory] {
         let cluster = Cluster::new(3);
         let start = |id: usize, kind| cluster.start(id, &extras(kind).archive_bytes(0));
-        let members = [start(0, Redb), start(1, Redb), start(2, follower)].map(Some);
+        let members = [start(0, before), start(1, Redb), start(2, follower)].map(Some);
         make_leader(&members, 0);
         let [leader, lost, lagging] = members.map(|member| member.expect("the member runs"));
         poll(OFTEN, "the level rises", || {
@@ -168,10 +167,10 @@ fn a_leader_in_memory_sends_its_checkpoint() {
             block_on(leader.client.propose(&super::put(key, vec![7; 1 << 20]))).expect("the put succeeds");
         }
         let needed = leader.read().position().applied.index.0;
-        poll(OFTEN, "a checkpoint at the end of the log", || {
+        poll(OFTEN, "a snapshot at the end of the log", || {
             let last = leader.read().position().applied.index;
             let is_there = leader.snapshot() == last && last.0 > needed + 2 * SNAPSHOT_ENTRIES;
-            // A checkpoint that is due gets time to finish.
+            // A snapshot that is due gets time to finish.
             if !is_there && last.0 < leader.snapshot().0 + SNAPSHOT_ENTRIES {
                 leader.put_all(0..1);
             }
@@ -180,7 +179,14 @@ fn a_leader_in_memory_sends_its_checkpoint() {
         lost.stop();
         leader.stop();
 
-        let members = [start(0, Memory), start(2, follower)];
+        let leader = start(0, after);
+        let files = cluster.names(0, "snapshot-0");
+        assert_eq!(files.is_empty(), before != Memory, "{files:?}");
+        for name in files {
+            // The member itself removes a file that is obsolete.
+            drop(std::fs::remove_file(cluster.scratch.join("0").join(name)));
+        }
+        let members = [leader, start(2, follower)];
         let mut views = Vec::new();
         poll(OFTEN, "both members are at one entry", || {
             views = members.iter().map(Running::read).collect();
@@ -189,6 +195,18 @@ fn a_leader_in_memory_sends_its_checkpoint() {
         assert_same_backups(&views);
         members.into_iter().for_each(Running::stop);
     }
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_leader_in_memory_sends_its_checkpoint() {
+    a_converted_leader_sends_its_snapshot(Redb, Memory);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_leader_on_disk_rewrites_its_snapshot_file() {
+    a_converted_leader_sends_its_snapshot(Memory, Redb);
 }
 
 /// A follower misses entries that its leader purges, and the leader restarts. The follower then catches up from the
