@@ -5,12 +5,14 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::applier::SnapshotJob;
+use super::commands::level_2_command;
 use super::properties::{Checked, Property, Violation};
 use super::server::{Process, Worked};
 use crate::checkpoint::is_checkpoint;
 use crate::cluster::disk::Disk;
 use crate::codec::crc32c;
 use crate::host::{Effect, Input, Packet, ReplicaInput, Rules, SnapshotFault, SnapshotWork};
+use crate::machine::Command;
 use crate::raft::progress::Flow;
 use crate::raft::{Bytes, EntryId, Message, NodeId};
 use crate::state_machine;
@@ -39,6 +41,11 @@ pub(super) struct Transfer {
     last: EntryId,
     /// The offset of the next chunk.
     offset: u64,
+}
+
+fn appends_raise(effect: &Effect) -> bool {
+    let Effect::Write(write) = effect else { return false };
+    write.entries.iter().any(|entry| matches!(level_2_command(entry), Some(Command::Raise { .. })))
 }
 
 impl<E, H: Rules, M: state_machine::Rules> Process<E, H, M> {
@@ -161,7 +168,9 @@ impl<E, H: Rules, M: state_machine::Rules> Process<E, H, M> {
             };
             // A newcomer may be rolled back during its transfer, or the level may rise. The transfer must then stop.
             if self.host.keeps_out(to) {
-                Property::OldMemberSpared.require(!effects.iter().any(is_chunk), || {
+                // One step can send a chunk that the newcomer can read, and only then raise the level.
+                let mut after_raise = effects.iter().rev().take_while(|effect| !appends_raise(effect));
+                Property::OldMemberSpared.require(!after_raise.any(is_chunk), || {
                     format!("{to} is kept out, and gets a chunk of {last}")
                 })?;
                 continue;

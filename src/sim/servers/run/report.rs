@@ -55,6 +55,11 @@ impl Journal {
         }
     }
 
+    /// How often a situation has occurred in this run.
+    pub(super) fn count_of(&self, situation: Situation) -> u64 {
+        self.report().situations.get(&situation).copied().unwrap_or(0)
+    }
+
     /// Records a violation. Only the first is kept, because later ones may be its consequences.
     pub(super) fn fail(&self, property: Property, detail: String) {
         self.report().violation.get_or_insert(property.violated(detail));

@@ -11,7 +11,7 @@ use crate::host::Rules;
 use crate::raft::NodeId;
 use crate::raft::progress::Flow;
 use crate::sim::servers::run::plan::{DRAIN_STEPS_MAX, Feature, RECOVERY_HEARTBEATS_MAX, TIMEOUTS};
-use crate::sim::servers::{Action, Call, Worker};
+use crate::sim::servers::{Action, Call, Situation, Worker};
 use crate::state_machine;
 
 /// For how many heartbeat intervals a cluster must be quiescent. After two election timeouts no stale timer is left.
@@ -117,11 +117,19 @@ impl<E: Flushable, H: Rules, M: state_machine::Rules> Group<E, H, M> {
             self.cluster.configured().filter(|id| *id != leader && voters.contains(id)).collect();
 
         // Writes can resume only if the other voters are a quorum.
-        let Some(at) = self.pick(&others).filter(|_| 2 * others.len() > voters.len()) else { return };
+        let Some(mut at) = self.pick(&others).filter(|_| 2 * others.len() > voters.len()) else { return };
         let worker = *self.random.pick(&[Worker::Log, Worker::Apply]);
         self.stalled.insert((leader, worker));
         let before = self.succeeded;
+        let restarts_before = self.journal.count_of(Situation::CopyRestarted);
         for _ in 0..5 * TIMEOUTS.election.div_duration_f32(TIMEOUTS.heartbeat) as u64 {
+            // With tiny limits these writes can exceed the flushes that the new leader keeps for a copy. The copy then
+            // starts over until the writes end, and its recipient answers none. So the client moves to that leader.
+            let node = self.cluster.host(at).map(|host| host.replica().node());
+            let is_copying = node.is_some_and(|node| node.incoming_snapshot().is_some());
+            if is_copying && self.journal.count_of(Situation::CopyRestarted) > restarts_before {
+                at = self.cluster.leader().unwrap_or(at);
+            }
             self.call(at, self.write());
             self.pass(TIMEOUTS.heartbeat);
             if self.succeeded > before {
