@@ -1,7 +1,8 @@
 //! A member's budgets follow from its memory limit, and the smallest member's limits hold for the whole cluster.
 
 use dkv::api::messages::DeleteRangeRequest;
-use tonic::Code;
+use tonic::transport::Channel;
+use tonic::{Code, Status};
 
 use crate::kit::grpc::{ask, assert_refused};
 use crate::kit::requests::{fill, put};
@@ -87,6 +88,23 @@ async fn the_smallest_quota_stops_puts_at_every_member() {
     eventually_async("a put", async || ask(&channel, "KV/Put", &put("k", 1)).await.is_ok()).await;
 }
 
+/// Repeats a delete until it succeeds or is refused for good. On a busy machine, an unoptimised member can take
+/// longer than the request timeout for a large one.
+async fn delete_until_answered(channel: &Channel, delete: &DeleteRangeRequest) -> Result<usize, Status> {
+    eventually_async("the outcome of the delete", async || {
+        match ask(channel, "KV/DeleteRange", delete).await {
+            Err(status) if is_transient(&status) => Err(status.to_string()),
+            outcome => Ok(outcome),
+        }
+    })
+    .await
+}
+
+/// A member that has stalled on a large delete holds back new writes.
+fn is_transient(status: &Status) -> bool {
+    status.code() == Code::Unavailable || status.message().contains("too many requests")
+}
+
 #[tokio::test]
 #[ignore = "slow"]
 async fn a_delete_that_the_smallest_member_cannot_hold_is_refused() {
@@ -99,9 +117,12 @@ async fn a_delete_that_the_smallest_member_cannot_hold_is_refused() {
         range_end: end.into(),
         ..DeleteRangeRequest::default()
     };
-    let outcome = ask(&channel, "KV/DeleteRange", &delete("k/", "k0")).await;
+    let outcome = delete_until_answered(&channel, &delete("k/", "k0")).await;
     assert_refused(outcome, Code::ResourceExhausted, "more than 16384 keys");
 
-    ask(&channel, "KV/DeleteRange", &delete("k/a/", "k/a0")).await.expect("the delete is within the limit");
-    assert_eq!(small.prints(&["get", "k/", "--prefix", "--count-only"]), "1\n");
+    delete_until_answered(&channel, &delete("k/a/", "k/a0")).await.expect("the delete is within the limit");
+    // The small member may still be applying the delete.
+    let count = ["get", "k/", "--prefix", "--count-only"];
+    small.retry(&count);
+    assert_eq!(small.prints(&count), "1\n");
 }
