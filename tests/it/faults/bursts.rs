@@ -9,8 +9,9 @@ use crate::kit::connection::Connection;
 /// Sends `count` concurrent puts of one key on each of `connections` connections to each of three members.
 async fn every_put_succeeds_once(name: &str, connections: usize, count: usize, put: PutRequest) {
     let cluster = Cluster::new(name);
-    // A busy machine must not cause an election, which would fail some writes.
-    let start = |member| cluster.try_start_member(member, &[0, 1, 2], &["--election-timeout=5000"]);
+    // A busy machine must not cause an election, which would fail some writes. The request timeout grows with the
+    // election timeout, so unoptimised members also get the time for the whole burst.
+    let start = |member| cluster.try_start_member(member, &[0, 1, 2], &["--election-timeout=20000"]);
     let members = [0, 1, 2].map(|member| start(member).expect("the member starts"));
     let mut clients = Vec::new();
     let mut before = 0;
