@@ -121,7 +121,7 @@ pub mod host;
 #[doc(hidden)]
 pub mod policy;
 
-// The state machine of a server, and its four parts: keys with history and leases, users, links and shards.
+// The state machine of a server, and its five parts: keys with history and leases, users, links, shards and takeovers.
 #[doc(hidden)]
 pub mod auth;
 #[doc(hidden)]
@@ -132,6 +132,8 @@ pub mod machine;
 pub mod shard;
 #[doc(hidden)]
 pub mod state_machine;
+#[doc(hidden)]
+pub mod takeover;
 
 // The core: Raft, the sorted store, a replica and their encoding.
 pub mod codec;

@@ -14,11 +14,12 @@
 //! | `router` | passes a call through the guards to its handler |
 //! | `options` | the settings of all parts |
 //! | `locks`, `maintenance` | the services that build on other services |
-//! | `kv`, `watch`, `lease`, `cluster`, `auth`, `health`, `geo`, `admin` | the other services |
+//! | `kv`, `watch`, `lease`, `cluster`, `auth`, `health`, `geo`, `takeover`, `admin` | the other services |
 //! | `backend` | runs an operation in this member's group, or in the groups of a sharded cluster |
 //! | `grpc` | reads requests and sends replies, within deadlines and a budget of memory |
 //! | `observe` | logs and traces requests, and counts them by client |
 //! | `member` | this member's Raft group, the caller, and the guards |
+//! | `source` | the contact with the etcd of a takeover |
 //! | `errors` | the status of each failure |
 //! | `limits` | the limits that several parts share |
 
@@ -28,7 +29,7 @@ mod backend;
 mod cluster;
 mod compat;
 pub(crate) mod errors;
-pub(crate) mod geo;
+mod geo;
 mod grpc;
 mod health;
 mod kv;
@@ -41,6 +42,8 @@ mod member;
 mod observe;
 mod options;
 mod router;
+mod source;
+mod takeover;
 mod watch;
 mod web;
 

@@ -1,13 +1,14 @@
 //! The settings of a member's API.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::auth::Jwt;
 use super::backend::EtcdSnapshots;
-use super::geo::LinkAccess;
 use super::limits::RequestLimits;
 use super::observe::Observers;
+use crate::client::LinkAccess;
 use crate::node::backups::Backups;
 use crate::node::integrity::Checks;
 use crate::node::links::Links;
@@ -28,6 +29,10 @@ pub(crate) struct Options {
     pub(crate) credentials: Option<Arc<Credentials>>,
     /// The TLS files and the user for links to other clusters.
     pub(crate) link_access: LinkAccess,
+    /// The same for the etcd of a takeover.
+    pub(crate) takeover_access: LinkAccess,
+    /// The data directory, for temporary files.
+    pub(crate) directory: PathBuf,
     pub(crate) etcd_version: EtcdVersion,
     /// The corruption checks, for the metrics.
     pub(crate) checks: Checks,

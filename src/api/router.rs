@@ -33,6 +33,8 @@ use super::maintenance::{MaintenanceService, downgrade};
 use super::member::caller::Context;
 use super::member::{Member, leadership};
 use super::options::Options;
+use super::source::Source;
+use super::takeover::TakeoverService;
 use super::watch::WatchService;
 use crate::node::backups::Backups;
 use crate::node::client::Client;
@@ -58,6 +60,7 @@ pub(crate) struct Router {
     shards: ShardsService,
     settings: SettingsService,
     pub(crate) geo: Arc<GeoService>,
+    pub(crate) takeover: Arc<TakeoverService>,
 }
 
 impl Router {
@@ -65,8 +68,15 @@ impl Router {
         if let Some(backups) = &options.backups {
             client.metrics().backups.get_or_init(|| Arc::clone(&backups.health));
         }
-        let member =
-            Arc::new(Member::new(client, cluster, options.links, options.dialers, options.credentials));
+        let source = Source::new(options.takeover_access);
+        let member = Arc::new(Member::new(
+            client,
+            cluster,
+            options.links,
+            options.dialers,
+            options.credentials,
+            source,
+        ));
         let backend = Backend::new(member.clone(), options.shards);
         let intake = Arc::new(Intake::new(options.limits, member.client.memory(), options.observers));
         let tokens = Tokens::new(options.token_ttl.unwrap_or(DEFAULT_TOKEN_TTL), options.jwt, cluster);
@@ -97,6 +107,7 @@ impl Router {
             shards: ShardsService { member: member.clone(), backend: backend.clone() },
             settings: SettingsService { member: member.clone(), backend: backend.clone() },
             geo: Arc::new(GeoService::new(member.clone(), backend.clone(), options.link_access)),
+            takeover: Arc::new(TakeoverService::new(member.clone(), &backend, options.directory)),
             backups: options.backups,
             watch,
             lease,
@@ -122,6 +133,11 @@ impl Router {
         if leadership::requires_leader(headers)
             && member.client.raft_status().leader.is_none()
             && let Some(error) = Box::pin(member.leader_error()).await
+        {
+            return Err(error);
+        }
+        if member.phase.borrow().is_mirror()
+            && let Some(error) = Box::pin(member.takeover_error(method)).await
         {
             return Err(error);
         }
@@ -173,6 +189,7 @@ impl Router {
                 self.route_admin(method, request).await
             }
             method::geo::PREFIX => self.route_geo(method, request).await,
+            method::takeover::PREFIX => Box::pin(self.route_takeover(method, request)).await,
             _ if AuthService::serves(method) => {
                 self.intake.unary(request, |message| self.auth.call(method, message)).await
             }
@@ -338,6 +355,20 @@ impl Router {
             method::diagnostics::SPACE => {
                 intake.stream(request, |message| breakdown::space(&self.member, &self.backend, message)).await
             }
+            _ => unknown_method(method),
+        }
+    }
+
+    /// Serves dkv's own Takeover service.
+    async fn route_takeover(&self, method: &str, request: Request<RequestBody>) -> Response<Body> {
+        let Router { intake, takeover, .. } = self;
+        match method {
+            method::takeover::CHECK => intake.unary(request, |message| takeover.check(message)).await,
+            method::takeover::START => intake.unary(request, |message| takeover.start(message)).await,
+            method::takeover::STATUS => intake.unary(request, |()| takeover.status()).await,
+            method::takeover::COMPARE => intake.unary(request, |message| takeover.compare(message)).await,
+            method::takeover::FINISH => intake.unary(request, |message| takeover.finish(message)).await,
+            method::takeover::ABORT => intake.unary(request, |()| takeover.abort()).await,
             _ => unknown_method(method),
         }
     }

@@ -177,6 +177,23 @@ impl Accounts {
         self.rows_over(&Accounts::default())
     }
 
+    /// The changes that give a store these accounts from etcd. A token stays valid if its user's password does.
+    pub(crate) fn adopt(mut self, view: &impl Tables) -> Result<Vec<RowChange>, EngineError> {
+        let old = Accounts::of(view)?;
+        let Summary { is_enabled, revision, .. } = self.summary;
+        let version = old.summary.version + 1;
+        self.summary = Summary { is_enabled, revision, version, ..old.summary.clone() };
+        if !is_enabled {
+            self.summary.end_tokens();
+        }
+        for (name, user) in &mut self.users {
+            // A hash has a salt, so it differs even after a change back to the same password.
+            let unchanged = old.users.get(name).filter(|known| known.password == user.password);
+            user.password_set = unchanged.map_or(version, |known| known.password_set);
+        }
+        Ok(self.rows_over(&old))
+    }
+
     /// The changes that turn the rows of `old` into those of these accounts.
     pub(super) fn rows_over(&self, old: &Accounts) -> Vec<RowChange> {
         let mut rows = Vec::new();

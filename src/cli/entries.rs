@@ -7,6 +7,7 @@ use crate::machine::{self, Command, Decoded};
 use crate::raft::{Bytes, Payload};
 use crate::shard::{self, Change};
 use crate::state_machine::{self, Envelope};
+use crate::takeover;
 use crate::{auth, geo};
 
 /// The most leases that are named for one entry.
@@ -30,6 +31,7 @@ fn entry(bytes: &Bytes) -> Result<String, DecodeError> {
         state_machine::Command::Auth(decoded) => auth_command(&decoded),
         state_machine::Command::Geo(decoded) => geo_command(&decoded),
         state_machine::Command::Shard(decoded) => shard_command(&decoded),
+        state_machine::Command::Takeover(decoded) => format!("takeover: {}", takeover_command(&decoded)),
     };
     text.extend(envelope.clock.map(|clock| format!(", clock {clock}")));
     text.extend(envelope.caller.as_ref().map(by));
@@ -47,6 +49,29 @@ fn auth_command(decoded: &auth::Command) -> String {
         Command::Change(caller, change) => format!("change the accounts: {change:?}{}", by(caller)),
         Command::TokenKey(_) => "choose the key that signs tokens".to_owned(),
         Command::Copy(accounts) => format!("copy version {} of the accounts", accounts.summary.version),
+    }
+}
+
+fn takeover_command(decoded: &takeover::Command) -> String {
+    use takeover::{Command, Step};
+    match decoded {
+        Command::Start { source, .. } => format!("follow {:?}, cluster {:x}", source.urls, source.cluster),
+        Command::Hold { attempt, millis } => format!("hold writes for up to {millis} ms, attempt {attempt}"),
+        Command::Cancel { attempt, reason } => format!("cancel attempt {attempt}: {reason:?}"),
+        Command::Abort => "abort".to_owned(),
+        Command::Compact(revision) => format!("compact at revision {}", revision.0),
+        Command::Open(session) => format!("open session {session:x}"),
+        Command::Step { step, .. } => match step {
+            Step::Begin { compacted, .. } => format!("copy a snapshot that is compacted at {}", compacted.0),
+            Step::Clear => "remove keys of an outdated copy".to_owned(),
+            Step::Batch { number, events, .. } => format!("batch {number} with {} changes", events.len()),
+            Step::End { revision, .. } => format!("end the copy at revision {}", revision.0),
+            Step::Accounts(_) => "copy the users and roles".to_owned(),
+            Step::Leases { granted, ended } => {
+                format!("copy {} leases, and end {}", granted.len(), ended.len())
+            }
+            Step::Switch { revision, .. } => format!("switch at revision {}", revision.0),
+        },
     }
 }
 

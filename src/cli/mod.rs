@@ -44,6 +44,7 @@ mod snapshot;
 mod snapshot_file;
 mod status;
 mod table;
+mod takeover;
 mod top;
 mod torture;
 mod txn;
@@ -92,6 +93,9 @@ enum Command {
     /// Save, list, verify, restore or export backups
     #[command(after_long_help = include_str!("help/snapshot.md"))]
     Snapshot(snapshot::Arguments),
+    /// Take over from a running etcd, with every revision and without downtime
+    #[command(after_help = include_str!("help/takeover.md"))]
+    Takeover(takeover::Arguments),
     /// Copy a running etcd into a running cluster, and follow it until the switch
     #[command(after_help = include_str!("help/import.md"))]
     Import(import::Arguments),
@@ -222,6 +226,7 @@ fn run_command(command: Command) -> ExitCode {
         Command::Cert(arguments) => cert::run(&arguments),
         Command::Wal(arguments) => wal::run(&arguments),
         Command::Doctor(arguments) => doctor::run(&arguments),
+        Command::Takeover(arguments) => takeover::run(arguments),
         Command::Import(arguments) => import::run(arguments),
         Command::Snapshot(arguments) => snapshot::run(&arguments),
         Command::Recover(arguments) => recover::run(&arguments),

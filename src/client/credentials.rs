@@ -44,6 +44,10 @@ impl ClientTls {
         self.cacert.is_some() && self.cert.is_none()
     }
 
+    pub(crate) fn has_certificate(&self) -> bool {
+        self.cert.is_some()
+    }
+
     /// The TLS configuration, or `None` for plain text.
     pub(crate) fn config(&self) -> Result<Option<ClientTlsConfig>, EndpointError> {
         let Some(authorities) = &self.cacert else { return Ok(None) };

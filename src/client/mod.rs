@@ -7,12 +7,14 @@
 //! repeats a write that may have taken effect. [`Failover`] keeps a long-running command at one member until that
 //! member fails, so its calls must be safe to repeat.
 
+mod access;
 mod connection;
 mod credentials;
 mod encoded;
 mod error;
 mod failover;
 mod login;
+pub(crate) mod messages;
 mod token;
 
 use std::error::Error;
@@ -29,6 +31,9 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{IntoRequest, Request, Response, Status, Streaming};
 use tonic_prost::ProstCodec;
 
+pub(crate) use self::access::{
+    LinkAccess, LinkTls, LinkTlsError, UserFile, UserFileError, cause, complete_url,
+};
 pub(crate) use self::connection::Connection;
 pub(crate) use self::credentials::ClientTls;
 use self::encoded::{Encoded, decode, encode};
@@ -130,6 +135,31 @@ where
         async move { client.streaming(requests, PathAndQuery::from_static(method), ProstCodec::default()).await }
     };
     connection.send(first, call).await.map(Response::into_inner)
+}
+
+/// Sends requests on one stream, and returns a response for each.
+pub(crate) async fn call_each<I, O>(
+    connection: Connection,
+    method: &'static str,
+    requests: Vec<I>,
+) -> Result<Vec<O>, Status>
+where
+    I: Message + Clone + 'static,
+    O: Message + Default + 'static,
+{
+    let count = requests.len();
+    let call = |mut client: Grpc<Channel>, requests: Request<Vec<I>>| async move {
+        let path = PathAndQuery::from_static(method);
+        let opened = client.streaming(requests.map(tokio_stream::iter), path, ProstCodec::default()).await?;
+        // The stream is read to its end, because a server closes a connection with many resets.
+        opened.into_inner().take(count + 1).collect::<Result<Vec<O>, Status>>().await
+    };
+    let responses = connection.send(Request::new(requests), call).await?;
+    if responses.len() == count {
+        Ok(responses)
+    } else {
+        Err(Status::unavailable("the stream has ended early"))
+    }
 }
 
 /// Opens a bidirectional stream, without a login. etcd accepts the stream only with its first response, so `requests`

@@ -503,13 +503,7 @@ pub(crate) fn snapshot_key(
     if last >= Some(&kv.key) {
         return Err(DecodeError::new(offset, "snapshot keys are not strictly ascending"));
     }
-    let Record { create_revision, mod_revision, version, .. } = kv.record;
-    // Each put after the one that created the key took a revision of its own.
-    let is_possible = Revision::FIRST < create_revision
-        && create_revision <= mod_revision
-        && mod_revision <= revision
-        && (1..=mod_revision.0 - create_revision.0 + 1).contains(&version);
-    if is_possible {
+    if kv.record.is_possible() && kv.record.mod_revision <= revision {
         Ok(kv)
     } else {
         Err(DecodeError::new(offset, "a key's revisions or version are inconsistent"))

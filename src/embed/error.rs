@@ -11,7 +11,7 @@ use super::from_etcd::FromEtcdError;
 use super::initial_cluster::{InitialClusterError, Url};
 use super::join::{self, JoinFlagsError};
 use super::recover::RecoverError;
-use crate::api::geo::UserFileError;
+use crate::client::UserFileError;
 use crate::node::server::ServerError;
 use crate::node::shards::GroupError;
 use crate::node::transport::rpc::JoinError;

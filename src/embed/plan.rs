@@ -10,7 +10,7 @@ use super::error::ConfigError;
 use super::initial_cluster::id;
 use super::ports::Ports;
 use crate::api::Observers;
-use crate::api::geo::{LinkAccess, UserFile};
+use crate::client::{LinkAccess, UserFile};
 use crate::machine::Level;
 use crate::node::backups::Backups;
 use crate::node::links::Links;
@@ -42,6 +42,8 @@ pub(crate) struct Plan {
     pub(super) credentials: Option<Arc<Credentials>>,
     /// How the member logs in to linked clusters.
     pub(super) link_access: LinkAccess,
+    /// How it logs in to the etcd of a takeover.
+    pub(super) takeover_access: LinkAccess,
     pub(super) observers: Arc<Observers>,
     pub(super) backups: Option<Arc<Backups>>,
     /// What the caller should log before the start.
@@ -80,8 +82,16 @@ impl Plan {
             settings,
             links: Links::new(peer_credentials),
             link_access: LinkAccess {
-                user: config.geo_user_file.clone().map(UserFile::open).transpose()?,
+                user: config.geo_user_file.clone().map(|path| UserFile::open("geo-", path)).transpose()?,
                 tls: config.credentials.for_links()?,
+            },
+            takeover_access: LinkAccess {
+                user: config
+                    .takeover_user_file
+                    .clone()
+                    .map(|path| UserFile::open("takeover-", path))
+                    .transpose()?,
+                tls: config.credentials.for_takeover()?,
             },
             backups: config.records.backups(config.directory())?,
             observers: config.records.observers(config.name(), &config.directory())?,

@@ -226,6 +226,8 @@ fn new_api(
         dialers: Some(dialers.clone()),
         credentials: plan.credentials.clone(),
         link_access: plan.link_access.clone(),
+        takeover_access: plan.takeover_access.clone(),
+        directory: plan.settings.directory.clone(),
         observers: Arc::clone(&plan.observers),
         backups: plan.backups.clone(),
         worker_descriptors: workers.descriptors(),

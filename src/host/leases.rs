@@ -39,6 +39,8 @@ pub(super) struct LeaseTimers {
     ticked_at: Duration,
     /// The last term in which this member, as the leader, bounded the deadlines by the replicated clock.
     bounded_in: Term,
+    /// Whether the leases are copies. etcd then gets their renewals and ends them, so they do not age here.
+    is_mirror: bool,
 }
 
 impl LeaseTimers {
@@ -60,6 +62,7 @@ impl LeaseTimers {
             let goes_on = report.lists_all_leases && ticks == report.meta.ticks;
             *self = LeaseTimers::resume(report.meta.ticks, if goes_on { since_tick } else { Duration::ZERO });
         }
+        self.is_mirror = report.is_mirror;
         if self.ticks != report.meta.ticks {
             self.ticks = report.meta.ticks;
             self.ticked_at = self.clock;
@@ -112,7 +115,7 @@ impl<R: replica::Rules, H: Rules> Host<R, H> {
     /// Advances the clock of the leases by the time since the previous step, if clients could renew in it. Sets the
     /// clock back when a leader is lost.
     pub(super) fn run_lease_timers(&mut self, elapsed: Duration) {
-        if self.lease_timers.leases.is_empty() {
+        if self.lease_timers.leases.is_empty() || self.lease_timers.is_mirror {
             return;
         }
         let leader = self.node().leader();

@@ -44,6 +44,8 @@ pub(super) struct History {
     first_event: Revision,
     usage: Usage,
     deletes: Deletes,
+    /// Whether the store follows etcd.
+    is_mirror: bool,
     /// Whether this member has led since its start.
     has_led: bool,
     /// For how long earlier runs have sampled. The host's time plus this is the uptime.
@@ -113,6 +115,7 @@ impl History {
         self.revision = report.revision;
         self.compacted = report.meta.compacted;
         self.usage = report.usage;
+        self.is_mirror = report.is_mirror;
     }
 
     pub(super) fn deadline(&self) -> Option<Duration> {
@@ -166,7 +169,8 @@ impl History {
     /// The compaction for a history that is too large. Each round halves the number of revisions.
     fn over_size(&self, retention: Retention) -> Option<Compaction> {
         let (_, quota_bytes) = retention.bytes?;
-        let wanted_bytes = self.wanted_bytes(retention)?;
+        // A mirror keeps what etcd keeps, as far as the quota allows.
+        let wanted_bytes = if self.is_mirror { quota_bytes } else { self.wanted_bytes(retention)? };
         let Usage { live_bytes, history_bytes, .. } = self.usage;
         let left_bytes = quota_bytes.saturating_sub(live_bytes);
         // The last tenth takes the puts that arrive during the compaction.
@@ -224,7 +228,7 @@ impl History {
             return None;
         }
 
-        let by_age = retention.keep.and_then(|keep| self.over_age(keep, now));
+        let by_age = retention.keep.filter(|_| !self.is_mirror).and_then(|keep| self.over_age(keep, now));
         // The stricter limit wins, unless its revision is compacted already.
         let by_size = self.over_size(retention).filter(|it| Some(it.revision) > by_age);
         let due = by_size.or(by_age.map(|revision| Compaction { revision, is_early: false }));
@@ -461,6 +465,7 @@ mod tests {
             let meta =
                 Meta { compacted: Some(Revision(20)), first_event, ..Meta::without_history(Revision(20)) };
             Report {
+                is_mirror: false,
                 meta,
                 settings: Settings::default(),
                 revision: Revision(20),

@@ -26,6 +26,16 @@ pub struct Record {
 }
 
 impl Record {
+    /// Whether some sequence of puts leads to these revisions and this version.
+    pub(crate) fn is_possible(&self) -> bool {
+        // Each put after the one that created the key took a revision of its own.
+        Revision::FIRST < self.create_revision
+            && self.create_revision <= self.mod_revision
+            && (1..=self.mod_revision.0 - self.create_revision.0 + 1).contains(&self.version)
+    }
+}
+
+impl Record {
     /// The record of a key created at `revision`.
     #[must_use]
     pub fn created(value: Bytes, lease: LeaseId, revision: Revision) -> Record {

@@ -11,7 +11,7 @@
 //!           | 4 geo:bytes
 //! result    0 range | 1 put | 2 deleted | 3 succeeded:flag list(result)
 //! refusal   0 refusal of version 1 | 1 level | 2 compacted | 3 future | 4 no lease | 5 lease exists | 6 invalid ttl
-//!           | 7 auth error:1 | 8 too many keys | 9 too many bytes | 10 lease full
+//!           | 7 auth error:1 | 8 too many keys | 9 too many bytes | 10 lease full | 11 takeover error:1
 //! ```
 //!
 //! Transactions contain themselves, so their decoders limit the depth.
@@ -251,5 +251,6 @@ wire_variants! {
         8 => TooManyKeys {};
         9 => TooManyBytes {};
         10 => LeaseFull {};
+        11 => Takeover { 0: error };
     }
 }

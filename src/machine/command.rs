@@ -5,6 +5,7 @@ use alloc::vec::Vec;
 use super::auth_error::AuthError;
 use super::meta::Level;
 use super::settings::Setting;
+use super::takeover_error::TakeoverError;
 use crate::kv::{
     self, Delete, DeleteOutcome, KeyRange, KeyValue, LeaseId, Put, PutOutcome, Range, RangeOutcome, Revision,
 };
@@ -214,6 +215,8 @@ pub enum Refusal {
     TooManyBytes,
     /// The lease holds as many keys as one entry may delete.
     LeaseFull,
+    /// The state of a takeover from etcd does not allow the command.
+    Takeover(TakeoverError),
 }
 
 impl From<kv::Response> for Response {

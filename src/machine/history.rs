@@ -24,6 +24,9 @@ use super::tables::{Row, RowChange, Table, Tables};
 use crate::kv::{EngineError, Key, KeyRange, KeyValue, Range, RangeOutcome, Record, Revision, after_prefix};
 use crate::raft::Bytes;
 
+/// The row of the `Meta` table with the first revision after those that the store has skipped.
+const GAP: &[u8] = b"state/gap";
+
 /// Identifies a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct ChangeId {
@@ -176,7 +179,14 @@ pub(super) fn first_unswept(view: &impl Tables, meta: &Meta) -> Result<Revision,
     // A sweep may have stopped within a revision, whose events are then incomplete.
     let whole =
         first.map(|Logged { id, .. }| if id.sequence == 0 { id.revision } else { id.revision.next() });
-    Ok(whole.map_or(meta.first_event, |revision| revision.min(meta.first_event)))
+    // The events before a gap may still be here, but they do not lead to the present.
+    let after_gap = Revision(view.row(Table::Meta, GAP)?.map_or(0, |row| row.words[0]));
+    Ok(whole.map_or(meta.first_event, |revision| revision.max(after_gap).min(meta.first_event)))
+}
+
+/// Records that the store lacks the events just before `revision`.
+pub(super) fn gap_before(revision: Revision) -> RowChange {
+    RowChange::new(Table::Meta, GAP.into(), Some(Row { words: [revision.0, 0, 0, 0], ..Row::default() }))
 }
 
 /// A change of one key, as a watcher sees it.

@@ -81,6 +81,11 @@ impl Lease {
             .map(|found| found.map(|(key, _)| key[ID_BYTES..].into()))
     }
 
+    /// Whether any key is attached to a lease.
+    pub(crate) fn has_keys(view: &impl Tables, id: LeaseId) -> Result<bool, EngineError> {
+        Ok(Lease::keys(view, id).next().transpose()?.is_some())
+    }
+
     /// The number of keys that count towards the limit of a lease, if it exists.
     pub(super) fn counted_keys(view: &impl Tables, id: LeaseId) -> Result<Option<u64>, EngineError> {
         Ok(view.row(Table::Leases, &id.0.to_be_bytes())?.map(|row| row.words[COUNT]))

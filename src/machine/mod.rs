@@ -15,7 +15,7 @@
 //! | `removal` | finds the rows that a command will replace |
 //! | `level_1` | the commands that the store evaluates |
 //! | `meta`, `settings`, `region`, `history`, `leases` | the content of the tables |
-//! | `replay` | builds a store from the revisions of an etcd snapshot |
+//! | `replay`, `mirror` | repeat etcd's revisions: in a new store, and through the log |
 //! | [`watch`] | delivers events to watchers; it reads views and is not replicated |
 //! | `lock`, `lowering` | what a member proposes for locks and elections, and for a transaction at level 1; they are not replicated either |
 //! | `sizes` | the size limits, which a checker lowers |
@@ -46,6 +46,7 @@ mod level_1;
 pub(crate) mod lock;
 pub(crate) mod lowering;
 mod meta;
+mod mirror;
 mod reference;
 mod region;
 mod removal;
@@ -56,6 +57,7 @@ mod settings;
 mod sizes;
 mod snapshot;
 mod tables;
+mod takeover_error;
 pub mod watch;
 
 use alloc::vec::Vec;
@@ -84,6 +86,9 @@ pub(crate) use self::index::{Indexed, Value, verdict};
 pub use self::leases::{Lease, LeaseChange, TICK, TTL_SECONDS_MAX};
 use self::level_1::DryRun;
 pub use self::meta::{Level, Meta, members_digest};
+#[cfg(feature = "server")]
+pub(crate) use self::mirror::FOREIGN_REVISION_MAX;
+pub(crate) use self::mirror::Mirror;
 pub use self::reference::ReferenceEngine;
 pub use self::region::{InvalidRegion, Region};
 pub(crate) use self::removal::{Place, Removal};
@@ -101,6 +106,7 @@ pub(crate) use self::snapshot::{
 pub use self::snapshot::{Snapshot, write_snapshot};
 pub(crate) use self::tables::commit_rows;
 pub use self::tables::{Row, RowChange, Table, TableEngine, Tables, Usage};
+pub use self::takeover_error::TakeoverError;
 use crate::codec::kv::ApplyError;
 use crate::kv::{self, Batch, Change, EngineError, Position, Revision};
 use crate::raft::{Bytes, EntryId};
@@ -139,6 +145,8 @@ pub struct Report {
     pub leases: Vec<LeaseChange>,
     /// Whether `leases` lists all leases instead, as after a start or a restore.
     pub lists_all_leases: bool,
+    /// Whether the store follows etcd, which then decides when leases expire and when history is compacted.
+    pub is_mirror: bool,
 }
 
 impl<E: TableEngine, R: Rules> Machine<E, R> {
@@ -281,7 +289,7 @@ impl<E: TableEngine, R: Rules> Machine<E, R> {
         let revision = self.engine.position().revision;
         let usage = self.engine.usage();
         let settings = Settings::of(&self.engine)?;
-        Ok(Some(Report { meta, settings, revision, usage, leases, lists_all_leases }))
+        Ok(Some(Report { meta, settings, revision, usage, leases, lists_all_leases, is_mirror: false }))
     }
 
     /// Encodes a snapshot in memory. Servers stream theirs with [`write_snapshot`].

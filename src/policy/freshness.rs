@@ -11,6 +11,7 @@ use crate::auth;
 use crate::host::metadata::is_announcement;
 use crate::kv::View;
 use crate::raft::{Bytes, Durable, Index, NodeId, Payload};
+use crate::takeover;
 
 /// How long a member that has yet to catch up waits for a leader, before it counts as cut off. A leader needs half a
 /// second to reconnect.
@@ -135,8 +136,9 @@ impl Provenance {
     #[must_use]
     pub fn new(log: &Durable<Bytes>, restored: Index) -> Provenance {
         let mut unapplied = log.entries.iter().rev().take_while(|entry| entry.id.index > restored);
-        let revocation = unapplied
-            .find(|entry| matches!(&entry.payload, Payload::Command(bytes) if auth::may_revoke(bytes)));
+        let may_revoke = |bytes| auth::may_revoke(bytes) || takeover::may_revoke(bytes);
+        let revocation =
+            unapplied.find(|entry| matches!(&entry.payload, Payload::Command(bytes) if may_revoke(bytes)));
         Provenance { restored, revocation: revocation.map_or(Index::ZERO, |entry| entry.id.index) }
     }
 

@@ -45,6 +45,7 @@ pub(crate) mod dkv {
     pub(crate) use super::generated::settings::*;
     pub(crate) use super::generated::shards::change_request::Action;
     pub(crate) use super::generated::shards::*;
+    pub(crate) use super::generated::takeover::*;
 }
 
 /// The encoded `FileDescriptorSet` of etcd's services, for the JSON gateway.

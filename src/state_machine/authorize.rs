@@ -42,7 +42,7 @@ fn need_of<'a>(command: &'a Command<'_>) -> Option<Need<'a>> {
             Some(Need::Ops(&part.compares, &part.ops))
         }
         // A change of the accounts contains its caller, and `auth` checks that caller when it evaluates the change.
-        Command::Shard(_) | Command::Geo(_) | Command::Auth(_) => None,
+        Command::Shard(_) | Command::Geo(_) | Command::Auth(_) | Command::Takeover(_) => None,
     }
 }
 

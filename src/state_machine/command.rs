@@ -3,7 +3,7 @@
 //! The first byte of a command names the part that owns it. Two commands only wrap another one:
 //!
 //! ```text
-//! entry   auth command | As(caller, inner) | inner
+//! entry   auth command | takeover command | As(caller, inner) | inner
 //! inner   shard command | geo command | Write(clock, machine command) | machine command
 //! ```
 //!
@@ -15,7 +15,7 @@ use crate::auth::{self, Caller};
 use crate::codec::DecodeError;
 use crate::machine::Decoded;
 use crate::raft::Bytes;
-use crate::{geo, shard};
+use crate::{geo, shard, takeover};
 
 /// A command of any part, without its wrappers.
 pub(crate) enum Command<'a> {
@@ -23,12 +23,25 @@ pub(crate) enum Command<'a> {
     Auth(auth::Command),
     Geo(geo::Command),
     Shard(shard::Command),
+    Takeover(takeover::Command),
 }
 
-/// Whether an entry should not overtake the earlier ones of its kind. A link has several merges under way, and one that
-/// comes early is refused.
+impl Command<'_> {
+    /// Whether the command would make a copy of etcd differ from etcd.
+    pub(super) fn is_local_write(&self) -> bool {
+        match self {
+            Command::Machine(command) => takeover::is_local_write(command),
+            // The cluster signs its own tokens.
+            Command::Takeover(_) | Command::Auth(auth::Command::TokenKey(_)) => false,
+            Command::Auth(_) | Command::Geo(_) | Command::Shard(_) => true,
+        }
+    }
+}
+
+/// Whether an entry should not overtake the earlier ones of its kind. A link or a takeover has several batches under way,
+/// and one that comes early is refused.
 pub(crate) fn keeps_order(entry: &[u8]) -> bool {
-    geo::is_command(entry) && !geo::is_write(entry)
+    (geo::is_command(entry) && !geo::is_write(entry)) || takeover::is_command(entry)
 }
 
 /// An encoded command, and what its wrappers say about it.
@@ -75,6 +88,8 @@ impl Envelope<'_> {
             geo::Command::of_entry(body).map(Command::Geo)
         } else if shard::is_command(body) && self.clock.is_none() {
             shard::Command::of_entry(body).map(Command::Shard)
+        } else if takeover::is_command(body) && !self.is_wrapped() {
+            takeover::Command::of_entry(body).map(Command::Takeover)
         } else {
             Decoded::of_entry(body).map(Command::Machine)
         }

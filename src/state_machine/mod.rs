@@ -1,8 +1,9 @@
 //! The state machine that servers, simulations and models apply their logs to. It is deterministic and performs no I/O.
 //!
-//! It has four parts. [`machine`] holds the keys, their history and the leases. [`auth`] (users and roles), [`geo`]
+//! It has five parts. [`machine`] holds the keys, their history and the leases. [`auth`] (users and roles), [`geo`]
 //! (links between clusters) and [`shard`] (slots and two-phase commit) keep their state in its tables. These three do
-//! not know each other, and everything that connects them is in this module.
+//! not know each other, and everything that connects them is in this module. [`takeover`] fills the keys and the
+//! accounts from a running etcd.
 //!
 //! [`StateMachine::apply`] takes every command through the same steps:
 //!
@@ -44,6 +45,7 @@ use crate::machine::{
     self, Decoded, Effects, Halt, Machine, Outcome, ReferenceEngine, Removal, Report, Snapshot, TableEngine,
 };
 use crate::raft::{Bytes, Entry, EntryId, Payload};
+use crate::takeover::{self, Phase, Rules as _, TakeoverError};
 use crate::{geo, shard};
 
 /// The response to a command, and what the command changes.
@@ -89,11 +91,18 @@ impl<E: TableEngine, R: Rules> StateMachine<E, R> {
         {
             return self.refuse(halt);
         }
-        let evaluated = match command.map_err(ApplyError::Undecodable)? {
+        let command = command.map_err(ApplyError::Undecodable)?;
+        // So is the phase, because the start of a takeover may overtake a write.
+        let phase = Phase::of(self.engine()).map_err(ApplyError::Engine)?;
+        if R::Takeover::refuses_local_writes(phase) && command.is_local_write() {
+            return self.refuse(TakeoverError::IsMirror.into());
+        }
+        let evaluated = match command {
             Command::Machine(command) => self.evaluate_machine(id, &command, envelope.clock),
             Command::Auth(command) => self.evaluate_auth(id, command),
             Command::Geo(command) => self.evaluate_geo(&command),
             Command::Shard(command) => self.evaluate_shard(id, &command),
+            Command::Takeover(command) => self.evaluate_takeover(id, command),
         };
         evaluated.or_else(|halt| self.refuse(halt))
     }
@@ -127,6 +136,11 @@ impl<E: TableEngine, R: Rules> StateMachine<E, R> {
     fn evaluate_shard(&self, id: EntryId, command: &shard::Command) -> Evaluated {
         let (reply, effects) = shard::evaluate::<R::Shard>(self.engine(), id, command)?;
         Ok((Response::Shard(effects.revision, Box::new(reply)), effects))
+    }
+
+    fn evaluate_takeover(&self, id: EntryId, command: takeover::Command) -> Evaluated {
+        let effects = takeover::evaluate::<R::Takeover>(self.engine(), id.index, command)?;
+        Ok(respond(Outcome::Store(kv::Outcome::NoOp), effects))
     }
 
     /// A refusal depends only on the log, so it is a response. A failure of the engine never is.
@@ -166,6 +180,8 @@ impl<E: TableEngine, R: Rules> StateMachine<E, R> {
         match &command {
             // A put replaces one value, a merge ends after `replaced_bytes_per_merge`, and accounts are no keys.
             Command::Machine(Decoded::Put { .. }) | Command::Geo(_) | Command::Auth(_) => Ok(None),
+            // A takeover starts with an empty store, which has nothing to convert.
+            Command::Takeover(_) => Ok(None),
             // A caller who may not delete the keys must not make the member convert them either.
             _ if is_refused() => Ok(None),
             Command::Machine(Decoded::Other(command)) => Removal::of_command(self.engine(), command),
@@ -180,7 +196,8 @@ impl<E: TableEngine, R: Rules> StateMachine<E, R> {
 
     /// Reports to the host. See [`Machine::take_report`].
     pub fn take_report(&mut self) -> Result<Option<Report>, EngineError> {
-        self.machine.take_report()
+        let is_mirror = Phase::of(self.engine())?.is_mirror();
+        Ok(self.machine.take_report()?.map(|report| Report { is_mirror, ..report }))
     }
 
     /// Encodes a snapshot in memory.

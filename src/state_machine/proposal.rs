@@ -8,7 +8,7 @@ use crate::codec::to_bytes;
 use crate::geo::{self, Stamp};
 use crate::kv::{self, EngineError};
 use crate::machine::{self, Level, Meta, Outcome, Tables};
-use crate::shard;
+use crate::{shard, takeover};
 
 /// The bytes of a log entry, unless the proposer's store cannot be read.
 type Encoded = Result<Vec<u8>, EngineError>;
@@ -124,5 +124,18 @@ impl Proposal for auth::Command {
 
     fn reply(response: Response) -> Option<machine::Response> {
         if let Response::Machine(response) = response { Some(response) } else { None }
+    }
+}
+
+impl Proposal for takeover::Command {
+    type Reply = Result<(), machine::Refusal>;
+
+    fn entry(&self, _: &impl Tables, _: &Caller, _: impl FnOnce() -> u64) -> Encoded {
+        Ok(self.to_entry())
+    }
+
+    fn reply(response: Response) -> Option<Self::Reply> {
+        let Response::Machine(response) = response else { return None };
+        Some(if let Outcome::Refused(refusal) = response.outcome { Err(refusal) } else { Ok(()) })
     }
 }

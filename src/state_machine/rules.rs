@@ -4,7 +4,7 @@ use core::fmt::Debug;
 use core::hash::Hash;
 use core::marker::PhantomData;
 
-use crate::{auth, geo, machine, shard};
+use crate::{auth, geo, machine, shard, takeover};
 
 /// The rules of each part. Implementations have zero size.
 pub trait Rules: Copy + Debug + Default + Ord + Hash {
@@ -16,20 +16,29 @@ pub trait Rules: Copy + Debug + Default + Ord + Hash {
     type Geo: geo::Rules;
     /// The rules of sharding.
     type Shard: shard::Rules;
+    /// The rules of a takeover from etcd.
+    type Takeover: takeover::Rules;
 }
 
-/// The [`Rules`] that consist of these four.
+/// The [`Rules`] that consist of these five.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct RuleSet<M = machine::Shipped, A = auth::Shipped, G = geo::Shipped, S = shard::Shipped>(
-    PhantomData<(M, A, G, S)>,
-);
+pub struct RuleSet<
+    M = machine::Shipped,
+    A = auth::Shipped,
+    G = geo::Shipped,
+    S = shard::Shipped,
+    T = takeover::Shipped,
+>(PhantomData<(M, A, G, S, T)>);
 
 /// The production rules.
 pub type Shipped = RuleSet;
 
-impl<M: machine::Rules, A: auth::Rules, G: geo::Rules, S: shard::Rules> Rules for RuleSet<M, A, G, S> {
+impl<M: machine::Rules, A: auth::Rules, G: geo::Rules, S: shard::Rules, T: takeover::Rules> Rules
+    for RuleSet<M, A, G, S, T>
+{
     type Machine = M;
     type Auth = A;
     type Geo = G;
     type Shard = S;
+    type Takeover = T;
 }

@@ -60,6 +60,8 @@ pub mod sim;
 #[cfg(feature = "thorough")]
 #[path = "../../src/state_machine/mod.rs"]
 pub mod state_machine;
+#[path = "../../src/takeover/mod.rs"]
+pub mod takeover;
 
 /// The parts of the tests' kit that start no process.
 #[path = "../it/kit"]

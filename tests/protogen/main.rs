@@ -31,7 +31,7 @@ const COPY: [&str; 10] = [
 ];
 
 /// The messages that commands print as JSON.
-const SERIALIZED: [&str; 11] = [
+const SERIALIZED: [&str; 13] = [
     "BackupStatus",
     "CancellationReport",
     "ClusterReport",
@@ -43,6 +43,8 @@ const SERIALIZED: [&str; 11] = [
     "PrefixStatus",
     "ReplicaReport",
     "ReplicaState",
+    "TakeoverCheck",
+    "TakeoverStatus",
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {

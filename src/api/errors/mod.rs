@@ -3,6 +3,7 @@
 
 pub(crate) mod auth;
 pub(crate) mod shards;
+pub(crate) mod takeover;
 
 use tonic::{Code, Status};
 
@@ -243,6 +244,7 @@ pub(crate) fn refused_entry(refusal: machine::Refusal, limits: EntryLimits) -> S
         machine::Refusal::Store(refusal) => refused(refusal),
         machine::Refusal::LevelTooLow => Status::unimplemented("the cluster's feature level is too low"),
         machine::Refusal::Auth(error) => error.into(),
+        machine::Refusal::Takeover(error) => error.into(),
         machine::Refusal::Compacted => compacted(),
         machine::Refusal::FutureRevision => future_revision(),
         machine::Refusal::LeaseNotFound => lease_not_found(),

@@ -6,10 +6,11 @@ use tokio::task::JoinSet;
 use tokio::task::spawn_blocking;
 use tonic::{Code, Status};
 
-use super::remote::{LinkAccess, Remote, RemoteError, complete_url};
+use super::remote::{Remote, RemoteError};
 use super::{GeoService, random, refused};
 use crate::api::errors;
 use crate::api::member::caller;
+use crate::client::{LinkAccess, complete_url};
 use crate::geo::{CLOCK_AHEAD_MAX, Command, PREFIX_BYTES_MAX, PREFIXES_MAX, Peer, Phase, Refusal, Reply};
 use crate::kv::KeyRange;
 use crate::machine::Tables;

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use super::puller::Puller;
 use super::random;
-use super::remote::LinkAccess;
+use crate::client::LinkAccess;
 use crate::geo::{Command, Peer, Phase, Reply, Shipped, State};
 use crate::kv::{Key, View};
 use crate::node::client::Client;

@@ -6,7 +6,7 @@
 //! | `status` | reports links, hashes and stamps |
 //! | `source` | streams batches to another cluster, from any member |
 //! | `leader`, `puller` | run on the leader: pull batches, propose merges, and tidy |
-//! | `remote`, `user` | connect and log in to another cluster |
+//! | `remote` | connects and logs in to another cluster |
 
 mod admin;
 mod leader;
@@ -15,7 +15,6 @@ mod remote;
 mod source;
 mod status;
 mod tombstones;
-mod user;
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, Once};
@@ -23,11 +22,10 @@ use std::sync::{Arc, Once};
 use tokio::sync::Semaphore;
 use tonic::Status;
 
-pub(crate) use self::remote::{LinkAccess, LinkTls, RemoteError};
 use self::source::PULLS_MAX;
-pub(crate) use self::user::{UserFile, UserFileError};
 use super::backend::Backend;
 use super::member::Member;
+use crate::client::LinkAccess;
 use crate::geo;
 
 pub(crate) struct GeoService {

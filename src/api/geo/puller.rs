@@ -9,8 +9,9 @@ use std::time::{Duration, Instant};
 use tokio::time::sleep;
 use tonic::Streaming;
 
-use super::remote::{LinkAccess, Remote, RemoteError, in_time};
+use super::remote::{Remote, RemoteError, in_time};
 use crate::api::errors;
+use crate::client::LinkAccess;
 use crate::codec::{DecodeError, from_bytes, to_bytes};
 use crate::geo::puller::{self, Backoff, Conditions, Hold, Next, RoundLimits};
 use crate::geo::{Batch, CLOCK_AHEAD_MAX, Conflict, Peer, Refusal};

@@ -1,20 +1,19 @@
 //! Connects to the client port of a member of another cluster.
 
 use std::error::Error;
-use std::path::PathBuf;
 use std::time::Duration;
 
-use http::Uri;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tonic::transport::Endpoint;
 use tonic::{Code, Request, Status, Streaming};
 
-use super::user::{UserFile, UserFileError};
-use crate::client::{ClientTls, Connection, Token, call, call_streaming, is_denied};
+use crate::client::{
+    Connection, LinkAccess, LinkTlsError, Token, UserFile, UserFileError, call, call_streaming, cause,
+    is_denied,
+};
 use crate::proto::dkv::{Hello, PullRequest, Pulled};
 use crate::proto::method;
-use crate::tls::{self, HandshakeError};
 
 /// How long the other end may be silent, while connecting or later.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(3);
@@ -28,28 +27,13 @@ const MESSAGE_BYTES_MAX: usize = 16 << 20;
 /// How much of the other end's error message is kept.
 const MESSAGE_CHARS_MAX: usize = 240;
 
-/// The files for links with `https` URLs. They are read for each connection, so they can be replaced at any time.
-#[derive(Clone, Debug)]
-pub(crate) struct LinkTls {
-    pub(crate) authorities: PathBuf,
-    /// The client certificate and its key.
-    pub(crate) identity: Option<(PathBuf, PathBuf)>,
-}
-
-/// What this member presents to other clusters.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct LinkAccess {
-    pub(crate) tls: Option<LinkTls>,
-    pub(crate) user: Option<UserFile>,
-}
-
 /// Why a member of another cluster is of no use.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RemoteError {
     #[error("https needs `dkv serve --geo-trusted-ca-file` on every member of this cluster")]
     NoAuthority,
-    #[error("--geo-trusted-ca-file, --geo-cert-file or --geo-key-file is unusable: {0}")]
-    Credentials(String),
+    #[error(transparent)]
+    Credentials(#[from] LinkTlsError),
     #[error(transparent)]
     UserFile(#[from] UserFileError),
     #[error(
@@ -83,40 +67,6 @@ impl From<Status> for RemoteError {
     }
 }
 
-fn cause(error: &(dyn Error + 'static)) -> String {
-    let root = std::iter::successors(Some(error), |&error| error.source()).last().unwrap_or(error);
-    HandshakeError::find(error).map_or_else(|| root.to_string(), |handshake| handshake.to_string())
-}
-
-impl LinkTls {
-    /// Checks that the files can be used.
-    pub(crate) fn check(&self) -> Result<(), RemoteError> {
-        self.secure(Endpoint::from_static("https://localhost")).map(drop)
-    }
-
-    fn secure(&self, endpoint: Endpoint) -> Result<Endpoint, RemoteError> {
-        // tonic would accept a file without certificates, and then trust no server.
-        tls::certificates(&self.authorities).map_err(|error| RemoteError::Credentials(error.to_string()))?;
-        let (certificate, key) = self.identity.clone().unzip();
-        let config = ClientTls::of(Some(self.authorities.clone()), certificate, key)
-            .config()
-            .map_err(|error| RemoteError::Credentials(error.to_string()))?
-            .ok_or(RemoteError::NoAuthority)?;
-        let host = endpoint.uri().host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
-        endpoint.tls_config(config.domain_name(host)).map_err(|error| RemoteError::Credentials(cause(&error)))
-    }
-}
-
-/// Spells an address as `SCHEME://HOST:PORT`. An address without a scheme uses TLS if the member `has_tls`.
-pub(super) fn complete_url(address: &str, has_tls: bool) -> Option<String> {
-    let (scheme, rest) =
-        address.split_once("://").unwrap_or((if has_tls { "https" } else { "http" }, address));
-    let url = format!("{scheme}://{}", rest.trim_end_matches('/'));
-    let uri: Uri = url.parse().ok().filter(|_| matches!(scheme, "http" | "https"))?;
-    let host = uri.host().filter(|host| !host.is_empty())?;
-    (url == format!("{scheme}://{host}:{}", uri.port_u16()?)).then_some(url)
-}
-
 /// Gives up on `work` after [`SILENCE_MAX`].
 pub(super) async fn in_time<T, E: Into<RemoteError>>(
     work: impl Future<Output = Result<T, E>>,
@@ -145,7 +95,7 @@ impl Remote {
         if url.starts_with("https://") {
             let tls = access.tls.clone().ok_or(RemoteError::NoAuthority)?;
             let secured = spawn_blocking(move || tls.secure(endpoint)).await;
-            endpoint = secured.map_err(|error| RemoteError::Credentials(error.to_string()))??;
+            endpoint = secured.map_err(|error| RemoteError::Connection(error.to_string()))??;
         }
         let channel = in_time(endpoint.connect()).await?;
         let connection = Connection::from(channel).with_response_limit(MESSAGE_BYTES_MAX);

@@ -39,6 +39,8 @@ pub(crate) trait Bounded: Message + Default + Described {
 
 impl Bounded for () {}
 impl Bounded for dkv::ChangeRequest {}
+impl Bounded for dkv::ComparePageRequest {}
+impl Bounded for dkv::FinishRequest {}
 impl Bounded for dkv::ForgetRequest {}
 impl Bounded for dkv::GeoStatusRequest {}
 impl Bounded for dkv::NamedValue {}
@@ -90,13 +92,24 @@ impl Bounded for proto::MemberUpdateRequest {
 
 impl Bounded for dkv::LinkRequest {
     fn decode_bounded(encoded: &[u8]) -> Result<Self, Status> {
-        /// More than any valid request. It also bounds the number of elements.
-        const BYTES_MAX: usize = 16 << 10;
-        if encoded.len() > BYTES_MAX {
-            return Err(errors::too_large());
-        }
-        Self::decode(encoded).map_err(malformed)
+        decode_short(encoded)
     }
+}
+
+impl Bounded for dkv::TakeoverSource {
+    fn decode_bounded(encoded: &[u8]) -> Result<Self, Status> {
+        decode_short(encoded)
+    }
+}
+
+/// Decodes a request that lists addresses or prefixes.
+fn decode_short<M: Message + Default>(encoded: &[u8]) -> Result<M, Status> {
+    /// More than any valid request. It also bounds the number of elements.
+    const BYTES_MAX: usize = 16 << 10;
+    if encoded.len() > BYTES_MAX {
+        return Err(errors::too_large());
+    }
+    M::decode(encoded).map_err(malformed)
 }
 
 impl Bounded for TxnRequest {

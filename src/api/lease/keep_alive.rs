@@ -16,7 +16,7 @@ use super::{FEATURE, LeaseService, require_leases};
 use crate::api::errors;
 use crate::api::grpc::stream::{Reader, Writer};
 use crate::auth::{Access, Caller};
-use crate::kv::{LeaseId, Revision};
+use crate::kv::{LeaseId, Revision, View};
 use crate::machine::{Refusal, Response};
 use crate::node::client::Client;
 use crate::node::client::renewals::{BATCH_LEASES, Next, Renewal, RenewalError, Renewed};
@@ -50,6 +50,19 @@ impl Renewals {
 }
 
 impl LeaseService {
+    /// Renews leases in the store that ends them.
+    async fn renew(&self, ids: &[LeaseId]) -> Result<(Revision, Vec<u64>), Status> {
+        let client = &self.member.client;
+        if client.phase().is_mirror() {
+            let revision = self.member.read().await?.position().revision;
+            let renewed = self.member.ask_etcd(|etcd| async move { etcd.renew(ids).await });
+            if let Some(ttls) = Box::pin(renewed).await? {
+                return Ok((revision, ttls));
+            }
+        }
+        self.renewals.renew(client, ids.to_vec()).await
+    }
+
     pub(in crate::api) async fn keep_alive(
         self: Arc<Self>,
         mut reader: Reader<LeaseKeepAliveRequest>,
@@ -71,7 +84,7 @@ impl LeaseService {
             let client = &self.member.client;
             let checked_version = client.accounts().version;
             require_leases(&client.view(), Access::Write, &ids, writer.share()).await?;
-            let (revision, ttls) = self.renewals.renew(client, ids.clone()).await?;
+            let (revision, ttls) = self.renew(&ids).await?;
             // Unless it lags, this member has now applied all entries before the renewal. They may include a revocation.
             if client.accounts().version != checked_version {
                 require_leases(&client.view(), Access::Write, &ids, writer.share()).await?;

@@ -1,7 +1,7 @@
 //! etcd's `Lease` service. Every member serves all of it.
 //!
 //! A grant, a revocation and a renewal are log entries. The [host](crate::host) keeps the timers and proposes
-//! expiries.
+//! expiries. During a takeover, etcd does both.
 
 mod keep_alive;
 
@@ -84,33 +84,45 @@ impl LeaseService {
     ) -> Result<Reply, Status> {
         self.member.require_history(FEATURE).await?;
         let id = LeaseId(request.id);
-        let view = self.member.read().await?;
+        let view = self.member.read_keys().await?;
         let header = Some(self.member.header(view.position().revision));
         caller::require(&view, Need::User)?;
         if request.keys {
             require_leases(&view, Access::Read, &[id], &share).await?;
         }
         let unknown = LeaseTimeToLiveResponse { header, id: id.0, ttl: -1, ..Default::default() };
-        let remaining = self.member.client.lease_remaining(id).await.map_err(errors::failed)?;
-        let lease = share.walk(&view, true, move |view| Ok(Lease::get(view, id)?)).await?;
-        let Some((lease, remaining)) = lease.zip(remaining) else {
+        let Some((ttl, granted_ttl)) = self.seconds(id, &share).await? else {
             return Ok(Reply::of(&unknown));
         };
-        let ttl = remaining.as_secs().cast_signed();
-        let granted_ttl = lease.ttl_seconds.cast_signed();
         let response = LeaseTimeToLiveResponse { ttl, granted_ttl, ..unknown };
         if request.keys { with_keys(&response, view, id, &share).await } else { Ok(Reply::of(&response)) }
+    }
+
+    /// The seconds that a lease has left, and those that it was granted.
+    async fn seconds(&self, id: LeaseId, share: &Share) -> Result<Option<(i64, i64)>, Status> {
+        if let Some(found) = self.member.ask_etcd(|etcd| async move { etcd.time_to_live(id).await }).await? {
+            return Ok((found.granted_ttl > 0).then_some((found.ttl, found.granted_ttl)));
+        }
+        let client = &self.member.client;
+        let Some(remaining) = client.lease_remaining(id).await.map_err(errors::failed)? else {
+            return Ok(None);
+        };
+        let lease = share.walk(&client.view(), true, move |view| Ok(Lease::get(view, id)?)).await?;
+        Ok(lease.map(|lease| (remaining.as_secs().cast_signed(), lease.ttl_seconds.cast_signed())))
     }
 
     /// Lists the leases, the next to expire first.
     pub(super) async fn leases(&self, share: Arc<Share>) -> Result<Reply, Status> {
         self.member.require_history(FEATURE).await?;
-        let view = self.member.read().await?;
+        let view = self.member.read_keys().await?;
         let caller = caller::current();
         share.walk(&view, true, move |view| Ok(permits::<Shipped>(view, &caller, Need::AllLeases)?)).await?;
         let revision = view.position().revision;
         let header = Some(self.member.header(revision));
-        let ids = self.member.client.leases().await.map_err(errors::failed)?;
+        let ids = match self.member.ask_etcd(|etcd| async move { etcd.leases().await }).await? {
+            Some(ids) => ids,
+            None => self.member.client.leases().await.map_err(errors::failed)?,
+        };
         let reservation = share.reserve(within_limit(ids.len() * LISTED_LEASE_BYTES, &share)?).await?;
         let is_short = ids.len() <= SHORT_KEYS;
         let encode = move || {

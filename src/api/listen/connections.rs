@@ -108,6 +108,8 @@ pub(crate) async fn serve_on(
     api.router.member.await_first_leader();
     let geo = Arc::clone(&api.router.geo);
     spawn(Box::pin(async move { geo.start_links() }));
+    let takeover = Arc::clone(&api.router.takeover);
+    spawn(Box::pin(async move { takeover.start_tasks() }));
     let server = Arc::new(http_server(api.router.intake.limits));
     let mut closing = api.router.member.closing.subscribe();
     loop {

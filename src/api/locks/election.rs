@@ -6,6 +6,7 @@ use tonic::Status;
 
 use super::queue::candidates;
 use super::{FEATURE, LockService, as_in_etcd, one_key};
+use crate::api::errors::takeover::require_serving;
 use crate::api::grpc::budget::Held;
 use crate::api::grpc::budget::Share;
 use crate::api::grpc::reply::{Field, Reply};
@@ -74,7 +75,7 @@ impl LockService {
     ) -> Result<Reply, Status> {
         let candidates = candidates(&request.name)?;
         self.member.require_history(FEATURE).await?;
-        let view = self.member.read().await?;
+        let view = self.member.read_keys().await?;
         let revision = view.position().revision;
         caller::require(&view, Need::Read(&candidates))?;
         let leader = share.walk(&view, true, move |view| Ok(lock::holder(view, &candidates)?)).await?;
@@ -91,12 +92,13 @@ impl LockService {
         let candidates = candidates(&request.name)?;
         drop(memory);
         self.member.require_history(FEATURE).await?;
-        self.member.read().await?;
+        self.member.read_keys().await?;
         caller::hold(HeldKeys { read: candidates.clone(), written: None })?;
         let mut observer = Observer::default();
         loop {
             let view = self.member.client.view();
             let candidates = candidates.clone();
+            require_serving(&view)?;
             caller::require(&view, Need::Read(&candidates))?;
             let look = move |view: &Walk<'_>| {
                 let mut observer = observer.clone();

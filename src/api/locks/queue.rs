@@ -8,6 +8,7 @@ use tonic::Status;
 
 use super::{FEATURE, LockService, as_in_etcd};
 use crate::api::errors;
+use crate::api::errors::takeover::require_serving;
 use crate::api::grpc::budget::Held;
 use crate::api::grpc::budget::Share;
 use crate::api::grpc::walk::Walk;
@@ -100,7 +101,7 @@ impl Call {
         let service = Arc::clone(&self.service);
         let mut view = match service.member.client.view_after(self.candidate.written).await {
             Some(view) => view,
-            None => service.member.read().await?,
+            None => service.member.read_keys().await?,
         };
         loop {
             view = match self.step(view, share).await? {
@@ -108,7 +109,7 @@ impl Call {
                     service.watches.first_event(watchers).await?;
                     service.member.client.view()
                 }
-                Next::Read => service.member.read().await?,
+                Next::Read => service.member.read_keys().await?,
                 Next::Acquired(revision) => return Ok(Some(revision)),
                 Next::Expired => return Ok(None),
             };
@@ -120,6 +121,7 @@ impl Call {
         let candidate = self.candidate.clone();
         let caller = caller::current();
         let step = move |view: &Walk<'_>| {
+            require_serving(view)?;
             let mut candidate = candidate.clone();
             if candidate.reads_candidates(view)? {
                 permits::<Shipped>(view, &caller, Need::Read(&candidate.candidates))?;
@@ -146,7 +148,7 @@ impl Drop for Call {
         let caller = Arc::clone(&self.caller);
         let unsettled = self.unsettled.clone();
         runtime.spawn(async move {
-            while member.client.submit(&delete, &caller).await.is_err() && !*member.closing.borrow() {
+            while member.submit_as(&delete, &caller).await.is_err() && !*member.closing.borrow() {
                 sleep(member.client.timeouts().election).await;
             }
             drop(unsettled);

@@ -4,7 +4,8 @@
 
 use crate::policy::access::{Audience, Basis, Policy, Span};
 use crate::proto::method::{
-    auth, cluster, diagnostics, election, geo, health, kv, lease, lock, maintenance, settings, shards, watch,
+    auth, cluster, diagnostics, election, geo, health, kv, lease, lock, maintenance, settings, shards,
+    takeover, watch,
 };
 
 impl Policy {
@@ -62,6 +63,10 @@ impl Policy {
             }
             maintenance::HASH | maintenance::HASH_KV | maintenance::SNAPSHOT => (Root, Local, Call),
             diagnostics::TOP | diagnostics::SPACE | geo::STATUS | geo::PULL => (Root, Local, Call),
+
+            takeover::STATUS => (Root, Local, Call),
+            takeover::CHECK | takeover::COMPARE => (Root, Current, Call),
+            takeover::START | takeover::FINISH | takeover::ABORT => (Root, Current, Admission),
 
             settings::LIST | geo::HELLO | geo::STAMPS => (Root, Current, Call),
             cluster::MEMBER_ADD

@@ -8,6 +8,7 @@
 //! | [`leadership`] | refuses or ends a call that requires a leader |
 //! | `corruption` | refuses calls while the store may be corrupt |
 //! | `levels` | refuses a call that needs a higher feature level |
+//! | `mirror` | passes writes and reads through etcd during a takeover |
 //! | [`contact`] | asks other members for their status |
 
 pub(crate) mod caller;
@@ -16,6 +17,7 @@ mod corruption;
 pub(crate) mod leadership;
 mod levels;
 mod methods;
+mod mirror;
 
 use std::sync::Arc;
 
@@ -23,6 +25,7 @@ use tokio::sync::watch;
 use tonic::Status;
 
 use super::errors;
+use super::source::Source;
 use crate::geo::Stamp;
 use crate::kv::{self, Revision};
 use crate::machine::{Command, Outcome, Response};
@@ -32,6 +35,7 @@ use crate::node::links::Links;
 use crate::node::monitor::report::Reporter;
 use crate::node::tcp::Dialers;
 use crate::proto::ResponseHeader;
+use crate::takeover::Phase;
 use crate::tls::Credentials;
 
 pub(crate) struct Member {
@@ -42,6 +46,9 @@ pub(crate) struct Member {
     pub(crate) reporter: Reporter,
     /// What carries the peer connections, for its metrics.
     pub(crate) links: Option<Links>,
+    pub(crate) source: Source,
+    /// The phase of a takeover, for the streams that must not wake at every entry.
+    pub(crate) phase: watch::Sender<Phase>,
     /// Connects to the peer ports of other members.
     dialers: Option<Dialers>,
     /// The credentials for the client ports of other members.
@@ -57,6 +64,7 @@ impl Member {
         links: Option<Links>,
         dialers: Option<Dialers>,
         credentials: Option<Arc<Credentials>>,
+        source: Source,
     ) -> Member {
         Member {
             reporter: Reporter::new(client.clone(), cluster),
@@ -64,10 +72,17 @@ impl Member {
             cluster,
             closing: watch::Sender::new(false),
             links,
+            source,
+            phase: watch::Sender::new(Phase::None),
             dialers,
             credentials,
             had_leader: watch::Sender::new(false),
         }
+    }
+
+    /// Whether the client ports have a certificate.
+    pub(crate) fn has_tls(&self) -> bool {
+        self.credentials.is_some()
     }
 
     pub(crate) fn header(&self, revision: Revision) -> ResponseHeader {
@@ -80,7 +95,7 @@ impl Member {
         }
     }
 
-    /// Returns a view with every write that was acknowledged before the call.
+    /// Returns a view with every entry that was committed before the call. For keys, use [`read_keys`](Member::read_keys).
     pub(crate) async fn read(&self) -> Result<SharedEngine, Status> {
         self.client.read().await.map_err(errors::failed)
     }
@@ -104,8 +119,7 @@ impl Member {
                 prefix.escape_ascii()
             )));
         }
-        let (response, stamp) =
-            self.client.submit(command, &caller::current()).await.map_err(errors::failed)?;
+        let (response, stamp) = self.submit_as(command, &caller::current()).await?;
         match response.outcome {
             Outcome::Refused(refusal) => {
                 Err(errors::refused_entry(refusal, self.client.settings().entry_limits))

@@ -8,7 +8,9 @@ use tonic::Code;
 
 use super::subject::Subject;
 use crate::auth::Caller;
-use crate::proto::method::{auth, cluster, election, geo, kv, lease, lock, maintenance, settings, shards};
+use crate::proto::method::{
+    auth, cluster, election, geo, kv, lease, lock, maintenance, settings, shards, takeover,
+};
 
 /// Who makes a call.
 #[derive(Default)]
@@ -91,6 +93,7 @@ impl Request<'_> {
             auth::AUTHENTICATE | auth::AUTH_STATUS | cluster::MEMBER_LIST => false,
             auth::USER_GET | auth::USER_LIST | auth::ROLE_GET | auth::ROLE_LIST => false,
             maintenance::SNAPSHOT | settings::SET | geo::LINK | geo::UNLINK => true,
+            takeover::START | takeover::FINISH | takeover::ABORT => true,
             path => path.starts_with(auth::PREFIX) || path.starts_with(cluster::PREFIX),
         }
     }

@@ -156,10 +156,13 @@ describe! {
     proto::MemberListRequest: |_| Subject::NONE;
     proto::SnapshotRequest: |_| Subject::NONE;
     proto::StatusRequest: |_| Subject::NONE;
+    dkv::ComparePageRequest: |_| Subject::NONE;
+    dkv::FinishRequest: |_| Subject::NONE;
     dkv::GeoStatusRequest: |_| Subject::NONE;
     dkv::PullRequest: |_| Subject::NONE;
     dkv::SpaceRequest: |_| Subject::NONE;
     dkv::StampsRequest: |_| Subject::NONE;
+    dkv::TakeoverSource: |_| Subject::NONE;
     dkv::TopRequest: |_| Subject::NONE;
 }
 

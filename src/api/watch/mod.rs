@@ -71,6 +71,7 @@ pub(super) struct WatchStats {
 }
 
 pub(crate) struct WatchService {
+    member: Arc<Member>,
     backend: Backend,
     hub: Hub,
 }
@@ -82,7 +83,7 @@ impl WatchService {
         progress_interval: Option<Duration>,
     ) -> WatchService {
         let interval = progress_interval.unwrap_or(PROGRESS_INTERVAL).max(PROGRESS_INTERVAL_MIN);
-        WatchService { backend, hub: Hub::new(member, interval) }
+        WatchService { backend, hub: Hub::new(Arc::clone(&member), interval), member }
     }
 
     pub(super) fn stats(&self) -> WatchStats {
@@ -105,6 +106,7 @@ impl WatchService {
         tokio::select! {
             outcome = self.pass_requests(reader, groups.as_deref(), &subscription) => outcome,
             outcome = Delivery::new(batches, &writer, &self.hub.backlog).run(&subscription) => outcome,
+            error = self.member.out_of_service() => Err(error),
         }
     }
 
@@ -112,7 +114,10 @@ impl WatchService {
     pub(super) async fn first_event(&self, watchers: Vec<Create>) -> Result<Option<Arc<Event>>, Status> {
         let (sink, event) = tokio::sync::oneshot::channel();
         let _subscription = self.hub.subscribe(Sink::Once(watchers, sink), None, 0).await?;
-        event.await.map_err(|_| errors::stopped())?
+        tokio::select! {
+            event = event => event.map_err(|_| errors::stopped())?,
+            error = self.member.out_of_service() => Err(error),
+        }
     }
 
     async fn pass_requests(

@@ -18,7 +18,7 @@ const GROUPS: [(&str, &str); 6] = [
         "status top du doctor member move-leader config alarm compact defrag shard geo",
     ),
     ("Commands for users and roles", "user role auth"),
-    ("Commands to back up, restore and migrate", "snapshot import recover wal"),
+    ("Commands to back up, restore and migrate", "snapshot takeover import recover wal"),
     ("Commands to test dkv", "bench torture sim scenario demo replay workload"),
 ];
 

@@ -11,11 +11,13 @@ use super::rewind::{Rewound, rewind};
 use crate::auth::{ACCOUNTS_BYTES_MAX, Accounts};
 use crate::cli::revision_bump::RevisionBump;
 use crate::cli::snapshot_file::{SnapshotFile, progress};
+use crate::cli::warn;
 use crate::codec::to_bytes;
 use crate::embed::initial_cluster;
 use crate::embed::stored_peers::StoredPeers;
 use crate::geo;
 use crate::kv::{EngineError, Revision, View};
+use crate::node::SharedEngine;
 use crate::node::backup::Summary;
 use crate::node::disk::{Directory, missing_directories};
 use crate::node::etcd::layout::existing_directory;
@@ -28,6 +30,7 @@ use crate::node::storage::snapshots::Put;
 use crate::node::storage::wal::SEGMENT_BYTES;
 use crate::node::transport::token::Tokens;
 use crate::shard::GROUPS_MAX;
+use crate::takeover;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Restore {
@@ -173,17 +176,28 @@ fn set_new_head(
     // A watch must be able to start at the new cluster's first revision. The backup of a sharded cluster lacks the events
     // of its own revision, and new groups do not get them. So these clusters start at a revision without events.
     let lacks_events = shards.is_some() || is_sharded(file, store)?;
+    if takeover::Phase::of(&store.head).is_ok_and(takeover::Phase::is_mirror) {
+        warn(
+            &"the backup is from a takeover, and the new cluster does not follow etcd: stop etcd before you use it",
+        );
+    }
     // An invalid bump fails here, before the work of rewinding.
     let bumped = bump.apply_at_least(&store.head, lacks_events.into())?;
     let Some(revision) = *revision else {
-        store.head = bumped.for_new_cluster();
+        store.head = independent(bumped);
         return Ok(None);
     };
     let options = input.options(nearest_directory(directory));
     let rewound = rewind(input, file, store, Revision(revision), &options)?;
     // The backup's own revision had other keys, so the new cluster must start above it.
-    store.head = bump.apply_at_least(&rewound.head, 1)?.for_new_cluster();
+    store.head = independent(bump.apply_at_least(&rewound.head, 1)?);
     Ok(Some(rewound))
+}
+
+/// A restored cluster takes writes at once, even if the old one was following etcd.
+fn independent(mut head: SharedEngine) -> SharedEngine {
+    takeover::detach(&mut head).expect("the Meta table is in memory");
+    head.for_new_cluster()
 }
 
 /// Gives the store's accounts to the layout of a sharded cluster, which limits their size.

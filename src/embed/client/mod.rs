@@ -4,11 +4,9 @@
 //! | module | job |
 //! |---|---|
 //! | `pipe` | connects the client to its member |
-//! | `messages` | converts between the types of [`kv`](crate::kv) and etcd's messages |
 //! | `watcher`, `error` | what the calls return |
 
 mod error;
-mod messages;
 mod pipe;
 mod watcher;
 
@@ -22,7 +20,7 @@ use self::pipe::Connections;
 pub(super) use self::pipe::Pipe;
 pub use self::watcher::{Event, Watcher};
 use crate::api::errors;
-use crate::client::{Login, call, call_streaming, requiring_leader};
+use crate::client::{Login, call, call_streaming, messages, requiring_leader};
 use crate::kv::{
     Delete, DeleteOutcome, KeyRange, KeyValue, LeaseId, Put, Range, RangeOutcome, Revision, SimpleOp,
     SimpleOutcome, Txn, TxnOutcome,

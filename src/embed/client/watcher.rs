@@ -5,9 +5,9 @@ use std::fmt;
 use tonic::Streaming;
 
 use super::error::{RequestError, RequestErrorKind};
-use super::messages;
 use super::pipe::Pipe;
 use crate::api::errors;
+use crate::client::messages;
 use crate::kv::{Key, Record, Revision};
 use crate::proto::event::EventType;
 use crate::proto::{self, WatchResponse};

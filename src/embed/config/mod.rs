@@ -107,6 +107,9 @@ pub(crate) struct Config {
     /// File with NAME:PASSWORD of a root user in the linked clusters
     #[arg(long, value_name = "FILE")]
     pub(super) geo_user_file: Option<PathBuf>,
+    /// File with NAME:PASSWORD of a root user in the etcd to take over from
+    #[arg(long, value_name = "FILE")]
+    pub(super) takeover_user_file: Option<PathBuf>,
     #[command(flatten)]
     pub(super) api: ApiFlags,
     #[command(flatten)]

@@ -7,7 +7,7 @@ use clap::ArgAction::Set;
 use clap::builder::BoolishValueParser;
 
 use super::auto_tls;
-use crate::api::geo::{LinkTls, RemoteError};
+use crate::client::{LinkTls, LinkTlsError};
 use crate::tls::expiry::Kind;
 use crate::tls::suites::{Suites, SuitesError, Version, is_weak};
 use crate::tls::{self, AllowedNames, Credentials, CredentialsError, Files, Policy};
@@ -98,9 +98,18 @@ pub(crate) struct MemberTls {
     /// Private key of --geo-cert-file
     #[arg(long, value_name = "FILE")]
     geo_key_file: Option<PathBuf>,
+    /// CA of the client ports of the etcd to take over from; needed if that uses TLS
+    #[arg(long, value_name = "FILE")]
+    takeover_trusted_ca_file: Option<PathBuf>,
+    /// Client certificate to present to that etcd, in PEM
+    #[arg(long, value_name = "FILE")]
+    takeover_cert_file: Option<PathBuf>,
+    /// Private key of --takeover-cert-file
+    #[arg(long, value_name = "FILE")]
+    takeover_key_file: Option<PathBuf>,
 }
 
-/// Why the TLS flags of a port are unusable. `prefix` is `peer-` for the peer port, `geo-` for links, and empty otherwise.
+/// Why the TLS flags of a port are unusable. `prefix` is that of the flags, such as `peer-`. The client port has none.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TlsFlagsError {
     #[error(
@@ -130,10 +139,10 @@ pub(crate) enum TlsFlagsError {
     QuicNeedsTls13,
     #[error("{}: cannot store a self-signed certificate: {source}", directory.display())]
     SelfSigned { directory: PathBuf, source: io::Error },
-    #[error("--geo-cert-file needs --geo-trusted-ca-file, the CA of the linked clusters")]
-    MissingLinkAuthority,
+    #[error("--{prefix}cert-file needs --{prefix}trusted-ca-file, the CA of the other cluster")]
+    MissingLinkAuthority { prefix: &'static str },
     #[error(transparent)]
-    Link(#[from] RemoteError),
+    Link(#[from] LinkTlsError),
 }
 
 /// Checks that the flags of one port are complete. Returns `None` if the port uses plain text.
@@ -322,14 +331,13 @@ impl MemberTls {
     /// The files for links to other clusters, if any are set.
     pub(crate) fn for_links(&self) -> Result<Option<LinkTls>, TlsFlagsError> {
         let MemberTls { geo_trusted_ca_file, geo_cert_file, geo_key_file, .. } = self.clone();
-        let identity =
-            files("geo-", geo_cert_file, geo_key_file, None, false)?.map(|it| (it.certificate, it.key));
-        let Some(authorities) = geo_trusted_ca_file else {
-            return identity.map_or(Ok(None), |_| Err(TlsFlagsError::MissingLinkAuthority));
-        };
-        let tls = LinkTls { authorities, identity };
-        tls.check()?;
-        Ok(Some(tls))
+        link_tls("geo-", geo_trusted_ca_file, geo_cert_file, geo_key_file)
+    }
+
+    /// The files for the etcd of a takeover, if any are set.
+    pub(crate) fn for_takeover(&self) -> Result<Option<LinkTls>, TlsFlagsError> {
+        let MemberTls { takeover_trusted_ca_file, takeover_cert_file, takeover_key_file, .. } = self.clone();
+        link_tls("takeover-", takeover_trusted_ca_file, takeover_cert_file, takeover_key_file)
     }
 
     /// The credentials of the peer port, if it uses TLS.
@@ -355,4 +363,20 @@ impl MemberTls {
             files("peer-", peer_cert_file, peer_key_file, peer_trusted_ca_file, peer_client_cert_auth)?;
         Ok(files.map(|files| Credentials::load_with(files, policy, &[])).transpose()?)
     }
+}
+
+/// Checks the files with which a member connects to another cluster.
+fn link_tls(
+    prefix: &'static str,
+    authorities: Option<PathBuf>,
+    certificate: Option<PathBuf>,
+    key: Option<PathBuf>,
+) -> Result<Option<LinkTls>, TlsFlagsError> {
+    let identity = files(prefix, certificate, key, None, false)?.map(|it| (it.certificate, it.key));
+    let Some(authorities) = authorities else {
+        return identity.map_or(Ok(None), |_| Err(TlsFlagsError::MissingLinkAuthority { prefix }));
+    };
+    let tls = LinkTls { prefix, authorities, identity };
+    tls.check()?;
+    Ok(Some(tls))
 }

@@ -46,6 +46,7 @@ use crate::kv::LeaseId;
 use crate::machine::{Level, Meta};
 use crate::raft::{NodeId, Refusal};
 use crate::replica::Failure;
+use crate::takeover::{self, AccountsMark, Phase};
 
 /// How many members a cluster can have, learners included.
 pub(crate) const MEMBERS_MAX: usize = PEERS_MAX + 1;
@@ -100,6 +101,28 @@ impl Client {
     /// The replicated prefixes and their links, as far as this member has applied them.
     pub(crate) fn geo(&self) -> geo::State {
         geo::State::of(&*self.latest()).expect("the Meta table is in memory")
+    }
+
+    /// The progress of a takeover from etcd, as far as this member has applied it.
+    pub(crate) fn takeover(&self) -> takeover::State {
+        takeover::State::of(&*self.latest()).expect("the Meta table is in memory")
+    }
+
+    /// The phase of that takeover.
+    pub(crate) fn phase(&self) -> Phase {
+        Phase::of(&*self.latest()).expect("the Meta table is in memory")
+    }
+
+    /// Waits for a phase that meets a condition. It never completes once the server has stopped.
+    pub(crate) async fn phase_where(&self, holds: impl Fn(Phase) -> bool) {
+        if self.view_where(|view| Phase::of(view).is_ok_and(&holds)).await.is_none() {
+            std::future::pending().await
+        }
+    }
+
+    /// The state of etcd's users and roles that this member has copied.
+    pub(crate) fn accounts_mark(&self) -> AccountsMark {
+        AccountsMark::of(&*self.latest()).expect("the Meta table is in memory")
     }
 
     /// The highest feature level that this member agrees to.

@@ -22,13 +22,10 @@ use super::scratch::Scratch;
 use crate::auth::{Access, Accounts, Permission, User};
 use crate::codec::Crc32c;
 use crate::kv::{Change, Engine, KeyValue, LeaseId, Record, Revision};
-use crate::machine::{Replay, TTL_SECONDS_MAX, commit_rows};
+use crate::machine::{FOREIGN_REVISION_MAX, Replay, TTL_SECONDS_MAX, commit_rows};
 use crate::node::backup::{Progress, check_sha256, has_sha256};
 use crate::node::{SharedEngine, StoredEngine};
 use crate::proto::{self, StoredLease};
-
-/// The highest revision that is accepted. It leaves half of the API's range to the new cluster.
-const REVISION_MAX: u64 = 1 << 62;
 
 /// The content of a snapshot.
 pub(crate) struct Converted {
@@ -120,18 +117,14 @@ fn replay(
     let database = Database::open(file)?;
     let mut replay = Replay::new(empty, compacted(&database)?);
     let mut done_bytes = 0;
-    let total_bytes = file.metadata()?.len();
-    database.for_each("key", &mut |key, value| {
-        done_bytes += (key.len() + value.len()) as u64;
-        progress(done_bytes, total_bytes);
+    let mut progress = |read_bytes, total_bytes| {
+        done_bytes = read_bytes;
+        progress(read_bytes, total_bytes);
+    };
+    for_each_change(file, &mut progress, &mut |revision, change| {
         check_running()?;
-        let (revision, is_delete) = revision(key)?;
         replay.advance(revision);
-        // `etcdutl snapshot restore --bump-revision` marks its revision with an empty value.
-        if !value.is_empty() {
-            replay.apply(change(revision, is_delete, value)?)?;
-        }
-        Ok(())
+        change.map_or(Ok(()), |change| Ok(replay.apply(change)?))
     })?;
     grant_leases(&database, &mut replay)?;
     let (mut store, detached_keys) = replay.finish(|read_bytes| attaching(read_bytes, done_bytes))?;
@@ -142,11 +135,35 @@ fn replay(
     Ok((store, detached_keys))
 }
 
+/// The revision at which a snapshot is compacted, and its users and roles.
+pub(crate) fn read_head(file: &File) -> io::Result<(Option<Revision>, Accounts)> {
+    let database = Database::open(file)?;
+    Ok((compacted(&database)?, accounts(&database)?))
+}
+
+/// Visits the changes of a snapshot in order. A revision may come without a change.
+pub(crate) fn for_each_change(
+    file: &File,
+    progress: Progress<'_>,
+    visit: &mut dyn FnMut(Revision, Option<Change>) -> io::Result<()>,
+) -> io::Result<()> {
+    let mut done_bytes = 0;
+    let total_bytes = file.metadata()?.len();
+    Database::open(file)?.for_each("key", &mut |key, value| {
+        done_bytes += (key.len() + value.len()) as u64;
+        progress(done_bytes, total_bytes);
+        let (revision, is_delete) = revision(key)?;
+        // `etcdutl snapshot restore --bump-revision` marks its revision with an empty value.
+        let change = if value.is_empty() { None } else { Some(change(revision, is_delete, value)?) };
+        visit(revision, change)
+    })
+}
+
 /// Decodes a revision, and whether it is marked as a delete.
 fn revision(bytes: &[u8]) -> io::Result<(Revision, bool)> {
     let number = bytes.first_chunk().map(|number| u64::from_be_bytes(*number));
     match (number, bytes.get(8), bytes.get(17..)) {
-        (Some(number @ ..=REVISION_MAX), Some(b'_'), Some(mark @ (b"" | b"t"))) => {
+        (Some(number @ ..=FOREIGN_REVISION_MAX), Some(b'_'), Some(mark @ (b"" | b"t"))) => {
             Ok((Revision(number), !mark.is_empty()))
         }
         _ => Err(corrupt("a revision is malformed")),
@@ -171,19 +188,17 @@ fn change(revision: Revision, is_delete: bool, value: &[u8]) -> io::Result<Chang
     if is_delete {
         return Ok(Change::Delete(key));
     }
-    let [created, modified, version] =
-        [kv.create_revision, kv.mod_revision, kv.version].map(i64::cast_unsigned);
+    let record = Record {
+        value: kv.value.into(),
+        create_revision: Revision(kv.create_revision.cast_unsigned()),
+        mod_revision: Revision(kv.mod_revision.cast_unsigned()),
+        version: kv.version.cast_unsigned(),
+        lease: LeaseId(kv.lease),
+    };
     // A member would refuse to load any other record.
-    let is_possible = !kv.key.is_empty()
-        && modified == revision.0
-        && (Revision::FIRST.0 + 1..=modified).contains(&created)
-        && (1..=modified - created + 1).contains(&version);
-    if !is_possible {
+    if kv.key.is_empty() || record.mod_revision != revision || !record.is_possible() {
         return Err(corrupt(format_args!("a key at revision {} has inconsistent revisions", revision.0)));
     }
-    let value = kv.value.into();
-    let lease = LeaseId(kv.lease);
-    let record = Record { value, create_revision: Revision(created), mod_revision: revision, version, lease };
     Ok(Change::Put(KeyValue { key, record }))
 }
 
@@ -204,7 +219,7 @@ fn accounts(database: &Database<'_>) -> io::Result<Accounts> {
             (b"authEnabled", [flag @ (0 | 1)]) => accounts.summary.is_enabled = *flag == 1,
             (b"authRevision", _) => {
                 let revision = u64::from_be_bytes(value.try_into().map_err(corrupt)?);
-                accounts.summary.revision = revision.clamp(1, REVISION_MAX) - 1;
+                accounts.summary.revision = revision.clamp(1, FOREIGN_REVISION_MAX) - 1;
             }
             // To skip a damaged row could turn authentication off.
             _ => return Err(corrupt("the state of authentication is malformed")),

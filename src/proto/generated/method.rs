@@ -97,6 +97,16 @@ pub mod shards {
     pub const CHANGE: &str = "/dkv.Shards/Change";
 }
 
+pub mod takeover {
+    pub const PREFIX: &str = "/dkv.Takeover/";
+    pub const CHECK: &str = "/dkv.Takeover/Check";
+    pub const START: &str = "/dkv.Takeover/Start";
+    pub const STATUS: &str = "/dkv.Takeover/Status";
+    pub const COMPARE: &str = "/dkv.Takeover/Compare";
+    pub const FINISH: &str = "/dkv.Takeover/Finish";
+    pub const ABORT: &str = "/dkv.Takeover/Abort";
+}
+
 pub mod election {
     pub const PREFIX: &str = "/v3electionpb.Election/";
     pub const CAMPAIGN: &str = "/v3electionpb.Election/Campaign";

@@ -16,6 +16,7 @@ pub mod method;
 pub mod mvccpb;
 pub mod settings;
 pub mod shards;
+pub mod takeover;
 pub mod v3electionpb;
 pub mod v3lockpb;
 pub mod watch;

@@ -37,6 +37,7 @@ macro_rules! kinds {
         pub(super) fn kind(command: &Any<'_>) -> &'static str {
             match command {
                 $($pattern => $name,)*
+                Any::Takeover(_) => unreachable!("simulated servers have no etcd to take over from"),
                 Any::Auth(auth::Command::As(..)) | Any::Geo(geo::Command::Write { .. }) => {
                     unreachable!("the envelope has removed the wrappers")
                 }

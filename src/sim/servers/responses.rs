@@ -73,6 +73,7 @@ pub(super) fn check_quota(
         ) => command.needs_quota() || !sets_key,
         Command::Shard(command) => !command.needs_quota(),
         Command::Geo(command) => !command.needs_quota(),
+        Command::Takeover(command) => !command.needs_quota(),
         Command::Machine(Decoded::Put { .. }) | Command::Auth(_) => true,
     };
     Property::RepliesMatchStore

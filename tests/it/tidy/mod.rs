@@ -27,11 +27,12 @@ const ARROWS: &[(&str, &str)] = &[
     ("shard", "raft kv codec machine replica"),
     ("geo", "raft kv codec machine"),
     ("auth", "raft kv codec machine"),
-    ("state_machine", "raft kv codec machine shard geo auth"),
+    ("takeover", "raft kv codec machine geo auth"),
+    ("state_machine", "raft kv codec machine shard geo auth takeover"),
     ("checkpoint", "raft kv machine"),
     ("host", "raft kv codec machine state_machine checkpoint replica"),
     ("apply", "raft kv codec machine state_machine host"),
-    ("policy", "raft kv codec machine state_machine shard auth checkpoint replica host"),
+    ("policy", "raft kv codec machine state_machine shard auth takeover checkpoint replica host"),
     ("cluster", "raft kv codec replica"),
     (
         "sim",
@@ -40,13 +41,13 @@ const ARROWS: &[(&str, &str)] = &[
     ("recording", "raft kv codec replica cluster"),
     (
         "node",
-        "raft kv codec machine state_machine shard geo auth checkpoint replica host apply policy handoff tls proto threads",
+        "raft kv codec machine state_machine shard geo auth takeover checkpoint replica host apply policy handoff tls proto threads",
     ),
     (
         "api",
-        "raft kv codec machine state_machine shard geo auth replica policy node handoff tls proto client threads",
+        "raft kv codec machine state_machine shard geo auth takeover replica policy node handoff tls proto client threads",
     ),
-    ("client", "tls proto"),
+    ("client", "kv tls proto"),
     ("embed", "raft kv machine shard replica policy node api proto client tls threads"),
     (
         "tools",
@@ -54,7 +55,7 @@ const ARROWS: &[(&str, &str)] = &[
     ),
     (
         "cli",
-        "embed raft kv codec machine state_machine checkpoint replica cluster sim recording node api tls proto client tools shard geo auth threads",
+        "embed raft kv codec machine state_machine checkpoint replica cluster sim recording node api tls proto client tools shard geo auth takeover threads",
     ),
 ];
 

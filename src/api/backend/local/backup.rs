@@ -14,6 +14,7 @@ use tonic::Status;
 
 use super::Local;
 use crate::api::backend::{SendChunk, WriteBackup};
+use crate::api::errors::takeover::require_serving;
 use crate::api::grpc::walk::Walk;
 use crate::api::member::caller;
 use crate::auth::{Accounts, Need};
@@ -47,6 +48,7 @@ impl Local {
         let view = self.member.client.view();
         let configuration = self.member.client.raft_status().configuration.clone();
         caller::require(&view, Need::Root)?;
+        require_serving(&view)?;
         let cluster = self.member.cluster;
         let revision = view.position().revision;
         let write = move |send: SendChunk<'_>| {

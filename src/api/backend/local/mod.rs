@@ -47,7 +47,12 @@ impl Local {
             drop(view);
             view = Some(self.member.view_after(wait).await?);
         }
-        let view = view.expect("every read has a wait");
+        let mut view = view.expect("every read has a wait");
+        let phase = errors::takeover::require_serving(&*view)?;
+        if phase.is_mirror() && !routing.is_serializable {
+            drop(view);
+            view = Arc::new(Box::pin(self.member.with_writes_of_etcd()).await?);
+        }
         caller::require(&*view, need)?;
         Ok(view)
     }

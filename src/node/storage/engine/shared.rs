@@ -116,13 +116,14 @@ impl SharedEngine {
         self.layers.active_mut().maps.switch()
     }
 
-    /// The same store without member metadata, links to other clusters, and valid tokens.
+    /// The same store without member metadata, links to other clusters, and valid tokens. A takeover is aborted.
     #[must_use]
     pub(crate) fn for_new_cluster(&self) -> SharedEngine {
         let mut engine = self.clone();
         engine.head.replicated.members = Members::default();
         crate::auth::end_tokens(&mut engine).expect("the Meta table is in memory");
         crate::geo::detach(&mut engine).expect("the Meta table is in memory");
+        crate::takeover::suspend(&mut engine).expect("the Meta table is in memory");
         engine
     }
 

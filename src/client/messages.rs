@@ -26,11 +26,11 @@ fn bounds(keys: &KeyRange) -> (Vec<u8>, Vec<u8>) {
 }
 
 /// A revision in a request. The revision 0 would mean the latest one there, so it becomes the first.
-pub(super) fn named_revision(revision: Revision) -> i64 {
+pub(crate) fn named_revision(revision: Revision) -> i64 {
     i64::try_from(revision.max(Revision::FIRST).0).unwrap_or(i64::MAX)
 }
 
-pub(super) fn range_request(range: &Range) -> RangeRequest {
+pub(crate) fn range_request(range: &Range) -> RangeRequest {
     let (key, range_end) = bounds(&range.keys);
     RangeRequest {
         key,
@@ -42,7 +42,7 @@ pub(super) fn range_request(range: &Range) -> RangeRequest {
     }
 }
 
-pub(super) fn put_request(put: &Put) -> PutRequest {
+pub(crate) fn put_request(put: &Put) -> PutRequest {
     PutRequest {
         key: put.key.to_vec(),
         value: put.value.to_vec(),
@@ -53,12 +53,12 @@ pub(super) fn put_request(put: &Put) -> PutRequest {
     }
 }
 
-pub(super) fn delete_request(delete: &Delete) -> DeleteRangeRequest {
+pub(crate) fn delete_request(delete: &Delete) -> DeleteRangeRequest {
     let (key, range_end) = bounds(&delete.keys);
     DeleteRangeRequest { key, range_end, prev_kv: delete.prev_kv }
 }
 
-pub(super) fn txn_request(txn: &Txn<SimpleOp>) -> TxnRequest {
+pub(crate) fn txn_request(txn: &Txn<SimpleOp>) -> TxnRequest {
     TxnRequest {
         compare: txn.compares.iter().map(compare).collect(),
         success: txn.then.iter().map(operation).collect(),
@@ -66,7 +66,7 @@ pub(super) fn txn_request(txn: &Txn<SimpleOp>) -> TxnRequest {
     }
 }
 
-fn compare(compare: &Compare) -> proto::Compare {
+pub(crate) fn compare(compare: &Compare) -> proto::Compare {
     let (key, range_end) = bounds(&compare.keys);
     let result = match compare.relation {
         Relation::Equal => CompareResult::Equal,
@@ -99,7 +99,7 @@ fn operation(op: &SimpleOp) -> RequestOp {
     RequestOp { request: Some(request) }
 }
 
-pub(super) fn watch_request(keys: &KeyRange, start: Option<Revision>) -> WatchRequest {
+pub(crate) fn watch_request(keys: &KeyRange, start: Option<Revision>) -> WatchRequest {
     let (key, range_end) = bounds(keys);
     let start_revision = start.map_or(0, named_revision);
     // Reports of progress move a watcher past the changes of other keys, which may then be compacted.
@@ -113,11 +113,11 @@ pub(super) fn watch_request(keys: &KeyRange, start: Option<Revision>) -> WatchRe
     WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
 }
 
-pub(super) fn revision(header: Option<&ResponseHeader>) -> Revision {
+pub(crate) fn revision(header: Option<&ResponseHeader>) -> Revision {
     Revision(header.expect("every response has a header").revision.cast_unsigned())
 }
 
-pub(super) fn key_value(pair: proto::KeyValue) -> KeyValue {
+pub(crate) fn key_value(pair: proto::KeyValue) -> KeyValue {
     let record = Record {
         value: pair.value.into(),
         create_revision: Revision(pair.create_revision.cast_unsigned()),
@@ -128,17 +128,17 @@ pub(super) fn key_value(pair: proto::KeyValue) -> KeyValue {
     KeyValue { key: pair.key.as_slice().into(), record }
 }
 
-pub(super) fn range_outcome(response: RangeResponse) -> RangeOutcome {
+pub(crate) fn range_outcome(response: RangeResponse) -> RangeOutcome {
     let kvs = response.kvs.into_iter().map(key_value).collect();
     RangeOutcome { kvs, more: response.more, count: response.count.cast_unsigned() }
 }
 
-pub(super) fn delete_outcome(response: DeleteRangeResponse) -> DeleteOutcome {
+pub(crate) fn delete_outcome(response: DeleteRangeResponse) -> DeleteOutcome {
     let prev_kvs = response.prev_kvs.into_iter().map(key_value).collect();
     DeleteOutcome { deleted: response.deleted.cast_unsigned(), prev_kvs }
 }
 
-pub(super) fn txn_outcome(response: TxnResponse) -> TxnOutcome<SimpleOutcome> {
+pub(crate) fn txn_outcome(response: TxnResponse) -> TxnOutcome<SimpleOutcome> {
     TxnOutcome {
         succeeded: response.succeeded,
         outcomes: response.responses.into_iter().map(outcome).collect(),

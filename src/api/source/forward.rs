@@ -1,0 +1,101 @@
+//! Runs a client's command in etcd, and returns the response that the state machine would give.
+
+use tonic::Status;
+
+use super::etcd::Etcd;
+use crate::client::messages::{
+    compare, delete_outcome, delete_request, key_value, named_revision, put_request, range_outcome,
+    range_request,
+};
+use crate::kv::{self, PutOutcome};
+use crate::machine::{Command, Op, OpOutcome, Outcome, Response, Txn, TxnOutcome};
+use crate::proto::{self, method};
+
+impl Etcd {
+    /// Sends the command once. The caller has checked its client's permissions, and limits the time.
+    pub(crate) async fn forward(&self, command: &Command) -> Result<Response, Status> {
+        let done = Outcome::Store(kv::Outcome::NoOp);
+        let (header, outcome) = match command {
+            Command::Put(put) | Command::Store(kv::Command { op: kv::Op::Put(put), .. }) => {
+                let response: proto::PutResponse = self.call(method::kv::PUT, put_request(put)).await?;
+                (response.header.clone(), Outcome::Store(kv::Outcome::Put(put_outcome(response))))
+            }
+            Command::Store(kv::Command { op: kv::Op::Del(delete), .. }) => {
+                let response: proto::DeleteRangeResponse =
+                    self.call(method::kv::DELETE_RANGE, delete_request(delete)).await?;
+                (response.header.clone(), Outcome::Store(kv::Outcome::Deleted(delete_outcome(response))))
+            }
+            Command::Txn(txn) => {
+                let response: proto::TxnResponse = self.call(method::kv::TXN, txn_request(txn)).await?;
+                let unfit = || Status::internal("etcd's response does not match the transaction");
+                (response.header.clone(), Outcome::Txn(txn_outcome(txn, response).ok_or_else(unfit)?))
+            }
+            Command::Compact(revision) => {
+                let request =
+                    proto::CompactionRequest { revision: revision.0.cast_signed(), physical: false };
+                let response: proto::CompactionResponse = self.call(method::kv::COMPACT, request).await?;
+                (response.header, done)
+            }
+            Command::Grant { id, ttl_seconds } => {
+                let request = proto::LeaseGrantRequest { ttl: ttl_seconds.cast_signed(), id: id.0 };
+                let response: proto::LeaseGrantResponse =
+                    self.call(method::lease::LEASE_GRANT, request).await?;
+                (response.header, done)
+            }
+            Command::Revoke(id) => {
+                let request = proto::LeaseRevokeRequest { id: id.0 };
+                let response: proto::LeaseRevokeResponse =
+                    self.call(method::lease::LEASE_REVOKE, request).await?;
+                (response.header, done)
+            }
+            _ => return Err(Status::internal("etcd has no call for this command")),
+        };
+        Ok(Response { revision: self.revision_of(header.as_ref())?, outcome })
+    }
+}
+
+fn txn_request(txn: &Txn) -> proto::TxnRequest {
+    proto::TxnRequest {
+        compare: txn.compares.iter().map(compare).collect(),
+        success: txn.then.iter().map(operation).collect(),
+        failure: txn.otherwise.iter().map(operation).collect(),
+    }
+}
+
+fn operation(op: &Op) -> proto::RequestOp {
+    let request = match op {
+        Op::Range(range, revision) => {
+            let revision = revision.map_or(0, named_revision);
+            proto::Request::Range(proto::RangeRequest { revision, ..range_request(range) })
+        }
+        Op::Put(put) => proto::Request::Put(put_request(put)),
+        Op::Delete(delete) => proto::Request::DeleteRange(delete_request(delete)),
+        Op::Txn(nested) => proto::Request::Txn(txn_request(nested)),
+    };
+    proto::RequestOp { request: Some(request) }
+}
+
+fn put_outcome(response: proto::PutResponse) -> PutOutcome {
+    PutOutcome { prev_kv: response.prev_kv.map(key_value) }
+}
+
+/// Returns `None` unless each operation has a response of its kind, on which the encoder of the reply relies.
+fn txn_outcome(txn: &Txn, response: proto::TxnResponse) -> Option<TxnOutcome> {
+    let proto::TxnResponse { succeeded, responses, .. } = response;
+    let mut responses = responses.into_iter();
+    let mut outcomes = Vec::new();
+    for op in if succeeded { &txn.then } else { &txn.otherwise } {
+        outcomes.push(match (op, responses.next()?.response?) {
+            (Op::Range(..), proto::Response::Range(range)) => OpOutcome::Range(range_outcome(range)),
+            (Op::Put(_), proto::Response::Put(put)) => OpOutcome::Put(put_outcome(put)),
+            (Op::Delete(_), proto::Response::DeleteRange(delete)) => {
+                OpOutcome::Deleted(delete_outcome(delete))
+            }
+            (Op::Txn(nested), proto::Response::Txn(response)) => {
+                OpOutcome::Txn(txn_outcome(nested, response)?)
+            }
+            _ => return None,
+        });
+    }
+    Some(TxnOutcome { succeeded, outcomes })
+}
