@@ -9,6 +9,7 @@
 //! | [`explorer`] | stateright's Explorer, and traces as text |
 //! | [`suite`] | runs configurations and auxiliary models in parallel |
 //! | [`policy`] | exhaustive tests of a start, of a server's files and of its calls |
+//! | [`takeover`] | the model of the takeover from a running etcd |
 //! | [`auth`] | the model of permissions and their revocation |
 //! | [`geo`] | the model of the replication between clusters |
 //! | [`shard`] | the model of transactions across groups, and of moves of slots |
@@ -108,6 +109,7 @@ pub mod shard;
 pub mod store;
 pub mod suite;
 pub mod support;
+pub mod takeover;
 
 // The module paths of release 0.1.0.
 #[doc(hidden)]

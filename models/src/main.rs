@@ -23,6 +23,7 @@ use dkv_models::host::bugs::HostBug;
 use dkv_models::machine::bugs::MachineBug;
 use dkv_models::shard::bugs::ShardBug;
 use dkv_models::suite::auxiliary;
+use dkv_models::takeover::bugs::TakeoverBug;
 
 use crate::cli::check::{self, Budgets, Selection};
 use crate::cli::explore::explore;
@@ -55,8 +56,8 @@ enum Command {
     Check {
         #[command(flatten)]
         selection: Selection,
-        /// Run every model: also the scenarios of host, machine, engine, shard, geo and auth, with the deep ones if
-        /// --deep is given. Prints one table with a total.
+        /// Run every model: also the scenarios of host, machine, engine, shard, geo, auth and takeover, with the deep
+        /// ones if --deep is given. Prints one table with a total.
         #[arg(long, conflicts_with_all = ["configurations", "quick", "bug", "property", "budgets"])]
         all: bool,
         /// Print one JSON object with the reports.
@@ -130,7 +131,7 @@ enum Command {
     },
     /// Serves stateright's Explorer and prints links to saved counterexamples.
     Explore {
-        /// The configuration, or the scenario of `shard`, to show. The default is the actor model
+        /// The configuration, or the scenario of `shard` or `takeover`, to show. The default is the actor model
         /// `actors-conflict-wide`. With --bug it is one that shows the bug, and with --budget it is `replication`.
         #[arg(value_name = "CONFIG", value_parser = names::explorable)]
         configuration: Option<&'static str>,
@@ -193,6 +194,11 @@ enum Command {
     /// Exit status: 0 all properties hold, or --bugs found all bugs; 1 otherwise; 2 bad arguments; 3
     /// interrupted.
     Auth(cli::scenarios::Arguments<AuthBug>),
+    /// Checks the model of a takeover from etcd: no write is lost, and no revision has two meanings.
+    ///
+    /// Exit status: 0 all properties hold, or --bugs found all bugs; 1 otherwise; 2 bad arguments; 3
+    /// interrupted.
+    Takeover(cli::scenarios::Arguments<TakeoverBug>),
     /// Lists the configurations.
     List {
         /// List the injected bugs instead.
@@ -237,6 +243,7 @@ fn main() -> ExitCode {
         Command::Machine(arguments) => cli::scenarios::run(&arguments),
         Command::Engine(arguments) => cli::scenarios::run(&arguments),
         Command::Auth(arguments) => cli::scenarios::run(&arguments),
+        Command::Takeover(arguments) => cli::scenarios::run(&arguments),
         Command::Geo(arguments) => cli::scenarios::run(&arguments),
         Command::Shard(arguments) => cli::scenarios::run(&arguments),
         Command::Bugs { bugs, json, save, threads, sharding } => {

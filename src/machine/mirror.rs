@@ -170,7 +170,9 @@ impl<'a, V: Tables> Mirror<'a, V> {
 fn continues(old: Option<&IndexRow>, new: Option<&Record>) -> bool {
     let old = old.map(|row| row.with_value(Default::default()));
     match (old, new) {
-        (Some(old), Some(new)) => new.create_revision == old.create_revision && new.version == old.version + 1,
+        (Some(old), Some(new)) => {
+            new.create_revision == old.create_revision && new.version == old.version + 1
+        }
         (None, Some(new)) => new.version == 1,
         (old, None) => old.is_some(),
     }

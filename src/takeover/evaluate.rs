@@ -16,8 +16,8 @@ use crate::codec::{from_bytes, to_bytes};
 use crate::geo;
 use crate::kv::{self, EngineError, Key, LeaseId, Revision, after_prefix};
 use crate::machine::{
-    self, Decoded, Effects, Halt, Lease, Level, Meta, Mirror, Refusal, Row, RowChange, TTL_SECONDS_MAX, Table,
-    TableEngine, Tables, commit_rows,
+    self, Decoded, Effects, Halt, Lease, Level, Meta, Mirror, Refusal, Row, RowChange, TTL_SECONDS_MAX,
+    Table, TableEngine, Tables, commit_rows,
 };
 use crate::raft::Index;
 
@@ -56,7 +56,11 @@ pub fn check_start(view: &impl Tables, cluster: u64) -> Result<(), Halt> {
 }
 
 /// Returns what the command of entry `index` changes.
-pub(crate) fn evaluate<R: Rules>(view: &impl Tables, index: Index, command: Command) -> Result<Effects, Halt> {
+pub(crate) fn evaluate<R: Rules>(
+    view: &impl Tables,
+    index: Index,
+    command: Command,
+) -> Result<Effects, Halt> {
     let state = State::of(view)?;
     let mut entry = Evaluation { view, state, mirror: Mirror::new(view, index)?, rows: Vec::new() };
     entry.command::<R>(command)?;

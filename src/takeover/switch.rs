@@ -95,7 +95,9 @@ impl Progress {
             }
             // The store now has all of etcd's leases, and any other one has keys.
             if Lease::all(view).count() != survey.leases.len() {
-                return Ok(Next::Cancel("a key has a lease that etcd lacks: delete that key, or put it again"));
+                return Ok(Next::Cancel(
+                    "a key has a lease that etcd lacks: delete that key, or put it again",
+                ));
             }
         }
         Ok(Next::Propose(Step::Switch { attempt, revision: survey.revision }))

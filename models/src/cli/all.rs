@@ -10,6 +10,7 @@ use dkv_models::machine::bugs::MachineBug;
 use dkv_models::search::progress::Watch;
 use dkv_models::shard::bugs::ShardBug;
 use dkv_models::suite::auxiliary::{self, AuxiliaryModel};
+use dkv_models::takeover::bugs::TakeoverBug;
 use serde_json::Value;
 
 use super::scenarios::Bug;
@@ -17,8 +18,15 @@ use super::scenarios::Bug;
 /// The scenarios of the models that have their own subcommands. Their names are `MODEL/SCENARIO`, because two models
 /// may use the same name.
 pub(crate) fn scenarios(set: Set) -> Vec<AuxiliaryModel> {
-    let models =
-        [of::<HostBug>, of::<MachineBug>, of::<EngineBug>, of::<ShardBug>, of::<GeoBug>, of::<AuthBug>];
+    let models = [
+        of::<HostBug>,
+        of::<MachineBug>,
+        of::<EngineBug>,
+        of::<ShardBug>,
+        of::<GeoBug>,
+        of::<AuthBug>,
+        of::<TakeoverBug>,
+    ];
     models.into_iter().flat_map(|of| of()).filter(|scenario| scenario.set <= set).collect()
 }
 

@@ -2,7 +2,7 @@
 
 use dkv_models::shard::Scenario;
 use dkv_models::suite::auxiliary;
-use dkv_models::{configurations, explorer};
+use dkv_models::{configurations, explorer, takeover};
 
 use super::check::Budgets;
 use super::names::{self, ExplorableBug};
@@ -20,27 +20,32 @@ pub(crate) fn explore(
     address: &str,
 ) -> Result<(), String> {
     let cannot_serve = |error| format!("cannot serve at {address}: {error}");
+    let takeover_bug = if let Some(ExplorableBug::Takeover(bug)) = bug { Some(bug) } else { None };
+    let name = name.or(takeover_bug.map(|bug| bug.scenario()));
+    if let Some(scenario) = name.and_then(takeover::Scenario::named) {
+        if bug.is_some() != takeover_bug.is_some() || property.is_some() || !budgets.is_empty() {
+            return Err(foreign_options(scenario.name, "takeover"));
+        }
+        return explorer::serve_takeover(scenario, takeover_bug, address, &say).map_err(cannot_serve);
+    }
+
     let (bug, shard_bug) = match bug {
         Some(ExplorableBug::Consensus(bug)) => (Some(bug), None),
         Some(ExplorableBug::Shard(bug)) => (None, Some(bug)),
+        Some(ExplorableBug::Takeover(bug)) => {
+            return Err(foreign_bug(bug.name(), "takeover", bug.scenario()));
+        }
         None => (None, None),
     };
 
     let name = name.or(shard_bug.map(|bug| bug.scenario()));
     if let Some(scenario) = name.and_then(Scenario::named) {
         if bug.is_some() || property.is_some() || !budgets.is_empty() {
-            return Err(format!(
-                "{} is a scenario of the shard model, which takes only its own bugs, and no --property or --budget",
-                scenario.name
-            ));
+            return Err(foreign_options(scenario.name, "shard"));
         }
         return explorer::serve_shard(scenario, shard_bug, address, &say).map_err(cannot_serve);
     } else if let Some(bug) = shard_bug {
-        return Err(format!(
-            "{} is a bug of the shard model; use a scenario such as {}",
-            bug.name(),
-            bug.scenario()
-        ));
+        return Err(foreign_bug(bug.name(), "shard", bug.scenario()));
     }
 
     // Saved counterexamples and budgets belong to the direct model.
@@ -66,4 +71,14 @@ pub(crate) fn explore(
         explorer::serve(budgets.change(chosen.expect("`replication` exists"))?, bug, address, say)
     };
     served.map_err(cannot_serve)
+}
+
+fn foreign_options(scenario: &str, model: &str) -> String {
+    format!(
+        "{scenario} is a scenario of the {model} model, which takes only its own bugs, and no --property or --budget"
+    )
+}
+
+fn foreign_bug(bug: &str, model: &str, scenario: &str) -> String {
+    format!("{bug} is a bug of the {model} model; use a scenario such as {scenario}")
 }

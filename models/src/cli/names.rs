@@ -9,6 +9,7 @@ use dkv_models::bugs::Bug;
 use dkv_models::configurations::{self, Configuration, Set};
 use dkv_models::shard::{self, bugs::ShardBug};
 use dkv_models::suite::auxiliary::{self, AuxiliaryModel};
+use dkv_models::takeover::{self, bugs::TakeoverBug};
 
 /// The minimum Jaro similarity of a suggested name. 0 means nothing in common, and 1 means equal.
 const SIMILARITY_MIN: f64 = 0.75;
@@ -28,11 +29,11 @@ pub(crate) fn direct(wanted: &str) -> Result<&'static str, String> {
     configuration(wanted, &[])
 }
 
-/// Parses the name of a configuration of the direct or actor model, or of a scenario of the shard model.
+/// Parses the name of a configuration of the direct or actor model, or of a scenario of the shard or takeover model.
 pub(crate) fn explorable(wanted: &str) -> Result<&'static str, String> {
     if auxiliary::named(wanted).is_some_and(|model| !model.has_actors()) {
         return Err(
-            "the Explorer shows only the direct, actor and shard models; use `check --config` for this model"
+            "the Explorer shows only the direct, actor, shard and takeover models; use `check --config` for this model"
                 .to_owned(),
         );
     }
@@ -43,6 +44,7 @@ pub(crate) fn explorable(wanted: &str) -> Result<&'static str, String> {
     if others.contains(&wanted) {
         return Err("the Explorer cannot show this scenario; `cargo model shard` checks it".to_owned());
     }
+    let scenarios = scenarios.into_iter().chain(takeover::SCENARIOS.iter().map(|scenario| scenario.name));
     configuration(wanted, &actors.map(|model| model.name).chain(scenarios).collect::<Vec<_>>())
 }
 
@@ -51,10 +53,14 @@ pub(crate) fn explorable(wanted: &str) -> Result<&'static str, String> {
 pub(crate) enum ExplorableBug {
     Consensus(Bug),
     Shard(ShardBug),
+    Takeover(TakeoverBug),
 }
 
-/// Parses the name of a consensus bug or a sharding bug.
+/// Parses the name of a bug of consensus, of sharding or of a takeover.
 pub(crate) fn explorable_bug(wanted: &str) -> Result<ExplorableBug, String> {
+    if let Some(bug) = TakeoverBug::ALL.iter().find(|bug| bug.name() == wanted) {
+        return Ok(ExplorableBug::Takeover(*bug));
+    }
     match ShardBug::ALL.iter().find(|bug| bug.name() == wanted) {
         Some(bug) => Ok(ExplorableBug::Shard(*bug)),
         None => bug(wanted).map(ExplorableBug::Consensus),

@@ -1,12 +1,12 @@
-//! `cargo model host`, `machine`, `engine`, `shard`, `geo` and `auth`: each exhausts the scenarios of its model, or
-//! looks for its injected bugs.
+//! `cargo model host`, `machine`, `engine`, `shard`, `geo`, `auth` and `takeover`: each exhausts the scenarios of its
+//! model, or looks for its injected bugs.
 
 use std::sync::Arc;
 
 use dkv_models::checker::injection::Finding;
 use dkv_models::checker::report::Report;
 use dkv_models::search::progress::Watch;
-use dkv_models::{auth, engine, geo, host, machine, shard};
+use dkv_models::{auth, engine, geo, host, machine, shard, takeover};
 use serde_json::json;
 
 use super::process::{say, stop_when_interrupted};
@@ -70,6 +70,7 @@ model!(engine, EngineBug, |scenario| scenario.is_deep);
 model!(auth, AuthBug, |_| false);
 model!(geo, GeoBug, |scenario| scenario.is_deep);
 model!(shard, ShardBug, |scenario| scenario.is_deep);
+model!(takeover, TakeoverBug, |scenario| scenario.is_deep);
 
 #[derive(clap::Args)]
 pub(crate) struct Arguments<B: Bug> {

@@ -1,4 +1,4 @@
-//! Serves a configuration, the actor model or the shard model in stateright's Explorer.
+//! Serves a configuration, or the actor, shard or takeover model, in stateright's Explorer.
 //!
 //! The Explorer shows states as text, the verdicts at each state, a sequence diagram of the path, and links
 //! to saved traces. To exhaust a configuration use `cargo model check`, which is a hundred times faster.
@@ -27,6 +27,8 @@ use crate::explorer::counterexamples::CounterexampleBrowser;
 use crate::shard::Scenario;
 use crate::shard::bugs::ShardBug;
 use crate::suite::auxiliary::AuxiliaryModel;
+use crate::takeover::bugs::TakeoverBug;
+use crate::takeover::{self, TakeoverModel};
 
 /// The directory of the saved traces, which `cargo model bugs --save` writes.
 pub const TRACES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/traces");
@@ -164,15 +166,41 @@ pub fn serve_shard(
     let address = bindable(address)?;
     say(&format!("{} at http://{address}", scenario.name));
     if let Some(bug) = bug {
-        say(&match found.and_then(|path| Some((path.last_state().broken()?, path.encode(&model)))) {
-            Some((property, choices)) => {
-                format!("{:<36} {property} http://{address}/#/steps/{choices}", bug.name())
-            }
-            None => format!("a short search found no violation here; try the scenario {}", bug.scenario()),
-        });
+        let found = found.and_then(|path| Some((path.last_state().broken()?, path.encode(&model))));
+        say(&link_to(found, bug.name(), bug.scenario(), address));
     }
     model.checker().serve(address);
     Ok(())
+}
+
+/// [`serve`] for the takeover model. With a bug, a short search first looks for a path to its violation.
+///
+/// # Errors
+/// The address is invalid or cannot be bound.
+pub fn serve_takeover(
+    scenario: &'static takeover::Scenario,
+    bug: Option<TakeoverBug>,
+    address: &str,
+    say: &dyn Fn(&str),
+) -> io::Result<()> {
+    let found = bug.and_then(|_| nearest_violation(TakeoverModel::new(scenario, bug), None));
+    let model = TakeoverModel::new(scenario, bug);
+    let address = bindable(address)?;
+    say(&format!("{} at http://{address}", scenario.name));
+    if let Some(bug) = bug {
+        let found = found.and_then(|path| Some((path.last_state().broken()?, path.encode(&model))));
+        say(&link_to(found, bug.name(), bug.scenario(), address));
+    }
+    model.checker().serve(address);
+    Ok(())
+}
+
+/// The line for a bug. `found` has the violated property and the encoded path to it.
+fn link_to(found: Option<(&str, String)>, bug: &str, scenario: &str, address: SocketAddr) -> String {
+    match found {
+        Some((property, choices)) => format!("{bug:<36} {property} http://{address}/#/steps/{choices}"),
+        None => format!("a short search found no violation here; try the scenario {scenario}"),
+    }
 }
 
 /// Binds and releases `address`, and returns it with the port resolved. The Explorer's server panics if it cannot bind,

@@ -9,6 +9,7 @@ use dkv::kv;
 use dkv::machine::ReferenceEngine;
 use dkv::policy::freshness::{Freshness, Provenance, Tracker, Turn, is_paused};
 use dkv::raft::{Durable, Entry, Index, NodeId, Payload};
+use dkv::takeover::{self, Step};
 
 use super::choices::{Checked, Choices, Counted, explore, for_all};
 use super::fixtures::{Machine, apply, id, set_metadata};
@@ -136,9 +137,19 @@ pub(super) fn provenance() -> Counted {
     use Logged::*;
     let no_op = to_bytes(&kv::Command::new(kv::Op::NoOp));
     let revocation = auth::Command::Change(Caller::Anonymous, Change::DeleteUser("app".into())).to_entry();
+    let of_takeover = |step| takeover::Command::Step { session: 1, step }.to_entry();
+    let accounts = auth::Accounts::default;
+    let begin = Step::Begin { compacted: kv::Revision(0), accounts: accounts() };
+    // Each pair has an entry that leaves the rights alone, and one that may take some away.
+    let pairs = [
+        (no_op, revocation),
+        (of_takeover(Step::Clear), of_takeover(begin)),
+        (takeover::Command::Abort.to_entry(), of_takeover(Step::Accounts(accounts()))),
+    ];
     let added = Metadata { name: "m".into(), ..Metadata::default() };
     let announced = Metadata { client_urls: vec!["http://m".into()], ..added.clone() };
     for_all(|choices| {
+        let (write, revocation) = &pairs[choices.pick("commands", &[0, 1, 2])];
         let own = choices.pick("own metadata", &[Addition, Announcement(1)]);
         let logged = [(); 3].map(|()| choices.pick("entry", &[Write, Revocation, own, Announcement(2)]));
         let applied = choices.pick("applied", &[0, 1, 2, 3]);
@@ -149,7 +160,7 @@ pub(super) fn provenance() -> Counted {
         let mut machine = Machine::open(ReferenceEngine::default());
         for (entry, index) in logged.into_iter().zip(1..) {
             let command = match entry {
-                Write => no_op.clone(),
+                Write => write.clone(),
                 Revocation => revocation.clone(),
                 Addition => set_metadata(NodeId(1), added.to_bytes()),
                 Announcement(member) => set_metadata(NodeId(member), announced.to_bytes()),

@@ -60,7 +60,7 @@ pub static CHECKS: &[Check] = &[
     check("query", 120, routing::queries),
     check("footprints", 6_272, footprints::conflicts),
     check("freshness", 1_672_440, freshness::contacts),
-    check("provenance", 2_560, freshness::provenance),
+    check("provenance", 7_680, freshness::provenance),
     check("access", 1_008, access::methods),
     check("reads", 8_104, access::reads),
     check("quota", 1_296, space::quotas),

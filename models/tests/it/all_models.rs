@@ -5,7 +5,7 @@ use std::process::Command;
 
 use dkv_models::configurations::{Set, of_set};
 use dkv_models::suite::auxiliary;
-use dkv_models::{auth, engine, geo, host, machine, shard};
+use dkv_models::{auth, engine, geo, host, machine, shard, takeover};
 use serde_json::Value;
 
 fn check_all(arguments: &str) -> (Option<i32>, String) {
@@ -23,7 +23,7 @@ fn the_deep_run_has_every_configuration_and_scenario_once() {
     macro_rules! scenarios {
         ($($model:ident)*) => { $(expected.extend($model::SCENARIOS.iter().map(|it| (stringify!($model), it.name)));)* };
     }
-    scenarios!(host machine engine shard geo auth);
+    scenarios!(host machine engine shard geo auth takeover);
     let (status, output) = check_all("--deep --states-max 1 --json");
     let run: Value = serde_json::from_str(&output).expect("it is one object");
     let reports = run["configurations"].as_array().expect("a list").iter();
@@ -41,7 +41,7 @@ fn the_table_has_every_model_and_a_total() {
     let rows: Vec<Vec<_>> = output.lines().map(|line| line.split_whitespace().collect()).collect();
     let [head, rows @ .., total] = &rows[..] else { panic!("{output}") };
     assert_eq!(head[..], ["model", "configuration", "states", "seconds", "verdict"]);
-    let models = "abstract actors auth direct engine geo host machine servers shard store";
+    let models = "abstract actors auth direct engine geo host machine servers shard store takeover";
     assert_eq!(rows.iter().map(|row| row[0]).collect::<BTreeSet<_>>(), models.split(' ').collect());
     assert!(!output.contains("servers-lease-wide"), "a deep configuration ran: {output}");
     let states: usize = rows.iter().map(|row| row[2].parse::<usize>().expect("a count")).sum();

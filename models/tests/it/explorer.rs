@@ -165,6 +165,18 @@ fn the_link_of_a_shard_bug_leads_to_its_violation() {
 }
 
 #[test]
+fn the_link_of_a_takeover_bug_leads_to_its_violation() {
+    let _turn = run_alone();
+    let bug = "switch-while-behind";
+    let (_explorer, port, choices) = explore_with(&["--bug", bug], bug);
+    let (_, before) = choices.split_last().expect("the path has steps");
+    let successors = get(port, &format!("/.states/{}", before.join("/"))).to_string();
+    for text in ["VIOLATED no_write_lost", "alarms [fence 1.1]", "the leader commits `Switch 1"] {
+        assert!(successors.contains(text), "{text} is not in {successors}");
+    }
+}
+
+#[test]
 fn it_speaks_http() {
     let _turn = run_alone();
     let (_explorer, port, choices) = explore();

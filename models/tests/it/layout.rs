@@ -25,6 +25,7 @@ const LAYERS: &[&str] = &[
     "shard",
     "geo",
     "auth",
+    "takeover",
     "policy",
     "suite",
     "explorer",

@@ -1,5 +1,5 @@
-//! The models of linked clusters and of authorization find every injected bug, and RESULTS.md has their pinned counts. CI
-//! exhausts the scenarios with `cargo model geo` and `cargo model auth`.
+//! The models of linked clusters, of authorization and of a takeover find every injected bug, and RESULTS.md has their
+//! pinned counts. CI exhausts the scenarios of the first two with `cargo model geo` and `cargo model auth`.
 
 macro_rules! tests {
     ($module:ident, $bug:ident) => {
@@ -42,3 +42,12 @@ macro_rules! tests {
 
 tests!(auth, AuthBug);
 tests!(geo, GeoBug);
+tests!(takeover, TakeoverBug);
+
+#[test]
+fn every_scenario_of_a_takeover_holds() {
+    for scenario in dkv_models::takeover::SCENARIOS.iter().filter(|scenario| !scenario.is_deep) {
+        let report = scenario.check(None, &Default::default());
+        assert_eq!(report.status(), 0, "{}", report.line());
+    }
+}

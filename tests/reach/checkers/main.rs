@@ -48,6 +48,7 @@ fn checkers() -> Vec<Checker> {
     all.extend(model!(shard, "shard", is_deep));
     all.extend(model!(geo, "geo", is_deep));
     all.extend(model!(auth, "auth state_machine"));
+    all.extend(model!(takeover, "takeover", is_deep));
     let of_servers =
         auxiliary::ALL.iter().filter(|model| model.model() == "servers" && model.set == Set::Quick);
     all.extend(of_servers.map(|model| search("servers", model.name, "", |watch| model.check(None, watch))));

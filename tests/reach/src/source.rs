@@ -8,8 +8,8 @@ use syn::{Attribute, Item, ItemImpl};
 use crate::Result;
 
 /// The measured folders of `src`.
-pub(crate) const MODULES: [&str; 9] =
-    ["host", "machine", "checkpoint", "shard", "geo", "auth", "apply", "state_machine", "policy"];
+pub(crate) const MODULES: [&str; 10] =
+    ["host", "machine", "checkpoint", "shard", "geo", "auth", "takeover", "apply", "state_machine", "policy"];
 
 pub(crate) struct Source {
     pub(crate) module: &'static str,
