@@ -93,6 +93,10 @@ pub(super) struct Arguments {
     /// Start the members on this program of an earlier release, upgrade and roll them back one at a time, and then upgrade all
     #[arg(long, value_name = "PROGRAM")]
     upgrade_from: Option<PathBuf>,
+    /// Start three members of this etcd program, and take over from them with clients and faults on both stores
+    #[arg(long, value_name = "PROGRAM",
+        conflicts_with_all = ["shards", "regions", "links", "read_lease", "spares", "upgrade_from", "peer_transport"])]
+    takeover_from: Option<PathBuf>,
 }
 
 fn minutes(text: &str) -> Result<f64, &'static str> {
@@ -126,6 +130,18 @@ impl Arguments {
         }
     }
 
+    /// Explains which flag does not suit `--takeover-from`.
+    fn takeover_conflict(&self) -> Option<String> {
+        let clients_min = torture::takeover_clients_min(self.nodes());
+        if usize::from(self.clients) < clients_min {
+            return Some(format!(
+                "--takeover-from needs at least {clients_min} --clients, two for each member"
+            ));
+        }
+        let kind = self.faults.iter().find(|kind| !kind.suits_takeover())?;
+        Some(format!("the fault {kind} cannot be used with --takeover-from"))
+    }
+
     /// Explains why the flags cannot be used together.
     fn conflict(&self) -> Option<String> {
         let is_quic = self.peer_transport == PeerTransport::Quic;
@@ -147,6 +163,8 @@ impl Arguments {
             Some("the fault thin-links needs --peer-transport tcp".to_owned())
         } else if self.upgrade_from.is_some() && is_quic {
             Some("--upgrade-from needs --peer-transport tcp, because release 0.1.0 has no QUIC".to_owned())
+        } else if self.takeover_from.is_some() {
+            self.takeover_conflict()
         } else {
             self.region_conflict()
         }
@@ -195,6 +213,7 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
         out,
         server: arguments.server.clone(),
         upgrade_from: arguments.upgrade_from.clone(),
+        takeover_from: arguments.takeover_from.clone(),
         progress_bar: !arguments.json,
     };
     let summary = match torture::run(&options) {
@@ -230,6 +249,9 @@ fn text(summary: &Summary) -> String {
     }
     if let Some(reads) = &summary.leader_reads {
         text += &format!("reads    {reads}\n");
+    }
+    if let Some(takeover) = &summary.takeover {
+        text += &format!("takeover {takeover}\n");
     }
     for finding in findings {
         text += &format!("\nFOUND: {}\n{}\n", finding.what, finding.detail);

@@ -109,7 +109,7 @@ impl System {
             }
             System::Floor => Process::floor(&supervisor::current_exe()?, &member.name, member.client),
             System::Etcd => {
-                let mut etcd = Process::etcd(&flags);
+                let mut etcd = Process::etcd(Path::new("etcd"), &flags);
                 etcd.command().args(["--advertise-client-urls", client_url, "--listen-peer-urls", peer_url]);
                 etcd.command().args(["--initial-advertise-peer-urls", peer_url]);
                 etcd

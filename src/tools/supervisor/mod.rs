@@ -67,7 +67,7 @@ const INHERITED: &[&str] = &[
 ];
 
 /// A command without the variables that the user's environment may hold for another server.
-fn isolated(program: &Path) -> Command {
+pub(super) fn isolated(program: &Path) -> Command {
     let mut command = Command::new(program);
     for (variable, _) in std::env::vars_os() {
         let name = variable.to_string_lossy();
@@ -124,9 +124,9 @@ impl Process {
         Process::new(command, flags)
     }
 
-    /// Prepares the `etcd` that is on the `PATH`. It reports no startup event and ignores its standard input.
-    pub(super) fn etcd(flags: &MemberFlags<'_>) -> Process {
-        Process::new(isolated(Path::new("etcd")), flags)
+    /// Prepares a member of etcd. It reports no startup event and ignores its standard input.
+    pub(super) fn etcd(program: &Path, flags: &MemberFlags<'_>) -> Process {
+        Process::new(isolated(program), flags)
     }
 
     /// Prepares `program bench floor`. It reports no startup event.

@@ -151,13 +151,13 @@ pub(super) fn first_difference(contents: &[Content]) -> Option<Finding> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use std::time::Duration;
 
     use super::*;
     use crate::sim::history::{Call, Return, Step};
 
-    fn entry(
+    pub(in crate::tools::torture) fn entry(
         invoked: u64,
         returned: u64,
         member: usize,

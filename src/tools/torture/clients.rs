@@ -174,17 +174,13 @@ impl Client {
             if let Some(channel) = &self.channels[member] {
                 return Some((member, channel.clone()));
             }
-            match endpoint(&self.addresses[member])
-                .connect_timeout(CONNECT_TIMEOUT)
-                .tcp_nodelay(true)
-                .connect()
-                .await
-            {
-                Ok(channel) => self.channels[member] = Some(channel),
-                Err(_) => {
-                    sleep(Duration::from_millis(self.random.between(10, 50))).await;
-                    member = self.any_member();
-                }
+            if self.generations.of(member) > 0 {
+                let endpoint = endpoint(&self.addresses[member]).connect_timeout(CONNECT_TIMEOUT);
+                self.channels[member] = endpoint.tcp_nodelay(true).connect().await.ok();
+            }
+            if self.channels[member].is_none() {
+                sleep(Duration::from_millis(self.random.between(10, 50))).await;
+                member = self.any_member();
             }
         }
         None

@@ -40,6 +40,10 @@ pub(crate) enum HarnessError {
     Mesh(#[from] mesh::Error),
     #[error("--upgrade-from needs a dkv program, but `{} --version` names no release: {reason}", program.display())]
     OldVersion { program: PathBuf, reason: String },
+    #[error("a member of etcd exited on its own ({status}); see {}", log.display())]
+    EtcdExited { status: ExitStatus, log: PathBuf },
+    #[error("cannot run `dkv takeover`: {0}")]
+    Command(#[source] io::Error),
     #[error("cannot set {name}: {reason}")]
     Configure { name: &'static str, reason: String },
     #[error("{name} cannot listen on {address}; its log ends with:\n{log}")]
@@ -87,6 +91,10 @@ pub(crate) enum ClusterError {
     Unavailable { name: String, region: String, timeout: Duration, last: String },
     #[error("no member served a write within {timeout:?} while {fault}; the last error was {last:?}")]
     NoService { fault: String, timeout: Duration, last: String },
+    #[error("after {timeout:?} without a fault, {reason}")]
+    TakeoverStuck { timeout: Duration, reason: String },
+    #[error("{0}")]
+    StoresDiffer(String),
 }
 
 impl ClusterError {
@@ -100,6 +108,8 @@ impl ClusterError {
             ClusterError::NoRaise(_) => "the feature level does not rise",
             ClusterError::Unavailable { .. } => "the cluster does not survive the loss of a region",
             ClusterError::NoService { .. } => "a slow cluster does not serve",
+            ClusterError::TakeoverStuck { .. } => "the takeover is stuck",
+            ClusterError::StoresDiffer(_) => "dkv reports that it differs from etcd",
         }
     }
 }

@@ -21,7 +21,7 @@ use crate::tools::json;
 /// The client number of the operations that stand for the ends of leases.
 pub(super) const LEASE_END: usize = usize::MAX - 1;
 
-/// The client number of the writes that the nemesis sends while a region is lost.
+/// The client number of the writes that the nemesis sends while a region is lost, or to etcd in a takeover.
 pub(super) const PROBE: usize = usize::MAX - 2;
 
 /// An operation, with its client and its member.

@@ -64,6 +64,21 @@ pub(crate) enum Kind {
     /// Upgrade a member or roll it back. `--upgrade-from` selects this.
     #[value(skip)]
     SwitchRelease,
+    /// Hit a store or the command while dkv copies etcd. `--takeover-from` selects this and the following ones.
+    #[value(skip)]
+    DisturbStart,
+    /// Kill or pause members of etcd.
+    #[value(skip)]
+    DisturbEtcd,
+    /// Abort the takeover and start it again.
+    #[value(skip)]
+    Abort,
+    /// Compact revisions in etcd that dkv lacks.
+    #[value(skip)]
+    Outrun,
+    /// Hit a store or the command during the switch, abort it, or give it too little time.
+    #[value(skip)]
+    DisturbFinish,
 }
 
 impl Kind {
@@ -94,6 +109,16 @@ impl Kind {
             }
             _ => !has_spares,
         }
+    }
+
+    /// Whether this fault can be injected during a takeover. The others take too long for its phases, or need a setup or a
+    /// load of their own.
+    pub(crate) fn suits_takeover(self) -> bool {
+        use Kind::{Hold, Isolate, Kill, Lossy, Pause, PowerCut, RollingRestart, Slow, Split, Transfer};
+        matches!(
+            self,
+            Kill | PowerCut | Pause | Isolate | Split | Slow | Lossy | Hold | RollingRestart | Transfer
+        )
     }
 
     /// Explains why this fault does not suit a run with or without `--regions` and `--links`.
@@ -140,6 +165,11 @@ impl Kind {
             Kind::ThinLinks => "thin-links",
             Kind::Burst => "burst",
             Kind::SwitchRelease => "switch-release",
+            Kind::DisturbStart => "disturb-start",
+            Kind::DisturbEtcd => "disturb-etcd",
+            Kind::Abort => "abort",
+            Kind::Outrun => "outrun",
+            Kind::DisturbFinish => "disturb-finish",
         }
     }
 }

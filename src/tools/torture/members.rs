@@ -28,7 +28,7 @@ use crate::tools::proxy::udp::{DatagramCounts, UdpProxy, UdpSlot};
 use crate::tools::supervisor::{Engines, Event, MemberFlags, Process, Startup};
 
 /// The heartbeat interval and the election timeout. They are half the defaults, so that more elections happen.
-const HEARTBEAT_MS: u64 = 50;
+pub(super) const HEARTBEAT_MS: u64 = 50;
 pub(super) const ELECTION_MS: u64 = 500;
 
 /// How long a member may take to start or to exit.
@@ -52,6 +52,15 @@ const PEER: &str = "peer";
 pub(super) struct Generations(Arc<Vec<AtomicU64>>);
 
 impl Generations {
+    pub(super) fn new(slots: usize) -> Generations {
+        Generations(Arc::new((0..slots).map(|_| AtomicU64::new(0)).collect()))
+    }
+
+    /// Records that a slot has a new member. Clients avoid a slot until it has had one.
+    pub(super) fn advance(&self, slot: usize) {
+        self.0[slot].fetch_add(1, Ordering::Relaxed);
+    }
+
     pub(super) fn of(&self, slot: usize) -> u64 {
         self.0[slot].load(Ordering::Relaxed)
     }
@@ -132,7 +141,7 @@ impl Settings {
 }
 
 /// Binds a free port without listening on it. While the socket lives, only a process that asks for this port gets it.
-fn reserve_port() -> io::Result<(TcpSocket, SocketAddr)> {
+pub(super) fn reserve_port() -> io::Result<(TcpSocket, SocketAddr)> {
     let socket = TcpSocket::new_v4()?;
     socket.set_reuseaddr(true)?;
     socket.bind((Ipv4Addr::LOCALHOST, 0).into())?;
@@ -299,7 +308,7 @@ impl Members {
             let holder = (PEER.to_owned(), vec![Ipv4Addr::LOCALHOST.to_string()]);
             certificates::make(&settings.out.join(CERTIFICATES), &[holder], certificates::DAYS)?;
         }
-        let generations = Generations(Arc::new(slots.iter().map(|_| AtomicU64::new(0)).collect()));
+        let generations = Generations::new(slots.len());
         let release = if settings.old_release.is_some() { Release::Old } else { Release::New };
         let mut members = Members { slots, generations, settings, udp, named: 0 };
         let cluster = (0..nodes).map(|slot| members.name_next(slot)).collect::<Vec<_>>().join(",");
@@ -322,7 +331,7 @@ impl Members {
 
     /// Gives a free slot to the member that was named for it.
     pub(super) fn occupy(&mut self, slot: usize, entrance: Entrance) {
-        self.generations.0[slot].fetch_add(1, Ordering::Relaxed);
+        self.generations.advance(slot);
         self.slots[slot].entrance = entrance;
     }
 

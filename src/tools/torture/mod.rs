@@ -18,6 +18,8 @@
 //!
 //! [`regions`] takes whole regions away from one cluster, and [`linked`] tests the replication between several clusters.
 //!
+//! In [`takeover`], the cluster takes over from a running etcd.
+//!
 //! A violated guarantee is a [`Finding`]. A failure of this machine is a [`HarnessError`] and says nothing about the cluster.
 //!
 //! Left out: machine crashes (only processes die, so unsynced writes survive), and partitions between clients and members.
@@ -46,6 +48,7 @@ mod spares;
 mod stores;
 mod streams;
 mod summary;
+mod takeover;
 mod thread;
 mod upgrade;
 
@@ -73,6 +76,8 @@ pub(crate) use self::spares::Spares;
 use self::stores::StoreActivity;
 use self::streams::Checked;
 pub(crate) use self::summary::Summary;
+use self::takeover::TakeoverActivity;
+pub(crate) use self::takeover::takeover_clients_min;
 use self::upgrade::OldRelease;
 use super::proxy::udp::DatagramCounts;
 use super::supervisor::{self, Engines};
@@ -124,6 +129,8 @@ pub(crate) struct Options {
     pub(crate) server: Option<PathBuf>,
     /// The binary of an earlier release, if the cluster starts on that and is upgraded.
     pub(crate) upgrade_from: Option<PathBuf>,
+    /// The binary of etcd, if the cluster takes over from that.
+    pub(crate) takeover_from: Option<PathBuf>,
     /// Whether to draw a progress bar if standard error is a terminal.
     pub(crate) progress_bar: bool,
 }
@@ -151,6 +158,7 @@ impl Options {
             kinds.retain(|kind| *kind != Kind::ThinLinks || self.quic_loss.is_none());
             // The releases up to 0.1.2 may stop serving when they are slow.
             kinds.retain(|kind| old_release.is_none() || !kind.is_overload());
+            kinds.retain(|kind| self.takeover_from.is_none() || kind.suits_takeover());
             kinds.retain(|kind| kind.suits(self.spares.is_some()));
             kinds.retain(|kind| kind.region_conflict(has_regions, has_links).is_none());
         }
@@ -200,6 +208,8 @@ struct Run {
     shards: Option<ShardActivity>,
     /// `None` unless the run had linked clusters.
     links: Option<LinkActivity>,
+    /// `None` unless the cluster took over from etcd.
+    takeover: Option<TakeoverActivity>,
     /// `None` unless lease reads were on.
     leader_reads: Option<LeaderReads>,
     /// `None` if all members were in memory.
@@ -224,6 +234,7 @@ pub(crate) fn prepare_output(given: Option<PathBuf>, seed: u64) -> Result<PathBu
             return Err(OutputError::NotEmpty { path });
         }
         members::clear(&path);
+        takeover::clear(&path);
         members::clear_recordings(&path);
     }
     Ok(path)
@@ -233,13 +244,18 @@ pub(crate) fn prepare_output(given: Option<PathBuf>, seed: u64) -> Result<PathBu
 pub(crate) fn run(options: &Options) -> Result<Summary, HarnessError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let run = runtime.map_err(HarnessError::Runtime)?.block_on(async {
-        if options.links.is_empty() { single::torture(options).await } else { linked::torture(options).await }
+        match &options.takeover_from {
+            Some(etcd) => takeover::torture(options, etcd).await,
+            None if options.links.is_empty() => single::torture(options).await,
+            None => linked::torture(options).await,
+        }
     })?;
     let summary = Summary::new(options, &run);
     let report = options.out.join(REPORT);
     fs::write(&report, report::html(&run, &summary)).map_err(HarnessError::write(&report))?;
     if run.findings.is_empty() {
         members::clear(&options.out);
+        takeover::clear(&options.out);
     }
     Ok(summary)
 }

@@ -57,7 +57,7 @@ pub(super) fn slow(milliseconds: u64) -> LinkFaults {
 }
 
 /// The statuses of the members at these addresses that answer in time.
-async fn statuses(addresses: impl Iterator<Item = String>) -> Vec<StatusResponse> {
+pub(super) async fn statuses(addresses: impl Iterator<Item = String>) -> Vec<StatusResponse> {
     let mut requests = JoinSet::new();
     for address in addresses {
         requests.spawn(timeout(STATUS_TIMEOUT, async move {
@@ -189,6 +189,9 @@ impl Nemesis<'_> {
             Kind::Transfer => self.transfer().await,
             Kind::CutRegion => self.cut_regions().await,
             Kind::CutPair => unreachable!("`linked` cuts the links between clusters"),
+            Kind::DisturbStart | Kind::DisturbEtcd | Kind::Abort | Kind::Outrun | Kind::DisturbFinish => {
+                unreachable!("`takeover` injects its own faults")
+            }
             Kind::CrossAddresses => self.cross_addresses().await,
             Kind::RollingRestart => self.restart_in_turn().await,
             Kind::FullDisk => self.fill_disk().await,
@@ -342,7 +345,7 @@ impl Nemesis<'_> {
         self.wait(duration).await.map(|()| what)
     }
 
-    fn cut_off(&self, member: usize) {
+    pub(super) fn cut_off(&self, member: usize) {
         self.proxy.set(|from, to| (from == member || to == member).then_some(CUT));
     }
 

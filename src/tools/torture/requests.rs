@@ -19,12 +19,18 @@ use crate::raft::Bytes;
 use crate::sim::history::{Call, Doing, Found, Return, Step};
 
 /// The errors of requests that have no effect (`docs/reference/api.md`). etcd's API identifies errors by these exact messages.
-const REFUSALS: [&str; 4] = [
+const REFUSALS: [&str; 7] = [
     "etcdserver: too many requests",
     "etcdserver: mvcc: database space exceeded",
     "etcdserver: no leader",
     "etcdserver: leader changed",
+    FENCED,
+    "this cluster is still copying etcd: try again, or use etcd",
+    "the takeover was aborted, so this cluster is out of date: use etcd",
 ];
+
+/// The answer to a write while the alarm `CORRUPT` is raised, with which a takeover fences etcd.
+pub(super) const FENCED: &str = "etcdserver: corrupt cluster";
 
 /// A SHA-256.
 const HASH_BYTES: usize = 32;

@@ -164,7 +164,7 @@ impl Harness<'_> {
         let sampler = options.read_lease.map(|_| Sampler::start(&addresses));
         let end = recorder.now() + duration;
         let streams = sharded.is_none().then(|| {
-            Streams::start(addresses.clone(), recorder.clone(), random, &mut tasks, &stop_clients, end)
+            Streams::start(addresses.clone(), None, recorder.clone(), random, &mut tasks, &stop_clients, end)
         });
 
         let (result, is_interrupted) =
@@ -264,11 +264,7 @@ impl Harness<'_> {
         let count = if sharded.is_some() { answered } else { run.history.entries.len() };
         self.progress.log(&format!("checking {count} operations"));
 
-        let (violations, is_undecided) = checker::check(&run.history.entries);
-        run.findings.extend(violations);
-        let (violations, checked) = streams::check(&run.history.entries, &run.history.observed);
-        run.findings.extend(violations);
-        run.checked = checked;
+        let is_undecided = check_entries(run);
         if let Some(load) = sharded {
             let (anomalies, activity) = load.check();
             run.findings.extend(anomalies);
@@ -288,6 +284,16 @@ impl Harness<'_> {
     }
 }
 
+/// Adds what the checkers find in the history to `run`. Returns whether the linearizability search reached its limit.
+pub(super) fn check_entries(run: &mut Run) -> bool {
+    let (violations, is_undecided) = checker::check(&run.history.entries);
+    run.findings.extend(violations);
+    let (violations, checked) = streams::check(&run.history.entries, &run.history.observed);
+    run.findings.extend(violations);
+    run.checked = checked;
+    is_undecided
+}
+
 /// Changes the settings of a new cluster as the options require.
 async fn configure(nemesis: &mut Nemesis<'_>, options: &Options) -> Result<(), Error> {
     if let Some(lease) = options.read_lease {
@@ -301,7 +307,7 @@ async fn configure(nemesis: &mut Nemesis<'_>, options: &Options) -> Result<(), E
 
 /// Checks that the leases end, the members converge and the watchers catch up. Returns whether the members have watches
 /// and leases, which they may lack only if `may_be_old`.
-async fn check_members(
+pub(super) async fn check_members(
     addresses: &[String],
     recorder: &Recorder,
     streams: &Streams,

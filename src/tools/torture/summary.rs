@@ -9,6 +9,7 @@ use super::linked::LinkActivity;
 use super::shards::ShardActivity;
 use super::stores::StoreActivity;
 use super::streams::Checked;
+use super::takeover::TakeoverActivity;
 use super::{HISTORY, Options, REPORT, Run};
 use crate::tools::bench::load::percentile_ms;
 use crate::tools::proxy::udp::DatagramCounts;
@@ -35,6 +36,9 @@ pub(crate) struct Summary {
     /// `None` unless the run had linked clusters.
     #[serde(skip_serializing_if = "Option::is_none")]
     links: Option<LinkActivity>,
+    /// `None` unless the cluster took over from etcd.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) takeover: Option<TakeoverActivity>,
     /// `None` unless lease reads were on.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) leader_reads: Option<LeaderReads>,
@@ -102,6 +106,7 @@ impl Summary {
             checked: run.checked,
             shards: run.shards,
             links: run.links.clone(),
+            takeover: run.takeover,
             leader_reads: run.leader_reads,
             engines: (0..options.nodes).map(|member| options.engines.of(member).to_string()).collect(),
             stores: run.stores,

@@ -68,7 +68,7 @@ impl LeaseClient {
             self.renew(id).await?;
         }
         if self.cluster.random.chance(250) {
-            let (_, channel) = self.cluster.connect().await?;
+            let (_, channel) = self.cluster.connect_to_write().await?;
             let now = self.cluster.recorder.now();
             self.update(id, |lease| lease.revoked = Some(now));
             call::<_, LeaseRevokeResponse>(channel, method::lease::LEASE_REVOKE, LeaseRevokeRequest { id })
@@ -80,7 +80,7 @@ impl LeaseClient {
 
     /// Returns the granted TTL. One lease in five outlasts a tick of the replicated lease clock.
     async fn grant(&mut self, id: i64) -> Option<Duration> {
-        let (_, channel) = self.cluster.connect().await?;
+        let (_, channel) = self.cluster.connect_to_write().await?;
         let Cluster { random, recorder, .. } = &mut self.cluster;
         let seconds = if random.chance(200) { random.between(6, 14) } else { random.between(1, 3) };
         let sent = recorder.now();
@@ -94,7 +94,7 @@ impl LeaseClient {
     }
 
     async fn attach(&mut self, id: i64, number: u64) {
-        let Some((member, channel)) = self.cluster.connect().await else { return };
+        let Some((member, channel)) = self.cluster.connect_to_write().await else { return };
         let key = leased_key(id, number);
         let recorder = &self.cluster.recorder;
         self.update(id, |lease| lease.keys.push(key.clone()));

@@ -24,6 +24,7 @@ pub(crate) use self::check::Checked;
 pub(super) use self::check::check;
 use self::leases::LeaseClient;
 pub(super) use self::observed::Observed;
+use self::observed::REFERENCE;
 use self::watchers::{PROFILES, Watcher};
 use super::checker::Finding;
 use super::history::Recorder;
@@ -43,10 +44,18 @@ const FINAL_TIMEOUT: Duration = Duration::from_secs(60);
 /// The HTTP/2 window of a stream. It is small, so that a member notices a slow watcher.
 const WINDOW_BYTES: u32 = 16 << 10;
 
+/// The etcd from which the cluster takes over. Its members are numbered after the cluster's slots.
+#[derive(Clone)]
+pub(super) struct Source {
+    pub(super) addresses: Vec<String>,
+    pub(super) has_switched: watch::Receiver<bool>,
+}
+
 /// One client's access to the members and to the history.
 struct Cluster {
     /// The client address of each slot.
     addresses: Vec<String>,
+    source: Option<Source>,
     recorder: Recorder,
     random: Random,
 }
@@ -54,7 +63,12 @@ struct Cluster {
 impl Cluster {
     fn fork(&mut self) -> Cluster {
         let random = Random::new(self.random.next_u64());
-        Cluster { addresses: self.addresses.clone(), recorder: self.recorder.clone(), random }
+        Cluster {
+            addresses: self.addresses.clone(),
+            source: self.source.clone(),
+            recorder: self.recorder.clone(),
+            random,
+        }
     }
 
     fn observe<T>(&self, access: impl FnOnce(&mut Observed) -> T) -> T {
@@ -75,17 +89,39 @@ impl Cluster {
         timeout(self.between(low_ms, high_ms), stop.wait_for(|stop| *stop)).await.is_err()
     }
 
-    /// Connects to the first member that is up, from a random slot on.
     async fn connect(&mut self) -> Option<(usize, Channel)> {
-        let slots = self.addresses.len();
-        let first = self.random.below(slots as u64) as usize;
-        for member in (first..slots).chain(0..first) {
-            if let Ok(channel) = connect(&self.addresses[member]).await {
-                return Some((member, channel));
-            }
-        }
-        None
+        connect_to_any(&self.addresses, &mut self.random).await
     }
+
+    /// Whether a takeover is in progress.
+    fn has_source(&self) -> bool {
+        self.source.as_ref().is_some_and(|source| !*source.has_switched.borrow())
+    }
+
+    async fn connect_to_source(&mut self) -> Option<(usize, Channel)> {
+        let (member, channel) = connect_to_any(&self.source.as_ref()?.addresses, &mut self.random).await?;
+        Some((self.addresses.len() + member, channel))
+    }
+
+    /// Connects to either store during a takeover. Renewals must not use this, because a fenced etcd acknowledges them.
+    async fn connect_to_write(&mut self) -> Option<(usize, Channel)> {
+        if self.has_source() && self.random.chance(500) {
+            self.connect_to_source().await
+        } else {
+            self.connect().await
+        }
+    }
+}
+
+/// Connects to the first member that is up, from a random one on.
+async fn connect_to_any(addresses: &[String], random: &mut Random) -> Option<(usize, Channel)> {
+    let first = random.below(addresses.len() as u64) as usize;
+    for member in (first..addresses.len()).chain(0..first) {
+        if let Ok(channel) = connect(&addresses[member]).await {
+            return Some((member, channel));
+        }
+    }
+    None
 }
 
 async fn connect(address: &str) -> Result<Channel, Status> {
@@ -154,13 +190,14 @@ impl Streams {
     /// end when `stop` is set, which is expected at `end`.
     pub(super) fn start(
         addresses: Vec<String>,
+        source: Option<Source>,
         recorder: Recorder,
         random: Random,
         clients: &mut JoinSet<()>,
         stop: &watch::Sender<bool>,
         end: Duration,
     ) -> Streams {
-        let mut cluster = Cluster { addresses, recorder, random };
+        let mut cluster = Cluster { addresses, source, recorder, random };
         let mut tasks = JoinSet::new();
         for number in (clients.len()..).take(leases::CLIENTS) {
             let cluster = cluster.fork();
@@ -172,6 +209,14 @@ impl Streams {
             tasks.spawn(Watcher { number, cluster: cluster.fork(), is_ending: stop.subscribe() }.run())
         });
         Streams { watchers: watchers.collect(), cluster, _tasks: tasks }
+    }
+
+    /// Compacts etcd as far as the reference watcher allows. Returns whether the events of `revision` are now gone.
+    pub(super) async fn compact_source_past(&mut self, revision: u64) -> bool {
+        let position = self.cluster.observe(|observed| observed.positions.get(&REFERENCE).copied());
+        let Some(position) = position.filter(|position| *position > revision) else { return false };
+        let Some((_, channel)) = self.cluster.connect_to_source().await else { return false };
+        watchers::compact_at(&mut self.cluster, channel, position).await
     }
 
     /// Waits until none of these members has a lease. Returns false if the members have no leases at all and

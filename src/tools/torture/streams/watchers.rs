@@ -2,12 +2,15 @@
 //!
 //! A watcher stays at a random member for a few seconds, or until that member fails or falls silent, and then resumes at
 //! another. The compactor stays behind the [reference watcher](REFERENCE), which therefore gets every event.
+//!
+//! During a takeover the reference watcher is at etcd, so the events of dkv are compared with etcd's.
 
 use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Code;
+use tonic::transport::Channel;
 
 use super::observed::{EMPTY, Event, Message, REFERENCE, Watch};
 use super::{Cluster, RETRY_PAUSE, TIMEOUT, leases};
@@ -111,7 +114,12 @@ impl Watcher {
             prev_kv,
             ..WatchCreateRequest::default()
         }));
-        let (member, channel) = self.cluster.connect().await?;
+        let is_at_source = self.number == REFERENCE && self.cluster.has_source();
+        let (member, channel) = if is_at_source {
+            self.cluster.connect_to_source().await?
+        } else {
+            self.cluster.connect().await?
+        };
         let (requests, mut responses) =
             super::open::<_, WatchResponse>(channel, method::watch::WATCH, create).await?;
         let created =
@@ -138,8 +146,14 @@ impl Watcher {
                 self.record(index, member, Message::Compacted(compacted.cast_unsigned()));
                 break;
             }
-            let events = response.events.iter().map(event).collect();
-            self.record(index, member, Message::Events { revision: revision(response.header)?, events });
+            let events: Vec<_> = response.events.iter().map(event).collect();
+            // While etcd catches a watcher up, its headers can be ahead of the events.
+            let revision = match events.last() {
+                Some(last) if is_at_source => last.revision,
+                None if is_at_source => continue,
+                _ => revision(response.header)?,
+            };
+            self.record(index, member, Message::Events { revision, events });
             if self.is_slow() {
                 sleep(self.cluster.between(0, 40)).await;
             }
@@ -171,19 +185,24 @@ pub(super) async fn compact(mut cluster: Cluster, mut stop: watch::Receiver<bool
         };
         let kept = if cluster.random.chance(300) { 0 } else { cluster.random.below(REVISIONS_BACK_MAX) };
         let revision = position.saturating_sub(kept);
-        if revision <= EMPTY || !cluster.observe(|observed| observed.compactions.insert(revision)) {
-            continue;
-        }
-        let request =
-            CompactionRequest { revision: revision.cast_signed(), physical: cluster.random.chance(500) };
-        let is_refused = match cluster.connect().await {
-            Some((_, channel)) => super::call::<_, CompactionResponse>(channel, method::kv::COMPACT, request)
-                .await
-                .is_err_and(|status| is_refusal(&status) || status.code() == Code::OutOfRange),
-            None => true,
-        };
-        if is_refused {
-            cluster.observe(|observed| observed.compactions.remove(&revision));
+        if revision > EMPTY
+            && let Some((_, channel)) = cluster.connect_to_write().await
+        {
+            compact_at(&mut cluster, channel, revision).await;
         }
     }
+}
+
+/// Sends a compaction, unless one was sent for this revision. Returns whether it was acknowledged.
+pub(super) async fn compact_at(cluster: &mut Cluster, channel: Channel, revision: u64) -> bool {
+    if !cluster.observe(|observed| observed.compactions.insert(revision)) {
+        return false;
+    }
+    let request =
+        CompactionRequest { revision: revision.cast_signed(), physical: cluster.random.chance(500) };
+    let answer = super::call::<_, CompactionResponse>(channel, method::kv::COMPACT, request).await;
+    if answer.as_ref().is_err_and(|status| is_refusal(status) || status.code() == Code::OutOfRange) {
+        cluster.observe(|observed| observed.compactions.remove(&revision));
+    }
+    answer.is_ok()
 }
