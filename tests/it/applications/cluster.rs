@@ -12,6 +12,13 @@ pub(super) const NAMES: [&str; 3] = ["a", "b", "c"];
 /// The variable that chooses the members' engine. The default is memory.
 const ENGINE: &str = "APPLICATIONS_ENGINE";
 
+/// With these settings a member is a client of etcd.
+const TAKEOVER_SETTINGS: &str = r#"
+takeover-trusted-ca-file = "certs/ca.crt"
+takeover-cert-file = "certs/client.crt"
+takeover-key-file = "certs/client.key"
+"#;
+
 pub(super) struct Cluster {
     // The members come first, so that they are dropped while their logs exist.
     members: Vec<Process>,
@@ -27,6 +34,22 @@ impl Cluster {
     /// Starts three members of etcd with the same addresses and certificates.
     pub(super) fn start_etcd(name: &str) -> Cluster {
         Cluster::start_with(name, Cluster::spawn_etcd)
+    }
+
+    /// Starts three members of dkv on other ports. They have this cluster's certificates, and can take over from it.
+    pub(super) fn start_successor(&self, name: &str) -> Cluster {
+        let mut successor = Cluster::configure(name);
+        for file in fs::read_dir(self.directory().join("certs")).expect("the certificates exist").flatten() {
+            let copy = successor.directory().join("certs").join(file.file_name());
+            fs::copy(file.path(), copy).expect("the directory is writable");
+        }
+        for name in NAMES {
+            let path = successor.directory().join(format!("{name}.toml"));
+            let settings = fs::read_to_string(&path).expect("the member is configured");
+            fs::write(path, settings + TAKEOVER_SETTINGS).expect("the directory is writable");
+        }
+        successor.start_members(Cluster::spawn);
+        successor
     }
 
     fn start_with(name: &str, spawn: fn(&Cluster, usize) -> Process) -> Cluster {

@@ -92,6 +92,7 @@ impl ControlPlane {
 }
 
 /// A client of the API server. The error of a call contains the body of the response.
+#[derive(Clone)]
 pub(super) struct Api {
     url: String,
     directory: PathBuf,
@@ -122,14 +123,20 @@ impl Api {
         self.call("POST", collection, &arguments).map(|body| parse(&body))
     }
 
+    /// Fails unless the stored object still has the resource version of `object`.
+    pub(super) fn update(&self, path: &str, object: &Value) -> Result<Value, String> {
+        let arguments = ["--header", "Content-Type: application/json", "--data", &object.to_string()];
+        self.call("PUT", path, &arguments).map(|body| parse(&body))
+    }
+
     pub(super) fn delete(&self, path: &str) -> Result<String, String> {
         self.call("DELETE", path, &[])
     }
 
     /// Watches the objects that a query selects, for changes after a revision.
-    pub(super) fn watch(&self, query: &str, after: u64) -> Watch<'_> {
+    pub(super) fn watch(&self, query: &str, after: u64) -> Watch {
         Watch {
-            api: self,
+            api: self.clone(),
             query: query.to_owned(),
             after,
             earlier: Vec::new(),
@@ -144,8 +151,8 @@ impl Api {
 }
 
 /// A watch that resumes after its last event if the API server ends it, as Kubernetes' own clients do.
-pub(super) struct Watch<'a> {
-    api: &'a Api,
+pub(super) struct Watch {
+    api: Api,
     query: String,
     after: u64,
     /// The events of the streams that have ended.
@@ -153,7 +160,12 @@ pub(super) struct Watch<'a> {
     curl: Process,
 }
 
-impl Watch<'_> {
+impl Watch {
+    /// Chooses the API server at which the watch resumes when its stream ends.
+    pub(super) fn resume_at(&mut self, api: Api) {
+        self.api = api;
+    }
+
     /// All events so far.
     pub(super) fn events(&mut self) -> Vec<Value> {
         let has_ended = self.curl.status().is_some();

@@ -22,7 +22,7 @@ fn text(value: &Value) -> &str {
 }
 
 /// The objects of every resource that the API server offers, by their uid.
-fn objects(api: &Api) -> BTreeMap<String, Value> {
+pub(super) fn objects(api: &Api) -> BTreeMap<String, Value> {
     let get = |path: &str| eventually(path, || api.get(path));
     let groups = get("/apis");
     let paths = items(&groups["groups"])
@@ -60,7 +60,7 @@ fn switch(cluster: &mut Cluster, file: &str, replace: fn(&mut Cluster, &str)) {
 }
 
 /// Every object is unchanged, which includes its `resourceVersion`.
-fn assert_kept(api: &Api, before: &BTreeMap<String, Value>) {
+pub(super) fn assert_kept(api: &Api, before: &BTreeMap<String, Value>) {
     let after = objects(api);
     for (uid, object) in before {
         assert!(revision(object) > 0, "{object}");

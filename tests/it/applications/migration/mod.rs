@@ -5,6 +5,7 @@ mod etcdutl;
 mod export;
 mod import;
 mod kubernetes;
+mod live;
 mod rewind;
 mod snapshot_format;
 mod snapshots;
