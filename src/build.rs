@@ -28,6 +28,7 @@ const PURE_MODULES: &[&str] = &[
     "src/shard",
     "src/sim",
     "src/state_machine",
+    "src/takeover",
 ];
 
 /// The models' binary, which adds its own files to the digest.

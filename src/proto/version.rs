@@ -4,7 +4,7 @@ use core::fmt;
 use core::str::FromStr;
 
 /// A version of etcd 3.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct EtcdVersion {
     minor: u16,
     patch: u16,
@@ -18,6 +18,10 @@ impl Default for EtcdVersion {
 }
 
 impl EtcdVersion {
+    pub(crate) const fn new(minor: u16, patch: u16) -> EtcdVersion {
+        EtcdVersion { minor, patch }
+    }
+
     /// The version of the cluster and of its storage, such as 3.7.0.
     pub(crate) fn without_patch(self) -> EtcdVersion {
         EtcdVersion { patch: 0, ..self }

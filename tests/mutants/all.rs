@@ -60,6 +60,7 @@ pub mod sim;
 #[cfg(feature = "thorough")]
 #[path = "../../src/state_machine/mod.rs"]
 pub mod state_machine;
+#[cfg(feature = "thorough")]
 #[path = "../../src/takeover/mod.rs"]
 pub mod takeover;
 

@@ -14,7 +14,7 @@ use tonic::transport::Endpoint;
 use crate::api::errors;
 use crate::client::{Connection, LinkAccess, Login, call, call_each, cause, is_denied};
 use crate::kv::{LeaseId, Revision};
-use crate::proto::{self, AlarmAction, AlarmType, ResponseHeader, method};
+use crate::proto::{self, AlarmAction, AlarmType, EtcdVersion, ResponseHeader, method};
 use crate::takeover::{AccountsMark, Alarm};
 
 /// How long etcd may take for a call of the takeover itself.
@@ -26,6 +26,9 @@ const CONNECTION_WINDOW_BYTES: u32 = 4 * STREAM_WINDOW_BYTES;
 
 /// More than the reply to any write that a member admits.
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
+
+/// The first release with the fixes for etcd's issues 18089 and 19179.
+const FIRST_WITH_ALL_DELETES: EtcdVersion = EtcdVersion::new(5, 18);
 
 /// How many leases are looked up at once.
 const LOOKUPS_MAX: usize = 64;
@@ -99,6 +102,12 @@ impl Etcd {
             Err(error) if is_compacted(&error) => Ok(false),
             read => read.map(|_| true),
         }
+    }
+
+    /// Whether this release may leave out deletes when a watch passes the revision of a compaction.
+    pub(crate) async fn loses_deletes(&self) -> Result<bool, Status> {
+        let status: proto::StatusResponse = self.ask(method::maintenance::STATUS, ()).await?;
+        Ok(status.version.parse().ok() < Some(FIRST_WITH_ALL_DELETES))
     }
 
     /// The state of the users and roles. This call passes through etcd's log, so it also shows a quorum.

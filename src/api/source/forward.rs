@@ -1,5 +1,7 @@
 //! Runs a client's command in etcd, and returns the response that the state machine would give.
 
+use prost::Message;
+use prost::bytes::Bytes;
 use tonic::Status;
 
 use super::etcd::Etcd;
@@ -26,7 +28,7 @@ impl Etcd {
                 (response.header.clone(), Outcome::Store(kv::Outcome::Deleted(delete_outcome(response))))
             }
             Command::Txn(txn) => {
-                let response: proto::TxnResponse = self.call(method::kv::TXN, txn_request(txn)).await?;
+                let response: ShallowTxn = self.call(method::kv::TXN, txn_request(txn)).await?;
                 let unfit = || Status::internal("etcd's response does not match the transaction");
                 (response.header.clone(), Outcome::Txn(txn_outcome(txn, response).ok_or_else(unfit)?))
             }
@@ -79,22 +81,40 @@ fn put_outcome(response: proto::PutResponse) -> PutOutcome {
     PutOutcome { prev_kv: response.prev_kv.map(key_value) }
 }
 
+/// A `TxnResponse` whose nested transactions stay encoded. They may be deeper than prost decodes in one call.
+#[derive(Message)]
+struct ShallowTxn {
+    #[prost(message, tag = 1)]
+    header: Option<proto::ResponseHeader>,
+    #[prost(bool, tag = 2)]
+    succeeded: bool,
+    #[prost(message, repeated, tag = 3)]
+    responses: Vec<ShallowOp>,
+}
+
+#[derive(Message)]
+struct ShallowOp {
+    #[prost(message, tag = 1)]
+    range: Option<proto::RangeResponse>,
+    #[prost(message, tag = 2)]
+    put: Option<proto::PutResponse>,
+    #[prost(message, tag = 3)]
+    delete: Option<proto::DeleteRangeResponse>,
+    #[prost(bytes = "bytes", optional, tag = 4)]
+    txn: Option<Bytes>,
+}
+
 /// Returns `None` unless each operation has a response of its kind, on which the encoder of the reply relies.
-fn txn_outcome(txn: &Txn, response: proto::TxnResponse) -> Option<TxnOutcome> {
-    let proto::TxnResponse { succeeded, responses, .. } = response;
+fn txn_outcome(txn: &Txn, ShallowTxn { succeeded, responses, .. }: ShallowTxn) -> Option<TxnOutcome> {
     let mut responses = responses.into_iter();
     let mut outcomes = Vec::new();
     for op in if succeeded { &txn.then } else { &txn.otherwise } {
-        outcomes.push(match (op, responses.next()?.response?) {
-            (Op::Range(..), proto::Response::Range(range)) => OpOutcome::Range(range_outcome(range)),
-            (Op::Put(_), proto::Response::Put(put)) => OpOutcome::Put(put_outcome(put)),
-            (Op::Delete(_), proto::Response::DeleteRange(delete)) => {
-                OpOutcome::Deleted(delete_outcome(delete))
-            }
-            (Op::Txn(nested), proto::Response::Txn(response)) => {
-                OpOutcome::Txn(txn_outcome(nested, response)?)
-            }
-            _ => return None,
+        let response = responses.next()?;
+        outcomes.push(match op {
+            Op::Range(..) => OpOutcome::Range(range_outcome(response.range?)),
+            Op::Put(_) => OpOutcome::Put(put_outcome(response.put?)),
+            Op::Delete(_) => OpOutcome::Deleted(delete_outcome(response.delete?)),
+            Op::Txn(nested) => OpOutcome::Txn(txn_outcome(nested, ShallowTxn::decode(response.txn?).ok()?)?),
         });
     }
     Some(TxnOutcome { succeeded, outcomes })

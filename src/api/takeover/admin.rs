@@ -40,10 +40,14 @@ impl TakeoverService {
 
     pub(crate) async fn status(&self) -> Result<TakeoverStatus, Status> {
         let client = &self.member.client;
-        let has_quorum = self.member.catch_up().await;
+        let is_current = self.member.catch_up().await;
         let mut status = self.own_status();
-        if !has_quorum {
-            status.problems.push("this member has no quorum, so its phase may be out of date".to_owned());
+        // A member may lag by seconds while it applies a copy.
+        let is_busy = client.phase() == Phase::Copying && client.role().knows_leader;
+        if !is_current && !is_busy {
+            status
+                .problems
+                .push("this member lags or has no quorum, so its phase may be out of date".to_owned());
         }
         let Some(contact) = self.member.source.contact().filter(|_| client.phase().is_running()) else {
             return Ok(status);
@@ -73,6 +77,7 @@ impl TakeoverService {
         let state = client.takeover();
         let all = [&self.member.source.problem].into_iter().chain(self.leader.problems());
         let mut problems = Vec::from_iter(all.filter_map(Problem::get).filter(|_| state.phase.is_mirror()));
+        problems.extend(self.leader.diverged.get().filter(|_| state.phase == Phase::Aborted));
         if state.phase.is_running() && exceeds_quota(client) {
             problems.push("the store exceeds its quota by a quarter: raise --quota-backend-bytes".to_owned());
         }

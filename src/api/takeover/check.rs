@@ -108,7 +108,7 @@ impl TakeoverService {
         if state.phase.is_mirror() && state.source.cluster == etcd.cluster && report.revision < own_revision.0
         {
             let obstacle =
-                "etcd has gone back to an earlier revision: start a dkv cluster with empty directories";
+                "etcd is at an earlier revision than dkv: start a dkv cluster with empty directories";
             report.obstacles.push(obstacle.to_owned());
         }
 

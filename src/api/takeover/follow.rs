@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::future::ready;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Status, Streaming};
@@ -19,7 +20,7 @@ use crate::node::client::Client;
 use crate::proto::event::EventType;
 use crate::proto::watch_request::RequestUnion;
 use crate::proto::{self, WatchCreateRequest, WatchRequest, WatchResponse, method};
-use crate::takeover::{Batcher, Command, Event, Phase, lease_step};
+use crate::takeover::{Batcher, Command, Event, Phase, Step, lease_step};
 
 /// The largest response of the watch. etcd divides a larger one if it is asked to.
 const RESPONSE_BYTES_MAX: usize = 32 << 20;
@@ -36,6 +37,7 @@ pub(super) async fn watch(
     // Some releases of etcd lose the deletes of the revision at which they are compacted. So the watch starts with a
     // revision that the store has already.
     let start = client.latest().position().revision;
+    let loses_deletes = etcd.loses_deletes().await?;
     let mut stream = open(etcd, start, wants_fragments).await?;
     let mut pipeline = Pipeline::default();
     let mut may_flush = false;
@@ -56,11 +58,25 @@ pub(super) async fn watch(
             }
         }
         for batch in batches {
+            if loses_deletes {
+                require_uncompacted(etcd, &batch).await?;
+            }
             // A watcher or a serializable read must not see new keys with rights that etcd has revoked.
             source.trusted(client).await;
             pipeline.send(session, batch).await?;
         }
     }
+}
+
+/// Fails if etcd is compacted at a revision of a batch, which may then lack deletes. The next session copies again.
+async fn require_uncompacted(etcd: &Etcd, batch: &Step) -> Result<(), Status> {
+    let Step::Batch { events, .. } = batch else { unreachable!("a watch yields only batches") };
+    let first = events.first().expect("no batch is empty").revision;
+    if etcd.has_revision(Revision(first.0 - 1)).await? { Ok(()) } else { Err(overtaken()) }
+}
+
+fn overtaken() -> Status {
+    Status::unavailable("etcd has compacted revisions that this cluster lacks")
 }
 
 async fn open(etcd: &Etcd, start: Revision, fragment: bool) -> Result<Streaming<WatchResponse>, Status> {
@@ -82,7 +98,7 @@ fn checked(etcd: &Etcd, response: Option<WatchResponse>) -> Result<WatchResponse
     let response = response.ok_or_else(|| Status::unavailable("etcd has ended the watch"))?;
     etcd.revision_of(response.header.as_ref())?;
     if response.compact_revision > 0 {
-        return Err(Status::unavailable("etcd has compacted revisions that this cluster lacks"));
+        return Err(overtaken());
     }
     if response.canceled {
         return Err(Status::unavailable(format!("etcd has cancelled the watch: {}", response.cancel_reason)));
@@ -103,7 +119,7 @@ fn event(event: proto::Event) -> Event {
 pub(super) async fn poll(session: &Session, etcd: &Arc<Etcd>) -> Result<Infallible, Status> {
     let client = &session.client;
     let mut leases = BTreeMap::new();
-    let mut pause = std::time::Duration::ZERO;
+    let mut pause = Duration::ZERO;
     loop {
         session.check_open()?;
         let look = async {
@@ -157,5 +173,6 @@ async fn new_compaction(client: &Client, etcd: &Etcd) -> Result<Option<Revision>
             gone = middle;
         }
     }
-    Ok(Some(kept))
+    // etcd may be compacted beyond the store, or again during the search. The next poll then finds the revision.
+    Ok(etcd.has_revision(kept).await?.then_some(kept))
 }

@@ -9,13 +9,14 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
 
+use super::compare::{compare_all, compare_last_changes};
 use super::copy::Snapshot;
 use super::session::{Session, propose};
 use super::{follow, switch};
 use crate::api::member::Member;
 use crate::api::source::{ANSWER_TIMEOUT, Etcd, POLL_INTERVAL, Problem, explain, is_compacted};
-use crate::kv::View;
-use crate::takeover::{Command, Phase, Step};
+use crate::kv::{Revision, View};
+use crate::takeover::{Command, Phase, Step, TakeoverError};
 
 /// The pause after a session doubles while sessions make no progress. A copy costs etcd a whole snapshot.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
@@ -31,6 +32,8 @@ pub(super) struct Leader {
     following: Problem,
     accounts: Problem,
     lifting: Problem,
+    /// Outlasts the abort that it causes.
+    pub(super) diverged: Problem,
 }
 
 impl Leader {
@@ -40,6 +43,7 @@ impl Leader {
             directory,
             following: Problem::new("cannot follow etcd"),
             accounts: Problem::new("cannot copy etcd's users and roles"),
+            diverged: Problem::new("aborted, because the histories of the stores differ"),
             lifting: Problem::new("cannot check that etcd's fence is lifted"),
         }
     }
@@ -96,19 +100,17 @@ impl Leader {
         let Member { client, source, .. } = &*self.member;
         // This comes first, because it releases held writes even if etcd is away.
         let session = Session::open(client).await?;
-        let away = || Status::unavailable("etcd does not answer");
+        let away = || Status::unavailable("this member has no contact with etcd");
         let etcd = timeout(ANSWER_TIMEOUT, source.contact_where(|_| true)).await.map_err(|_| away())?.etcd;
 
-        let revision = client.latest().position().revision;
-        if etcd.revision().await? < revision {
-            // etcd is about to give these revisions another meaning.
-            tracing::error!(
-                "takeover: aborting, because etcd has gone back to before revision {}",
-                revision.0
-            );
+        if let Some(difference) = self.divergence(&etcd).await? {
+            // Clients must not see a mix of two histories.
+            self.diverged.set(&format!("{difference}. Start a dkv cluster with empty directories"));
             propose(client, &Command::Abort).await?;
-            return Err(crate::takeover::TakeoverError::Diverged.into());
+            return Err(TakeoverError::Diverged.into());
         }
+        self.diverged.forget();
+        let revision = client.latest().position().revision;
         if client.phase() == Phase::Copying || !etcd.has_revision(revision).await? {
             let snapshot = self.download(&etcd).await?;
             self.following.clear();
@@ -127,6 +129,24 @@ impl Leader {
             ended = settle => ended,
             () = source.lost(&etcd) => Err(away()),
         }
+    }
+
+    /// Finds out whether etcd's history no longer leads through the store. A restored etcd may keep its cluster id.
+    async fn divergence(&self, etcd: &Arc<Etcd>) -> Result<Option<String>, Status> {
+        let view = self.member.client.view();
+        let revision = view.position().revision;
+        if etcd.revision().await? < revision {
+            return Ok(Some(format!("etcd has not reached revision {}", revision.0)));
+        }
+        // The store has no keys yet, or a new copy is going to replace them.
+        if revision == Revision::FIRST || !etcd.has_revision(revision).await? {
+            return Ok(None);
+        }
+        // A copy may resume long after an abort or a recovery, and no client waits for this comparison.
+        if Phase::of(&view)? == Phase::Copying {
+            return compare_all(etcd, view).await;
+        }
+        compare_last_changes(etcd, view).await
     }
 
     /// Uses a connection of its own, so that the clients' calls do not queue behind the snapshot.

@@ -75,6 +75,10 @@ enum CheckError {
     Read(Failure),
     #[error("no quorum confirmed the read within {READ_TIMEOUT:?}")]
     Timeout,
+    #[error("this member has not reached etcd's revision within {READ_TIMEOUT:?}: see `dkv takeover status`")]
+    EtcdTimeout,
+    #[error("{}", .0.message())]
+    Takeover(tonic::Status),
     #[error("this member is a learner")]
     Learner,
     #[error("this member is new, and does not vote in all its groups yet: see `dkv shard list`")]
@@ -166,7 +170,13 @@ impl Web {
 
     async fn check_one(&self, check: Check) -> Result<(), CheckError> {
         let Some(shards) = self.router.backend.shards() else {
-            return check.run(&self.router.member.client).await;
+            let member = &self.router.member;
+            check.run(&member.client).await?;
+            if check == Check::LinearizableRead && member.client.phase().is_mirror() {
+                let read = timeout(READ_TIMEOUT, member.with_writes_of_etcd()).await;
+                read.map_err(|_| CheckError::EtcdTimeout)?.map_err(CheckError::Takeover)?;
+            }
+            return Ok(());
         };
         if check == Check::NonLearner {
             return if shards.has_joined() { Ok(()) } else { Err(CheckError::Joining) };

@@ -97,7 +97,7 @@ enum Error {
     #[error("dkv is about to get etcd's users: pass --user with one that has the role root in etcd")]
     NeedsUser,
     #[error(
-        "the copy goes on, but dkv now has etcd's users: repeat the command with one that has the role root"
+        "the copy goes on, but dkv now has etcd's users: repeat the command with a --user that has the role root"
     )]
     LockedOut,
     #[error("the takeover was aborted")]
@@ -186,7 +186,11 @@ async fn await_following(members: &Endpoints) -> Result<TakeoverStatus, Error> {
     while healthy_at.elapsed() < PROBLEM_MAX {
         sleep(POLL_INTERVAL).await;
         let answer = match ask::<_, TakeoverStatus>(members, method::STATUS, ()).await {
-            Ok(status) if status.phase == Phase::Aborted.name() => return Err(Error::Aborted),
+            Ok(mut status) if status.phase == Phase::Aborted.name() => {
+                add_problems(members, &mut status).await;
+                status.problems.iter().for_each(|problem| warn(problem));
+                return Err(Error::Aborted);
+            }
             Ok(status) if report::has_caught_up(&status) => return Ok(status),
             Err(error) if error.status().is_some_and(is_denied) => return Err(Error::LockedOut),
             answer => answer,

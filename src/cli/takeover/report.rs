@@ -78,7 +78,10 @@ pub(super) fn describe_check(found: &TakeoverCheck) -> String {
         rows.push(("revision", found.revision.to_string()));
         rows.push(("keys", found.keys.to_string()));
         rows.push(("leases", found.leases.to_string()));
-        rows.push(("rights", if found.auth_enabled { "root" } else { "authentication is off" }.to_owned()));
+        rows.push((
+            "rights",
+            if found.auth_enabled { "the role root" } else { "authentication is off" }.to_owned(),
+        ));
         rows.push((
             "alarms",
             if found.alarms.is_empty() { "none".to_owned() } else { found.alarms.join(", ") },
@@ -105,7 +108,8 @@ pub(super) fn describe_finish(status: &TakeoverStatus) -> String {
 }
 
 fn revisions(status: &TakeoverStatus) -> String {
-    let in_etcd = status.etcd_revision.map(|revision| format!(", {revision} in etcd"));
+    let when = if status.phase == Phase::Finished.name() { "at the switch" } else { "in etcd" };
+    let in_etcd = status.etcd_revision.map(|revision| format!(", {revision} {when}"));
     format!("{} in dkv{}", status.revision, in_etcd.unwrap_or_default())
 }
 

@@ -30,6 +30,8 @@ const SAFE_TTL: i64 = 600;
 pub(super) enum System {
     Etcd,
     Dkv,
+    /// dkv while it follows an etcd of its own.
+    Follower,
 }
 
 /// Makes a unary call, and anonymizes the header of the response.
@@ -57,7 +59,11 @@ pub(super) struct Client {
 impl Client {
     /// Starts a server with a new store.
     pub(super) async fn start(system: System) -> Client {
-        let server = if system == System::Etcd { Server::etcd(&[]) } else { Server::dkv(&[]) };
+        let server = match system {
+            System::Etcd => Server::etcd(&[]),
+            System::Dkv => Server::dkv(&[]),
+            System::Follower => Server::follower(),
+        };
         let watches = Watches::open(&server.channel).await.expect("the server accepts watchers");
         let revisions = Revisions { compacted: -1, current: 1 };
         Client { system, server, revisions, compactions: BTreeSet::new(), watches, events: 0 }
@@ -221,7 +227,7 @@ impl Client {
         match request {
             Request::Range(range) => {
                 let response = self.range(range.clone()).await;
-                if self.system == System::Dkv {
+                if self.system != System::Etcd {
                     self.check_range_stream(range, &response).await;
                 }
                 response.map(text)

@@ -68,9 +68,9 @@ struct Pair {
 }
 
 impl Pair {
-    async fn start() -> Pair {
+    async fn start(system: System) -> Pair {
         let etcd = Client::start(System::Etcd).await;
-        let dkv = Client::start(System::Dkv).await;
+        let dkv = Client::start(system).await;
         Pair { etcd, dkv, tallies: BTreeMap::new() }
     }
 
@@ -122,9 +122,9 @@ fn runtime() -> tokio::runtime::Runtime {
 }
 
 /// Runs random cases on a new pair until it has compared `operations` steps. Returns their number and that of the events.
-fn compare_cases(seed: u64, operations: usize) -> (usize, usize) {
+fn compare_cases(system: System, seed: u64, operations: usize) -> (usize, usize) {
     let runtime = runtime();
-    let pair = RefCell::new(runtime.block_on(Pair::start()));
+    let pair = RefCell::new(runtime.block_on(Pair::start(system)));
     let limits = Config { max_shrink_iters: 5_000, max_shrink_time: 30_000, ..config(1) };
     let mut runner = TestRunner::new(Config { rng_seed: RngSeed::Fixed(seed), ..limits });
     let case = case();
@@ -158,6 +158,20 @@ fn compare_cases(seed: u64, operations: usize) -> (usize, usize) {
 #[test]
 #[ignore = "slow"]
 fn clients_cannot_tell_dkv_from_etcd() {
+    compare_with_etcd(System::Dkv);
+}
+
+#[test]
+#[ignore = "slow"]
+fn clients_cannot_tell_a_takeover_from_etcd() {
+    if env::var_os("DIFFERENTIAL_OPERATIONS").is_none() {
+        eprintln!("skipped: set DIFFERENTIAL_OPERATIONS to run this nightly test");
+        return;
+    }
+    compare_with_etcd(System::Follower);
+}
+
+fn compare_with_etcd(system: System) {
     let Some(etcd) = comparable_etcd() else { return };
     let operations = env::var("DIFFERENTIAL_OPERATIONS").map_or(size(OPERATIONS / 10, OPERATIONS), |text| {
         text.parse().expect("DIFFERENTIAL_OPERATIONS is a number")
@@ -166,7 +180,7 @@ fn clients_cannot_tell_dkv_from_etcd() {
     let pairs: Vec<_> = (first_seed..)
         .take(PAIRS)
         .map(|seed| {
-            let run = move || compare_cases(seed, operations.div_ceil(PAIRS));
+            let run = move || compare_cases(system, seed, operations.div_ceil(PAIRS));
             thread::Builder::new().stack_size(STACK_BYTES).spawn(run).expect("a thread can be started")
         })
         .collect();
@@ -181,7 +195,7 @@ fn clients_cannot_tell_dkv_from_etcd() {
 /// Runs fixed steps on new stores.
 fn compare_new_stores(steps: &[Step]) {
     let Some(_) = comparable_etcd() else { return };
-    let result = runtime().block_on(async { Pair::start().await.compare(steps).await });
+    let result = runtime().block_on(async { Pair::start(System::Dkv).await.compare(steps).await });
     result.unwrap_or_else(|difference| panic!("{difference}"));
 }
 

@@ -5,12 +5,14 @@ use std::process::Stdio;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::kit::programs::program;
-use crate::kit::{Guard, Scratch, await_line, dkv, free_port};
+use crate::kit::{Guard, Scratch, await_line, dkv, dkv_line, eventually, free_port, run};
 
 /// A server that runs until it is dropped.
 pub(super) struct Server {
     _process: Guard,
     _directory: Scratch,
+    /// The etcd that this server follows.
+    _source: Option<Box<Server>>,
     pub(super) port: u16,
     pub(super) channel: Channel,
 }
@@ -55,10 +57,20 @@ impl Server {
         Server::new(process, directory, clients)
     }
 
+    /// A member of dkv in the middle of a takeover.
+    pub(super) fn follower() -> Server {
+        let source = Server::etcd(&[]);
+        let server = Server::dkv(&[]);
+        let line =
+            format!("takeover start --from 127.0.0.1:{} --endpoints 127.0.0.1:{}", source.port, server.port);
+        eventually("the start of the takeover", || run(&mut dkv_line(&line)));
+        Server { _source: Some(Box::new(source)), ..server }
+    }
+
     fn new(process: Guard, directory: Scratch, port: u16) -> Server {
         let endpoint =
             Endpoint::from_shared(format!("http://127.0.0.1:{port}")).expect("the address is valid");
         let channel = endpoint.tcp_nodelay(true).connect_lazy();
-        Server { _process: process, _directory: directory, port, channel }
+        Server { _process: process, _directory: directory, _source: None, port, channel }
     }
 }

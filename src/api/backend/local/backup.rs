@@ -14,7 +14,6 @@ use tonic::Status;
 
 use super::Local;
 use crate::api::backend::{SendChunk, WriteBackup};
-use crate::api::errors::takeover::require_serving;
 use crate::api::grpc::walk::Walk;
 use crate::api::member::caller;
 use crate::auth::{Accounts, Need};
@@ -25,6 +24,7 @@ use crate::node::etcd::scratch::Scratch;
 use crate::node::storage::snapshots::CHUNK_BYTES;
 use crate::node::{SharedEngine, backup};
 use crate::raft::Configuration;
+use crate::takeover::{Phase, State};
 
 /// A backup that has had nothing to send for this long sends an empty message.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
@@ -48,7 +48,13 @@ impl Local {
         let view = self.member.client.view();
         let configuration = self.member.client.raft_status().configuration.clone();
         caller::require(&view, Need::Root)?;
-        require_serving(&view)?;
+        // After an abort, this store may be the only one that is left.
+        let takeover = State::of(&view)?;
+        if takeover.phase == Phase::Copying || view.position().revision < takeover.floor {
+            return Err(Status::unavailable(
+                "the copy of etcd is incomplete, so there is nothing to back up",
+            ));
+        }
         let cluster = self.member.cluster;
         let revision = view.position().revision;
         let write = move |send: SendChunk<'_>| {

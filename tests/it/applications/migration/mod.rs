@@ -9,6 +9,7 @@ mod live;
 mod rewind;
 mod snapshot_format;
 mod snapshots;
+mod takeover;
 
 use std::fs::{self, File};
 use std::path::Path;
