@@ -1,0 +1,209 @@
+//! Measures the lag of a takeover, and for how long its switch holds writes.
+//!
+//! ```sh
+//! cargo bench --profile dev --bench takeover -- ETCD DKV [MEGABYTES [LEASES]]
+//! ```
+//!
+//! Three members of each program run on this machine, dkv's on disk. A client puts 1 KB at a fixed rate, without waiting
+//! for replies. It first writes to etcd, and a watcher at dkv measures the time from etcd's reply to the event. It then
+//! writes through dkv while `dkv takeover finish` runs.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+use std::{env, fs, process};
+
+use dkv::api::messages::{PutRequest, PutResponse, Request, RequestOp, TxnRequest};
+use dkv::api::proto::watch_request::RequestUnion;
+use dkv::api::proto::{LeaseGrantRequest, WatchCreateRequest, WatchRequest, WatchResponse};
+use http::uri::PathAndQuery;
+use prost::Message;
+use tokio::task::JoinSet;
+use tokio::time::{interval, sleep, timeout};
+use tokio_stream::StreamExt;
+use tonic::Streaming;
+use tonic::client::Grpc;
+use tonic::transport::{Channel, Endpoint};
+use tonic_prost::ProstCodec;
+
+type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
+
+/// The first client port of each cluster. The peer ports follow the three client ports.
+const ETCD_PORT: u16 = 28_820;
+const DKV_PORT: u16 = 28_830;
+
+const PUT_INTERVAL: Duration = Duration::from_millis(1);
+const MEASURED_PUTS: usize = 20_000;
+const TIMEOUT: Duration = Duration::from_secs(900);
+
+/// Dropping this kills the members.
+struct Members {
+    processes: Vec<Child>,
+    directory: PathBuf,
+}
+
+impl Members {
+    fn start(&mut self, program: &str, flags: &str, port: u16) -> Result<()> {
+        let peer = |at: u16| format!("http://127.0.0.1:{}", port + 3 + at);
+        let cluster = [0, 1, 2].map(|at| format!("m{at}={}", peer(at))).join(",");
+        for at in 0..3 {
+            let client = format!("http://127.0.0.1:{}", port + at);
+            let peer = peer(at);
+            let line = format!(
+                "{flags} --name m{at} --initial-cluster {cluster} --quota-backend-bytes 8000000000 \
+                 --listen-client-urls {client} --advertise-client-urls {client} --listen-peer-urls {peer} \
+                 --initial-advertise-peer-urls {peer} --data-dir"
+            );
+            let mut command = Command::new(program);
+            command.args(line.split_whitespace()).arg(self.directory.join((port + at).to_string()));
+            self.processes.push(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?);
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Members {
+    fn drop(&mut self) {
+        for process in &mut self.processes {
+            _ = process.kill().and_then(|()| process.wait());
+        }
+        _ = fs::remove_dir_all(&self.directory);
+    }
+}
+
+/// A put that has succeeded.
+struct Written {
+    revision: i64,
+    sent: Instant,
+    answered: Instant,
+}
+
+async fn call<O: Message + Default + 'static>(
+    channel: Channel,
+    method: &'static str,
+    request: impl Message + 'static,
+) -> Result<O> {
+    let mut client = Grpc::new(channel);
+    client.ready().await?;
+    let path = PathAndQuery::from_static(method);
+    Ok(client.unary(tonic::Request::new(request), path, ProstCodec::default()).await?.into_inner())
+}
+
+/// Connects once the cluster has a leader.
+async fn connect(port: u16) -> Result<Channel> {
+    let channel = Endpoint::from_shared(format!("http://127.0.0.1:{port}"))?.connect_lazy();
+    while call::<()>(channel.clone(), "/etcdserverpb.Auth/AuthStatus", ()).await.is_err() {
+        sleep(Duration::from_millis(100)).await;
+    }
+    Ok(channel)
+}
+
+fn put(key: String, value_bytes: usize) -> PutRequest {
+    PutRequest { key: key.into(), value: vec![b'v'; value_bytes], ..PutRequest::default() }
+}
+
+/// Writes values of 10 KB, and grants leases.
+async fn fill(etcd: &Channel, megabytes: usize, leases: usize) -> Result<()> {
+    for batch in 0..megabytes {
+        let puts = (0..100).map(|number| Request::Put(put(format!("data/{batch:05}/{number:02}"), 10_000)));
+        let success = puts.map(|put| RequestOp { request: Some(put) }).collect();
+        call::<()>(etcd.clone(), "/etcdserverpb.KV/Txn", TxnRequest { success, ..TxnRequest::default() })
+            .await?;
+    }
+    for _ in 0..leases {
+        call::<()>(etcd.clone(), "/etcdserverpb.Lease/LeaseGrant", LeaseGrantRequest { ttl: 3600, id: 0 })
+            .await?;
+    }
+    Ok(())
+}
+
+/// Puts keys at the fixed rate, for as long as `goes_on` accepts the number of the next put.
+async fn load(channel: &Channel, goes_on: impl Fn(usize) -> bool) -> Result<Vec<Written>> {
+    let mut ticks = interval(PUT_INTERVAL);
+    let mut puts = JoinSet::new();
+    for number in (0..).take_while(|number| goes_on(*number)) {
+        let sent = ticks.tick().await.into_std();
+        let reply =
+            call(channel.clone(), "/etcdserverpb.KV/Put", put(format!("load/{}", number % 1000), 1000));
+        puts.spawn(async move {
+            let PutResponse { header, .. } = reply.await?;
+            Ok(Written { revision: header.unwrap_or_default().revision, sent, answered: Instant::now() })
+        });
+    }
+    puts.join_all().await.into_iter().collect()
+}
+
+async fn watch(channel: Channel) -> Result<Streaming<WatchResponse>> {
+    let create =
+        WatchCreateRequest { key: b"load/".into(), range_end: b"load0".into(), ..Default::default() };
+    let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+    let requests = tonic::Request::new(tokio_stream::once(request).chain(tokio_stream::pending()));
+    let mut client = Grpc::new(channel);
+    client.ready().await?;
+    let path = PathAndQuery::from_static("/etcdserverpb.Watch/Watch");
+    let mut stream = client.streaming(requests, path, ProstCodec::default()).await?.into_inner();
+    stream.message().await?.ok_or("the watch has ended")?;
+    Ok(stream)
+}
+
+/// When each revision of the load has reached the watcher.
+async fn arrivals(mut stream: Streaming<WatchResponse>) -> Result<BTreeMap<i64, Instant>> {
+    let mut arrived = BTreeMap::new();
+    while arrived.len() < MEASURED_PUTS {
+        let events = stream.message().await?.ok_or("the watch has ended")?.events;
+        arrived.extend(events.into_iter().filter_map(|event| Some((event.kv?.mod_revision, Instant::now()))));
+    }
+    Ok(arrived)
+}
+
+async fn takeover(dkv: String, line: String) -> Result<()> {
+    let begun = Instant::now();
+    let arguments = format!("takeover {line} --endpoints 127.0.0.1:{DKV_PORT}");
+    let status =
+        tokio::process::Command::new(dkv).args(arguments.split(' ')).kill_on_drop(true).status().await?;
+    println!("`{line}` took {:.1?}", begun.elapsed());
+    if status.success() { Ok(()) } else { Err("the command has failed".into()) }
+}
+
+fn report(name: &str, times: impl Iterator<Item = Duration>) {
+    let mut times = Vec::from_iter(times);
+    times.sort_unstable();
+    let [median, high, longest] = [50, 99, 100].map(|percent| times[(times.len() - 1) * percent / 100]);
+    println!("{name}: p50 {median:.1?}, p99 {high:.1?}, max {longest:.1?}");
+}
+
+async fn measure(program: &str, megabytes: usize, leases: usize) -> Result<()> {
+    let etcd = connect(ETCD_PORT).await?;
+    let dkv = connect(DKV_PORT).await?;
+    fill(&etcd, megabytes, leases).await?;
+    takeover(program.to_owned(), format!("start --from 127.0.0.1:{ETCD_PORT}")).await?;
+
+    let stream = watch(dkv.clone()).await?;
+    let (direct, arrived) = tokio::try_join!(load(&etcd, |number| number < MEASURED_PUTS), arrivals(stream))?;
+    report("put at etcd", direct.iter().map(|put| put.answered - put.sent));
+    report("lag", direct.iter().map(|put| arrived[&put.revision].saturating_duration_since(put.answered)));
+
+    let finish = tokio::spawn(takeover(program.to_owned(), "finish".to_owned()));
+    let forwarded = load(&dkv, |_| !finish.is_finished()).await?;
+    report("put at dkv during `finish`", forwarded.iter().map(|put| put.answered - put.sent));
+    finish.await?
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Result<()> {
+    // cargo adds `--bench`.
+    let arguments = Vec::from_iter(env::args().skip(1).filter(|argument| argument != "--bench"));
+    let [etcd, dkv, sizes @ ..] = &arguments[..] else {
+        return Err("usage: takeover ETCD DKV [MEGABYTES [LEASES]]".into());
+    };
+    let megabytes = sizes.first().map_or(Ok(1000), |text| text.parse())?;
+    let leases = sizes.get(1).map_or(Ok(100), |text| text.parse())?;
+
+    let directory = env::temp_dir().join(format!("dkv-takeover-{}", process::id()));
+    fs::create_dir(&directory)?;
+    let mut members = Members { processes: Vec::new(), directory };
+    members.start(etcd, "", ETCD_PORT)?;
+    members.start(dkv, "serve --engine disk", DKV_PORT)?;
+    timeout(TIMEOUT, measure(dkv, megabytes, leases)).await?
+}
