@@ -122,7 +122,7 @@ impl LeaseClient {
             let sent = self.cluster.recorder.now();
             match self.send_keep_alive(id).await {
                 Some(answer) if answer.ttl > 0 => {
-                    self.update(id, |lease| lease.renewed = sent);
+                    self.cluster.observe(|observed| observed.renew_lease(id, sent));
                     return Some(());
                 }
                 Some(_) => {

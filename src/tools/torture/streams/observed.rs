@@ -71,6 +71,8 @@ pub(in crate::tools::torture) struct Observed {
     pub(super) compactions: BTreeSet<u64>,
     /// Whether all leases ended, and the reference watcher then reached the store's last revision.
     pub(super) is_complete: bool,
+    /// Until when a paused member of etcd may take itself for the leader. Only a takeover sets this, before its switch.
+    pub(in crate::tools::torture) source_stale_until: Duration,
 }
 
 /// The events of the reference watcher.
@@ -100,6 +102,18 @@ impl Observed {
     /// Whether a member has accepted a watch or a lease, which needs feature level 2.
     pub(in crate::tools::torture) fn has_history(&self) -> bool {
         !self.watches.is_empty() || !self.leases.is_empty()
+    }
+
+    /// Records a renewal that has just been acknowledged, unless it has overlapped a pause in etcd.
+    ///
+    /// A leader of etcd 3.5 that resumes may revoke a lease by the deadline that it had before the pause, although its
+    /// successor has renewed the lease. So etcd guarantees only that earlier deadline.
+    pub(super) fn renew_lease(&mut self, id: i64, sent: Duration) {
+        if sent >= self.source_stale_until
+            && let Some(lease) = self.leases.get_mut(&id)
+        {
+            lease.renewed = sent;
+        }
     }
 
     /// Records that a client has learned of a lease's end.

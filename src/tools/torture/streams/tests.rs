@@ -233,6 +233,17 @@ fn a_lease_lasts_unless_it_is_revoked() {
 }
 
 #[test]
+fn a_pause_in_etcd_excuses_only_the_renewals_that_overlap_it() {
+    for (stale_until, ended, expected) in [(7, 7, &[][..]), (7, 6, &[EARLY]), (6, 7, &[EARLY])] {
+        assert_finds(expected, |run| {
+            run.observed.source_stale_until = seconds(stale_until);
+            run.observed.renew_lease(1, seconds(6));
+            run.lease().ended = Some(seconds(ended));
+        });
+    }
+}
+
+#[test]
 fn the_keys_of_a_lease_are_deleted_together() {
     let after_puts =
         |ends: &[&[(&'static str, Option<&'static str>)]]| Run::of(&[&WRITES[2..4], ends].concat());

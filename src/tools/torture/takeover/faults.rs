@@ -3,6 +3,8 @@
 //! A copy or a switch lasts only milliseconds here. So the leaders are looked up beforehand, and dkv's packets are
 //! delayed meanwhile.
 
+use std::time::Duration;
+
 use super::command::Running;
 use super::etcd::NAMES;
 use super::operator::Operator;
@@ -79,6 +81,11 @@ impl Operator<'_> {
     async fn inject(&mut self, kind: Kind, strike: Strike, context: &str) -> Result<(), Error> {
         let from = self.nemesis.recorder.now();
         let what = self.nemesis.announce(format!("{context}, {}", self.describe(strike)));
+        // After the switch, a pause in etcd excuses nothing.
+        let pauses_source = matches!(strike, Strike::PauseEtcd(_)) && self.activity.switched_by.is_none();
+        if pauses_source {
+            self.set_source_stale_until(Duration::MAX);
+        }
         match strike {
             Strike::KillDkv(member) => self.nemesis.members.process(member).kill().await,
             Strike::PauseDkv(member) => self.nemesis.members.process(member).pause(),
@@ -98,8 +105,16 @@ impl Operator<'_> {
         };
         self.nemesis.wait(duration).await?;
         self.heal().await?;
+        if pauses_source {
+            // The member needs a moment to learn of its successor.
+            self.set_source_stale_until(self.nemesis.recorder.now() + Duration::from_millis(ELECTION_MS));
+        }
         self.nemesis.recorder.fault(kind.name(), what, from);
         Ok(())
+    }
+
+    fn set_source_stale_until(&self, time: Duration) {
+        self.nemesis.recorder.observe(|observed| observed.source_stale_until = time);
     }
 
     fn describe(&self, strike: Strike) -> String {
