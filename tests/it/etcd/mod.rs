@@ -47,6 +47,9 @@ use crate::kit::etcd::comparable_etcd;
 /// The steps of a long run. `.ci/nightly` runs 200,000.
 const OPERATIONS: usize = 20_000;
 
+/// How many steps a pair may take until every kind has succeeded. A short run needs as many as a long one.
+const COVERAGE_STEPS_MAX: usize = 50_000;
+
 /// A pair spends most of its time waiting for etcd to serve watchers from history.
 const PAIRS: usize = 4;
 
@@ -129,7 +132,7 @@ fn compare_cases(system: System, seed: u64, operations: usize) -> (usize, usize)
     let mut runner = TestRunner::new(Config { rng_seed: RngSeed::Fixed(seed), ..limits });
     let case = case();
     // Some kinds of steps rarely succeed, so an unlucky seed needs further cases.
-    let goal = |pair: &Pair| if pair.covers_all() { operations } else { operations * 10 };
+    let goal = |pair: &Pair| if pair.covers_all() { operations } else { operations.max(COVERAGE_STEPS_MAX) };
     while pair.borrow().compared() < goal(&pair.borrow()) {
         let steps = case.new_tree(&mut runner).expect("no case is rejected");
         let is_shrinking = Cell::new(false);
